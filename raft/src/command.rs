@@ -22,9 +22,9 @@ use cairn_kv::{Error, Result};
 use prost::Message;
 
 use crate::RangeId;
-use crate::record::le64;
-use crate::segment::Identity;
 use crate::store::FIRST_RANGE;
+use crate::wal::record::le64;
+use crate::wal::segment::Identity;
 
 /// Base payload format, used unless one of the formats below applies.
 pub const PAYLOAD_FORMAT: u8 = 1;

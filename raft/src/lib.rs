@@ -30,45 +30,23 @@
 //! - `colocation`: keeping the leaders of a shard's ranges on one store.
 //! - `range_cache`: descriptors and leaseholders of ranges on other stores.
 
-mod append_batching;
-mod closed_timestamp;
-mod cluster;
-mod colocation;
 pub mod command;
 pub mod debug;
-mod driver;
-mod flush;
-mod fortification;
-mod lease_changes;
+mod lease;
 pub mod liveness;
-pub mod log;
-pub mod log_reader;
-mod logger;
-mod membership;
 pub mod message;
-mod message_handling;
-mod metrics;
-pub mod offline;
-mod open;
-mod range_cache;
-pub mod range_log;
-pub mod record;
 mod replica;
-mod replica_tombstone;
-pub mod segment;
 mod snapshot;
-pub mod spare;
 pub mod store;
-mod support_file;
-mod waiter;
+pub mod wal;
 
-pub use closed_timestamp::ClosedTimestamp;
 pub use command::SplitReason;
-pub use lease_changes::LeaseChanges;
-pub use metrics::StoreMetrics;
+pub use lease::changes::LeaseChanges;
+pub use lease::closed_timestamp::ClosedTimestamp;
 pub use snapshot::SnapshotConfig;
+pub use store::metrics::StoreMetrics;
+pub use store::waiter::CommitNotifier;
 pub use store::{
     Applied, BootstrapConfig, IntentBlockHint, Lease, ProposeError, RangeId, Ranges, ReplicaProgress, Store,
     StoreConfig, StoreError, StoreStats, StoreTestingKnobs,
 };
-pub use waiter::CommitNotifier;

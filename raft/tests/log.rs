@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use cairn_kv::sim::{self, Stopped};
 use cairn_kv::{Error, Timestamp};
-use cairn_raft::log::{Log, RecoveredLog};
-use cairn_raft::record::RecordWriter;
-use cairn_raft::segment::Identity;
+use cairn_raft::wal::record::RecordWriter;
+use cairn_raft::wal::segment::Identity;
+use cairn_raft::wal::{Log, RecoveredLog};
 use cairn_raft::{RangeId, StoreTestingKnobs};
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, HardState};

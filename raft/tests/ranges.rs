@@ -419,7 +419,7 @@ async fn assert_log_is_bounded(world: &World, leader: usize, other: usize) {
     let (seed, value) = (world.outside.seed, "x".repeat(12_000));
     let live = |node: usize| {
         let store = world.store(node).expect("node is running");
-        cairn_raft::segment::list(&*store.env().disk).expect("readable").live
+        cairn_raft::wal::segment::list(&*store.env().disk).expect("readable").live
     };
     for _ in 0..4 {
         for _ in 0..40 {

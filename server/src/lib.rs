@@ -10,25 +10,15 @@
 
 pub mod cli;
 pub mod cluster;
-pub mod config;
 pub mod connection;
 pub mod debug;
-pub mod demo;
-pub mod disk;
 pub mod env;
 pub mod error;
 pub mod http;
-pub mod layers;
-pub mod memory;
-mod metrics;
 pub mod node;
-pub mod startup;
-pub mod stopped;
-pub mod store_directory;
 mod temp_dir;
 pub mod tls;
 pub mod transport;
-mod unauthenticated;
 
 pub use error::{Error, Result};
 

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use cairn_server::memory::CountingAllocator;
+use cairn_server::node::memory::CountingAllocator;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 #[global_allocator]

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use cairn_kv::Error;
 use cairn_kv::env::{Disk, DiskFile};
-use cairn_server::disk::DirectoryDisk;
+use cairn_server::env::disk::DirectoryDisk;
 
 /// Polls a future that must be ready immediately. The log's group commit relies on this for syncs
 /// in production.

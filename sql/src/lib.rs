@@ -13,15 +13,4 @@
 
 pub mod session;
 
-use cairn_sql_catalog::notify;
-pub use cairn_sql_catalog::{catalog, role, settings, storage};
-pub use cairn_sql_ddl::ddl;
-pub use cairn_sql_exec::{copy, exec, statistics};
-pub use cairn_sql_expr::{expr, func};
-pub use cairn_sql_parser::{ast, parse};
-use cairn_sql_planner::plpgsql;
-pub use cairn_sql_planner::{bind, check, optimize, plan};
-pub use cairn_sql_system::{inspect, system};
-use cairn_sql_types::error;
-pub use cairn_sql_types::{batch, interrupt, memory, types};
-pub use error::{Result, SqlError, SqlState};
+pub use cairn_sql_types::{Result, SqlError, SqlState};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use cairn_kv::Timestamp;
 
-use crate::leaseholder::lifecycle::next_tick;
-use crate::leaseholder::propose::store_unavailable;
+use crate::leaseholder::commit::propose::store_unavailable;
+use crate::leaseholder::lease::lifecycle::next_tick;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::{CancelToken, TxnError};
 

@@ -19,24 +19,27 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::gateway::catalog::CoveredVersions;
-use crate::gateway::client::{LeaseholderClient, LeaseholderHint, RemoteTxnHandle, not_leaseholder_response};
-use crate::gateway::commit_hook::CommitHook;
+use crate::gateway::commit::hook::CommitHook;
 use crate::gateway::contention_queue::ContentionQueues;
-use crate::inline_tasks::InlineSpawner;
+use crate::gateway::participant::client::{
+    LeaseholderClient, LeaseholderHint, RemoteTxnHandle, not_leaseholder_response,
+};
+use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::leaseholder_changed;
-use crate::leaseholder::lock_table::LockEntry;
-use crate::leaseholder::propose::store_unavailable;
-use crate::leaseholder::resume::ReportedTxn;
-use crate::leaseholder::{Leaseholder, lifecycle};
-use crate::range_gossip::RangeSizes;
-use crate::shards::{Shard, split_by_shard};
-use crate::wire::convert::malformed;
-use crate::wire::rpc::RpcEndpoint;
-use crate::wire::{
+use crate::leaseholder::commit::propose::store_unavailable;
+use crate::leaseholder::concurrency::lock_table::LockEntry;
+use crate::leaseholder::lease::lifecycle;
+use crate::leaseholder::lease::resume::ReportedTxn;
+use crate::rpc::convert::malformed;
+use crate::rpc::endpoint::RpcEndpoint;
+use crate::rpc::inline_tasks::InlineSpawner;
+use crate::rpc::{
     ClearSpanRequest, CollectGarbageRequest, EmptyRequest, GatewayId, NodeId, Request, RequestBody, Response,
     ResponseBody, RpcClient, Span, SplitAt, WIRE_VERSION, WaitQueues,
 };
+use crate::shards::range_gossip::RangeSizes;
+use crate::shards::{Shard, split_by_shard};
 use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions};
 
 /// Settings of the transaction layer.
@@ -87,7 +90,7 @@ pub struct DbConfig {
     /// Policy for automatic splits and merges (default: disabled).
     pub sizing: Option<SplitPolicy>,
     /// Enables parallel commit: a multi-shard commit writes its record concurrently with its
-    /// intents (default true, [`crate::leaseholder::parallel_commit`]). Otherwise the record
+    /// intents (default true, [`crate::leaseholder::commit::parallel`]). Otherwise the record
     /// follows the intents, as it always does for commits with many keys.
     pub parallel_commit: bool,
     /// Injected bugs. For tests only.
@@ -233,7 +236,7 @@ pub type BroadcastHandler = Box<dyn Fn(Bytes) -> Bytes + Send + Sync>;
 pub(crate) enum Target {
     /// On this node; reached by function call.
     Local(Arc<Leaseholder>),
-    /// On another node, or unknown; reached by RPC ([`crate::wire`]).
+    /// On another node, or unknown; reached by RPC ([`crate::rpc`]).
     Remote(Arc<LeaseholderClient>),
 }
 

@@ -13,23 +13,22 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::{ClearSpan, EFFECTS_FORMAT, Effects, ThresholdUpdate};
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine};
-use cairn_kv::env;
 use cairn_kv::thresholds::{self, Thresholds};
 use cairn_kv::version::{self, physical_end};
+use cairn_kv::{Timestamp, env};
 use cairn_raft::SplitReason;
 use cairn_raft::command::RangeDescriptor;
 use futures_util::future::join_all;
 
 use crate::closed_timestamp::stop_commits_until;
 use crate::gateway::snapshots::MAX_REPORT_DELAY;
-use crate::leaseholder::admit::unless_canceled;
-use crate::leaseholder::last_write::INDEX_PREFIX_LEN;
-use crate::leaseholder::lifecycle::next_tick;
-use crate::leaseholder::propose::store_unavailable;
+use crate::leaseholder::commit::propose::store_unavailable;
+use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
+use crate::leaseholder::lease::lifecycle::next_tick;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::{CancelToken, DbConfig, TxnError};
 
@@ -279,7 +278,7 @@ pub async fn clear(
 }
 
 /// Releases the manual split points within `spans`, so that their ranges and shards can be merged
-/// ([`crate::sizing`]).
+/// ([`crate::shards::sizing`]).
 async fn drop_boundaries(leaseholder: &Leaseholder, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
     let ranges = leaseholder.store.ranges();
     for range in ranges.iter() {

@@ -9,36 +9,32 @@
 //!   latches, the lock table and the timestamp cache, and evaluates requests into effects that Raft
 //!   replicates.
 //!
-//! Suggested reading order: [`txn`] (the life of a transaction), [`leaseholder::latch`] (how reads
+//! Suggested reading order: [`txn`] (the life of a transaction), [`leaseholder::concurrency::latch`] (how reads
 //! and writes are ordered), [`leaseholder::commit`], [`gateway::intents`] (large transactions) and
 //! [`gc`]. For clusters with several shards, continue with [`shards`], [`gateway::multi_shard`] and
-//! [`leaseholder::two_phase_commit`] (two-phase commit).
+//! [`leaseholder::commit::two_phase`] (two-phase commit).
 
 pub mod closed_timestamp;
 pub mod db;
 pub mod gateway;
 pub mod gc;
-mod inline_tasks;
 pub mod leaseholder;
-mod merge;
-mod range_gossip;
+pub mod rpc;
 pub mod sequence;
-mod shard_admin;
 mod shards;
-mod sizing;
+pub mod state;
 pub mod txn;
-pub mod wire;
 
 pub use cairn_txn_types::{
     CONCURRENT_UPDATE, DeadlockCycle, FOLLOWER_READ_LAG, LockEntry, LockStrength, TxnError, strength,
 };
 pub use db::{Db, DbConfig, TestingKnobs};
-pub use gateway::client::LOCK_CHECK_INTERVAL;
-pub use gateway::commit_hook::CommitPhase;
+pub use gateway::commit::hook::CommitPhase;
+pub use gateway::commit::post_commit::PostCommit;
 pub use gateway::contention_queue::WritePredictor;
-pub use gateway::post_commit::PostCommit;
+pub use gateway::participant::client::LOCK_CHECK_INTERVAL;
 pub use gateway::span_reader::SpanReader;
-pub use leaseholder::admit::unless_canceled;
 pub use leaseholder::catalog_version::CatalogVersion;
-pub use sizing::SplitPolicy;
+pub use leaseholder::concurrency::admit::unless_canceled;
+pub use shards::sizing::SplitPolicy;
 pub use txn::{CancelToken, Isolation, OuterStatement, ReadView, Savepoint, Scan, Txn, TxnOptions, Value};

@@ -1,7 +1,7 @@
 //! Sequences: non-transactional counters that all nodes share.
 //!
 //! A sequence counts in the memory of the first shard's leaseholder
-//! ([`crate::leaseholder::sequences`]). Its key holds a state that is logged ahead of the values
+//! ([`crate::leaseholder::commands::sequences`]). Its key holds a state that is logged ahead of the values
 //! handed out, so a crash or a lease change skips values but never repeats one. This module has the
 //! arithmetic, the stored format, the messages and the gateway's side of the protocol.
 //!
@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::db::Target;
-use crate::wire::convert::malformed;
-use crate::wire::{RequestBody, ResponseBody};
+use crate::rpc::convert::malformed;
+use crate::rpc::{RequestBody, ResponseBody};
 use crate::{CancelToken, Db, LockStrength, TxnError, TxnOptions};
 
 /// Stored in place of a state that ALTER SEQUENCE has replaced with one under another key.

@@ -23,27 +23,27 @@ use cairn_raft::RangeId;
 use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::join_all;
 
-use crate::gateway::buffer::{BufferEntry, BufferedValue, ReadPoints, WriteBuffer};
 use crate::gateway::catalog::{DeferredLocks, ShardSpans};
+use crate::gateway::commit::post_commit::PostCommit;
 use crate::gateway::contention_queue::WriteCandidates;
 use crate::gateway::counters::Increment;
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::held_locks::{HeldLocks, LockRelease};
 use crate::gateway::intents::Intents;
 use crate::gateway::multi_shard::ParticipantState;
 use crate::gateway::participant::{CommitWrites, LockingRead, Participant, TxnParts};
-use crate::gateway::post_commit::PostCommit;
-use crate::gateway::read_set::ReadSet;
 use crate::gateway::references::VerifiedKeys;
-use crate::leaseholder::admit::next_key;
 use crate::leaseholder::catalog_version::CatalogVersion;
+use crate::leaseholder::commands::lock::SkipLockedParams;
+use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity, concurrent_update, leaseholder_changed};
-use crate::leaseholder::lock::SkipLockedParams;
-use crate::leaseholder::propose::store_unavailable;
-use crate::leaseholder::slot::KeyHash;
+use crate::leaseholder::concurrency::admit::next_key;
+use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
+use crate::rpc::convert::malformed;
+use crate::state::buffer::{BufferEntry, BufferedValue, ReadPoints, WriteBuffer};
+use crate::state::held_locks::{HeldLocks, LockRelease};
+use crate::state::read_set::ReadSet;
 use crate::strength::StrengthSet;
-use crate::wire::convert::malformed;
 use crate::{Db, LockStrength, TxnError};
 
 /// Maximum combined size of a key and its value. A write must fit in one Raft command, including
@@ -122,10 +122,10 @@ pub struct TxnOptions {
     pub lock_timeout: Option<Duration>,
     /// Makes the transaction fail where PostgreSQL would, even if it could continue. Its snapshot
     /// does not advance past a concurrent update of a row that it modifies, and it commits above
-    /// other transactions' snapshots if possible ([`crate::gateway::early_conflict`]).
+    /// other transactions' snapshots if possible ([`crate::gateway::commit::early_conflict`]).
     pub is_strict: bool,
     /// Makes the transaction's locks survive the end of a lease on this node
-    /// ([`crate::leaseholder::resume`]). It then uses RPCs even with a local leaseholder, which is
+    /// ([`crate::leaseholder::lease::resume`]). It then uses RPCs even with a local leaseholder, which is
     /// slower.
     pub is_resumable: bool,
 }
@@ -820,7 +820,7 @@ impl Txn {
     ///
     /// Needed by callers that send no sequenced request for a long time, such as bulk loads, and so
     /// would not notice that their locks did not survive a lease change
-    /// ([`crate::leaseholder::resume`]). Contacts the leaseholder at most a few times per second.
+    /// ([`crate::leaseholder::lease::resume`]). Contacts the leaseholder at most a few times per second.
     pub async fn check_locks_held(&mut self) -> Result<(), TxnError> {
         self.check_locks(false).await
     }
@@ -1047,7 +1047,7 @@ impl Txn {
     ///
     /// Reads made after the savepoint still count. That includes versions observed under the
     /// released locks: they were protected by the lock so far, and now become ordinary reads
-    /// ([`crate::leaseholder::release`]).
+    /// ([`crate::leaseholder::commands::release`]).
     ///
     /// After an error, the transaction can only be rolled back: to this savepoint, to an earlier
     /// one, or completely.

@@ -247,7 +247,7 @@ fn isolated_leaseholder_is_replaced_within_a_second() {
 #[test]
 fn incoming_leaseholder_holds_requests_until_it_serves() {
     use cairn_raft::store::FIRST_RANGE;
-    use cairn_txn::wire::Request;
+    use cairn_txn::rpc::Request;
     use prost::Message;
 
     let cluster = Cluster::new(0, DbConfig::default());

@@ -212,7 +212,7 @@ impl Script {
         iter.seek_to_first();
         while iter.valid() {
             let (anchor, _) = local_keys::parse_txn_record(iter.key())?;
-            let record = cairn_txn::leaseholder::record::TxnRecord::read(iter.value())?;
+            let record = cairn_txn::leaseholder::commit::record::TxnRecord::read(iter.value())?;
             writeln!(out, "record at {} {:?}", escape(&anchor), record.status())?;
             iter.next();
         }

@@ -9,7 +9,7 @@ use cairn_jepsen::sim::cluster::targeted::CrossShardStats;
 use cairn_jepsen::sim::cluster::{self, ClusterConfig, ClusterInjectedBug};
 use cairn_jepsen::workload::Workload;
 use cairn_kv::sim::Timeline;
-use cairn_server::cluster::placement::REPLICATION_FACTOR;
+use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use clap::ValueEnum;
 use parking_lot::Mutex;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_kv::env::NodeId;
 use cairn_server::cluster::admin;
-use cairn_server::cluster::placement::REPLICATION_FACTOR;
+use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use cairn_server::transport::NodeConnector;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;

@@ -172,8 +172,8 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
-    use cairn_server::disk::DirectoryDisk;
     use cairn_server::env::SystemClock;
+    use cairn_server::env::disk::DirectoryDisk;
 
     use super::*;
 

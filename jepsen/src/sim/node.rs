@@ -2,7 +2,7 @@
 
 use cairn_kv::sim::Machine;
 use cairn_raft::StoreConfig;
-use cairn_server::layers::Layers;
+use cairn_server::node::layers::Layers;
 use cairn_txn::DbConfig;
 
 use super::config::InjectedBug;

@@ -9,13 +9,9 @@ use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::{Digest, DiskFaults, Machine, SimRng, Stopped, Timeline};
-use cairn_server::layers::Layers;
+use cairn_server::node::layers::Layers;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::client::{Client, OpError};
-use crate::history::Recorder;
-use crate::workload::{self, ClientContext, Workload};
 
 use super::config::{Driver, NodeFault, SimConfig};
 use super::kv_client::KvClient;
@@ -23,6 +19,9 @@ use super::node::{self, SizeProfile};
 use super::on_own_thread;
 use super::sql_client::SqlClient;
 use super::traced_client::TracedClient;
+use crate::client::{Client, OpError};
+use crate::history::Recorder;
+use crate::workload::{self, ClientContext, Workload};
 
 /// Virtual time within which an incarnation must reach its commit target.
 const INCARNATION_TIME_LIMIT: Duration = Duration::from_secs(60);

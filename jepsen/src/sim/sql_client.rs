@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use cairn_kv::env::{BoxFuture, Runtime};
 use cairn_sql::SqlError;
-use cairn_sql::copy::Format;
-use cairn_sql::plan::OutputColumn;
 use cairn_sql::session::{ClientInfo, Outcome, ResultSink, Session, Severity, SqlNode, TransactionStatus};
-use cairn_sql::types::{Datum, TextContext, Type, text_of};
+use cairn_sql_exec::copy::Format;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::{Datum, TextContext, Type, text_of};
 
 use crate::client::{Client, Op, OpError, OpResult};
 use crate::sql_text;

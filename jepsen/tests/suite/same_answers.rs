@@ -15,9 +15,10 @@ use cairn_jepsen::sim::sql_client::{OutputMessage, SqlClient};
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
 use cairn_kv::sim::Machine;
 use cairn_kv::version;
-use cairn_sql::catalog::store::system_key;
-use cairn_sql::role::CLUSTER_SETTINGS_ROW;
-use cairn_sql::storage::{ids, key::index_prefix, row};
+use cairn_sql_catalog::role::CLUSTER_SETTINGS_ROW;
+use cairn_sql_catalog::rowenc::key::index_prefix;
+use cairn_sql_catalog::rowenc::{ids, row};
+use cairn_sql_catalog::store::system_key;
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 /// A line of the script.
@@ -182,7 +183,7 @@ fn read_state(engine: &dyn Engine) -> State {
             let is_settings = user_key == system_key(ids::ROLES, CLUSTER_SETTINGS_ROW.into());
             if is_settings
                 || user_key.starts_with(&index_prefix(ids::NODES))
-                || user_key == cairn_sql::exec::ExecEnv::secret_key()
+                || user_key == cairn_sql_exec::ExecEnv::secret_key()
             {
                 // The simulated node is not in the node registry, and each cluster has its own
                 // secret.

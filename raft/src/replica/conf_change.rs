@@ -1,6 +1,6 @@
 //! Proposes and applies membership changes.
 //!
-//! The leaseholder proposes the change that [`crate::membership`] plans. Each replica updates its
+//! The leaseholder proposes the change that [`super::membership`] plans. Each replica updates its
 //! Raft configuration and its descriptor together when it applies the entry.
 
 use std::collections::BTreeMap;
@@ -13,13 +13,13 @@ use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
+use super::membership::{self, ReplicaChange, conf_state, is_joint, next_replica, will_vote};
 use super::proposals::PendingProposal;
 use super::{ApplyOutcome, Replica, members};
 use crate::command::{Body, Payload, RangeDescriptor, encode_change};
 use crate::liveness::{ClockReading, StoreLiveness};
-use crate::membership::{self, ReplicaChange, conf_state, is_joint, next_replica, will_vote};
 use crate::store::Applied;
-use crate::waiter::Reply;
+use crate::store::waiter::Reply;
 
 /// Replicas that are not in the applied descriptor, because they are newer or were just removed.
 #[derive(Default)]
@@ -125,7 +125,7 @@ impl Replica {
 
     /// Leaves a joint configuration. If this replica is being demoted, another must lead first.
     /// Only a lease range starts that transfer, since the other ranges follow it
-    /// ([`crate::colocation`]).
+    /// ([`crate::lease::colocation`]).
     pub(super) fn maybe_leave_joint(&mut self, liveness: &StoreLiveness, now: ClockReading) {
         if !is_joint(&self.descriptor) || self.lease().is_none() {
             return;

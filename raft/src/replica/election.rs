@@ -1,7 +1,7 @@
 //! Elections and leadership transfer.
 //!
 //! A replica that follows a leader while its store supports the leader's store has promised not to
-//! campaign or vote for another store (invariant `liveness-support`, [`crate::fortification`]).
+//! campaign or vote for another store (invariant `liveness-support`, [`crate::lease::fortification`]).
 //! This module enforces that promise. It also decides when to campaign, in place of the election
 //! timer of raft-rs.
 
@@ -13,9 +13,9 @@ use raft::StateRole;
 use raft::eraftpb::Message;
 
 use super::{Replica, log_event};
-use crate::cluster::TICK;
 use crate::liveness::{ClockReading, StoreLiveness};
-use crate::range_log::FIRST_TERM;
+use crate::store::cluster::TICK;
+use crate::wal::range_log::FIRST_TERM;
 
 /// Maximum random delay before a first campaign, so that usually only one replica campaigns. It
 /// adds to every outage. If two campaign at once, one yields ([`Replica::on_vote_request`]).

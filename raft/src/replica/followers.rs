@@ -8,7 +8,7 @@ use cairn_kv::env::NodeId;
 use raft::ProgressState;
 
 use super::Replica;
-use crate::append_batching::QuorumRanking;
+use super::append_batching::QuorumRanking;
 use crate::liveness::ClockReading;
 use crate::store::ReplicaProgress;
 
@@ -88,7 +88,7 @@ impl Replica {
     }
 
     /// Returns whether appends to `store` must be sent immediately rather than batched
-    /// ([`crate::append_batching`]).
+    /// ([`super::append_batching`]).
     pub(crate) fn sends_immediately(&self, store: NodeId, ranking: &QuorumRanking) -> bool {
         let before =
             self.replicating_voters().filter(|(other, _)| ranking.rank(*other) < ranking.rank(store));

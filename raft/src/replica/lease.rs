@@ -1,7 +1,7 @@
 //! A range's own lease. A log entry grants it to the leader for the current term.
 //!
-//! [`crate::fortification`] determines how long reads may be served under it, and
-//! [`crate::colocation`] explains how one lease covers a shard.
+//! [`crate::lease::fortification`] determines how long reads may be served under it, and
+//! [`crate::lease::colocation`] explains how one lease covers a shard.
 
 use cairn_kv::env::NodeId;
 use cairn_kv::{Error, Result, Timestamp, injected};

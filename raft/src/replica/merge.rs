@@ -2,7 +2,7 @@
 //!
 //! A merge is an entry in the left range's log. Later entries belong to the merged range, and the
 //! right range ceases to exist. Both ranges are in the same shard, whose in-memory state is keyed
-//! by user key, so reads, locks and latches are unaffected ([`crate::colocation`]). Both have
+//! by user key, so reads, locks and latches are unaffected ([`crate::lease::colocation`]). Both have
 //! replicas on the same stores. Each store must have the complete right range when it applies the
 //! merge. Two rules guarantee this:
 //!
@@ -54,18 +54,18 @@ use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::StateRole;
 
+use super::membership::is_joint;
 use super::{ApplyOutcome, ApplyStats, Replica};
 use crate::RangeId;
-use crate::colocation::is_supported;
 use crate::command::{
     Body, Merge, Payload, RangeDescriptor, RangeState, SplitReason, encode_merge, is_merge,
 };
-use crate::driver::RaftLoop;
-use crate::membership::is_joint;
+use crate::lease::colocation::is_supported;
 use crate::message::RangeMessage;
-use crate::range_log::RangeLog;
+use crate::store::driver::RaftLoop;
+use crate::store::waiter::Reply;
 use crate::store::{Lease, ProposeError, StoreInner};
-use crate::waiter::Reply;
+use crate::wal::range_log::RangeLog;
 
 /// The final state of the right-hand side of a merge.
 pub(super) struct SubsumedRange {
@@ -499,7 +499,7 @@ impl RaftLoop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::LiveSegments;
+    use crate::wal::LiveSegments;
 
     #[test]
     fn log_is_kept_until_the_merge_is_flushed() {

@@ -1,6 +1,6 @@
 //! A replica of a range: its raft-rs node and its state machine.
 //!
-//! A replica does no log or network I/O. The [`driver`](crate::driver) gives it proposals, persists
+//! A replica does no log or network I/O. The [`driver`](crate::store::driver) gives it proposals, persists
 //! its `Ready` state, and has it apply committed entries. This file handles incoming messages and
 //! ticks. The submodules cover:
 //!
@@ -13,11 +13,13 @@
 //! - [`split`], [`merge`] and [`split_reason`]: changes to the range's bounds and split reason.
 //! - [`reassign`]: moving the range to another shard.
 
+pub(crate) mod append_batching;
 mod apply;
 mod conf_change;
 mod election;
 mod followers;
 mod lease;
+pub(crate) mod membership;
 mod merge;
 mod outgoing_snapshots;
 mod proposals;
@@ -35,27 +37,28 @@ use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
 
-pub(crate) use self::apply::ApplyStats;
 use self::apply::{ApplyOutcome, MvccInfo};
 use self::conf_change::TransientPeers;
 use self::election::ElectionState;
-pub(crate) use self::election::{CampaignPriority, TRANSFER_CONTEXT};
 use self::followers::Followers;
 use self::lease::LeaseState;
 use self::merge::SubsumedRange;
-pub(crate) use self::merge::{MergeStep, MergedRangeLog, PendingMerge, try_apply_merge};
 use self::outgoing_snapshots::OutgoingSnapshot;
 use self::proposals::Proposals;
+use crate::RangeId;
+use crate::command::{RangeDescriptor, RangeState};
+use crate::lease::closed_timestamp::PendingClose;
+use crate::lease::fortification::{FollowerAck, Fortification};
+use crate::liveness::{ClockReading, StoreLiveness};
+use crate::store::{Lease, StoreTestingKnobs};
+use crate::wal::range_log::{FIRST_TERM, RangeLog};
+use membership::{conf_state, is_joint, next_replica};
+
+pub(crate) use self::apply::ApplyStats;
+pub(crate) use self::election::{CampaignPriority, TRANSFER_CONTEXT};
+pub(crate) use self::merge::{MergeStep, MergedRangeLog, PendingMerge, try_apply_merge};
 pub(crate) use self::reassign::Reassignment;
 pub(crate) use self::split::NewRange;
-use crate::RangeId;
-use crate::closed_timestamp::PendingClose;
-use crate::command::{RangeDescriptor, RangeState};
-use crate::fortification::{FollowerAck, Fortification};
-use crate::liveness::{ClockReading, StoreLiveness};
-use crate::membership::{conf_state, is_joint, next_replica};
-use crate::range_log::{FIRST_TERM, RangeLog};
-use crate::store::{Lease, StoreTestingKnobs};
 
 /// Logs a range event, at info level for a lease range and at debug level for the ranges that
 /// follow it.
@@ -162,7 +165,7 @@ impl Replica {
             pre_vote: true,
             ..raft::Config::default()
         };
-        let mut raw = RawNode::new(&config, log, &crate::logger::logger()).map_err(|e| {
+        let mut raw = RawNode::new(&config, log, &crate::store::logger::logger()).map_err(|e| {
             Error::Corruption(format!("range {}: raft does not start: {e}", descriptor.range))
         })?;
         // Followers learn the commit index from the next append, or from a heartbeat if none

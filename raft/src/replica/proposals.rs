@@ -13,8 +13,8 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use super::Replica;
 use crate::RangeId;
 use crate::command::{Body, Payload, encode_command, is_command, lease_position, set_lease_position};
+use crate::store::waiter::Reply;
 use crate::store::{Applied, ProposeError};
-use crate::waiter::Reply;
 
 /// A proposal that has not been stepped into Raft yet.
 struct QueuedProposal {
@@ -239,9 +239,9 @@ mod tests {
 
     use super::*;
     use crate::command::{RangeDescriptor, RangeState, ReplicaDescriptor, ReplicaRole};
-    use crate::log::LogPosition;
-    use crate::range_log::RangeLog;
     use crate::store::StoreTestingKnobs;
+    use crate::wal::LogPosition;
+    use crate::wal::range_log::RangeLog;
 
     /// Creates a leader whose log exists only in memory.
     fn leader(engine: &MemEngine) -> Replica {
@@ -337,7 +337,7 @@ mod tests {
         let mut replica =
             Replica::new(&descriptor, 1, 1, state, log, StoreTestingKnobs::default()).expect("starts");
         assert!(!replica.is_only_voter());
-        let waiter = std::sync::Arc::new(crate::waiter::Waiter::default());
+        let waiter = std::sync::Arc::new(crate::store::waiter::Waiter::default());
         replica.queue_proposal(encode_command(1, &effects(1)), effects(1), Reply::new(waiter), true);
         replica.step_queued();
         assert!(!replica.raw.has_ready(), "nothing may reach raft-rs, which would forward it");

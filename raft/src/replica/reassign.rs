@@ -1,4 +1,4 @@
-//! Shard reassignment: moves a range to another shard ([`crate::colocation`]), which also creates
+//! Shard reassignment: moves a range to another shard ([`crate::lease::colocation`]), which also creates
 //! and dissolves shards.
 //!
 //! The move is an entry in the range's own log, so the holder of the range's lease always knows its
@@ -47,13 +47,13 @@ use raft::eraftpb::Entry;
 
 use super::Replica;
 use crate::RangeId;
-use crate::colocation::is_supported;
 use crate::command::{
     DescriptorUpdate, LeaseSpan, LeaseSpans, RangeDescriptor, SplitReason, encode_descriptor_update,
 };
-use crate::driver::RaftLoop;
+use crate::lease::colocation::is_supported;
+use crate::store::driver::RaftLoop;
+use crate::store::waiter::Reply;
 use crate::store::{Lease, ProposeError, Ranges, StoreInner};
-use crate::waiter::Reply;
 
 /// A request to move ranges from one shard to another.
 pub(crate) struct Reassignment {

@@ -22,7 +22,7 @@
 //! therefore carries over to the new range (invariant `liveness-support`).
 //!
 //! **A split can start a new shard**, with the right-hand side as its lease range
-//! ([`crate::colocation`]). The first term then has no lease. The split instead records the highest
+//! ([`crate::lease::colocation`]). The first term then has no lease. The split instead records the highest
 //! timestamp at which the keys were read, and the first lease starts above it on any store.
 //!
 //! **A replica that has not applied the split** still owns the new range's keys, and messages for
@@ -47,21 +47,21 @@ use prost::Message as _;
 use raft::StateRole;
 use raft::eraftpb::Entry;
 
+use super::membership::is_joint;
 use super::proposals::PendingProposal;
 use super::{ApplyOutcome, Replica};
 use crate::RangeId;
-use crate::colocation::is_supported;
 use crate::command::{
     BOUNDED_FORMAT, LeaseGrant, REASSIGN_FORMAT, RangeDescriptor, RangeState, SPLIT_REASON_FORMAT, Split,
     SplitReason, encode_split,
 };
-use crate::driver::RaftLoop;
-use crate::fortification::Fortification;
+use crate::lease::colocation::is_supported;
+use crate::lease::fortification::Fortification;
 use crate::liveness::{ClockReading, StoreLiveness};
-use crate::membership::is_joint;
-use crate::range_log::{FIRST_TERM, RangeLog};
+use crate::store::driver::RaftLoop;
+use crate::store::waiter::Reply;
 use crate::store::{IntentBlockHint, Lease, ProposeError, StoreInner, StoreTestingKnobs};
-use crate::waiter::Reply;
+use crate::wal::range_log::{FIRST_TERM, RangeLog};
 
 /// Range ids are allocated without coordination (invariant `descriptors-are-hints`). Each store has
 /// a block of ids, and each incarnation has a sub-block of it.

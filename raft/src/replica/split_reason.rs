@@ -10,14 +10,14 @@ use prost::Message as _;
 
 use super::{ApplyOutcome, Replica};
 use crate::RangeId;
-use crate::colocation::is_supported;
 use crate::command::{
     DescriptorUpdate, REASSIGN_FORMAT, RangeDescriptor, SPLIT_REASON_FORMAT, SplitReason,
     encode_descriptor_update,
 };
-use crate::driver::RaftLoop;
+use crate::lease::colocation::is_supported;
+use crate::store::driver::RaftLoop;
+use crate::store::waiter::Reply;
 use crate::store::{ProposeError, StoreInner};
-use crate::waiter::Reply;
 
 impl Replica {
     /// Applies a new split reason, and any change of shard or lease spans ([`super::regroup`]).

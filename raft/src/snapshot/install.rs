@@ -10,20 +10,19 @@ use cairn_kv::{Error, Result, injected, local_keys, thresholds};
 use prost::Message as _;
 use raft::eraftpb::HardState;
 
-use crate::RangeId;
-use crate::command::{RangeDescriptor, ReplicaTombstone};
-use crate::driver::RaftLoop;
-use crate::flush::flush_engine;
-use crate::open::LocalState;
-use crate::range_log::RangeLog;
-use crate::record::RedoMarker;
-use crate::replica::{ReceivedMessage, Replica};
-use crate::store::StoreInner;
-
 use super::{
     CfSpan, SstName, clear_range_batch, decode_snapshot_data, discard, discard_one, remove_replica_batch,
     spans, staged_files,
 };
+use crate::RangeId;
+use crate::command::{RangeDescriptor, ReplicaTombstone};
+use crate::replica::{ReceivedMessage, Replica};
+use crate::store::StoreInner;
+use crate::store::driver::RaftLoop;
+use crate::store::flush::flush_engine;
+use crate::store::open::LocalState;
+use crate::wal::range_log::RangeLog;
+use crate::wal::record::RedoMarker;
 
 impl RaftLoop {
     /// Removes replicas that are no longer members and installs staged snapshots. Returns false if
@@ -373,7 +372,7 @@ impl StoreInner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::SnapshotId;
+    use crate::wal::record::SnapshotId;
 
     #[test]
     fn sst_names_round_trip_and_others_are_rejected() {

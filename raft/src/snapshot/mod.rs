@@ -49,7 +49,7 @@
 //! ([`install::clear_gaps`]). A snapshot of the other side also overwrites it.
 //!
 //! Removing a replica follows the same steps without files: flush its tombstone
-//! ([`crate::replica_tombstone`]), log a marker, clear its spans, flush, and end the marker.
+//! ([`crate::store::replica_tombstone`]), log a marker, clear its spans, flush, and end the marker.
 //! Recovery clears the spans again while the marker is open. The Raft loop does not wait for either
 //! flush.
 
@@ -59,9 +59,8 @@ mod send;
 mod wire;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::Weak;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -75,11 +74,11 @@ use raft::eraftpb;
 
 use crate::RangeId;
 use crate::command::{RangeDescriptor, decode_descriptor};
-use crate::driver::RaftLoop;
-use crate::membership::conf_state;
-use crate::open::LocalState;
-use crate::record::SnapshotId;
+use crate::replica::membership::conf_state;
 use crate::store::StoreInner;
+use crate::store::driver::RaftLoop;
+use crate::store::open::LocalState;
+use crate::wal::record::SnapshotId;
 
 pub(crate) use install::{clear_gaps, redo};
 

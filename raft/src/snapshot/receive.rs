@@ -7,12 +7,11 @@ use cairn_kv::Result;
 use cairn_kv::engine::{Cf, SstWriter};
 use cairn_kv::env::{self, NodeId};
 
-use crate::RangeId;
-use crate::record::SnapshotId;
-use crate::store::StoreInner;
-
 use super::wire::{Ack, Chunk, SnapshotFrame, WINDOW_CHUNKS, corrupt_chunk};
 use super::{SstName, discard, staged_files};
+use crate::RangeId;
+use crate::store::StoreInner;
+use crate::wal::record::SnapshotId;
 
 /// Time after which the staged files of an inactive transfer are deleted.
 const STAGING_TIMEOUT_NANOS: u64 = 120_000_000_000;

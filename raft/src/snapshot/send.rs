@@ -11,12 +11,11 @@ use cairn_kv::engine::Cf;
 use cairn_kv::env::{Channel, NodeId};
 use prost::Message as _;
 
-use crate::driver::WorkItem;
-use crate::record::SnapshotId;
-use crate::store::StoreInner;
-
 use super::wire::{Ack, Chunk, ClearedSpan, SnapshotFrame, WINDOW_CHUNKS, put_entry};
 use super::{SnapshotConfig, SnapshotJob};
+use crate::store::StoreInner;
+use crate::store::driver::WorkItem;
+use crate::wal::record::SnapshotId;
 
 /// Time without an acknowledgement after which unacknowledged chunks are resent.
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);

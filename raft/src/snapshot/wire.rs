@@ -6,7 +6,7 @@ use cairn_kv::{Error, Result};
 use prost::Message as _;
 
 use crate::RangeId;
-use crate::record::SnapshotId;
+use crate::wal::record::SnapshotId;
 
 /// Newest format of frames.
 const FORMAT: u32 = 1;

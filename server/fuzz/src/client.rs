@@ -10,7 +10,8 @@ use cairn_server::node::{Node, NodeConfig};
 /// Enforces the memory budget, as in the server binary.
 #[cfg(not(test))]
 #[global_allocator]
-static ALLOCATOR: cairn_server::memory::CountingAllocator = cairn_server::memory::CountingAllocator;
+static ALLOCATOR: cairn_server::node::memory::CountingAllocator =
+    cairn_server::node::memory::CountingAllocator;
 
 /// The unprivileged role that sends all fuzzed input.
 pub const ROLE: &str = "fuzzer";
@@ -29,7 +30,7 @@ const SETUP: &str = r#"
 
 /// SQL address of the node, which runs until the process exits.
 static NODE: LazyLock<SocketAddr> = LazyLock::new(|| {
-    cairn_sql::memory::set_budget(512 << 20);
+    cairn_sql_types::memory::set_budget(512 << 20);
     let parent = option_env!("CARGO_TARGET_TMPDIR").map_or_else(std::env::temp_dir, Into::into);
     let config = NodeConfig {
         store: tempfile::tempdir_in(parent).expect("a temporary directory").keep(),

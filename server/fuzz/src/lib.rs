@@ -9,12 +9,13 @@ use bytes::{Bytes, BytesMut};
 use cairn_raft::command::{self, Body, Payload};
 use cairn_raft::liveness::LivenessMessage;
 use cairn_raft::message::RaftFrame;
-use cairn_raft::record::{Item, Items, RecordHeader};
-use cairn_sql::types::builtin::TYPES;
-use cairn_sql::types::{self, TextContext, Type};
-use cairn_txn::wire::{Request, Response};
-use client::{message, query};
+use cairn_raft::wal::record::{Item, Items, RecordHeader};
+use cairn_sql_types::builtin::TYPES;
+use cairn_sql_types::{TextContext, Type};
+use cairn_txn::rpc::{Request, Response};
 use prost::Message as _;
+
+use client::{message, query};
 
 /// Sends frontend messages. The first byte selects the form of the rest: `0` for raw bytes in place
 /// of the startup message, `1` for raw bytes after it, else one message per line, without its
@@ -38,21 +39,24 @@ pub fn sql_text(input: &[u8]) {
 
 /// Reads the input as text and as binary form of every built-in type, and prints what is accepted.
 pub fn type_input(input: &[u8]) {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let context = TextContext::default();
-    let text = types::binary::validate_utf8(input).ok();
+    let text = cairn_sql_types::binary::validate_utf8(input).ok();
     for info in TYPES {
         let ty = Type::new(info.kind);
-        let from_text = text.and_then(|text| types::parse_text(text, ty, &context).ok());
-        for value in from_text.into_iter().chain(types::read_binary(input, ty, &context).ok()) {
+        let from_text = text.and_then(|text| cairn_sql_types::parse_text(text, ty, &context).ok());
+        for value in from_text.into_iter().chain(cairn_sql_types::read_binary(input, ty, &context).ok()) {
             if value.is_null() {
                 continue;
             }
-            types::write_text(&value, ty, &context, &mut Vec::new());
-            types::write_binary(&value, ty, &context, &mut Vec::new());
+            cairn_sql_types::write_text(&value, ty, &context, &mut Vec::new());
+            cairn_sql_types::write_binary(&value, ty, &context, &mut Vec::new());
             if info.kind.is_ordered() {
-                assert!(types::is_equal(&value, &value, info.kind), "{value:?} differs from itself");
-                types::hash(&value, info.kind);
+                assert!(
+                    cairn_sql_types::is_equal(&value, &value, info.kind),
+                    "{value:?} differs from itself"
+                );
+                cairn_sql_types::hash(&value, info.kind);
             }
         }
     }

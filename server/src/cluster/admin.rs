@@ -4,14 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use service::admin_client::AdminClient;
+use service::admin_server;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
 
+use super::allocator::{placement, reconciler};
 use super::message::{
     DecommissionAnswer, DecommissionRequest, DrainAnswer, DrainRequest, InitAnswer, InitRequest, JoinAnswer,
     JoinRequest, NodeStatus, Peer, StatusAnswer, StatusRequest,
 };
-use super::{NodeStage, NodeState, format_cluster_id, placement, reconciler, registry, status};
+use super::{NodeStage, NodeState, format_cluster_id, registry, status};
 use crate::connection::registry::ShutdownPhase;
 use crate::transport::{NodeConnector, dial};
 
@@ -20,9 +23,6 @@ use crate::transport::{NodeConnector, dial};
 mod service {
     include!(concat!(env!("OUT_DIR"), "/cairn.v1.Admin.rs"));
 }
-
-use service::admin_client::AdminClient;
-use service::admin_server;
 
 pub type AdminServer = admin_server::AdminServer<AdminService>;
 

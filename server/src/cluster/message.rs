@@ -165,7 +165,7 @@ pub struct NodeStatus {
     pub weights: Vec<ShardWeight>,
 }
 
-/// The long-term load and size of a shard; see [`super::weights`].
+/// The long-term load and size of a shard; see [`super::allocator::weights`].
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct ShardWeight {
     #[prost(uint64, tag = "1")]

@@ -18,16 +18,10 @@
 pub mod admin;
 pub mod allocator;
 pub mod join;
-pub mod lease_rebalancer;
 pub mod message;
 pub mod node_file;
-pub mod placement;
-pub mod reconciler;
 pub mod registry;
-#[cfg(test)]
-mod scenarios;
 pub mod status;
-pub mod weights;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -9,9 +9,9 @@
 use std::sync::Arc;
 
 use cairn_kv::env::NodeId;
-use cairn_sql::catalog::store::{scan_all, system_key};
-use cairn_sql::storage::ids;
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_catalog::rowenc::ids;
+use cairn_sql_catalog::store::{scan_all, system_key};
 use cairn_txn::{Db, Txn, TxnOptions};
 use prost::Message as _;
 

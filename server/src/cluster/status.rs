@@ -9,8 +9,8 @@ use cairn_raft::{RangeId, ReplicaProgress};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
+use super::allocator::reconciler::leased_shards;
 use super::message::{NodeStatus, Peer, ReplicaStatus};
-use super::reconciler::leased_shards;
 use super::{NodeStage, NodeState, admin, registry};
 use crate::connection::registry::ShutdownPhase;
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_sql::copy::Format;
 use cairn_sql::session::{
     ClientInfo, Credentials, NoticeObserver, Outcome, ResultSink, Session, TransactionStatus,
 };
 use cairn_sql::{Result, SqlError};
+use cairn_sql_exec::copy::Format;
 use cairn_txn::CancelToken;
 
 pub trait SessionFactory: Send + Sync + 'static {

@@ -6,9 +6,9 @@
 //! from the frame. Only startup and cancel requests go through pgwire (see `startup`).
 
 use bytes::Bytes;
-use cairn_sql::copy::Format;
-use cairn_sql::types::encoding::{ConversionDirection, Encoding};
 use cairn_sql::{SqlError, SqlState};
+use cairn_sql_exec::copy::Format;
+use cairn_sql_types::encoding::{ConversionDirection, Encoding};
 use smallvec::SmallVec;
 
 /// Maximum size of a message that carries a statement, parameters or COPY data. A value can have 64

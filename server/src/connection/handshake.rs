@@ -5,14 +5,14 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use cairn_sql::expr::ConnectionInfo;
-use cairn_sql::types::network::Inet;
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_expr::ConnectionInfo;
+use cairn_sql_types::network::Inet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::authentication::{ConnectionSecurity, authenticate};
+use super::auth::{ConnectionSecurity, authenticate};
 use super::backend::SessionFactory;
 use super::listener::CLOSE_TIMEOUT;
 use super::output;

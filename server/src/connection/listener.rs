@@ -25,9 +25,9 @@ use super::reader::{MessageBudget, Reader};
 use super::registry::{ConnectionHandle, Registration, SessionRegistry, ShutdownPhase};
 use super::startup::{self, StartupParams};
 use super::thread::ConnectionThreads;
+use super::unauthenticated::{SocketPool, SocketSlot};
 use super::{CloseReason, Connection};
 use crate::tls::DetachedStream;
-use crate::unauthenticated::{SocketPool, SocketSlot};
 
 /// Time limit for the whole handshake, like PostgreSQL's `authentication_timeout`.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -14,7 +14,7 @@
 //! We use our own message loop because pgwire's does not read while its handler runs, and flushes
 //! after every message. pgwire only encodes and decodes the startup messages.
 
-mod authentication;
+pub(crate) mod auth;
 pub mod backend;
 mod frontend;
 pub mod handshake;
@@ -25,9 +25,9 @@ mod output;
 mod reader;
 pub mod readiness;
 pub mod registry;
-mod scram;
 mod startup;
 pub mod thread;
+pub(crate) mod unauthenticated;
 mod watch;
 
 use std::future::{Future, poll_fn};
@@ -119,7 +119,7 @@ where
         let notified = Arc::clone(&handle);
         session.on_notification(Arc::new(move || notified.notify()));
         let pace = output.statement_timer();
-        cairn_sql::interrupt::set_source(watch::interrupt_source(
+        cairn_sql_types::interrupt::set_source(watch::interrupt_source(
             handle.clone(),
             cancel.clone(),
             pace.clone(),

@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use cairn_sql::SqlError;
 use cairn_sql::session::{NoticeObserver, Severity};
-use cairn_sql::types::encoding::Encoding;
+use cairn_sql_types::encoding::Encoding;
 use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use bytes::BufMut;
 use cairn_kv::env::BoxFuture;
-use cairn_sql::copy::Format;
-use cairn_sql::plan::OutputColumn;
 use cairn_sql::session::{ResultSink, Severity, TransactionStatus};
-use cairn_sql::types::encoding::{ConversionDirection, Encoding};
-use cairn_sql::types::{Datum, TextContext, Type, TypeKind, write_binary, write_text};
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_exec::copy::Format;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::encoding::{ConversionDirection, Encoding};
+use cairn_sql_types::{Datum, TextContext, Type, TypeKind, write_binary, write_text};
 use tokio::io::AsyncWrite;
 
 use super::notice_relay::NoticeRelay;
@@ -382,7 +382,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     fn row(&mut self, row: &[Datum], columns: &[OutputColumn], formats: &[Format]) {
         self.relay.result_buffered();
         let start = self.begin_message(b'D');
-        match cairn_sql::interrupt::catch(|| self.put_values(row, columns, formats)) {
+        match cairn_sql_types::interrupt::catch(|| self.put_values(row, columns, formats)) {
             Ok(()) => self.end_message(start),
             Err(error) => {
                 self.buffer.truncate(start - 1);

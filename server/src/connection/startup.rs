@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, BytesMut};
 use cairn_sql::session::{ClientInfo, ResultSink as _, Severity};
-use cairn_sql::types::encoding::Encoding;
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_types::encoding::Encoding;
 use pgwire::messages::cancel::CancelRequest;
 use pgwire::messages::startup::{
     Authentication, BackendKeyData, NegotiateProtocolVersion, ParameterStatus, SecretKey, Startup,

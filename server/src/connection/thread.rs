@@ -15,7 +15,7 @@ use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 
-use cairn_sql::interrupt;
+use cairn_sql_types::interrupt;
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use tokio::runtime::Builder;

@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_sql::{SqlError, interrupt, memory};
+use cairn_sql::SqlError;
+use cairn_sql_types::{interrupt, memory};
 use cairn_txn::{CancelToken, TxnError};
 use parking_lot::Mutex;
 use tokio::io::AsyncRead;

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use cairn_sql::expr::TlsInfo;
+use cairn_sql_expr::TlsInfo;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, CommonState, Connection, ProtocolVersion, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

@@ -46,14 +46,15 @@ use tonic::Status;
 use tonic::transport::{Endpoint, Server, Uri};
 
 use crate::cluster::admin::AdminServer;
+use crate::connection::unauthenticated::{SocketPool, SocketSlot};
 use crate::error::describe_io_error;
 use crate::tls::{NodeProtocol, Stream};
-use crate::unauthenticated::{SocketPool, SocketSlot};
 use incoming::IncomingChannel;
 use link::FrameWriter;
-pub use link::NodeConnector;
 use outgoing::OutgoingChannel;
 use wire::Hello;
+
+pub use link::NodeConnector;
 pub use wire::take_frame;
 
 const MAX_FRAME_BYTES: usize = 16 << 20;

@@ -20,7 +20,7 @@ use cairn::run;
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions, WriteBatch};
 use cairn_kv::local_keys;
 use cairn_kv::version::HEADER_LEN;
-use cairn_server::store_directory::StoreDirectory;
+use cairn_server::node::store_directory::StoreDirectory;
 use process::free_port;
 
 /// Returns the path of the `cairn` binary.

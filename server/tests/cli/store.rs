@@ -9,9 +9,9 @@ use cairn_kv::engine::{RocksEngine, RocksOptions};
 use cairn_kv::env::{Env, NoPeers};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Store, StoreConfig};
-use cairn_server::disk::DirectoryDisk;
+use cairn_server::env::disk::DirectoryDisk;
 use cairn_server::env::{SystemClock, SystemRng, TokioRuntime};
-use cairn_server::store_directory::StoreDirectory;
+use cairn_server::node::store_directory::StoreDirectory;
 
 /// Opens or creates a store and writes two versions of each key. Closes the store if `clean` is
 /// true, and otherwise leaves it as after a crash.

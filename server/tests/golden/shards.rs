@@ -13,9 +13,9 @@ use bytes::Bytes;
 use cairn_raft::Store;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_RANGE;
-use cairn_server::demo::Demo;
-use cairn_sql::catalog::FIRST_USER_OID;
-use cairn_sql::storage::key::index_prefix;
+use cairn_server::cli::demo::Demo;
+use cairn_sql_catalog::FIRST_USER_OID;
+use cairn_sql_catalog::rowenc::key::index_prefix;
 
 use crate::process::settings::TEST_SETTINGS;
 use crate::script::Script;

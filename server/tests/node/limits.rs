@@ -3,7 +3,7 @@
 use std::fs::{create_dir_all, read_to_string, write};
 use std::time::Duration;
 
-use cairn_server::memory::lowest_cgroup_limit;
+use cairn_server::node::memory::lowest_cgroup_limit;
 use futures_util::future::join_all;
 use tokio_postgres::Client;
 

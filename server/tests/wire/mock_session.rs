@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_server::connection::backend::{Backend, SessionFactory};
-use cairn_sql::copy::Format;
-use cairn_sql::plan::OutputColumn;
-use cairn_sql::role::Verifier;
 use cairn_sql::session::{ClientInfo, Credentials, Outcome, ResultSink, Severity, TransactionStatus};
-use cairn_sql::types::{Datum, Type, TypeKind};
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_catalog::role::Verifier;
+use cairn_sql_exec::copy::Format;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::{Datum, Type, TypeKind};
 use cairn_txn::CancelToken;
 
 /// Counters shared by all mock sessions of a test.

@@ -1,11 +1,605 @@
 //! Schema changes.
+//!
+//! Transactional DDL.
+//!
+//! A schema change locks its objects exclusively, whereas other statements lock them in shared
+//! mode. It then reads the newest descriptor, refreshes the transaction past that descriptor's
+//! commit timestamp (invariant `catalog-freshness`), and writes new descriptors like ordinary rows.
+//! The transaction sees its own changes through [`SchemaChanges`], and its commit publishes them to
+//! the node's catalog cache. [`has_garbage`] later removes the data of dropped indexes.
+//!
+//! Some changes, such as CREATE TRIGGER, do not affect how rows are read, so readers need neither
+//! wait nor refresh. These take the same weaker lock as in PostgreSQL ([`Ddl::strength`]).
 
-pub mod ddl;
+mod call;
+mod cast;
+mod database;
+mod dependents;
+mod event_trigger;
+mod extension;
+pub mod garbage;
+pub mod index;
+mod large_object;
+mod nesting;
+mod operator;
+mod routine;
+mod rule;
+mod schema;
+mod security;
+mod sequence;
+mod table;
+mod template;
+mod trigger;
+mod unsupported;
+mod user_type;
+mod view;
 
-use cairn_sql_catalog::{catalog, notify, role, settings, storage};
-use cairn_sql_exec::exec;
-use cairn_sql_expr::{expr, func};
-use cairn_sql_parser::ast;
-use cairn_sql_planner::{bind, check, plan};
-use cairn_sql_system::system;
-use cairn_sql_types::{Result, SqlError, SqlState, batch, interrupt, types};
+pub use security::default_privileges::PendingDefaultPrivileges;
+pub use security::own_role::PendingRole;
+pub use table::column::column_position;
+pub use table::temporary::TempRelations;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::encoding::{self, Direction};
+use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::descriptor::namespace::is_built_in;
+use cairn_sql_catalog::descriptor::sequence::SuspensionGuard;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::role::{Role, SessionRoles};
+use cairn_sql_catalog::rowenc::{NAME_LOCK, object_lock};
+use cairn_sql_catalog::shared_map::SharedMap;
+use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, oids, store, system};
+use cairn_sql_exec::ExecEnv;
+use cairn_sql_exec::dml::foreign_key::DeferredEvent;
+use cairn_sql_exec::node::IndexBuildGuard;
+use cairn_sql_expr::EvalContext;
+use cairn_sql_parser::ast::ObjectName;
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+use cairn_txn::{LockStrength, Txn};
+use parking_lot::Mutex;
+
+pub use call::DdlRoutineInvoker;
+pub use database::SessionRegistry;
+
+/// A transaction's uncommitted changes to the catalog.
+#[derive(Clone, Debug, Default)]
+pub struct SchemaChanges {
+    /// The changed descriptors. `None` means dropped.
+    pub descriptors: DescriptorChanges,
+    /// The changed objects for which the way of reading rows has changed.
+    pub layout_changed: BTreeSet<Oid>,
+    /// The changed roles. `None` means dropped.
+    pub roles: BTreeMap<Oid, Option<Arc<Role>>>,
+    /// Changes by roles to themselves that the commit has yet to write. Disjoint from `roles`.
+    pub pending_roles: BTreeMap<Oid, PendingRole>,
+    /// Changes to default privileges that the commit has yet to write.
+    pub default_privileges: PendingDefaultPrivileges,
+    /// Incremented by every change and every rollback. It is part of the version of the
+    /// transaction's private catalog.
+    pub count: u64,
+    /// Marks for the indexes that this transaction builds. They are held until it ends.
+    pub building: Vec<Arc<IndexBuildGuard>>,
+    /// Indexes built from rows that differ from those in this transaction's snapshot.
+    pub indexes_after_snapshot: Vec<Oid>,
+    /// Guards for the sequence states that this transaction replaces.
+    pub suspended_sequences: Vec<Arc<SuspensionGuard>>,
+    /// Indexes that must be backfilled after the commit.
+    pub pending_backfills: Vec<PendingBackfill>,
+    /// A partition whose concurrent detach must be completed after the commit.
+    pub detaching: Option<Oid>,
+    /// Whether the commit leaves work for the garbage collector.
+    pub has_garbage: bool,
+    /// The session's temporary relations, without this transaction's changes.
+    pub temporary: Arc<TempRelations>,
+    overlay_cache: OverlayCache,
+}
+
+/// An index that exists in the catalog but has no entries yet for older rows (see
+/// [`concurrent_index`]).
+#[derive(Clone, Debug)]
+pub struct PendingBackfill {
+    /// The table's descriptor, including the index.
+    pub table: Arc<TableDesc>,
+    pub index: Oid,
+    /// The index that this one replaces once it is complete.
+    pub replaces: Option<Oid>,
+}
+
+/// New descriptors by OID. `None` means dropped.
+pub type DescriptorChanges = SharedMap<Oid, Option<Arc<TableDesc>>>;
+
+/// Caches the last result of [`SchemaChanges::apply`] with its inputs. Each statement needs the
+/// transaction's catalog several times and changes little of it.
+#[derive(Clone, Debug, Default)]
+struct OverlayCache(Arc<Mutex<Option<CachedOverlay>>>);
+
+#[derive(Debug)]
+struct CachedOverlay {
+    base: Arc<Catalog>,
+    descriptors: DescriptorChanges,
+    /// True if roles or default privileges were changed, which `descriptors` does not reflect.
+    has_roles: bool,
+    temporary: Arc<TempRelations>,
+    result: Arc<Catalog>,
+}
+
+impl SchemaChanges {
+    /// Discards all changes for a retry of the transaction. Keeps the marks of the index builds
+    /// that it has started.
+    pub fn reset_for_retry(&mut self) {
+        *self = SchemaChanges {
+            building: std::mem::take(&mut self.building),
+            temporary: self.temporary.clone(),
+            count: self.count + 1,
+            ..SchemaChanges::default()
+        };
+    }
+
+    /// Rolls back to an earlier copy of the changes. Index builds started since then stay marked
+    /// until the transaction ends. `count` still advances, so that no catalog version is reused.
+    pub fn roll_back_to(&mut self, to: SchemaChanges) {
+        if self.count == to.count {
+            return;
+        }
+        *self = SchemaChanges {
+            building: std::mem::take(&mut self.building),
+            has_garbage: self.has_garbage,
+            count: self.count + 1,
+            ..to
+        };
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.descriptors.is_empty() && self.roles.is_empty() && !self.has_pending_writes()
+    }
+
+    /// Returns whether the commit has to write default privileges or roles.
+    pub fn has_pending_writes(&self) -> bool {
+        !self.default_privileges.is_empty() || !self.pending_roles.is_empty()
+    }
+
+    /// Applies the changes to `catalog`. `ts` is the commit timestamp, or `None` if they are
+    /// uncommitted.
+    pub fn apply_to(&self, catalog: &mut Catalog, ts: Option<Timestamp>) {
+        for (id, table) in self.descriptors.iter() {
+            match (table, ts) {
+                (Some(table), None) => catalog.put(table.clone()),
+                (Some(table), Some(_)) if table.is_temporary() => {}
+                (Some(table), Some(ts)) => {
+                    let before = catalog.get(*id).filter(|_| !self.layout_changed.contains(id));
+                    let layout_changed_at = before.map_or(ts, |before| before.layout_changed_at);
+                    catalog.put(Arc::new(TableDesc {
+                        changed_at: ts,
+                        layout_changed_at,
+                        indexes_after_snapshot: Vec::new(),
+                        ..(**table).clone()
+                    }));
+                }
+                (None, _) => catalog.remove(*id),
+            }
+        }
+        self.default_privileges.overlay(catalog);
+        self.pending_roles.values().for_each(|pending| pending.overlay(catalog));
+        for (id, role) in &self.roles {
+            match role {
+                Some(role) => catalog.roles.put(role.clone()),
+                None => catalog.roles.remove(*id),
+            }
+            catalog.roles.changed_at = ts.unwrap_or(catalog.roles.changed_at);
+        }
+    }
+
+    /// Returns the transaction's private catalog: `base` with the changes applied.
+    pub fn apply(&self, base: &Arc<Catalog>) -> Arc<Catalog> {
+        if self.has_no_overlay() {
+            return base.clone();
+        }
+        let version = self.version(base.version);
+        let mut last = self.overlay_cache.0.lock();
+        let cached = last.as_ref().filter(|last| Arc::ptr_eq(&last.base, base));
+        if let Some(cached) = cached.filter(|cached| cached.result.version == version) {
+            return cached.result.clone();
+        }
+        let has_roles = !self.roles.is_empty() || self.has_pending_writes();
+        let can_update = |cached: &&CachedOverlay| {
+            !has_roles && !cached.has_roles && Arc::ptr_eq(&cached.temporary, &self.temporary)
+        };
+        let mut catalog = match cached.filter(can_update).and_then(|cached| self.update_cached(base, cached))
+        {
+            Some(catalog) => catalog,
+            None => {
+                let mut catalog = (**base).clone();
+                self.overlay(&mut catalog);
+                self.apply_to(&mut catalog, None);
+                catalog
+            }
+        };
+        catalog.version = version;
+        let result = Arc::new(catalog);
+        let (descriptors, temporary) = (self.descriptors.clone(), self.temporary.clone());
+        *last = Some(CachedOverlay {
+            base: base.clone(),
+            descriptors,
+            has_roles,
+            temporary,
+            result: result.clone(),
+        });
+        result
+    }
+
+    /// Updates the cached result with the descriptors that have changed since. Returns `None` if it
+    /// must be rebuilt because a change to a temporary relation was rolled back.
+    fn update_cached(&self, base: &Catalog, cached: &CachedOverlay) -> Option<Catalog> {
+        let mut catalog = (*cached.result).clone();
+        for id in self.descriptors.changed_since(&cached.descriptors) {
+            let descriptor = match self.descriptors.get(&id) {
+                Some(descriptor) => descriptor.as_ref(),
+                // The change was rolled back.
+                None if self.temporary.relations.contains_key(&id) => return None,
+                None => base.get(id),
+            };
+            catalog.update(id, descriptor);
+        }
+        Some(catalog)
+    }
+
+    /// Returns the version of the catalog that results from applying the changes to version `base`.
+    pub fn version(&self, base: u64) -> u64 {
+        match self.has_no_overlay() {
+            true => base,
+            // The top bit distinguishes it from all published versions.
+            false => base.wrapping_mul(1 << 16).wrapping_add(self.count) | (1 << 63),
+        }
+    }
+}
+
+fn name_lock(schema: Oid, name: &str) -> Bytes {
+    let mut key = vec![NAME_LOCK];
+    key.extend_from_slice(&schema.to_be_bytes());
+    encoding::put_bytes(&mut key, name.as_bytes(), Direction::Asc);
+    key.into()
+}
+
+/// The context in which a DDL statement executes.
+pub struct Ddl<'a> {
+    pub node: &'a Arc<ExecEnv>,
+    /// The sessions of the cluster.
+    pub sessions: &'a dyn SessionRegistry,
+    pub txn: &'a mut Txn,
+    /// The transaction's catalog changes so far.
+    pub changes: &'a mut SchemaChanges,
+    /// The current database.
+    pub database: Oid,
+    /// The roles whose privileges are checked.
+    pub acting: SessionRoles,
+    /// The schemas in which unqualified names are resolved.
+    pub search_path: Arc<[String]>,
+    /// The transaction's isolation level.
+    pub isolation: cairn_txn::Isolation,
+    /// The context for evaluating constraint expressions.
+    pub eval: &'a EvalContext,
+    /// Bytes of memory for building indexes (`maintenance_work_mem`).
+    pub memory: usize,
+    /// The command's name as used in error messages.
+    pub command: &'static str,
+    /// The lock strength for objects that the statement changes. All strengths used here conflict
+    /// with each other.
+    pub strength: LockStrength,
+    /// Notices to send to the client.
+    pub notices: Vec<SqlError>,
+    /// The session that runs user-defined functions. The mutex is never contended: it only makes
+    /// this struct `Sync`.
+    pub session: Option<Mutex<&'a mut dyn DdlRoutineInvoker>>,
+}
+
+impl Ddl<'_> {
+    /// Returns the catalog with this transaction's changes applied.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.changes.apply(&self.node.catalog_of(self.database))
+    }
+
+    /// Writes a new or changed descriptor, and new versions of its old and new ancestors.
+    async fn put(&mut self, table: TableDesc) -> Result<Arc<TableDesc>> {
+        let catalog = self.catalog();
+        let mut ancestors = catalog.ancestors(&table);
+        table::temporary::check_temp_inheritance(&catalog, &table, &ancestors)?;
+        ancestors.extend(catalog.get(table.id).into_iter().flat_map(|old| catalog.ancestors(old)));
+        ancestors.sort_unstable();
+        ancestors.dedup();
+        let table = self.store(table).await?;
+        // Plans for an ancestor also depend on this table, so they must be invalidated.
+        for parent in ancestors {
+            if let Some(parent) = self.catalog().get(parent).cloned() {
+                self.store((*parent).clone()).await?;
+            }
+        }
+        Ok(table)
+    }
+
+    /// Validates and writes one descriptor, and records it in the transaction's changes.
+    async fn store(&mut self, mut table: TableDesc) -> Result<Arc<TableDesc>> {
+        if table.owner == 0 {
+            // Owner 0 would be decoded as the superuser. The lookup fails if the current role has
+            // been dropped.
+            table.owner = self.role(self.acting.current.id)?.id;
+        }
+        if table.grants.is_empty() && table.kind != RelationKind::Database {
+            let catalog = self.catalog();
+            if catalog.get(table.id).is_none()
+                && let Some(acl) = catalog.initial_acl(&table)
+            {
+                table.grants.insert(Part::Whole, acl);
+            }
+        }
+        if table.is_partitioned() {
+            table.partition_fk_names = self.assign_partition_fk_names(&table);
+        }
+        self.check_names_in_rules(&table)?;
+        self.check_named_members(&table)?;
+        self.check_type_usage(&table)?;
+        self.lock_new_references(&table).await?;
+        Box::pin(self.check_nesting(&table)).await?;
+        let last = self.catalog().get(table.id).map_or(0, |last| last.version);
+        table.version = table.version.max(last) + 1;
+        match table.is_temporary() {
+            true => self.list_temporary(&table).await?,
+            false => store::write(self.txn, &table).await?,
+        }
+        table.indexes_after_snapshot.clone_from(&self.changes.indexes_after_snapshot);
+        let table = Arc::new(table);
+        self.changes.descriptors.insert(table.id, Some(table.clone()));
+        if self.strength == LockStrength::SchemaChange {
+            self.changes.layout_changed.insert(table.id);
+        }
+        self.changes.count += 1;
+        Ok(table)
+    }
+
+    async fn remove(&mut self, object: &TableDesc) -> Result<()> {
+        self.changes.count += 1;
+        if !object.is_temporary() {
+            store::remove(self.txn, object).await?;
+        } else if !self.changes.temporary.relations.contains_key(&object.id) {
+            // The object was created in this transaction.
+            self.changes.descriptors.remove(&object.id);
+            return Ok(());
+        }
+        self.changes.descriptors.insert(object.id, None);
+        Ok(())
+    }
+
+    async fn drop_index_data(&mut self, index: Oid) -> Result<()> {
+        self.changes.has_garbage = true;
+        garbage::list(self.txn, index, garbage::GarbageReason::Dropped).await
+    }
+
+    /// Locks an object and all its ancestors against other changes, and returns its newest
+    /// descriptor. Returns `None` if it was dropped during the wait.
+    async fn lock(&mut self, id: Oid) -> Result<Option<Arc<TableDesc>>> {
+        let mut locked: Vec<Oid> = Vec::new();
+        loop {
+            let catalog = self.catalog();
+            let ancestors = catalog.get(id).map_or_else(Vec::new, |table| catalog.ancestors(table));
+            let new: Vec<Oid> = ancestors.into_iter().chain([id]).filter(|id| !locked.contains(id)).collect();
+            if new.is_empty() {
+                break;
+            }
+            for id in &new {
+                self.txn.lock(&object_lock(*id), self.strength).await?;
+            }
+            self.node.refresh_catalog_for(self.txn).await?;
+            locked.extend(new);
+        }
+        let catalog = self.catalog();
+        let Some(table) = catalog.get(id).cloned() else { return Ok(None) };
+        let changed_at = locked.iter().filter_map(|id| catalog.get(*id)).map(|table| table.changed_at).max();
+        if let Some(changed_at) = changed_at
+            && changed_at > self.txn.read_ts().await?
+        {
+            self.txn.refresh_to(changed_at).await?;
+        }
+        Ok(Some(table))
+    }
+
+    /// Locks a name against concurrent creation, and returns whether it is free.
+    async fn lock_name(&mut self, schema: Oid, name: &str) -> Result<bool> {
+        if schema == oids::TEMPORARY {
+            return Ok(!self.catalog().name_taken(schema, name));
+        }
+        self.txn.lock(&name_lock(schema, name), LockStrength::Exclusive).await?;
+        self.node.refresh_catalog_for(self.txn).await?;
+        Ok(!self.catalog().name_taken(schema, name))
+    }
+
+    /// Locks a new name for a table or view. Fails if a relation has that name, or if a type does,
+    /// since the row type gets the same name.
+    async fn claim_new_name(&mut self, relation: &TableDesc, name: &str) -> Result<()> {
+        self.check_privilege(relation.schema, Privileges::CREATE)?;
+        if !self.lock_name(relation.schema, name).await? {
+            return Err(duplicate_relation(name));
+        }
+        match self.catalog().find_type(relation.schema, name) {
+            Some(_) => Err(user_type::type_exists(name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the schema in which to create an object with this name, and checks the CREATE
+    /// privilege on it.
+    fn creation_schema(&self, name: &ObjectName) -> Result<Oid> {
+        let schema = match &name.schema {
+            Some(schema) => self.resolve_target_schema(schema).map_err(|error| error.at(name.position))?,
+            None => {
+                let catalog = self.catalog();
+                let mut path = self
+                    .search_path
+                    .iter()
+                    .filter(|schema| !matches!(schema.as_str(), "pg_catalog" | "pg_temp"));
+                // Skip schemas on which the role lacks USAGE.
+                let usable = |schema: &String| {
+                    catalog
+                        .schema_named(schema)
+                        .filter(|found| self.check_privilege(*found, Privileges::USAGE).is_ok())
+                };
+                path.find_map(usable).ok_or_else(|| {
+                    SqlError::new(SqlState::INVALID_SCHEMA_NAME, "no schema has been selected to create in")
+                        .at(name.position)
+                })?
+            }
+        };
+        if is_built_in(schema) {
+            return Err(SqlError::new(
+                SqlState::INSUFFICIENT_PRIVILEGE,
+                format!("permission denied to create \"{name}\""),
+            )
+            .detail("System catalog modifications are currently disallowed."));
+        }
+        self.check_privilege(schema, Privileges::CREATE).map_err(|error| error.at(name.position))?;
+        Ok(schema)
+    }
+
+    /// Checks the USAGE privilege on an explicitly named schema. It is required even if the role
+    /// owns the object.
+    fn check_schema_usage(&self, schema_name: Option<&str>) -> Result<()> {
+        let schema = schema_name.and_then(|schema_name| self.catalog().schema_named(schema_name));
+        schema.map_or(Ok(()), |schema| self.check_privilege(schema, Privileges::USAGE))
+    }
+
+    /// Finds a relation by name.
+    fn find(&self, name: &ObjectName) -> Option<Arc<TableDesc>> {
+        let catalog = self.catalog();
+        self.in_path(name, |schema| catalog.find(schema, &name.name).cloned())
+    }
+
+    /// Finds an index by name.
+    fn find_index(&self, name: &ObjectName) -> Option<(Arc<TableDesc>, usize)> {
+        let catalog = self.catalog();
+        self.in_path(name, |schema| {
+            catalog.find_index(schema, &name.name).map(|(table, position)| (table.clone(), position))
+        })
+    }
+
+    fn in_path<T>(&self, name: &ObjectName, find: impl FnMut(Oid) -> Option<T>) -> Option<T> {
+        self.catalog_view().search(name.schema.as_deref(), find)
+    }
+
+    /// Returns the catalog with the search path, for name resolution.
+    fn catalog_view(&self) -> CatalogView {
+        CatalogView { catalog: self.catalog(), search_path: self.search_path.clone() }
+    }
+
+    /// Finds and locks a table. Fails with PostgreSQL's error if there is none.
+    async fn lock_table(&mut self, name: &ObjectName) -> Result<Arc<TableDesc>> {
+        self.lock_relation(name, is_table).await
+    }
+
+    /// Like `lock_table`, for any relation that `is_table` accepts.
+    async fn lock_relation(
+        &mut self,
+        name: &ObjectName,
+        is_table: fn(&TableDesc) -> bool,
+    ) -> Result<Arc<TableDesc>> {
+        loop {
+            let Some(found) = self.find(name) else { return Err(self.undefined_relation(name)) };
+            self.check_privilege(found.schema, Privileges::USAGE)?;
+            if !is_table(&found) {
+                return Err(wrong_object_type("table", &found.name));
+            }
+            // Check privileges before locking, so that an unauthorized role cannot block other
+            // sessions.
+            match self.command {
+                "TRUNCATE TABLE" => self.check_privilege(found.id, Privileges::TRUNCATE)?,
+                "CREATE TRIGGER" => self.check_privilege(found.id, Privileges::TRIGGER)?,
+                _ => self.check_owner(&found)?,
+            }
+            if let Some(table) = self.lock(found.id).await?
+                && table.name == found.name
+            {
+                self.check_no_pending_events(&table)?;
+                return Ok(table);
+            }
+        }
+    }
+
+    /// Fails if the transaction has deferred trigger events or constraint checks pending on the
+    /// table.
+    fn check_no_pending_events(&self, table: &TableDesc) -> Result<()> {
+        let events = self.txn.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
+        if events.into_iter().any(|event| event.table() == table.id) {
+            let verb = if self.command == "TRUNCATE TABLE" { "TRUNCATE" } else { self.command };
+            let message = format!("cannot {verb} \"{}\" because it has pending trigger events", table.name);
+            return Err(SqlError::new(SqlState(*b"55006"), message));
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a relation that does not exist.
+    fn undefined_relation(&self, name: &ObjectName) -> SqlError {
+        if system::lookup(name.schema.as_deref(), &name.name).is_some() {
+            return SqlError::unsupported(format!("{} on system relation \"{name}\"", self.command));
+        }
+        let missing = name.schema.as_ref().filter(|schema| self.catalog().schema_named(schema).is_none());
+        missing.map_or_else(
+            || {
+                let message = format!("relation \"{name}\" does not exist");
+                SqlError::new(SqlState::UNDEFINED_TABLE, message)
+            },
+            |schema| schema::undefined_schema(schema),
+        )
+    }
+
+    /// Locks the relation from which a trigger, rule or policy is to be dropped. Returns `None` if
+    /// it does not exist and IF EXISTS was specified.
+    async fn lock_to_drop_member(
+        &mut self,
+        name: &ObjectName,
+        if_exists: bool,
+        is_table: fn(&TableDesc) -> bool,
+    ) -> Result<Option<Arc<TableDesc>>> {
+        self.check_schema_usage(name.schema.as_deref())?;
+        if if_exists && self.find(name).is_none() {
+            self.notice(SqlState::SUCCESS, format!("relation \"{name}\" does not exist, skipping"));
+            return Ok(None);
+        }
+        self.lock_relation(name, is_table).await.map(Some)
+    }
+
+    /// Handles a trigger, rule or policy that does not exist: emits a notice with IF EXISTS, and
+    /// otherwise returns the error `missing`.
+    fn skip_member(
+        &mut self,
+        member: &str,
+        table: &TableDesc,
+        if_exists: bool,
+        missing: SqlError,
+    ) -> Result<()> {
+        if !if_exists {
+            return Err(missing);
+        }
+        let message = format!("{member} for relation \"{}\" does not exist, skipping", table.name);
+        self.notice(SqlState::SUCCESS, message);
+        Ok(())
+    }
+
+    fn notice(&mut self, state: SqlState, message: String) {
+        self.notices.push(SqlError::new(state, message));
+    }
+}
+
+fn is_table(relation: &TableDesc) -> bool {
+    relation.kind == RelationKind::Table
+}
+
+fn wrong_object_type(kind: &str, name: &str) -> SqlError {
+    let article = if kind.starts_with('i') { "an" } else { "a" };
+    SqlError::new(SqlState::WRONG_OBJECT_TYPE, format!("\"{name}\" is not {article} {kind}"))
+}
+
+fn duplicate_relation(name: &str) -> SqlError {
+    SqlError::new(SqlState::DUPLICATE_TABLE, format!("relation \"{name}\" already exists"))
+}

@@ -2,5 +2,3 @@
 
 pub mod ast;
 pub mod parse;
-
-use cairn_sql_types::{Result, SqlError, SqlState, error, interrupt, types};

@@ -13,16 +13,15 @@ use std::sync::Arc;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::version::{self, HEADER_LEN};
 use cairn_kv::{Error, Result, mvcc};
+use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::rowenc::{ids, key};
+use cairn_sql_catalog::{Catalog, TableDesc, codec};
+use cairn_sql_types::{Domain, EnumLabels, Field, ObjectNames, SqlError, TextContext, TypeKind};
 use hashbrown::HashSet;
 
-use crate::SqlError;
 use crate::bind::Binder;
-use crate::catalog::cache::CatalogView;
-use crate::catalog::{Catalog, TableDesc, codec};
 use crate::plan::PlanSettings;
-use crate::storage::layout::TableLayout;
-use crate::storage::{ids, key};
-use crate::types::{Domain, EnumLabels, Field, ObjectNames, TextContext, TypeKind};
 
 /// The counts from checking one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,7 +114,7 @@ impl ObjectNames for StoredNames {
 }
 
 /// Binds the expressions from which a table's index entries are computed.
-pub fn bind_expressions(table: &TableDesc, catalog: &Arc<Catalog>) -> crate::Result<()> {
+pub fn bind_expressions(table: &TableDesc, catalog: &Arc<Catalog>) -> cairn_sql_types::Result<()> {
     let names: Arc<dyn ObjectNames> = Arc::new(StoredNames(catalog.clone()));
     let text = TextContext { names: Some(names), ..TextContext::default() };
     let settings = PlanSettings { text: Arc::new(text), ..PlanSettings::default() };

@@ -14,12 +14,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_sql_catalog::rowenc::ADVISORY_LOCK;
+use cairn_sql_expr::func::AsyncOp;
+use cairn_sql_types::Datum;
 use cairn_txn::{LockStrength, Txn};
 
 use super::Session;
-use crate::func::AsyncOp;
-use crate::storage::ADVISORY_LOCK;
-use crate::types::Datum;
 use crate::{Result, SqlError, SqlState};
 
 /// Lock table key of an advisory lock. One `int8` and two `int4` arguments form separate key

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::system::inspect::InspectedStore;
+use cairn_sql_exec::copy::Format;
 use cairn_txn::Db;
 
 use super::{Credentials, Outcome, ResultSink, Session, SqlNode};
-use crate::catalog::system::inspect::InspectedStore;
-use crate::copy::Format;
 use crate::{Result, SqlError};
 
 impl SqlNode {

@@ -8,37 +8,37 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::activity::Activity;
+use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::descriptor::namespace::is_built_in;
+use cairn_sql_catalog::descriptor::policy::RlsStatus;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::role::{Roles, SessionRoles};
+use cairn_sql_catalog::rowenc::size;
+use cairn_sql_catalog::settings::Settings;
+use cairn_sql_catalog::system::statement_stats::StatementCounters;
+use cairn_sql_catalog::system::{
+    CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
+};
+use cairn_sql_catalog::{Catalog, CatalogReader, RelationKind, TableDesc, TableStats, oids};
+use cairn_sql_expr::EvalContext;
+use cairn_sql_planner::bind::check_domain;
+use cairn_sql_planner::plan::privileges::RequiredPrivileges;
+use cairn_sql_system::STANDARD_DOMAINS;
+use cairn_sql_types::batch::Batch;
+use cairn_sql_types::context::ObjectNames;
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
+use cairn_sql_types::{Datum, Domain, EnumLabels, Field, Oid, TextContext, TypeKind, domain};
 use cairn_txn::{Db, LockEntry};
 use parking_lot::Mutex;
 
 use super::context::{SessionContext, SessionEffects};
 use super::historical_read::catalog_for_privileges;
 use super::node::SqlNode;
-use super::statement_stats::StatementStatsEntry;
-use super::statements::PreparedStatements;
+use super::node::statement_stats::StatementStatsEntry;
+use super::prepared::statements::PreparedStatements;
 use crate::Result;
-use crate::batch::Batch;
-use crate::bind::check_domain;
-use crate::catalog::activity::Activity;
-use crate::catalog::cache::CatalogView;
-use crate::catalog::dependency::Part;
-use crate::catalog::namespace::is_built_in;
-use crate::catalog::policy::RlsStatus;
-use crate::catalog::privilege::Privileges;
-use crate::catalog::system::figures::StatementCounters;
-use crate::catalog::system::{
-    CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
-};
-use crate::catalog::{Catalog, CatalogReader, RelationKind, TableDesc, TableStats, oids};
-use crate::expr::EvalContext;
-use crate::plan::privileges::RequiredPrivileges;
-use crate::role::{Roles, SessionRoles};
-use crate::settings::Settings;
-use crate::storage::size;
-use crate::system::STANDARD_DOMAINS;
-use crate::types::context::ObjectNames;
-use crate::types::datetime::EPOCH_UNIX_MICROS;
-use crate::types::{Datum, Domain, EnumLabels, Field, Oid, TextContext, TypeKind, domain};
 
 /// Adapts a [`SessionContext`] for system views. It is a separate type because both traits have a
 /// `search_path` method.
@@ -208,10 +208,10 @@ impl CatalogSource for SessionCatalogSource {
     fn privileges(&self, role: Oid, object: Oid, part: Part) -> Option<(Privileges, Privileges)> {
         let catalog = self.privileges_catalog();
         // Every role may use built-in objects.
-        if crate::catalog::system::all_views().any(|view| view.oid == object) {
+        if cairn_sql_catalog::system::all_views().any(|view| view.oid == object) {
             return Some((Privileges::SELECT, Privileges::NONE));
         }
-        if crate::func::FUNCTION_SIGNATURES.get(object).is_some() {
+        if cairn_sql_expr::func::FUNCTION_SIGNATURES.get(object).is_some() {
             return Some((Privileges::EXECUTE.union(Privileges::USAGE), Privileges::NONE));
         }
         if is_built_in(object) || TypeKind::from_oid(object).is_some() {
@@ -280,7 +280,7 @@ impl CatalogSource for SessionCatalogSource {
                 application: s.application,
                 connection: s.connection,
                 state: s.state,
-                query: s.query[..s.query.floor_char_boundary(super::cluster_sessions::MAX_QUERY_BYTES)]
+                query: s.query[..s.query.floor_char_boundary(super::node::cluster_sessions::MAX_QUERY_BYTES)]
                     .to_owned(),
                 backend_start: s.started as i64 - EPOCH_UNIX_MICROS,
                 xact_start: time(s.xact_start),
@@ -397,7 +397,7 @@ impl SessionCatalogSource {
         let found = self.0.catalog.get(oid).map(|found| &**found);
         found
             .filter(|found| found.has_rows() || found.is_view())
-            .or_else(|| crate::catalog::system::descriptor(oid))
+            .or_else(|| cairn_sql_catalog::system::descriptor(oid))
     }
 
     /// Looks up a user-defined type or a domain of `information_schema`.
@@ -413,8 +413,8 @@ impl SessionCatalogSource {
         let of_type =
             |schema| catalog.find_type(schema, name).map(|found| &**found).or_else(|| standard(schema));
         let of_system = || {
-            let view = crate::catalog::system::lookup(schema, name)?;
-            crate::catalog::system::descriptor(view.oid)
+            let view = cairn_sql_catalog::system::lookup(schema, name)?;
+            cairn_sql_catalog::system::descriptor(view.oid)
         };
         self.names().search(schema, |schema| of_type(schema).or_else(|| of_rows(schema))).or_else(of_system)
     }
@@ -445,7 +445,7 @@ impl ObjectNames for SessionCatalogSource {
     }
 
     fn relation_name(&self, oid: u32) -> Option<String> {
-        if let Some(view) = crate::catalog::system::all_views().find(|v| v.oid == oid) {
+        if let Some(view) = cairn_sql_catalog::system::all_views().find(|v| v.oid == oid) {
             return Some(match view.schema {
                 "pg_catalog" => view.name.to_owned(),
                 schema => format!("{schema}.{}", view.name),
@@ -464,7 +464,7 @@ impl ObjectNames for SessionCatalogSource {
 
     fn relation_oid(&self, schema: Option<&str>, name: &str) -> Option<u32> {
         let catalog = &self.0.catalog;
-        let view = |schema: &str| crate::catalog::system::lookup(Some(schema), name).map(|view| view.oid);
+        let view = |schema: &str| cairn_sql_catalog::system::lookup(Some(schema), name).map(|view| view.oid);
         let in_schema = |id: Oid| {
             let composite = || catalog.find_type(id, name).filter(|t| t.fields().is_some());
             let table = catalog.find(id, name).or_else(composite).map(|t| t.id);
@@ -527,7 +527,7 @@ impl ObjectNames for SessionCatalogSource {
         let found =
             self.defined_type(oid).filter(|ty| ty.id == oid).or_else(|| self.row_type_relation(oid))?;
         let is_visible = || self.find_type(None, &found.name).is_some_and(|first| first.id == oid);
-        if crate::catalog::namespace::is_built_in(found.schema) && is_visible() {
+        if cairn_sql_catalog::descriptor::namespace::is_built_in(found.schema) && is_visible() {
             return Some(found.name.clone());
         }
         Some(self.names().display_name(found))

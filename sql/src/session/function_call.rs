@@ -2,15 +2,14 @@
 //! write large objects. The call is executed as a prepared `SELECT f($1, …)`.
 
 use bytes::Bytes;
+use cairn_sql_exec::copy::Format;
+use cairn_sql_expr::func::all_functions;
+use cairn_sql_types::encoding::ConversionDirection;
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{interrupt, write_binary, write_text};
 
 use super::routine::CollectingSink;
 use super::{ResultSink, Session};
-use crate::copy::Format;
-use crate::func::all_functions;
-use crate::interrupt;
-use crate::types::encoding::ConversionDirection;
-use crate::types::keyword::quote_identifier;
-use crate::types::{write_binary, write_text};
 use crate::{Result, SqlError, SqlState};
 
 /// Name of the internal statement and portal. The leading space keeps it distinct from client

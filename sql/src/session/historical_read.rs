@@ -11,21 +11,21 @@
 use std::sync::Arc;
 
 use cairn_kv::Timestamp;
+use cairn_sql_catalog::Catalog;
+use cairn_sql_catalog::cache::{CatalogView, historical_version};
+use cairn_sql_exec::snapshot::{parse_snapshot_name, snapshot_lock};
+use cairn_sql_expr::program::evaluate_constant;
+use cairn_sql_parser::ast::{CopySource, Expr, Statement};
+use cairn_sql_planner::plan;
+use cairn_sql_planner::plan::privileges::RequiredPrivileges;
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
+use cairn_sql_types::{Datum, Oid, Type, TypeKind, parse_text};
 use cairn_txn::Isolation;
 
-use super::plan_cache::Compiled;
-use super::portal::Prepared;
-use super::role::resolve_roles;
+use super::commands::role::resolve_roles;
+use super::prepared::plan_cache::Compiled;
+use super::prepared::portal::Prepared;
 use super::{Session, SqlNode};
-use crate::ast::{CopySource, Expr, Statement};
-use crate::catalog::Catalog;
-use crate::catalog::cache::{CatalogView, historical_version};
-use crate::exec::snapshot::{parse_snapshot_name, snapshot_lock};
-use crate::expr::program::evaluate_constant;
-use crate::plan;
-use crate::plan::privileges::RequiredPrivileges;
-use crate::types::datetime::EPOCH_UNIX_MICROS;
-use crate::types::{Datum, Oid, Type, TypeKind, parse_text};
 use crate::{Result, SqlError, SqlState};
 
 /// How far in the future an imported snapshot may be, because it may come from another node's

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
+use cairn_sql_ddl::{DdlRoutineInvoker, SchemaChanges};
+use cairn_sql_exec::RoutineInvoker;
+use cairn_sql_exec::context::RoleMark;
+use cairn_sql_exec::dml::triggers::TriggerCall;
+use cairn_sql_exec::spill::RowBuffer;
+use cairn_sql_expr::ResolvedRoutine;
+use cairn_sql_types::{Datum, Oid};
 use cairn_txn::Txn;
 
 use super::Session;
 use crate::Result;
-use crate::ddl::{DdlRoutineInvoker, SchemaChanges};
-use crate::exec::RoutineInvoker;
-use crate::exec::context::RoleMark;
-use crate::exec::spill::RowBuffer;
-use crate::exec::triggers::TriggerCall;
-use crate::expr::ResolvedRoutine;
-use crate::types::{Datum, Oid};
 
 impl RoutineInvoker for Session {
     fn exchange(&mut self, txn: &mut Txn) {

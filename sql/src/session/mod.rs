@@ -9,54 +9,24 @@
 //! `compile` (planning), `run` (execution), `transaction` and `utility`.
 
 mod advisory;
-mod analyze;
 mod api;
 mod catalog_source;
-mod cluster_sessions;
-mod compile;
-mod concurrent_ddl;
-mod conflict;
-mod constraints;
+pub(crate) mod commands;
 mod context;
-mod current_of;
-mod cursor;
-mod describe;
-mod event_trigger_data;
-mod execute;
-mod explain;
-mod fill;
 mod function_call;
 mod historical_read;
-mod inferred_types;
 mod invoker;
-pub mod listeners;
-mod lock_table;
-mod maintenance;
-mod metrics;
 mod node;
 mod notice_queue;
-mod notify;
-mod plan_cache;
-mod plan_choice;
-mod portal;
+pub(crate) mod prepared;
 mod query_string;
-mod ranges;
 mod retry;
-mod revalidate;
-mod role;
 mod routine;
 mod run;
-mod schema;
 mod seeded_rng;
 mod sequences;
-mod set;
-pub mod statement_stats;
-mod statements;
 mod temporary;
 mod transaction;
-mod utility;
-mod volatile_log;
-mod wait_for_lockers;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -65,45 +35,44 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::role::Role;
+use cairn_sql_catalog::settings::Settings;
+use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_exec::copy::{CopyIn, Format};
+use cairn_sql_exec::point::PointBuffers;
+use cairn_sql_exec::spill::TempSpace;
+use cairn_sql_expr::ConnectionInfo;
+use cairn_sql_parser::ast::Statement;
+use cairn_sql_parser::parse;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::encoding::Encoding;
+use cairn_sql_types::{Datum, Oid, TextContext, Type};
 use cairn_txn::{CancelToken, PostCommit};
 use parking_lot::Mutex;
 
-use crate::ast::Statement;
-use crate::catalog::TableDesc;
-use crate::copy::{CopyIn, Format};
-use crate::ddl::SchemaChanges;
-use crate::exec::point::PointBuffers;
-use crate::exec::spill::TempSpace;
-use crate::expr::ConnectionInfo;
-use crate::parse;
-use crate::plan::OutputColumn;
-use crate::role::Role;
-use crate::session::listeners::Listener;
-use crate::settings::Settings;
-use crate::types::encoding::Encoding;
-use crate::types::{Datum, Oid, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
-
 use advisory::AdvisoryLocks;
-pub use cluster_sessions::SessionSignal;
-use conflict::RecentWrites;
+use commands::cursor::Cursors;
+use commands::notify::{NotifyCommit, QueuedNotifications};
+use commands::role::{SavedIdentity, apply_default_settings, check_identity, resolve_roles};
 use context::{SessionContext, SessionEffects};
-use cursor::Cursors;
-pub use metrics::SqlMetrics;
-pub use node::{SessionEntry, SqlNode};
-pub use notice_queue::NoticeObserver;
-use notify::{NotifyCommit, QueuedNotifications};
-use plan_cache::{Compiled, PlanCache};
-use portal::Portal;
+use node::listeners::Listener;
+use prepared::plan_cache::{Compiled, PlanCache};
+use prepared::portal::Portal;
+use prepared::statements::PreparedStatements;
 use query_string::QueryString;
 use retry::RetryJournal;
-pub use role::Credentials;
-use role::SavedIdentity;
-use role::{apply_default_settings, check_identity, resolve_roles};
+use retry::conflict::RecentWrites;
 use routine::RoutineState;
-use statements::PreparedStatements;
 use temporary::TempGuard;
 use transaction::Transaction;
+
+pub use commands::role::Credentials;
+pub use node::cluster_sessions::SessionSignal;
+pub use node::metrics::SqlMetrics;
+pub use node::{SessionEntry, SqlNode};
+pub use notice_queue::NoticeObserver;
 
 /// Severity of a notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -283,7 +252,7 @@ pub struct Session {
 }
 
 /// State computed from the settings and the catalog. Cached until either changes.
-struct DerivedState {
+pub(crate) struct DerivedState {
     generation: u64,
     version: u64,
     /// Version of the node's catalog, which supplies roles and privileges also to historical reads.
@@ -543,7 +512,7 @@ impl Session {
                     sink.row_description(columns, formats);
                     Ok(())
                 }
-                None => Err(portal::no_portal(name)),
+                None => Err(prepared::portal::no_portal(name)),
             },
         };
         self.after_message(outcome).await
@@ -719,7 +688,7 @@ impl Session {
 
 /// A statement to run, with its parameters and the text needed for errors and statistics.
 #[derive(Clone)]
-struct StatementToRun {
+pub(crate) struct StatementToRun {
     /// Whether it came through the simple protocol, where a RowDescription precedes the rows.
     is_simple: bool,
     statement: Arc<Statement>,

@@ -5,14 +5,15 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::portal::Prepared;
+use cairn_sql_parser::ast::Statement;
+use cairn_sql_parser::parse::ParsedStatement;
+use cairn_sql_planner::plan::PlannedStatement;
+
+use super::prepared::portal::Prepared;
 use super::retry::{RetryAction, SimpleStatement};
 use super::run::FetchOptions;
 use super::{Outcome, ResultSink, Session, StatementToRun};
 use crate::Result;
-use crate::ast::Statement;
-use crate::parse::ParsedStatement;
-use crate::plan::PlannedStatement;
 
 /// A query string that is being executed.
 #[derive(Default)]

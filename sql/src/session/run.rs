@@ -7,22 +7,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_sql_catalog::descriptor::sequence::set_position;
+use cairn_sql_exec::copy::Format;
+use cairn_sql_exec::{Context, ExecState, MemoryAccount, Operator};
+use cairn_sql_expr::{EvalContext, SessionView};
+use cairn_sql_parser::parse;
+use cairn_sql_planner::plan::{PlannedStatement, QueryKind, QueryPlan};
+use cairn_sql_types::batch::Batch;
+use cairn_sql_types::{Datum, TextContext, Type, TypeKind, interrupt, parse_text};
 use cairn_txn::{Savepoint, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
-use super::plan_cache::{Compiled, Executable, PlanKey};
-use super::portal::{PortalState, Prepared, RunningQuery};
+use super::prepared::plan_cache::{Compiled, Executable, PlanKey};
+use super::prepared::portal::{PortalState, Prepared, RunningQuery};
 use super::retry::{RecordedQuery, RetryAction};
 use super::{Outcome, ResultSink, Session, Severity};
-use crate::batch::Batch;
-use crate::catalog::sequence::set_position;
-use crate::copy::Format;
-use crate::exec::{Context, ExecState, MemoryAccount, Operator};
-use crate::expr::{EvalContext, SessionView};
-use crate::interrupt;
-use crate::parse;
-use crate::plan::{PlannedStatement, QueryKind, QueryPlan};
-use crate::types::{Datum, TextContext, Type, TypeKind, parse_text};
 use crate::{Result, SqlError, SqlState};
 
 /// Maximum number of retries of a statement or transaction.
@@ -363,7 +362,7 @@ impl Session {
             && let Some(as_of) = plan.as_of.clone()
         {
             let eval = self.eval_context(params.clone(), 0);
-            let value = crate::expr::program::evaluate_constant(&as_of, &eval)?;
+            let value = cairn_sql_expr::program::evaluate_constant(&as_of, &eval)?;
             let ts = self.as_of_timestamp(&value)?;
             Box::pin(self.begin_historical_read(ts)).await?;
         }
@@ -591,7 +590,7 @@ impl Session {
             return batch;
         }
         let Some(txn) = self.txn.as_deref_mut() else {
-            return Err(super::portal::no_portal(""));
+            return Err(super::prepared::portal::no_portal(""));
         };
         let batch = operator.next(&mut txn.context(&self.node, eval, memory, &self.cancel)).await;
         self.check_temporary_reads(executable).await?;
@@ -609,7 +608,7 @@ impl Session {
     ) -> Result<Option<Batch>> {
         let (node, cancel) = (self.node.clone(), self.cancel.clone());
         let Some(isolation) = self.txn.as_ref().map(|txn| txn.options.isolation) else {
-            return Err(super::portal::no_portal(""));
+            return Err(super::prepared::portal::no_portal(""));
         };
         let mut borrowed_txn = node.db().begin(TxnOptions::default());
         self.swap_txn(&mut borrowed_txn);
@@ -639,7 +638,7 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<bool> {
         let (Some(txn), Some(view)) = (self.txn.as_deref_mut(), running.view) else {
-            return Err(super::portal::no_portal(""));
+            return Err(super::prepared::portal::no_portal(""));
         };
         // The command tag counts the rows of one Execute.
         running.returned = 0;
@@ -719,7 +718,7 @@ impl Session {
             && !txn.options.is_strict
             && !executable.writes
             && !executable.calls_routines
-            && super::ranges::may_span_shards(self.node.db(), executable)
+            && super::commands::ranges::may_span_shards(self.node.db(), executable)
         {
             txn.txn.fix_snapshot().await?;
             self.check_unlocked_plan()?;

@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use cairn_kv::Timestamp;
+use cairn_sql_catalog::SequenceDesc;
+use cairn_sql_types::Oid;
 use cairn_txn::sequence::{Block, CACHE_LEASE, Operation, Sequence, SequenceState, Version};
 use cairn_txn::{CancelToken, Db};
 use parking_lot::Mutex;
@@ -15,8 +17,6 @@ use parking_lot::Mutex;
 use super::Session;
 use super::context::{SessionContext, SessionEffects};
 use crate::Result;
-use crate::catalog::SequenceDesc;
-use crate::types::Oid;
 
 /// A session's view of sequences. All keys are [`SequenceDesc::state_id`].
 #[derive(Debug, Default)]

@@ -8,17 +8,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_sql_catalog::rowenc::{ids, object_lock};
+use cairn_sql_catalog::store::scan_all;
+use cairn_sql_ddl::garbage::{IN_USE, temp_owner};
+use cairn_sql_ddl::{SchemaChanges, TempRelations};
+use cairn_sql_exec::node::IndexBuildGuard;
+use cairn_sql_types::Oid;
 use cairn_txn::{LockStrength, Txn, TxnOptions};
 
-use super::plan_cache::Executable;
+use super::prepared::plan_cache::Executable;
 use super::{Session, SqlNode};
-use crate::catalog::store::scan_all;
-use crate::ddl::garbage::{IN_USE, temp_owner};
-use crate::ddl::{SchemaChanges, TempRelations};
-use crate::exec::node::IndexBuildGuard;
-use crate::storage::ids;
-use crate::storage::object_lock;
-use crate::types::Oid;
 use crate::{Result, SqlError, SqlState};
 
 /// Holds the lock that protects a session's temporary relations from garbage collection.

@@ -14,24 +14,24 @@
 use std::sync::Arc;
 
 use cairn_kv::Timestamp;
+use cairn_sql_catalog::rowenc::object_lock;
+use cairn_sql_catalog::settings::{SavedSettings, TxnModes};
+use cairn_sql_catalog::{Catalog, TableDesc};
+use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_exec::{Context, MemoryAccount};
+use cairn_sql_expr::EvalContext;
+use cairn_sql_parser::ast::{self, TransactionModes};
+use cairn_sql_types::Oid;
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{CancelToken, Isolation, LockStrength, Savepoint, Txn, TxnError, TxnOptions};
 
-use super::constraints::ConstraintTiming;
+use super::commands::constraints::ConstraintTiming;
+use super::commands::notify::QueuedNotifications;
 use super::context::SessionContext;
-use super::notify::QueuedNotifications;
-use super::plan_cache::Executable;
-use super::portal::PortalState;
+use super::prepared::plan_cache::Executable;
+use super::prepared::portal::PortalState;
 use super::{ResultSink, Session, Severity, SqlNode};
-use crate::ast::{self, TransactionModes};
-use crate::catalog::{Catalog, TableDesc};
-use crate::ddl::SchemaChanges;
-use crate::exec::{Context, MemoryAccount};
-use crate::expr::EvalContext;
-use crate::settings::{SavedSettings, TxnModes};
-use crate::storage::object_lock;
-use crate::types::Oid;
-use crate::types::datetime::EPOCH_UNIX_MICROS;
 use crate::{Result, SqlError, SqlState};
 
 /// The SQL-level state of an open transaction.

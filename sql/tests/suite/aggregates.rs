@@ -2,11 +2,11 @@
 //! value-by-value computation, regardless of how the rows are batched, grouped or merged from
 //! partial states.
 
-use cairn_sql::batch::Column;
-use cairn_sql::expr::EvalContext;
-use cairn_sql::func::lookup_aggregate;
-use cairn_sql::types::numeric::Numeric;
-use cairn_sql::types::{Datum, Type, TypeKind, text_of};
+use cairn_sql_expr::EvalContext;
+use cairn_sql_expr::func::lookup_aggregate;
+use cairn_sql_types::batch::Column;
+use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::{Datum, Type, TypeKind, text_of};
 use proptest::prelude::*;
 
 /// Generates values that either share one scale, as in a column with a type modifier, or have mixed

@@ -1,6 +1,6 @@
 //! Automatic ANALYZE on two nodes, in simulated time.
 
-use cairn_sql::statistics::worker;
+use cairn_sql_exec::statistics::worker;
 
 use crate::nodes::{Client, with_nodes};
 

@@ -6,14 +6,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::sink::BigintSink;
-use crate::world::{SeededRng, TestRuntime, World};
 use cairn_kv::env::{Rng, Runtime};
 use cairn_sql::SqlState;
-use cairn_sql::catalog::dependency::{ObjectRef, Part};
-use cairn_sql::catalog::{Catalog, FIRST_USER_OID, TableDesc};
 use cairn_sql::session::{Session, SqlNode};
+use cairn_sql_catalog::dependency::{ObjectRef, Part};
+use cairn_sql_catalog::{Catalog, FIRST_USER_OID, TableDesc};
 use cairn_txn::DbConfig;
+
+use crate::sink::BigintSink;
+use crate::world::{SeededRng, TestRuntime, World};
 
 const CLIENTS: u64 = 4;
 const TRANSACTIONS: u64 = 25;

@@ -1,11 +1,11 @@
 //! Tests of compiled expressions: smoke tests of the built-in function registry, and a property
 //! test that row and batch evaluation agree.
 
-use cairn_sql::batch::{BATCH_ROWS, Batch};
-use cairn_sql::expr::{EvalContext, Program, Scalar};
-use cairn_sql::func::{self, Comparison};
-use cairn_sql::types::numeric::Numeric;
-use cairn_sql::types::{Datum, Type, TypeKind, text_of};
+use cairn_sql_expr::func::{self, Comparison};
+use cairn_sql_expr::{EvalContext, Program, Scalar};
+use cairn_sql_types::batch::{BATCH_ROWS, Batch};
+use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::{Datum, Type, TypeKind, text_of};
 use proptest::prelude::*;
 
 fn column(index: usize, kind: TypeKind) -> Scalar {
@@ -26,7 +26,7 @@ fn operator(symbol: &str, left: Scalar, right: Scalar) -> Scalar {
 }
 
 fn call(name: &str, args: Vec<Scalar>) -> Scalar {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let kinds: Vec<TypeKind> = args.iter().map(|a| a.ty().kind).collect();
     let function = *func::lookup_function(name)
         .iter()
@@ -49,7 +49,7 @@ fn format_value(value: &Datum, ty: Type) -> String {
 
 #[test]
 fn integer_overflow_and_division_are_errors() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let max = constant(Datum::Int4(i32::MAX), TypeKind::Int4);
     let one = constant(Datum::Int4(1), TypeKind::Int4);
     let zero = constant(Datum::Int4(0), TypeKind::Int4);
@@ -59,7 +59,7 @@ fn integer_overflow_and_division_are_errors() {
 
 #[test]
 fn case_does_not_evaluate_untaken_branches() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     // CASE WHEN x <> 0 THEN 10 / x ELSE -1 END
     let x = || column(0, TypeKind::Int4);
     let zero = || constant(Datum::Int4(0), TypeKind::Int4);
@@ -82,7 +82,7 @@ fn case_does_not_evaluate_untaken_branches() {
 
 #[test]
 fn three_valued_logic_of_in() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let equals = func::comparison_operator(Comparison::Eq, TypeKind::Int4).unwrap();
     let list = |items: Vec<Datum>| Scalar::InList {
         left: Box::new(column(0, TypeKind::Int4)),
@@ -97,7 +97,7 @@ fn three_valued_logic_of_in() {
 
 #[test]
 fn too_deep_expressions_are_rejected() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let mut scalar = column(0, TypeKind::Int4);
     for _ in 0..5_000 {
         scalar = operator("+", scalar, constant(Datum::Int4(1), TypeKind::Int4));
@@ -110,16 +110,16 @@ fn too_deep_expressions_are_rejected() {
 
 #[test]
 fn deepest_expression_evaluates_on_a_small_stack() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let work = || {
         let mut scalar = column(0, TypeKind::Int8);
-        for _ in 0..cairn_sql::expr::program::MAX_DEPTH {
+        for _ in 0..cairn_sql_expr::program::MAX_DEPTH {
             scalar = operator("+", scalar, constant(Datum::Int8(1), TypeKind::Int8));
         }
         let program = Program::compile(&scalar).unwrap();
         let context = EvalContext::constant();
         let sum = program.eval_row(&context, &[Datum::Int8(0)]).unwrap();
-        assert_eq!(sum.as_i64(), Some(cairn_sql::expr::program::MAX_DEPTH as i64));
+        assert_eq!(sum.as_i64(), Some(cairn_sql_expr::program::MAX_DEPTH as i64));
         let row = [Datum::Int8(0)];
         let batch = Batch::from_rows(&[TypeKind::Int8], [&row[..]]);
         assert_eq!(program.eval(&context, &batch).unwrap().get(0).as_i64(), sum.as_i64());

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_sql::ast::CastContext;
-use cairn_sql::expr::{EvalContext, Program, Scalar};
-use cairn_sql::func::{self, Builtin, CastMethod};
-use cairn_sql::types::{
+use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_expr::func::{self, Builtin, CastMethod};
+use cairn_sql_expr::{EvalContext, Program, Scalar};
+use cairn_sql_parser::ast::CastContext;
+use cairn_sql_types::{
     Category, Datum, TextContext, Type, TypeKind, modifier, name, parse_text, text_of, timezone,
 };
-use cairn_sql::{Result, SqlError, SqlState};
 
 /// Expressions whose results differ on purpose, with the reason.
 const KNOWN_DIFFERENCES: &[(&str, &str)] = &[
@@ -135,7 +135,7 @@ impl<'a> Parser<'a> {
         self.eat("\"");
         let word = self.take_while(|c| c.is_alphanumeric() || c == '_');
         self.eat("\"");
-        cairn_sql::system::install();
+        cairn_sql_system::install();
         let functions = func::lookup_function(word);
         let is_literal = {
             let after = self.rest();
@@ -268,8 +268,8 @@ fn run(expression: &str) -> String {
 fn check_binary(value: &Datum, ty: Type, text: &str, context: &EvalContext) -> Result<()> {
     let ty = Type::new(ty.kind);
     let mut binary = Vec::new();
-    cairn_sql::types::write_binary(value, ty, &Default::default(), &mut binary);
-    let decoded = match cairn_sql::types::read_binary(&binary, ty, &Default::default()) {
+    cairn_sql_types::write_binary(value, ty, &Default::default(), &mut binary);
+    let decoded = match cairn_sql_types::read_binary(&binary, ty, &Default::default()) {
         Ok(decoded) => decoded,
         // The type has no binary input function.
         Err(error) if error.state() == SqlState::UNDEFINED_FUNCTION => return Ok(()),
@@ -287,7 +287,7 @@ fn check_binary(value: &Datum, ty: Type, text: &str, context: &EvalContext) -> R
 
 #[test]
 fn expressions_agree_with_postgresql() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let mut files: Vec<_> = std::fs::read_dir("tests/scripts/expressions")
         .unwrap()
         .map(|entry| entry.unwrap().path())

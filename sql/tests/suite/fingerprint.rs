@@ -1,9 +1,9 @@
 //! Tests of statement fingerprinting: which constants become parameters, which stay in the text,
 //! and that the replacement changes neither plans nor errors.
 
-use cairn_sql::parse::{fingerprint, parse};
-use cairn_sql::plan::{PlanSettings, PlannedStatement, plan};
-use cairn_sql::types::{Type, TypeKind};
+use cairn_sql_parser::parse::{fingerprint, parse};
+use cairn_sql_planner::plan::{PlanSettings, PlannedStatement, plan};
+use cairn_sql_types::{Type, TypeKind};
 
 /// Returns the fingerprint text, without the trailing comment that records the constants' widths,
 /// and the extracted constants.

@@ -1,14 +1,15 @@
 //! Tests that hostile SQL text cannot overflow the stack or cause a panic. The inputs are deep
 //! nesting, long operator chains and random tokens.
 
-use crate::support::TestCatalog;
 use cairn_sql::SqlState;
-use cairn_sql::expr::{EvalContext, Program};
-use cairn_sql::parse::{fingerprint, parse};
-use cairn_sql::plan::physical::{Node, Op};
-use cairn_sql::plan::{PlanSettings, PlannedStatement, plan};
-use cairn_sql::types::Datum;
+use cairn_sql_expr::{EvalContext, Program};
+use cairn_sql_parser::parse::{fingerprint, parse};
+use cairn_sql_planner::plan::physical::{Node, Op};
+use cairn_sql_planner::plan::{PlanSettings, PlannedStatement, plan};
+use cairn_sql_types::Datum;
 use proptest::prelude::*;
+
+use crate::support::TestCatalog;
 
 /// Parses, plans and compiles `sql` on an 8 MiB stack, the size of a connection thread's. Returns
 /// the SQLSTATE of the first error, if any.
@@ -56,7 +57,7 @@ fn nested(open: &str, middle: &str, close: &str, depth: usize) -> String {
 /// This also applies to constant folding during planning, which abandons a long evaluation.
 #[test]
 fn long_running_function_can_be_canceled() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     for call in [
         "repeat('a', 61) ~ '^(a+)(a+)(a+)(a+)(a+)\\1\\2\\3\\4\\5$'",
         "crypt('secret', '$2a$31$abcdefghijklmnopqrstuu')",
@@ -74,7 +75,7 @@ fn long_running_function_can_be_canceled() {
 
 #[test]
 fn deep_nesting_succeeds_or_fails_with_54001() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let shapes = [
         ("(", "1", ")"),
         ("-", "1", ""),
@@ -115,7 +116,7 @@ fn deep_nesting_succeeds_or_fails_with_54001() {
 
 #[test]
 fn moderate_nesting_succeeds() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     assert_eq!(first_error(nested("(", "1", ")", 100)), None);
     assert_eq!(first_error(nested("abs(", "$1::int", ")", 100)), None);
     assert_eq!(first_error(nested("(SELECT ", "1", ")", 60)), None);
@@ -128,7 +129,7 @@ fn moderate_nesting_succeeds() {
 
 #[test]
 fn long_chains_succeed_or_fail_with_54001() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let n = 100_000;
     let accepted = [
         format!("SELECT 1{}", " + 0".repeat(n)),

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairn_kv::env::Runtime;
+use cairn_sql::SqlState;
+use cairn_sql::session::{Session, SqlNode};
+use cairn_sql_planner::check::check_tables;
+
 use crate::nodes::{session, with_nodes};
 use crate::sink::BigintSink;
 use crate::world::{RpcFault, SeededRng, TestRuntime};
-use cairn_kv::env::Runtime;
-use cairn_sql::SqlState;
-use cairn_sql::check::check_tables;
-use cairn_sql::session::{Session, SqlNode};
 
 const JOBS: i64 = 30;
 const WORKERS: u64 = 6;

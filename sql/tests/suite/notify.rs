@@ -143,7 +143,7 @@ fn node_that_missed_notifications_terminates_its_listeners() {
         for _ in 0..3 {
             sql(&mut client, "NOTIFY c, 'next'").await;
             runtime.sleep(Duration::from_secs(70)).await;
-            cairn_sql::ddl::garbage::collect(local.env()).await.expect("collects");
+            cairn_sql_ddl::garbage::collect(local.env()).await.expect("collects");
         }
         world.rpc.set_default_fault(None);
         runtime.sleep(Duration::from_secs(15)).await;

@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cairn_sql_expr::EvalContext;
+use cairn_sql_expr::program::evaluate_constant;
+use cairn_sql_parser::parse::parse;
+use cairn_sql_planner::plan::physical::Op;
+use cairn_sql_planner::plan::{PlanSettings, PlannedStatement, plan};
+use cairn_sql_types::{TextContext, timezone};
+
 use crate::support::TestCatalog;
-use cairn_sql::expr::EvalContext;
-use cairn_sql::expr::program::evaluate_constant;
-use cairn_sql::parse::parse;
-use cairn_sql::plan::physical::Op;
-use cairn_sql::plan::{PlanSettings, PlannedStatement, plan};
-use cairn_sql::types::{TextContext, timezone};
 
 /// Evaluates a SELECT without FROM and returns its row.
 fn select(sql: &str, settings: &PlanSettings) -> cairn_sql::Result<Vec<String>> {
@@ -29,7 +30,7 @@ fn select(sql: &str, settings: &PlanSettings) -> cairn_sql::Result<Vec<String>> 
 
 #[test]
 fn binary_operators_match_postgresql() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let text =
         TextContext { time_zone: timezone::by_name("America/New_York").unwrap(), ..TextContext::default() };
     let settings = PlanSettings { text: Arc::new(text), ..PlanSettings::default() };

@@ -7,14 +7,15 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
+use cairn_sql_parser::parse::parse;
+use cairn_sql_planner::optimize::explain;
+use cairn_sql_planner::plan::{PlanSettings, PlannedStatement, plan};
+
 use crate::support::TestCatalog;
-use cairn_sql::optimize::explain;
-use cairn_sql::parse::parse;
-use cairn_sql::plan::{PlanSettings, PlannedStatement, plan};
 
 #[test]
 fn scripts() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let mut failed = Vec::new();
     let mut paths: Vec<_> = std::fs::read_dir("tests/scripts/plan")
         .expect("script directory exists")

@@ -1,7 +1,7 @@
 //! Tests how `cairn_internal.ranges` formats range boundaries.
 
 use bytes::Bytes;
-use cairn_sql::storage::key::{index_end, index_prefix};
+use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 
 use crate::nodes::{Client, with_node};
 

@@ -15,16 +15,17 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
 
+use cairn_kv::env::BoxFuture;
+use cairn_sql::session::{Outcome, ResultSink, Session, Severity, SqlNode};
+use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_exec::copy::Format;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::{Datum, TextContext, Type};
+use futures_util::future::join_all;
+
 use crate::nodes::{Client, session, with_nodes};
 use crate::sink::FromRow;
 use crate::world::SeededRng;
-use cairn_kv::env::BoxFuture;
-use cairn_sql::copy::Format;
-use cairn_sql::plan::OutputColumn;
-use cairn_sql::session::{Outcome, ResultSink, Session, Severity, SqlNode};
-use cairn_sql::types::{Datum, TextContext, Type};
-use cairn_sql::{Result, SqlError, SqlState};
-use futures_util::future::join_all;
 
 /// Minimum and maximum number of scripts. Between the two, the test stops once each kind of retry
 /// has occurred twice.

@@ -1,8 +1,8 @@
 //! Tests of statements that race with a schema change or were planned before one. Most check that
 //! constants and parameters are interpreted with the column's current type.
 
-use cairn_sql::copy::Format;
 use cairn_sql::{Result, SqlState};
+use cairn_sql_exec::copy::Format;
 
 use crate::nodes::{Client, with_node, with_nodes};
 use crate::sink::TextSink;

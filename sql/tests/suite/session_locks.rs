@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use cairn_sql::SqlState;
-use cairn_sql::ddl::garbage;
 use cairn_sql::session::SqlNode;
+use cairn_sql_ddl::garbage;
 
 use crate::bulk_operations::move_lease;
 use crate::cluster::{Cluster, NODES, delayed, id};

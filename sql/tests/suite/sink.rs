@@ -5,11 +5,11 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
-use cairn_sql::copy::Format;
-use cairn_sql::plan::OutputColumn;
 use cairn_sql::session::{ResultSink, Severity};
-use cairn_sql::types::{Datum, TextContext, Type, text_of};
 use cairn_sql::{Result, SqlError};
+use cairn_sql_exec::copy::Format;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::{Datum, TextContext, Type, text_of};
 
 /// Collects rows, notifications, notices and the last command tag.
 #[derive(Default)]

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use cairn_sql::catalog::{ColumnDesc, DroppedColumn, IndexColumn, IndexDesc, TableDesc, codec};
-use cairn_sql::storage::key::{PREFIX_LEN, describe_key};
-use cairn_sql::storage::layout::{EntryKind, TableLayout};
-use cairn_sql::types::{Datum, Type, TypeKind, compare};
+use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, describe_key};
+use cairn_sql_catalog::rowenc::layout::{EntryKind, TableLayout};
+use cairn_sql_catalog::{ColumnDesc, DroppedColumn, IndexColumn, IndexDesc, TableDesc, codec};
+use cairn_sql_types::{Datum, Type, TypeKind, compare};
 use proptest::prelude::*;
 
 fn column(name: &str, kind: TypeKind, attnum: i16) -> ColumnDesc {

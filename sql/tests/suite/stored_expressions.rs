@@ -1,13 +1,14 @@
 //! Tests that an expression stored as text in the catalog parses back to the same expression.
 
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::deparse::deparse;
+use cairn_sql_expr::func::{self, Body, Builtin, CastMethod, Volatility};
+use cairn_sql_parser::parse::parse;
+use cairn_sql_planner::plan::physical::Op;
+use cairn_sql_planner::plan::{PlanSettings, PlannedStatement, Utility, plan};
+use cairn_sql_types::{Datum, Type, TypeKind};
+
 use crate::support::TestCatalog;
-use cairn_sql::expr::Scalar;
-use cairn_sql::expr::deparse::deparse;
-use cairn_sql::func::{self, Body, Builtin, CastMethod, Volatility};
-use cairn_sql::parse::parse;
-use cairn_sql::plan::physical::Op;
-use cairn_sql::plan::{PlanSettings, PlannedStatement, Utility, plan};
-use cairn_sql::types::{Datum, Type, TypeKind};
 
 fn plan_sql(sql: &str) -> cairn_sql::Result<PlannedStatement> {
     plan(&parse(sql)?[0].statement, &TestCatalog::default(), &[], &PlanSettings::default())
@@ -87,7 +88,7 @@ const DEFAULTS: &[&str] = &[
 
 #[test]
 fn defaults_round_trip() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     for line in DEFAULTS {
         let (ty, default) = line.split_once(' ').unwrap();
         let text = stored_default(ty, default)
@@ -105,7 +106,7 @@ fn argument(kind: TypeKind) -> Option<Scalar> {
     let kind = match kind {
         // Only a session resolves the row types of system catalogs; schema_inspection.sql covers
         // them.
-        kind if cairn_sql::catalog::system::descriptor(kind.oid()).is_some() => return None,
+        kind if cairn_sql_catalog::system::descriptor(kind.oid()).is_some() => return None,
         TypeKind::Any | TypeKind::AnyElement | TypeKind::AnyNonArray | TypeKind::AnyCompatible => {
             TypeKind::Int4
         }
@@ -148,7 +149,7 @@ fn call(function: &'static Builtin) -> Option<Scalar> {
 
 #[test]
 fn every_function_call_round_trips() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let mut mismatches = Vec::new();
     let mut count = 0;
     for function in func::all_functions().map(|(_, function)| function) {
@@ -178,7 +179,7 @@ fn every_function_call_round_trips() {
 /// Older catalogs stored `array[1][2]` as `(array[1])[2]`.
 #[test]
 fn nested_subscripts_from_older_catalogs_are_merged() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let read = |expression: &str| {
         let planned = plan_sql(&format!("SELECT {expression}"));
         let Ok(PlannedStatement::Query(query)) = planned else { panic!("{expression}: {planned:?}") };
@@ -191,7 +192,7 @@ fn nested_subscripts_from_older_catalogs_are_merged() {
 
 #[test]
 fn null_default_is_not_stored() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     assert_eq!(stored_default("int", "NULL").unwrap(), None);
     let null = Scalar::Const { value: Datum::Null, ty: TypeKind::Int4.into() };
     assert_eq!(deparse(&null, &|_| String::new()), "NULL::integer");

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_sql::bind::Binder;
-use cairn_sql::catalog::system::{self, SystemView};
-use cairn_sql::catalog::{CatalogReader, ColumnDesc, IndexColumn, IndexDesc, RelationKind, TableDesc, oids};
-use cairn_sql::plan::{PlanSettings, Utility};
-use cairn_sql::types::TypeKind;
+use cairn_sql_catalog::system::{self, SystemView};
+use cairn_sql_catalog::{CatalogReader, ColumnDesc, IndexColumn, IndexDesc, RelationKind, TableDesc, oids};
+use cairn_sql_planner::bind::Binder;
+use cairn_sql_planner::plan::{PlanSettings, Utility};
+use cairn_sql_types::TypeKind;
 
 /// Tables by name, all in `public`.
 pub struct TestCatalog {
@@ -17,7 +17,7 @@ pub struct TestCatalog {
 
 impl Default for TestCatalog {
     fn default() -> TestCatalog {
-        cairn_sql::system::install();
+        cairn_sql_system::install();
         TestCatalog { tables: BTreeMap::new(), next: 0 }
     }
 }
@@ -138,9 +138,10 @@ impl CatalogReader for TestCatalog {
 pub fn with_tables(statements: &[&str]) -> TestCatalog {
     let mut catalog = TestCatalog::default();
     for sql in statements {
-        for parsed in cairn_sql::parse::parse(sql).expect("test SQL parses") {
-            let planned = cairn_sql::plan::plan(&parsed.statement, &catalog, &[], &Default::default());
-            if let Ok(cairn_sql::plan::PlannedStatement::Utility(utility)) = planned {
+        for parsed in cairn_sql_parser::parse::parse(sql).expect("test SQL parses") {
+            let planned =
+                cairn_sql_planner::plan::plan(&parsed.statement, &catalog, &[], &Default::default());
+            if let Ok(cairn_sql_planner::plan::PlannedStatement::Utility(utility)) = planned {
                 catalog.apply(&utility);
             }
         }

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use crate::nodes::{Client, with_node};
-use cairn_sql::batch::Column;
-use cairn_sql::catalog::system::{
+use cairn_sql_catalog::settings::{SettingContext, SettingInfo};
+use cairn_sql_catalog::system::{
     CatalogSource, Row, Rows, SequenceEntry, SessionEntry, SettingEntry, SystemView, all_views, lookup,
 };
-use cairn_sql::catalog::{ColumnDesc, IndexColumn, IndexDesc, RelationKind, SequenceDesc, TableDesc, oids};
-use cairn_sql::expr::{EvalContext, ServiceRequest, SessionView};
-use cairn_sql::func;
-use cairn_sql::settings::{SettingContext, SettingInfo};
-use cairn_sql::system::{constraint_oid, definition};
-use cairn_sql::types::{Datum, TextContext, Type, TypeKind, modifier, parse_text, text_of};
+use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexDesc, RelationKind, SequenceDesc, TableDesc, oids};
+use cairn_sql_expr::{EvalContext, ServiceRequest, SessionView, func};
+use cairn_sql_system::{constraint_oid, deparse};
+use cairn_sql_types::batch::Column;
+use cairn_sql_types::{Datum, TextContext, Type, TypeKind, modifier, parse_text, text_of};
+
+use crate::nodes::{Client, with_node};
 
 struct SampleCatalog;
 
@@ -100,7 +100,7 @@ impl CatalogSource for SampleCatalog {
     }
 
     fn schemas(&self) -> Vec<Arc<TableDesc>> {
-        cairn_sql::catalog::Catalog::default().schemas().cloned().collect()
+        cairn_sql_catalog::Catalog::default().schemas().cloned().collect()
     }
 
     fn search_path(&self) -> Vec<String> {
@@ -188,7 +188,7 @@ impl SessionView for SampleSession {
 fn context() -> EvalContext {
     EvalContext {
         text: Arc::new(TextContext {
-            names: Some(Arc::new(definition::CatalogNames(Arc::new(SampleCatalog)))),
+            names: Some(Arc::new(deparse::CatalogNames(Arc::new(SampleCatalog)))),
             ..TextContext::default()
         }),
         session: Arc::new(SampleSession),
@@ -216,7 +216,7 @@ fn rows(view: &SystemView) -> Vec<Row> {
 
 #[test]
 fn every_view_yields_rows_that_fit_its_columns() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let mut oids = std::collections::BTreeSet::new();
     for view in all_views() {
         assert!(oids.insert(view.oid), "{} shares its oid", view.name);
@@ -234,7 +234,7 @@ fn every_view_yields_rows_that_fit_its_columns() {
 
 #[test]
 fn hidden_row_ids_and_their_index_are_not_shown() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let class = lookup(None, "pg_class").unwrap();
     let names: Vec<String> = rows(class).iter().map(|r| r[1].as_str().unwrap().to_owned()).collect();
     assert!(names.iter().any(|n| n == "accounts_pkey"));
@@ -246,7 +246,7 @@ fn hidden_row_ids_and_their_index_are_not_shown() {
 
 #[test]
 fn definitions_read_as_in_postgresql() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let oid = |v: u32| (TypeKind::Oid, Datum::Oid(v));
     assert_eq!(
         call("pg_get_indexdef", &[oid(16_386)]),
@@ -268,7 +268,7 @@ fn definitions_read_as_in_postgresql() {
 
 #[test]
 fn regclass_reads_and_writes_names() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     let context = context();
     let regclass = Type::new(TypeKind::Regclass);
     let parsed = parse_text("public.accounts", regclass, &context.text).unwrap();
@@ -283,7 +283,7 @@ fn regclass_reads_and_writes_names() {
 /// sqlx uses these names to infer which result columns are nullable.
 #[test]
 fn explain_distinguishes_the_sides_of_a_self_join() {
-    cairn_sql::system::install();
+    cairn_sql_system::install();
     with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE staff (id int PRIMARY KEY, boss int, name text NOT NULL)").await;

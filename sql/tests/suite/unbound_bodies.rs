@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_sql::catalog::{TableDesc, store};
 use cairn_sql::session::SqlNode;
+use cairn_sql_catalog::{TableDesc, store};
 use cairn_txn::{CancelToken, TxnOptions};
 
 use crate::nodes::{Client, with_nodes};

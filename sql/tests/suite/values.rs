@@ -1,14 +1,14 @@
 //! Property tests of value ordering, hashing and key encoding, and of merging partial aggregates.
 
 use cairn_kv::encoding::Direction;
-use cairn_sql::batch::Column;
-use cairn_sql::expr::EvalContext;
-use cairn_sql::func::aggregate::{Aggregate, AggregateKind, all_aggregates};
-use cairn_sql::storage::inverted::{SearchStrategy, TermKind, extract_query_terms, extract_terms};
-use cairn_sql::storage::value::{decode_datum, encode_datum};
-use cairn_sql::types::jsonb::contains;
-use cairn_sql::types::key::{key_is_exact, put_key, take_key};
-use cairn_sql::types::{
+use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind, extract_query_terms, extract_terms};
+use cairn_sql_catalog::rowenc::value::{decode_datum, encode_datum};
+use cairn_sql_expr::EvalContext;
+use cairn_sql_expr::func::aggregate::{Aggregate, AggregateKind, all_aggregates};
+use cairn_sql_types::batch::Column;
+use cairn_sql_types::jsonb::contains;
+use cairn_sql_types::key::{key_is_exact, put_key, take_key};
+use cairn_sql_types::{
     Datum, Interval, Repr, TextContext, Type, TypeKind, compare, hash, numeric, parse_text, read_binary,
     text_of, write_binary,
 };

@@ -8,10 +8,9 @@ use std::cmp::Ordering;
 use std::hash::Hasher;
 use std::sync::Arc;
 
-use crate::interrupt;
-use crate::types::numeric::{Numeric, hash_scaled};
-use crate::types::order::{StableHasher, trim_blank_bytes};
-use crate::types::{Datum, Repr, TypeKind, compare, hash_into, text_repr};
+use crate::numeric::{Numeric, hash_scaled};
+use crate::order::{StableHasher, trim_blank_bytes};
+use crate::{Datum, Repr, TypeKind, compare, hash_into, interrupt, text_repr};
 
 mod decimals;
 

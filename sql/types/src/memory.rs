@@ -12,10 +12,10 @@
 //! A process that sets no budget, such as the simulator, never fails a check.
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicIsize, AtomicUsize};
 
-use crate::types::Datum;
-use crate::{Result, SqlError, SqlState, interrupt};
+use crate::{Datum, Result, SqlError, SqlState, interrupt};
 
 /// Bytes that a thread allocates or frees before it updates the shared total.
 const FLUSH_BYTES: usize = 64 << 10;

@@ -15,7 +15,7 @@
 //! conflicting locks therefore meet in at least one lock table.
 //!
 //! A commit confirms each lock at the shard that granted it (invariant `validate-locks`,
-//! [`crate::leaseholder::two_phase_commit`]). Deadlocks are detected as for any other lock
+//! [`crate::leaseholder::commit::two_phase`]). Deadlocks are detected as for any other lock
 //! ([`super::deadlock`]).
 //!
 //! # Catalog versions
@@ -66,16 +66,16 @@ use cairn_raft::store::FIRST_RANGE;
 use futures_util::future::try_join_all;
 
 use super::deadlock::with_deadlock_detection;
-use super::held_locks::LockRelease;
 use super::participant::{Participant, RequestContext, TxnParts};
 use crate::db::Target;
 use crate::leaseholder::catalog_version::{CatalogVersion, overlaps_span};
 use crate::leaseholder::commit::leaseholder_changed;
-use crate::leaseholder::slot::KeyHash;
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::rpc::convert::malformed;
+use crate::rpc::{NotifyCatalogRequest, RequestBody, ResponseBody, Span};
 use crate::shards::split_by_shard;
+use crate::state::held_locks::LockRelease;
 use crate::strength::StrengthSet;
-use crate::wire::convert::malformed;
-use crate::wire::{NotifyCatalogRequest, RequestBody, ResponseBody, Span};
 use crate::{CancelToken, Db, Isolation, LockStrength, Txn, TxnError};
 
 /// A version that matches no leaseholder and no cached catalog.

@@ -25,8 +25,8 @@ use cairn_kv::env::Runtime;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::leaseholder::admit::unless_canceled;
-use crate::leaseholder::slot::KeyHash;
+use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::{Txn, TxnError};
 
 /// Maximum number of reads tracked per transaction. A transaction that reads more is unlikely to

@@ -24,9 +24,9 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
-use crate::leaseholder::lock_table::LockEntry;
+use crate::leaseholder::concurrency::lock_table::LockEntry;
+use crate::rpc::{EmptyRequest, NodeId, RequestBody, ResponseBody};
 use crate::shards::Shard;
-use crate::wire::{EmptyRequest, NodeId, RequestBody, ResponseBody};
 use crate::{CancelToken, Db, DeadlockCycle, TxnError, TxnOptions};
 
 /// Delay before the first check.
@@ -211,7 +211,7 @@ mod tests {
 
     use super::*;
     use crate::LockStrength;
-    use crate::leaseholder::lock_table::Requester;
+    use crate::leaseholder::concurrency::lock_table::Requester;
 
     fn lock(key: &'static str, node: NodeId, session: u64, granted: bool) -> LockEntry {
         let (key, requester) =

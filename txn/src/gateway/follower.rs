@@ -24,10 +24,10 @@ use cairn_kv::mvcc::{self, Scanner};
 use cairn_raft::{ClosedTimestamp, RangeId, Ranges, Store};
 
 use crate::TxnError;
-use crate::leaseholder::admit::next_key;
-use crate::leaseholder::read::{RowCallback, merge};
+use crate::leaseholder::commands::read::{RowCallback, merge};
+use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::serve::{MAX_RESPONSE_BYTES, ROW_OVERHEAD, RowCollector};
-use crate::wire::{
+use crate::rpc::{
     AppliedEntry, GetRequest, GetResponse, GetResult, RequestBody, ResponseBody, ScanRequest, ScanResponse,
     Span,
 };

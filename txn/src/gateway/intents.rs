@@ -2,14 +2,14 @@
 //!
 //! When the write buffer is full, it is flushed as intents in sorted batches. The first batch also
 //! writes a pending transaction record. The commit flushes the remainder and asks the leaseholder
-//! to commit the record ([`crate::leaseholder::commit_intents`]).
+//! to commit the record ([`crate::leaseholder::commit::with_intents`]).
 //!
 //! An intent holds every value of its key that the transaction may still see
-//! ([`super::buffer::ReadPoints`]). Rewriting keys that already have intents can therefore overflow
+//! ([`crate::state::buffer::ReadPoints`]). Rewriting keys that already have intents can therefore overflow
 //! a command, in which case the batch is split. All values of a single key must fit in one command.
 //!
 //! Bulk writes bypass the buffer, and are stored as intent blocks if the leaseholder allows it
-//! ([`crate::leaseholder::write_blocks`]).
+//! ([`crate::leaseholder::commands::write_blocks`]).
 //!
 //! If a transaction holds too many row locks in memory, they are flushed too, as intents without a
 //! value. These block other writers and leave no version behind.
@@ -24,14 +24,14 @@ use cairn_raft::RangeId;
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use smallvec::smallvec;
 
-use super::buffer::{BufferEntry, BufferedValue, Values};
 use super::deadlock::with_deadlock_detection;
-use super::held_locks::{HeldLock, LockRelease};
 use super::participant::{IntentConditions, TxnParts};
+use crate::leaseholder::commands::refresh::read_write_conflict;
+use crate::leaseholder::commands::write_intents::intent_bytes;
 use crate::leaseholder::commit::TxnIdentity;
-use crate::leaseholder::refresh::read_write_conflict;
-use crate::leaseholder::slot::KeyHash;
-use crate::leaseholder::write_intents::intent_bytes;
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::state::buffer::{BufferEntry, BufferedValue, Values};
+use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::txn::check_size;
 use crate::{Isolation, LockStrength, Txn, TxnError};
 

@@ -23,27 +23,16 @@
 //! - [`open_txns`]: the state that a new leaseholder needs to resume transactions
 //! - [`resumable`]: makes a local transaction resumable
 
-pub mod buffer;
 pub(crate) mod catalog;
-pub mod client;
-pub(crate) mod commit_coordinator;
-pub mod commit_hook;
+pub mod commit;
 pub mod contention_queue;
 pub(crate) mod counters;
 pub(crate) mod deadlock;
-mod early_conflict;
 pub mod follower;
-pub mod held_locks;
 pub mod intents;
-mod local_participant;
 pub(crate) mod multi_shard;
-pub mod open_txns;
 pub(crate) mod participant;
-pub mod post_commit;
 pub mod read;
-pub mod read_set;
 pub(crate) mod references;
-mod remote_participant;
-mod resumable;
 pub(crate) mod snapshots;
 pub mod span_reader;

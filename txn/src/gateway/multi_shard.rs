@@ -46,11 +46,11 @@ use cairn_kv::{Timestamp, injected};
 use cairn_raft::{RangeId, Ranges};
 use futures_util::future::join_all;
 
-use super::held_locks::HeldLocks;
 use super::participant::{Participant, RequestContext};
-use super::read_set::ReadSet;
-use crate::leaseholder::admit::unless_canceled;
+use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
+use crate::state::held_locks::HeldLocks;
+use crate::state::read_set::ReadSet;
 use crate::{Isolation, Scan, Txn, TxnError};
 
 /// A transaction's state at a shard other than its current one.

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 
-use super::buffer::BufferedValue;
-use super::held_locks::ObservedVersion;
 use super::participant::{ScanResult, TxnParts};
-use super::read_set::CheckedSpan;
+use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback};
+use crate::leaseholder::commands::refresh::READ_WRITE_CONFLICT;
 use crate::leaseholder::commit::{as_concurrent_update, concurrent_update_by};
-use crate::leaseholder::read::{CHUNK_ROWS, RowCallback};
-use crate::leaseholder::refresh::READ_WRITE_CONFLICT;
-use crate::leaseholder::slot::KeyHash;
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::state::buffer::BufferedValue;
+use crate::state::held_locks::ObservedVersion;
+use crate::state::read_set::CheckedSpan;
 use crate::{Isolation, LockStrength, Scan, Txn, TxnError, Value};
 
 impl Txn {

@@ -3,7 +3,7 @@
 //! A referencing row needs only that its parent key exists at commit. The parent's value may
 //! change, and the key need not have existed at the transaction's snapshot. So the check reads the
 //! latest committed state, and the commit repeats it at the commit timestamp, at every isolation
-//! level ([`crate::leaseholder::refresh`]). A transaction that deletes the key afterwards has a
+//! level ([`crate::leaseholder::commands::refresh`]). A transaction that deletes the key afterwards has a
 //! later timestamp and finds the referencing row.
 //!
 //! To make the two wait for each other instead of failing, the key's existence has a lock of its
@@ -21,8 +21,8 @@ use hashbrown::HashTable;
 
 use super::deadlock::with_deadlock_detection;
 use super::participant::TxnParts;
-use crate::leaseholder::refresh::read_write_conflict;
-use crate::leaseholder::slot::KeyHash;
+use crate::leaseholder::commands::refresh::read_write_conflict;
+use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::{LockStrength, Txn, TxnError};
 
 /// The cache is cleared when it reaches this many keys.

@@ -14,10 +14,10 @@ use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::version::in_span;
 
-use super::client::LeaseholderClient;
 use super::follower::LocalScan;
+use super::participant::client::LeaseholderClient;
 use super::participant::{Participant, TxnParts};
-use crate::leaseholder::read::{RowCallback, ScanChunk};
+use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::{CancelToken, Scan, Txn, TxnError};

@@ -23,8 +23,8 @@ use tokio::sync::Notify;
 
 use super::Leaseholder;
 use super::commit::leaseholder_changed;
-use crate::gateway::held_locks::{HeldLock, HeldLocks};
-use crate::wire::{NodeId, NotifyCatalogRequest, WireCatalogVersion};
+use crate::rpc::{NodeId, NotifyCatalogRequest, WireCatalogVersion};
+use crate::state::held_locks::{HeldLock, HeldLocks};
 use crate::{CancelToken, TxnError};
 
 /// Identifies the set of catalog commits by other gateways. If it is unchanged, a gateway's cached

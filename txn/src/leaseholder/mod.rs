@@ -24,48 +24,19 @@
 //! - [`keys`]: the shard's key spans; [`prepared`]: two-phase commit across shards;
 //!   [`parallel_commit`]: parallel commit; [`async_resolve`]: asynchronous intent resolution
 //!
-//! The local gateway calls these functions directly; other gateways use RPCs ([`crate::wire`]).
+//! The local gateway calls these functions directly; other gateways use RPCs ([`crate::rpc`]).
 //! There is one [`Leaseholder`] per shard and lease. Its state is organized by user key, regardless
 //! of range boundaries.
 
-pub mod admit;
-mod async_resolve;
 pub mod catalog_version;
+pub mod commands;
 pub mod commit;
-pub mod commit_intents;
-pub mod committers;
-mod fence;
-pub mod intent_holder;
-pub mod keys;
-pub mod last_write;
-pub mod latch;
-pub mod lifecycle;
-pub mod load;
-pub mod lock;
-pub mod lock_table;
-mod multi_range;
-pub mod parallel_commit;
-pub mod propose;
-pub mod read;
-pub mod record;
-pub mod recovery;
-pub mod refresh;
-pub mod release;
+pub mod concurrency;
+pub mod intents;
+pub mod lease;
 pub mod remote_txn;
-pub mod resolve;
-pub mod resume;
-mod roll_forward;
-pub mod sequences;
 pub mod serve;
-pub mod skip_locked_scan;
-pub mod slot;
 pub mod snapshot_registry;
-pub mod subscription;
-pub mod timestamp_cache;
-pub mod two_phase_commit;
-mod unresolved;
-pub mod write_blocks;
-pub mod write_intents;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -77,27 +48,27 @@ use cairn_kv::{Timestamp, injected};
 use cairn_raft::{Lease, RangeId, Store};
 use parking_lot::Mutex;
 
-use self::async_resolve::ResolveQueue;
 use self::catalog_version::CatalogCommitCounter;
-use self::committers::RecentCommitters;
-use self::intent_holder::{IntentHolder, IntentHolders};
-use self::keys::ShardKeys;
-use self::last_write::LastWrites;
-use self::latch::{LatchSet, Latches};
-use self::lock_table::{LockOwner, LockTable};
 use self::remote_txn::GatewayRegistry;
-use self::roll_forward::SecondaryWriteQueue;
-use self::sequences::Sequences;
-use self::slot::Slots;
 use self::snapshot_registry::SnapshotRegistry;
-use self::subscription::SpanSubscription;
-use self::timestamp_cache::TimestampCache;
-use self::two_phase_commit::PreparedTxns;
 use crate::gc::CompactionTracker;
-use crate::inline_tasks::InlineSpawner;
-use crate::sizing::load::CommitSampler;
-use crate::sizing::shard_policy::FootprintSampler;
+use crate::rpc::inline_tasks::InlineSpawner;
+use crate::shards::sizing::load::CommitSampler;
+use crate::shards::sizing::shard_policy::FootprintSampler;
 use crate::{CancelToken, Db, TestingKnobs, TxnError};
+use commands::sequences::Sequences;
+use commands::subscription::SpanSubscription;
+use commit::roll_forward::SecondaryWriteQueue;
+use commit::two_phase::PreparedTxns;
+use concurrency::committers::RecentCommitters;
+use concurrency::last_write::LastWrites;
+use concurrency::latch::{LatchSet, Latches};
+use concurrency::lock_table::{LockOwner, LockTable};
+use concurrency::slot::Slots;
+use concurrency::timestamp_cache::TimestampCache;
+use intents::async_resolve::ResolveQueue;
+use intents::holder::{IntentHolder, IntentHolders};
+use lease::keys::ShardKeys;
 
 /// The in-memory state of one shard under one lease.
 pub struct Leaseholder {

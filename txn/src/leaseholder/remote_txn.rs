@@ -1,4 +1,4 @@
-//! The leaseholder's state for remote gateways and their transactions ([`crate::wire`]).
+//! The leaseholder's state for remote gateways and their transactions ([`crate::rpc`]).
 //!
 //! [`GatewayRegistry`] tracks each gateway's incarnation, last heartbeat and oldest snapshot, and
 //! which of its transaction numbers have ended. A [`RemoteTxn`] holds one transaction's locks
@@ -11,14 +11,14 @@ use cairn_kv::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::intent_holder::IntentHolder;
-use super::lock_table::{LockOwner, Requester};
+use super::commit::two_phase::PreparedTxn;
+use super::concurrency::lock_table::{LockOwner, Requester};
+use super::intents::holder::IntentHolder;
 use super::snapshot_registry::{SnapshotPin, SnapshotRegistry};
-use super::two_phase_commit::PreparedTxn;
 use crate::CancelToken;
-use crate::gateway::held_locks::HeldLocks;
-use crate::gateway::read_set::ReadSet;
-use crate::wire::{GatewayId, Request, ResponseBody, TxnRef};
+use crate::rpc::{GatewayId, Request, ResponseBody, TxnRef};
+use crate::state::held_locks::HeldLocks;
+use crate::state::read_set::ReadSet;
 
 /// Number of final responses kept per gateway for resent requests. An older commit is found by its
 /// marker.

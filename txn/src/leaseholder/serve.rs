@@ -1,4 +1,4 @@
-//! The leaseholder's RPC handlers ([`crate::wire`]).
+//! The leaseholder's RPC handlers ([`crate::rpc`]).
 //!
 //! Each request is checked against the lease and the shard's keys, and then executed by the same
 //! functions that the local gateway calls. Sequenced requests run within their remote transaction
@@ -14,34 +14,34 @@ use cairn_raft::SplitReason;
 use prost::Message;
 
 use super::catalog_version::CatalogVersion;
+use super::commands::lock::{SkipLockedParams, WaitPolicy};
+use super::commands::read::IntentView;
+use super::commands::skip_locked_scan::SkippedCommits;
+use super::commands::write_blocks::WriteBlocksArgs;
+use super::commands::write_intents::WriteIntentsArgs;
+use super::commit::propose::store_unavailable;
+use super::commit::record::RecordSpan;
+use super::commit::two_phase::{PrepareArgs, PrepareMode, ValidateArgs};
+use super::commit::with_intents::CommitIntentsArgs;
 use super::commit::{CommitArgs, TxnIdentity, leaseholder_changed};
-use super::commit_intents::CommitIntentsArgs;
-use super::intent_holder::{IntentHolder, WaitCondition};
-use super::lock::{SkipLockedParams, WaitPolicy};
-use super::lock_table::Requester;
-use super::propose::store_unavailable;
-use super::read::IntentView;
-use super::record::RecordSpan;
+use super::concurrency::lock_table::Requester;
+use super::concurrency::slot::KeyHash;
+use super::intents::holder::{IntentHolder, WaitCondition};
 use super::remote_txn::{RemoteTxn, RemoteTxnState, RequestAdmission, TxnLookup};
-use super::skip_locked_scan::SkippedCommits;
-use super::slot::KeyHash;
-use super::two_phase_commit::{PrepareArgs, PrepareMode, ValidateArgs};
-use super::write_blocks::WriteBlocksArgs;
-use super::write_intents::WriteIntentsArgs;
 use super::{Leaseholder, OwnWrites};
-use crate::gateway::buffer::ReadPoints;
-use crate::gateway::client::clock_too_far_ahead;
-use crate::gateway::held_locks::{HeldLocks, LockRelease, ObservedVersion};
-use crate::gateway::open_txns::survives_failure;
-use crate::gateway::read_set::ReadSet;
-use crate::sequence::SequenceResponses;
-use crate::strength::StrengthSet;
-use crate::wire::convert::{decode_block_rows, decode_reads, decode_seq_ranges, decode_writes, malformed};
-use crate::wire::{
+use crate::gateway::participant::client::clock_too_far_ahead;
+use crate::gateway::participant::open_txns::survives_failure;
+use crate::rpc::convert::{decode_block_rows, decode_reads, decode_seq_ranges, decode_writes, malformed};
+use crate::rpc::{
     self, AppliedEntry, Done, GatewayId, GetResponse, GetResult, KeyValue, LockResponse,
     LockSkipLockedResponse, LockedKey, NodeId, NotLeaseholder, ObjectLocks, ReleasedLock, Request,
     RequestBody, Response, ResponseBody, ScanResponse, SlotVersions, TxnRef, WIRE_VERSION, WireTxnIdentity,
 };
+use crate::sequence::SequenceResponses;
+use crate::state::buffer::ReadPoints;
+use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
+use crate::state::read_set::ReadSet;
+use crate::strength::StrengthSet;
 use crate::{CancelToken, LockStrength, TxnError, gc};
 
 /// A response stops accepting rows or points once it has this many bytes.
@@ -131,7 +131,7 @@ impl Leaseholder {
 
     /// Rejects a request for keys of another shard, and includes this node's range cache.
     fn wrong_shard(&self) -> ResponseBody {
-        ResponseBody::WrongShard(wire::Descriptors::of(&self.store.cached_ranges()))
+        ResponseBody::WrongShard(rpc::Descriptors::of(&self.store.cached_ranges()))
     }
 
     fn not_leaseholder(&self, was_started: bool) -> ResponseBody {
@@ -146,7 +146,7 @@ impl Leaseholder {
     }
 
     /// Adds reads from a request to `set`.
-    fn add_reads(&self, set: &mut ReadSet, reads: &wire::Reads) {
+    fn add_reads(&self, set: &mut ReadSet, reads: &rpc::Reads) {
         let lease = if injected!(self.faults, old_stamps) { reads.lease } else { self.lease.sequence };
         decode_reads(set, reads, lease, &self.slots);
     }
@@ -213,7 +213,7 @@ impl Leaseholder {
         }
         let body_out = match body {
             RequestBody::Heartbeat(_) => {
-                return Ok(ResponseBody::Heartbeat(wire::HeartbeatResponse {
+                return Ok(ResponseBody::Heartbeat(rpc::HeartbeatResponse {
                     resumed: self.gateways.resumed_txns(gateway),
                 }));
             }
@@ -270,7 +270,7 @@ impl Leaseholder {
             }
             RequestBody::MoveRanges(regroup) => return self.move_ranges(&regroup).await.map(|()| DONE),
             RequestBody::TransferLease(to) => return self.transfer_lease(to).await.map(|()| DONE),
-            RequestBody::ClearSpan(wire::ClearSpanRequest { span, dropped_at }) => {
+            RequestBody::ClearSpan(rpc::ClearSpanRequest { span, dropped_at }) => {
                 return gc::clear(self, &[(span.start, span.end)], Timestamp(dropped_at))
                     .await
                     .map(|()| DONE);
@@ -387,7 +387,7 @@ impl Leaseholder {
 
     async fn handle_get(
         &self,
-        points: wire::GetRequest,
+        points: rpc::GetRequest,
         holder: Option<Arc<IntentHolder>>,
         cancel: &CancelToken,
     ) -> Result<ResponseBody, TxnError> {
@@ -421,11 +421,11 @@ impl Leaseholder {
 
     async fn handle_scan(
         self: &Arc<Leaseholder>,
-        chunk: wire::ScanRequest,
+        chunk: rpc::ScanRequest,
         holder: Option<Arc<IntentHolder>>,
         cancel: &CancelToken,
     ) -> Result<ResponseBody, TxnError> {
-        let wire::ScanRequest {
+        let rpc::ScanRequest {
             span,
             reverse,
             read_ts,
@@ -462,7 +462,7 @@ impl Leaseholder {
 
     /// Returns the log indexes that a replica must have applied to serve an admitted scan at
     /// `read_ts`. Returns none if some visible commit exists only as unresolved intents.
-    fn required_indexes(&self, span: &wire::Span, read_ts: Timestamp) -> Result<Vec<AppliedEntry>, TxnError> {
+    fn required_indexes(&self, span: &rpc::Span, read_ts: Timestamp) -> Result<Vec<AppliedEntry>, TxnError> {
         if !self.intent_holders.committed(&span.start, &span.end, read_ts).is_empty() {
             return Ok(Vec::new());
         }
@@ -477,7 +477,7 @@ impl Leaseholder {
 
     async fn handle_refresh(
         &self,
-        refresh: wire::RefreshRequest,
+        refresh: rpc::RefreshRequest,
         holder: Option<Arc<IntentHolder>>,
         cancel: &CancelToken,
     ) -> Result<ResponseBody, TxnError> {
@@ -569,7 +569,7 @@ impl Leaseholder {
                     .await
                     .map(|()| DONE)
             }
-            RequestBody::Load(wire::LoadRequest { load, others_upto, .. }) => {
+            RequestBody::Load(rpc::LoadRequest { load, others_upto, .. }) => {
                 let at = (load.ts != 0).then_some(Timestamp(load.ts));
                 Box::pin(self.load(load, Timestamp(others_upto), at)).await.map(|()| DONE)
             }
@@ -685,9 +685,9 @@ impl Leaseholder {
     async fn handle_lock(
         &self,
         mut ctx: SequencedContext<'_>,
-        lock: wire::LockRequest,
+        lock: rpc::LockRequest,
     ) -> Result<ResponseBody, TxnError> {
-        let wire::LockRequest { key, strength, read } = lock;
+        let rpc::LockRequest { key, strength, read } = lock;
         let hash = KeyHash::of(&key);
         let strength = LockStrength::from_wire(strength).ok_or_else(malformed)?;
         self.lock_for_txn(&mut ctx, key.clone(), hash, strength).await?;
@@ -738,9 +738,9 @@ impl Leaseholder {
     async fn handle_lock_skip_locked(
         &self,
         ctx: SequencedContext<'_>,
-        request: wire::LockSkipLockedRequest,
+        request: rpc::LockSkipLockedRequest,
     ) -> Result<ResponseBody, TxnError> {
-        let wire::LockSkipLockedRequest { keys, strength, read_ts, limit, own } = request;
+        let rpc::LockSkipLockedRequest { keys, strength, read_ts, limit, own } = request;
         let strength = LockStrength::from_wire(strength).ok_or_else(malformed)?;
         let (holder, view) = (ctx.txn.holder(), own.unwrap_or_default());
         let ignored = view.ignored();
@@ -757,7 +757,7 @@ impl Leaseholder {
     async fn handle_release(
         &self,
         ctx: SequencedContext<'_>,
-        release: wire::ReleaseRequest,
+        release: rpc::ReleaseRequest,
     ) -> Result<ResponseBody, TxnError> {
         let released =
             release.locks.into_iter().map(|ReleasedLock { key, was_observed, retained }| LockRelease {
@@ -777,7 +777,7 @@ impl Leaseholder {
     async fn handle_write_intents(
         self: &Arc<Leaseholder>,
         ctx: SequencedContext<'_>,
-        request: wire::WriteIntentsRequest,
+        request: rpc::WriteIntentsRequest,
     ) -> Result<ResponseBody, TxnError> {
         let identity = TxnIdentity::try_from(&request.identity)?;
         let (isolation, read_ts) = (request.level().into(), Timestamp(request.read_ts));
@@ -839,7 +839,7 @@ impl Leaseholder {
     async fn handle_commit(
         self: &Arc<Leaseholder>,
         ctx: SequencedContext<'_>,
-        commit: wire::CommitRequest,
+        commit: rpc::CommitRequest,
     ) -> Result<ResponseBody, TxnError> {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
         let identity = TxnIdentity::try_from(&commit.identity)?;
@@ -878,7 +878,7 @@ impl Leaseholder {
     async fn handle_commit_intents(
         self: &Arc<Leaseholder>,
         ctx: SequencedContext<'_>,
-        commit: wire::CommitIntentsRequest,
+        commit: rpc::CommitIntentsRequest,
     ) -> Result<ResponseBody, TxnError> {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
         // All its intents may have been rejected.
@@ -905,9 +905,9 @@ impl Leaseholder {
     async fn handle_prepare(
         self: &Arc<Leaseholder>,
         ctx: SequencedContext<'_>,
-        prepare: wire::PrepareRequest,
+        prepare: rpc::PrepareRequest,
     ) -> Result<ResponseBody, TxnError> {
-        let wire::PrepareRequest { commit, waits, has_intents, ignored, validate } = prepare;
+        let rpc::PrepareRequest { commit, waits, has_intents, ignored, validate } = prepare;
         let RemoteTxnState { locks, reads, prepared, .. } = ctx.state;
         self.add_reads(reads, &commit.reads);
         if has_intents {
@@ -949,7 +949,7 @@ impl Leaseholder {
     async fn handle_validate(
         self: &Arc<Leaseholder>,
         ctx: SequencedContext<'_>,
-        validate: wire::ValidateRequest,
+        validate: rpc::ValidateRequest,
     ) -> Result<ResponseBody, TxnError> {
         let isolation = validate.level().into();
         let RemoteTxnState { locks, reads, prepared, is_validated, .. } = ctx.state;
@@ -978,11 +978,11 @@ impl Leaseholder {
     async fn handle_commit_prepared(
         self: &Arc<Leaseholder>,
         ctx: SequencedContext<'_>,
-        request: wire::CommitPreparedRequest,
+        request: rpc::CommitPreparedRequest,
     ) -> Result<ResponseBody, TxnError> {
         let prepared = ctx.state.prepared.as_ref().ok_or_else(leaseholder_changed)?;
         let remote_spans =
-            request.remote_spans.into_iter().map(|wire::Span { start, end }| RecordSpan { start, end });
+            request.remote_spans.into_iter().map(|rpc::Span { start, end }| RecordSpan { start, end });
         let committed =
             self.commit_prepared(prepared, remote_spans.collect(), ctx.wait_policy.cancel).await?;
         Ok(ResponseBody::Committed(committed.0))
@@ -999,7 +999,7 @@ impl Leaseholder {
     async fn handle_end(
         self: &Arc<Leaseholder>,
         ctx: SequencedContext<'_>,
-        end: wire::EndRequest,
+        end: rpc::EndRequest,
     ) -> Result<ResponseBody, TxnError> {
         if let Some(prepared) = &ctx.state.prepared {
             self.end_prepared(prepared, Timestamp(end.committed));
@@ -1044,7 +1044,7 @@ impl Leaseholder {
     /// have waiters.
     pub fn release_flushed(
         &self,
-        owner: super::lock_table::LockOwner,
+        owner: super::concurrency::lock_table::LockOwner,
         locks: &mut HeldLocks,
         is_flushed: impl Fn(&Bytes) -> bool,
     ) {

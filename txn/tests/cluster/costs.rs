@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine, WriteBatch};
 use cairn_txn::LockStrength::{Exclusive, RowExclusive};
-use cairn_txn::wire::{EmptyRequest, MAX_MESSAGE_BYTES, Request, RequestBody};
+use cairn_txn::rpc::{EmptyRequest, MAX_MESSAGE_BYTES, Request, RequestBody};
 use cairn_txn::{CancelToken, Db, DbConfig, Isolation, Txn, TxnOptions};
 use futures_util::future::join_all;
 use prost::Message;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::env::{BoxFuture, Runtime};
 use cairn_txn::Db;
-use cairn_txn::wire::{CallError, NodeId, RpcClient};
+use cairn_txn::rpc::{CallError, NodeId, RpcClient};
 
 use super::{Executor, TestRuntime};
 

@@ -347,7 +347,7 @@ impl World {
     /// lease.
     pub async fn open_gateway_to(&self, node: u64, leaseholder: u64, config: DbConfig) -> Arc<Db> {
         let store = World::with_executor(&self.executor, Arc::clone(&self.rpc)).open_store().await;
-        let remote = Arc::clone(&self.rpc) as Arc<dyn cairn_txn::wire::RpcClient>;
+        let remote = Arc::clone(&self.rpc) as Arc<dyn cairn_txn::rpc::RpcClient>;
         Db::open_remote(store, remote, node, leaseholder, config).await.expect("the database opens")
     }
 }

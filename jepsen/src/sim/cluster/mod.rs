@@ -33,20 +33,19 @@ use cairn_kv::env::{Clock, Runtime};
 use cairn_kv::sim::{Digest, Link, SimRng, Timeline};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{RangeId, SnapshotConfig, Store, StoreConfig};
-use cairn_server::cluster::placement::REPLICATION_FACTOR;
-use cairn_server::layers;
+use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
+use cairn_server::node::layers;
 use cairn_txn::{CancelToken, DbConfig, SplitPolicy};
-
-use crate::client::{Client, Op};
-use crate::history::{RealTimeOrder, Recorder};
-use crate::sim::on_own_thread;
-use crate::sim::traced_client::TracedClient;
-use crate::workload::{self, ClientContext, Workload};
 
 use self::client::SimConnection;
 use self::schedule::{ClusterFault, FaultEvent};
 use self::targeted::{CrossShardStats, TargetedFault};
 use self::world::SimCluster;
+use crate::client::{Client, Op};
+use crate::history::{RealTimeOrder, Recorder};
+use crate::sim::on_own_thread;
+use crate::sim::traced_client::TracedClient;
+use crate::workload::{self, ClientContext, Workload};
 
 /// A deliberate bug in all nodes, injected to verify that the checkers detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

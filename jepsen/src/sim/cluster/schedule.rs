@@ -4,7 +4,7 @@
 use std::fmt;
 
 use cairn_kv::sim::SimRng;
-use cairn_server::cluster::placement::REPLICATION_FACTOR;
+use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use cairn_txn::CommitPhase;
 
 use super::targeted::{COMMIT_STEPS, TargetedFault};

@@ -17,10 +17,11 @@ use cairn_kv::{gc, local_keys, mvcc};
 use cairn_raft::command::{RangeDescriptor, ReplicaRole, decode_descriptor, decode_range_state};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{BootstrapConfig, RangeId, Store, StoreConfig};
+use cairn_server::cluster::allocator::placement;
+use cairn_server::cluster::allocator::reconciler::{ReplicaReconciler, leased_shards};
 use cairn_server::cluster::message::{Member, Peer};
-use cairn_server::cluster::reconciler::{ReplicaReconciler, leased_shards};
-use cairn_server::cluster::{placement, registry};
-use cairn_server::layers::{self, Layers};
+use cairn_server::cluster::registry;
+use cairn_server::node::layers::{self, Layers};
 use cairn_txn::{Db, DbConfig};
 use parking_lot::Mutex;
 

@@ -33,7 +33,7 @@
 
 pub mod queue;
 
-use crate::{Result, SqlError, SqlState};
+use cairn_sql_types::{Result, SqlError, SqlState};
 
 /// Maximum length of a channel name, as in PostgreSQL.
 const MAX_CHANNEL_BYTES: usize = 63;

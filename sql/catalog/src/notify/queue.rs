@@ -7,13 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::encoding::{self, Direction};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::{Db, Isolation, LockStrength, Scan, Txn, TxnOptions};
 use prost::Message as _;
 
 use super::NotifyMessage;
-use crate::storage::{NOTIFY_LOCK, ids, key};
-use crate::types::Oid;
-use crate::{Result, SqlError, SqlState};
+use crate::rowenc::{NOTIFY_LOCK, ids, key};
 
 /// How long rows are retained.
 pub const RETENTION_MICROS: u64 = 60_000_000;

@@ -9,12 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_kv::Timestamp;
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use prost::Message;
 
-use crate::catalog::oids;
-use crate::types::Oid;
-use crate::types::datetime::EPOCH_UNIX_MICROS;
-use crate::{Result, SqlError, SqlState};
+use crate::oids;
 
 pub use verifier::{InvalidVerifier, SALT_BYTES, Verifier};
 
@@ -51,7 +50,7 @@ pub struct Role {
     pub valid_until: Option<i64>,
     /// The roles that it is a member of, by OID.
     pub member_of: BTreeMap<Oid, Membership>,
-    /// Default settings of its sessions, in the form used by [`crate::catalog::DatabaseDesc`]. The
+    /// Default settings of its sessions, in the form used by [`crate::DatabaseDesc`]. The
     /// OID is always 0.
     pub settings: Vec<(Oid, String, String)>,
     pub comment: Option<String>,
@@ -253,7 +252,7 @@ pub struct Roles {
     /// See [`CLUSTER_SETTINGS_ROW`].
     cluster: Arc<Role>,
     /// Commit timestamp of the last change to any role, like
-    /// [`crate::catalog::TableDesc::changed_at`]. Not stored.
+    /// [`crate::TableDesc::changed_at`]. Not stored.
     pub changed_at: Timestamp,
 }
 

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
+use cairn_sql_types::Result;
 use cairn_txn::{Db, Txn, TxnOptions};
 
 use super::definition::DEFINITIONS;
 use super::{SettingContext, Settings, cannot_change, find, is_identity_setting, unknown_setting};
-use crate::Result;
-use crate::catalog::counter::format_key;
-use crate::catalog::store::{system_key, write_role};
+use crate::counter::format_key;
 use crate::role::{CLUSTER_SETTINGS_ROW, Role, Roles};
-use crate::storage::ids;
+use crate::rowenc::ids;
+use crate::store::{system_key, write_role};
 
 impl Settings {
     /// Returns the built-in defaults for `user`, overridden by the cluster settings.

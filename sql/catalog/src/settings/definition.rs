@@ -2,8 +2,9 @@
 
 use std::sync::LazyLock;
 
+use cairn_sql_parser::ast::Isolation;
+
 use super::SettingInfo;
-use crate::ast::Isolation;
 
 /// The type and valid values of a setting.
 #[derive(Clone, Copy, Debug)]

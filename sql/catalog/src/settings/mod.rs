@@ -18,21 +18,21 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use cairn_sql_parser::ast::{Isolation, TransactionModes};
+use cairn_sql_types::context::{DateOrder, DateStyle, IntervalStyle, TextContext};
+use cairn_sql_types::encoding::Encoding;
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Result, SqlError, SqlState};
 use hashbrown::HashMap;
 
-use crate::ast::{Isolation, TransactionModes};
-use crate::catalog::unsupported;
 use crate::role::permission_denied;
-use crate::types::context::{DateOrder, DateStyle, IntervalStyle, TextContext};
-use crate::types::encoding::Encoding;
-use crate::types::keyword::quote_identifier;
-use crate::{Result, SqlError, SqlState};
+use crate::unsupported;
+use definition::{DEFINITIONS, LEVELS, SettingKind};
+use value::{ParsedSetting, parse, parse_with_previous, split_names, time_zone};
 
 pub use cluster::bootstrap;
 pub use definition::SettingContext;
-use definition::{DEFINITIONS, LEVELS, SettingKind};
 pub use value::parse_bool;
-use value::{ParsedSetting, parse, parse_with_previous, split_names, time_zone};
 
 #[derive(Clone, Debug, PartialEq)]
 struct SettingValues {

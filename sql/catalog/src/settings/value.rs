@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use super::definition::{HIDDEN_VALUES, SettingDefinition, SettingKind, Unit};
+use cairn_sql_types::encoding::Encoding;
+use cairn_sql_types::{Result, SqlError, SqlState, timezone};
 use jiff::tz::TimeZone;
 
-use crate::types::encoding::Encoding;
-use crate::types::timezone;
-use crate::{Result, SqlError, SqlState};
+use super::definition::{HIDDEN_VALUES, SettingDefinition, SettingKind, Unit};
 
 /// A setting's value: the text that SHOW prints and, for numbers and Booleans, a number in the base
 /// unit.

@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::encoding::{ConversionDirection, Encoding};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, write_binary};
+
 use super::fields::MAX_LINE_BYTES;
-use crate::plan::OutputColumn;
-use crate::types::encoding::{ConversionDirection, Encoding};
-use crate::types::{Datum, TextContext, write_binary};
-use crate::{Result, SqlError, SqlState};
 
 const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
 /// The header flags that a reader must understand. Cairn supports none of them.
@@ -190,7 +190,7 @@ impl BinaryRowReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Type, TypeKind};
+    use cairn_sql_types::{Type, TypeKind};
 
     #[test]
     fn rows_are_read_across_chunk_boundaries() {

@@ -1,9 +1,9 @@
 //! Splits COPY text and CSV input into lines and fields.
 
+use cairn_sql_types::{Result, SqlError, SqlState};
 use memchr::{memchr2, memchr3};
 
 use super::ResolvedCopyOptions;
-use crate::{Result, SqlError, SqlState};
 
 /// The decoded fields of one line. `ends` holds each field's end offset in `bytes` and its NULL
 /// flag.

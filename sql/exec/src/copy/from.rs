@@ -8,27 +8,24 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
+use cairn_sql_planner::plan::WriteConstraints;
+use cairn_sql_types::batch::Batch;
+use cairn_sql_types::binary::validate_utf8;
+use cairn_sql_types::encoding::ConversionDirection;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, interrupt, parse_text, read_binary};
 use cairn_txn::{CancelToken, Isolation, Txn};
 
 use super::binary::BinaryRowReader;
 use super::fields::{LineFields, LineReader};
 use super::{ResolvedCopyOptions, option_column_flags};
-use crate::batch::Batch;
-use crate::catalog::TableDesc;
-use crate::exec::ExecEnv;
-use crate::exec::bulk::{self, InsertBuffers};
-use crate::exec::foreign_key::{ForeignKeyChecks, StatementEvents};
-use crate::exec::load::BulkLoader;
-use crate::exec::triggers::TriggerOp;
-use crate::exec::writer::{TableWriter, WriteOperation, WriteState};
-use crate::exec::{Context, MemoryAccount, Operator};
-use crate::expr::{EvalContext, Program, Scalar, SequenceRef, collect_sequences};
-use crate::interrupt;
-use crate::plan::WriteConstraints;
-use crate::types::binary::validate_utf8;
-use crate::types::encoding::ConversionDirection;
-use crate::types::{Datum, TextContext, parse_text, read_binary};
-use crate::{Result, SqlError, SqlState};
+use crate::dml::bulk::{self, InsertBuffers};
+use crate::dml::foreign_key::{ForeignKeyChecks, StatementEvents};
+use crate::dml::load::BulkLoader;
+use crate::dml::triggers::TriggerOp;
+use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
+use crate::{Context, ExecEnv, MemoryAccount, Operator};
 
 /// Number of hidden row IDs to reserve at once.
 const ROW_ID_BATCH: u64 = 1024;

@@ -9,9 +9,9 @@ mod to;
 pub use from::{CopyChunkOperator, CopyIn};
 pub use to::CopyWriter;
 
-use crate::ast::{CopyFormat, CopyOptions, Ident};
-use crate::types::encoding::Encoding;
-use crate::{Result, SqlError, SqlState};
+use cairn_sql_parser::ast::{CopyFormat, CopyOptions, Ident};
+use cairn_sql_types::encoding::Encoding;
+use cairn_sql_types::{Result, SqlError, SqlState};
 
 /// Validated COPY options, with defaults filled in.
 #[derive(Clone, Debug)]

@@ -2,12 +2,11 @@
 
 use std::borrow::Cow;
 
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::encoding::ConversionDirection;
+use cairn_sql_types::{Datum, Result, TextContext, interrupt, write_text};
+
 use super::{ResolvedCopyOptions, binary, option_column_flags};
-use crate::Result;
-use crate::interrupt;
-use crate::plan::OutputColumn;
-use crate::types::encoding::ConversionDirection;
-use crate::types::{Datum, TextContext, write_text};
 
 /// Formats the rows of a COPY TO.
 pub struct CopyWriter {

@@ -17,11 +17,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cairn_sql_catalog::activity::{Activity, ActivityDeltas};
+use cairn_sql_catalog::{TableDesc, TableStats};
+use cairn_sql_types::Oid;
 use parking_lot::{Mutex, RwLock};
-
-use crate::catalog::activity::{Activity, ActivityDeltas};
-use crate::catalog::{TableDesc, TableStats};
-use crate::types::Oid;
 
 use store::AutoStats;
 

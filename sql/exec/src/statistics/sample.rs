@@ -2,17 +2,14 @@
 
 use bytes::Bytes;
 use cairn_kv::env::Rng;
+use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::rowenc::row::RowLayout;
+use cairn_sql_catalog::statistics::StatsValues;
+use cairn_sql_catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
+use cairn_sql_types::jsonb::Jsonb;
+use cairn_sql_types::{Datum, Result, Type, compare, interrupt, is_equal};
 use cairn_txn::{Scan, Txn, TxnError};
-
-use crate::Result;
-use crate::catalog::statistics::StatsValues;
-use crate::catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
-use crate::interrupt;
-use crate::storage::key::{self, PREFIX_LEN};
-use crate::storage::layout::TableLayout;
-use crate::storage::row::RowLayout;
-use crate::types::jsonb::Jsonb;
-use crate::types::{Datum, Type, compare, is_equal};
 
 /// Sampled rows per unit of the statistics target, as in PostgreSQL.
 const ROWS_PER_TARGET: usize = 300;

@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_catalog::activity::{Activity, TableKey};
+use cairn_sql_catalog::codec::StoredStats;
+use cairn_sql_catalog::rowenc::ids;
+use cairn_sql_catalog::store::{scan_all, system_key};
+use cairn_sql_catalog::{TableDesc, TableStats};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::Txn;
 use prost::Message;
-
-use crate::catalog::activity::{Activity, TableKey};
-use crate::catalog::codec::StoredStats;
-use crate::catalog::store::{scan_all, system_key};
-use crate::catalog::{TableDesc, TableStats};
-use crate::storage::ids;
-use crate::types::Oid;
-use crate::{Result, SqlError, SqlState};
 
 /// The result of an automatic ANALYZE.
 pub(super) struct AutoStats {

@@ -8,16 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::env::blocking;
+use cairn_sql_catalog::activity::{ActivityDeltas, TableKey};
+use cairn_sql_catalog::settings::{Settings, parse_bool};
+use cairn_sql_catalog::{TableDesc, TableStats};
+use cairn_sql_types::{Oid, Result, SqlState};
 use cairn_txn::{CancelToken, Isolation, Txn, TxnError, TxnOptions};
 
 use super::sample::Sample;
 use super::store::{self, AutoStats};
-use crate::catalog::activity::{ActivityDeltas, TableKey};
-use crate::catalog::{TableDesc, TableStats};
-use crate::exec::ExecEnv;
-use crate::settings::{Settings, parse_bool};
-use crate::types::Oid;
-use crate::{Result, SqlState};
+use crate::ExecEnv;
 
 /// Interval at which the worker checks whether `autovacuum_naptime` has passed.
 const TICK: Duration = Duration::from_secs(1);

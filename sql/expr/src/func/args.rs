@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::types::numeric::Numeric;
-use crate::types::{Array, Datum, Interval};
+use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::{Array, Datum, Interval};
 
 #[cold]
 fn mismatch(expected: &str, found: &Datum) -> ! {

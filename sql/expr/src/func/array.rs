@@ -3,19 +3,18 @@
 //!
 //! An array is a flat vector of elements in row-major order, plus its dimensions.
 
+use cairn_sql_types::array::{Dimension, check_dimensions};
+use cairn_sql_types::builtin::{
+    AnyArray, AnyCompatible, AnyCompatibleArray, AnyElement, Bool, Int4, Int4Array, Text, TextArray,
+};
+use cairn_sql_types::interrupt::{self, Interruptible};
+use cairn_sql_types::text::{MAX_TEXT_BYTES, check_length};
+use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, is_equal, text_of};
 use hashbrown::HashTable;
 
 use super::args::*;
 use super::{Body, Builtin};
-use crate::expr::EvalContext;
-use crate::interrupt::{self, Interruptible};
-use crate::types::array::{Dimension, check_dimensions};
-use crate::types::builtin::{
-    AnyArray, AnyCompatible, AnyCompatibleArray, AnyElement, Bool, Int4, Int4Array, Text, TextArray,
-};
-use crate::types::text::{MAX_TEXT_BYTES, check_length};
-use crate::types::{Array, Datum, Type, TypeKind, hash, is_equal, text_of};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 const DATA_EXCEPTION: SqlState = SqlState(*b"22000");
 

@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
+use cairn_sql_parser::ast::CastContext;
+use cairn_sql_types::bits::{Bits, LENGTH_MISMATCH};
+use cairn_sql_types::builtin::{Bit, Int4, Int8, VarBit};
+use cairn_sql_types::interrupt::Interruptible;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
+
 use super::args::*;
 use super::{Body, Builtin};
-use crate::ast::CastContext;
-use crate::interrupt::Interruptible;
-use crate::types::bits::{Bits, LENGTH_MISMATCH};
-use crate::types::builtin::{Bit, Int4, Int8, VarBit};
-use crate::types::{Datum, TypeKind};
-use crate::{Result, SqlError, SqlState};
 
 fn bits(value: &Datum) -> &Bits {
     match value {

@@ -1,12 +1,12 @@
 //! `width_bucket`, and the `numeric` functions `factorial`, `min_scale`, `numeric_inc` and `lcm`.
 
+use cairn_sql_types::builtin::{AnyCompatible, AnyCompatibleArray, Float8, Int4, Int8};
+use cairn_sql_types::numeric::Numeric as Num;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, compare};
+
 use super::args::*;
 use super::math::out_of_range;
 use super::{Body, Builtin};
-use crate::types::builtin::{AnyCompatible, AnyCompatibleArray, Float8, Int4, Int8};
-use crate::types::numeric::Numeric as Num;
-use crate::types::{Datum, TypeKind, compare};
-use crate::{Result, SqlError, SqlState};
 
 const NUMERIC: TypeKind = TypeKind::Numeric;
 

@@ -8,16 +8,19 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use CastContext::{Assignment, Explicit, Implicit};
+use cairn_sql_parser::ast::CastContext;
+use cairn_sql_types::builtin::*;
+use cairn_sql_types::numeric::Numeric as Num;
+use cairn_sql_types::range::related_types;
+use cairn_sql_types::{
+    Datum, Repr, Result, SqlError, SqlState, Type, TypeKind, datetime, modifier, order, parse_text, text_of,
+};
+
 use super::args::*;
 use super::array::{dimensions, is_vector, make_array};
 use super::math::{float_overflow, out_of_range};
 use super::{Body, Builtin, Kernel, MAKE_MULTIRANGE};
-use crate::ast::CastContext;
-use crate::types::builtin::*;
-use crate::types::numeric::Numeric as Num;
-use crate::types::range::related_types;
-use crate::types::{Datum, Repr, Type, TypeKind, datetime, modifier, order, parse_text, text_of};
-use crate::{Result, SqlError, SqlState};
 
 /// How a cast converts the value.
 #[derive(Clone, Copy, Debug)]
@@ -194,7 +197,7 @@ static CASTS: LazyLock<BTreeMap<(TypeKind, TypeKind), Cast>> = LazyLock::new(|| 
         .chain(super::range::CASTS)
         .chain(super::misc_types::CASTS)
         .chain(super::datetime::CASTS)
-        .chain(super::hstore::CASTS)
+        .chain(super::contrib::hstore::CASTS)
     {
         let cast = Cast { context: *context, method: CastMethod::Call(builtin) };
         map.insert((builtin.args[0], builtin.result), cast);
@@ -216,8 +219,6 @@ static CASTS: LazyLock<BTreeMap<(TypeKind, TypeKind), Cast>> = LazyLock::new(|| 
     }
     map
 });
-
-use CastContext::{Assignment, Explicit, Implicit};
 
 static RELABELS: &[(TypeKind, TypeKind, CastContext)] = &[
     (Regproc, Regprocedure, Implicit),
@@ -300,9 +301,9 @@ casts! {
     Text => Citext Assignment None |a| Ok(a.clone());
     Varchar => Citext Assignment None |a| Ok(a.clone());
     Bpchar => Citext Assignment None |a| Ok(trim_trailing_blanks(a));
-    Bpchar => Name Implicit None |a| Ok(Datum::text(crate::types::text::truncate_name(order::trim_blanks(text(a)))));
-    Text => Name Implicit None |a| Ok(Datum::text(crate::types::text::truncate_name(text(a))));
-    Varchar => Name Implicit None |a| Ok(Datum::text(crate::types::text::truncate_name(text(a))));
+    Bpchar => Name Implicit None |a| Ok(Datum::text(cairn_sql_types::text::truncate_name(order::trim_blanks(text(a)))));
+    Text => Name Implicit None |a| Ok(Datum::text(cairn_sql_types::text::truncate_name(text(a))));
+    Varchar => Name Implicit None |a| Ok(Datum::text(cairn_sql_types::text::truncate_name(text(a))));
     Text => InternalChar Assignment None |a| Ok(Datum::Char(text(a).bytes().next().unwrap_or(0)));
     Varchar => InternalChar Assignment None |a| Ok(Datum::Char(text(a).bytes().next().unwrap_or(0)));
     Bpchar => InternalChar Assignment None |a| Ok(Datum::Char(text(a).bytes().next().unwrap_or(0)));
@@ -324,7 +325,7 @@ casts! {
         i64::MAX | i64::MIN => Datum::Null,
         t => Datum::Time(t.rem_euclid(datetime::MICROS_PER_DAY)),
     });
-    Time => Interval Implicit None |a| Ok(Datum::Interval(crate::types::Interval { micros: time(a), ..Default::default() }));
+    Time => Interval Implicit None |a| Ok(Datum::Interval(cairn_sql_types::Interval { micros: time(a), ..Default::default() }));
     Interval => Time Assignment None |a| Ok(Datum::Time(interval(a).micros.rem_euclid(datetime::MICROS_PER_DAY)));
 }
 
@@ -448,21 +449,21 @@ fn float8_to_float4(value: f64) -> Result<Datum> {
 
 fn format_numeric(value: &Num) -> String {
     let mut out = Vec::new();
-    crate::types::numeric::write_text(value, &mut out);
+    cairn_sql_types::numeric::write_text(value, &mut out);
     String::from_utf8(out).expect("digits")
 }
 
 fn numeric_to_float8(value: &Num) -> Result<Datum> {
     let float = value.to_f64();
     if matches!(value, Num::Finite(_)) && (float.is_infinite() || (float == 0.0 && !value.is_zero())) {
-        return crate::types::float::parse_f64(&format_numeric(value)).map(Datum::Float8);
+        return cairn_sql_types::float::parse_f64(&format_numeric(value)).map(Datum::Float8);
     }
     Ok(Datum::Float8(float))
 }
 
 fn numeric_to_float4(value: &Num) -> Result<Datum> {
     match value {
-        Num::Finite(_) => crate::types::float::parse_f32(&format_numeric(value)).map(Datum::Float4),
+        Num::Finite(_) => cairn_sql_types::float::parse_f32(&format_numeric(value)).map(Datum::Float4),
         _ => Ok(Datum::Float4(value.to_f64() as f32)),
     }
 }
@@ -482,7 +483,7 @@ fn char_byte(value: &Datum) -> u8 {
 
 fn char_text(value: &Datum) -> Datum {
     let mut out = Vec::new();
-    crate::types::write_text(value, Type::new(InternalChar), &Default::default(), &mut out);
+    cairn_sql_types::write_text(value, Type::new(InternalChar), &Default::default(), &mut out);
     Datum::text(String::from_utf8(out).expect("ASCII"))
 }
 

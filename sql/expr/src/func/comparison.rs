@@ -1,9 +1,10 @@
 //! Comparison operators for all built-in types, and `IS [NOT] DISTINCT FROM`.
 
+use cairn_sql_types::builtin::*;
+use cairn_sql_types::{Datum, TypeKind, compare};
+
 use super::args::{int4, oid};
 use super::{Body, Builtin, Comparison, Kernel};
-use crate::types::builtin::*;
-use crate::types::{Datum, TypeKind, compare};
 
 macro_rules! one {
     ($name:expr, $left:ident, $right:ident, $comparison:ident, $symbol:literal) => {

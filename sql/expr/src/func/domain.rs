@@ -1,13 +1,13 @@
 //! Internal functions that check a value against the constraints of a domain (PostgreSQL's
 //! `CoerceToDomain`).
 
+use cairn_sql_types::builtin::{Any, AnyElement, Oid};
+use cairn_sql_types::text::split_name;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext};
+
 use super::args::{oid, text};
 use super::{Body, Builtin};
-use crate::expr::EvalContext;
-use crate::types::builtin::{Any, AnyElement, Oid};
-use crate::types::text::split_name;
-use crate::types::{Datum, TextContext};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 /// Returns its first argument if it satisfies the constraints of a domain.
 ///

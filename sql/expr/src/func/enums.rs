@@ -1,10 +1,10 @@
 //! Enum support functions: `enum_range`, `enum_first` and `enum_last`.
 
+use cairn_sql_types::builtin::{AnyArray, AnyEnum};
+use cairn_sql_types::{Datum, EnumLabel, Result, SqlError, SqlState, Type};
+
 use super::{Body, Builtin};
-use crate::expr::EvalContext;
-use crate::types::builtin::{AnyArray, AnyEnum};
-use crate::types::{Datum, EnumLabel, Type};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 /// Returns the labels of `ty` between `from` and `to`, inclusive. A NULL bound is unbounded.
 fn enum_range(c: &EvalContext, ty: Type, from: &Datum, to: &Datum) -> Result<Datum> {

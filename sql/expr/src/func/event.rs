@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use cairn_sql_parser::ast::CommandEvent;
+use cairn_sql_types::builtin::{Bool, Int4, Oid, Text, TextArray};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
 use super::table::{Rows, TableFunction};
-use crate::ast::CommandEvent;
-use crate::expr::EvalContext;
-use crate::types::Datum;
-use crate::types::builtin::{Bool, Int4, Oid, Text, TextArray};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 /// Data that the session provides to a running event trigger.
 #[derive(Debug)]

@@ -5,15 +5,16 @@
 //! a 32-bit form and an extended, seeded 64-bit form. With seed 0, the low 32 bits of the extended
 //! hash equal the 32-bit hash.
 
+use cairn_sql_types::builtin::*;
+use cairn_sql_types::jsonb::{JsonbRef, JsonbValue};
+use cairn_sql_types::lookup3::{Seed, hash_bytes, hash_u32};
+use cairn_sql_types::numeric::{Numeric as Num, write_binary};
+use cairn_sql_types::order::comparison_text;
+use cairn_sql_types::range::Range;
+use cairn_sql_types::{Datum, Repr, TypeKind};
+
 use super::args::int8;
 use super::{Body, Builtin};
-use crate::types::builtin::*;
-use crate::types::jsonb::{JsonbRef, JsonbValue};
-use crate::types::lookup3::{Seed, hash_bytes, hash_u32};
-use crate::types::numeric::{Numeric as Num, write_binary};
-use crate::types::order::comparison_text;
-use crate::types::range::Range;
-use crate::types::{Datum, Repr, TypeKind};
 
 /// Hashes a 64-bit integer so that equal integers of all widths have the same hash.
 fn hash_int8(value: i64, seed: Seed) -> u64 {
@@ -118,10 +119,10 @@ pub fn hash(value: &Datum, kind: TypeKind, seed: Seed) -> u64 {
         Datum::Oid(v) => hash_u32(*v, seed),
         Datum::Enum(v) => hash_int8(*v, seed),
         Datum::Int8(v) if kind == TypeKind::MacAddr8 => {
-            hash_bytes(&crate::types::packed64::to_unsigned(*v).to_be_bytes(), seed)
+            hash_bytes(&cairn_sql_types::packed64::to_unsigned(*v).to_be_bytes(), seed)
         }
         Datum::Int8(v) if kind.repr() == Repr::Packed64 && kind != TypeKind::Money => {
-            hash_int8(crate::types::packed64::to_unsigned(*v) as i64, seed)
+            hash_int8(cairn_sql_types::packed64::to_unsigned(*v) as i64, seed)
         }
         Datum::Int8(v) | Datum::Time(v) | Datum::Timestamp(v) => hash_int8(*v, seed),
         Datum::TimeTz(time, west) => hash_int8(*time, seed) ^ hash_u32(*west as u32, seed),

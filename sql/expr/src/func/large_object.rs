@@ -1,10 +1,11 @@
 //! Signatures of the large object functions (`lo_*`). They read and write through the transaction
 //! and may wait, so the executor implements them in [`crate::exec::large_object`].
 
+use cairn_sql_types::TypeKind;
+use cairn_sql_types::builtin::{Bytea, Int4, Int8, Oid, Void};
+
 use super::waiting::AsyncOp;
 use super::{Body, Builtin};
-use crate::types::TypeKind;
-use crate::types::builtin::{Bytea, Int4, Int8, Oid, Void};
 
 /// The operation that a large object function performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

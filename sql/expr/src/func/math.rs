@@ -1,14 +1,13 @@
 //! Arithmetic operators and mathematical functions on integers, floats and `numeric` (PostgreSQL
 //! manual, "Mathematical Functions and Operators").
 
+use cairn_sql_types::builtin::{Float4, Float8, Int2, Int4, Int8};
+use cairn_sql_types::numeric::Numeric as Num;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
+
 use super::args::*;
 use super::{Body, Builtin, Kernel};
-use crate::expr::EvalContext;
-use crate::types::Datum;
-use crate::types::TypeKind;
-use crate::types::builtin::{Float4, Float8, Int2, Int4, Int8};
-use crate::types::numeric::Numeric as Num;
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 const NUMERIC: TypeKind = TypeKind::Numeric;
 /// The same constant as in PostgreSQL, so that results round identically.

@@ -1,6 +1,15 @@
 //! Functions, operators and casts for `money`, `pg_lsn`, `xid8`, transaction snapshots and
 //! `macaddr8`.
 
+use cairn_sql_parser::ast::CastContext;
+use cairn_sql_types::builtin::{
+    Bool, Float4, Float8, Int2, Int4, Int8, MacAddr, MacAddr8, Money, PgLsn, PgSnapshot, Text, TxidSnapshot,
+    Xid, Xid8,
+};
+use cairn_sql_types::numeric::Numeric as Num;
+use cairn_sql_types::packed64::{from_unsigned, to_unsigned};
+use cairn_sql_types::snapshot::XidSnapshot;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use num_bigint::BigInt;
 use num_traits::ToPrimitive;
 
@@ -8,16 +17,6 @@ use super::args::*;
 use super::math::{division_by_zero, out_of_range};
 use super::table::TableFunction;
 use super::{Body, Builtin};
-use crate::ast::CastContext;
-use crate::types::builtin::{
-    Bool, Float4, Float8, Int2, Int4, Int8, MacAddr, MacAddr8, Money, PgLsn, PgSnapshot, Text, TxidSnapshot,
-    Xid, Xid8,
-};
-use crate::types::numeric::Numeric as Num;
-use crate::types::packed64::{from_unsigned, to_unsigned};
-use crate::types::snapshot::XidSnapshot;
-use crate::types::{Datum, TypeKind};
-use crate::{Result, SqlError, SqlState};
 
 const NUMERIC: TypeKind = TypeKind::Numeric;
 

@@ -11,14 +11,12 @@ mod bits;
 mod buckets;
 pub mod cast;
 mod comparison;
-mod crypto;
+pub mod contrib;
 mod datetime;
 mod domain;
 mod enums;
 mod event;
-mod fuzzystrmatch;
 mod hash;
-mod hstore;
 mod json;
 mod large_object;
 mod math;
@@ -40,25 +38,21 @@ mod system_columns;
 pub mod table;
 mod transition;
 mod trigonometry;
-pub mod trigram;
-mod unaccent;
-mod uuid;
 mod waiting;
 pub mod window;
 
-use crate::expr::EvalContext;
-use crate::interrupt;
-use crate::types::{Datum, Repr, Type, TypeKind};
-use crate::{Result, SqlError};
+use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, interrupt};
+
+use crate::EvalContext;
 
 pub use aggregate::{Aggregate, lookup_aggregate};
 pub use cast::{
     Cast, CastMethod, FROM_TEXT, TO_TEXT, cast, depends_on_result_type, is_immutable_io_cast, length_coercion,
 };
+pub use contrib::hstore::ASSIGN_HSTORE_KEY;
 pub use datetime::reads_clock;
 pub use domain::DOMAIN_CHECK;
 pub use event::EventTriggerData;
-pub use hstore::ASSIGN_HSTORE_KEY;
 pub use json::{ASSIGN_JSONB_PATH, JSON_FIELD, JSON_FIELD_OR, JSON_RECORD_FUNCTIONS, JSONB_SUBSCRIPT};
 pub use large_object::LargeObjectOp;
 pub use parameters::{CALL_VARIADIC, parameters};
@@ -169,7 +163,7 @@ impl Comparison {
 pub enum Kernel {
     /// No kernel: the body is called row by row.
     None,
-    /// Compares two values of the same type, or two integers, with [`crate::types::compare`].
+    /// Compares two values of the same type, or two integers, with [`cairn_sql_types::compare`].
     Compare(Comparison),
     /// Checked addition of two values of the result type.
     Add,

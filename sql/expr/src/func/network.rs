@@ -1,12 +1,12 @@
 //! Functions, operators and casts for `inet`, `cidr` and `macaddr` (PostgreSQL manual, "Network
 //! Address Functions and Operators").
 
+use cairn_sql_parser::ast::CastContext;
+use cairn_sql_types::builtin::{Bool, Cidr, Inet, Int4, Int8, MacAddr, Text};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, network};
+
 use super::args::*;
 use super::{Body, Builtin};
-use crate::ast::CastContext;
-use crate::types::builtin::{Bool, Cidr, Inet, Int4, Int8, MacAddr, Text};
-use crate::types::{Datum, TypeKind, network};
-use crate::{Result, SqlError, SqlState};
 
 fn inet(value: &Datum) -> network::Inet {
     match value {

@@ -1,10 +1,10 @@
 //! Parameter names and defaults of built-in functions, for named notation and omitted arguments,
 //! and the expansion of `VARIADIC` array arguments.
 
+use cairn_sql_types::builtin::{Any, Oid};
+use cairn_sql_types::{Datum, SqlError, SqlState, Type};
+
 use super::{Body, Builtin, all_functions};
-use crate::types::builtin::{Any, Oid};
-use crate::types::{Datum, Type};
-use crate::{SqlError, SqlState};
 
 /// The name of a parameter, and its default value in text form.
 pub type Parameter = (&'static str, Option<&'static str>);

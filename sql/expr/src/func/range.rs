@@ -6,15 +6,14 @@
 
 use std::sync::Arc;
 
+use cairn_sql_parser::ast::CastContext;
+use cairn_sql_types::builtin::{self, AnyElement, AnyMultirange, AnyRange, Bool, Text};
+use cairn_sql_types::range::{Bound, Range, normalize};
+use cairn_sql_types::{Datum, Multirange, Result, SqlError, SqlState, TypeKind, interrupt};
+
 use super::args::text;
 use super::table::TableFunction;
 use super::{Body, Builtin};
-use crate::ast::CastContext;
-use crate::interrupt;
-use crate::types::builtin::{AnyElement, AnyMultirange, AnyRange, Bool, Text};
-use crate::types::range::{Bound, Range, normalize};
-use crate::types::{Datum, Multirange, TypeKind, builtin};
-use crate::{Result, SqlError, SqlState};
 
 fn range(value: &Datum) -> &Range {
     match value {

@@ -6,15 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, OnceLock};
 
+use cairn_sql_types::bootstrap::{FUNCTIONS, OPERATORS};
+use cairn_sql_types::regproc::{self, BuiltinSignatures, FIRST_CAIRN_OID, Signatures};
+use cairn_sql_types::{Repr, TypeKind};
+
+use super::contrib::{fuzzystrmatch, hstore, pg_trgm, pgcrypto, unaccent, uuid_ossp};
 use super::support::{EXTENSION_SUPPORT, TypeIoFunction};
 use super::{
-    Builtin, TableFunction, array, bits, buckets, comparison, crypto, datetime, enums, fuzzystrmatch, hash,
-    hstore, json, large_object, math, misc_types, network, number, range, search, send, sequence, string,
-    transition, trigonometry, trigram, unaccent, uuid, waiting,
+    Builtin, TableFunction, array, bits, buckets, comparison, datetime, enums, hash, json, large_object,
+    math, misc_types, network, number, range, search, send, sequence, string, transition, trigonometry,
+    waiting,
 };
-use crate::types::bootstrap::{FUNCTIONS, OPERATORS};
-use crate::types::regproc::{self, BuiltinSignatures, FIRST_CAIRN_OID, Signatures};
-use crate::types::{Repr, TypeKind};
 
 /// All builtins that can be called by name, grouped by module.
 static LISTS: &[&[&[Builtin]]] =
@@ -30,11 +32,11 @@ static LATER_LISTS: &[&[&[Builtin]]] = &[
     bits::LISTS,
     range::LISTS,
     search::LISTS,
-    trigram::LISTS,
+    pg_trgm::LISTS,
     unaccent::LISTS,
     fuzzystrmatch::LISTS,
-    crypto::LISTS,
-    uuid::LISTS,
+    pgcrypto::LISTS,
+    uuid_ossp::LISTS,
     hstore::LISTS,
     misc_types::LISTS,
     hash::LISTS,

@@ -2,13 +2,13 @@
 
 use std::hash::Hasher;
 
+use cairn_sql_types::builtin::{Bool, Bytea, Float4, Float8};
+use cairn_sql_types::order::{StableHasher, hash_into};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
 use super::args::float4;
 use super::math::random_unit;
 use super::{Body, Builtin};
-use crate::types::Datum;
-use crate::types::builtin::{Bool, Bytea, Float4, Float8};
-use crate::types::order::{StableHasher, hash_into};
-use crate::{Result, SqlError, SqlState};
 
 /// Returns whether a row is in the sample. The arguments are the row key, the percentage and the
 /// seed. The same seed selects the same rows.

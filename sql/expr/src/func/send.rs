@@ -1,9 +1,10 @@
 //! Binary output functions such as `float8send`, which return a value in the wire protocol's binary
 //! format.
 
+use cairn_sql_types::builtin::*;
+use cairn_sql_types::{Datum, write_binary};
+
 use super::{Body, Builtin};
-use crate::types::builtin::*;
-use crate::types::{Datum, write_binary};
 
 macro_rules! sends {
     ($($kind:ident $name:literal;)*) => {

@@ -1,11 +1,11 @@
 //! `nextval` and the other sequence functions.
 
+use cairn_sql_types::builtin::{Bool, Int8, Regclass};
+use cairn_sql_types::{Datum, Result};
+
 use super::args::{boolean, int8, oid};
 use super::{Body, Builtin};
-use crate::Result;
-use crate::expr::EvalContext;
-use crate::types::Datum;
-use crate::types::builtin::{Bool, Int8, Regclass};
+use crate::EvalContext;
 
 /// The default of an identity column, which needs no privilege on its sequence. SQL cannot name it.
 pub static IDENTITY_NEXTVAL: Builtin =

@@ -6,14 +6,13 @@
 
 use std::ops::Range;
 
+use cairn_sql_types::array::Dimension;
+use cairn_sql_types::builtin::{self, Any, AnyArray, AnyElement, Int4, Int4Array, Record};
+use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, TypeKind, interrupt};
+
 use super::args::*;
 use super::array::{MAX_ITEMS, element_offset, make_array};
 use super::{Body, Builtin};
-use crate::interrupt;
-use crate::types::array::Dimension;
-use crate::types::builtin::{self, Any, AnyArray, AnyElement, Int4, Int4Array, Record};
-use crate::types::{Array, Datum, TypeKind};
-use crate::{Result, SqlError, SqlState};
 
 fn subscript_error(message: &str) -> SqlError {
     SqlError::new(SqlState::ARRAY_SUBSCRIPT, message.to_owned())

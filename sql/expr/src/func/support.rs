@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use cairn_sql_types::TypeKind;
+use cairn_sql_types::bootstrap::{self, FUNCTIONS};
+
 use super::lookup_function;
-use crate::types::bootstrap::FUNCTIONS;
-use crate::types::{TypeKind, bootstrap};
 
 /// OID of PostgreSQL's pseudo-type `internal`.
 const INTERNAL: u32 = 2281;

@@ -4,11 +4,11 @@
 //! a 48-bit (block, offset) pair. TIDs sort like the keys, except that negative keys come after all
 //! others.
 
+use cairn_sql_types::builtin::{Any, Int8, Int8Array, Tid, TidArray, Xid};
+use cairn_sql_types::{Datum, Result, SqlError, TypeKind, packed64};
+
 use super::args::array;
 use super::{Body, Builtin};
-use crate::types::builtin::{Any, Int8, Int8Array, Tid, TidArray, Xid};
-use crate::types::{Datum, TypeKind, packed64};
-use crate::{Result, SqlError};
 
 /// Number of offsets per block. Offsets start at 1.
 const OFFSETS_PER_BLOCK: i64 = 65_535;

@@ -2,17 +2,14 @@
 //! functions such as `generate_series` and `unnest`. Type-specific ones are defined next to the
 //! other functions of their type.
 
+use cairn_sql_types::builtin::{AnyArray, AnyElement, Bool, Int4, Int8, Text, Timestamp, TimestampTz};
+use cairn_sql_types::numeric::Numeric as Num;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt, keyword, timezone};
+
 use super::args::*;
 use super::array::{dimensions, string_to_array};
 use super::datetime::timestamp_series;
-use crate::Result;
-use crate::expr::EvalContext;
-use crate::interrupt;
-use crate::types::builtin::{AnyArray, AnyElement, Bool, Int4, Int8, Text, Timestamp, TimestampTz};
-use crate::types::numeric::Numeric as Num;
-use crate::types::{Datum, timezone};
-use crate::types::{TypeKind, keyword};
-use crate::{SqlError, SqlState};
+use crate::EvalContext;
 
 /// The lazily produced result rows of a call.
 pub type Rows = Box<dyn Iterator<Item = Result<Vec<Datum>>> + Send>;
@@ -65,7 +62,7 @@ pub fn all_table_functions() -> impl Iterator<Item = &'static TableFunction> {
         .chain(super::json::SETS.iter().copied().flatten())
         .chain(super::range::SETS)
         .chain(super::misc_types::SETS)
-        .chain(super::hstore::SETS)
+        .chain(super::contrib::hstore::SETS)
         .chain(super::search::SETS)
         .chain(super::registry::registered_table_functions())
         .chain(super::event::SETS)
@@ -175,7 +172,7 @@ pub fn time_zones(now: i64) -> impl Iterator<Item = Vec<Datum>> + Send {
     timezone::names().into_iter().filter_map(move |name| {
         let zone = timezone::by_name(&name)?;
         let offset = i64::from(timezone::offset_at(&zone, now));
-        let span = crate::types::Interval { micros: offset * 1_000_000, ..Default::default() };
+        let span = cairn_sql_types::Interval { micros: offset * 1_000_000, ..Default::default() };
         Some(vec![
             Datum::text(name),
             Datum::text(timezone::abbreviation_at(&zone, now)),

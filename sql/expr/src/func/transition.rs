@@ -4,14 +4,14 @@
 //! Only functions whose state is an ordinary SQL value are provided. Cairn's own aggregates do not
 //! call them.
 
+use cairn_sql_types::builtin::*;
+use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::{Datum, Interval, Result, SqlError, SqlState, TypeKind, compare};
+
 use super::aggregate::{AggregateKind, RegressionSums};
 use super::args::*;
 use super::math::{add_f64, float_overflow, out_of_range};
 use super::{Body, Builtin};
-use crate::types::builtin::*;
-use crate::types::numeric::Numeric;
-use crate::types::{Datum, Interval, TypeKind, compare};
-use crate::{Result, SqlError, SqlState};
 
 pub(super) static LISTS: &[&[Builtin]] = &[EXTREMES, COUNTS, FLOATS, PAIRS, OTHERS];
 

@@ -3,11 +3,11 @@
 //! The degree functions follow PostgreSQL's `float.c`, so that special angles give exact results,
 //! such as `sind(30) = 0.5`.
 
+use cairn_sql_types::builtin::Float8;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
 use super::args::float8;
 use super::{Body, Builtin};
-use crate::types::Datum;
-use crate::types::builtin::Float8;
-use crate::{Result, SqlError, SqlState};
 
 /// The same constant as in PostgreSQL, so that results round identically.
 const RADIANS_PER_DEGREE: f64 = 0.017_453_292_519_943_295;

@@ -2,12 +2,13 @@
 //!
 //! Expression evaluation is synchronous. A call to one of these functions is therefore planned as a
 //! subquery, which runs for each row when evaluation reaches it. The session performs the operation
-//! in [`SessionView::wait`](crate::expr::SessionView::wait).
+//! in [`SessionView::wait`](crate::SessionView::wait).
+
+use cairn_sql_types::TypeKind;
+use cairn_sql_types::builtin::{Bool, Float8, Int4, Int4Array, Int8, Interval, Text, TimestampTz, Void};
 
 use super::large_object::LargeObjectOp;
 use super::{Body, Builtin};
-use crate::types::TypeKind;
-use crate::types::builtin::{Bool, Float8, Int4, Int4Array, Int8, Interval, Text, TimestampTz, Void};
 
 /// The operation that an asynchronous builtin performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

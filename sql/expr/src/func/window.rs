@@ -1,8 +1,8 @@
 //! Signatures of the built-in window functions other than aggregates. The executor's window
 //! operator implements them.
 
-use crate::types::TypeKind;
-use crate::types::builtin::{AnyCompatible, AnyElement, Float8, Int4, Int8};
+use cairn_sql_types::TypeKind;
+use cairn_sql_types::builtin::{AnyCompatible, AnyElement, Float8, Int4, Int8};
 
 /// The value that a window function computes for the current row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

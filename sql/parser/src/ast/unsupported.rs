@@ -1,8 +1,9 @@
 //! AST for DROP of object kinds that cannot be created in Cairn, such as tablespaces and
 //! publications. Only built-in objects of these kinds exist.
 
+use cairn_sql_types::SqlState;
+
 use super::ObjectName;
-use crate::SqlState;
 
 /// An object kind that has no user-defined instances.
 #[derive(Debug, PartialEq, Eq)]

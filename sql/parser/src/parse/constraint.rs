@@ -1,11 +1,12 @@
 //! Parses table and column constraints.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use crate::ast::{
     AlterAction, CheckConstraint, Constraint, CreateIndex, ExclusionConstraint, ExclusionOp, ForeignKey,
     Ident, KeyConstraint, ObjectName, ReferentialAction,
 };
-use crate::error::{Result, SqlError, SqlState};
 
 /// The attributes that may follow a constraint (`ConstraintAttributeSpec` in PostgreSQL's grammar).
 #[derive(Default)]

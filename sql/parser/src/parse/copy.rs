@@ -1,8 +1,9 @@
 //! Parses COPY, with both the parenthesized option list and the syntax from before PostgreSQL 9.0.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::{Parser, lex};
 use crate::ast::{Copy, CopyFormat, CopyOptions, CopySource, Ident, Statement};
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     pub(super) fn copy(&mut self) -> Result<Statement> {

@@ -2,6 +2,9 @@
 //! Also parses TRUNCATE, REINDEX and CLUSTER. Other object kinds are handled by the sibling
 //! modules.
 
+use cairn_sql_types::collation;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::{
@@ -10,8 +13,6 @@ use crate::ast::{
     ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget, RelocateLease, ReplicaIdentity, SequenceChange,
     SequenceOptions, SplitAt, Statement, StorageOptions, TableLikeClause, TableOrIndex, Truncate, TypeName,
 };
-use crate::error::{Result, SqlError, SqlState};
-use crate::types::collation;
 
 impl Parser<'_> {
     /// Parses any CREATE statement.

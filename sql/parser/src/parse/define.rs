@@ -1,5 +1,8 @@
 //! Parses CREATE, ALTER and DROP of aggregates, operators and casts.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::keyword;
+
 use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::{
@@ -7,8 +10,6 @@ use crate::ast::{
     CreateOperator, DefElem, DefElemValue, DropCast, DropOperator, OperatorChange, OperatorName,
     OperatorSignature, RoutineName, RoutineType, Statement, TypeName,
 };
-use crate::error::{Result, SqlError, SqlState};
-use crate::types::keyword;
 
 impl Parser<'_> {
     /// Parses a definition list: `(name = value, ...)`.

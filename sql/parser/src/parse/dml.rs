@@ -1,11 +1,12 @@
 //! Parses INSERT, UPDATE, DELETE and MERGE.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use crate::ast::{
     Alias, Assignment, CommonTableExpr, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge,
     MergeAction, MergeClause, OnConflict, Overriding, SelectItem, Statement, Update,
 };
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     /// Returns true if a query or a data-modifying statement starts here.

@@ -1,7 +1,8 @@
 //! Parses CREATE, ALTER and DROP EVENT TRIGGER.
 
+use cairn_sql_types::Result;
+
 use super::Parser;
-use crate::Result;
 use crate::ast::{CreateEventTrigger, EventTriggerChange, EventTriggerStatement, Statement, TriggerState};
 
 fn statement(statement: EventTriggerStatement) -> Statement {

@@ -1,13 +1,14 @@
 //! Parses value expressions by precedence climbing. A run of operators with the same precedence
 //! becomes one flat node, so long chains do not deepen the tree.
 
-use super::lex::TokenKind;
-use super::{MAX_DEPTH, Parser, lex, too_complex};
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::keyword;
+
+use super::lex::{self, TokenKind};
+use super::{MAX_DEPTH, Parser, too_complex};
 use crate::ast::{
     ChainLink, Expr, ExprKind, FunctionCall, Ident, LikeKind, Literal, ObjectName, OperatorName, TypeName,
 };
-use crate::error::{Result, SqlError, SqlState};
-use crate::types::keyword;
 
 /// Operator precedences, from lowest to highest (PostgreSQL manual, "Operator Precedence").
 mod level {

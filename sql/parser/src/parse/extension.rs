@@ -1,8 +1,9 @@
 //! Parses CREATE, ALTER and DROP EXTENSION.
 
+use cairn_sql_types::error::Result;
+
 use super::Parser;
 use crate::ast::{AlterExtension, CreateExtension, DropExtension, ExtensionChange, Statement};
-use crate::error::Result;
 
 impl Parser<'_> {
     /// Parses the rest of CREATE EXTENSION.

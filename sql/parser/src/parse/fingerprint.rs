@@ -15,8 +15,9 @@
 //! numbers, NULL, TRUE and FALSE are extracted too, so that the thousands of INSERTs in a dump or
 //! seed script share one plan.
 
+use cairn_sql_types::{Datum, TypeKind};
+
 use super::lex::{self, Token, TokenKind};
-use crate::types::{Datum, TypeKind};
 
 /// A statement with its constants extracted.
 #[derive(Clone, Debug)]

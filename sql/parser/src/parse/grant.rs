@@ -1,12 +1,13 @@
 //! Parses GRANT and REVOKE of object privileges, ALTER DEFAULT PRIVILEGES, REASSIGN and DROP OWNED,
 //! and COMMENT.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::{Parser, lex, unsupported};
 use crate::ast::{
     AlterDefaultPrivileges, AlterRoutine, Comment, CommentTarget, GrantObjects, GrantPrivileges, Ident,
     ObjectKind, ObjectName, ReassignOrDropOwned, RoutineChange, RoutineKind, RoutineName, Statement,
 };
-use crate::error::{Result, SqlError, SqlState};
 
 /// The words that can start a privilege name.
 const PRIVILEGES: [&str; 15] = [

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use crate::error::{Result, SqlError, SqlState};
+use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenKind {

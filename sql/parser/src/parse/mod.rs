@@ -45,16 +45,16 @@ mod window;
 
 use std::ops::Range;
 
-pub use fingerprint::{Fingerprint, fingerprint, strip_type_suffix};
-pub use normalize::normalize_query;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::{interrupt, keyword};
 use smallvec::SmallVec;
 
 use crate::ast::{Expr, ExprKind, Ident, ObjectName, Query, Statement, TypeName};
-use crate::error::{Result, SqlError, SqlState};
-use crate::interrupt;
-use crate::types::keyword;
 use lex::{Token, TokenKind};
 use view::IntoClause;
+
+pub use fingerprint::{Fingerprint, fingerprint, strip_type_suffix};
+pub use normalize::normalize_query;
 
 /// Maximum nesting of parentheses, subqueries and prefix operators. In an unoptimized build, each
 /// level takes up to 4 KiB of stack in the parser and in the binder. Sessions run on 2 MiB stacks.

@@ -1,12 +1,13 @@
 //! Parses CREATE, ALTER and DROP of schemas and databases, and ALTER LARGE OBJECT.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use super::lex::{self, TokenKind};
 use crate::ast::{
     AlterDatabase, AlterLargeObject, AlterSchema, CreateDatabase, CreateSchema, DatabaseChange,
     DatabaseOptions, DropDatabase, NamespaceChange, SettingDefault, Statement,
 };
-use crate::error::{Result, SqlError, SqlState};
 
 /// The locales that sort bytewise, which is the only order that Cairn supports.
 const LOCALES: [&str; 4] = ["c", "posix", "c.utf-8", "c.utf8"];

@@ -1,8 +1,9 @@
 //! Parses the inheritance and partitioning clauses of CREATE TABLE and ALTER TABLE.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use crate::ast::{AlterAction, CreateTable, PartitionBoundSpec, PartitionBy, PartitionValues};
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     /// Parses the rest of a PARTITION OF clause.

@@ -1,11 +1,12 @@
 //! Parses CREATE, ALTER and DROP POLICY, and the ROW LEVEL SECURITY actions of ALTER TABLE.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use crate::ast::{
     AlterAction, AlterPolicy, CreatePolicy, DropPolicy, Expr, ObjectName, PolicyChange, PolicyCommand,
     RoleName, RowSecurity, Statement,
 };
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     /// Parses the rest of CREATE POLICY.

@@ -1,5 +1,8 @@
 //! Parses queries: SELECT, VALUES, set operations, WITH and the FROM clause.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::keyword;
+
 use super::Parser;
 use super::lex::{self, Token, TokenKind};
 use crate::ast::{
@@ -7,8 +10,6 @@ use crate::ast::{
     JoinClause, JoinCondition, JoinType, LockWait, LockingClause, OrderItem, Query, QueryBody, RowLock,
     SearchClause, Select, SelectItem, SetLink, SetOperator, Statement, TableRef, TypeName,
 };
-use crate::error::{Result, SqlError, SqlState};
-use crate::types::keyword;
 
 /// Keywords that start a query.
 const QUERY_START: &[&str] = &["select", "values", "with", "table"];

@@ -1,10 +1,11 @@
 //! Parses CREATE, ALTER and DROP ROLE (also spelled USER or GROUP), GRANT and REVOKE of role
 //! membership, and ALTER SYSTEM.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement, Statement};
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     /// Returns true if the object after CREATE, ALTER or DROP is a role.

@@ -1,5 +1,8 @@
 //! Parses CREATE, ALTER and DROP of functions, procedures and triggers, as well as DO and CALL.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::keyword;
+
 use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::{
@@ -8,8 +11,6 @@ use crate::ast::{
     RoutineOptions, RoutineType, SetTriggerState, SettingValue, Statement, TriggerSelection, TriggerState,
     TriggerTiming,
 };
-use crate::error::{Result, SqlError, SqlState};
-use crate::types::keyword;
 
 /// The first word of each multi-word type name, with its possible second words. In such a pair, the
 /// first word is not an argument name.

@@ -1,8 +1,9 @@
 //! Parses CREATE and DROP RULE, and RENAME of rules and triggers.
 
+use cairn_sql_types::{Result, SqlError};
+
 use super::Parser;
 use crate::ast::{CreateRule, DropRule, RenameTriggerOrRule, RuleEvent, Statement};
-use crate::{Result, SqlError};
 
 impl Parser<'_> {
     /// Parses CREATE RULE, starting at RULE.

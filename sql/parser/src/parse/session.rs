@@ -1,6 +1,9 @@
 //! Parses utility statements: transaction control, SET and SHOW, EXPLAIN, prepared statements,
 //! cursors, VACUUM and ANALYZE, LISTEN and NOTIFY, and LOCK.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::interval::{self, field};
+use cairn_sql_types::{TextContext, keyword};
 use cairn_txn_types::LockStrength;
 
 use super::Parser;
@@ -10,9 +13,6 @@ use crate::ast::{
     LockTable, Prepare, Set, SetConstraints, Statement, TableOrIndex, TransactionModes, Vacuum,
     VacuumRelation,
 };
-use crate::error::{Result, SqlError, SqlState};
-use crate::types::interval::{self, field};
-use crate::types::{TextContext, keyword};
 
 impl Parser<'_> {
     /// Parses a transaction control statement.

@@ -1,10 +1,11 @@
 //! Parses SQL-standard functions with special syntax, such as `EXTRACT(f FROM x)`, `CURRENT_DATE`
 //! and `OVERLAPS`, and rewrites them as ordinary function calls.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::{Expr, ExprKind, FunctionCall, Literal};
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     /// Parses a special-syntax function if `word` starts one. `has_paren` is true if a parenthesis

@@ -1,11 +1,12 @@
 //! Parses type names, and maps SQL spellings such as `double precision` to the catalog's names.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::keyword;
+use cairn_sql_types::modifier::{FIELDS, FULL_PRECISION};
+
 use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::TypeName;
-use crate::error::{Result, SqlError, SqlState};
-use crate::types::keyword;
-use crate::types::modifier::{FIELDS, FULL_PRECISION};
 
 impl Parser<'_> {
     /// Parses a type name with its modifiers and array suffix.

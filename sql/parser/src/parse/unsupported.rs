@@ -4,10 +4,9 @@
 //! Its leading keywords usually decide. Otherwise it is passed to the `sqlparser` crate, which
 //! accepts much more of the language. Only its success or failure is used, not its tree.
 
+use cairn_sql_types::error::{SqlError, SqlState};
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::Parser as SqlParser;
-
-use crate::error::{SqlError, SqlState};
 
 /// Longer statements are not passed to `sqlparser`, because parsing and dropping its tree are
 /// recursive.

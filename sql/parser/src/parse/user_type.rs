@@ -1,12 +1,13 @@
 //! Parses CREATE and ALTER of types and domains.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::{
     AlterType, CreateDomain, CreateType, FieldChange, Ident, LabelPosition, Statement, TypeChange,
     TypeDefinition, TypeName,
 };
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     /// Parses the rest of CREATE TYPE.

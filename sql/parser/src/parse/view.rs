@@ -1,11 +1,12 @@
 //! Parses CREATE VIEW, CREATE and REFRESH MATERIALIZED VIEW, and SELECT INTO.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use crate::ast::{
     Alias, CommonTableExpr, CreateTable, CreateView, Distinct, Expr, ExprKind, Ident, ObjectName, Query,
     QueryBody, RefreshView, Select, SelectItem, Statement, TableRef,
 };
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     /// Parses CREATE VIEW, starting at RECURSIVE or VIEW.

@@ -1,8 +1,9 @@
 //! Parses window specifications and frames, for OVER and the WINDOW clause.
 
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
 use super::Parser;
 use crate::ast::{Frame, FrameBound, FrameExclusion, FrameUnit, Window};
-use crate::error::{Result, SqlError, SqlState};
 
 impl Parser<'_> {
     /// Parses the window name or specification after OVER.

@@ -9,13 +9,14 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_sql_catalog::{Bindings, FIRST_USER_OID, NamedMember, ViewRelation};
+use cairn_sql_parser::ast::Ident;
+use cairn_sql_types::error::Result;
+use cairn_sql_types::{Datum, Oid, Type, TypeKind};
+
 use super::Binder;
-use super::coerce::NO_POSITION;
+use super::expr::coerce::NO_POSITION;
 use super::scope::{Relation, ScopeColumn};
-use crate::ast::Ident;
-use crate::catalog::{Bindings, FIRST_USER_OID, NamedMember, ViewRelation};
-use crate::error::Result;
-use crate::types::{Datum, Oid, Type, TypeKind};
 
 /// The annotations of one bound text. All `usize` keys are byte positions.
 #[derive(Debug, Default)]

@@ -7,21 +7,22 @@
 
 use std::cell::Cell;
 
+use cairn_sql_catalog::CatalogReader;
+use cairn_sql_catalog::session::CatalogSession;
+use cairn_sql_expr::func::args::oid;
+use cairn_sql_expr::func::{Body, Builtin, DOMAIN_CHECK};
+use cairn_sql_expr::{EvalContext, Program, Scalar};
+use cairn_sql_parser::ast::{self, Expr, Ident};
+use cairn_sql_types::builtin::{AnyElement, Oid};
+use cairn_sql_types::domain::{Domain, DomainCheck, split_oid};
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::{Datum, Oid, Type, TypeKind};
+
 use super::Binder;
-use super::coerce::NO_POSITION;
-use super::let_builder::LetBuilder;
+use super::expr::coerce::NO_POSITION;
+use super::expr::let_builder::LetBuilder;
 use super::scope::{Clause, QueryLevel, Relation, Scope, ScopeColumn};
-use crate::ast::{self, Expr, Ident};
-use crate::catalog::CatalogReader;
-use crate::catalog::session::CatalogSession;
-use crate::error::{Result, SqlError, SqlState};
-use crate::expr::{EvalContext, Program, Scalar};
-use crate::func::args::oid;
-use crate::func::{Body, Builtin, DOMAIN_CHECK};
 use crate::plan::{PlanSettings, print, with_stack};
-use crate::types::builtin::{AnyElement, Oid};
-use crate::types::domain::{Domain, DomainCheck, split_oid};
-use crate::types::{Datum, Oid, Type, TypeKind};
 
 /// The keyword that refers to the checked value in a domain constraint.
 const VALUE: &str = "VALUE";
@@ -131,7 +132,7 @@ impl Binder<'_> {
 
     /// Parses and binds a stored domain constraint. Column 0 of the result is the checked value.
     pub fn bind_stored_domain_check(&mut self, text: &str, base: Type) -> Result<Scalar> {
-        let condition = crate::parse::parse_expression(text)?;
+        let condition = cairn_sql_parser::parse::parse_expression(text)?;
         self.in_stored_text(|binder| binder.bind_domain_condition(&condition, base)).map_err(|mut error| {
             // The position refers to the stored text, not to the client's statement.
             error.fields_mut().position = None;
@@ -151,7 +152,7 @@ impl Binder<'_> {
 
     /// Formats a stored domain constraint for display.
     pub fn format_domain_check(&self, text: &str, base: Type, pretty: bool) -> Result<String> {
-        let expr = crate::parse::parse_expression(text)?;
+        let expr = cairn_sql_parser::parse::parse_expression(text)?;
         let bind = |binder: &mut Binder<'_>| binder.bind_domain_condition(&expr, base);
         Ok(self.deparse_stored(&expr, &|_| VALUE.into(), pretty, bind)?.text)
     }

@@ -1,4 +1,4 @@
-//! The binder: semantic analysis from [`crate::ast`] to [`crate::plan::logical`].
+//! The binder: semantic analysis from [`cairn_sql_parser::ast`] to [`crate::plan::logical`].
 //!
 //! It resolves names and types, makes casts explicit, fills in defaults, expands views, rules and
 //! row-level security policies, and turns subqueries in expressions into `Apply` operators. It
@@ -6,90 +6,51 @@
 //!
 //! Errors use PostgreSQL's SQLSTATE codes, messages and positions.
 
-mod aggregate;
-mod alter_column_type;
 mod annotations;
-mod attribute;
-mod casts;
-mod coerce;
-mod composite;
-mod constraint;
-mod create_aggregate;
-mod create_operator;
-mod create_routine;
-mod cte;
-mod current_of;
+pub(crate) mod ddl;
 mod dml;
 mod domain;
 mod expr;
-mod foreign_key;
-mod from;
-mod function;
-mod index;
-mod inherit;
-mod inheritance_tree;
-mod let_builder;
-mod like;
-mod locking;
-mod merge;
-mod output_domain;
-mod partition;
 mod policy;
-mod polymorphic;
 mod privileges;
-mod routine;
-mod row_expression;
-mod rule;
+pub(crate) mod query;
 mod scope;
-mod search_cycle;
-mod select;
-mod set_function;
-mod sql_body;
 mod statement;
-mod subquery;
-mod subscript;
-mod support_function;
-mod system_column;
-mod target;
-mod trigger;
-mod user_aggregate;
-mod user_operator;
 mod view;
-mod whole_row;
-mod window;
 
-pub use alter_column_type::{BoundTypeChanges, ColumnTypeChange};
 pub use annotations::{Annotations, ColumnAnnotation, RelationAnnotation};
-pub use create_aggregate::aggregate_warnings;
-pub use create_operator::{NewOperator, operator_warnings};
-pub use create_routine::INVALID_DEFINITION;
+pub use ddl::alter_column_type::{BoundTypeChanges, ColumnTypeChange};
+pub use ddl::create_aggregate::aggregate_warnings;
+pub use ddl::create_operator::{NewOperator, operator_warnings};
+pub use ddl::create_routine::INVALID_DEFINITION;
+pub use ddl::index::MAX_INDEX_COLUMNS;
+pub use ddl::inherit::{is_same_expression, not_partitioned};
+pub use ddl::sql_body::BoundBody;
+pub use dml::foreign_key::TableChanges;
+pub use dml::rule::RULE_ROWS;
 pub use domain::check_domain;
 pub use expr::equality_operator;
-pub use foreign_key::TableChanges;
-pub use index::MAX_INDEX_COLUMNS;
-pub use inherit::{is_same_expression, not_partitioned};
-pub use rule::RULE_ROWS;
-pub use select::figure_name;
-pub use sql_body::BoundBody;
+pub use expr::system_column::check_column_name;
+pub use query::figure_name;
 pub use statement::{BoundStatement, check_identity_type};
-pub use system_column::check_column_name;
 pub use view::merge_view_options;
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use crate::ast::{LockingClause, ObjectName, TypeName};
-use crate::catalog::inheritance_tree::InheritanceTree;
-use crate::catalog::{CatalogReader, TableDesc, unsupported};
-use crate::error::{Result, SqlError, SqlState};
-use crate::expr::Scalar;
+use cairn_sql_catalog::inheritance_tree::InheritanceTree;
+use cairn_sql_catalog::{CatalogReader, TableDesc, unsupported};
+use cairn_sql_expr::Scalar;
+use cairn_sql_parser::ast::{LockingClause, ObjectName, TypeName};
+use cairn_sql_types::domain::array_oid;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::name::TYPES_BY_OID;
+use cairn_sql_types::{Oid, Type, TypeKind, modifier, type_by_name};
+
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::SortKey;
 use crate::plan::privileges::RequiredPrivileges;
 use crate::plan::{CurrentOf, PlanSettings, PolicyCheck, RowLocator};
-use crate::types::domain::array_oid;
-use crate::types::name::TYPES_BY_OID;
-use crate::types::{Oid, Type, TypeKind, modifier, type_by_name};
 use scope::{PENDING_BASE, PendingColumn, PendingSource, QueryLevel};
 
 /// Maximum number of relations, set operations and subqueries in a statement. Each can deepen the
@@ -115,7 +76,7 @@ pub struct Binder<'a> {
     /// True while a subquery is bound only to find out which outer levels it references.
     is_dry_run: bool,
     /// CTEs in scope, innermost last.
-    ctes: Vec<cte::CteEntry>,
+    ctes: Vec<query::cte::CteEntry>,
     /// Number of CTEs bound so far. Used to assign CTE ids.
     cte_count: usize,
     /// Set while binding a construct in which a recursive CTE must not reference itself. Describes
@@ -176,7 +137,7 @@ pub struct Binder<'a> {
     /// Current rows of the cursors that WHERE CURRENT OF can reference.
     pub cursor_rows: Vec<CurrentOf>,
     /// State of rule expansion.
-    rule_state: rule::RuleState,
+    rule_state: dml::rule::RuleState,
 }
 
 impl<'a> Binder<'a> {
@@ -222,7 +183,7 @@ impl<'a> Binder<'a> {
             required_privileges: RequiredPrivileges::default(),
             row_locators: Vec::new(),
             cursor_rows: Vec::new(),
-            rule_state: rule::RuleState::default(),
+            rule_state: dml::rule::RuleState::default(),
             inheritance_trees: Vec::new(),
         }
     }
@@ -484,7 +445,7 @@ fn attach_windows(
     attached: &mut AttachedColumns,
 ) -> Result<Plan> {
     while !windows.is_empty() {
-        let (mut over, mut others) = (None::<window::WindowGroup>, Vec::new());
+        let (mut over, mut others) = (None::<query::window::WindowGroup>, Vec::new());
         let mut schema = plan.schema.clone();
         for PendingColumn { number, column, source, before_grouping } in windows {
             let PendingSource::Window { partition, order, call } = source else {
@@ -506,9 +467,11 @@ fn attach_windows(
             }
             attached.0.push((number, schema.len()));
             schema.push(column);
-            over.get_or_insert(window::WindowGroup { partition, order, calls: Vec::new() }).calls.push(call);
+            over.get_or_insert(query::window::WindowGroup { partition, order, calls: Vec::new() })
+                .calls
+                .push(call);
         }
-        plan = check_plan_height(window::add_window_operator(
+        plan = check_plan_height(query::window::add_window_operator(
             plan,
             over.expect("the list of windows is not empty"),
             schema,
@@ -524,7 +487,7 @@ fn check_plan_height(plan: Plan) -> Result<Plan> {
     const MAX_HEIGHT: usize = 3 * MAX_OPERATORS;
     if crate::optimize::height(&plan) > MAX_HEIGHT {
         let hint = "The statement has too many windows, subqueries or set-returning functions.";
-        return Err(crate::types::json::too_deep().hint(hint));
+        return Err(cairn_sql_types::json::too_deep().hint(hint));
     }
     Ok(plan)
 }
@@ -532,7 +495,7 @@ fn check_plan_height(plan: Plan) -> Result<Plan> {
 /// Positions of the attached pending columns, as pairs of [`scope::PendingColumn`] number and
 /// position in the row.
 #[derive(Default)]
-struct AttachedColumns(Vec<(usize, usize)>);
+pub(crate) struct AttachedColumns(Vec<(usize, usize)>);
 
 impl AttachedColumns {
     /// Replaces the virtual positions of attached columns in `scalar` with real ones. Columns that

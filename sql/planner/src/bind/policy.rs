@@ -8,26 +8,27 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::coerce::NO_POSITION;
-use super::from::{ResolvedRelation, table_scan};
+use cairn_sql_catalog::cache::RELATIONS_BY_OID;
+use cairn_sql_catalog::descriptor::policy::RlsStatus;
+use cairn_sql_catalog::role::Roles;
+use cairn_sql_catalog::{Catalog, PolicyDesc, TableDesc, ViewDesc};
+use cairn_sql_expr::Scalar;
+use cairn_sql_parser::ast::{Expr, ExprKind, PolicyCommand, QueryBody, SelectItem, TableRef};
+use cairn_sql_parser::parse::parse_query;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Datum, Oid, TypeKind};
+
+use super::dml::target::ModifyTarget;
+use super::expr::coerce::NO_POSITION;
+use super::expr::subquery::inline_pending;
+use super::query::from::{ResolvedRelation, table_scan};
 use super::scope::{Clause, PendingColumn, QueryLevel, Relation, Scope};
-use super::subquery::inline_pending;
-use super::target::ModifyTarget;
 use super::view::without_position;
 use super::{Annotations, Binder, ColumnAnnotation};
-use crate::ast::{Expr, ExprKind, PolicyCommand, QueryBody, SelectItem, TableRef};
-use crate::catalog::cache::RELATIONS_BY_OID;
-use crate::catalog::policy::RlsStatus;
-use crate::catalog::{Catalog, PolicyDesc, TableDesc, ViewDesc};
-use crate::error::{Result, SqlError, SqlState};
-use crate::expr::Scalar;
-use crate::parse::parse_query;
 use crate::plan::logical::{Op, Plan};
 use crate::plan::print::{self, Layout};
 use crate::plan::{OutputColumn, PlanSettings, PolicyCheck, PolicyEvent, RowSecurity};
-use crate::role::Roles;
-use crate::types::keyword::quote_identifier;
-use crate::types::{Datum, Oid, TypeKind};
 
 /// The clause name for policy conditions in error messages.
 const CLAUSE: Clause = Clause::Other("policy expressions");

@@ -1,14 +1,15 @@
 //! Records which privileges a statement requires, and of which role. See
 //! [`crate::plan::privileges`].
 
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_parser::ast::ObjectName;
+use cairn_sql_types::Oid;
+use cairn_sql_types::error::Result;
+
 use super::Binder;
-use super::coerce::with_position;
-use super::target::ModifyTarget;
-use crate::ast::ObjectName;
-use crate::catalog::TableDesc;
-use crate::catalog::privilege::Privileges;
-use crate::error::Result;
-use crate::types::Oid;
+use super::dml::target::ModifyTarget;
+use super::expr::coerce::with_position;
 
 impl Binder<'_> {
     /// Returns the role whose privileges apply to the text being bound: the owner inside a view, or

@@ -6,17 +6,19 @@
 
 use std::sync::Arc;
 
-use super::coerce::NO_POSITION;
-use super::{Binder, system_column};
-use crate::ast::{Expr, ExprKind, FunctionCall, Ident, Window};
-use crate::catalog::TableDesc;
-use crate::catalog::privilege::Privileges;
-use crate::error::{Result, SqlError, SqlState};
-use crate::expr::Scalar;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_expr::Scalar;
+use cairn_sql_parser::ast::{Expr, ExprKind, FunctionCall, Ident, Window};
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::{Repr, TypeKind};
+
+use super::Binder;
+use super::expr::coerce::NO_POSITION;
+use super::expr::system_column;
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Plan, Subquery};
 use crate::plan::physical::{LazySubquery, RowSource, SortKey, WindowCall};
-use crate::types::{Repr, TypeKind};
 
 /// First virtual position of pending columns (see [`QueryLevel`]).
 pub const PENDING_BASE: usize = 1 << 40;

@@ -4,34 +4,35 @@
 
 use std::sync::Arc;
 
-use super::coerce::NO_POSITION;
-use super::dml::column_position;
-use super::foreign_key::TableChanges;
-use super::inherit::InheritedDefs;
-use super::like::CopiedDefs;
-use super::row_expression::{RowExprKind, visible_name};
-use super::view::without_position;
-use super::{Binder, serial_type};
-use crate::ast::{
+use cairn_sql_catalog::descriptor::routine::CalledRoutine;
+use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
+use cairn_sql_catalog::notify::NotifyMessage;
+use cairn_sql_catalog::operator_class::operator_class;
+use cairn_sql_catalog::{
+    ColumnDesc, INVERTED_GIST_OPS, Identity, IndexMethod, Inherited, RelationKind, TableDesc,
+};
+use cairn_sql_expr::Scalar;
+use cairn_sql_parser::ast::{
     self, CastContext, ColumnDef, Constraint, CopySource, Expr, ExprKind, Ident, KeyConstraint,
     SequenceOptions, Statement,
 };
-use crate::catalog::operator_class::operator_class;
-use crate::catalog::routine::CalledRoutine;
-use crate::catalog::storage_option::{OptionTarget, validate};
-use crate::catalog::{
-    ColumnDesc, INVERTED_GIST_OPS, Identity, IndexMethod, Inherited, RelationKind, TableDesc,
-};
-use crate::error::{Result, SqlError, SqlState};
-use crate::expr::Scalar;
-use crate::notify::NotifyMessage;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Category, Datum, Field, Type, TypeKind};
+
+use super::ddl::inherit::InheritedDefs;
+use super::ddl::like::CopiedDefs;
+use super::ddl::row_expression::{RowExprKind, visible_name};
+use super::dml::column_position;
+use super::dml::foreign_key::TableChanges;
+use super::expr::coerce::NO_POSITION;
+use super::view::without_position;
+use super::{Binder, serial_type};
 use crate::plan::logical::Plan;
 use crate::plan::{
     BoundCopy, CopyTarget, ExplainOptions, NewColumn, NewTable, OutputColumn, PlannedStatement, QueryKind,
     Utility, plan, print,
 };
-use crate::types::keyword::quote_identifier;
-use crate::types::{Category, Datum, Field, Type, TypeKind};
 
 /// A bound statement.
 #[allow(clippy::large_enum_variant)]

@@ -8,24 +8,25 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::coerce::NO_POSITION;
-use super::from::ResolvedRelation;
-use super::locking::{locking_applies_to, with_outer_locking};
+use cairn_sql_catalog::descriptor::view::validate_option;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::{ColumnDesc, RelationKind, TableDesc, ViewDesc, ViewRelation};
+use cairn_sql_parser::ast::{self, Ident, LockingClause, StorageOptions};
+use cairn_sql_parser::parse::parse_query;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::{Category, Oid, Type, TypeKind};
+
+use super::expr::coerce::NO_POSITION;
+use super::query::from::ResolvedRelation;
+use super::query::locking::{locking_applies_to, with_outer_locking};
 use super::scope::Relation;
 use super::{Annotations, Binder};
-use crate::ast::{self, Ident, LockingClause, StorageOptions};
-use crate::catalog::privilege::Privileges;
-use crate::catalog::view::validate_option;
-use crate::catalog::{ColumnDesc, RelationKind, TableDesc, ViewDesc, ViewRelation};
-use crate::error::{Result, SqlError, SqlState};
-use crate::parse::parse_query;
 use crate::plan::logical::Plan;
 use crate::plan::{NewView, PlanSettings, print};
-use crate::types::{Category, Oid, Type, TypeKind};
 
 /// Maximum total nesting depth of the view texts being expanded. It is half the limit for a
 /// statement, whose own depth comes in addition.
-const MAX_VIEW_DEPTH: usize = crate::parse::MAX_DEPTH / 2;
+const MAX_VIEW_DEPTH: usize = cairn_sql_parser::parse::MAX_DEPTH / 2;
 
 impl Binder<'_> {
     /// Expands a view into its plan. `ref_name` is the view's name or alias in the query.

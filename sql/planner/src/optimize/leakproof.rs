@@ -4,9 +4,10 @@
 //! Other predicates could disclose values through an error or a message. They may therefore be
 //! evaluated only on rows that have passed row security policies and security barrier views.
 
-use super::index_conditions::comparison_column;
-use crate::expr::Scalar;
-use crate::types::TypeKind;
+use cairn_sql_expr::Scalar;
+use cairn_sql_types::TypeKind;
+
+use super::access::index_conditions::comparison_column;
 
 /// Returns true if a predicate may be pushed below a [`crate::plan::logical::Op::Barrier`].
 pub fn is_leakproof(predicate: &Scalar) -> bool {

@@ -11,38 +11,25 @@
 //! Constants have already been folded by the binder.
 
 mod access;
-mod estimate;
+pub(crate) mod cost;
 mod explain;
-mod explain_document;
-mod implication;
-mod index_conditions;
-mod index_union;
-mod inheritance;
-mod init_plan;
-mod join_cardinality;
-mod join_order;
-mod late_columns;
 mod leakproof;
-mod min_max;
 mod physical;
 mod point;
-mod prune;
-mod pushdown;
-mod semijoin;
-mod simplify;
-mod sorted_grouping;
+pub(crate) mod rules;
 pub(crate) mod walk;
 
-pub use estimate::{has_outgrown, refresh_table_estimate, table_rows};
+pub use access::implication::implies;
+pub use cost::{has_outgrown, refresh_table_estimate, table_rows};
+pub use explain::document::{Measurements, explain_document};
 pub use explain::explain;
-pub use explain_document::{Measurements, explain_document};
-pub use implication::implies;
 pub use point::classify_point_plan;
 pub use walk::height;
 
 use std::cell::Cell;
 
-use crate::catalog::session::CatalogSession;
+use cairn_sql_catalog::session::CatalogSession;
+
 use crate::plan::PlanSettings;
 use crate::plan::logical::Plan;
 use crate::plan::physical::{Node, Op};
@@ -61,12 +48,12 @@ pub fn slot_count(node: &Node) -> usize {
 pub fn optimize(plan: Plan, settings: &PlanSettings, first_free_slot: usize) -> Node {
     let schema = plan.schema.clone();
     if let Some(source) = settings.values.as_ref().and_then(|values| values.session.catalog()) {
-        estimate::refresh_estimates(&plan, &*source);
+        cost::refresh_estimates(&plan, &*source);
     }
-    let plan = pushdown::push_down(plan, Vec::new());
+    let plan = rules::pushdown::push_down(plan, Vec::new());
     let all = (0..schema.len()).collect();
-    let (plan, _) = prune::prune_exactly(plan, &all);
-    let plan = join_order::reorder(plan);
+    let (plan, _) = rules::prune::prune_exactly(plan, &all);
+    let plan = rules::join_order::reorder(plan);
     let next_slot = Cell::new(walk::first_free_slot(&plan).max(first_free_slot));
     let mut node = physical::PhysicalPlanner { settings, next_slot }
         .build(plan, &access::RequiredProperties::default())

@@ -7,19 +7,20 @@
 
 use std::cell::Cell;
 
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::{CastMethod, Comparison, cast};
+use cairn_sql_parser::ast::LockWait;
+use cairn_sql_types::{Datum, Type, TypeKind};
+
 use super::access::{
     self, OrderedColumn, OrderedNode, RequiredProperties, SortOrder, conjunction, is_same_sort_key,
     match_index, satisfies_order,
 };
-use super::estimate::{Estimator, table_rows, view_rows};
-use super::join_cardinality::{self, KeyCardinality};
-use crate::ast::LockWait;
-use crate::expr::Scalar;
-use crate::func::{CastMethod, Comparison, cast};
+use super::cost::join_cardinality::{self, KeyCardinality};
+use super::cost::{Estimator, table_rows, view_rows};
 use crate::plan::logical::{self, Plan, Subquery};
 use crate::plan::physical::{JoinKind, KeyCondition, LazySubquery, Node, Op, PhysicalCte, SortKey};
 use crate::plan::{OutputColumn, PlanSettings};
-use crate::types::{Datum, Type, TypeKind};
 
 /// Cost of processing one row (PostgreSQL's `cpu_tuple_cost`).
 pub(super) const CPU_TUPLE_COST: f64 = 0.01;
@@ -41,7 +42,7 @@ impl PhysicalPlanner<'_> {
     /// Returns the physical plan for a logical plan.
     pub fn build(&self, plan: Plan, required: &RequiredProperties) -> OrderedNode {
         // Trying several orders for each nested subquery can take exponential time.
-        crate::interrupt::checkpoint();
+        cairn_sql_types::interrupt::checkpoint();
         let Plan { op, schema } = plan;
         match op {
             logical::Op::Values { rows } => {
@@ -298,7 +299,7 @@ impl PhysicalPlanner<'_> {
 
     fn system_scan(
         &self,
-        view: &'static crate::catalog::system::SystemView,
+        view: &'static cairn_sql_catalog::system::SystemView,
         columns: Vec<usize>,
         schema: Vec<OutputColumn>,
         predicates: Vec<Scalar>,
@@ -556,7 +557,7 @@ impl PhysicalPlanner<'_> {
         let logical::Op::Scan { table, columns } = &scan.op else { return None };
         let mut predicates = on.to_vec();
         predicates.extend(table_filters.iter().cloned().map(|p| p.shifted(width)));
-        let is_bound = |s: &Scalar| super::pushdown::within_columns(s, 0, width) && !s.is_volatile();
+        let is_bound = |s: &Scalar| super::rules::pushdown::within_columns(s, 0, width) && !s.is_volatile();
         let row = access::TableColumns { table, columns, offset: width };
         let matches = (0..table.indexes.len())
             .filter_map(|i| match_index(&row, i, &predicates, &is_bound, self.settings));
@@ -584,8 +585,8 @@ impl PhysicalPlanner<'_> {
         // But a table that was never analyzed may be larger than assumed, which makes a full scan
         // the greater risk, so lookups are costed lower. The same holds for a table that was small
         // when it was analyzed automatically.
-        let stats = super::estimate::usable_stats(table)
-            .filter(|stats| !stats.is_automatic || stats.rows >= super::estimate::DEFAULT_ROWS);
+        let stats = super::cost::usable_stats(table)
+            .filter(|stats| !stats.is_automatic || stats.rows >= super::cost::DEFAULT_ROWS);
         let seek_cost = match (stats, m.access.unique) {
             (None, _) => 0.05,
             (Some(_), true) => 0.25,
@@ -779,8 +780,8 @@ fn equi_key(predicate: &Scalar, width: usize) -> Option<(Scalar, Scalar)> {
     if function.comparison() != Some(Comparison::Eq) || predicate.is_volatile() {
         return None;
     }
-    let is_left = |s: &Scalar| super::pushdown::within_columns(s, 0, width) && !s.is_row_independent();
-    let is_right = |s: &Scalar| super::pushdown::within_columns(s, width, usize::MAX);
+    let is_left = |s: &Scalar| super::rules::pushdown::within_columns(s, 0, width) && !s.is_row_independent();
+    let is_right = |s: &Scalar| super::rules::pushdown::within_columns(s, width, usize::MAX);
     let (left, right) = if is_left(a) && is_right(b) {
         (a.clone(), b.clone())
     } else if is_left(b) && is_right(a) {

@@ -1,6 +1,7 @@
 //! Recognizes single-row plans that can use the point fast path instead of batch operators.
 
-use crate::catalog::TableDesc;
+use cairn_sql_catalog::TableDesc;
+
 use crate::plan::FastPathKind;
 use crate::plan::physical::{Node, Op};
 

@@ -1,7 +1,8 @@
 //! Traversal and analysis of logical plans.
 
-use crate::expr::{Scalar, SequenceRef, collect_sequences};
-use crate::func::Volatility;
+use cairn_sql_expr::func::Volatility;
+use cairn_sql_expr::{Scalar, SequenceRef, collect_sequences};
+
 use crate::plan::aggregate::AggregateFunction;
 use crate::plan::logical::{LogicalCte, Op, Plan, Subquery};
 use crate::plan::physical::{RowSource, WindowCallee};

@@ -6,20 +6,18 @@
 
 use bytes::Bytes;
 use cairn_kv::encoding;
+use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, extract_query_terms};
+use cairn_sql_catalog::rowenc::key;
+use cairn_sql_catalog::rowenc::layout::{TableLayout, put_term};
+use cairn_sql_catalog::rowenc::row::KeyColumn;
+use cairn_sql_expr::func::{Comparison, like_prefix};
+use cairn_sql_expr::{EvalContext, Program};
+use cairn_sql_types::neighbors::{Neighbors, is_key_compatible, local_time_bounds, neighbors};
+use cairn_sql_types::regexp::regex_engine::regex_prefix;
+use cairn_sql_types::{Datum, Result, TypeKind, interrupt, is_equal};
 
 use super::spans::{self, KeyRanges, RangeCondition};
-use crate::Result;
-use crate::expr::{EvalContext, Program};
-use crate::func::{Comparison, like_prefix};
-use crate::interrupt;
 use crate::plan::physical::{AccessPath, KeyCondition, Pattern};
-use crate::storage::inverted::{SearchStrategy, extract_query_terms};
-use crate::storage::key;
-use crate::storage::layout::{TableLayout, put_term};
-use crate::storage::row::KeyColumn;
-use crate::types::neighbors::{Neighbors, is_key_compatible, local_time_bounds, neighbors};
-use crate::types::regexp::regex_engine::regex_prefix;
-use crate::types::{Datum, TypeKind, is_equal};
 
 /// Limit on the number of spans if a filter rechecks the rows. Beyond it, fewer and wider spans are
 /// used.

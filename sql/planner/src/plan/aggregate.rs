@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use crate::catalog::TableDesc;
-use crate::expr::Scalar;
-use crate::func::Aggregate;
-use crate::types::{Datum, Type};
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::Aggregate;
+use cairn_sql_types::{Datum, Type};
 
 /// A built-in or user-defined aggregate.
 #[derive(Clone, Debug)]

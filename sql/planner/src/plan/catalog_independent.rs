@@ -10,10 +10,12 @@
 //! it. It is conservative: anything not listed here counts as dependent, which only costs one
 //! request.
 
-use crate::ast::{Distinct, Expr, ExprKind, FunctionCall, Literal, QueryBody, SelectItem, Statement};
-use crate::func::{lookup_function, reads_clock};
-use crate::settings::Settings;
-use crate::types::{TypeKind, type_by_name};
+use cairn_sql_catalog::settings::Settings;
+use cairn_sql_expr::func::{lookup_function, reads_clock};
+use cairn_sql_parser::ast::{
+    Distinct, Expr, ExprKind, FunctionCall, Literal, QueryBody, SelectItem, Statement,
+};
+use cairn_sql_types::{TypeKind, type_by_name};
 
 /// Returns true for a SELECT without FROM whose expressions are all catalog-independent.
 pub(super) fn is_independent_query(statement: &Statement) -> bool {

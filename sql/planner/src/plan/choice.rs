@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::inheritance_tree::{InheritanceTree, PartitionNode, Partitions};
+use cairn_sql_expr::EvalContext;
+use cairn_sql_types::Result;
+
 use super::access::AccessPlan;
 use super::physical::{AccessPath, RuntimePruning};
-use crate::Result;
-use crate::catalog::inheritance_tree::{InheritanceTree, PartitionNode, Partitions};
-use crate::expr::EvalContext;
 
 /// A compiled [`RuntimePruning`], which prunes the inputs of an Append at execution time.
 pub struct PruningPlan {

@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_catalog::inheritance_tree::InheritanceTree;
+use cairn_sql_catalog::{ForeignKeyDesc, TableDesc, TriggerDesc};
+use cairn_sql_expr::Scalar;
+use cairn_sql_types::Oid;
+
 use super::physical::{AccessPath, Assignment, LazySubquery, Node};
 use super::privileges::RequiredPrivileges;
-use crate::catalog::inheritance_tree::InheritanceTree;
-use crate::catalog::{ForeignKeyDesc, TableDesc, TriggerDesc};
-use crate::expr::Scalar;
-use crate::types::Oid;
 
 /// The constraints of all tables that a statement may modify, directly or through referential
 /// actions. Tables without any are omitted.

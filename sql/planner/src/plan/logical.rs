@@ -5,17 +5,18 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::inheritance_tree::InheritanceTree;
+use cairn_sql_catalog::system::SystemView;
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::Builtin;
+use cairn_sql_parser::ast::{LockWait, RowLock};
+
 use super::OutputColumn;
 use super::physical::{
     AggregateCall, ApplyKind, Assignment, CteTiming, JoinKind, LazySubquery, MergeClause, OnConflict,
     RowSource, SortKey, WindowCall,
 };
-use crate::ast::{LockWait, RowLock};
-use crate::catalog::TableDesc;
-use crate::catalog::inheritance_tree::InheritanceTree;
-use crate::catalog::system::SystemView;
-use crate::expr::Scalar;
-use crate::func::Builtin;
 
 /// A logical operator with its output columns.
 #[derive(Clone, Debug)]

@@ -21,29 +21,27 @@ pub mod variables;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TABLE_OID_ATTNUM};
+use cairn_sql_catalog::role::Roles;
+use cairn_sql_catalog::{CatalogReader, TableDesc};
+use cairn_sql_expr::{EvalContext, Scalar, SequenceRef, collect_sequences};
+use cairn_sql_parser::ast::{Execute, Expr, Statement};
+use cairn_sql_types::{Oid, Result, TextContext, Type, interrupt};
+
+use crate::bind::{Binder, BoundStatement, TableChanges};
+use crate::optimize::{classify_point_plan, optimize, walk};
+use crate::plan::logical::{Op, Plan};
+use crate::plan::physical::{Assignment, MergeAction, Node};
+use privileges::RequiredPrivileges;
+
 pub use constraints::{
     IncomingForeignKey, OutgoingForeignKey, PolicyCheck, PolicyEvent, TableConstraints, WriteConstraints,
 };
-use privileges::RequiredPrivileges;
 pub use utility::{
     BoundCopy, CopyTarget, ExplainOptions, NewCheck, NewColumn, NewRoutine, NewRule, NewTable, NewTrigger,
     NewView, Utility,
 };
 pub use variables::Variables;
-
-use crate::Result;
-use crate::ast::{Execute, Expr, Statement};
-use crate::bind::{Binder, BoundStatement, TableChanges};
-use crate::catalog::inheritance_tree::{InheritanceTree, TABLE_OID_ATTNUM};
-use crate::catalog::{CatalogReader, TableDesc};
-use crate::expr::{EvalContext, Scalar};
-use crate::expr::{SequenceRef, collect_sequences};
-use crate::interrupt;
-use crate::optimize::{classify_point_plan, optimize, walk};
-use crate::plan::logical::{Op, Plan};
-use crate::plan::physical::{Assignment, MergeAction, Node};
-use crate::role::Roles;
-use crate::types::{Oid, TextContext, Type};
 
 /// A column of a plan's output.
 #[derive(Clone, Debug, PartialEq)]

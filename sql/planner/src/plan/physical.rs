@@ -6,15 +6,16 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::inheritance_tree::InheritanceTree;
+use cairn_sql_catalog::rowenc::inverted::SearchStrategy;
+use cairn_sql_expr::func::Comparison;
+use cairn_sql_expr::{ResolvedRoutine, Scalar};
+use cairn_sql_parser::ast::{Frame, LockWait, RowLock};
+use cairn_sql_types::Type;
+
 use super::OutputColumn;
 use super::aggregate::{AggregateFunction, UserAggregate};
-use crate::ast::{Frame, LockWait, RowLock};
-use crate::catalog::TableDesc;
-use crate::catalog::inheritance_tree::InheritanceTree;
-use crate::expr::{ResolvedRoutine, Scalar};
-use crate::func::Comparison;
-use crate::storage::inverted::SearchStrategy;
-use crate::types::Type;
 
 /// A plan operator with its estimates.
 #[derive(Clone, Debug)]
@@ -127,11 +128,11 @@ pub struct SortKey {
 #[derive(Clone, Debug)]
 pub enum WindowCallee {
     /// A built-in aggregate over the frame.
-    Aggregate(&'static crate::func::Aggregate),
+    Aggregate(&'static cairn_sql_expr::func::Aggregate),
     /// A user-defined aggregate over the frame.
     UserAggregate(Arc<UserAggregate>),
     /// A window function that is not an aggregate.
-    Function(&'static crate::func::WindowFunction),
+    Function(&'static cairn_sql_expr::func::WindowFunction),
 }
 
 /// A call of a window function.
@@ -232,7 +233,7 @@ impl AggregateCall {
 #[derive(Clone, Debug)]
 pub enum RowSource {
     /// A call of a built-in set-returning function.
-    Call { function: &'static crate::func::TableFunction, args: Vec<Scalar> },
+    Call { function: &'static cairn_sql_expr::func::TableFunction, args: Vec<Scalar> },
     /// A call of a user-defined function, which returns one row or a set.
     Routine {
         called: Arc<ResolvedRoutine>,
@@ -242,7 +243,7 @@ pub enum RowSource {
         expands: bool,
     },
     /// A built-in function that may block. Returns one row.
-    Blocking { function: &'static crate::func::Builtin, args: Vec<Scalar> },
+    Blocking { function: &'static cairn_sql_expr::func::Builtin, args: Vec<Scalar> },
     /// Any other function in FROM. Returns one row.
     Value(Scalar),
 }
@@ -280,7 +281,7 @@ pub enum ApplyKind {
         /// The left operand, over the input row.
         left: Scalar,
         /// The comparison operator.
-        operator: &'static crate::func::Builtin,
+        operator: &'static cairn_sql_expr::func::Builtin,
         /// ALL rather than ANY.
         all: bool,
     },
@@ -327,7 +328,7 @@ pub enum Op {
     },
     /// Reads a system view. Output: `columns` of it.
     SystemScan {
-        view: &'static crate::catalog::system::SystemView,
+        view: &'static cairn_sql_catalog::system::SystemView,
         /// Positions in the view's columns.
         columns: Vec<usize>,
         /// Over the output columns.

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::catalog::dependency::Part;
-use crate::catalog::privilege::Privileges;
-use crate::catalog::{Catalog, RelationKind, TableDesc, oids};
-use crate::expr::Scalar;
-use crate::role::permission_denied;
-use crate::types::Oid;
-use crate::{Result, SqlError};
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::role::permission_denied;
+use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, oids};
+use cairn_sql_expr::Scalar;
+use cairn_sql_types::{Oid, Result, SqlError};
 
 /// Required privileges, keyed by role and object OID. Role 0 stands for the role that runs the
 /// statement. Other roles are the owners of views that it uses.

@@ -3,15 +3,18 @@
 
 use std::sync::Arc;
 
-use super::{OutputColumn, PlannedStatement, QueryPlan, WriteConstraints};
-use crate::ast::{self, ExclusionConstraint, ForeignKey, Ident, KeyConstraint, ObjectName, OnCommit};
-use crate::catalog::{
+use cairn_sql_catalog::notify::NotifyMessage;
+use cairn_sql_catalog::{
     CheckDesc, ColumnDesc, Identity, Inherited, PartitionBound, PartitionKey, RoutineDesc, RowExpression,
     RuleDesc, TableDesc, ViewDesc,
 };
-use crate::expr::{ResolvedRoutine, Scalar};
-use crate::notify::NotifyMessage;
-use crate::types::{Domain, Field, Oid, Type, TypeKind};
+use cairn_sql_expr::{ResolvedRoutine, Scalar};
+use cairn_sql_parser::ast::{
+    self, ExclusionConstraint, ForeignKey, Ident, KeyConstraint, ObjectName, OnCommit,
+};
+use cairn_sql_types::{Domain, Field, Oid, Type, TypeKind};
+
+use super::{OutputColumn, PlannedStatement, QueryPlan, WriteConstraints};
 
 /// A statement that the session or the DDL code executes.
 #[derive(Clone, Debug)]
@@ -157,7 +160,7 @@ pub enum Utility {
 pub struct NewTrigger {
     /// The statement as written.
     pub create: ast::CreateTrigger,
-    /// WHEN, as in [`crate::catalog::TriggerDesc`].
+    /// WHEN, as in [`cairn_sql_catalog::TriggerDesc`].
     pub condition: Option<String>,
 }
 
@@ -313,7 +316,7 @@ impl NewColumn {
 pub struct NewCheck {
     /// The name, if given.
     pub name: Option<String>,
-    /// As in [`crate::catalog::CheckDesc`].
+    /// As in [`cairn_sql_catalog::CheckDesc`].
     pub condition: String,
     /// Attribute numbers and names of the columns that it references.
     pub columns: Vec<(i16, String)>,

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::Bindings;
+use cairn_sql_types::{Field, Type};
+
 use super::OutputColumn;
 use super::logical::{Op, Plan};
-use crate::catalog::Bindings;
-use crate::types::{Field, Type};
 
 /// The variables and arguments in scope for a statement. Its plan sees them as parameters, numbered
 /// by slot.

@@ -1,7 +1,7 @@
 //! Exception condition names and their SQLSTATEs, from the appendix "PostgreSQL Error Codes" of the
 //! PostgreSQL manual.
 
-use crate::SqlState;
+use cairn_sql_types::SqlState;
 
 /// Returns the SQLSTATE for a condition name.
 pub fn condition_sqlstate(name: &str) -> Option<SqlState> {

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
+use cairn_sql_parser::ast::ObjectName;
+use cairn_sql_parser::parse::{lex, parse_type_name};
+use cairn_sql_types::{Result, SqlError, SqlState, Type, TypeKind, collation};
+
 use super::parse::Compiler;
 use super::{BoundCursor, Slot, Step};
-use crate::ast::ObjectName;
-use crate::parse::lex;
-use crate::parse::parse_type_name;
-use crate::types::{Type, TypeKind, collation};
-use crate::{Result, SqlError, SqlState};
 
 impl Compiler<'_, '_, '_> {
     /// Compiles the declarations up to BEGIN.
@@ -123,7 +122,7 @@ impl Compiler<'_, '_, '_> {
             self.reader.expect_word("is")?;
         }
         let text = self.reader.until(&[";"], "expression")?;
-        crate::parse::parse_one(text).map_err(|error| self.relocate_error(error, text))?;
+        cairn_sql_parser::parse::parse_one(text).map_err(|error| self.relocate_error(error, text))?;
         let query = self.code.add_fragment(text, true, None, self.scope);
         self.scope = outer;
         let slot = self.declare_variable(Slot::new(name, TypeKind::Refcursor), position)?;
@@ -202,7 +201,7 @@ fn table_name(parts: &[String], position: usize) -> Option<ObjectName> {
 pub struct VariableType {
     pub ty: Type,
     /// The domain, if the name refers to one. `ty` is then its base type.
-    pub domain: Option<crate::types::Oid>,
+    pub domain: Option<cairn_sql_types::Oid>,
     /// The fields, if it is a composite type.
-    pub fields: Option<Arc<[crate::types::Field]>>,
+    pub fields: Option<Arc<[cairn_sql_types::Field]>>,
 }

@@ -1,7 +1,6 @@
 //! Run-time state of loops, shared by both PL/pgSQL interpreters.
 
-use crate::types::{Datum, Type};
-use crate::{Result, SqlError, SqlState};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, Type};
 
 /// The state of an integer FOR loop or a FOREACH loop.
 #[derive(Debug, Default)]

@@ -16,19 +16,19 @@ pub mod sql;
 
 use std::sync::Arc;
 
-use crate::ast::{Expr, ExprKind, Statement};
+use cairn_sql_catalog::descriptor::routine::{ArgDesc, CalledRoutine, Language};
+use cairn_sql_catalog::{Bindings, RoutineDesc, TableDesc};
+use cairn_sql_expr::ResolvedRoutine;
+use cairn_sql_parser::ast::{Expr, ExprKind, Statement};
+use cairn_sql_types::{Datum, Field, Oid, Result, SqlError, SqlState, TextContext, Type, TypeKind};
+
 use crate::bind::Binder;
-use crate::catalog::routine::{ArgDesc, CalledRoutine, Language};
-use crate::catalog::{Bindings, RoutineDesc, TableDesc};
-use crate::expr::ResolvedRoutine;
 use crate::plan::variables::{Variable, Variables};
-use crate::types::{Datum, Field, Oid, TextContext, Type, TypeKind};
-use crate::{Result, SqlError, SqlState};
+use parse::compile;
 
 pub use conditions::condition_sqlstate;
 pub use declare::VariableType;
 pub use loops::LoopState;
-use parse::compile;
 pub use raise::reraise;
 
 /// The type that a value must be cast to, and its domain, if any.
@@ -541,7 +541,7 @@ pub fn foreach_null_error() -> SqlError {
 /// For each output parameter in a CALL, returns its position and the dotted name passed for it. The
 /// name is `None` if the argument is not a plain name.
 pub fn call_targets(text: &str, routine: &RoutineDesc) -> Result<Vec<(usize, Option<Vec<String>>)>> {
-    let Some(parsed) = crate::parse::parse_one(text)? else { return Ok(Vec::new()) };
+    let Some(parsed) = cairn_sql_parser::parse::parse_one(text)? else { return Ok(Vec::new()) };
     let Statement::Call(call) = parsed.statement else { return Ok(Vec::new()) };
     let positional = call.args.len() - call.names.len();
     let path = |arg: &Expr| match &arg.kind {

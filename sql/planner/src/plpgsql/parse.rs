@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
+use cairn_sql_parser::parse::lex::{self, Token, TokenKind};
+use cairn_sql_types::{Result, SqlError, SqlState, Type, TypeKind};
+
 use super::reader::TokenReader;
 use super::{
     AssignTarget, CompileContext, Diagnostic, ExceptionCondition, ExceptionHandlers, FetchDirection,
     QuerySource, RoutineCode, RowTarget, Scope, Slot, Step, TargetType, condition_sqlstate,
 };
-use crate::parse::lex::{self, Token, TokenKind};
-use crate::types::{Type, TypeKind};
-use crate::{Result, SqlError, SqlState};
 
 /// Maximum nesting depth of blocks, loops and conditionals.
 const MAX_DEPTH: usize = 200;
@@ -159,7 +159,9 @@ impl<'c> Compiler<'c, '_, '_> {
 
     /// Checks the syntax of an expression, and reports errors at their position in the body.
     pub fn check_expression(&self, text: &str) -> Result<()> {
-        crate::parse::parse_plpgsql_expr(text).map(|_| ()).map_err(|error| self.relocate_error(error, text))
+        cairn_sql_parser::parse::parse_plpgsql_expr(text)
+            .map(|_| ())
+            .map_err(|error| self.relocate_error(error, text))
     }
 
     /// Converts an error position from an offset in `part` to an offset in the body.
@@ -534,7 +536,7 @@ impl<'c> Compiler<'c, '_, '_> {
         }
         let text =
             format!("\"{}\"{}", name.replace('"', "\"\""), &self.reader.source[start..end.previous_end]);
-        crate::parse::parse_assignment_target(&text)?;
+        cairn_sql_parser::parse::parse_assignment_target(&text)?;
         self.reader = end;
         Ok(AssignTarget::Part(Box::new(base), self.fragment(&text, None)))
     }
@@ -564,7 +566,7 @@ impl<'c> Compiler<'c, '_, '_> {
     /// Checks a SQL statement and adds it as a fragment. `part` is the slice of the body that it
     /// came from.
     fn sql(&mut self, text: &str, part: &str) -> Result<usize> {
-        crate::parse::parse_one(text).map_err(|error| {
+        cairn_sql_parser::parse::parse_one(text).map_err(|error| {
             let mut error = self.relocate_error(error, part);
             let prefix = text.len() - part.len();
             if let Some(position) = &mut error.fields_mut().position {
@@ -969,7 +971,7 @@ impl<'c> Compiler<'c, '_, '_> {
                 false => {
                     let value = self.expression(";", None)?;
                     self.code.fragments[value].target_type =
-                        result.filter(|(ty, _)| ty.kind.repr() != crate::types::Repr::Record);
+                        result.filter(|(ty, _)| ty.kind.repr() != cairn_sql_types::Repr::Record);
                     Some(value)
                 }
             };
@@ -1021,7 +1023,7 @@ impl<'c> Compiler<'c, '_, '_> {
         }
         let value = self.expression(";", None)?;
         self.code.fragments[value].target_type =
-            result.filter(|(ty, _)| ty.kind.repr() != crate::types::Repr::Record);
+            result.filter(|(ty, _)| ty.kind.repr() != cairn_sql_types::Repr::Record);
         self.emit(Step::Return(Some(value)));
         Ok(())
     }

@@ -8,19 +8,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_catalog::FIRST_USER_OID;
+use cairn_sql_catalog::descriptor::routine::CalledRoutine;
+use cairn_sql_expr::routine::{ComputedBody, EvaluateFn};
+use cairn_sql_expr::{EvalContext, ResolvedRoutine, Scalar};
+use cairn_sql_parser::ast::Expr;
+use cairn_sql_parser::parse;
+use cairn_sql_types::{Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, text_of};
+
 use super::sql::as_simple_expression;
 use super::{
     AssignTarget, LoopState, RaiseLevel, RoutineCode, RowTarget, Slot, Step, TargetType, case_not_found,
     foreach_null_error, no_return, reraise,
 };
-use crate::ast::Expr;
-use crate::catalog::FIRST_USER_OID;
-use crate::catalog::routine::CalledRoutine;
-use crate::expr::routine::{ComputedBody, EvaluateFn};
-use crate::expr::{EvalContext, ResolvedRoutine, Scalar};
 use crate::plan::variables::Variables;
-use crate::types::{Datum, Repr, TextContext, Type, TypeKind, text_of};
-use crate::{Result, SqlError, SqlState, parse};
 
 /// Maximum number of steps per call. There may be no session through which an endless loop could be
 /// canceled.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
+
 use super::conditions::condition_sqlstate;
 use super::parse::{Compiler, parse_sqlstate, unknown_condition};
 use super::{Raise, RaiseLevel, RaiseOption, Step};
-use crate::types::TypeKind;
-use crate::{Result, SqlError, SqlState};
 
 const LEVELS: &[(&str, RaiseLevel)] = &[
     ("debug", RaiseLevel::Debug),
@@ -74,7 +74,12 @@ impl Compiler<'_, '_, '_> {
                 let Some((_, option)) = found else {
                     let (source, token) = (self.reader.source, self.reader.token);
                     let message = "unrecognized RAISE statement option";
-                    return Err(crate::parse::lex::error_at(source, token.start, token.end, message));
+                    return Err(cairn_sql_parser::parse::lex::error_at(
+                        source,
+                        token.start,
+                        token.end,
+                        message,
+                    ));
                 };
                 self.reader.advance()?;
                 if !self.reader.eat(":=")? {
@@ -102,7 +107,7 @@ impl Raise {
 
     /// Builds the error or notice from the text values of [`Raise::fragments`].
     pub fn build_report(&self, texts: Vec<Option<Arc<str>>>) -> Result<SqlError> {
-        crate::memory::check_copy(texts.iter().flatten().map(|text| text.len()).sum())?;
+        cairn_sql_types::memory::check_copy(texts.iter().flatten().map(|text| text.len()).sum())?;
         let mut texts = texts.into_iter();
         let mut state = self.condition.as_ref().map(|(state, _)| *state);
         let mut message = self.condition.as_ref().map(|(_, name)| name.clone());

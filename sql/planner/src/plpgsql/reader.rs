@@ -2,9 +2,8 @@
 
 use std::borrow::Cow;
 
-use crate::interrupt;
-use crate::parse::lex::{self, Token, TokenKind, scan};
-use crate::{Result, SqlError, SqlState};
+use cairn_sql_parser::parse::lex::{self, Token, TokenKind, scan};
+use cairn_sql_types::{Result, SqlError, SqlState, interrupt};
 
 /// A position in the source, with the current token.
 #[derive(Clone)]

@@ -1,10 +1,11 @@
 //! Compiles SQL-language functions. The body is a list of statements, and the last one produces the
 //! result.
 
+use cairn_sql_parser::ast::{Distinct, Expr, QueryBody, SelectItem, Statement};
+use cairn_sql_parser::parse;
+use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
+
 use super::{CompileContext, RoutineCode, Scope, Slot, Step};
-use crate::ast::{Distinct, Expr, QueryBody, SelectItem, Statement};
-use crate::types::TypeKind;
-use crate::{Result, SqlError, SqlState, parse};
 
 /// Returns the empty code of the routine `name`, with its arguments in scope 0.
 pub(super) fn with_arguments(name: &str, slots: Vec<Slot>) -> RoutineCode {

@@ -4,25 +4,25 @@
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::descriptor::routine::CalledRoutine;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::{RoutineDesc, TableDesc};
+use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_exec::dml::triggers::TriggerCall;
+use cairn_sql_exec::spill::RowBuffer;
+use cairn_sql_expr::func::{TSVECTOR_UPDATE_TRIGGER, tsvector_update_trigger};
+use cairn_sql_expr::{EvalContext, Program, ResolvedRoutine, Scalar};
+use cairn_sql_parser::ast::{DoBlock, TriggerTiming};
+use cairn_sql_planner::plan::privileges::RequiredPrivileges;
+use cairn_sql_planner::plan::{OutputColumn, Utility};
+use cairn_sql_types::batch::Batch;
+use cairn_sql_types::{Datum, Field, Record, TypeKind};
 use cairn_txn::Txn;
 
 use super::frame::{Frame, RuntimeType};
 use super::{CompiledRoutine, MAX_DEPTH, StatementStartState};
-use crate::ast::{DoBlock, TriggerTiming};
-use crate::batch::Batch;
-use crate::catalog::privilege::Privileges;
-use crate::catalog::routine::CalledRoutine;
-use crate::catalog::{RoutineDesc, TableDesc};
-use crate::ddl::SchemaChanges;
-use crate::exec::spill::RowBuffer;
-use crate::exec::triggers::TriggerCall;
-use crate::expr::{EvalContext, Program, ResolvedRoutine, Scalar};
-use crate::func::{TSVECTOR_UPDATE_TRIGGER, tsvector_update_trigger};
-use crate::plan::privileges::RequiredPrivileges;
-use crate::plan::{OutputColumn, Utility};
 use crate::session::context::SettingChange;
 use crate::session::{ResultSink, Session};
-use crate::types::{Datum, Field, Record, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 /// The transaction state to restore when a nested call returns.
@@ -286,7 +286,7 @@ impl Session {
                     value => vec![value],
                 };
                 let mut buffer = RowBuffer::new(kinds.clone());
-                crate::memory::check_row_copy(&row)?;
+                cairn_sql_types::memory::check_row_copy(&row)?;
                 buffer.push_in_memory(one_row(&kinds, row));
                 return Ok(buffer);
             }
@@ -312,7 +312,7 @@ impl Session {
                 let record = |i| Datum::record(kinds.iter().copied().zip(batch.row(i)).collect());
                 let rows =
                     (0..batch.len()).map(|i| record(i).checked_nesting()).collect::<Result<Vec<_>>>()?;
-                let column = crate::batch::Column::from_datums(called.result.kind, &rows);
+                let column = cairn_sql_types::batch::Column::from_datums(called.result.kind, &rows);
                 records.push_in_memory(Batch::new(vec![Arc::new(column)], rows.len()));
             }
             Ok(records)
@@ -565,7 +565,7 @@ impl Session {
     pub(super) async fn end_procedure_transaction(&mut self, commit: bool, chain: bool) -> Result<()> {
         self.routines.enclosing_statement = None;
         self.routines.ended_transactions += 1;
-        let modes = self.txn.as_ref().map(|txn| crate::ast::TransactionModes::from(txn.modes));
+        let modes = self.txn.as_ref().map(|txn| cairn_sql_parser::ast::TransactionModes::from(txn.modes));
         if commit {
             Box::pin(self.commit()).await?;
         } else {
@@ -623,7 +623,7 @@ pub(super) fn check_fields(columns: &[Field], record: &Record) -> Result<()> {
 
 fn one_row(kinds: &[TypeKind], row: Vec<Datum>) -> Batch {
     let column = |(kind, value): (&TypeKind, Datum)| {
-        Arc::new(crate::batch::Column::from_datums(*kind, std::iter::once(&value)))
+        Arc::new(cairn_sql_types::batch::Column::from_datums(*kind, std::iter::once(&value)))
     };
     // A row passed as a single value has type `record`, not the column types.
     let records = [TypeKind::Record];

@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::system::CursorEntry;
+use cairn_sql_parser::ast::{self, Ident, Statement};
+use cairn_sql_planner::plan::variables::TransitionTableRef;
+use cairn_sql_planner::plan::{OutputColumn, PlannedStatement};
+use cairn_sql_planner::plpgsql::{FetchDirection, QuerySource, RowTarget};
+use cairn_sql_types::{Datum, Field};
+
 use super::frame::Frame;
 use super::rows::{NestedRows, ResultBuffer};
-use crate::ast::{self, Ident, Statement};
-use crate::catalog::system::CursorEntry;
-use crate::plan::variables::TransitionTableRef;
-use crate::plan::{OutputColumn, PlannedStatement};
-use crate::plpgsql::{FetchDirection, QuerySource, RowTarget};
 use crate::session::{Session, StatementToRun};
-use crate::types::{Datum, Field};
 use crate::{Result, SqlError, SqlState};
 
 /// Returns the cursor name for a bound cursor variable: its value, or else the variable's own name.

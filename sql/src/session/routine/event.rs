@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use cairn_sql_expr::ResolvedRoutine;
+use cairn_sql_expr::func::EventTriggerData;
+use cairn_sql_parser::ast::CommandEvent;
+use cairn_sql_planner::plpgsql::event_variables;
+use cairn_sql_types::{Datum, Oid, Type, TypeKind};
+
 use super::{CompiledRoutine, RoutineKey};
-use crate::ast::CommandEvent;
-use crate::expr::ResolvedRoutine;
-use crate::func::EventTriggerData;
-use crate::plpgsql::event_variables;
 use crate::session::Session;
-use crate::types::{Datum, Oid, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 impl Session {

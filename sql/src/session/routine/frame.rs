@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_exec::dml::triggers::TransitionTables;
+use cairn_sql_expr::{EvalContext, Program};
+use cairn_sql_planner::plpgsql::{AssignTarget, LoopState, Slot, Step};
+use cairn_sql_types::{Datum, Field, Type, TypeKind};
+
 use super::prepare::PreparedFragment;
 use super::rows::{NestedRows, ResultBuffer};
 use super::{CompiledRoutine, TypeKey};
-use crate::exec::triggers::TransitionTables;
-use crate::expr::{EvalContext, Program};
-use crate::plpgsql::{AssignTarget, LoopState, Slot, Step};
-use crate::types::{Datum, Field, Type, TypeKind};
 use crate::{Result, SqlError};
 
 /// Number of backward jumps before the interpreter yields to other tasks.
@@ -279,6 +280,6 @@ fn unless_blocked<T>(outcome: Result<T>) -> Result<Option<T>> {
 impl CompiledRoutine {
     /// Returns whether the result is a row type.
     pub fn returns_row(&self) -> bool {
-        self.result.kind.repr() == crate::types::Repr::Record
+        self.result.kind.repr() == cairn_sql_types::Repr::Record
     }
 }

@@ -1,8 +1,8 @@
 //! Execution of user-defined routines: SQL and PL/pgSQL functions, procedures, triggers and DO
-//! blocks. [`crate::plpgsql`] compiles their bodies.
+//! blocks. [`cairn_sql_planner::plpgsql`] compiles their bodies.
 //!
 //! A routine runs in the session and transaction of the calling statement. A plan that calls
-//! routines receives the session ([`Context::session`](crate::exec::Context)) and lends it the
+//! routines receives the session ([`Context::session`](cairn_sql_exec::Context)) and lends it the
 //! transaction for each call.
 //!
 //! Nested statements are part of the outermost statement: if one loses a conflict, the outermost
@@ -22,19 +22,19 @@ mod value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::settings::{SavedSettings, TxnModes};
+use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_expr::Program;
+use cairn_sql_planner::plpgsql::RoutineCode;
+use cairn_sql_types::{Field, Oid, Type, TypeKind};
 use cairn_txn::{OuterStatement, Savepoint};
 
-use crate::SqlState;
-use crate::catalog::TableDesc;
-use crate::ddl::SchemaChanges;
-use crate::expr::Program;
-use crate::plpgsql::RoutineCode;
-use crate::types::{Field, Oid, Type, TypeKind};
-
-use super::constraints::ConstraintTiming;
+use super::commands::constraints::ConstraintTiming;
 use super::notice_queue::NoticeQueue;
-use crate::settings::{SavedSettings, TxnModes};
+use crate::SqlState;
 use prepare::PreparedFragment;
+
 pub(super) use statement::CollectingSink;
 
 /// Maximum nesting depth of statements. Each level uses stack, which grows on demand.

@@ -6,26 +6,26 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::descriptor::routine::{CalledRoutine, is_polymorphic_arg};
+use cairn_sql_catalog::{TableDesc, TriggerDesc};
+use cairn_sql_expr::func::Volatility;
+use cairn_sql_expr::{Program, ResolvedRoutine, Scalar};
+use cairn_sql_parser::ast::{Distinct, Expr, Query, QueryBody, Select, SelectItem, Statement};
+use cairn_sql_parser::parse::{self, PlpgsqlExpr};
+use cairn_sql_planner::bind::Binder;
+use cairn_sql_planner::plan::variables::{TransitionTableRef, Variable, Variables};
+use cairn_sql_planner::plan::{self, with_limits};
+use cairn_sql_planner::plpgsql::sql::as_simple_expression;
+use cairn_sql_planner::plpgsql::{Slot, compile_called, compile_inline, trigger_variables};
+use cairn_sql_types::{Oid, Type, TypeKind};
 use cairn_txn::Savepoint;
 use parking_lot::Mutex;
 
 use super::frame::{Frame, RuntimeType};
 use super::{CompiledRoutine, RoutineKey, RoutineState};
-use crate::ast::{Distinct, Expr, Query, QueryBody, Select, SelectItem, Statement};
-use crate::bind::Binder;
-use crate::catalog::cache::CatalogView;
-use crate::catalog::routine::{CalledRoutine, is_polymorphic_arg};
-use crate::catalog::{TableDesc, TriggerDesc};
-use crate::expr::{Program, ResolvedRoutine, Scalar};
-use crate::func::Volatility;
-use crate::parse::{self, PlpgsqlExpr};
-use crate::plan::variables::{TransitionTableRef, Variable, Variables};
-use crate::plan::{self, with_limits};
-use crate::plpgsql::sql::as_simple_expression;
-use crate::plpgsql::{Slot, compile_called, compile_inline, trigger_variables};
 use crate::session::Session;
-use crate::session::plan_cache::Compiled;
-use crate::types::{Oid, Type, TypeKind};
+use crate::session::prepared::plan_cache::Compiled;
 use crate::{Result, SqlError};
 
 /// A fragment that is ready to run.

@@ -4,16 +4,16 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use cairn_sql_exec::MemoryAccount;
+use cairn_sql_exec::spill::RowBuffer;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::batch::{BATCH_ROWS, Batch, Column};
+use cairn_sql_types::{Datum, Field, TypeKind};
 use cairn_txn::Savepoint;
 
 use crate::Result;
-use crate::batch::{BATCH_ROWS, Batch, Column};
-use crate::exec::MemoryAccount;
-use crate::exec::spill::RowBuffer;
-use crate::plan::OutputColumn;
 use crate::session::Session;
-use crate::session::portal::RunningQuery;
-use crate::types::{Datum, Field, TypeKind};
+use crate::session::prepared::portal::RunningQuery;
 
 /// The result of a nested statement that is being read.
 pub struct NestedRows {
@@ -64,7 +64,7 @@ impl ResultBuffer {
     /// Adds a row. Returns true if the batch is full and the caller must call
     /// [`Session::flush_result_batch`].
     pub fn push(&mut self, row: &[Datum]) -> Result<bool> {
-        crate::memory::check_row_copy(row)?;
+        cairn_sql_types::memory::check_row_copy(row)?;
         self.columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
         self.rows += 1;
         Ok(self.rows == BATCH_ROWS)

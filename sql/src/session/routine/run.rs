@@ -4,24 +4,24 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use cairn_sql_catalog::descriptor::routine::CalledRoutine;
+use cairn_sql_expr::ResolvedRoutine;
+use cairn_sql_parser::ast::Statement;
+use cairn_sql_planner::plan::{PlannedStatement, Utility, with_stack};
+use cairn_sql_planner::plpgsql::{
+    AssignTarget, Diagnostic, LoopState, QuerySource, Raise, RaiseLevel, RoutineCode, RowTarget, Step,
+    call_targets, case_not_found, foreach_null_error, no_return, reraise,
+};
+use cairn_sql_types::error::ErrorFields;
+use cairn_sql_types::{Array, Datum, Field, Repr, Type, TypeKind, interrupt, text_of};
+
 use super::call::check_fields;
 use super::cursors::bound_name;
 use super::frame::{ExceptionBlock, Frame, FrameExit, RuntimeType};
 use super::rows::{NestedRows, ResultBuffer};
 use super::value::TypedValue;
 use super::{INVALID_TRANSACTION_TERMINATION, NO_DATA_FOUND, TOO_MANY_ROWS};
-use crate::ast::Statement;
-use crate::catalog::routine::CalledRoutine;
-use crate::error::ErrorFields;
-use crate::expr::ResolvedRoutine;
-use crate::interrupt;
-use crate::plan::{PlannedStatement, Utility, with_stack};
-use crate::plpgsql::{
-    AssignTarget, Diagnostic, LoopState, QuerySource, Raise, RaiseLevel, RoutineCode, RowTarget, Step,
-    call_targets, case_not_found, foreach_null_error, no_return, reraise,
-};
 use crate::session::{Session, Severity};
-use crate::types::{Array, Datum, Field, Repr, Type, TypeKind, text_of};
 use crate::{Result, SqlError, SqlState};
 
 impl Session {
@@ -398,7 +398,7 @@ impl Session {
                     params.push(typed.value);
                 }
                 let params: Arc<[Datum]> = params.into();
-                let statements = with_stack(|| crate::parse::parse(&text));
+                let statements = with_stack(|| cairn_sql_parser::parse::parse(&text));
                 let mut statements = statements.map_err(|error| add_statement_context(error, &text))?;
                 let last = statements.pop();
                 for parsed in statements {
@@ -731,7 +731,7 @@ impl Session {
 const MAX_NOTICE_BYTES: usize = 128 << 20;
 
 /// Stack space guaranteed to each step. It is enough for anything except calling further routines.
-const STACK_RED_ZONE: usize = crate::plan::PLANNER_STACK_BYTES;
+const STACK_RED_ZONE: usize = cairn_sql_planner::plan::PLANNER_STACK_BYTES;
 /// Size of a new stack segment.
 const STACK_GROWTH: usize = 2 * STACK_RED_ZONE;
 

@@ -5,23 +5,23 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_exec::copy::Format;
+use cairn_sql_exec::{ExecState, MemoryAccount};
+use cairn_sql_expr::EvalContext;
+use cairn_sql_parser::ast::{Execute, Statement};
+use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, Utility};
+use cairn_sql_types::{Datum, Field, TextContext, Type};
 
 use super::frame::Frame;
 use super::prepare::PreparedFragment;
 use super::rows::{NestedRows, ResultBuffer, fields};
 use super::run::add_statement_context;
-use crate::ast::{Execute, Statement};
-use crate::catalog::TableDesc;
-use crate::copy::Format;
-use crate::exec::{ExecState, MemoryAccount};
-use crate::expr::EvalContext;
-use crate::plan::{OutputColumn, PlannedStatement, Utility};
-use crate::session::fill::QueryInputs;
-use crate::session::plan_cache::Compiled;
-use crate::session::portal::{RunningQuery, utility_of};
+use crate::session::commands::fill::QueryInputs;
+use crate::session::prepared::plan_cache::Compiled;
+use crate::session::prepared::portal::{RunningQuery, utility_of};
 use crate::session::run::read_only_error;
 use crate::session::{ResultSink, Session, Severity, StatementToRun};
-use crate::types::{Datum, Field, TextContext, Type};
 use crate::{Result, SqlError, SqlState};
 
 /// The result of a nested utility statement.
@@ -285,7 +285,7 @@ impl Session {
             columns(now) == columns(before) && indexes(now) == indexes(before)
         };
         let Some(table) = self.routines.in_use.iter().find(|table| !is_same(table)) else { return Ok(()) };
-        let verb = match crate::session::utility::ddl_command_tag(utility) {
+        let verb = match crate::session::commands::ddl_command_tag(utility) {
             "TRUNCATE TABLE" => "TRUNCATE",
             verb => verb,
         };

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use cairn_sql_expr::memo::{EvalMemo, EvalRequest};
+use cairn_sql_expr::{EvalContext, Program, SessionView};
+use cairn_sql_planner::bind::Binder;
+use cairn_sql_planner::plan::PlanSettings;
+use cairn_sql_planner::plpgsql::{AssignTarget, RowTarget};
+use cairn_sql_types::{Datum, Field, Repr, Type, TypeKind};
+
 use super::CompiledRoutine;
 use super::frame::{Frame, RuntimeType};
 use super::prepare::PreparedFragment;
-use crate::bind::Binder;
-use crate::expr::memo::{EvalMemo, EvalRequest};
-use crate::expr::{EvalContext, Program, SessionView};
-use crate::plan::PlanSettings;
-use crate::plpgsql::{AssignTarget, RowTarget};
 use crate::session::Session;
-use crate::types::{Datum, Field, Repr, Type, TypeKind};
 use crate::{Result, SqlError, SqlState};
 
 /// Maximum number of retries of an expression that ran out of sequence values.
@@ -273,7 +274,7 @@ impl Session {
         let variables = Arc::new(self.variables(frame, fragment.scope));
         let view = self.catalog_view();
         let settings = PlanSettings { variables: Some(variables.clone()), ..self.plan_settings() };
-        let target = crate::parse::parse_assignment_target(&fragment.text)?;
+        let target = cairn_sql_parser::parse::parse_assignment_target(&fragment.text)?;
         let mut binder = Binder::new(&view, &settings, &variables.types);
         let value = binder.bind_variable_indirection(&target, whole, value).map_err(|mut error| {
             // The position does not refer to the client's statement.

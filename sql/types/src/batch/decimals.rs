@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use crate::types::numeric::Numeric;
+use crate::numeric::Numeric;
 
 /// Values `digits[i] × 10^-scale`.
 #[derive(Clone, Debug, Default)]

@@ -1,13 +1,13 @@
 //! Aggregates that fold their input with a binary function (bit string operations,
 //! `sum(add_money)`, `range_intersect_agg`), and `range_agg`.
 
+use cairn_sql_types::batch::Column;
+use cairn_sql_types::{Datum, Result, TypeKind};
+
 use super::{Accumulator, ArrayAgg};
-use crate::Result;
-use crate::batch::Column;
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::bits::{and, or, xor};
 use crate::func::range::{intersect_ranges, multirange_datum, ranges};
-use crate::types::{Datum, TypeKind};
 
 /// Combines the running value with the next input.
 type CombineFn = fn(&Datum, &Datum) -> Result<Datum>;

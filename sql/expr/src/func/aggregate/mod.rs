@@ -13,22 +13,22 @@ mod state;
 
 use std::ops::Range;
 
-use crate::Result;
-use crate::batch::Column;
-use crate::expr::EvalContext;
-use crate::types::builtin::*;
-use crate::types::{Datum, Repr, Type, TypeKind};
+use cairn_sql_types::batch::Column;
+use cairn_sql_types::builtin::*;
+use cairn_sql_types::{Datum, Repr, Result, Type, TypeKind};
 
 use super::json::JsonAgg;
+use crate::EvalContext;
 use fold::{Fold, RangeAgg};
 use numeric_sum::NumericSum;
 use ordered_set::{Hypothetical, Mode, Percentile};
 use regression::Regression;
-pub(super) use regression::RegressionSums;
-pub(super) use state::malformed_state;
 use state::{
     ArrayAgg, BitAgg, BoolAgg, BytesAgg, Count, FloatSum, IntSum, IntervalSum, MinMax, StringAgg, Variance,
 };
+
+pub(super) use regression::RegressionSums;
+pub(super) use state::malformed_state;
 
 /// The computation that an aggregate performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

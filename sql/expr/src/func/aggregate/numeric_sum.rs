@@ -5,13 +5,13 @@
 
 use std::ops::Range;
 
+use cairn_sql_types::batch::{Column, ColumnValues, Decimals};
+use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::{Datum, Result};
+
 use super::Accumulator;
 use super::state::{decode_int_state, malformed_state, pack, unpack};
-use crate::Result;
-use crate::batch::{Column, ColumnValues, Decimals};
-use crate::expr::EvalContext;
-use crate::types::Datum;
-use crate::types::numeric::Numeric;
+use crate::EvalContext;
 
 pub(super) struct NumericSum {
     avg: bool,

@@ -5,13 +5,12 @@
 
 use std::cmp::Ordering;
 
+use cairn_sql_types::batch::Column;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, Type, TypeKind, compare, interrupt};
+
 use super::state::malformed_state;
 use super::{Accumulator, AggregateKind, SortDirection};
-use crate::batch::Column;
-use crate::expr::EvalContext;
-use crate::interrupt;
-use crate::types::{Datum, Type, TypeKind, compare};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 /// `percentile_cont` and `percentile_disc`, for a single fraction or an array of fractions.
 pub(super) struct Percentile {

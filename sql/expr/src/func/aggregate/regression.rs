@@ -4,13 +4,13 @@
 //! avoids cancellation when large values differ only slightly. PostgreSQL uses the same algorithm,
 //! so the results round identically.
 
+use cairn_sql_types::batch::Column;
+use cairn_sql_types::{Datum, Result};
+
 use super::state::{float_at, malformed_state, pack, unpack};
 use super::{Accumulator, AggregateKind};
-use crate::Result;
-use crate::batch::Column;
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::math::float_overflow;
-use crate::types::Datum;
 
 pub(super) struct Regression {
     kind: AggregateKind,

@@ -4,14 +4,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use cairn_sql_types::batch::{Column, ColumnValues};
+use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::{Array, Datum, Interval, Result, SqlError, SqlState, TypeKind, compare, interrupt};
+
 use super::Accumulator;
-use crate::batch::{Column, ColumnValues};
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::math::{add_f64, checked_f64, out_of_range};
-use crate::interrupt;
-use crate::types::numeric::Numeric;
-use crate::types::{Array, Datum, Interval, TypeKind, compare};
-use crate::{Result, SqlError, SqlState};
 
 /// Returns the error for a partial state that cannot be decoded.
 pub fn malformed_state() -> SqlError {

@@ -3,21 +3,19 @@
 //! A field is computed exactly, and then converted to `numeric` for `extract` or to `float8` for
 //! `date_part`.
 
+use cairn_sql_types::builtin::{Date, Float8, Text, Time, TimeTz, Timestamp, TimestampTz};
+use cairn_sql_types::datetime::{
+    EPOCH_UNIX_MICROS, MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil,
+};
+use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::timezone::{self, ZoneSpec};
+use cairn_sql_types::{Datum, Interval, Result, SqlError, SqlState, TypeKind};
 use jiff::tz::TimeZone;
 use num_bigint::BigInt;
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
 use super::{INTERVAL, is_finite};
-use crate::types::TypeKind;
-use crate::types::builtin::{Date, Float8, Text, Time, TimeTz, Timestamp, TimestampTz};
-use crate::types::datetime::{
-    EPOCH_UNIX_MICROS, MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil,
-};
-use crate::types::numeric::Numeric;
-use crate::types::timezone::ZoneSpec;
-use crate::types::{Datum, Interval, timezone};
-use crate::{Result, SqlError, SqlState};
 
 /// An exact decimal value `(digits, scale)`, meaning `digits × 10^-scale`.
 struct ExactField(i128, i64);

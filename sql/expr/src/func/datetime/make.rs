@@ -1,16 +1,16 @@
 //! `make_interval`, `make_timestamptz`, `date_bin` and `OVERLAPS`.
 
+use cairn_sql_types::builtin::{Bool, Float8, Int4, Text, Time, TimeTz, Timestamp, TimestampTz};
+use cairn_sql_types::datetime::{
+    MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp, parse_offset, timestamp_out_of_range,
+};
+use cairn_sql_types::interval::add_to_timestamp;
+use cairn_sql_types::timezone::ZoneSpec;
+use cairn_sql_types::{Datum, Interval as Span, Result, SqlError, SqlState, compare};
+
 use super::super::args::*;
 use super::super::{Body, Builtin};
 use super::{INTERVAL, is_finite, make_date, make_time, time_zone};
-use crate::types::builtin::{Bool, Float8, Int4, Text, Time, TimeTz, Timestamp, TimestampTz};
-use crate::types::datetime::{
-    MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp, parse_offset, timestamp_out_of_range,
-};
-use crate::types::interval::add_to_timestamp;
-use crate::types::timezone::ZoneSpec;
-use crate::types::{Datum, Interval as Span, compare};
-use crate::{Result, SqlError, SqlState};
 
 fn interval_out_of_range() -> SqlError {
     SqlError::new(SqlState::DATETIME_OVERFLOW, "interval out of range")

@@ -11,22 +11,20 @@ mod time_zone;
 
 pub(super) use time_zone::CASTS;
 
+use cairn_sql_types::builtin::{Bool, Date, Float8, Int4, Text, Time, Timestamp, TimestampTz};
+use cairn_sql_types::datetime::{
+    MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp, days_from_civil, days_in_month, from_local,
+    timestamp_out_of_range, to_local,
+};
+use cairn_sql_types::interval::{add_months_days, add_to_timestamp, age};
+use cairn_sql_types::timezone::ZoneSpec;
+use cairn_sql_types::{Datum, Interval as Span, Result, SqlError, SqlState, TypeKind};
 use cairn_txn_types::FOLLOWER_READ_LAG;
 use jiff::tz::TimeZone;
 
 use super::args::*;
 use super::{Body, Builtin};
-use crate::expr::EvalContext;
-use crate::types::TypeKind;
-use crate::types::builtin::{Bool, Date, Float8, Int4, Text, Time, Timestamp, TimestampTz};
-use crate::types::datetime::{
-    MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp, days_from_civil, days_in_month, from_local,
-    timestamp_out_of_range, to_local,
-};
-use crate::types::interval::{add_months_days, add_to_timestamp, age};
-use crate::types::timezone::ZoneSpec;
-use crate::types::{Datum, Interval as Span};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 const INTERVAL: TypeKind = TypeKind::Interval;
 
@@ -58,7 +56,8 @@ fn add_days(days: i32, n: i64) -> Result<Datum> {
         return Ok(Datum::Date(days));
     }
     let sum = i64::from(days) + n;
-    let range = i64::from(crate::types::datetime::MIN_DATE)..i64::from(crate::types::datetime::END_DATE);
+    let range =
+        i64::from(cairn_sql_types::datetime::MIN_DATE)..i64::from(cairn_sql_types::datetime::END_DATE);
     if range.contains(&sum) { Ok(Datum::Date(sum as i32)) } else { Err(date_out_of_range()) }
 }
 
@@ -126,7 +125,7 @@ fn make_time(hour: i32, minute: i32, second: f64) -> Result<i64> {
 fn from_epoch(seconds: f64) -> Result<i64> {
     let fail = || {
         let mut formatted = Vec::new();
-        crate::types::float::write_f64(seconds, 1, &mut formatted);
+        cairn_sql_types::float::write_f64(seconds, 1, &mut formatted);
         SqlError::new(
             SqlState::DATETIME_OVERFLOW,
             format!("timestamp out of range: \"{}\"", String::from_utf8_lossy(&formatted)),
@@ -138,7 +137,7 @@ fn from_epoch(seconds: f64) -> Result<i64> {
     if seconds.is_infinite() {
         return Ok(if seconds > 0.0 { i64::MAX } else { i64::MIN });
     }
-    let since_2000 = seconds - crate::types::datetime::EPOCH_UNIX_MICROS as f64 / 1e6;
+    let since_2000 = seconds - cairn_sql_types::datetime::EPOCH_UNIX_MICROS as f64 / 1e6;
     let micros = (since_2000 * 1e6).round_ties_even();
     if micros.abs() > 9.3e18 {
         return Err(fail());

@@ -2,17 +2,17 @@
 //!
 //! A `timetz` value is a time of day and an offset in seconds *west* of UTC, as in PostgreSQL.
 
+use cairn_sql_parser::ast::CastContext;
+use cairn_sql_types::builtin::{Date, Int4, Text, Time, TimeTz, Timestamp, TimestampTz};
+use cairn_sql_types::datetime::{MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp};
+use cairn_sql_types::timezone::{ZoneSpec, offset_at, offset_of_local};
+use cairn_sql_types::{Datum, Interval as Span, Result, SqlError, SqlState, Type, text_of};
+
 use super::super::args::*;
 use super::super::cast::date_to_timestamp;
 use super::super::{Body, Builtin};
 use super::{INTERVAL, is_finite, round_to_precision};
-use crate::ast::CastContext;
-use crate::expr::EvalContext;
-use crate::types::builtin::{Date, Int4, Text, Time, TimeTz, Timestamp, TimestampTz};
-use crate::types::datetime::{MICROS_PER_DAY, MICROS_PER_SECOND, check_timestamp};
-use crate::types::timezone::{ZoneSpec, offset_at, offset_of_local};
-use crate::types::{Datum, Interval as Span, Type, text_of};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 /// Resolves a time zone argument: a name, an abbreviation or a POSIX specification.
 pub(super) fn find_zone(name: &str) -> Result<ZoneSpec> {

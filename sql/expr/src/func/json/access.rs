@@ -1,14 +1,13 @@
 //! Read access to JSON values: field, element and path extraction (`->`, `->>`, `#>`, `#>>`),
 //! subscripts, containment and key existence.
 
+use cairn_sql_types::builtin::{Bool, Int4, Json, Jsonb, Text, TextArray};
+use cairn_sql_types::jsonb::{JsonbRef, JsonbValue, contains};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
+
 use super::document::JsonView;
 use super::{Body, Builtin};
 use crate::func::args::{array, int4, text};
-use crate::interrupt;
-use crate::types::builtin::{Bool, Int4, Json, Jsonb, Text, TextArray};
-use crate::types::jsonb::{JsonbRef, JsonbValue, contains};
-use crate::types::{Datum, TypeKind};
-use crate::{Result, SqlError, SqlState};
 
 pub(super) fn invalid_parameter(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message.into())

@@ -1,13 +1,12 @@
 //! The accumulator of `json_agg`, `json_object_agg` and their `jsonb` counterparts.
 
+use cairn_sql_types::batch::Column;
+use cairn_sql_types::jsonb::{Jsonb, JsonbBuilder};
+use cairn_sql_types::{Datum, Repr, Result, SqlError, SqlState, Type, TypeKind, interrupt};
+
 use super::build::{append_jsonb, to_object_key, write_json};
-use crate::batch::Column;
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::aggregate::{Accumulator, malformed_state};
-use crate::interrupt;
-use crate::types::jsonb::{Jsonb, JsonbBuilder};
-use crate::types::{Datum, Repr, Type, TypeKind};
-use crate::{Result, SqlError, SqlState};
 
 /// Line break that `json_agg` writes before each array or composite element except the first, as
 /// PostgreSQL does.
@@ -99,7 +98,7 @@ impl Accumulator for JsonAgg {
             });
             if is_key {
                 let mut quoted = Vec::new();
-                crate::types::json::write_string(text, &mut quoted);
+                cairn_sql_types::json::write_string(text, &mut quoted);
                 out.push_str(std::str::from_utf8(&quoted).expect("JSON is UTF-8"));
             } else {
                 out.push_str(text);

@@ -3,16 +3,17 @@
 
 use std::sync::Arc;
 
+use cairn_sql_types::array::Dimension;
+use cairn_sql_types::builtin::{Any, AnyArray, Bool, Json, Record, TextArray};
+use cairn_sql_types::json::write_string;
+use cairn_sql_types::jsonb::{Jsonb, JsonbBuilder};
+use cairn_sql_types::{
+    Datum, Repr, Result, SqlError, SqlState, Type, TypeKind, datetime, interrupt, numeric, text_of,
+};
+
 use super::{Body, Builtin};
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::args::{array, boolean, text};
-use crate::interrupt;
-use crate::types::array::Dimension;
-use crate::types::builtin::{Any, AnyArray, Bool, Json, Record, TextArray};
-use crate::types::json::write_string;
-use crate::types::jsonb::{Jsonb, JsonbBuilder};
-use crate::types::{self, Datum, Repr, Type, TypeKind, datetime, numeric, text_of};
-use crate::{Result, SqlError, SqlState};
 
 /// A SQL value classified by its JSON representation (PostgreSQL's `JsonTypeCategory`).
 enum JsonCategory<'a> {
@@ -22,8 +23,8 @@ enum JsonCategory<'a> {
     String(Arc<str>),
     Json(&'a str),
     Jsonb(&'a Jsonb),
-    Array(&'a types::Array),
-    Record(&'a types::Record),
+    Array(&'a cairn_sql_types::Array),
+    Record(&'a cairn_sql_types::Record),
 }
 
 fn categorize<'a>(value: &'a Datum, ty: Type, context: &EvalContext) -> JsonCategory<'a> {
@@ -75,7 +76,7 @@ fn format_iso_datetime(value: &Datum, ty: Type, context: &EvalContext) -> Option
 /// Returns the field names of a record: its own, those of its composite type, or else `f1`, `f2`
 /// and so on.
 pub(in crate::func) fn record_field_names(
-    record: &types::Record,
+    record: &cairn_sql_types::Record,
     ty: Type,
     context: &EvalContext,
 ) -> Vec<Arc<str>> {

@@ -1,16 +1,15 @@
 //! Casts from `jsonb` to boolean and numeric types, and between `json` and `jsonb`.
 
+use CastContext::{Assignment, Explicit};
+use cairn_sql_parser::ast::CastContext;
+use cairn_sql_types::builtin::{Bool, Float4, Float8, Int2, Int4, Int8, Json, Jsonb, Numeric};
+use cairn_sql_types::jsonb::JsonbValue;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, Type, TypeKind};
+
 use super::{Body, Builtin};
-use crate::ast::CastContext;
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::args::text;
 use crate::func::{CastMethod, cast};
-use crate::types::builtin::{Bool, Float4, Float8, Int2, Int4, Int8, Json, Jsonb, Numeric};
-use crate::types::jsonb::JsonbValue;
-use crate::types::{self, Datum, Type, TypeKind};
-use crate::{Result, SqlError, SqlState};
-
-use CastContext::{Assignment, Explicit};
 
 fn cast_scalar(context: &EvalContext, value: &Datum, to: TypeKind) -> Result<Datum> {
     let Datum::Jsonb(value) = value else { unreachable!("the argument is jsonb") };
@@ -36,7 +35,7 @@ macro_rules! casts {
         pub static CASTS: &[(CastContext, Builtin)] = &[
             $((Explicit, Builtin::new($name, &[Jsonb], $to, Body::Context(|c, a| cast_scalar(c, &a[0], $to)))),)*
             (Assignment, Builtin::new("json_to_jsonb", &[Json], Jsonb, Body::Plain(|a| {
-                types::jsonb::Jsonb::parse(text(&a[0])).map(Datum::Jsonb)
+                cairn_sql_types::jsonb::Jsonb::parse(text(&a[0])).map(Datum::Jsonb)
             }))),
             (Assignment, Builtin::new("jsonb_to_json", &[Jsonb], Json, Body::Plain(|a| {
                 let Datum::Jsonb(value) = &a[0] else { unreachable!("the argument is jsonb") };

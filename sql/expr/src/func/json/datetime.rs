@@ -4,14 +4,14 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use crate::func::datetime::template;
-use crate::types::TextContext;
-use crate::types::datetime::{
+use cairn_sql_types::datetime::{
     MICROS_PER_DAY, MICROS_PER_SECOND, days_from_civil, days_in_month, from_local, write_date, write_time,
     write_timestamp,
 };
-use crate::types::timezone::offset_at;
-use crate::{Result, SqlError, SqlState};
+use cairn_sql_types::timezone::offset_at;
+use cairn_sql_types::{Result, SqlError, SqlState, TextContext};
+
+use crate::func::datetime::template;
 
 /// `invalid_argument_for_sql_json_datetime_function`
 pub const INVALID_DATETIME_ARG: SqlState = SqlState(*b"22031");

@@ -3,10 +3,9 @@
 
 use std::borrow::Cow;
 
-use crate::Result;
-use crate::types::json::RawJson;
-use crate::types::jsonb::{Jsonb, JsonbRef};
-use crate::types::{Datum, TypeKind};
+use cairn_sql_types::json::RawJson;
+use cairn_sql_types::jsonb::{Jsonb, JsonbRef};
+use cairn_sql_types::{Datum, Result, TypeKind};
 
 /// A borrowed `json` or `jsonb` value, or a value nested in one.
 #[derive(Clone, Copy)]
@@ -104,7 +103,7 @@ impl<'a> JsonView<'a> {
     /// Follows one path step: an index for an array, and a key otherwise.
     pub fn step(self, step: &str) -> Result<Option<JsonView<'a>>> {
         if self.is_array() {
-            return Ok(crate::types::jsonb::parse_path_index(step).and_then(|at| self.element(at)));
+            return Ok(cairn_sql_types::jsonb::parse_path_index(step).and_then(|at| self.element(at)));
         }
         self.member(step)
     }

@@ -3,16 +3,15 @@
 
 use std::fmt::Write as _;
 
+use cairn_sql_types::builtin::{Bool, Int4, Json, Jsonb, Text, TextArray};
+use cairn_sql_types::json::{self, write_string};
+use cairn_sql_types::jsonb::{self, JsonbBuilder, JsonbRef, JsonbValue};
+use cairn_sql_types::text::check_length;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt};
+
 use super::access::{invalid_parameter, jsonb_root};
 use super::{Body, Builtin};
 use crate::func::args::{array, boolean, int4, text};
-use crate::interrupt;
-use crate::types::builtin::{Bool, Int4, Json, Jsonb, Text, TextArray};
-use crate::types::json::{self, write_string};
-use crate::types::jsonb::{self, JsonbBuilder, JsonbRef, JsonbValue};
-use crate::types::text::check_length;
-use crate::types::{self, Datum};
-use crate::{Result, SqlError, SqlState};
 
 fn build_jsonb(build: impl FnOnce(&mut JsonbBuilder) -> Result<()>) -> Result<Datum> {
     let mut builder = JsonbBuilder::default();
@@ -471,7 +470,7 @@ fn insert_op(args: &[Datum]) -> PathOp {
     if args.get(3).is_some_and(boolean) { PathOp::InsertAfter } else { PathOp::InsertBefore }
 }
 
-fn has_text(list: &types::Array, key: &str) -> bool {
+fn has_text(list: &cairn_sql_types::Array, key: &str) -> bool {
     list.items.iter().any(|item| item.as_str() == Some(key))
 }
 

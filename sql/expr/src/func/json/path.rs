@@ -8,15 +8,15 @@ use std::cell::OnceCell;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
+use cairn_sql_types::jsonb::{Jsonb, JsonbBuilder, JsonbRef, JsonbValue, compare_scalars};
+use cairn_sql_types::jsonpath::{PathExpr, PathHead, PathMethod, PathOperator, PathStep, parse_cached};
+use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::text::check_length;
+use cairn_sql_types::{Result, SqlError, SqlState, TextContext, float};
+
 use super::datetime::JsonDateTime;
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::string::matches_regex;
-use crate::types::jsonb::{Jsonb, JsonbBuilder, JsonbRef, JsonbValue, compare_scalars};
-use crate::types::jsonpath::{PathExpr, PathHead, PathMethod, PathOperator, PathStep, parse_cached};
-use crate::types::numeric::Numeric;
-use crate::types::text::check_length;
-use crate::types::{TextContext, float};
-use crate::{Result, SqlError, SqlState};
 
 const ARRAY_NOT_FOUND: SqlState = SqlState(*b"22039");
 const OBJECT_NOT_FOUND: SqlState = SqlState(*b"2203C");

@@ -1,15 +1,15 @@
 //! The `jsonb_path_*` functions that return a single value, and the `@?` and `@@` operators.
 
+use cairn_sql_types::builtin::{Bool, JsonPath, Jsonb};
+use cairn_sql_types::jsonb::JsonbBuilder;
+use cairn_sql_types::{Datum, Result};
+
 use super::path::PathQuery;
 use super::{Body, Builtin};
-use crate::Result;
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::args::{boolean, text};
-use crate::types::builtin::{Bool, JsonPath, Jsonb};
-use crate::types::jsonb::JsonbBuilder;
-use crate::types::{self, Datum};
 
-fn jsonb_arg(value: &Datum) -> &types::jsonb::Jsonb {
+fn jsonb_arg(value: &Datum) -> &cairn_sql_types::jsonb::Jsonb {
     match value {
         Datum::Jsonb(value) => value,
         other => unreachable!("expected a jsonb argument, found {other:?}"),

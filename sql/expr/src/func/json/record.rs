@@ -3,17 +3,18 @@
 
 use std::sync::Arc;
 
+use cairn_sql_types::array::{Dimension, check_dimensions};
+use cairn_sql_types::builtin::{Any, AnyElement, Json, Jsonb, Text};
+use cairn_sql_types::{
+    Array, Datum, Field, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, interrupt, parse_text,
+};
+
 use super::access::invalid_parameter;
 use super::document::JsonView;
 use super::{Body, Builtin};
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::args::text;
 use crate::func::table::TableFunction;
-use crate::interrupt;
-use crate::types::array::{Dimension, check_dimensions};
-use crate::types::builtin::{Any, AnyElement, Json, Jsonb, Text};
-use crate::types::{self, Array, Datum, Field, Repr, TextContext, Type, TypeKind, parse_text};
-use crate::{Result, SqlError, SqlState};
 
 /// Converts a JSON value to the SQL type `ty`. `key` is used in error messages.
 fn convert(document: JsonView<'_>, ty: Type, key: &str, context: &TextContext) -> Result<Datum> {
@@ -103,7 +104,7 @@ fn check_object(document: JsonView<'_>) -> Result<()> {
 fn populate_composite(
     document: JsonView<'_>,
     kind: TypeKind,
-    base: Option<&types::Record>,
+    base: Option<&cairn_sql_types::Record>,
     context: &TextContext,
 ) -> Result<Datum> {
     check_object(document)?;

@@ -1,15 +1,15 @@
 //! Set-returning JSON functions: `json[b]_each`, `json[b]_array_elements`, `json[b]_object_keys`
 //! and `jsonb_path_query`.
 
+use cairn_sql_types::builtin::{Bool, Json, JsonPath, Jsonb, Text};
+use cairn_sql_types::{Datum, Result, TypeKind};
+
 use super::access::invalid_parameter;
 use super::document::JsonView;
 use super::path::PathQuery;
-use crate::Result;
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::args::{boolean, text};
 use crate::func::table::{Rows, TableFunction};
-use crate::types::builtin::{Bool, Json, JsonPath, Jsonb, Text};
-use crate::types::{Datum, TypeKind};
 
 fn rows(values: Vec<Vec<Datum>>) -> Result<Rows> {
     Ok(Box::new(values.into_iter().map(Ok)))

@@ -1,11 +1,10 @@
 //! `to_number`: parses a number according to a template (PostgreSQL's `NUM_numpart_from_char`).
 
+use cairn_sql_types::numeric::{self, Numeric as Num};
+use cairn_sql_types::{Result, SqlError, interrupt};
 use num_bigint::BigInt;
 
 use super::template::{NumberTemplate, NumberToken};
-use crate::interrupt;
-use crate::types::numeric::{self, Numeric as Num};
-use crate::{Result, SqlError};
 
 /// Consumes the input while the template is processed token by token.
 struct NumberReader<'a> {
@@ -28,7 +27,7 @@ pub(super) fn to_number(text: &str, template: &str) -> Result<Option<Num>> {
     for (is_present, name) in [(template.is_scientific, "EEEE"), (template.is_roman, "RN")] {
         if is_present {
             let message = format!("\"{name}\" not supported for input");
-            return Err(SqlError::new(crate::SqlState::FEATURE_NOT_SUPPORTED, message));
+            return Err(SqlError::new(cairn_sql_types::SqlState::FEATURE_NOT_SUPPORTED, message));
         }
     }
     let mut reader = NumberReader {
@@ -50,7 +49,7 @@ pub(super) fn to_number(text: &str, template: &str) -> Result<Option<Num>> {
     let sign = if reader.sign == Some(b'-') { "-" } else { "" };
     let number = format!("{sign}{}", reader.digits.trim_end_matches('.'));
     let value =
-        numeric::parse(&number)?.ok_or_else(|| crate::types::text::invalid_syntax("numeric", &number))?;
+        numeric::parse(&number)?.ok_or_else(|| cairn_sql_types::text::invalid_syntax("numeric", &number))?;
     let precision = (template.integer_digits + template.shift + reader.fraction_digits) as i32;
     let value = numeric::apply_typmod(&value, precision, reader.fraction_digits as i32)?;
     if template.shift == 0 {

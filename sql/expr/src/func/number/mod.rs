@@ -5,12 +5,12 @@ mod input;
 mod output;
 mod template;
 
+use cairn_sql_types::builtin::{Float4, Float8, Int4, Int8, Text};
+use cairn_sql_types::numeric::Numeric as Num;
+use cairn_sql_types::{Datum, TypeKind};
+
 use super::args::*;
 use super::{Body, Builtin};
-use crate::types::builtin::{Float4, Float8, Int4, Int8, Text};
-use crate::types::numeric::Numeric as Num;
-use crate::types::{Datum, TypeKind};
-
 use input::to_number;
 use output::{float_to_char, integer_to_char, numeric_to_char};
 

@@ -1,13 +1,12 @@
 //! `to_char` for numbers: rounds the value to a digit string and lays it out according to a
 //! template (PostgreSQL's `NUM_processor`).
 
+use cairn_sql_types::numeric::{Numeric as Num, write_text};
+use cairn_sql_types::{Result, interrupt};
 use num_bigint::BigInt;
 
 use super::template::{NumberTemplate, NumberToken, SignPosition};
-use crate::Result;
 use crate::func::datetime::template::ordinal_suffix;
-use crate::interrupt;
-use crate::types::numeric::{Numeric as Num, write_text};
 
 /// Returns the `#` placeholder digits for a number that does not fit the template.
 fn overflow_digits(template: &NumberTemplate) -> String {

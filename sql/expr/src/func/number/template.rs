@@ -1,7 +1,6 @@
 //! Parses the numeric templates of `to_char` and `to_number` (PostgreSQL's `NUMDesc`).
 
-use crate::interrupt;
-use crate::{Result, SqlError, SqlState};
+use cairn_sql_types::{Result, SqlError, SqlState, interrupt};
 
 /// Template patterns, longest first so that the longest match wins. A template may spell them in
 /// upper or lower case.

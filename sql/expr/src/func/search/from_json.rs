@@ -1,11 +1,11 @@
 //! `to_tsvector` and `json[b]_to_tsvector` for JSON documents.
 
+use cairn_sql_types::text_search::{MAX_POSITION, TsVectorData};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
 use super::{display_datum, split_config};
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::json::JsonView;
-use crate::types::Datum;
-use crate::types::text_search::{MAX_POSITION, TsVectorData};
-use crate::{Result, SqlError, SqlState};
 
 const HINT: &str = "Possible values are: \"string\", \"numeric\", \"boolean\", \"key\", and \"all\".";
 

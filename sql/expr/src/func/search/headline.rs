@@ -5,17 +5,16 @@
 
 use std::ops::Range;
 
+use cairn_sql_types::jsonb::Jsonb;
+use cairn_sql_types::text::BLANKS;
+use cairn_sql_types::text_search::{Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt, json};
+
 use super::parser::{Token, TokenType, tokenize};
 use super::{SearchConfig, parse_tsquery, split_config};
-use crate::expr::EvalContext;
+use crate::EvalContext;
 use crate::func::args::*;
 use crate::func::json::JsonView;
-use crate::interrupt;
-use crate::types::jsonb::Jsonb;
-use crate::types::text::BLANKS;
-use crate::types::text_search::{Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData};
-use crate::types::{Datum, json};
-use crate::{Result, SqlError, SqlState};
 
 /// Maximum length of `StartSel`, `StopSel` and `FragmentDelimiter`.
 const MAX_OPTION_BYTES: usize = 32767;

@@ -14,25 +14,25 @@ mod stem;
 
 use std::collections::BTreeSet;
 
-pub use order::SEARCH_SORT_KEY;
-use parser::tokenize;
-pub(super) use set_returning::SETS;
-
-use super::args::*;
-use super::{Body, Builtin};
-use crate::expr::EvalContext;
-use crate::interrupt::{self, Interruptible};
-use crate::types::builtin::{
+use cairn_sql_types::builtin::{
     Bool, CharArray, Float4, Float4Array, Int4, InternalChar, Json, Jsonb, Regconfig, Text, TextArray,
     TsQuery, TsVector,
 };
-use crate::types::json::too_deep;
-use crate::types::text_search::{
+use cairn_sql_types::interrupt::{self, Interruptible};
+use cairn_sql_types::json::too_deep;
+use cairn_sql_types::text_search::{
     Lexeme, LexemePosition, MAX_LEXEME_BYTES, MAX_POSITION, PrunedQuery, TsQueryExpr, TsQueryParser,
     TsVectorData, join_balanced, phrase, weight,
 };
-use crate::types::{Datum, Oid, regconfig};
-use crate::{Result, SqlError, SqlState};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, regconfig};
+
+use super::args::*;
+use super::{Body, Builtin};
+use crate::EvalContext;
+use parser::tokenize;
+
+pub use order::SEARCH_SORT_KEY;
+pub(super) use set_returning::SETS;
 
 /// Maximum number of consecutive `-` signs in a `websearch_to_tsquery` input.
 const MAX_NEGATIONS: usize = 100;

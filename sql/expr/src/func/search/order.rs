@@ -4,11 +4,11 @@
 //! Cairn stores these values as text, and index keys sort by that text. The optimizer therefore
 //! does not treat these operators as comparisons, and sorts use the key from [`SEARCH_SORT_KEY`].
 
-use crate::Result;
+use cairn_sql_types::builtin::{Any, Bool, Bytea, TsQuery, TsVector};
+use cairn_sql_types::search_order::sort_key;
+use cairn_sql_types::{Datum, Result, TypeKind};
+
 use crate::func::{Body, Builtin, Comparison};
-use crate::types::builtin::{Any, Bool, Bytea, TsQuery, TsVector};
-use crate::types::search_order::sort_key;
-use crate::types::{Datum, TypeKind};
 
 /// Returns a byte string whose order is PostgreSQL's order of the `tsvector` or `tsquery` argument.
 pub static SEARCH_SORT_KEY: Builtin = Builtin::new(

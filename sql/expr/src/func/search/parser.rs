@@ -4,7 +4,7 @@
 //! Each `match_*` function returns the length in bytes of a token at the start of the text, or
 //! `None`.
 
-use crate::interrupt;
+use cairn_sql_types::interrupt;
 
 /// Token type. The discriminants are PostgreSQL's token IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

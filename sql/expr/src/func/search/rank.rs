@@ -1,11 +1,11 @@
 //! `ts_rank` and `ts_rank_cd`, using the formulas of PostgreSQL's `tsrank.c`.
 
+use cairn_sql_types::interrupt::{self, Interruptible};
+use cairn_sql_types::text_search::{Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
 use super::{parse_tsquery, parse_tsvector};
 use crate::func::args::*;
-use crate::interrupt::{self, Interruptible};
-use crate::types::Datum;
-use crate::types::text_search::{Lexeme, LexemePosition, MAX_POSITION, TsQueryExpr, TsVectorData};
-use crate::{Result, SqlError, SqlState};
 
 /// The numeric weight of each label, in the order D, C, B, A.
 type Weights = [f32; 4];

@@ -1,13 +1,13 @@
 //! Set-returning text search functions: `unnest(tsvector)`, `ts_token_type` and `ts_parse`.
 
+use cairn_sql_types::builtin::{Int2, Int2Array, Int4, Text, TextArray, TsVector};
+use cairn_sql_types::text_search::weight_letter;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
 use super::parse_tsvector;
 use super::parser::{TOKEN_TYPES, tokenize};
 use crate::func::args::*;
 use crate::func::table::{Rows, TableFunction};
-use crate::types::Datum;
-use crate::types::builtin::{Int2, Int2Array, Int4, Text, TextArray, TsVector};
-use crate::types::text_search::weight_letter;
-use crate::{Result, SqlError, SqlState};
 
 fn check_parser(name: &Datum) -> Result<()> {
     if text(name) == "default" {

@@ -1,7 +1,7 @@
 //! English stop words, and the Snowball English (Porter2) stemmer
 //! (<https://snowballstem.org/algorithms/english/stemmer.html>).
 
-use crate::interrupt;
+use cairn_sql_types::interrupt;
 
 /// Words that are too common to be indexed.
 const STOP_WORDS: &str = "a about above after again against all am an and any are as at be because been before being below \

@@ -1,12 +1,12 @@
 //! Binary string functions for `bytea` (PostgreSQL manual, "Binary String Functions and
 //! Operators").
 
+use cairn_sql_types::builtin::{Bytea, Int4, Int8};
+use cairn_sql_types::interrupt::{self, Interruptible};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
 use super::super::args::*;
 use super::super::{Body, Builtin};
-use crate::interrupt::{self, Interruptible};
-use crate::types::Datum;
-use crate::types::builtin::{Bytea, Int4, Int8};
-use crate::{Result, SqlError, SqlState};
 
 fn bytea_datum(bytes: impl Into<std::sync::Arc<[u8]>>) -> Result<Datum> {
     Ok(Datum::Bytea(bytes.into()))

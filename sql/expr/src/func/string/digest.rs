@@ -1,15 +1,14 @@
 //! Message digests: the SQL functions `md5` and `sha224` to `sha512`, and the interruptible hash
 //! routines that `pgcrypto` and UUID generation also use.
 
+use cairn_sql_types::builtin::{Bytea, Text};
+use cairn_sql_types::{Datum, interrupt};
 use md5::Md5;
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
-use crate::interrupt;
-use crate::types::Datum;
-use crate::types::builtin::{Bytea, Text};
 
 fn md5_hex(data: &[u8]) -> Datum {
     Datum::text(md5(data).iter().map(|byte| format!("{byte:02x}")).collect::<String>())

@@ -3,28 +3,28 @@
 //! digests and Unicode functions are in submodules.
 
 mod bytes;
-mod citext;
 pub(super) mod digest;
 mod pattern;
-mod regexp;
+pub(super) mod regexp;
 mod unicode;
 
 use std::sync::Arc;
 
+use cairn_sql_types::builtin::{Any, AnyElement, AnyNonArray, Bool, Bpchar, Bytea, Int4, Int8, Name, Text};
+use cairn_sql_types::encoding::{ConversionDirection, Encoding};
+use cairn_sql_types::interrupt::{self, Interruptible};
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::numeric::{Numeric, write_text};
+use cairn_sql_types::regexp::regex_engine;
+use cairn_sql_types::text::{MAX_TEXT_BYTES, check_length, too_large};
+use cairn_sql_types::{
+    Datum, Result, SqlError, SqlState, TextContext, Type, TypeKind, case_mapping, text_of,
+};
+
 use super::args::*;
 use super::table::TableFunction;
 use super::{Body, Builtin};
-use crate::expr::EvalContext;
-use crate::interrupt::{self, Interruptible};
-use crate::types::TypeKind;
-use crate::types::builtin::{Any, AnyElement, AnyNonArray, Bool, Bpchar, Bytea, Int4, Int8, Name, Text};
-use crate::types::encoding::{ConversionDirection, Encoding};
-use crate::types::keyword::quote_identifier;
-use crate::types::numeric::{Numeric, write_text};
-use crate::types::regexp::regex_engine;
-use crate::types::text::{MAX_TEXT_BYTES, check_length, too_large};
-use crate::types::{Datum, TextContext, Type, case_mapping, text_of};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 /// Checks the length of a string that is about to be built, and reserves memory for it and for its
 /// copy in a datum.
@@ -85,7 +85,7 @@ fn substring(s: &str, start: i32, length: Option<i32>) -> Result<&str> {
     Ok(&s[from..to])
 }
 
-fn position(haystack: &str, needle: &str) -> i32 {
+pub(super) fn position(haystack: &str, needle: &str) -> i32 {
     haystack.find(needle).map_or(0, |at| char_count(&haystack[..at]) as i32 + 1)
 }
 
@@ -146,7 +146,7 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Datum> {
     text_datum(part.unwrap_or(""))
 }
 
-fn translate(s: &str, from: &str, to: &str) -> String {
+pub(super) fn translate(s: &str, from: &str, to: &str) -> String {
     let from: Vec<char> = from.chars().interruptible().collect();
     let to: Vec<char> = to.chars().interruptible().collect();
     s.chars()
@@ -184,7 +184,7 @@ fn repeat(s: &str, n: i32) -> Result<Datum> {
 
 /// Returns the text form of each non-NULL argument.
 fn non_null_texts<'a>(
-    context: &'a crate::expr::EvalContext,
+    context: &'a crate::EvalContext,
     types: &'a [Type],
     args: &'a [Datum],
 ) -> impl Iterator<Item = std::sync::Arc<str>> + 'a {
@@ -192,7 +192,7 @@ fn non_null_texts<'a>(
 }
 
 /// `format(pattern, ...)`. Supports `%s`, `%I`, `%L` and `%%`, with argument positions and widths.
-fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
+fn format(context: &crate::EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
     let invalid = |m: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, m);
     let Datum::Text(pattern) = &args[0] else { return Ok(Datum::Null) };
     let mut out = String::new();
@@ -245,7 +245,7 @@ fn format(context: &crate::expr::EvalContext, types: &[Type], args: &[Datum]) ->
             let value = args.get(index).ok_or_else(|| invalid("too few arguments for format()".into()))?;
             let formatted = text_of(value, types[index], &context.text);
             let length = formatted.map_or(Ok(0), |text| text.trim().parse::<i32>());
-            let length = length.map_err(|_| crate::types::text::invalid_syntax("integer", "width"))?;
+            let length = length.map_err(|_| cairn_sql_types::text::invalid_syntax("integer", "width"))?;
             is_left |= length < 0;
             width = Some(length.unsigned_abs() as usize);
         }
@@ -301,7 +301,7 @@ fn encode(bytes: &[u8], encoding: &str) -> Result<Datum> {
     let mut out = Vec::new();
     match encoding.to_ascii_lowercase().as_str() {
         "hex" => {
-            crate::types::write_text(
+            cairn_sql_types::write_text(
                 &Datum::Bytea(bytes.into()),
                 Type::new(Bytea),
                 &Default::default(),
@@ -350,8 +350,8 @@ fn unknown_encoding(name: &str) -> SqlError {
 
 fn decode(s: &str, encoding: &str) -> Result<Datum> {
     let bytes = match encoding.to_ascii_lowercase().as_str() {
-        "hex" => crate::types::text::parse_bytea(&format!("\\x{s}"))?,
-        "escape" => crate::types::text::parse_bytea(s)?,
+        "hex" => cairn_sql_types::text::parse_bytea(&format!("\\x{s}"))?,
+        "escape" => cairn_sql_types::text::parse_bytea(s)?,
         "base64" => {
             let mut out = Vec::new();
             let (mut bits, mut count, mut padding) = (0u32, 0, 0);
@@ -476,13 +476,13 @@ static TEXTS: &[Builtin] = &[
         "length",
         &[Bpchar],
         Int4,
-        Body::Plain(|a| count_datum(char_count(crate::types::order::trim_blanks(text(&a[0]))))),
+        Body::Plain(|a| count_datum(char_count(cairn_sql_types::order::trim_blanks(text(&a[0]))))),
     ),
     Builtin::new(
         "char_length",
         &[Bpchar],
         Int4,
-        Body::Plain(|a| count_datum(char_count(crate::types::order::trim_blanks(text(&a[0]))))),
+        Body::Plain(|a| count_datum(char_count(cairn_sql_types::order::trim_blanks(text(&a[0]))))),
     ),
     Builtin::new("length", &[Bytea], Int4, Body::Plain(|a| count_datum(bytea(&a[0]).len()))),
     t1!("octet_length", Int4, |s| count_datum(s.len())),
@@ -650,7 +650,7 @@ static TEXTS: &[Builtin] = &[
         &[Bytea, Name],
         Text,
         Body::Plain(|a| {
-            text_datum(crate::types::binary::validate_utf8(
+            text_datum(cairn_sql_types::binary::validate_utf8(
                 &lookup_encoding(&a[1])?.convert_text(bytea(&a[0]), ConversionDirection::FromClient)?,
             )?)
         }),
@@ -697,7 +697,7 @@ static OTHERS: &[Builtin] = &[
         Int4,
         Body::Typed(|c, types, a| {
             let mut out = Vec::new();
-            crate::types::write_binary(&a[0], types[0], &c.text, &mut out);
+            cairn_sql_types::write_binary(&a[0], types[0], &c.text, &mut out);
             count_datum(out.len() + if types[0].kind.info().length < 0 { 4 } else { 0 })
         }),
     ),
@@ -735,7 +735,7 @@ fn size_bytes(size: &str) -> Result<Datum> {
     let trimmed = size.trim();
     let (number, unit) = trimmed.split_at(trimmed.find(|c| !is_number(c)).unwrap_or(trimmed.len()));
     let unit = unit.trim_start();
-    let number = crate::types::numeric::parse(number).ok().flatten().ok_or_else(invalid)?;
+    let number = cairn_sql_types::numeric::parse(number).ok().flatten().ok_or_else(invalid)?;
     let power = match UNITS.iter().position(|candidate| candidate.eq_ignore_ascii_case(unit)) {
         _ if unit.is_empty() => 0,
         Some(power) => power,
@@ -787,7 +787,7 @@ pub(super) static LISTS: &[&[Builtin]] = &[
     bytes::FUNCTIONS,
     digest::FUNCTIONS,
     unicode::FUNCTIONS,
-    citext::FUNCTIONS,
+    super::contrib::citext::FUNCTIONS,
     regexp::FUNCTIONS[0],
     regexp::FUNCTIONS[1],
     regexp::FUNCTIONS[2],
@@ -798,7 +798,7 @@ pub(super) static LISTS: &[&[Builtin]] = &[
     regexp::FUNCTIONS[7],
 ];
 
-pub(super) static SETS: [&[TableFunction]; 2] = [regexp::SETS, citext::SETS];
+pub(super) static SETS: [&[TableFunction]; 2] = [regexp::SETS, super::contrib::citext::SETS];
 
 pub use pattern::like_prefix;
 

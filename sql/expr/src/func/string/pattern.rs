@@ -1,14 +1,14 @@
 //! Pattern matching operators: `LIKE`, `ILIKE`, `SIMILAR TO`, the POSIX operators (`~`, `~*`) and
 //! the pattern forms of `substring`.
 
+use cairn_sql_types::builtin::{Bool, Bpchar, Bytea, Citext, Name, Text};
+use cairn_sql_types::interrupt::{self, Interruptible};
+use cairn_sql_types::regexp::regex_engine::prepare_search;
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, case_mapping};
+
 use super::super::args::*;
 use super::super::{Body, Builtin};
-use crate::expr::EvalContext;
-use crate::interrupt::{self, Interruptible};
-use crate::types::builtin::{Bool, Bpchar, Bytea, Citext, Name, Text};
-use crate::types::regexp::regex_engine::prepare_search;
-use crate::types::{Datum, case_mapping};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 enum LikeToken {
     /// `%`

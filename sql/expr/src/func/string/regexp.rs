@@ -1,14 +1,14 @@
 //! The `regexp_*` functions (PostgreSQL manual, "POSIX Regular Expressions").
 
+use cairn_sql_types::builtin::{Bool, Int4, Text, TextArray};
+use cairn_sql_types::regexp::regex_engine::{CaptureGroups, RegexSearch, prepare_search};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
 use super::super::args::*;
 use super::super::table::{Rows, TableFunction};
 use super::super::{Body, Builtin};
 use super::byte_offset;
-use crate::expr::EvalContext;
-use crate::types::Datum;
-use crate::types::builtin::{Bool, Int4, Text, TextArray};
-use crate::types::regexp::regex_engine::{CaptureGroups, RegexSearch, prepare_search};
-use crate::{Result, SqlError, SqlState};
+use crate::EvalContext;
 
 fn invalid_parameter(name: &str, value: i32) -> SqlError {
     SqlError::new(
@@ -62,7 +62,7 @@ fn replace_matches(c: &EvalContext, args: &[Datum], flags: &str, start: usize, n
     prepare_search(c, text(&args[1]), flags)?.replace(source, text(&args[2]), from, n).map(Datum::text)
 }
 
-pub(super) fn replace_by_flags(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+pub(crate) fn replace_by_flags(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let flags = text(&args[3]);
     if let Some(digit) = flags.chars().next().filter(char::is_ascii_digit) {
         let message = format!("invalid regular expression option: \"{digit}\"");
@@ -124,7 +124,7 @@ fn regexp_substr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
         .unwrap_or(Datum::Null))
 }
 
-pub(super) fn regexp_match(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+pub(crate) fn regexp_match(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let found = compile_non_global(c, args, 2, "regexp_match")?.captures(text(&args[0]), 0)?;
     Ok(found.map_or(Datum::Null, |groups| groups_array(text(&args[0]), &groups)))
 }
@@ -138,7 +138,7 @@ fn split(c: &EvalContext, args: &[Datum], function: &str) -> Result<Vec<Datum>> 
     Ok(pieces.split(text(&args[0]))?.into_iter().map(Datum::text).collect())
 }
 
-pub(super) fn split_to_array(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+pub(crate) fn split_to_array(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::array(Text, split(c, args, "regexp_split_to_array")?))
 }
 
@@ -167,7 +167,7 @@ regexps! {
     "regexp_split_to_array" TextArray split_to_array [[Text Text] [Text Text Text]];
 }
 
-pub(super) fn regexp_matches(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
+pub(crate) fn regexp_matches(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
     let source = text(&args[0]);
     let flags = args.get(2).map_or("", text);
     let limit = if flags.contains('g') { usize::MAX } else { 1 };
@@ -177,7 +177,7 @@ pub(super) fn regexp_matches(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
     Ok(Box::new(rows.into_iter().map(|row| Ok(vec![row]))))
 }
 
-pub(super) fn split_to_table(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
+pub(crate) fn split_to_table(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
     let rows = split(c, args, "regexp_split_to_table")?;
     Ok(Box::new(rows.into_iter().map(|row| Ok(vec![row]))))
 }

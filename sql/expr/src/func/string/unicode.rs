@@ -1,14 +1,13 @@
 //! `parse_ident`, `unistr`, and Unicode normalization (`normalize`, `IS NORMALIZED`).
 
+use cairn_sql_parser::parse::lex::{UnicodeEscapeError, decode_unicode_escapes};
+use cairn_sql_types::builtin::{Bool, Text, TextArray};
+use cairn_sql_types::interrupt::{self, Interruptible};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 use unicode_normalization::UnicodeNormalization;
 
 use super::super::args::*;
 use super::super::{Body, Builtin};
-use crate::interrupt::{self, Interruptible};
-use crate::parse::lex::{UnicodeEscapeError, decode_unicode_escapes};
-use crate::types::Datum;
-use crate::types::builtin::{Bool, Text, TextArray};
-use crate::{Result, SqlError, SqlState};
 
 fn invalid_parameter(message: String) -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)

@@ -1,11 +1,12 @@
 //! Prints function calls and window specifications.
 
+use cairn_sql_expr::deparse::SQL_VALUE_FUNCTIONS;
+use cairn_sql_parser::ast::{Expr, Frame, FrameBound, FrameExclusion, FunctionCall, Window};
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::name::routine_by_oid;
+
 use super::Printer;
 use super::expr::string_literal;
-use crate::ast::{Expr, Frame, FrameBound, FrameExclusion, FunctionCall, Window};
-use crate::expr::deparse::SQL_VALUE_FUNCTIONS;
-use crate::types::keyword::quote_identifier;
-use crate::types::name::routine_by_oid;
 
 impl Printer<'_> {
     pub(super) fn call(&mut self, call: &FunctionCall) {

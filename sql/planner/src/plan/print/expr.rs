@@ -4,12 +4,15 @@
 //! operator, and implicit casts. The stored form keeps the original constructs, which lead to
 //! better plans. Without [`super::Layout::pretty`], every operation is parenthesized.
 
+use cairn_sql_expr::func::quote_literal;
+use cairn_sql_parser::ast::{
+    ChainLink, Expr, ExprKind, FunctionCall, LikeKind, Literal, OperatorName, TypeName,
+};
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::name::operator_by_oid;
+use cairn_sql_types::{Category, Datum, Type, TypeKind, text_of};
+
 use super::Printer;
-use crate::ast::{ChainLink, Expr, ExprKind, FunctionCall, LikeKind, Literal, OperatorName, TypeName};
-use crate::func::quote_literal;
-use crate::types::keyword::quote_identifier;
-use crate::types::name::operator_by_oid;
-use crate::types::{Category, Datum, Type, TypeKind, text_of};
 
 /// Longer operator chains are stored without nested parentheses, which would be too deep to parse
 /// again.

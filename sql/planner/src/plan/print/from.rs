@@ -1,13 +1,14 @@
 //! Prints FROM clauses, and chooses the names under which relations and their columns appear.
 
-use super::{INDENT_STEP, Printer, RelationNames};
-use crate::ast::{
+use cairn_sql_catalog::cache::RELATIONS_BY_OID;
+use cairn_sql_catalog::system;
+use cairn_sql_parser::ast::{
     Alias, FunctionCall, Ident, JoinClause, JoinCondition, JoinType, ObjectName, TableRef, TypeName,
 };
-use crate::catalog::cache::RELATIONS_BY_OID;
-use crate::catalog::system;
-use crate::types::Oid;
-use crate::types::keyword::quote_identifier;
+use cairn_sql_types::Oid;
+use cairn_sql_types::keyword::quote_identifier;
+
+use super::{INDENT_STEP, Printer, RelationNames};
 
 /// Collects the names of the columns that USING and NATURAL joins merge.
 fn collect_merged_columns<'n>(

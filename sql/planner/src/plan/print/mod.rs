@@ -20,12 +20,13 @@ pub use statement::{RuleClause, display_body, display_rule_clause, stored_body, 
 
 use std::collections::BTreeMap;
 
-use crate::ast::{Expr, ExprKind, Query, Select, TypeName};
+use cairn_sql_catalog::{CatalogReader, TableDesc};
+use cairn_sql_parser::ast::{Expr, ExprKind, Query, Select, TypeName};
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::name::type_by_oid;
+use cairn_sql_types::{TextContext, Type};
+
 use crate::bind::{Annotations, ColumnAnnotation};
-use crate::catalog::{CatalogReader, TableDesc};
-use crate::types::keyword::quote_identifier;
-use crate::types::name::type_by_oid;
-use crate::types::{TextContext, Type};
 
 /// Width of one indentation level, as in PostgreSQL.
 const INDENT_STEP: i32 = 8;
@@ -282,7 +283,7 @@ impl<'a> Printer<'a> {
 
     fn domain_name(&self, oid: u32) -> String {
         let shown = if self.is_stored() { None } else { self.context.domain_name(oid) };
-        let (oid, is_array) = crate::types::domain::split_oid(oid);
+        let (oid, is_array) = cairn_sql_types::domain::split_oid(oid);
         shown.unwrap_or_else(|| type_by_oid(oid) + if is_array { "[]" } else { "" })
     }
 

@@ -1,12 +1,13 @@
 //! Prints queries: SELECT, VALUES, set operations and their clauses.
 
-use super::{INDENT_STEP, Printer};
-use crate::ast::{
+use cairn_sql_parser::ast::{
     CommonTableExpr, CycleClause, Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, OrderItem,
     Query, QueryBody, SearchClause, Select, SelectItem, SetLink, SetOperator,
 };
+use cairn_sql_types::keyword::quote_identifier;
+
+use super::{INDENT_STEP, Printer};
 use crate::bind::{ColumnAnnotation, figure_name};
-use crate::types::keyword::quote_identifier;
 
 /// A select-list column, after expanding `*`.
 pub(super) struct SelectColumn<'q> {

@@ -1,14 +1,15 @@
 //! Statements of routine bodies and rules: INSERT, UPDATE, DELETE, MERGE and RETURN.
 
-use super::{INDENT_STEP, Layout, Printer};
-use crate::ast::{
+use cairn_sql_catalog::{CatalogReader, TableDesc};
+use cairn_sql_parser::ast::{
     Alias, Assignment, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge, MergeAction, ObjectName,
     OnConflict, Overriding, QueryBody, SelectItem, Statement, TableRef, Update,
 };
+use cairn_sql_types::TextContext;
+
+use super::{INDENT_STEP, Layout, Printer};
 use crate::bind::{Annotations, ColumnAnnotation, RULE_ROWS};
-use crate::catalog::{CatalogReader, TableDesc};
 use crate::plpgsql::sql::as_simple_expression;
-use crate::types::TextContext;
 
 /// The condition or one action of a rule.
 pub enum RuleClause {

@@ -4,12 +4,12 @@
 //! Fields are first collected and then combined into a date and time, as in PostgreSQL's
 //! `DCH_from_char` and `do_to_timestamp`.
 
+use cairn_sql_types::datetime::{MICROS_PER_SECOND, civil_from_days, days_from_civil, days_in_month};
+use cairn_sql_types::{Result, SqlError, SqlState, interrupt};
+
 use super::output::{DAYS, MONTHS, ROMAN};
 use super::{TemplateField, TemplateToken, tokenize};
 use crate::func::datetime::extract::weekday;
-use crate::interrupt;
-use crate::types::datetime::{MICROS_PER_SECOND, civil_from_days, days_from_civil, days_in_month};
-use crate::{Result, SqlError, SqlState};
 
 /// The result of parsing input with a template.
 #[derive(Debug)]

@@ -10,14 +10,13 @@ mod output;
 pub(in crate::func) use input::parse_datetime;
 pub(super) use output::{DateTimeParts, to_char};
 
+use cairn_sql_types::builtin::{Date, Text, Timestamp, TimestampTz};
+use cairn_sql_types::datetime::{END_DATE, MICROS_PER_DAY, MICROS_PER_SECOND, MIN_DATE, check_timestamp};
+use cairn_sql_types::{Datum, SqlError, SqlState, interrupt};
+
 use super::super::args::*;
 use super::super::{Body, Builtin};
 use super::{INTERVAL, is_finite, local_to_utc};
-use crate::interrupt;
-use crate::types::Datum;
-use crate::types::builtin::{Date, Text, Timestamp, TimestampTz};
-use crate::types::datetime::{END_DATE, MICROS_PER_DAY, MICROS_PER_SECOND, MIN_DATE, check_timestamp};
-use crate::{SqlError, SqlState};
 
 /// Template patterns, longest first so that the longest match wins. A template may spell them in
 /// upper or lower case.

@@ -1,14 +1,12 @@
 //! `to_char` for timestamps and intervals: formats a value according to a template (PostgreSQL's
 //! `DCH_to_char`).
 
+use cairn_sql_types::datetime::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil};
+use cairn_sql_types::{Interval, Result, SqlError, SqlState, interrupt, timezone};
 use jiff::tz::TimeZone;
 
 use super::super::extract::{iso_week, weekday};
 use super::{LetterCase, TemplateField, TemplateToken, ordinal_suffix, tokenize};
-use crate::interrupt;
-use crate::types::datetime::{MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil};
-use crate::types::{Interval, timezone};
-use crate::{Result, SqlError, SqlState};
 
 pub(super) const MONTHS: [&str; 12] = [
     "January",

@@ -1,0 +1,157 @@
+//! Offline recovery: computes the state that a stopped store would restart with, without modifying
+//! it.
+//!
+//! The log is replayed into an in-memory overlay on the store's engine
+//! ([`cairn_kv::engine::OverlayEngine`]). Only entries known to be committed are applied: all of
+//! them if the replica is the only voter, and otherwise those up to the last recorded commit index.
+//! Only the other replicas can tell whether more was committed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_kv::engine::Engine;
+use cairn_kv::env::{Clock, Disk};
+use cairn_kv::hlc::Hlc;
+use cairn_kv::{Result, Timestamp};
+use raft::eraftpb::EntryType;
+
+use crate::RangeId;
+use crate::replica::{MergeStep, Replica, try_apply_merge};
+use crate::snapshot::remove_replica_batch;
+use crate::store::open::{LocalState, RecoveredReplicas, check_no_orphan_logs, mismatch, recover_replicas};
+use crate::store::{StoreError, StoreTestingKnobs};
+use crate::wal::range_log::RangeLog;
+use crate::wal::record::RedoMarker;
+use crate::wal::segment::{Identity, live_name};
+use crate::wal::{LiveSegments, Replay, scan};
+
+/// The result of replaying a stopped store's log.
+#[derive(Clone, Copy, Debug)]
+pub struct OfflineStore {
+    pub identity: Identity,
+    /// A timestamp above every one that the store can have seen.
+    pub max_timestamp: Timestamp,
+    pub has_replica: bool,
+}
+
+/// Margin for timestamps received from other nodes, which may be ahead of the store's own durable
+/// bound.
+const REMOTE_CLOCK_MARGIN_MICROS: u64 = 1_000_000;
+
+/// Applies the committed entries of the log on `disk` that `engine` does not have yet.
+pub fn replay(
+    disk: &dyn Disk,
+    engine: &dyn Engine,
+    clock: Arc<dyn Clock>,
+) -> Result<OfflineStore, StoreError> {
+    let mut local = LocalState::read(engine)?;
+    let live = LiveSegments::default();
+    let mut replay = Replay::new(Arc::clone(&live));
+    let end = scan(disk, false, &mut |segment, offset, _, body| {
+        live.files.write().entry(segment.header.sequence).or_insert_with(|| segment.clone());
+        replay
+            .record(segment, offset, body, false, &|range| local.state(range).map_or(0, |state| state.index))
+    })?;
+    let Some(end) = end else {
+        return Err(StoreError::Mismatch(format!("its log is missing: there is no {}", live_name(1))));
+    };
+    let mut recovered = replay.finish(end.segment.header.identity)?;
+    let identity = recovered.identity;
+    match local.identity {
+        Some(own) if own != identity => return Err(mismatch(&identity, &own)),
+        None if recovered.ranges.values().any(|log| log.last() > 0) => {
+            return Err(StoreError::Mismatch(format!(
+                "the log of {identity} has entries, but the engine is empty: it was removed or replaced"
+            )));
+        }
+        _ => {}
+    }
+    for (&range, marker) in &recovered.markers {
+        match marker {
+            // The applied state is ingested last, so the ingestion is complete.
+            RedoMarker::Ingest { index, .. }
+                if local.state(range).is_some_and(|state| state.index >= *index) => {}
+            RedoMarker::Ingest { .. } => {
+                return Err(StoreError::Mismatch(format!(
+                    "it was stopped while range {range} was installing a snapshot and has mixed data: start a node \
+                     on this directory, or on a copy, to complete the installation"
+                )));
+            }
+            RedoMarker::Remove { .. } => {
+                if let Some(descriptor) = local.descriptor(range) {
+                    engine.write(&remove_replica_batch(&local, descriptor))?;
+                    local = LocalState::read(engine)?;
+                }
+            }
+        }
+    }
+    let max_timestamp = recovered.hlc_bound;
+    recovered.markers.clear();
+    let faults = StoreTestingKnobs::default();
+    let RecoveredReplicas { mut replicas, mut uninitialized, .. } =
+        recover_replicas(&live, recovered, &local, faults)?;
+    let hlc = Hlc::new(clock, max_timestamp);
+    let has_replica = !replicas.is_empty();
+    // A merge makes one range wait for another, so repeat until there is no progress.
+    let mut progressed = true;
+    while std::mem::take(&mut progressed) {
+        let ranges: Vec<RangeId> = replicas.keys().copied().collect();
+        for range in ranges {
+            // The range may have been merged away in this round.
+            let Some(replica) = replicas.get_mut(&range) else { continue };
+            apply_committed(replica, engine, &hlc)?;
+            progressed |= advance_merge(&mut replicas, range, engine, &hlc)?;
+            let new_ranges = replicas.get_mut(&range).map(Replica::take_new_ranges).unwrap_or_default();
+            for new_ranges in new_ranges {
+                let range = new_ranges.descriptor.range;
+                let log =
+                    uninitialized.remove(&range).unwrap_or_else(|| RangeLog::new(range, Arc::clone(&live)));
+                replicas.insert(range, Replica::from_split(&new_ranges, identity.store, log, faults)?);
+                progressed = true;
+            }
+        }
+    }
+    check_no_orphan_logs(&uninitialized)?;
+    let max_timestamp = hlc.last().add_micros(REMOTE_CLOCK_MARGIN_MICROS);
+    Ok(OfflineStore { identity, max_timestamp, has_replica })
+}
+
+/// Applies a range's pending merge if the right-hand side is ready. Returns whether another round
+/// is needed.
+fn advance_merge(
+    replicas: &mut BTreeMap<RangeId, Replica>,
+    range: RangeId,
+    engine: &dyn Engine,
+    hlc: &Hlc,
+) -> Result<bool> {
+    Ok(match try_apply_merge(replicas, range, engine, hlc)? {
+        MergeStep::Done(..) => true,
+        MergeStep::RightLagging(right) => replicas.get(&right).is_some_and(|right| right.raw.has_ready()),
+        MergeStep::Nothing | MergeStep::Missing(_) => false,
+    })
+}
+
+fn apply_committed(replica: &mut Replica, engine: &dyn Engine, hlc: &Hlc) -> Result<()> {
+    loop {
+        while replica.raw.has_ready() {
+            let mut ready = replica.raw.ready();
+            let earlier = ready.take_committed_entries();
+            let mut light = replica.raw.advance_append(ready);
+            for committed in [earlier, light.take_committed_entries()] {
+                replica.apply(engine, &committed, hlc)?;
+            }
+        }
+        let log = &replica.raw.raft.raft_log;
+        let (committed, last) = (log.committed, log.last_index());
+        if committed == last || !replica.is_only_voter() {
+            return Ok(());
+        }
+        // Commit only up to the next configuration change, after which there may be other voters.
+        let is_change = |index: &u64| {
+            let payload = replica.raw.store().payload(*index);
+            payload.is_some_and(|(_, kind)| kind != EntryType::EntryNormal as i32)
+        };
+        let next = (committed + 1..=last).find(is_change).unwrap_or(last);
+        replica.raw.raft.raft_log.commit_to(next);
+    }
+}

@@ -1,0 +1,726 @@
+//! The `cairn` command line: argument definitions and the implementation of each subcommand.
+//!
+//! Doc comments on the clap types in this file are the `--help` text.
+
+pub mod config;
+pub mod demo;
+mod node;
+
+use std::io::{self, IsTerminal, Write};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use self::node::NodeCommand;
+use crate::cluster::admin::{self, DRAIN_TIMEOUT};
+use crate::cluster::format_cluster_id;
+use crate::debug;
+use crate::debug::stopped::StoppedNode;
+use crate::error::{Error, Result, describe_io_error};
+use crate::node::memory::{MIN_BUDGET, default_budget};
+use crate::node::{Node, NodeConfig, TestHooks};
+use crate::tls::{Keyring, create};
+use crate::transport::{NodeConnector, NodeIdentity};
+use config::{ConfigFile, Locality, parse_bytes, parse_duration, parse_locality, parse_setting};
+use demo::Demo;
+
+/// Default RPC address of a node.
+const DEFAULT_HOST: &str = "127.0.0.1:26433";
+
+/// Default SQL address of `cairn debug open`. It differs from the addresses of a running node.
+const DEFAULT_DEBUG_SQL_ADDR: &str = "127.0.0.1:26435";
+
+/// How long `cairn init` retries while nodes are still starting.
+const INIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Upper bound of `--history-retention`; keeps timestamp arithmetic far from overflow.
+const MAX_HISTORY_RETENTION: Duration = Duration::from_secs(365 * 86_400);
+
+const INIT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A distributed, PostgreSQL-compatible SQL database.
+#[derive(Parser)]
+#[command(name = "cairn", version, max_term_width = 100)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    Start(Box<StartArgs>),
+    /// Bootstrap a cluster of nodes that were started with --join. Run once, against one of them.
+    Init {
+        /// RPC address of the node.
+        #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_HOST)]
+        host: String,
+        /// Directory with a node certificate, if the cluster uses TLS.
+        #[arg(long, value_name = "DIR", env = "CAIRN_CERTS_DIR", hide_env_values = true)]
+        certs_dir: Option<PathBuf>,
+    },
+    /// Inspect, drain and decommission the nodes of a running cluster.
+    #[command(subcommand)]
+    Node(NodeCommand),
+    /// Create certificates for --certs-dir.
+    #[command(subcommand)]
+    Cert(CertCommand),
+    /// Run a whole cluster in this process, on temporary stores, until Ctrl-C.
+    Demo {
+        /// Number of nodes.
+        #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
+        nodes: u8,
+        /// Verbosity of the log on standard error
+        #[arg(long, value_name = "LEVEL", default_value = "error")]
+        log_level: LogLevel,
+    },
+    /// Inspect the store of a stopped node without modifying it.
+    #[command(subcommand)]
+    Debug(DebugCommand),
+    /// Print the version.
+    Version,
+}
+
+#[derive(Subcommand)]
+enum CertCommand {
+    /// Create the cluster's certificate authority: ca.crt (public) and ca.key (keep it secret).
+    #[command(name = "create-ca")]
+    Authority {
+        #[command(flatten)]
+        folder: CertsDirArgs,
+    },
+    /// Create a node certificate: node.crt and node.key.
+    ///
+    /// Copy both to the node's machine together with ca.crt. Do not copy ca.key.
+    #[command(name = "create-node")]
+    Node {
+        /// Host names and IP addresses that clients and other nodes use to reach the node;
+        /// localhost is always included.
+        #[arg(value_name = "HOST", required = true)]
+        hosts: Vec<String>,
+        #[command(flatten)]
+        folder: CertsDirArgs,
+    },
+    /// Create a client certificate for logging in as a role without a password: client.ROLE.crt and
+    /// client.ROLE.key.
+    #[command(name = "create-client")]
+    Client {
+        /// Name of the role.
+        #[arg(value_name = "ROLE")]
+        role: String,
+        #[command(flatten)]
+        folder: CertsDirArgs,
+    },
+}
+
+#[derive(Args)]
+struct CertsDirArgs {
+    /// Certificate directory.
+    #[arg(
+        long = "certs-dir",
+        value_name = "DIR",
+        env = "CAIRN_CERTS_DIR",
+        hide_env_values = true,
+        default_value = "cairn-certs"
+    )]
+    path: PathBuf,
+}
+
+/// Start a node that stores its data in one directory.
+///
+/// Without --join, a new node bootstraps a single-node cluster that other nodes can join later.
+/// With --join, a new node joins the cluster of the listed nodes; the list may include the node
+/// itself. If that cluster does not exist yet, the node waits until `cairn init` bootstraps it. A
+/// node with an existing store already knows its peers.
+///
+/// Options are taken from the command line, then the environment, then the file named by --config,
+/// then the defaults. The keys in that file are the option names, such as
+/// `sql-addr = "127.0.0.1:26432"`.
+///
+/// SIGHUP reloads the certificates. The node also reloads them automatically within a minute of a
+/// change.
+///
+/// SIGTERM and SIGINT shut the node down gracefully: idle sessions are closed, open transactions
+/// get 10 seconds to finish, all data is flushed, and the exit code is 0. A second signal stops the
+/// node immediately; no acknowledged commit is lost.
+#[derive(Args)]
+struct StartArgs {
+    /// Directory of the store, created if missing [default: ./cairn-data]
+    #[arg(long, value_name = "DIR", env = "CAIRN_STORE", hide_env_values = true)]
+    store: Option<PathBuf>,
+
+    /// Listen address for SQL clients [default: 127.0.0.1:26432]
+    #[arg(long, value_name = "HOST:PORT", env = "CAIRN_SQL_ADDR", hide_env_values = true)]
+    sql_addr: Option<String>,
+
+    /// Listen address for other nodes [default: 127.0.0.1:26433]
+    #[arg(long, value_name = "HOST:PORT", env = "CAIRN_RPC_ADDR", hide_env_values = true)]
+    rpc_addr: Option<String>,
+
+    /// Address that other nodes use to reach this node [default: the address of --rpc-addr]
+    #[arg(long, value_name = "HOST:PORT", env = "CAIRN_ADVERTISE_ADDR", hide_env_values = true)]
+    advertise_addr: Option<String>,
+
+    /// RPC addresses of nodes in the cluster to join
+    #[arg(
+        long,
+        value_name = "HOST:PORT,…",
+        env = "CAIRN_JOIN",
+        hide_env_values = true,
+        value_delimiter = ','
+    )]
+    join: Option<Vec<String>>,
+
+    /// Initial cluster setting, such as default_transaction_isolation=serializable; repeatable
+    ///
+    /// Applies only when the cluster is created: give the same on all of its first nodes. Use ALTER
+    /// SYSTEM afterwards.
+    #[arg(long, value_name = "NAME=VALUE", env = "CAIRN_BOOTSTRAP_SETTING", hide_env_values = true)]
+    bootstrap_setting: Option<Vec<String>>,
+
+    /// Listen address for /health and /metrics, or "none" to disable them [default:
+    /// 127.0.0.1:26434]
+    #[arg(long, value_name = "HOST:PORT", env = "CAIRN_HTTP_ADDR", hide_env_values = true)]
+    http_addr: Option<String>,
+
+    /// Directory with the node certificate created by `cairn cert`. Enables TLS and requires every
+    /// client to authenticate
+    #[arg(long, value_name = "DIR", env = "CAIRN_CERTS_DIR", hide_env_values = true)]
+    certs_dir: Option<PathBuf>,
+
+    /// Trust every client: do not require encryption, and let roles without a password log in
+    #[arg(
+        long,
+        env = "CAIRN_INSECURE",
+        hide_env_values = true,
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
+    insecure: Option<bool>,
+
+    /// Size of the block cache, such as 512MiB or 4GiB [default: 256MiB]
+    #[arg(long, value_name = "SIZE", env = "CAIRN_CACHE_SIZE", hide_env_values = true, value_parser = parse_bytes)]
+    cache_size: Option<usize>,
+
+    /// Memory budget for all SQL statements together [default: a quarter of the available memory]
+    #[arg(long, value_name = "SIZE", env = "CAIRN_MAX_SQL_MEMORY", hide_env_values = true, value_parser = parse_bytes)]
+    max_sql_memory: Option<usize>,
+
+    /// Maximum number of concurrent sessions [default: 1000]
+    #[arg(long, value_name = "N", env = "CAIRN_MAX_CONNECTIONS", hide_env_values = true)]
+    max_connections: Option<usize>,
+
+    /// Sessions within --max-connections that only superusers may open [default: 3]
+    #[arg(long, value_name = "N", env = "CAIRN_SUPERUSER_RESERVED_CONNECTIONS", hide_env_values = true)]
+    superuser_reserved_connections: Option<usize>,
+
+    /// Location of the node, broadest tier first, such as region=eu,zone=a. Voting replicas are
+    /// spread across localities
+    #[arg(long, value_name = "KEY=VALUE,…", env = "CAIRN_LOCALITY", hide_env_values = true, value_parser = parse_locality)]
+    locality: Option<Locality>,
+
+    /// Replace the replicas of a node that has been down for this long [default: 5min]
+    ///
+    /// The leaseholder's value applies, so use the same value on all nodes.
+    #[arg(long, value_name = "TIME", env = "CAIRN_REPLACE_AFTER", hide_env_values = true, value_parser = parse_duration)]
+    replace_after: Option<Duration>,
+
+    /// How long old row versions stay readable with AS OF SYSTEM TIME, at most 365d [default:
+    /// 10min]
+    ///
+    /// Use the same value on all nodes: history may be removed after the shortest one.
+    #[arg(long, value_name = "TIME", env = "CAIRN_HISTORY_RETENTION", hide_env_values = true, value_parser = parse_duration)]
+    history_retention: Option<Duration>,
+
+    /// Disable load-based lease transfers from this node
+    #[arg(
+        long,
+        env = "CAIRN_KEEP_LEASES",
+        hide_env_values = true,
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
+    keep_leases: Option<bool>,
+
+    /// Split ranges larger than this, at least 64KiB [default: 128MiB; no splits in a single-node
+    /// cluster]
+    ///
+    /// The leaseholder's value applies, so use the same value on all nodes.
+    #[arg(long, value_name = "SIZE", env = "CAIRN_RANGE_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
+    range_max_size: Option<usize>,
+
+    /// Split shards larger than this in two, in clusters of more than three nodes [default: 8GiB]
+    #[arg(long, value_name = "SIZE", env = "CAIRN_SHARD_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
+    shard_max_size: Option<usize>,
+
+    /// Verbosity of the log on standard error [default: info]
+    #[arg(long, value_name = "LEVEL", env = "CAIRN_LOG_LEVEL", hide_env_values = true)]
+    log_level: Option<LogLevel>,
+
+    /// Configuration file in TOML format
+    #[arg(long, value_name = "FILE", env = "CAIRN_CONFIG", hide_env_values = true)]
+    config: Option<PathBuf>,
+}
+
+/// Log verbosity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogLevel {
+    /// Errors that stop the node or end a session.
+    Error,
+    /// Also conditions that need an operator's attention.
+    Warn,
+    /// Also node-level events.
+    Info,
+    /// Also per-connection events.
+    Debug,
+    /// Everything.
+    Trace,
+}
+
+#[derive(Subcommand)]
+enum DebugCommand {
+    /// Print the Raft log: its segments, records and entries.
+    Log {
+        /// Directory of the store.
+        store: PathBuf,
+    },
+    /// Serve the store read-only to psql and other SQL clients.
+    ///
+    /// The directory is not modified and need not be writable: the Raft log is replayed in memory.
+    /// Tables can be read in their latest state, or with AS OF SYSTEM TIME at any time within the
+    /// retained history. The schema cairn_internal shows row versions, locks, the log and more.
+    Open {
+        /// Directory of the store.
+        store: PathBuf,
+        /// Listen address for SQL clients.
+        #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_DEBUG_SQL_ADDR)]
+        sql_addr: String,
+        /// Allow listening on a non-loopback address, without encryption or passwords.
+        #[arg(long)]
+        insecure: bool,
+    },
+    /// Print rows, index entries and all other keys by column family, after replaying the log in
+    /// memory.
+    Keys {
+        /// Directory of the store.
+        store: PathBuf,
+        /// Print only this column family: data, history, lock or local.
+        #[arg(long, value_name = "FAMILY")]
+        family: Option<String>,
+        /// Maximum number of entries per column family.
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
+        /// Print keys and values as bytes, from the engine's files only (without replaying the
+        /// log).
+        #[arg(long)]
+        raw: bool,
+    },
+    /// Verify the checksums of the log and the SST files, the encoding of every entry, and that
+    /// rows match their index entries. On a problem, prints the file, column family and key, and
+    /// exits with 1.
+    Check {
+        /// Directory of the store.
+        store: PathBuf,
+    },
+}
+
+/// Parses the command line and runs the subcommand.
+pub fn main() -> ExitCode {
+    cairn_sql_system::install();
+    let result = match Cli::parse().command {
+        Command::Start(args) => start(*args),
+        Command::Init { host, certs_dir } => {
+            run_admin_command(certs_dir.as_deref(), |links| async move { init(&links, &host).await })
+        }
+        Command::Node(command) => {
+            let certs_dir = command.certs_dir().map(Path::to_owned);
+            run_admin_command(certs_dir.as_deref(), |links| async move { node::run(command, &links).await })
+        }
+        Command::Cert(command) => create_certificate(command),
+        Command::Demo { nodes, log_level } => {
+            log_to_stderr(log_level);
+            build_runtime().and_then(|runtime| runtime.block_on(demo(nodes.into())))
+        }
+        Command::Debug(command) => run_debug(command),
+        Command::Version => {
+            println!("cairn {}", crate::VERSION);
+            Ok(())
+        }
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_error(&error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn create_certificate(command: CertCommand) -> Result<()> {
+    let files = match command {
+        CertCommand::Authority { folder } => create::authority(&folder.path),
+        CertCommand::Node { hosts, folder } => create::node(&folder.path, &hosts),
+        CertCommand::Client { role, folder } => create::client(&folder.path, &role),
+    };
+    files?.iter().for_each(|file| print_stdout(&format!("{}\n", file.display())));
+    Ok(())
+}
+
+fn start(args: StartArgs) -> Result<()> {
+    let file = match &args.config {
+        Some(path) => ConfigFile::read(path)?,
+        None => ConfigFile::default(),
+    };
+    let defaults = NodeConfig::default();
+    let http_addr = args.http_addr.or(file.http_addr).or(defaults.http_addr);
+    let settings = args.bootstrap_setting.or(file.bootstrap_setting).unwrap_or_default();
+    let config = NodeConfig {
+        store: args.store.or(file.store).unwrap_or(defaults.store),
+        sql_addr: args.sql_addr.or(file.sql_addr).unwrap_or(defaults.sql_addr),
+        rpc_addr: args.rpc_addr.or(file.rpc_addr).unwrap_or(defaults.rpc_addr),
+        advertise_addr: args.advertise_addr.or(file.advertise_addr),
+        join: args.join.or(file.join).unwrap_or(defaults.join),
+        bootstrap_settings: settings.iter().map(|text| parse_setting(text)).collect::<Result<_>>()?,
+        locality: args.locality.or(file.locality).map_or(defaults.locality, |locality| locality.0),
+        http_addr: http_addr.filter(|addr| addr != "none"),
+        certs_dir: args.certs_dir.or(file.certs_dir),
+        insecure: args.insecure.or(file.insecure).unwrap_or(defaults.insecure),
+        cache_bytes: args.cache_size.or(file.cache_size.map(|size| size.0)).unwrap_or(defaults.cache_bytes),
+        max_connections: args.max_connections.or(file.max_connections).unwrap_or(defaults.max_connections),
+        superuser_reserved_connections: args
+            .superuser_reserved_connections
+            .or(file.superuser_reserved_connections),
+        replace_after: (args.replace_after.or(file.replace_after.map(|time| time.0)))
+            .unwrap_or(defaults.replace_after),
+        keep_leases: args.keep_leases.or(file.keep_leases).unwrap_or(defaults.keep_leases),
+        history_retention: (args.history_retention.or(file.history_retention.map(|time| time.0)))
+            .unwrap_or(defaults.history_retention),
+        range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),
+        shard_max_bytes: args.shard_max_size.or(file.shard_max_size.map(|size| size.0)),
+    };
+    if config.history_retention > MAX_HISTORY_RETENTION {
+        let seconds = config.history_retention.as_secs();
+        return Err(Error::new(format!("--history-retention is {seconds}s, but the maximum is 365d")));
+    }
+    // Catches a value given without its unit, which would put every row in its own range.
+    if config.range_max_bytes.is_some_and(|bytes| bytes < 64 << 10) {
+        return Err(Error::new("--range-max-size must be at least 64KiB"));
+    }
+    let budget = args.max_sql_memory.or(file.max_sql_memory.map(|size| size.0));
+    let budget = budget.unwrap_or_else(|| default_budget(config.cache_bytes));
+    if budget < MIN_BUDGET {
+        return Err(Error::new(format!("--max-sql-memory must be at least {}MiB", MIN_BUDGET >> 20)));
+    }
+    cairn_sql_types::memory::set_budget(budget);
+    log_to_stderr(args.log_level.or(file.log_level).unwrap_or(LogLevel::Info));
+    run_node(serve(&config))
+}
+
+async fn serve(config: &NodeConfig) -> Result<()> {
+    let mut signals = ShutdownSignals::new()?;
+    let node = Node::launch(config, TestHooks::default()).await?;
+    let (mut hangup, keyring) = (install_signal_handler(SignalKind::hangup())?, node.keyring());
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            keyring.iter().for_each(|keyring| keyring.reload());
+        }
+    });
+    if node.is_waiting_for_cluster()
+        && let Some(first) = config.join.first()
+    {
+        // Suggest a node from `--join` rather than this one. The other nodes may not have this node
+        // in their join lists, and would then never learn that the cluster exists.
+        let mut text = format!(
+            "Cairn {} waits for its cluster. To bootstrap a new cluster, run once:\n  cairn init --host {first}",
+            crate::VERSION
+        );
+        if let Some(certs_dir) = &config.certs_dir {
+            text += &format!(" --certs-dir {}", certs_dir.display());
+        }
+        print_stdout(&(text + "\n"));
+    }
+    let interrupted = tokio::select! {
+        biased;
+        () = signals.next() => true,
+        serving = node.wait_until_serving() => {
+            serving?;
+            print_banner(&node, config);
+            false
+        }
+        error = node.wait_for_failure() => return Err(error),
+    };
+    if !interrupted {
+        tokio::select! {
+            biased;
+            error = node.wait_for_failure() => return Err(error),
+            () = signals.next() => {}
+            () = node.wait_until_decommissioned() => print_stdout("This node has been decommissioned.\n"),
+        }
+    }
+    tracing::info!("stopping");
+    tokio::select! {
+        biased;
+        stopped = node.stop(DRAIN_TIMEOUT) => stopped?,
+        () = signals.next() => return Err(Error::new("stopped immediately by a second signal")),
+    }
+    tracing::info!("stopped");
+    Ok(())
+}
+
+fn install_signal_handler(kind: SignalKind) -> Result<Signal> {
+    signal(kind)
+        .map_err(|error| Error::new(format!("cannot wait for signals: {}", describe_io_error(&error))))
+}
+
+struct ShutdownSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl ShutdownSignals {
+    fn new() -> Result<ShutdownSignals> {
+        let terminate = install_signal_handler(SignalKind::terminate())?;
+        let interrupt = install_signal_handler(SignalKind::interrupt())?;
+        Ok(ShutdownSignals { terminate, interrupt })
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            biased;
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}
+
+/// Prints the node's identity, its addresses and a `psql_command` command that connects to it.
+fn print_banner(node: &Node, config: &NodeConfig) {
+    let store = std::path::absolute(node.directory()).unwrap_or_else(|_| node.directory().to_owned());
+    let mut text = format!("Cairn {}\n  store    {}\n", crate::VERSION, store.display());
+    if let Some(NodeIdentity { cluster, node }) = node.identity() {
+        text += &format!("  node     {node} of cluster {}\n", format_cluster_id(cluster));
+    }
+    text += &format!("  SQL      {}\n  RPC      {}\n", node.sql_addr(), node.rpc_address());
+    if let Some(http) = node.http_addr() {
+        text += &format!("  HTTP     http://{http}/metrics\n");
+    }
+    let mut connect = psql_command(node.sql_addr());
+    if let Some(certs) = config.certs_dir.as_ref().filter(|_| !config.insecure) {
+        let has_certificate = certs.join("client.postgres.crt").exists();
+        let certs = certs.display();
+        if !has_certificate {
+            text += &format!("  login    cairn cert create-client postgres --certs-dir '{certs}'\n");
+        }
+        connect += &format!(
+            " \"sslmode=verify-ca sslrootcert='{certs}/ca.crt' \
+             sslcert='{certs}/client.postgres.crt' sslkey='{certs}/client.postgres.key'\""
+        );
+    }
+    print_stdout(&(text + &format!("  connect  {connect}\n")));
+}
+
+/// Returns a `psql_command` command line that connects to `sql` from this machine.
+fn psql_command(sql: SocketAddr) -> String {
+    let host = match sql.ip() {
+        ip if ip.is_unspecified() => "127.0.0.1".to_owned(),
+        ip => ip.to_string(),
+    };
+    format!("psql -h {host} -p {} -U postgres", sql.port())
+}
+
+/// Writes to standard output. Errors are ignored: a closed stdout must not stop the node.
+fn print_stdout(text: &str) {
+    let mut out = io::stdout();
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+async fn init(links: &NodeConnector, host: &str) -> Result<()> {
+    let start = tokio::time::Instant::now();
+    let mut last = String::new();
+    loop {
+        let status = match admin::init(links, host).await {
+            Ok(cluster) => {
+                print_stdout(&format!("cluster {} is initialized\n", format_cluster_id(cluster)));
+                return Ok(());
+            }
+            Err(status) => status,
+        };
+        if !admin::is_retryable(&status) || start.elapsed() > INIT_TIMEOUT {
+            return Err(Error::new(format!("{host}: {}", status.message())));
+        }
+        if status.message() != last {
+            status.message().clone_into(&mut last);
+            let _ = writeln!(io::stderr(), "cairn: {host}: {last}; trying again");
+        }
+        tokio::time::sleep(INIT_RETRY_INTERVAL).await;
+    }
+}
+
+async fn demo(count: usize) -> Result<()> {
+    // The nodes share this process, and therefore one memory budget.
+    cairn_sql_types::memory::set_budget(default_budget(
+        count.saturating_mul(NodeConfig::default().cache_bytes),
+    ));
+    let mut signals = ShutdownSignals::new()?;
+    let demo = tokio::select! {
+        biased;
+        () = signals.next() => return Ok(()),
+        demo = Demo::start(count) => demo?,
+    };
+    let mut text = format!("Cairn {}: a cluster of {count}, until Ctrl-C\n", crate::VERSION);
+    for (node, number) in demo.nodes().iter().zip(1..) {
+        text += &format!("  node {number}  {}\n", psql_command(node.sql_addr()));
+    }
+    if let Some(node) = demo.nodes().first() {
+        text += &format!("  status  cairn node status --host {}\n", node.rpc_address());
+    }
+    print_stdout(&text);
+    let failed =
+        futures_util::future::select_all(demo.nodes().iter().map(|node| Box::pin(node.wait_for_failure())));
+    let failure = tokio::select! {
+        biased;
+        () = signals.next() => None,
+        (error, ..) = failed => Some(error),
+    };
+    let stopped = demo.stop(Duration::from_secs(1)).await;
+    match failure {
+        Some(error) => Err(error),
+        None => stopped,
+    }
+}
+
+/// Builds the runtime for tasks that do not run on a connection's thread: parallel workers,
+/// requests from other nodes and background work.
+///
+/// It has one worker more than there are cores, because a commit may block a worker while it syncs
+/// the log. More workers would only add needless wakeups.
+pub fn build_runtime() -> Result<tokio::runtime::Runtime> {
+    let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(cores + 1)
+        .thread_name("cairn")
+        .enable_all()
+        .build()
+        .map_err(|error| Error::new(format!("cannot start threads: {}", describe_io_error(&error))))
+}
+
+/// Runs a node's main future on a new runtime.
+///
+/// On failure, prints the error and exits the process without cleanup, as a crash would. Connection
+/// and engine threads are still running at that point, and a normal exit would destroy timers and
+/// statics that they use.
+pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
+    let runtime = build_runtime()?;
+    let Err(error) = runtime.block_on(node) else { return Ok(()) };
+    print_error(&error);
+    // SAFETY: `_exit` ends the process and accesses no memory.
+    unsafe { libc::_exit(1) }
+}
+
+fn print_error(error: &Error) {
+    // Ignore errors: standard error may be closed, or redirected to a full disk.
+    let _ = writeln!(io::stderr(), "cairn: {error}");
+}
+
+/// Runs a command that sends admin RPCs to a node.
+fn run_admin_command<F: Future<Output = Result<()>>>(
+    certs_dir: Option<&Path>,
+    command: impl FnOnce(NodeConnector) -> F,
+) -> Result<()> {
+    let certificates = certs_dir.map(Keyring::load).transpose()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime
+        .map_err(|error| Error::new(format!("cannot start the runtime: {}", describe_io_error(&error))))?;
+    runtime.block_on(command(NodeConnector(certificates.map(Arc::new))))
+}
+
+/// Sends log events and panic messages to standard error.
+pub fn log_to_stderr(level: LogLevel) {
+    let level = match level {
+        LogLevel::Error => tracing::Level::ERROR,
+        LogLevel::Warn => tracing::Level::WARN,
+        LogLevel::Info => tracing::Level::INFO,
+        LogLevel::Debug => tracing::Level::DEBUG,
+        LogLevel::Trace => tracing::Level::TRACE,
+    };
+    tracing_subscriber::fmt()
+        .with_max_level(level)
+        .with_writer(io::stderr)
+        .with_ansi(io::stderr().is_terminal())
+        // Otherwise a failed log write is reported on standard error, which fails too and panics.
+        .log_internal_errors(false)
+        .init();
+    // A session's panic is caught by its connection. This hook logs where it occurred.
+    std::panic::set_hook(Box::new(|panic| {
+        let location = panic.location().map(ToString::to_string).unwrap_or_default();
+        let message = panic.payload_as_str().unwrap_or("panic");
+        let backtrace = std::backtrace::Backtrace::capture();
+        match backtrace.status() {
+            std::backtrace::BacktraceStatus::Captured => {
+                tracing::error!(location, message, "panicked\n{backtrace}");
+            }
+            _ => tracing::error!(location, message, "panicked"),
+        }
+    }));
+}
+
+/// Serves the store of a stopped node until SIGTERM or SIGINT.
+async fn open_stopped(store: PathBuf, sql_addr: &str, insecure: bool) -> Result<()> {
+    let mut signals = ShutdownSignals::new()?;
+    let node = StoppedNode::start(store, sql_addr, insecure).await?;
+    let path = std::path::absolute(node.path()).unwrap_or_else(|_| node.path().to_owned());
+    let fields = node.notice().fields();
+    print_stdout(&format!(
+        "Cairn {}: a stopped store, read-only, until Ctrl-C\n  store    {}\n  holds    {}\n  connect  {}\n",
+        crate::VERSION,
+        path.display(),
+        fields.detail.as_deref().unwrap_or_default(),
+        psql_command(node.sql_addr())
+    ));
+    signals.next().await;
+    node.stop().await;
+    Ok(())
+}
+
+fn run_debug(command: DebugCommand) -> Result<()> {
+    // Let SIGPIPE end a dump when its reader exits, as in `cat | head`. A dump needs no cleanup.
+    if matches!(command, DebugCommand::Log { .. } | DebugCommand::Keys { .. }) {
+        // SAFETY: restores the default signal disposition and accesses no memory.
+        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+    }
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    let result = match &command {
+        DebugCommand::Log { store } => debug::dump_log(store, &mut out),
+        DebugCommand::Keys { store, family, limit, raw } => {
+            debug::dump_keys(store, family.as_deref(), limit.unwrap_or(usize::MAX), *raw, &mut out)
+        }
+        DebugCommand::Check { store } => check(store, &mut out),
+        DebugCommand::Open { store, sql_addr, insecure } => {
+            log_to_stderr(LogLevel::Warn);
+            build_runtime()?.block_on(open_stopped(store.clone(), sql_addr, *insecure))
+        }
+    };
+    // Flush first, so that the output appears before any error message.
+    match out.flush() {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Error::new(format!("cannot write the output: {}", describe_io_error(&error))))
+        }
+        _ => result,
+    }
+}
+
+fn check(store: &Path, out: &mut dyn Write) -> Result<()> {
+    let problems = debug::check(store, out)?;
+    match problems {
+        0 => Ok(()),
+        1 => Err(Error::new(format!("the store in {} has a problem", store.display()))),
+        count => Err(Error::new(format!("the store in {} has {count} problems", store.display()))),
+    }
+}

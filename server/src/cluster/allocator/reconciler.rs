@@ -1,0 +1,720 @@
+//! The replica reconciler: a background loop that executes the decisions of
+//! [`placement`](super::placement) and [`shard_placement`](crate::cluster::seats), and transfers leases.
+//!
+//! Each node reconciles the shards whose leases it holds (see [`Store::split_into_new_shard`]). It
+//! makes one change at a time. Any change may fail, in which case the next round plans again from
+//! the current state.
+//!
+//! A new replica starts as a learner and is promoted once it has caught up, so a quorum never
+//! depends on a replica that cannot vote yet. Every node tracks the downtime of the others, so that
+//! the next leaseholder has this information too. Every node also reads the registry periodically,
+//! to learn the addresses of its peers and whether it is being decommissioned.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_kv::engine::Cf;
+use cairn_kv::env::NodeId;
+use cairn_raft::command::{RangeDescriptor, ReplicaRole};
+use cairn_raft::{ProposeError, RangeId, ReplicaProgress, Store};
+use cairn_txn::Db;
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::ShardPlacement;
+use super::lease_rebalancer::{LeaseTransfer, LoadTracker, ShardLease, next_transfer};
+use super::placement::{ClusterView, DowntimeTracker, REPLICATION_FACTOR, ReplicaChanges};
+use super::weights::{ShardSample, ShardWeights};
+use crate::cluster::message::{NodeStatus, Peer};
+use crate::cluster::{NodeState, SYSTEM_RANGE, registry};
+use crate::connection::registry::ShutdownPhase;
+
+/// Interval between reconciliation rounds.
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node without leases reads the registry once per this many rounds.
+const REGISTRY_REFRESH_ROUNDS: u32 = 10;
+
+/// After this many rounds without an event, the node polls the status of the other nodes and may
+/// transfer a lease to a less loaded one.
+const REBALANCE_ROUNDS: u32 = 3;
+
+/// After a transfer, the lease stays at its new node and the old node keeps its other leases for
+/// this long. The new loads need this time to be measured.
+const LEASE_TRANSFER_COOLDOWN: Duration = Duration::from_secs(20);
+
+/// A node that does not report its status within this time is assumed to have no load.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Optional replica moves and removals wait this long after a lease transfer or after keys moved to
+/// another shard. More ranges may be about to follow, which requires both shards to be on the same
+/// nodes.
+const REPLICA_MOVE_DELAY: Duration = Duration::from_secs(5);
+
+/// A change of voters that takes longer is re-examined in the next round.
+const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the ids of the shards whose leases this store holds.
+pub fn leased_shards(store: &Store) -> Vec<RangeId> {
+    let ranges = store.ranges();
+    ranges.lease_ranges().iter().copied().filter(|shard_id| store.lease(*shard_id).is_some()).collect()
+}
+
+/// Returns true if the store has no replicas, which completes the decommissioning of its node.
+pub fn has_no_replicas(store: &Store) -> bool {
+    store.ranges().iter().next().is_none()
+}
+
+/// Returns the approximate size of a shard in this store's files.
+fn shard_bytes(store: &Store, shard_id: RangeId) -> u64 {
+    let spans = store.ranges().shard_spans(shard_id);
+    spans.iter().filter_map(|(start, end)| store.engine().approximate_size(Cf::Data, start, end).ok()).sum()
+}
+
+/// Moves the replicas and leases of the shards that a store leads to the nodes where they belong.
+pub struct ReplicaReconciler {
+    db: Arc<Db>,
+    store: Arc<Store>,
+    move_delay: Duration,
+    downtime: DowntimeTracker,
+    loads: LoadTracker,
+    weights: ShardWeights,
+    /// Monotonic time of the last lease transfer for load balancing.
+    last_transfer_nanos: Option<u64>,
+}
+
+impl ReplicaReconciler {
+    /// Creates a reconciler that replaces nodes after `replace_after` of downtime.
+    pub fn new(db: Arc<Db>, replace_after: Duration) -> ReplicaReconciler {
+        let (store, move_delay) = (Arc::clone(db.store()), REPLICA_MOVE_DELAY.min(replace_after));
+        ReplicaReconciler {
+            db,
+            store,
+            move_delay,
+            downtime: DowntimeTracker::new(replace_after),
+            loads: LoadTracker::default(),
+            weights: ShardWeights::default(),
+            last_transfer_nanos: None,
+        }
+    }
+
+    /// Returns true if the node has a replica, according to the locally applied descriptors.
+    fn has_replica(&self, node: NodeId) -> bool {
+        // Checking the lease ranges suffices: a shard's other ranges have replicas only where its
+        // lease range has one.
+        let ranges = self.store.ranges();
+        let shard_ids = ranges.lease_ranges().iter().filter_map(|shard_id| self.store.descriptor(*shard_id));
+        shard_ids.into_iter().any(|shard_id| shard_id.replicas.iter().any(|replica| replica.store == node))
+    }
+
+    /// Returns true if, according to the range cache, the node is a voter in any range of the
+    /// shards whose ids satisfy the predicate.
+    fn is_voter_in(&self, node: NodeId, matches_shard: impl Fn(RangeId) -> bool) -> bool {
+        let ranges = self.store.cached_ranges();
+        let mut replicas = ranges
+            .iter()
+            .filter(|range| matches_shard(range.lease_range()))
+            .flat_map(|range| &range.replicas);
+        replicas.any(|replica| replica.store == node && replica.role() != ReplicaRole::Learner)
+    }
+
+    /// Returns the shards that are replicated on a subset of the nodes, as placed by the allocator.
+    fn allocated_shards(&self, nodes: &ClusterView<'_>) -> Vec<ShardPlacement> {
+        let known = self.store.cached_ranges();
+        if !nodes.has_spare_nodes() || !known.have_lease_spans() {
+            return Vec::new();
+        }
+        let others = known.lease_ranges().iter().filter(|shard_id| **shard_id != SYSTEM_RANGE);
+        others
+            .filter_map(|shard_id| self.shard_placement(*shard_id))
+            .filter(|placement| placement.voters.len() >= REPLICATION_FACTOR)
+            .collect()
+    }
+
+    /// Returns the replica placement of a shard's lease range, according to the range cache.
+    fn shard_placement(&self, shard_id: RangeId) -> Option<ShardPlacement> {
+        let members = self.store.cached_ranges().get(shard_id)?.members();
+        let candidate = |roles: &[ReplicaRole]| -> Vec<NodeId> {
+            members.iter().filter(|(_, role)| roles.contains(role)).map(|(node, _)| *node).collect()
+        };
+        Some(ShardPlacement {
+            shard_id,
+            voters: candidate(&[ReplicaRole::Voter, ReplicaRole::VoterIncoming]),
+            learners: candidate(&[ReplicaRole::Learner]),
+            leader: self.store.leaseholder_hint(shard_id),
+            weight: self.weights.get(shard_id),
+        })
+    }
+
+    /// Returns true if the delay after the last lease change and the last shard reassignment has
+    /// passed.
+    fn is_move_delay_over(&self, shard_id: RangeId) -> bool {
+        let Some(lease) = self.store.lease(shard_id) else { return false };
+        let since = lease.start.max(self.store.cached_ranges().last_reassigned_at());
+        self.store.env().clock.wall_micros() >= since.micros() + self.move_delay.as_micros() as u64
+    }
+
+    /// Records which nodes are up. Every node calls this about once per second, with or without a
+    /// lease. `connected` lists the connected nodes.
+    pub fn observe_liveness(&mut self, members: &[Peer], connected: &[NodeId]) {
+        let own_id = self.store.identity().store;
+        let replicas = self.store.descriptor(SYSTEM_RANGE).map(|d| d.replicas.clone()).unwrap_or_default();
+        // Stores with replicas exchange liveness heartbeats. Unlike a connection, these show that
+        // the peer is responsive.
+        let is_up = |node: NodeId| {
+            node == own_id
+                || if self.has_replica(node) { self.store.supports(node) } else { connected.contains(&node) }
+        };
+        let voters = replicas.iter().filter(|replica| replica.role() != ReplicaRole::Learner);
+        let (up, down): (Vec<NodeId>, Vec<NodeId>) =
+            voters.map(|replica| replica.store).partition(|node| is_up(*node));
+        let nodes = members.iter().map(|peer| peer.node).chain(replicas.iter().map(|replica| replica.store));
+        let nodes: BTreeSet<NodeId> = nodes.collect();
+        let observed: Vec<_> = nodes.into_iter().map(|node| (node, is_up(node))).collect();
+        let nanos = self.store.env().clock.monotonic_nanos();
+        self.downtime.observe(nanos, up.len() > down.len(), observed);
+    }
+
+    /// Performs the next changes for all shards that this node leads. Returns true if there were
+    /// any.
+    pub async fn reconcile(&self, members: &[Peer]) -> Result<bool, ProposeError> {
+        let (mut is_changed, mut failed) = (false, None);
+        let nodes = ClusterView { members, downtime: &self.downtime };
+        for shard_id in leased_shards(&self.store) {
+            match self.reconcile_shard(shard_id, &nodes).await {
+                Ok(changed) => is_changed |= changed,
+                Err(error) => failed = Some(error),
+            }
+        }
+        failed.map_or(Ok(is_changed), Err)
+    }
+
+    /// Measures and returns the load of each shard that this node leads, in entries per second.
+    /// Returns nothing if the cluster has only one shard, because there is nothing to balance.
+    pub async fn measure_load(&mut self) -> BTreeMap<RangeId, u64> {
+        let (store, own_id) = (&self.store, self.store.identity().store);
+        let mut readings = BTreeMap::new();
+        if store.cached_ranges().lease_ranges().len() > 1 {
+            for shard_id in leased_shards(store) {
+                let Some(lease) = store.lease(shard_id).map(|lease| lease.sequence) else { continue };
+                let progress = store.shard_progress(shard_id).await.unwrap_or_default();
+                let is_same = store.lease(shard_id).is_some_and(|now| now.sequence == lease);
+                if let Some(own) = progress.iter().find(|replica| is_same && replica.store == own_id) {
+                    let bytes = shard_bytes(store, shard_id);
+                    readings.insert(shard_id, ShardSample { lease, entries: own.matched, bytes });
+                }
+            }
+        }
+        let nanos = store.env().clock.monotonic_nanos();
+        self.loads.measure(nanos, readings.iter().map(|(shard_id, reading)| (*shard_id, reading.entries)));
+        self.weights.measure(nanos, readings);
+        self.loads.rates()
+    }
+
+    /// Records the shard weights reported by other nodes.
+    fn update_remote_weights(&mut self, others: &[NodeStatus]) {
+        let reported = others.iter().flat_map(|other| other.weights.iter().copied());
+        self.weights.merge_reported(
+            reported,
+            self.store.cached_ranges().lease_ranges(),
+            &leased_shards(&self.store),
+        );
+    }
+
+    /// Transfers one lease to a less loaded node, if the rebalancer calls for it. Returns true if a
+    /// lease was transferred.
+    pub async fn rebalance_leases(
+        &mut self,
+        members: &[Peer],
+        others: &[NodeStatus],
+    ) -> Result<bool, ProposeError> {
+        let (store, clock) = (&self.store, &self.store.env().clock);
+        let cooldown_nanos = LEASE_TRANSFER_COOLDOWN.as_nanos() as u64;
+        if self
+            .last_transfer_nanos
+            .is_some_and(|last_transfer| clock.monotonic_nanos() < last_transfer + cooldown_nanos)
+        {
+            return Ok(false);
+        }
+        let (nodes, rates) = (ClusterView { members, downtime: &self.downtime }, self.loads.rates());
+        let remote_loads: BTreeMap<RangeId, u64> = others
+            .iter()
+            .flat_map(|other| other.leased_shards.iter().copied().zip(other.loads.iter().copied()))
+            .collect();
+        let (accepting, known) = (nodes_accepting_leases(others), store.cached_ranges());
+        let shard = |shard_id: &RangeId| {
+            let candidates = voters_of(known.get(*shard_id)?).into_iter().filter(|node| {
+                nodes.can_hold_lease(*node) && (*node == store.identity().store || accepting.contains(node))
+            });
+            let load = rates.get(shard_id).or_else(|| remote_loads.get(shard_id)).copied().unwrap_or(0);
+            Some(ShardLease {
+                shard_id: *shard_id,
+                leaseholder: store.leaseholder_hint(*shard_id)?,
+                load,
+                candidates: candidates.collect(),
+            })
+        };
+        // Skip this round if a shard has no known leaseholder: an election is probably in progress.
+        let Some(shards) = known.lease_ranges().iter().map(shard).collect::<Option<Vec<ShardLease>>>() else {
+            return Ok(false);
+        };
+        let next = next_transfer(&shards).filter(|next| next.from == store.identity().store);
+        let Some((LeaseTransfer { shard_id, to, .. }, lease)) =
+            next.and_then(|next| Some((next, store.lease(next.shard_id)?)))
+        else {
+            return Ok(false);
+        };
+        let in_cooldown =
+            clock.wall_micros() < lease.start.micros() + LEASE_TRANSFER_COOLDOWN.as_micros() as u64;
+        if in_cooldown || self.db.should_keep_lease(shard_id).await {
+            return Ok(false);
+        }
+        let Some(progress) = store.shard_progress(shard_id).await else { return Ok(false) };
+        if !nodes.lease_candidates(&progress).contains(&to) {
+            return Ok(false);
+        }
+        tracing::info!(range = shard_id, node = to, "started a lease transfer to a less loaded node");
+        store.transfer_leadership(shard_id, to).await?;
+        self.last_transfer_nanos = Some(clock.monotonic_nanos());
+        Ok(true)
+    }
+
+    async fn reconcile_shard(
+        &self,
+        shard_id: RangeId,
+        nodes: &ClusterView<'_>,
+    ) -> Result<bool, ProposeError> {
+        let store = &self.store;
+        let Some(progress) = store.shard_progress(shard_id).await else { return Ok(false) };
+        if let Some(node) = self.leader_for_voter_change(shard_id, &progress) {
+            tracing::info!(range = shard_id, node, "started a lease transfer to complete a voter change");
+            return store.transfer_leadership(shard_id, node).await.map(|()| true);
+        }
+        let ReplicaChanges { added, removed, voters } = self.plan_changes(shard_id, nodes, &progress);
+        if added.is_empty()
+            && removed.is_empty()
+            && voters.is_none()
+            && store.ranges().has_uniform_replicas(shard_id)
+        {
+            return Ok(false);
+        }
+        for &node in &added {
+            tracing::info!(node, "started adding a learner");
+            store.add_learner(shard_id, node).await?;
+        }
+        let voters = self.next_voters(shard_id, nodes, voters);
+        let aligned = self.align_ranges(shard_id, &removed, voters.as_deref()).await?;
+        for &node in &removed {
+            tracing::info!(node, "started removing a replica");
+            store.remove_replica(shard_id, node).await?;
+        }
+        if let Some(voters) = &voters {
+            tracing::info!(?voters, "started a voter change");
+            let timeout_elapsed = store.env().runtime.sleep(VOTER_CHANGE_TIMEOUT);
+            tokio::select! {
+                biased;
+                changed = store.change_voters(shard_id, voters) => changed?,
+                () = timeout_elapsed => tracing::warn!("timed out waiting for a voter change"),
+            }
+        }
+        Ok(aligned || !added.is_empty() || !removed.is_empty() || voters.is_some())
+    }
+
+    /// Returns the node that must take over the lease to complete a voter change, if any.
+    ///
+    /// This is needed if a change that removes this node's vote has started in some ranges of the
+    /// shard, but not in its lease range. Only a leader that remains a voter can complete such a
+    /// change, and a range changes its leader only together with its lease range.
+    fn leader_for_voter_change(&self, shard_id: RangeId, progress: &[ReplicaProgress]) -> Option<NodeId> {
+        let (ranges, own_id) = (self.store.ranges(), self.store.identity().store);
+        if ranges.has_uniform_replicas(shard_id) {
+            return None;
+        }
+        let has = |range: &RangeDescriptor, node: NodeId, roles: [ReplicaRole; 2]| {
+            range.replicas.iter().any(|replica| replica.store == node && roles.contains(&replica.role()))
+        };
+        let shard = || ranges.iter().filter(|range| range.lease_range() == shard_id);
+        let is_demoted =
+            shard().any(|range| has(range, own_id, [ReplicaRole::VoterOutgoing, ReplicaRole::LearnerNext]));
+        if !is_demoted || !has_stable_config(ranges.get(shard_id)?) {
+            return None;
+        }
+        let stays =
+            |node| shard().all(|range| has(range, node, [ReplicaRole::Voter, ReplicaRole::VoterIncoming]));
+        let close = progress.iter().filter(|replica| replica.is_caught_up).map(|replica| replica.store);
+        close.filter(|node| !self.store.is_unresponsive(*node)).find(|node| stays(*node))
+    }
+
+    /// Returns the next membership changes for a shard, given the progress of its replicas.
+    fn plan_changes(
+        &self,
+        shard_id: RangeId,
+        nodes: &ClusterView<'_>,
+        progress: &[ReplicaProgress],
+    ) -> ReplicaChanges {
+        let allocated = self.allocated_shards(nodes);
+        if allocated.iter().any(|placement| placement.shard_id == shard_id) {
+            let replica_move = nodes.plan_moves(&allocated).remove(&shard_id);
+            let other = self.db.pending_merge_target(shard_id).and_then(|other| self.shard_placement(other));
+            let is_forced = replica_move.is_some_and(|replica_move| nodes.must_vacate(replica_move.source));
+            let mut plan =
+                match other.filter(|other| other.voters.iter().all(|node| nodes.can_hold_lease(*node))) {
+                    Some(other) => nodes.changes_to_colocate(&other, self.store.identity().store, progress),
+                    None if is_forced || self.is_move_delay_over(shard_id) => {
+                        nodes.changes_for_move(replica_move, progress)
+                    }
+                    None => ReplicaChanges {
+                        removed: nodes.learners_to_remove(progress),
+                        ..ReplicaChanges::default()
+                    },
+                };
+            // A voter change that has started in some of the shard's ranges must first be completed
+            // or undone.
+            plan.removed.retain(|node| !self.is_voter_in(*node, |shard| shard == shard_id));
+            return plan;
+        }
+        let mut plan = nodes.plan_full_replication(progress);
+        // Keep the learners of a node that is a voter anywhere, for three reasons. A change that
+        // has started in some ranges of this shard may have to be completed. The first shard is how
+        // all stores learn whether the node is up. And old shards can only be led by a store that
+        // has all of them.
+        plan.removed.retain(|node| !self.is_voter_in(*node, |_| true));
+        plan
+    }
+
+    /// Returns the next voters for a shard's ranges, or `None` if they should match the lease
+    /// range's current voters. `better` is the planned set.
+    ///
+    /// An unfinished earlier change takes priority. Otherwise the ranges could diverge until, after
+    /// one more failure, no store is a voter in all of them.
+    fn next_voters(
+        &self,
+        shard_id: RangeId,
+        nodes: &ClusterView<'_>,
+        better: Option<Vec<NodeId>>,
+    ) -> Option<Vec<NodeId>> {
+        let current = voters_of(&*self.store.descriptor(shard_id)?);
+        let wanted: Option<BTreeSet<NodeId>> = better.as_ref().map(|better| better.iter().copied().collect());
+        let ranges = self.store.ranges();
+        let shard: Vec<_> = ranges.iter().filter(|range| range.lease_range() == shard_id).collect();
+        if !shard.iter().all(|range| has_stable_config(range)) {
+            return None;
+        }
+        let mut votes = shard.iter().map(|range| voters_of(range));
+        match votes.find(|voters| *voters != current && Some(voters) != wanted.as_ref()) {
+            // Move votes only to nodes that are up.
+            Some(in_progress) if !nodes.are_all_up(&current) => {
+                if nodes.are_all_up(&in_progress) {
+                    Some(in_progress.into_iter().collect())
+                } else {
+                    better
+                }
+            }
+            Some(_) => None,
+            None => better,
+        }
+    }
+
+    /// Aligns the other ranges of a shard with its lease range. Returns true if anything had to
+    /// change.
+    ///
+    /// They get replicas on the same nodes, except those in `removed`. They also get the same
+    /// voters, or `voters` if a change is about to start. The lease range is therefore the first to
+    /// gain a replica and the last to lose one, so the next leaseholder can tell from it what
+    /// remains to be done.
+    async fn align_ranges(
+        &self,
+        shard_id: RangeId,
+        removed: &[NodeId],
+        voters: Option<&[NodeId]>,
+    ) -> Result<bool, ProposeError> {
+        let store = &self.store;
+        let Some(lease_range) =
+            store.descriptor(shard_id).filter(|lease_range| has_stable_config(lease_range))
+        else {
+            return Ok(false);
+        };
+        let stores = lease_range.replicas.iter().map(|replica| replica.store);
+        let stores: Vec<NodeId> = stores.filter(|node| !removed.contains(node)).collect();
+        let wanted =
+            voters.map_or_else(|| voters_of(&lease_range), |voters| voters.iter().copied().collect());
+        let (mut is_changed, mut failed) = (false, None);
+        let ranges = store.ranges();
+        let others = ranges.iter().filter(|range| range.lease_range() == shard_id && range.range != shard_id);
+        for range in others.filter(|range| has_stable_config(range)) {
+            let id = range.range;
+            let has = |node: &NodeId| range.replicas.iter().any(|replica| replica.store == *node);
+            let changed = async {
+                for node in stores.iter().filter(|node| !has(node)) {
+                    store.add_learner(id, *node).await?;
+                }
+                for replica in range.replicas.iter().filter(|replica| !stores.contains(&replica.store)) {
+                    if replica.role() == ReplicaRole::Learner {
+                        store.remove_replica(id, replica.store).await?;
+                    }
+                }
+                if voters_of(range) != wanted {
+                    let wanted: Vec<NodeId> = wanted.iter().copied().collect();
+                    store.begin_voter_change(id, &wanted).await?;
+                }
+                Ok::<(), ProposeError>(())
+            };
+            failed = changed.await.err().or(failed);
+            is_changed |= voters_of(range) != wanted || range.replicas.len() != stores.len();
+        }
+        failed.map_or(Ok(is_changed), Err)
+    }
+}
+
+fn voters_of(range: &RangeDescriptor) -> BTreeSet<NodeId> {
+    let voters = range.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
+    voters.map(|replica| replica.store).collect()
+}
+
+/// Returns true if no change of the range's voters is in progress.
+fn has_stable_config(range: &RangeDescriptor) -> bool {
+    let mut replicas = range.replicas.iter();
+    replicas.all(|replica| matches!(replica.role(), ReplicaRole::Voter | ReplicaRole::Learner))
+}
+
+/// Runs the reconciliation loop until the store closes or the node is decommissioned.
+pub async fn run(state: Arc<NodeState>) {
+    let (Some(storage), Some(transport)) = (state.storage(), state.transport()) else {
+        unreachable!("the reconciler starts after the store is open")
+    };
+    let mut changes = storage.store.lease_changes();
+    let mut reconciler = ReplicaReconciler::new(Arc::clone(&storage.db), state.dead_node_timeout);
+    // Use the saved peers and this node until the registry is readable: placement depends on the
+    // node count.
+    let mut members = state.peers();
+    members.push(state.peer());
+    let mut rounds = 0;
+    let mut held = None;
+    let mut last_error = String::new();
+    loop {
+        let lease = storage.store.lease(SYSTEM_RANGE).map(|lease| lease.sequence);
+        if lease != held {
+            match lease {
+                Some(lease) => tracing::info!(lease, "acquired the lease of the first range"),
+                None => tracing::info!("lost the lease of the first range"),
+            }
+            held = lease;
+        }
+        let has_lease = !leased_shards(&storage.store).is_empty();
+        let has_replica = !has_no_replicas(&storage.store);
+        if has_lease || !has_replica || rounds % REGISTRY_REFRESH_ROUNDS == 0 {
+            match registry::members(&storage.db).await {
+                Ok(known) => {
+                    members = known.into_iter().map(|member| member.peer).collect();
+                    state.update_peers(members.clone());
+                }
+                Err(error) => tracing::debug!(%error, "failed to read the node registry"),
+            }
+        }
+        if !has_replica && state.is_decommissioning() {
+            tracing::info!("this node has left the cluster");
+            return state.mark_decommissioned();
+        }
+        let connected = connected_nodes(&state);
+        reconciler.observe_liveness(&members, &connected);
+        for peer in members.iter().filter(|peer| peer.is_leaving && !connected.contains(&peer.node)) {
+            if has_replica && !reconciler.has_replica(peer.node) {
+                transport.remove_peer(peer.node);
+            }
+        }
+        let is_due = storage.store.cached_ranges().lease_ranges().len() > 1
+            && rounds % REBALANCE_ROUNDS == REBALANCE_ROUNDS - 1;
+        let should_rebalance = is_due
+            && has_lease
+            && state.sessions.phase() == ShutdownPhase::Serving
+            && !state.lease_rebalancing_off;
+        // Collect weights even without a lease, because this node may be the next leaseholder.
+        let needs_weights =
+            is_due && ClusterView { members: &members, downtime: &reconciler.downtime }.has_spare_nodes();
+        let reported =
+            if should_rebalance || needs_weights { fetch_peer_statuses(&state).await } else { Vec::new() };
+        reconciler.update_remote_weights(&reported);
+        *state.weights.lock() = reconciler.weights.all();
+        if has_lease {
+            if state.sessions.phase() != ShutdownPhase::Serving && state.sessions.count() == 0 {
+                // The node is drained but holds a lease: no other node could take it earlier, or
+                // this node has been elected since.
+                transfer_leases(&state).await;
+            }
+            let loads = reconciler.measure_load().await;
+            *state.loads.lock() = loads;
+            if should_rebalance && let Err(error) = reconciler.rebalance_leases(&members, &reported).await {
+                tracing::debug!(%error, "lease rebalancing failed; will retry");
+            }
+            match reconciler.reconcile(&members).await {
+                Ok(true) => state.wake_reconciler.notify_one(),
+                Ok(false) => {}
+                Err(error) => {
+                    let message = error.to_string();
+                    if message != last_error {
+                        tracing::info!("replica change failed; will retry: {message}");
+                        last_error = message;
+                    }
+                }
+            }
+        }
+        tokio::select! {
+            biased;
+            () = state.wake_reconciler.notified() => rounds = 0,
+            is_open = changes.changed() => {
+                if !is_open {
+                    return;
+                }
+                rounds = 0;
+            }
+            () = transport.peers_changed() => {
+                state.update_gateway_contacts();
+                rounds = 0;
+            }
+            () = sleep(ROUND_INTERVAL) => rounds += 1,
+        }
+    }
+}
+
+/// Returns the status of each other node that responds in time.
+async fn fetch_peer_statuses(state: &NodeState) -> Vec<NodeStatus> {
+    let peers = state.peers();
+    let requests = peers.iter().map(|peer| {
+        timeout(STATUS_TIMEOUT, crate::cluster::admin::node_status(&state.links, &peer.rpc_address))
+    });
+    join_all(requests).await.into_iter().flatten().flatten().collect()
+}
+
+/// Returns the nodes that would keep a lease. A drained node would transfer it away again.
+fn nodes_accepting_leases(nodes: &[NodeStatus]) -> Vec<NodeId> {
+    let keeps = |node: &&NodeStatus| node.is_serving && !node.is_draining && !node.peer.is_leaving;
+    nodes.iter().filter(keeps).map(|node| node.peer.node).collect()
+}
+
+fn connected_nodes(state: &NodeState) -> Vec<NodeId> {
+    let peers = state.transport().map(|transport| transport.peers()).unwrap_or_default();
+    peers.into_iter().filter(|(_, _, is_connected)| *is_connected).map(|(node, ..)| node).collect()
+}
+
+/// Returns true if every lease of this node has another node that could take it.
+pub async fn can_drain(state: &NodeState) -> bool {
+    let Some(storage) = state.storage() else { return true };
+    for shard_id in leased_shards(&storage.store) {
+        if choose_transfer_target(&storage.store, shard_id, &connected_nodes(state), &[]).await.is_none() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Transfers each lease to the most up-to-date follower, and waits until that follower holds it,
+/// because its election may need this node's vote. Returns false if there was no lease or a
+/// transfer failed.
+pub async fn transfer_leases(state: &NodeState) -> bool {
+    let Some(storage) = state.storage() else { return false };
+    // Wait for a concurrent transfer: the caller may stop this node only once the target holds the
+    // lease.
+    let _guard = state.lease_transfer_lock.lock().await;
+    let shard_ids = leased_shards(&storage.store);
+    if shard_ids.is_empty() {
+        return false;
+    }
+    let accepting = nodes_accepting_leases(&fetch_peer_statuses(state).await);
+    let mut all_transferred = true;
+    for shard_id in shard_ids {
+        all_transferred &= transfer_shard_lease(state, &storage.store, shard_id, &accepting).await;
+    }
+    all_transferred
+}
+
+/// Transfers all leases before shutdown. A second pass covers leases that the node received in the
+/// meantime, which would otherwise be unavailable as after a crash.
+pub async fn transfer_leases_on_shutdown(state: &NodeState) {
+    let Some(storage) = state.storage() else { return };
+    transfer_leases(state).await;
+    for _ in 0..TRANSFER_ATTEMPTS {
+        if !is_acquiring_lease(&storage.store) {
+            break;
+        }
+        sleep(TRANSFER_RETRY_INTERVAL).await;
+    }
+    transfer_leases(state).await;
+}
+
+/// Returns true if the store is the Raft leader of a shard whose lease it has not acquired yet.
+fn is_acquiring_lease(store: &Store) -> bool {
+    let (ranges, own_id) = (store.ranges(), store.identity().store);
+    let is_due = |shard_id: &RangeId| {
+        store.leaseholder_hint(*shard_id) == Some(own_id) && store.lease(*shard_id).is_none()
+    };
+    !store.is_closed() && ranges.lease_ranges().iter().any(is_due)
+}
+
+async fn transfer_shard_lease(
+    state: &NodeState,
+    store: &Store,
+    shard_id: RangeId,
+    accepting: &[NodeId],
+) -> bool {
+    for _ in 0..TRANSFER_ATTEMPTS {
+        let Some(to) = choose_transfer_target(store, shard_id, &connected_nodes(state), accepting).await
+        else {
+            return false;
+        };
+        match store.transfer_leadership(shard_id, to).await {
+            Ok(()) => {
+                tracing::info!(node = to, range = shard_id, "transferred a lease");
+                return wait_for_leaseholder(state, to, shard_id).await;
+            }
+            // The follower may lag only by the entries in flight, so a retry can succeed.
+            Err(error) => tracing::debug!(node = to, %error, "lease transfer failed"),
+        }
+        sleep(TRANSFER_RETRY_INTERVAL).await;
+    }
+    false
+}
+
+/// Number of attempts to find a follower that has caught up.
+const TRANSFER_ATTEMPTS: u32 = 50;
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// How long to wait for the new leaseholder to confirm the transfer.
+const TRANSFER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the most up-to-date connected voter. Prefers a nearly caught-up voter that would keep
+/// the lease.
+async fn choose_transfer_target(
+    store: &Store,
+    shard_id: RangeId,
+    connected: &[NodeId],
+    accepting: &[NodeId],
+) -> Option<NodeId> {
+    let own_id = store.identity().store;
+    let progress = store.shard_progress(shard_id).await?;
+    let follows = |replica: &&ReplicaProgress| {
+        replica.store != own_id && replica.role == ReplicaRole::Voter && connected.contains(&replica.store)
+    };
+    let best = progress.iter().filter(follows).max_by_key(|candidate| {
+        (candidate.is_caught_up && accepting.contains(&candidate.store), candidate.matched)
+    });
+    best.map(|replica| replica.store)
+}
+
+/// Polls `node` until it reports holding the lease. Returns false on timeout.
+async fn wait_for_leaseholder(state: &NodeState, node: NodeId, shard_id: RangeId) -> bool {
+    let transport = state.transport().expect("the transport is set before the store opens");
+    let address =
+        transport.peers().into_iter().find(|(peer, ..)| *peer == node).map(|(_, address, _)| address);
+    let Some(address) = address else { return false };
+    let requests = async {
+        loop {
+            let status = crate::cluster::admin::node_status(&state.links, &address).await;
+            if status.is_ok_and(|status| status.leased_shards.contains(&shard_id)) {
+                return;
+            }
+            sleep(TRANSFER_RETRY_INTERVAL).await;
+        }
+    };
+    timeout(TRANSFER_CONFIRM_TIMEOUT, requests).await.is_ok()
+}

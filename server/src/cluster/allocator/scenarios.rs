@@ -1,0 +1,141 @@
+//! Scenario tests of the reconciler and of node status. They put simulated stores into states that
+//! randomized simulation rarely reaches.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::env::{NodeId, Runtime};
+use cairn_kv::sim::{Env, Machine, SimNetwork};
+use cairn_raft::command::ReplicaRole;
+use cairn_raft::{BootstrapConfig, ProposeError, SplitReason, Store, StoreConfig};
+use cairn_txn::{Db, DbConfig};
+
+use super::reconciler::ReplicaReconciler;
+use crate::cluster::message::Peer;
+use crate::cluster::node_file::NodeFile;
+use crate::cluster::{FIRST_NODE, NodeState, NodeStorage, SYSTEM_RANGE, status};
+use crate::connection::registry::SessionRegistry;
+use crate::env::SystemRng;
+use crate::node::NodeConfig;
+use crate::transport::NodeConnector;
+
+/// Key at which the first range is split.
+const SPLIT_KEY: &[u8] = b"m";
+
+/// Simulated machines for nodes 1, 2, …. Node 1 bootstraps the cluster.
+struct TestCluster {
+    harness_env: Env,
+    machines: Vec<Machine>,
+    network: SimNetwork,
+}
+
+impl TestCluster {
+    fn new(nodes: usize) -> TestCluster {
+        let harness_env = Env::new(1);
+        let machines = (0..nodes).map(|_| Machine::add_to(&harness_env)).collect();
+        TestCluster { machines, network: SimNetwork::new(&harness_env), harness_env }
+    }
+
+    async fn start(&self, node: NodeId) -> Arc<Store> {
+        let machine = &self.machines[node as usize - 1];
+        let env = machine.env.env_with_transport(self.network.endpoint(node, &machine.env));
+        let voters = if node == FIRST_NODE { vec![node] } else { Vec::new() };
+        let founding = BootstrapConfig { cluster: Some([7; 16]), store: node, voters };
+        Store::open_or_bootstrap(env, machine.traced_engine(), StoreConfig::default(), founding)
+            .await
+            .unwrap()
+    }
+
+    fn crash(&self, node: NodeId) {
+        self.machines[node as usize - 1].env.crash();
+    }
+
+    async fn sleep(&self, ms: u64) {
+        self.harness_env.executor.runtime().sleep(Duration::from_millis(ms)).await;
+    }
+
+    /// Retries `attempt` until it succeeds; panics after 10 s of simulated time.
+    async fn retry<F: Future<Output = Result<(), ProposeError>>>(&self, attempt: impl Fn() -> F) {
+        for _ in 0..200 {
+            if attempt().await.is_ok() {
+                return;
+            }
+            self.sleep(50).await;
+        }
+        attempt().await.unwrap();
+    }
+}
+
+#[test]
+fn replaces_decommissioning_node_during_partial_voter_change() {
+    let (cluster, split_key) = (TestCluster::new(5), Bytes::from_static(SPLIT_KEY));
+    cluster.harness_env.block_on(async {
+        let mut stores = Vec::new();
+        for node in 1..=5 {
+            stores.push(cluster.start(node).await);
+        }
+        let one = &stores[0];
+        for node in 2..=5 {
+            cluster.retry(|| one.add_learner(SYSTEM_RANGE, node)).await;
+        }
+        cluster.retry(|| one.change_voters(SYSTEM_RANGE, &[1, 2, 3])).await;
+        cluster.retry(|| one.split(&split_key)).await;
+        let right = one.ranges().find(SPLIT_KEY).unwrap().range;
+        // A leaseholder got this far with replacing node 3. The lease range changes last.
+        cluster.retry(|| one.change_voters(right, &[1, 2, 4])).await;
+        cluster.crash(3);
+        cluster.sleep(2_000).await;
+
+        let db = Db::open(Arc::clone(one), DbConfig::default()).await.unwrap();
+        let mut reconciler = ReplicaReconciler::new(db, Duration::from_secs(1));
+        let members = [1, 2, 3, 4, 5].map(|node| Peer { node, is_leaving: node == 4, ..Peer::default() });
+        let mut result = Ok(true);
+        for _ in 0..100 {
+            reconciler.observe_liveness(&members, &[1, 2, 4, 5]);
+            result = reconciler.reconcile(&members).await;
+            cluster.sleep(100).await;
+        }
+        let expected = BTreeMap::from([1, 2, 5].map(|node: NodeId| (node, ReplicaRole::Voter)));
+        for range in one.ranges().iter() {
+            assert_eq!(range.members(), expected, "range {}: {result:?}", range.range);
+        }
+    });
+}
+
+#[test]
+fn unreachable_shard_blocks_decommission_after_full_restart() {
+    let (cluster, split_key) = (TestCluster::new(2), Bytes::from_static(SPLIT_KEY));
+    let root = tempfile::tempdir().unwrap();
+    cluster.harness_env.block_on(async {
+        let (one, two) = (cluster.start(1).await, cluster.start(2).await);
+        cluster.retry(|| one.add_learner(SYSTEM_RANGE, 2)).await;
+        cluster.sleep(1_000).await;
+        one.split_into_new_shard(&split_key, SplitReason::Manual, one.lease(SYSTEM_RANGE).unwrap())
+            .await
+            .unwrap();
+        let second_shard = one.ranges().find(SPLIT_KEY).unwrap().range;
+        cluster.retry(|| one.change_voters(second_shard, &[2])).await;
+        cluster.retry(|| two.remove_replica(second_shard, 1)).await;
+        cluster.retry(|| one.remove_replica(SYSTEM_RANGE, 2)).await;
+        cluster.sleep(2_000).await;
+        one.flush().await.unwrap();
+        cluster.crash(1);
+        cluster.crash(2);
+        drop((one, two));
+
+        // Node 2, which has the only replica of the other shard, stays down.
+        let store = cluster.start(1).await;
+        cluster.sleep(5_000).await;
+        let db = Db::open(Arc::clone(&store), DbConfig::default()).await.unwrap();
+        let file = NodeFile::open(root.path()).unwrap();
+        let (clients, config) = (SessionRegistry::new(1, Arc::new(SystemRng)), NodeConfig::default());
+        let state =
+            NodeState::new(file, "a:1".into(), "a:2".into(), NodeConnector::default(), clients, &config).0;
+        state.set_storage(NodeStorage { store, db });
+        let nodes = [status::local_status(&state).await];
+        assert!(nodes[0].has_lease && status::replicas_on(2, &nodes).is_empty());
+        assert!(!status::all_shards_reported(&nodes), "the second node would pass for decommissioned");
+    });
+}

@@ -1,0 +1,144 @@
+//! Client authentication.
+//!
+//! A client certificate authenticates the role that it names. Any other client must prove with
+//! SCRAM that it knows the role's password. A role without a password can log in only on a trusted
+//! connection: any connection with `--insecure`, or a loopback connection to a node without
+//! certificates. An unknown user gets the same exchange, error and delay as a known one.
+
+pub(crate) mod scram;
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cairn_kv::env::Rng;
+use cairn_sql::session::Credentials;
+use cairn_sql::{Result, SqlError, SqlState};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::sleep;
+
+use self::scram::{SCRAM, SCRAM_PLUS, ScramExchange};
+use super::frontend::protocol_violation;
+
+/// Maximum size of a SASL message. PostgreSQL's clients send about 200 bytes.
+const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// Delay after a wrong password, to slow down guessing.
+const FAILURE_DELAY: Duration = Duration::from_millis(500);
+
+/// The properties of a connection that affect authentication.
+#[derive(Clone, Debug, Default)]
+pub struct ConnectionSecurity {
+    /// If true, a role without a password can log in without authenticating.
+    pub is_trusted: bool,
+    /// Hash of the server certificate (`tls-server-end-point`, RFC 5929), if the connection uses
+    /// TLS.
+    pub channel_binding: Option<Vec<u8>>,
+    /// The role named by the client's certificate.
+    pub certificate_role: Option<String>,
+}
+
+/// Authenticates the client as `user`. Returns false if the client disconnected, and an error if
+/// authentication failed.
+pub async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    user: &str,
+    security: &ConnectionSecurity,
+    credentials: Credentials,
+    rng: &dyn Rng,
+) -> Result<bool> {
+    if security.certificate_role.as_deref() == Some(user) || security.is_trusted && !credentials.has_password
+    {
+        return Ok(true);
+    }
+    let Some(proof) = run_scram(stream, security, credentials, rng).await? else { return Ok(false) };
+    let Some(server_message) = proof else {
+        sleep(FAILURE_DELAY).await;
+        let message = format!("password authentication failed for user \"{user}\"");
+        return Err(SqlError::new(SqlState::INVALID_PASSWORD, message));
+    };
+    Ok(send(stream, SaslRequest::Final, server_message.as_bytes()).await)
+}
+
+/// Request codes of AuthenticationSASL, AuthenticationSASLContinue and AuthenticationSASLFinal.
+#[derive(Clone, Copy)]
+enum SaslRequest {
+    Mechanisms = 10,
+    Continue = 11,
+    Final = 12,
+}
+
+/// Runs the SCRAM exchange. Returns `None` if the client disconnected, `Some(None)` if its proof is
+/// wrong, and otherwise the server-final-message.
+async fn run_scram<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    security: &ConnectionSecurity,
+    credentials: Credentials,
+    rng: &dyn Rng,
+) -> Result<Option<Option<String>>> {
+    let mechanisms = match security.channel_binding {
+        Some(_) => format!("{SCRAM_PLUS}\0{SCRAM}\0\0"),
+        None => format!("{SCRAM}\0\0"),
+    };
+    if !send(stream, SaslRequest::Mechanisms, mechanisms.as_bytes()).await {
+        return Ok(None);
+    }
+    let Some(initial) = receive(stream).await? else { return Ok(None) };
+    let (mechanism, first) = decode_initial(&initial)?;
+    let nonce: Vec<u8> = (0..3).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+    let channel_binding = security.channel_binding.as_deref();
+    let (exchange, server_message) =
+        ScramExchange::begin(mechanism, first, channel_binding, credentials.verifier, &BASE64.encode(nonce))?;
+    if !send(stream, SaslRequest::Continue, server_message.as_bytes()).await {
+        return Ok(None);
+    }
+    let Some(last) = receive(stream).await? else { return Ok(None) };
+    exchange.finish(&last).map(Some)
+}
+
+/// Decodes a SASLInitialResponse into the chosen mechanism and the client-first-message.
+fn decode_initial(initial: &[u8]) -> Result<(&str, &[u8])> {
+    let parts = || {
+        let end = initial.iter().position(|&byte| byte == 0)?;
+        let mechanism = std::str::from_utf8(&initial[..end]).ok()?;
+        let (length, first) = initial[end + 1..].split_first_chunk()?;
+        (i32::from_be_bytes(*length) as usize == first.len()).then_some((mechanism, first))
+    };
+    let (mechanism, first) =
+        parts().ok_or_else(|| protocol_violation("invalid SASLInitialResponse message"))?;
+    if ![SCRAM, SCRAM_PLUS].contains(&mechanism) {
+        return Err(protocol_violation("client selected an invalid SASL authentication mechanism"));
+    }
+    Ok((mechanism, first))
+}
+
+/// Sends an authentication request. Returns false if the client disconnected.
+async fn send<S: AsyncWrite + Unpin>(stream: &mut S, request: SaslRequest, body: &[u8]) -> bool {
+    let mut message = vec![b'R'];
+    message.extend((body.len() as u32 + 8).to_be_bytes());
+    message.extend((request as u32).to_be_bytes());
+    message.extend(body);
+    let sent = async {
+        stream.write_all(&message).await?;
+        stream.flush().await
+    };
+    sent.await.is_ok()
+}
+
+/// Reads the body of the next SASL response. Returns `None` if the client disconnected.
+async fn receive<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Option<Vec<u8>>> {
+    let mut header = [0; 5];
+    if stream.read_exact(&mut header).await.is_err() {
+        return Ok(None);
+    }
+    let [kind, length @ ..] = header;
+    if kind != b'p' {
+        return Err(protocol_violation(format!("expected SASL response, got message type {kind}")));
+    }
+    let length = u32::from_be_bytes(length) as usize;
+    if !(4..=MAX_MESSAGE_BYTES).contains(&length) {
+        return Err(protocol_violation("invalid message length"));
+    }
+    let mut body = vec![0; length - 4];
+    Ok(stream.read_exact(&mut body).await.is_ok().then_some(body))
+}

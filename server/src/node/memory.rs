@@ -1,0 +1,94 @@
+//! Measures the heap for the SQL memory budget ([`cairn_sql_types::memory`]), and chooses the default
+//! budget.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::fs::read_to_string;
+use std::path::Path;
+
+use cairn_sql_types::memory::{record_allocation, record_free};
+use mimalloc::MiMalloc;
+use rustix::process::{Resource, getrlimit};
+
+/// Smallest budget, in bytes. The node's own heap counts against the budget too.
+pub const MIN_BUDGET: usize = 64 << 20;
+
+/// Memory that we assume if the system reports no limit at all.
+const FALLBACK_LIMIT: u64 = 4 << 30;
+
+/// mimalloc, with every allocation counted against the budget.
+pub struct CountingAllocator;
+
+// SAFETY: every method forwards its arguments to mimalloc, and counting does not unwind.
+unsafe impl GlobalAlloc for CountingAllocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        counted(unsafe { MiMalloc.alloc(layout) }, layout.size())
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        counted(unsafe { MiMalloc.alloc_zeroed(layout) }, layout.size())
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        record_free(layout.size());
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // The old and the new block both count while the contents are copied.
+        record_allocation(size);
+        let moved = unsafe { MiMalloc.realloc(block, layout, size) };
+        record_free(if moved.is_null() { size } else { layout.size() });
+        moved
+    }
+}
+
+#[inline]
+fn counted(block: *mut u8, size: usize) -> *mut u8 {
+    if !block.is_null() {
+        record_allocation(size);
+    }
+    block
+}
+
+/// Returns the default budget in bytes: a quarter of the memory available to the process, after the
+/// block cache. A buffer that doubles just below the budget briefly takes three times the budget,
+/// and RocksDB's memtables and the thread stacks need room as well.
+pub fn default_budget(cache_bytes: usize) -> usize {
+    // These count reserved address space, of which stacks and allocator arenas leave much unused.
+    let rlimits = [Resource::As, Resource::Data].map(|resource| Some(getrlimit(resource).current? / 2));
+    let limit = [physical_memory(), cgroup_limit()].into_iter().chain(rlimits).flatten().min();
+    let limit = usize::try_from(limit.unwrap_or(FALLBACK_LIMIT)).unwrap_or(usize::MAX);
+    (limit.saturating_sub(cache_bytes) / 4).max(MIN_BUDGET)
+}
+
+fn physical_memory() -> Option<u64> {
+    // SAFETY: `sysconf` has no preconditions.
+    let read = |name| u64::try_from(unsafe { libc::sysconf(name) }).ok();
+    read(libc::_SC_PHYS_PAGES)?.checked_mul(read(libc::_SC_PAGESIZE)?)
+}
+
+fn cgroup_limit() -> Option<u64> {
+    lowest_cgroup_limit(&read_to_string("/proc/self/cgroup").ok()?, Path::new("/sys/fs/cgroup"))
+}
+
+/// Returns the lowest memory limit, in bytes, of a process's control groups and their ancestors.
+/// `membership` has the format of `/proc/self/cgroup`, version 1 or 2; see cgroups(7).
+pub fn lowest_cgroup_limit(membership: &str, mount: &Path) -> Option<u64> {
+    let limit_of = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let (root, file) = match controllers {
+            "" => (mount.to_owned(), "memory.max"),
+            "memory" => (mount.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        // An unlimited group contains "max". In a container, only the root may be visible.
+        let read =
+            |group: &Path| read_to_string(root.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
+        Path::new(group.trim_start_matches('/')).ancestors().filter_map(read).min()
+    };
+    membership.lines().filter_map(limit_of).min()
+}

@@ -1,0 +1,227 @@
+//! The startup sequence of a node, which runs after its listeners are bound.
+//!
+//! The node determines its identity (from its `NODE` file, by joining a cluster, or by
+//! bootstrapping one), opens the store and the layers above it, records its addresses in the node
+//! registry, and finally admits SQL clients.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use cairn_kv::engine::{RocksEngine, RocksOptions};
+use cairn_kv::env::Env;
+use cairn_raft::{BootstrapConfig, Store};
+use cairn_sql_catalog::settings;
+use cairn_txn::{Db, DbConfig, SplitPolicy};
+use futures_util::future::join_all;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::layers::{db_config, open_sql, retry_until_available};
+use crate::cluster::allocator::reconciler;
+use crate::cluster::message::{Member, Peer};
+use crate::cluster::{
+    FIRST_NODE, InitCommand, NodeState, NodeStorage, admin, format_cluster_id, join, registry,
+};
+use crate::connection::readiness::Readiness;
+use crate::env::disk::DirectoryDisk;
+use crate::env::{SystemClock, SystemRng, TokioRuntime};
+use crate::error::{Error, Result, describe_io_error};
+use crate::node::{NodeConfig, TestHooks, store_error};
+use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
+
+/// How long a node with an existing store waits for the status of each `--join` address.
+const JOIN_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Bytes of disk space that temporary files must leave free for the log and the data.
+const RESERVED_DISK_BYTES: u64 = 1 << 30;
+
+/// The inputs of the startup sequence.
+pub struct NodeStartup {
+    pub config: NodeConfig,
+    pub hooks: TestHooks,
+    /// True if the store has no log yet.
+    pub is_new: bool,
+    /// RocksDB's directory.
+    pub data_dir: PathBuf,
+    pub log_dir: PathBuf,
+    pub temp_dir: PathBuf,
+    pub state: Arc<NodeState>,
+    pub transport: Arc<TcpTransport>,
+    /// Runs the node's background tasks.
+    pub runtime: Arc<TokioRuntime>,
+    /// Set once the engine is open, for metrics.
+    pub engine: Arc<OnceLock<Arc<RocksEngine>>>,
+    /// Marked ready when startup completes.
+    pub readiness: Readiness,
+}
+
+impl NodeStartup {
+    /// Runs the startup sequence until the node serves clients.
+    pub async fn run(self, mut init_requests: mpsc::Receiver<InitCommand>) -> Result<()> {
+        let state = Arc::clone(&self.state);
+        let bootstrap_config = match state.file.identity() {
+            Some(node_identity) => bootstrap_params(node_identity),
+            None if !self.is_new || self.config.join.is_empty() => BootstrapConfig::default(),
+            None => {
+                let (node_identity, peers) =
+                    join::join(&state, &self.config.join, &mut init_requests).await?;
+                state.file.set_peers(peers);
+                bootstrap_params(node_identity)
+            }
+        };
+        // From here on, `cairn init` is rejected.
+        drop(init_requests);
+        let recorded_identity = state.file.identity();
+        let (engine, join_peers) = tokio::join!(
+            open_engine(&self.config, self.data_dir),
+            probe_join_addresses(&self.config, &self.state.links, recorded_identity)
+        );
+        let (engine, join_peers) = (engine?, join_peers?);
+        let _ = self.engine.set(Arc::clone(&engine));
+        let path = self.config.store.clone();
+        let cannot_open = |path: &Path, error| {
+            Error::new(format!("cannot open {}: {}", path.display(), describe_io_error(&error)))
+        };
+        let disk = DirectoryDisk::open(&self.log_dir)
+            .map_err(|error| cannot_open(&self.log_dir, error))?
+            .with_direct_io();
+        let temporary = DirectoryDisk::open(&self.temp_dir)
+            .map_err(|error| cannot_open(&self.temp_dir, error))?
+            .with_reserved_space(RESERVED_DISK_BYTES);
+        let env = Env {
+            clock: apply_hook(self.hooks.clock, Arc::new(SystemClock::default())),
+            rng: Arc::new(SystemRng),
+            runtime: Arc::clone(&self.runtime) as _,
+            disk: apply_hook(self.hooks.disk, Arc::new(disk)),
+            temporary: Arc::new(temporary),
+            transport: apply_hook(self.hooks.transport, Arc::clone(&self.transport) as _),
+        };
+        let engine = apply_hook(self.hooks.engine, engine);
+        let store = Store::open_or_bootstrap(env.clone(), engine, self.hooks.store, bootstrap_config).await;
+        let store = store.map_err(|error| store_error(&path, &error))?;
+        let identity = store.identity();
+        let node_identity = NodeIdentity { cluster: identity.cluster, node: identity.store };
+        if recorded_identity.is_some_and(|recorded_identity| recorded_identity != node_identity) {
+            return Err(Error::new(format!(
+                "the store in {} is inconsistent: its log belongs to {identity}, but its NODE file names \
+                 another node",
+                path.display()
+            )));
+        }
+        state.file.mark_store_created(node_identity)?;
+        state.become_member(node_identity, Arc::clone(&self.transport));
+        join_peers.iter().for_each(|peer| self.transport.connect(peer.node, &peer.rpc_address));
+
+        let open_error = |error: &dyn std::fmt::Display| {
+            Error::new(format!("cannot open the database in {}: {error}", path.display()))
+        };
+        let sizing = match self.config.range_max_bytes {
+            Some(bytes) => {
+                SplitPolicy { max_bytes: bytes as u64, split_on_single_node: true, ..SplitPolicy::default() }
+            }
+            None => SplitPolicy::default(),
+        };
+        let shard_bytes = self.config.shard_max_bytes.map_or(sizing.shard_bytes, |bytes| bytes as u64);
+        // Splitting a busy shard only helps if one of the leases can then move to another node.
+        let sizing = SplitPolicy { shard_bytes, split_busy_shards: !self.config.keep_leases, ..sizing };
+        let config = DbConfig {
+            gc_ttl_micros: self.config.history_retention.as_micros() as u64,
+            sizing: Some(sizing),
+            faults: self.hooks.txn_knobs,
+            ..db_config()
+        };
+        let db = Db::open(Arc::clone(&store), config).await.map_err(|error| open_error(&error))?;
+        state.set_storage(NodeStorage { store, db: Arc::clone(&db) });
+        env.runtime.spawn("replication", Box::pin(reconciler::run(Arc::clone(&state))));
+        let bootstrap =
+            retry_until_available(&db, || settings::bootstrap(&db, &self.config.bootstrap_settings));
+        bootstrap.await.map_err(|error| open_error(&error.message()))?;
+        let sql = open_sql(&db).await.map_err(|error| open_error(&error.message()))?;
+        let _ = state.sql_metrics.set(sql.metrics().clone());
+        let member = Member { peer: state.peer(), token: state.file.token().to_vec().into() };
+        let announced = retry_until_available(&db, || registry::register_self(&db, &member)).await;
+        let (node, cluster) = (node_identity.node, format_cluster_id(node_identity.cluster));
+        let rejection = match announced.map_err(|error| open_error(&error.message()))? {
+            None => format!("in cluster {cluster}, node {node} is registered with another store directory"),
+            Some(member) if member.peer.is_leaving && reconciler::has_no_replicas(db.store()) => format!(
+                "node {node} has been decommissioned. `cairn node recommission {node}` takes it back into cluster \
+                 {cluster}, and an empty directory can join as a new node"
+            ),
+            Some(_) => String::new(),
+        };
+        if !rejection.is_empty() {
+            return Err(Error::new(format!("the store in {} cannot be used: {rejection}", path.display())));
+        }
+        state.sessions.set_node_id(node_identity.node);
+        let _ = sql.max_connections.set(state.sessions.limit());
+        let _ = sql.reserved_connections.set(state.sessions.reserved());
+        if let Some(keyring) = state.links.0.clone() {
+            sql.on_reload(Box::new(move || keyring.reload()));
+        }
+        let clients = Arc::clone(&state.sessions);
+        sql.on_cancel(Box::new(move |session, key| clients.cancel_local(session, key)));
+        let weak_sql = Arc::downgrade(&sql);
+        state.sessions.set_cancel_forwarder(Box::new(move |session, key| {
+            weak_sql.upgrade().iter().for_each(|sql| sql.forward_cancel(session, key));
+        }));
+        self.readiness.set_ready(sql);
+        state.mark_serving();
+        Ok(())
+    }
+}
+
+async fn open_engine(config: &NodeConfig, data: PathBuf) -> Result<Arc<RocksEngine>> {
+    let options = RocksOptions { cache_bytes: config.cache_bytes, ..RocksOptions::default() };
+    let engine = tokio::task::spawn_blocking(move || RocksEngine::open(&data, &options))
+        .await
+        .map_err(|_| Error::new("opening the store panicked"))?
+        .map_err(|error| store_error(&config.store, &error.into()))?;
+    Ok(Arc::new(engine))
+}
+
+/// Queries the `--join` addresses and returns the nodes that respond. Fails if one of them belongs
+/// to a different cluster. Returns nothing if this node has no identity yet.
+async fn probe_join_addresses(
+    config: &NodeConfig,
+    links: &NodeConnector,
+    node_identity: Option<NodeIdentity>,
+) -> Result<Vec<Peer>> {
+    let Some(node_identity) = node_identity else { return Ok(Vec::new()) };
+    let probe = async |address: &String| match timeout(JOIN_PROBE_TIMEOUT, admin::node_status(links, address))
+        .await
+    {
+        Ok(Ok(node)) => Some((address.clone(), node)),
+        _ => None,
+    };
+    let mut peers = Vec::new();
+    for (address, node) in join_all(config.join.iter().map(probe)).await.into_iter().flatten() {
+        let Ok(cluster) = node.cluster[..].try_into() else { continue };
+        if cluster != node_identity.cluster {
+            return Err(Error::new(format!(
+                "the store in {} belongs to cluster {}, and {address}, which --join names, to cluster {}: to \
+                     join that one, start on an empty directory",
+                config.store.display(),
+                format_cluster_id(node_identity.cluster),
+                format_cluster_id(cluster)
+            )));
+        }
+        peers.push(node.peer);
+    }
+    Ok(peers)
+}
+
+/// Returns the bootstrap parameters of a node's store. The first node creates the first replica;
+/// other nodes start empty and receive theirs later.
+fn bootstrap_params(node_identity: NodeIdentity) -> BootstrapConfig {
+    let voters = if node_identity.node == FIRST_NODE { vec![FIRST_NODE] } else { Vec::new() };
+    BootstrapConfig { cluster: Some(node_identity.cluster), store: node_identity.node, voters }
+}
+
+/// Applies a test hook, if there is one, to a component of the environment.
+fn apply_hook<T: ?Sized>(wrap: Option<crate::node::Wrapper<T>>, component: Arc<T>) -> Arc<T> {
+    match wrap {
+        Some(wrap) => wrap(component),
+        None => component,
+    }
+}

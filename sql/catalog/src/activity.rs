@@ -1,0 +1,190 @@
+//! Per-table counters of changed rows and maintenance runs.
+
+use std::collections::BTreeMap;
+
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
+use cairn_sql_types::{Datum, Oid};
+use cairn_txn::Txn;
+
+use crate::TableDesc;
+
+/// A table and its current storage. TRUNCATE and table rewrites replace the storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TableKey {
+    /// OID of the table.
+    pub table: Oid,
+    /// OID of its primary index.
+    pub storage: Oid,
+}
+
+impl TableKey {
+    /// Returns the key of this version of a table.
+    pub fn of(table: &TableDesc) -> TableKey {
+        TableKey { table: table.id, storage: table.indexes.first().map_or(0, |primary| primary.id) }
+    }
+}
+
+/// A kind of change to a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs)]
+pub enum RowChange {
+    Insert,
+    Update,
+    Delete,
+}
+
+impl RowChange {
+    /// Counts `rows` changes of this kind in `txn`.
+    pub fn count(self, txn: &mut Txn, key: TableKey, rows: u64) {
+        txn.increment((self as u128) << 64 | u128::from(key.table) << 32 | u128::from(key.storage), rows);
+    }
+}
+
+/// The counters of one table, or an addition to them. Times are microseconds since the Unix epoch;
+/// zero means never.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Activity {
+    /// The primary index whose rows `live` counts.
+    #[prost(uint32, tag = "1")]
+    pub storage: u32,
+    /// Rows inserted by committed transactions.
+    #[prost(int64, tag = "2")]
+    pub inserted: i64,
+    /// Rows updated by committed transactions.
+    #[prost(int64, tag = "3")]
+    pub updated: i64,
+    /// Rows deleted by committed transactions.
+    #[prost(int64, tag = "4")]
+    pub deleted: i64,
+    /// Rows at `counted_at`, plus insertions and minus deletions since. May be negative.
+    #[prost(sint64, tag = "5")]
+    pub live: i64,
+    /// Rows changed since the last ANALYZE.
+    #[prost(int64, tag = "6")]
+    pub modified: i64,
+    /// When a scan last counted the rows.
+    #[prost(uint64, tag = "7")]
+    pub counted_at: u64,
+    /// When the last change committed.
+    #[prost(uint64, tag = "8")]
+    pub changed_at: u64,
+    /// Number of manual ANALYZE runs.
+    #[prost(int64, tag = "9")]
+    pub analyze_count: i64,
+    /// Time of the last manual ANALYZE.
+    #[prost(uint64, tag = "10")]
+    pub last_analyze: u64,
+    /// Number of automatic ANALYZE runs.
+    #[prost(int64, tag = "11")]
+    pub autoanalyze_count: i64,
+    /// Time of the last automatic ANALYZE.
+    #[prost(uint64, tag = "12")]
+    pub last_autoanalyze: u64,
+    /// Number of VACUUM runs.
+    #[prost(int64, tag = "13")]
+    pub vacuum_count: i64,
+    /// Time of the last VACUUM.
+    #[prost(uint64, tag = "14")]
+    pub last_vacuum: u64,
+}
+
+impl Activity {
+    /// Returns what `txn` has changed, as if it committed at `now`. A table may appear repeatedly.
+    pub fn of_transaction(txn: &Txn, now: u64) -> impl Iterator<Item = (TableKey, Activity)> {
+        txn.increments().map(move |(counter, rows)| {
+            let key = TableKey { table: (counter >> 32) as Oid, storage: counter as Oid };
+            let rows = rows as i64;
+            let base = Activity { modified: rows, changed_at: now, ..Activity::default() };
+            let delta =
+                match [RowChange::Insert, RowChange::Update, RowChange::Delete][(counter >> 64) as usize] {
+                    RowChange::Insert => Activity { inserted: rows, live: rows, ..base },
+                    RowChange::Update => Activity { updated: rows, ..base },
+                    RowChange::Delete => Activity { deleted: rows, live: -rows, ..base },
+                };
+            (key, delta)
+        })
+    }
+
+    /// Returns the value of a column of `pg_stat_all_tables`, or NULL if it is not tracked.
+    pub fn column(&self, name: &str) -> Datum {
+        let time = |micros: u64| match micros {
+            0 => Datum::Null,
+            _ => Datum::Timestamp(micros as i64 - EPOCH_UNIX_MICROS),
+        };
+        match name {
+            "n_tup_ins" => Datum::Int8(self.inserted),
+            "n_tup_upd" => Datum::Int8(self.updated),
+            "n_tup_del" => Datum::Int8(self.deleted),
+            "n_live_tup" => Datum::Int8(self.live.max(0)),
+            "n_mod_since_analyze" => Datum::Int8(self.modified),
+            "analyze_count" => Datum::Int8(self.analyze_count),
+            "autoanalyze_count" => Datum::Int8(self.autoanalyze_count),
+            "vacuum_count" => Datum::Int8(self.vacuum_count),
+            "last_analyze" => time(self.last_analyze),
+            "last_autoanalyze" => time(self.last_autoanalyze),
+            "last_vacuum" => time(self.last_vacuum),
+            // There is no heap: compaction removes old versions, and no row waits for a vacuum.
+            "n_tup_hot_upd" | "n_dead_tup" | "autovacuum_count" => Datum::Int8(0),
+            _ => Datum::Null,
+        }
+    }
+
+    /// Resets the row count if it belongs to other storage.
+    pub fn for_storage(self, storage: Oid) -> Activity {
+        if self.storage == storage { self } else { Activity { storage, live: 0, counted_at: 0, ..self } }
+    }
+
+    fn add(&mut self, delta: &Activity) {
+        if delta.counted_at > 0 {
+            if delta.counted_at >= self.counted_at {
+                (self.live, self.modified, self.counted_at) = (delta.live, delta.modified, delta.counted_at);
+            }
+        } else if delta.changed_at >= self.counted_at {
+            // Otherwise the delta arrived late, and the scan has already seen these rows.
+            self.live += delta.live;
+            self.modified += delta.modified;
+        }
+        self.inserted += delta.inserted;
+        self.updated += delta.updated;
+        self.deleted += delta.deleted;
+        self.analyze_count += delta.analyze_count;
+        self.vacuum_count += delta.vacuum_count;
+        self.changed_at = self.changed_at.max(delta.changed_at);
+        self.last_analyze = self.last_analyze.max(delta.last_analyze);
+        self.last_vacuum = self.last_vacuum.max(delta.last_vacuum);
+    }
+}
+
+/// Additions to the counters of several tables.
+#[derive(Debug, Default)]
+pub struct ActivityDeltas(BTreeMap<TableKey, Activity>);
+
+impl ActivityDeltas {
+    /// Records `delta`. A delta whose `counted_at` is set replaces the row count.
+    pub fn add(&mut self, key: TableKey, delta: &Activity) {
+        self.0.entry(key).or_insert_with(|| Activity::default().for_storage(key.storage)).add(delta);
+    }
+
+    /// Returns `base` plus the deltas of `table`.
+    pub fn added_to(&self, base: Activity, table: &TableDesc) -> Activity {
+        let key = TableKey::of(table);
+        let mut sum = base.for_storage(key.storage);
+        for (_, delta) in self.0.range(TableKey { storage: 0, ..key }..=TableKey { storage: Oid::MAX, ..key })
+        {
+            sum.add(&delta.for_storage(key.storage));
+        }
+        sum
+    }
+
+    /// Keeps only the deltas that `keep` accepts.
+    pub fn retain(&mut self, keep: impl Fn(TableKey) -> bool) {
+        self.0.retain(|key, _| keep(*key));
+    }
+
+    /// Returns the OIDs of the tables that have deltas, in ascending order.
+    pub fn tables(&self) -> Vec<Oid> {
+        let mut tables: Vec<Oid> = self.0.keys().map(|key| key.table).collect();
+        tables.dedup();
+        tables
+    }
+}

@@ -1,0 +1,110 @@
+//! Name bindings of stored statements: SQL-standard routine bodies and rules.
+//!
+//! These statements are stored like the query of a view ([`crate::descriptor::view`]): as text that refers to
+//! relations, routines, operators and types by OID. [`Bindings`] holds the rest of what the binder
+//! needs to give the text the same meaning in every session.
+
+use std::sync::Arc;
+
+use cairn_sql_types::Oid;
+
+use crate::dependency::Part;
+use crate::privilege::Privileges;
+use crate::settings::Settings;
+use crate::{Catalog, TableDesc, ViewRelation, oids};
+
+/// The objects to which the column, field and constraint names in stored statements are bound.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bindings {
+    /// The relations in the statements, with the column names they had at creation.
+    pub relations: Vec<ViewRelation>,
+    /// Fields and constraints that the text refers to by name. They cannot be renamed.
+    pub members: Vec<NamedMember>,
+}
+
+/// A field of a row type, or the constraint of an `ON CONFLICT ON CONSTRAINT` clause.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NamedMember {
+    /// OID of the table, view or composite type.
+    pub object: Oid,
+    /// Name of the field or constraint.
+    pub name: String,
+    /// True for a constraint, false for a field.
+    pub is_constraint: bool,
+}
+
+impl NamedMember {
+    /// Finds the member in a version of its object.
+    pub fn find(&self, object: &TableDesc) -> Option<Part> {
+        if self.is_constraint {
+            let index = object.indexes.iter().find(|index| index.name == self.name)?;
+            return Some(Part::Constraint(index.id));
+        }
+        let number = match object.fields() {
+            Some(fields) => (1i16..).zip(fields).find(|(_, field)| field.name == self.name)?.0,
+            None => object.columns.iter().find(|column| column.name == self.name)?.attnum,
+        };
+        Some(Part::Column(number))
+    }
+}
+
+impl TableDesc {
+    /// Returns the bindings of this object's routine body and rules, each with its owning part.
+    pub fn bindings(&self) -> impl Iterator<Item = (Part, &Bindings)> {
+        let body = self.routine.iter().map(|routine| (Part::Whole, &routine.bindings));
+        let rules = self.rules.iter().map(|rule| (Part::Rule(rule.id), &rule.bindings));
+        body.chain(rules).filter_map(|(part, bindings)| Some((part, bindings.as_deref()?)))
+    }
+
+    /// Returns the texts to which [`TableDesc::bindings`] apply, each with its owning part.
+    pub fn bound_texts(&self) -> impl Iterator<Item = (Part, &String)> {
+        let routine = self.routine.iter().filter(|routine| routine.bindings.is_some());
+        let body = routine.flat_map(|routine| &routine.sql_body).map(|text| (Part::Whole, text));
+        let rules = self.rules.iter().filter(|rule| rule.bindings.is_some());
+        body.chain(rules.flat_map(|rule| rule.texts().map(move |text| (Part::Rule(rule.id), text))))
+    }
+}
+
+impl Catalog {
+    /// Returns the search path for a body or rule of `object` that was stored without bindings.
+    ///
+    /// This is the routine's `SET search_path`, or else the owner's default in this database,
+    /// followed by the object's own schema. It excludes `pg_temp` and schemas on which the owner
+    /// lacks USAGE.
+    pub fn owner_search_path(&self, object: &TableDesc) -> Arc<[String]> {
+        let owner = self.roles.get(object.owner);
+        let database = self.get(self.database).and_then(|database| database.database.as_ref());
+        let in_database = |role: Oid| {
+            database
+                .into_iter()
+                .flat_map(|database| &database.settings)
+                .filter(move |setting| setting.0 == role)
+        };
+        let role_settings = owner.into_iter().flat_map(|owner| &owner.settings);
+        let defaults = in_database(0).chain(role_settings).chain(in_database(object.owner));
+        let defaults = defaults.map(|setting| (&setting.1, &setting.2));
+        let routine_settings = object
+            .routine
+            .iter()
+            .flat_map(|routine| &routine.settings)
+            .map(|setting| (&setting.0, &setting.1));
+        let user = owner.map_or("", |owner| owner.name.as_str());
+        let mut settings = Settings::new(user);
+        for (name, value) in
+            defaults.chain(routine_settings).filter(|(name, _)| name.eq_ignore_ascii_case("search_path"))
+        {
+            // As at login, an invalid default is ignored.
+            let _ = settings.set(name, Some(value.as_str()), false);
+        }
+        let mut path = settings.search_path(user);
+        path.push(self.schema_name(object.schema).to_owned());
+        let may_use = |schema: &Arc<TableDesc>| {
+            !self.privileges(object.owner, schema, Part::Whole).intersection(Privileges::USAGE).is_empty()
+        };
+        path.retain(|name| {
+            self.schema_named(name)
+                .is_some_and(|id| id != oids::TEMPORARY && self.get(id).is_none_or(may_use))
+        });
+        path.into()
+    }
+}

@@ -1,0 +1,610 @@
+//! The in-memory catalog.
+//!
+//! A `Catalog` is an immutable version of all descriptors, with indexes for lookup by OID and by
+//! name. Sessions share it through an `Arc`. Its maps are persistent (`SharedMap`), so DDL can
+//! clone it cheaply, change the clone and publish that as the next version.
+//!
+//! A `CatalogView` adds a session's search path and resolves names for the binder.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use cairn_kv::Timestamp;
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Oid, TypeKind};
+use parking_lot::Mutex;
+
+use crate::descriptor::namespace;
+use crate::descriptor::operator::find_by_operands;
+use crate::descriptor::routine::find_by_signature;
+use crate::inheritance_tree::InheritanceTree;
+use crate::role::Roles;
+use crate::shared_map::SharedMap;
+use crate::system::{self, SystemView, SystemViewCache};
+use crate::{CatalogReader, OperatorDesc, RelationKind, RoutineDesc, TableDesc, oids};
+
+/// A schema OID and an object name.
+type QualifiedName = (Oid, Arc<str>);
+
+/// Returns a comparator for looking up `(schema, name)` without allocating a key.
+fn compare_name(schema: Oid, name: &str) -> impl Fn(&QualifiedName) -> Ordering {
+    move |(other, existing)| (*other, &**existing).cmp(&(schema, name))
+}
+
+/// All descriptors at one version. To change it, clone it (which is cheap), modify the clone and
+/// publish the clone atomically.
+#[derive(Clone, Debug)]
+pub struct Catalog {
+    /// Incremented by every change that this node sees. Not stored.
+    pub version: u64,
+    pub roles: Roles,
+    /// The current database, in which schema names are resolved.
+    pub database: Oid,
+    tables: SharedMap<Oid, Arc<TableDesc>>,
+    names: SharedMap<QualifiedName, Oid>,
+    /// Maps an index name to the OID of its table.
+    index_names: SharedMap<QualifiedName, Oid>,
+    type_names: SharedMap<QualifiedName, Oid>,
+    /// Routines can be overloaded, so a name maps to several OIDs.
+    routine_names: SharedMap<QualifiedName, Vec<Oid>>,
+    /// Operators can be overloaded too.
+    operator_names: SharedMap<QualifiedName, Vec<Oid>>,
+    /// User-defined casts, keyed by source and target type.
+    casts: SharedMap<(Oid, Oid), Oid>,
+    /// User-defined types, keyed by both their own OID and their array type's OID. This map is
+    /// small, which speeds up callers that look up a type for every value.
+    types: SharedMap<Oid, Arc<TableDesc>>,
+    /// Maps a table to its direct children or partitions.
+    children: SharedMap<Oid, Vec<Oid>>,
+    /// See [`Catalog::detach_pending`].
+    detach_pending: Vec<Oid>,
+    /// Reverse dependency index: maps an object to the objects that depend on it
+    /// ([`TableDesc::referenced_objects`]). Built on first use and maintained from then on.
+    dependents: OnceLock<SharedMap<Oid, Vec<Oid>>>,
+    inheritance_cache: InheritanceCache,
+    /// Cached rows of system views for this version.
+    pub views: SystemViewCache,
+}
+
+/// Cache of inheritance trees by root table, filled on demand. A clone starts empty, because the
+/// catalog is cloned only in order to change it.
+#[derive(Debug, Default)]
+pub struct InheritanceCache(Mutex<BTreeMap<Oid, Arc<InheritanceTree>>>);
+
+impl Clone for InheritanceCache {
+    fn clone(&self) -> InheritanceCache {
+        InheritanceCache::default()
+    }
+}
+
+impl InheritanceCache {
+    pub fn get(&self, table: Oid) -> Option<Arc<InheritanceTree>> {
+        self.0.lock().get(&table).cloned()
+    }
+
+    pub fn put(&self, family: Arc<InheritanceTree>) {
+        self.0.lock().insert(family.table.id, family);
+    }
+}
+
+/// The catalog of a newly bootstrapped cluster.
+impl Default for Catalog {
+    fn default() -> Catalog {
+        let mut catalog = Catalog::empty();
+        namespace::initial().for_each(|object| catalog.put(Arc::new(object)));
+        catalog
+    }
+}
+
+impl Catalog {
+    /// Returns a catalog without even the initial databases and schemas.
+    pub(crate) fn empty() -> Catalog {
+        Catalog {
+            version: 0,
+            roles: Roles::default(),
+            database: oids::POSTGRES_DATABASE,
+            tables: SharedMap::default(),
+            names: SharedMap::default(),
+            index_names: SharedMap::default(),
+            type_names: SharedMap::default(),
+            routine_names: SharedMap::default(),
+            operator_names: SharedMap::default(),
+            casts: SharedMap::default(),
+            types: SharedMap::default(),
+            children: SharedMap::default(),
+            detach_pending: Vec::new(),
+            dependents: OnceLock::new(),
+            inheritance_cache: InheritanceCache::default(),
+            views: SystemViewCache::default(),
+        }
+    }
+
+    /// Finds an object of any kind by OID.
+    pub fn get(&self, id: Oid) -> Option<&Arc<TableDesc>> {
+        self.tables.get(&id)
+    }
+
+    /// Finds a relation by schema and name.
+    pub fn find(&self, schema: Oid, name: &str) -> Option<&Arc<TableDesc>> {
+        self.tables.get(self.names.find(compare_name(schema, name))?)
+    }
+
+    /// Finds a user-defined type by schema and name.
+    pub fn find_type(&self, schema: Oid, name: &str) -> Option<&Arc<TableDesc>> {
+        self.types.get(self.type_names.find(compare_name(schema, name))?)
+    }
+
+    /// Returns all relations in OID order.
+    pub fn tables(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+        self.all().filter(|table| table.kind.is_relation())
+    }
+
+    /// Returns all user-defined routines in OID order.
+    pub fn routines(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+        let mut ids: Vec<Oid> = self.routine_names.values().flatten().copied().collect();
+        ids.sort_unstable();
+        ids.into_iter().filter_map(|id| self.tables.get(&id))
+    }
+
+    /// Returns the routines with this name in a schema.
+    pub fn find_routines(&self, schema: Oid, name: &str) -> impl Iterator<Item = &Arc<TableDesc>> {
+        let ids = self.routine_names.find(compare_name(schema, name));
+        ids.into_iter().flatten().filter_map(|id| self.tables.get(id))
+    }
+
+    /// Returns all user-defined operators in OID order.
+    pub fn operators(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+        let mut ids: Vec<Oid> = self.operator_names.values().flatten().copied().collect();
+        ids.sort_unstable();
+        ids.into_iter().filter_map(|id| self.tables.get(&id))
+    }
+
+    /// Returns the user-defined operators with this symbol in a schema.
+    pub fn find_operators(&self, schema: Oid, symbol: &str) -> impl Iterator<Item = &Arc<TableDesc>> {
+        let ids = self.operator_names.find(compare_name(schema, symbol));
+        ids.into_iter().flatten().filter_map(|id| self.tables.get(id))
+    }
+
+    /// Returns whether any user-defined operator exists. This is a fast check, made for every
+    /// operator in a statement.
+    pub fn has_operators(&self) -> bool {
+        !self.operator_names.is_empty()
+    }
+
+    /// Returns all user-defined casts, ordered by source and target type.
+    pub fn casts(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+        self.casts.values().filter_map(|id| self.tables.get(id))
+    }
+
+    /// Finds the user-defined cast between two types.
+    pub fn cast(&self, from: TypeKind, to: TypeKind) -> Option<&Arc<TableDesc>> {
+        self.tables.get(self.casts.get(&(from.oid(), to.oid()))?)
+    }
+
+    /// Returns all user-defined types in OID order.
+    pub fn types(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+        self.types.iter().filter(|(oid, ty)| ty.id == **oid).map(|(_, ty)| ty)
+    }
+
+    /// Returns the objects of all kinds in OID order.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+        self.tables.values()
+    }
+
+    /// Finds a user-defined type by its own OID or by the OID of its array type.
+    pub fn user_type(&self, oid: Oid) -> Option<&TableDesc> {
+        self.types.get(&oid).map(|ty| &**ty)
+    }
+
+    /// Resolves the OID of a user-defined type or of its array type. For a domain, returns the base
+    /// type.
+    pub fn type_of(&self, oid: Oid) -> Option<TypeKind> {
+        let ty = self.user_type(oid)?;
+        if ty.id == oid { ty.type_kind() } else { ty.type_kind()?.array() }
+    }
+
+    /// Returns the direct children or partitions of a table, in OID order.
+    pub fn children(&self, id: Oid) -> impl Iterator<Item = &Arc<TableDesc>> {
+        self.children.get(&id).into_iter().flatten().filter_map(|child| self.tables.get(child))
+    }
+
+    /// Returns the sorted OIDs of the partitions whose DETACH CONCURRENTLY has started but not
+    /// finished.
+    pub fn detach_pending(&self) -> &[Oid] {
+        &self.detach_pending
+    }
+
+    /// Returns all direct and indirect parents of a table. Each one comes before its children.
+    pub fn ancestors(&self, table: &TableDesc) -> Vec<Oid> {
+        let mut found = Vec::new();
+        self.collect_ancestors(table, &mut found);
+        found
+    }
+
+    fn collect_ancestors(&self, table: &TableDesc, found: &mut Vec<Oid>) {
+        for parent in table.parents.iter().filter_map(|parent| self.get(*parent)) {
+            // With multiple inheritance, several paths can lead to the same ancestor.
+            if !found.contains(&parent.id) {
+                self.collect_ancestors(parent, found);
+                found.push(parent.id);
+            }
+        }
+    }
+
+    /// Returns all direct and indirect children of a table. Each one comes after its parents.
+    pub fn descendants(&self, id: Oid) -> Vec<Oid> {
+        let (mut found, mut index) = (vec![id], 0);
+        while let Some(next) = found.get(index).copied() {
+            for child in self.children(next) {
+                // Move a child with several parents after the last of them.
+                found.retain(|other| *other != child.id);
+                found.push(child.id);
+            }
+            index = found.iter().position(|other| *other == next).map_or(0, |position| position + 1);
+        }
+        found.remove(0);
+        found
+    }
+
+    /// Finds an index by schema and name. Returns its table and its position in that table.
+    pub fn find_index(&self, schema: Oid, name: &str) -> Option<(&Arc<TableDesc>, usize)> {
+        let table = self.tables.get(self.index_names.find(compare_name(schema, name))?)?;
+        Some((table, table.indexes.iter().position(|index| index.name == name)?))
+    }
+
+    /// Returns whether a relation or an index with this name exists in the schema.
+    pub fn name_taken(&self, schema: Oid, name: &str) -> bool {
+        self.find(schema, name).is_some() || self.find_index(schema, name).is_some()
+    }
+
+    /// Returns, in OID order, the objects that may depend on `object` or on one of its parts.
+    /// Containment in a schema or database does not count.
+    pub fn possible_dependents(&self, object: Oid) -> &[Oid] {
+        let dependents = self.dependents.get_or_init(|| {
+            let mut dependents = SharedMap::default();
+            self.all().for_each(|dependent| add_dependent(&mut dependents, dependent));
+            dependents
+        });
+        dependents.get(&object).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Returns the OIDs of the objects that may differ from those in the earlier version `before`.
+    pub fn changed_since(&self, before: &Catalog) -> Vec<Oid> {
+        self.tables.changed_since(&before.tables)
+    }
+
+    /// Sets the descriptor of `id`, or removes it if given `None`. Does nothing if that descriptor
+    /// is already present.
+    pub fn update(&mut self, id: Oid, descriptor: Option<&Arc<TableDesc>>) {
+        let exists = descriptor
+            .zip(self.get(id))
+            .is_some_and(|(descriptor, existing)| Arc::ptr_eq(descriptor, existing));
+        match descriptor {
+            Some(_) if exists => {}
+            Some(descriptor) => self.put(descriptor.clone()),
+            None => self.remove(id),
+        }
+    }
+
+    /// Adds or replaces a descriptor.
+    pub fn put(&mut self, table: Arc<TableDesc>) {
+        self.remove(table.id);
+        let name: QualifiedName = (table.schema, table.name.as_str().into());
+        match (&table.definition, table.kind) {
+            // Extensions need no name index: there are few, and their names may equal those of
+            // relations.
+            (None, RelationKind::Extension) => {}
+            (None, RelationKind::Cast) => {
+                if let Some(types) = cast_key(&table) {
+                    self.casts.insert(types, table.id);
+                }
+            }
+            (None, kind) => match self.overloaded_names(kind) {
+                Some(names) => names.update(name, |ids| {
+                    ids.push(table.id);
+                    true
+                }),
+                None => {
+                    self.names.insert(name, table.id);
+                }
+            },
+            (Some(definition), _) => {
+                self.types.insert(definition.array, table.clone());
+                self.types.insert(table.id, table.clone());
+                self.type_names.insert(name, table.id);
+            }
+        }
+        for index in table.indexes.iter().filter(|index| !index.name.is_empty()) {
+            self.index_names.insert((table.schema, index.name.as_str().into()), table.id);
+        }
+        table
+            .parents
+            .iter()
+            .for_each(|parent| self.children.update(*parent, |children| insert_sorted(children, table.id)));
+        if table.detach_pending {
+            insert_sorted(&mut self.detach_pending, table.id);
+        }
+        if let Some(dependents) = self.dependents.get_mut() {
+            add_dependent(dependents, &table);
+        }
+        self.tables.insert(table.id, table);
+    }
+
+    pub fn remove(&mut self, id: Oid) {
+        let Some(old) = self.tables.remove(&id) else { return };
+        let remove_id = |ids: &mut Vec<Oid>| {
+            ids.retain(|other| *other != id);
+            !ids.is_empty()
+        };
+        old.parents.iter().for_each(|parent| self.children.update(*parent, remove_id));
+        self.detach_pending.retain(|other| *other != id);
+        if let Some(dependents) = self.dependents.get_mut() {
+            old.referenced_objects().into_iter().for_each(|needed| dependents.update(needed, remove_id));
+        }
+        // If a transaction renamed several objects, another object may already have taken this
+        // name.
+        let remove_name = |names: &mut SharedMap<QualifiedName, Oid>, name: QualifiedName| {
+            if names.get(&name) == Some(&id) {
+                names.remove(&name);
+            }
+        };
+        for index in old.indexes.iter().filter(|index| !index.name.is_empty()) {
+            remove_name(&mut self.index_names, (old.schema, index.name.as_str().into()));
+        }
+        let name: QualifiedName = (old.schema, old.name.as_str().into());
+        if let Some(names) = self.overloaded_names(old.kind) {
+            return names.update(name, remove_id);
+        }
+        if old.kind == RelationKind::Cast
+            && let Some(types) = cast_key(&old)
+            && self.casts.get(&types) == Some(&id)
+        {
+            self.casts.remove(&types);
+        }
+        if matches!(old.kind, RelationKind::Extension | RelationKind::Cast) {
+            return;
+        }
+        match &old.definition {
+            None => remove_name(&mut self.names, name),
+            Some(definition) => {
+                self.types.remove(&definition.array);
+                self.types.remove(&id);
+                remove_name(&mut self.type_names, name);
+            }
+        }
+    }
+
+    /// Returns the name index for `kind` if objects of that kind can be overloaded.
+    fn overloaded_names(&mut self, kind: RelationKind) -> Option<&mut SharedMap<QualifiedName, Vec<Oid>>> {
+        match kind {
+            RelationKind::Routine => Some(&mut self.routine_names),
+            RelationKind::Operator => Some(&mut self.operator_names),
+            _ => None,
+        }
+    }
+}
+
+/// Inserts an OID into a sorted list unless it is present. Always returns true, which tells
+/// `SharedMap::update` to keep the entry.
+fn insert_sorted(ids: &mut Vec<Oid>, id: Oid) -> bool {
+    let position = ids.partition_point(|other| *other < id);
+    if ids.get(position) != Some(&id) {
+        ids.insert(position, id);
+    }
+    true
+}
+
+fn add_dependent(dependents: &mut SharedMap<Oid, Vec<Oid>>, dependent: &TableDesc) {
+    dependent
+        .referenced_objects()
+        .into_iter()
+        .for_each(|needed| dependents.update(needed, |dependents| insert_sorted(dependents, dependent.id)));
+}
+
+fn cast_key(object: &TableDesc) -> Option<(Oid, Oid)> {
+    object.cast.as_ref().map(|cast| (cast.from.oid(), cast.to.oid()))
+}
+
+/// A pseudo-schema by which stored SQL text refers to a relation by OID: the relation's name is the
+/// OID in decimal.
+pub const RELATIONS_BY_OID: &str = "pg_class";
+
+/// A catalog version combined with a session's search path.
+#[derive(Clone, Debug)]
+pub struct CatalogView {
+    pub catalog: Arc<Catalog>,
+    /// The schemas to search, in order. `pg_catalog` is searched first unless it is listed.
+    pub search_path: Arc<[String]>,
+}
+
+impl CatalogView {
+    /// Returns the OIDs of the existing schemas in the search path.
+    pub fn path(&self) -> impl Iterator<Item = Oid> {
+        self.search_path.iter().filter_map(|schema| self.catalog.schema_named(schema))
+    }
+
+    /// Calls `find` for `schema`, or for each schema of the search path if it is `None`, and
+    /// returns the first match.
+    pub fn search<T>(&self, schema: Option<&str>, mut find: impl FnMut(Oid) -> Option<T>) -> Option<T> {
+        match schema {
+            Some(schema) => find(self.catalog.schema_named(schema)?),
+            None => self.path().find_map(find),
+        }
+    }
+
+    /// Returns whether a routine or operator is visible in the search path, that is, not hidden by
+    /// another one with the same name and argument types.
+    pub fn is_overload_visible(&self, object: &TableDesc) -> bool {
+        let (schema, name) = (None, object.name.as_str());
+        let same = |found: &Arc<TableDesc>| found.id == object.id;
+        match object.kind {
+            RelationKind::Operator => self.operators(schema, name).iter().any(same),
+            _ => self.routines(schema, name).iter().any(same),
+        }
+    }
+
+    /// Returns whether the object's schema is the first in the search path that has an object of
+    /// this kind and name.
+    pub fn is_visible(&self, object: &TableDesc) -> bool {
+        let exists = |schema: &Oid| match object.kind {
+            RelationKind::Type => self.catalog.find_type(*schema, &object.name).is_some(),
+            RelationKind::Routine => {
+                *schema != oids::TEMPORARY
+                    && self.catalog.find_routines(*schema, &object.name).next().is_some()
+            }
+            RelationKind::Operator => {
+                *schema != oids::TEMPORARY
+                    && self.catalog.find_operators(*schema, &object.name).next().is_some()
+            }
+            _ => self.catalog.find(*schema, &object.name).is_some(),
+        };
+        self.path().find(exists) == Some(object.schema)
+    }
+
+    /// Returns the object's name for display, schema-qualified unless it is visible in the search
+    /// path.
+    pub fn display_name(&self, object: &TableDesc) -> String {
+        if matches!(object.kind, RelationKind::Extension | RelationKind::Cast) {
+            return object.name.clone();
+        }
+        if object.kind == RelationKind::Operator {
+            let schema = quote_identifier(self.catalog.schema_name(object.schema));
+            return if self.is_visible(object) {
+                object.name.clone()
+            } else {
+                format!("{schema}.{}", object.name)
+            };
+        }
+        if matches!(object.kind, RelationKind::Schema | RelationKind::Database) {
+            return quote_identifier(&object.name);
+        }
+        match self.is_visible(object) {
+            true => quote_identifier(&object.name),
+            false => self.qualified(object.schema, &object.name),
+        }
+    }
+
+    /// Returns the display name of the type that has the same name as its extension. The type is in
+    /// the extension's schema. Returns `None` if the extension is not installed.
+    pub fn display_extension_type(&self, name: &str) -> Option<String> {
+        let schema = self.catalog.extensions().find(|extension| extension.name == name)?.schema;
+        Some(match self.path().any(|own| own == schema) {
+            true => quote_identifier(name),
+            false => self.qualified(schema, name),
+        })
+    }
+
+    /// Returns an index's name for display, schema-qualified unless it is visible in the search
+    /// path.
+    pub fn display_index_name(&self, schema: Oid, name: &str) -> String {
+        match self.path().find(|schema| self.catalog.name_taken(*schema, name)) == Some(schema) {
+            true => quote_identifier(name),
+            false => self.qualified(schema, name),
+        }
+    }
+
+    fn qualified(&self, schema: Oid, name: &str) -> String {
+        format!("{}.{}", quote_identifier(self.catalog.schema_name(schema)), quote_identifier(name))
+    }
+}
+
+impl CatalogReader for CatalogView {
+    fn full_catalog(&self) -> Option<&Catalog> {
+        Some(&self.catalog)
+    }
+
+    fn table(&self, schema: Option<&str>, name: &str) -> Option<Arc<TableDesc>> {
+        if schema == Some(RELATIONS_BY_OID) {
+            return self.relation(name.parse().ok()?);
+        }
+        self.search(schema, |schema| self.catalog.find(schema, name).cloned())
+    }
+
+    fn relation(&self, id: Oid) -> Option<Arc<TableDesc>> {
+        self.catalog.get(id).cloned()
+    }
+
+    fn children(&self, id: Oid) -> Vec<Arc<TableDesc>> {
+        self.catalog.children(id).cloned().collect()
+    }
+
+    fn inheritance_cache(&self) -> Option<&InheritanceCache> {
+        Some(&self.catalog.inheritance_cache)
+    }
+
+    fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<TableDesc>> {
+        if let Some(schema) = schema {
+            let schema = self.catalog.schema_named(schema);
+            return schema.into_iter().flat_map(|id| self.catalog.find_routines(id, name)).cloned().collect();
+        }
+        let mut found: Vec<Arc<TableDesc>> = Vec::new();
+        // As in PostgreSQL, a temporary routine can be called only by its qualified name.
+        for schema in self.path().filter(|schema| *schema != oids::TEMPORARY) {
+            for routine in self.catalog.find_routines(schema, name) {
+                let signature = routine.routine.as_ref().map(RoutineDesc::signature).unwrap_or_default();
+                if find_by_signature(&found, &signature).is_none() {
+                    found.push(routine.clone());
+                }
+            }
+        }
+        found
+    }
+
+    fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<Arc<TableDesc>> {
+        if !self.catalog.has_operators() {
+            return Vec::new();
+        }
+        let schemas: Vec<Oid> = match schema {
+            Some(schema) => self.catalog.schema_named(schema).into_iter().collect(),
+            // Any role can create temporary objects, so they must not shadow operators.
+            None => self.path().filter(|schema| *schema != oids::TEMPORARY).collect(),
+        };
+        let mut found: Vec<Arc<TableDesc>> = Vec::new();
+        for operator in schemas.into_iter().flat_map(|schema| self.catalog.find_operators(schema, symbol)) {
+            let operands = operator.operator.as_ref().map(OperatorDesc::operands).unwrap_or_default();
+            if find_by_operands(&found, &operands).is_none() {
+                found.push(operator.clone());
+            }
+        }
+        found
+    }
+
+    fn system_view(&self, schema: Option<&str>, name: &str) -> Option<&'static SystemView> {
+        if let Some(schema) = schema {
+            let own = system::lookup(Some(schema), name);
+            return own.or_else(|| {
+                let exists = self.catalog.has_extension_view(self.catalog.schema_named(schema)?, name);
+                if exists { system::lookup(None, name) } else { None }
+            });
+        }
+        let listed = self.search_path.iter().any(|s| s == "pg_catalog");
+        let first = (!listed).then(|| system::lookup(Some("pg_catalog"), name)).flatten();
+        first.or_else(|| self.search_path.iter().find_map(|schema| system::lookup(Some(schema), name)))
+    }
+
+    fn schema_oid(&self, schema: &str) -> Option<Oid> {
+        self.catalog.schema_named(schema)
+    }
+
+    fn schema_name(&self, schema: Oid) -> String {
+        self.catalog.schema_name(schema).to_owned()
+    }
+
+    fn version(&self) -> u64 {
+        self.catalog.version
+    }
+}
+
+/// Returns a version number for the catalog at `ts`. It differs from the versions of published
+/// catalogs and of catalogs with uncommitted changes.
+pub fn historical_version(ts: Timestamp) -> u64 {
+    3 << 62 | ts.0 >> 12
+}
+
+impl Catalog {
+    /// Returns whether this is the catalog of a historical read.
+    pub fn is_historical(&self) -> bool {
+        self.version >= historical_version(Timestamp::ZERO)
+    }
+}

@@ -1,0 +1,1437 @@
+//! The on-disk encoding of descriptors.
+//!
+//! Descriptors are stored as protocol buffers, so fields can be added. An older binary ignores
+//! unknown fields, which is unsafe for some features. Each descriptor therefore carries a format
+//! number, and a binary rejects formats newer than [`FORMAT`].
+//!
+//! A new field that holds an OID, or SQL text that contains one, must also be handled by
+//! [`Renumbering`].
+
+mod bindings;
+mod define;
+mod partition;
+mod policy;
+mod renumber;
+mod routine;
+mod rule;
+
+pub use renumber::Renumbering;
+
+use cairn_sql_parser::ast::{ExclusionOp, TriggerState};
+use cairn_sql_types::domain::{Domain, DomainCheck, split_oid};
+use cairn_sql_types::{Datum, EnumLabel, EnumLabels, Field, Result, SqlError, SqlState, Type, TypeKind};
+use prost::Message;
+
+use self::define::{StoredCast, StoredOperator};
+use self::partition::{StoredBound, StoredPartitionKey, decode_key, encode_bound, encode_key};
+use self::policy::StoredPolicy;
+use self::routine::{StoredEventTrigger, StoredRoutine, StoredTrigger};
+use self::rule::StoredRule;
+use crate::dependency::Part;
+use crate::privilege::{AclItem, DefaultPrivileges, Privileges};
+use crate::rowenc::value;
+use crate::{
+    CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DeferredKey, DroppedColumn,
+    ForeignKeyDesc, Identity, IndexColumn, IndexDesc, IndexKey, IndexMethod, Inherited, OnCommit,
+    PartitionBound, ReferentialAction, RelationKind, ReplicaIdentity, RowExpression, SequenceDesc, TableDesc,
+    TableStats, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
+};
+
+/// The newest descriptor format that this binary reads. Each descriptor is written in the oldest
+/// format that can represent it:
+///
+/// - 1: the initial format
+/// - 2: triggers, generated columns, and partial, expression and other non-plain indexes
+/// - 3: inheritance and partitioning
+/// - 4: row-level security and extensions
+/// - 5: rules
+/// - 6: aggregates, operators and casts
+/// - 7: event triggers
+/// - 8: exclusion operators other than `=` and `&&`, and arrays of domains
+pub const FORMAT: u32 = 8;
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredTable {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    #[prost(uint32, tag = "2")]
+    id: u32,
+    #[prost(uint32, tag = "3")]
+    schema: u32,
+    #[prost(string, tag = "4")]
+    name: String,
+    /// 0: table, 1: sequence, 2: type, 3: view, 4: materialized view, 5: routine, 6: schema, 7:
+    /// database, 8: extension, 9: operator, 10: cast.
+    #[prost(uint32, tag = "5")]
+    kind: u32,
+    #[prost(uint64, tag = "6")]
+    version: u64,
+    #[prost(message, repeated, tag = "7")]
+    columns: Vec<StoredColumn>,
+    #[prost(message, repeated, tag = "8")]
+    indexes: Vec<StoredIndex>,
+    #[prost(int32, tag = "9")]
+    next_attnum: i32,
+    #[prost(message, optional, tag = "10")]
+    stats: Option<StoredStats>,
+    #[prost(message, repeated, tag = "11")]
+    dropped: Vec<StoredColumn>,
+    #[prost(message, optional, tag = "12")]
+    sequence: Option<StoredSequence>,
+    #[prost(message, repeated, tag = "13")]
+    checks: Vec<StoredCheck>,
+    #[prost(message, repeated, tag = "14")]
+    foreign_keys: Vec<StoredForeignKey>,
+    #[prost(uint32, repeated, tag = "15")]
+    referenced_by: Vec<u32>,
+    #[prost(string, repeated, tag = "16")]
+    options: Vec<String>,
+    /// 0: default, 1: full, 2: nothing. Any other value is the OID of an index.
+    #[prost(uint32, tag = "17")]
+    replica_identity: u32,
+    #[prost(message, optional, tag = "20")]
+    definition: Option<StoredType>,
+    #[prost(message, optional, tag = "30")]
+    database: Option<StoredDatabase>,
+    /// OID of the owning role. 0 means `postgres`.
+    #[prost(uint32, tag = "31")]
+    owner: u32,
+    #[prost(message, repeated, tag = "32")]
+    comments: Vec<StoredComment>,
+    #[prost(message, repeated, tag = "33")]
+    grants: Vec<StoredAcl>,
+    #[prost(message, repeated, tag = "34")]
+    default_privileges: Vec<StoredDefaultPrivileges>,
+    #[prost(message, optional, tag = "40")]
+    view: Option<StoredView>,
+    /// OID of a composite type, or 0.
+    #[prost(uint32, tag = "41")]
+    of_type: u32,
+    #[prost(message, optional, tag = "50")]
+    routine: Option<StoredRoutine>,
+    /// Requires format 2: an older binary would not fire the triggers.
+    #[prost(message, repeated, tag = "51")]
+    triggers: Vec<StoredTrigger>,
+    /// This and the next two fields require format 3: an older binary would miss or lose rows.
+    #[prost(uint32, repeated, tag = "60")]
+    parents: Vec<u32>,
+    #[prost(message, optional, tag = "61")]
+    partition_key: Option<StoredPartitionKey>,
+    #[prost(message, optional, tag = "62")]
+    bound: Option<StoredBound>,
+    #[prost(message, repeated, tag = "63")]
+    partition_fk_names: Vec<StoredPartitionFkName>,
+    #[prost(bool, tag = "64")]
+    detach_pending: bool,
+    #[prost(bool, tag = "137")]
+    unlogged: bool,
+    /// This and the next two fields require format 4: an older binary would expose hidden rows.
+    #[prost(message, repeated, tag = "70")]
+    policies: Vec<StoredPolicy>,
+    #[prost(bool, tag = "71")]
+    row_security: bool,
+    #[prost(bool, tag = "72")]
+    forces_row_security: bool,
+    /// Requires format 5: an older binary would ignore the rules and modify the rows that they
+    /// protect.
+    #[prost(message, repeated, tag = "80")]
+    rules: Vec<StoredRule>,
+    #[prost(message, repeated, tag = "81")]
+    fk_trigger_states: Vec<StoredFkTriggerState>,
+    /// Operators, casts and aggregates require format 6: an older binary would misinterpret their
+    /// descriptors.
+    #[prost(message, optional, tag = "90")]
+    operator: Option<StoredOperator>,
+    #[prost(message, optional, tag = "91")]
+    cast: Option<StoredCast>,
+    /// Requires format 7: an older binary would not fire the event triggers.
+    #[prost(message, repeated, tag = "100")]
+    event_triggers: Vec<StoredEventTrigger>,
+}
+
+/// An encoded `Part`. See [`decode_part`] for the values of `kind`.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct StoredPart {
+    #[prost(uint32, tag = "1")]
+    kind: u32,
+    #[prost(uint32, tag = "2")]
+    number: u32,
+}
+
+/// The name of a foreign key's constraint for one referenced partition.
+#[derive(Clone, PartialEq, Message)]
+struct StoredPartitionFkName {
+    #[prost(uint32, tag = "1")]
+    key: u32,
+    #[prost(uint32, tag = "2")]
+    partition: u32,
+    #[prost(string, tag = "3")]
+    name: String,
+}
+
+/// The firing state of a foreign key, encoded like `pg_trigger.tgenabled`.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct StoredFkTriggerState {
+    #[prost(uint32, tag = "1")]
+    key: u32,
+    #[prost(uint32, tag = "2")]
+    state: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredComment {
+    #[prost(message, required, tag = "1")]
+    part: StoredPart,
+    #[prost(string, tag = "2")]
+    text: String,
+}
+
+/// The ACL of an object or of one of its parts. An empty list grants nothing, unlike a missing ACL.
+#[derive(Clone, PartialEq, Message)]
+struct StoredAcl {
+    #[prost(message, required, tag = "1")]
+    part: StoredPart,
+    #[prost(message, repeated, tag = "2")]
+    list: Vec<StoredAclItem>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredDefaultPrivileges {
+    #[prost(uint32, tag = "1")]
+    id: u32,
+    #[prost(uint32, tag = "2")]
+    role: u32,
+    /// A letter from [`DefaultPrivileges::KINDS`].
+    #[prost(uint32, tag = "3")]
+    kind: u32,
+    #[prost(message, repeated, tag = "4")]
+    list: Vec<StoredAclItem>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct StoredAclItem {
+    #[prost(uint32, tag = "1")]
+    grantee: u32,
+    #[prost(uint32, tag = "2")]
+    grantor: u32,
+    /// Bits of [`Privileges`].
+    #[prost(uint32, tag = "3")]
+    privileges: u32,
+    #[prost(uint32, tag = "4")]
+    grantable: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredDatabase {
+    #[prost(bool, tag = "1")]
+    is_template: bool,
+    #[prost(bool, tag = "2")]
+    refuses_connections: bool,
+    #[prost(int32, optional, tag = "3")]
+    connection_limit: Option<i32>,
+    #[prost(message, repeated, tag = "4")]
+    settings: Vec<StoredSetting>,
+    #[prost(string, optional, tag = "5")]
+    plpgsql_comment: Option<String>,
+}
+
+/// A session default, set by ALTER DATABASE … SET or ALTER ROLE … IN DATABASE … SET.
+#[derive(Clone, PartialEq, Message)]
+struct StoredSetting {
+    /// 0 means all roles.
+    #[prost(uint32, tag = "1")]
+    role: u32,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(string, tag = "3")]
+    value: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredColumn {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(uint32, tag = "2")]
+    type_oid: u32,
+    #[prost(int32, tag = "3")]
+    modifier: i32,
+    #[prost(bool, tag = "4")]
+    not_null: bool,
+    #[prost(string, optional, tag = "5")]
+    default_text: Option<String>,
+    #[prost(int32, tag = "6")]
+    attnum: i32,
+    #[prost(bool, tag = "7")]
+    hidden: bool,
+    /// Encoded like a value in a row. `storage::value::decode_datum` decodes it.
+    #[prost(bytes = "vec", optional, tag = "8")]
+    missing: Option<Vec<u8>>,
+    /// The storage representation of the type, so that rows can be decoded after the type is
+    /// dropped ([`TypeKind::from_stored`]).
+    #[prost(uint32, tag = "20")]
+    representation: u32,
+    /// OID of the type's array type or, for an array type, of its element type.
+    #[prost(uint32, tag = "21")]
+    array_or_element: u32,
+    /// OID of the column's domain, or 0.
+    #[prost(uint32, tag = "22")]
+    domain: u32,
+    #[prost(message, optional, tag = "30")]
+    generated: Option<StoredExpression>,
+    /// 0: none, 1: always, 2: by default.
+    #[prost(uint32, tag = "31")]
+    identity: u32,
+    #[prost(int32, optional, tag = "32")]
+    statistics: Option<i32>,
+    /// This and the next field use the letters of `attstorage` and `attcompression`. 0 means not
+    /// set.
+    #[prost(uint32, tag = "33")]
+    storage: u32,
+    #[prost(uint32, tag = "34")]
+    compression: u32,
+    #[prost(string, repeated, tag = "35")]
+    options: Vec<String>,
+    /// See [`encode_inherited`].
+    #[prost(uint32, tag = "36")]
+    inherited: u32,
+    #[prost(string, optional, tag = "37")]
+    collation: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredIndex {
+    #[prost(uint32, tag = "1")]
+    id: u32,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(bool, tag = "3")]
+    unique: bool,
+    #[prost(message, repeated, tag = "4")]
+    columns: Vec<StoredIndexColumn>,
+    #[prost(bool, tag = "5")]
+    primary_key: bool,
+    #[prost(bool, tag = "6")]
+    constraint: bool,
+    #[prost(uint32, tag = "7")]
+    collation_version: u32,
+    #[prost(message, optional, tag = "10")]
+    predicate: Option<StoredExpression>,
+    /// Attribute numbers.
+    #[prost(int32, repeated, tag = "11")]
+    included: Vec<i32>,
+    #[prost(bool, tag = "12")]
+    nulls_not_distinct: bool,
+    /// Name of the access method. Empty means the default.
+    #[prost(string, tag = "13")]
+    method: String,
+    #[prost(string, repeated, tag = "14")]
+    options: Vec<String>,
+    /// [`FLAG_DEFERRED_KEY`] and the other `FLAG_` bits. 0 means that the key is checked
+    /// immediately on write.
+    #[prost(uint32, tag = "15")]
+    deferred_key_flags: u32,
+    #[prost(bool, tag = "18")]
+    is_clustered: bool,
+    #[prost(uint32, tag = "19")]
+    parent: u32,
+    #[prost(bool, tag = "20")]
+    is_incomplete: bool,
+}
+
+/// Set for a deferrable unique constraint or an exclusion constraint.
+const FLAG_DEFERRED_KEY: u32 = 1;
+const FLAG_EXCLUSION: u32 = 2;
+const FLAG_DEFERRABLE: u32 = 4;
+const FLAG_INITIALLY_DEFERRED: u32 = 8;
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredIndexColumn {
+    /// Attribute number, or 0 for an expression.
+    #[prost(int32, tag = "1")]
+    attnum: i32,
+    #[prost(bool, tag = "2")]
+    descending: bool,
+    #[prost(bool, tag = "3")]
+    nulls_first: bool,
+    #[prost(message, optional, tag = "10")]
+    expression: Option<StoredExpression>,
+    /// The column name of an expression key.
+    #[prost(string, tag = "11")]
+    name: String,
+    #[prost(string, optional, tag = "12")]
+    collation: Option<String>,
+    #[prost(string, optional, tag = "13")]
+    class: Option<String>,
+    #[prost(bool, tag = "14")]
+    overlaps: bool,
+    /// The exclusion operator, unless it is `=` or `&&`.
+    #[prost(string, optional, tag = "15")]
+    operator: Option<String>,
+}
+
+/// An expression over a table's row.
+#[derive(Clone, PartialEq, Message)]
+struct StoredExpression {
+    #[prost(string, tag = "1")]
+    text: String,
+    /// Attribute numbers.
+    #[prost(int32, repeated, tag = "2")]
+    columns: Vec<i32>,
+    /// This and the next three fields encode the result type, as in [`StoredColumn`].
+    #[prost(uint32, tag = "3")]
+    type_oid: u32,
+    #[prost(int32, tag = "4")]
+    modifier: i32,
+    #[prost(uint32, tag = "5")]
+    representation: u32,
+    #[prost(uint32, tag = "6")]
+    array_or_element: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredCheck {
+    #[prost(uint32, tag = "1")]
+    id: u32,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(string, tag = "3")]
+    condition: String,
+    #[prost(int32, repeated, tag = "4")]
+    columns: Vec<i32>,
+    #[prost(bool, tag = "5")]
+    no_inherit: bool,
+    #[prost(bool, tag = "6")]
+    not_valid: bool,
+    #[prost(uint32, tag = "7")]
+    inherited: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredForeignKey {
+    #[prost(uint32, tag = "1")]
+    id: u32,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(int32, repeated, tag = "3")]
+    columns: Vec<i32>,
+    #[prost(uint32, tag = "4")]
+    table: u32,
+    #[prost(int32, repeated, tag = "5")]
+    referenced: Vec<i32>,
+    #[prost(bool, tag = "6")]
+    full: bool,
+    /// This and the next field are indexes into [`ACTIONS`].
+    #[prost(uint32, tag = "7")]
+    on_update: u32,
+    #[prost(uint32, tag = "8")]
+    on_delete: u32,
+    #[prost(int32, repeated, tag = "9")]
+    set_columns: Vec<i32>,
+    #[prost(bool, tag = "10")]
+    deferrable: bool,
+    #[prost(bool, tag = "11")]
+    deferred: bool,
+    #[prost(bool, tag = "12")]
+    not_valid: bool,
+    #[prost(uint32, tag = "13")]
+    parent: u32,
+}
+
+/// Referential actions, indexed by their stored number.
+const ACTIONS: [ReferentialAction; 5] = [
+    ReferentialAction::NoAction,
+    ReferentialAction::Restrict,
+    ReferentialAction::Cascade,
+    ReferentialAction::SetNull,
+    ReferentialAction::SetDefault,
+];
+
+#[derive(Clone, PartialEq, Message)]
+pub struct StoredStats {
+    #[prost(double, tag = "1")]
+    rows: f64,
+    #[prost(message, repeated, tag = "2")]
+    columns: Vec<StoredColumnStats>,
+    #[prost(uint64, tag = "3")]
+    row_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    collected_at: u64,
+    #[prost(bool, tag = "5")]
+    is_automatic: bool,
+}
+
+impl From<&TableStats> for StoredStats {
+    fn from(stats: &TableStats) -> StoredStats {
+        StoredStats {
+            rows: stats.rows,
+            row_bytes: stats.row_bytes,
+            columns: stats
+                .columns
+                .iter()
+                .map(|c| StoredColumnStats {
+                    distinct: c.distinct,
+                    null_fraction: c.null_fraction,
+                    histogram: c.histogram.clone(),
+                    common: c.common.iter().map(|(value, _)| value.clone()).collect(),
+                    fractions: c.common.iter().map(|(_, fraction)| *fraction).collect(),
+                })
+                .collect(),
+            collected_at: stats.collected_at,
+            is_automatic: stats.is_automatic,
+        }
+    }
+}
+
+impl From<StoredStats> for TableStats {
+    fn from(s: StoredStats) -> TableStats {
+        TableStats {
+            row_bytes: s.row_bytes,
+            rows: s.rows,
+            columns: s
+                .columns
+                .into_iter()
+                .map(|c| {
+                    let common = c.common.into_iter().zip(c.fractions).collect();
+                    ColumnStats::from_stored(c.distinct, c.null_fraction, common, c.histogram)
+                })
+                .collect(),
+            collected_at: s.collected_at,
+            is_automatic: s.is_automatic,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredColumnStats {
+    #[prost(double, tag = "1")]
+    distinct: f64,
+    #[prost(double, tag = "2")]
+    null_fraction: f64,
+    #[prost(string, repeated, tag = "3")]
+    histogram: Vec<String>,
+    #[prost(string, repeated, tag = "4")]
+    common: Vec<String>,
+    /// The frequency of each value in `common`.
+    #[prost(double, repeated, tag = "5")]
+    fractions: Vec<f64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredSequence {
+    #[prost(int64, tag = "1")]
+    start: i64,
+    #[prost(int64, tag = "2")]
+    increment: i64,
+    #[prost(int64, tag = "3")]
+    min: i64,
+    #[prost(int64, tag = "4")]
+    max: i64,
+    #[prost(bool, tag = "5")]
+    cycle: bool,
+    #[prost(uint32, tag = "6")]
+    owner_table: u32,
+    #[prost(int32, tag = "7")]
+    owner_attnum: i32,
+    /// In this and the next two fields, 0 means the default: `bigint`, 1 and the sequence's OID
+    /// respectively.
+    #[prost(uint32, tag = "8")]
+    type_oid: u32,
+    #[prost(int64, tag = "9")]
+    cache: i64,
+    #[prost(uint32, tag = "10")]
+    state_id: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredType {
+    #[prost(uint32, tag = "1")]
+    array: u32,
+    #[prost(message, repeated, tag = "2")]
+    labels: Vec<StoredLabel>,
+    /// - 0: enum.
+    /// - 1: composite.
+    /// - 2: domain. The only entry of `fields` holds the base type, default and NOT NULL.
+    /// - 3: range. `fields` holds the subtype and the multirange type.
+    /// - 4: multirange. `fields` holds the range type.
+    #[prost(uint32, tag = "3")]
+    form: u32,
+    #[prost(message, repeated, tag = "4")]
+    fields: Vec<StoredColumn>,
+    #[prost(message, repeated, tag = "5")]
+    checks: Vec<StoredDomainCheck>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredView {
+    #[prost(string, tag = "1")]
+    query: String,
+    #[prost(message, repeated, tag = "2")]
+    relations: Vec<StoredViewRelation>,
+    /// Alternating names and values.
+    #[prost(string, repeated, tag = "3")]
+    options: Vec<String>,
+    #[prost(bool, tag = "4")]
+    is_empty: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredViewRelation {
+    #[prost(uint32, tag = "1")]
+    id: u32,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(message, repeated, tag = "3")]
+    columns: Vec<StoredViewColumn>,
+    #[prost(bool, tag = "4")]
+    by_key: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredViewColumn {
+    #[prost(int32, tag = "1")]
+    attnum: i32,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(bool, tag = "3")]
+    is_used: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredDomainCheck {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "2")]
+    condition: String,
+    #[prost(bool, tag = "3")]
+    not_valid: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredLabel {
+    #[prost(uint32, tag = "1")]
+    id: u32,
+    #[prost(sint64, tag = "2")]
+    sort_order: i64,
+    #[prost(string, tag = "3")]
+    name: String,
+}
+
+pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
+    let columns = table.columns.iter().map(encode_column).collect::<Result<_>>()?;
+    let stored = StoredTable {
+        format: required_format(table),
+        id: table.id,
+        schema: table.schema,
+        name: table.name.clone(),
+        kind: match table.kind {
+            RelationKind::Table => 0,
+            RelationKind::Sequence => 1,
+            RelationKind::Type => 2,
+            RelationKind::View => 3,
+            RelationKind::MaterializedView => 4,
+            RelationKind::Routine => 5,
+            RelationKind::Schema => 6,
+            RelationKind::Database => 7,
+            RelationKind::Extension => 8,
+            RelationKind::Operator => 9,
+            RelationKind::Cast => 10,
+        },
+        version: table.version,
+        columns,
+        indexes: table.indexes.iter().map(|index| encode_index(index, table)).collect(),
+        next_attnum: table.next_attnum as i32,
+        stats: table.stats.as_deref().map(StoredStats::from),
+        dropped: table
+            .dropped
+            .iter()
+            .map(|d| StoredColumn { attnum: d.attnum as i32, ..encode_type(d.ty) })
+            .collect(),
+        sequence: table.sequence.as_ref().map(|s| StoredSequence {
+            start: s.start,
+            increment: s.increment,
+            min: s.min,
+            max: s.max,
+            cycle: s.cycle,
+            owner_table: s.owned_by.map_or(0, |(table, _)| table),
+            owner_attnum: s.owned_by.map_or(0, |(_, attnum)| attnum as i32),
+            type_oid: s.ty.oid(),
+            cache: s.cache,
+            state_id: s.state_id,
+        }),
+        checks: table.checks.iter().map(StoredCheck::from).collect(),
+        foreign_keys: table.foreign_keys.iter().map(StoredForeignKey::from).collect(),
+        referenced_by: table.referenced_by.clone(),
+        options: table.options.clone(),
+        replica_identity: match table.replica_identity {
+            ReplicaIdentity::Default => 0,
+            ReplicaIdentity::Full => 1,
+            ReplicaIdentity::Nothing => 2,
+            ReplicaIdentity::Index(index) => index,
+        },
+        definition: table.definition.as_ref().map(encode_definition),
+        database: table.database.as_ref().map(StoredDatabase::from),
+        owner: table.owner,
+        view: table.view.as_ref().map(StoredView::from),
+        of_type: table.of_type.unwrap_or(0),
+        routine: table.routine.as_ref().map(StoredRoutine::from),
+        triggers: table.triggers.iter().map(StoredTrigger::from).collect(),
+        fk_trigger_states: table
+            .fk_trigger_states
+            .iter()
+            .map(|(key, state)| StoredFkTriggerState { key: *key, state: state.letter().into() })
+            .collect(),
+        partition_fk_names: table
+            .partition_fk_names
+            .iter()
+            .map(|(&(key, partition), name)| StoredPartitionFkName { key, partition, name: name.clone() })
+            .collect(),
+        detach_pending: table.detach_pending,
+        unlogged: table.unlogged,
+        parents: table.parents.clone(),
+        partition_key: table.partition_key.as_ref().map(|key| encode_key(key, table)),
+        bound: table.bound.as_ref().map(encode_bound).transpose()?,
+        policies: table.policies.iter().map(StoredPolicy::from).collect(),
+        row_security: table.row_security,
+        forces_row_security: table.forces_row_security,
+        rules: table.rules.iter().map(StoredRule::from).collect(),
+        operator: table.operator.as_ref().map(StoredOperator::from),
+        cast: table.cast.as_ref().map(StoredCast::from),
+        event_triggers: table.event_triggers.iter().map(StoredEventTrigger::from).collect(),
+        comments: table
+            .comments
+            .iter()
+            .map(|(part, text)| StoredComment { part: encode_part(*part), text: text.clone() })
+            .collect(),
+        grants: table
+            .grants
+            .iter()
+            .map(|(part, list)| StoredAcl {
+                part: encode_part(*part),
+                list: list.iter().map(StoredAclItem::from).collect(),
+            })
+            .collect(),
+        default_privileges: table
+            .default_privileges
+            .iter()
+            .map(|defaults| StoredDefaultPrivileges {
+                id: defaults.id,
+                role: defaults.role,
+                kind: defaults.kind_names().0.into(),
+                list: defaults.acl.iter().map(StoredAclItem::from).collect(),
+            })
+            .collect(),
+    };
+    Ok(stored.encode_to_vec())
+}
+
+fn encode_part(part: Part) -> StoredPart {
+    let (kind, number) = match part {
+        Part::Whole => (0, 0),
+        Part::Column(attnum) => (1, attnum as u32),
+        Part::Default(attnum) => (2, attnum as u32),
+        Part::Constraint(id) => (3, id),
+        Part::Index(id) => (4, id),
+        Part::Trigger(id) => (5, id),
+        Part::Array => (6, 0),
+        Part::Policy(id) => (7, id),
+        Part::Rule(id) => (8, id),
+    };
+    StoredPart { kind, number }
+}
+
+fn decode_part(stored: StoredPart) -> Result<Part> {
+    Ok(match stored.kind {
+        0 => Part::Whole,
+        1 => Part::Column(stored.number as i16),
+        2 => Part::Default(stored.number as i16),
+        3 => Part::Constraint(stored.number),
+        4 => Part::Index(stored.number),
+        5 => Part::Trigger(stored.number),
+        6 => Part::Array,
+        7 => Part::Policy(stored.number),
+        8 => Part::Rule(stored.number),
+        _ => return Err(corrupt("unknown part of an object")),
+    })
+}
+
+impl TryFrom<StoredDefaultPrivileges> for DefaultPrivileges {
+    type Error = SqlError;
+
+    fn try_from(stored: StoredDefaultPrivileges) -> Result<DefaultPrivileges> {
+        let kind = DefaultPrivileges::KINDS.iter().find(|(_, letter, _)| u32::from(*letter) == stored.kind);
+        let kind = kind.ok_or_else(|| corrupt("unknown object kind in default privileges"))?.0;
+        let acl = stored.list.into_iter().map(AclItem::from).collect();
+        Ok(DefaultPrivileges { id: stored.id, role: stored.role, kind, acl })
+    }
+}
+
+impl From<&AclItem> for StoredAclItem {
+    fn from(item: &AclItem) -> StoredAclItem {
+        let AclItem { grantee, grantor, privileges, grantable } = *item;
+        StoredAclItem { grantee, grantor, privileges: privileges.0.into(), grantable: grantable.0.into() }
+    }
+}
+
+impl From<StoredAclItem> for AclItem {
+    fn from(stored: StoredAclItem) -> AclItem {
+        let StoredAclItem { grantee, grantor, privileges, grantable } = stored;
+        AclItem {
+            grantee,
+            grantor,
+            privileges: Privileges(privileges as u16),
+            grantable: Privileges(grantable as u16),
+        }
+    }
+}
+
+impl From<&DatabaseDesc> for StoredDatabase {
+    fn from(database: &DatabaseDesc) -> StoredDatabase {
+        let settings = database.settings.iter().map(|(role, name, value)| StoredSetting {
+            role: *role,
+            name: name.clone(),
+            value: value.clone(),
+        });
+        StoredDatabase {
+            is_template: database.is_template,
+            refuses_connections: !database.allows_connections,
+            connection_limit: (database.connection_limit >= 0).then_some(database.connection_limit),
+            plpgsql_comment: database.plpgsql_comment.clone(),
+            settings: settings.collect(),
+        }
+    }
+}
+
+impl From<StoredDatabase> for DatabaseDesc {
+    fn from(stored: StoredDatabase) -> DatabaseDesc {
+        let settings = stored.settings.into_iter().map(|setting| (setting.role, setting.name, setting.value));
+        DatabaseDesc {
+            is_template: stored.is_template,
+            allows_connections: !stored.refuses_connections,
+            plpgsql_comment: stored.plpgsql_comment,
+            connection_limit: stored.connection_limit.unwrap_or(-1),
+            settings: settings.collect(),
+        }
+    }
+}
+
+fn widen_attnums(numbers: &[i16]) -> Vec<i32> {
+    numbers.iter().map(|n| i32::from(*n)).collect()
+}
+
+fn narrow_attnums(numbers: Vec<i32>) -> Vec<i16> {
+    numbers.into_iter().map(|n| n as i16).collect()
+}
+
+impl From<&CheckDesc> for StoredCheck {
+    fn from(check: &CheckDesc) -> StoredCheck {
+        StoredCheck {
+            id: check.id,
+            name: check.name.clone(),
+            condition: check.condition.clone(),
+            columns: widen_attnums(&check.columns),
+            no_inherit: check.no_inherit,
+            not_valid: !check.validated,
+            inherited: encode_inherited(check.inherited),
+        }
+    }
+}
+
+impl From<StoredCheck> for CheckDesc {
+    fn from(stored: StoredCheck) -> CheckDesc {
+        CheckDesc {
+            id: stored.id,
+            name: stored.name,
+            condition: stored.condition,
+            columns: narrow_attnums(stored.columns),
+            no_inherit: stored.no_inherit,
+            validated: !stored.not_valid,
+            inherited: decode_inherited(stored.inherited),
+        }
+    }
+}
+
+impl From<&ForeignKeyDesc> for StoredForeignKey {
+    fn from(key: &ForeignKeyDesc) -> StoredForeignKey {
+        let number = |action| {
+            let position = ACTIONS.iter().position(|other| *other == action);
+            position.expect("all actions are listed") as u32
+        };
+        StoredForeignKey {
+            id: key.id,
+            name: key.name.clone(),
+            columns: widen_attnums(&key.columns),
+            table: key.table,
+            referenced: widen_attnums(&key.referenced),
+            full: key.full,
+            on_update: number(key.on_update),
+            on_delete: number(key.on_delete),
+            set_columns: widen_attnums(&key.set_columns),
+            deferrable: key.deferrable,
+            deferred: key.deferred,
+            not_valid: !key.validated,
+            parent: key.parent.unwrap_or(0),
+        }
+    }
+}
+
+impl TryFrom<StoredForeignKey> for ForeignKeyDesc {
+    type Error = SqlError;
+
+    fn try_from(stored: StoredForeignKey) -> Result<ForeignKeyDesc> {
+        let action = |number: u32| {
+            let action = ACTIONS.get(number as usize).copied();
+            action.ok_or_else(|| corrupt("unknown referential action"))
+        };
+        Ok(ForeignKeyDesc {
+            id: stored.id,
+            name: stored.name,
+            columns: narrow_attnums(stored.columns),
+            table: stored.table,
+            referenced: narrow_attnums(stored.referenced),
+            full: stored.full,
+            on_update: action(stored.on_update)?,
+            on_delete: action(stored.on_delete)?,
+            set_columns: narrow_attnums(stored.set_columns),
+            deferrable: stored.deferrable,
+            deferred: stored.deferred,
+            validated: !stored.not_valid,
+            parent: (stored.parent != 0).then_some(stored.parent),
+        })
+    }
+}
+
+/// Packs the number of parents into the low 16 bits. Bit 16 is set if the column or constraint has
+/// no local definition.
+fn encode_inherited(inherited: Inherited) -> u32 {
+    u32::from(inherited.parents) | u32::from(inherited.inherited_only) << 16
+}
+
+fn decode_inherited(stored: u32) -> Inherited {
+    Inherited { parents: stored as u16, inherited_only: stored >> 16 != 0 }
+}
+
+/// Returns the oldest format that can represent the descriptor.
+fn required_format(table: &TableDesc) -> u32 {
+    let is_aggregate = table.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some());
+    match table {
+        _ if table.indexes.iter().flat_map(|index| &index.columns).any(has_operator) => 8,
+        _ if table.columns.iter().filter_map(|column| column.domain).any(|domain| split_oid(domain).1) => 8,
+        _ if !table.event_triggers.is_empty() => 7,
+        _ if is_aggregate || table.operator.is_some() || table.cast.is_some() => 6,
+        _ if !table.rules.is_empty() => 5,
+        _ if table.kind == RelationKind::Extension => 4,
+        _ if table.row_security || table.forces_row_security || !table.policies.is_empty() => 4,
+        _ if !table.parents.is_empty() || table.is_partitioned() => 3,
+        _ if fits_format_1(table) => 1,
+        _ => 2,
+    }
+}
+
+/// Returns whether a binary that reads only format 1 would handle the table correctly.
+fn fits_format_1(table: &TableDesc) -> bool {
+    let is_plain = |index: &IndexDesc| {
+        index.is_plain()
+            && index.included.is_empty()
+            && !index.nulls_not_distinct
+            && index.deferred_key.is_none()
+    };
+    table.triggers.is_empty()
+        && table.indexes.iter().all(is_plain)
+        && table.columns.iter().all(|column| column.generated.is_none())
+}
+
+/// Returns whether an index column needs [`StoredIndexColumn::operator`].
+fn has_operator(column: &IndexColumn) -> bool {
+    !matches!(column.exclusion_op, ExclusionOp::Equal | ExclusionOp::Overlapping)
+}
+
+fn encode_index_column(column: &IndexColumn, table: &TableDesc) -> StoredIndexColumn {
+    let stored = StoredIndexColumn {
+        descending: column.descending,
+        nulls_first: column.nulls_first,
+        collation: column.collation.clone(),
+        class: column.opclass.clone(),
+        overlaps: column.exclusion_op == ExclusionOp::Overlapping,
+        operator: has_operator(column).then(|| column.exclusion_op.symbol().to_owned()),
+        ..StoredIndexColumn::default()
+    };
+    match &column.key {
+        IndexKey::Column(position) => {
+            StoredIndexColumn { attnum: table.columns[*position].attnum.into(), ..stored }
+        }
+        IndexKey::Expression(name, expression) => {
+            StoredIndexColumn { expression: Some(expression.into()), name: name.clone(), ..stored }
+        }
+    }
+}
+
+/// `position` maps an attribute number to the column's position.
+fn decode_index_column(
+    column: StoredIndexColumn,
+    position: &impl Fn(i32) -> Result<usize>,
+) -> Result<IndexColumn> {
+    let key = match column.expression {
+        None => IndexKey::Column(position(column.attnum)?),
+        Some(expression) => IndexKey::Expression(column.name, expression.try_into()?),
+    };
+    let exclusion_op = match &column.operator {
+        Some(symbol) => {
+            ExclusionOp::from_symbol(symbol).ok_or_else(|| corrupt("unknown exclusion operator"))?
+        }
+        None if column.overlaps => ExclusionOp::Overlapping,
+        None => ExclusionOp::Equal,
+    };
+    let StoredIndexColumn { descending, nulls_first, collation, class: opclass, .. } = column;
+    Ok(IndexColumn { key, descending, nulls_first, collation, opclass, exclusion_op })
+}
+
+fn encode_index(index: &IndexDesc, table: &TableDesc) -> StoredIndex {
+    let attnum = |position: usize| i32::from(table.columns[position].attnum);
+    StoredIndex {
+        id: index.id,
+        name: index.name.clone(),
+        unique: index.unique,
+        columns: index.columns.iter().map(|column| encode_index_column(column, table)).collect(),
+        primary_key: index.primary_key,
+        constraint: index.constraint,
+        collation_version: index.collation_version,
+        predicate: index.predicate.as_ref().map(StoredExpression::from),
+        included: index.included.iter().map(|position| attnum(*position)).collect(),
+        nulls_not_distinct: index.nulls_not_distinct,
+        method: if index.method == IndexMethod::default() {
+            String::new()
+        } else {
+            index.method.name().into()
+        },
+        options: index.options.clone(),
+        deferred_key_flags: index.deferred_key.map_or(0, |late| {
+            let mark = |is_set: bool, mark: u32| if is_set { mark } else { 0 };
+            FLAG_DEFERRED_KEY
+                | mark(late.exclusion, FLAG_EXCLUSION)
+                | mark(late.deferrable, FLAG_DEFERRABLE)
+                | mark(late.deferred, FLAG_INITIALLY_DEFERRED)
+        }),
+        is_clustered: index.is_clustered,
+        parent: index.parent.unwrap_or(0),
+        is_incomplete: index.is_incomplete,
+    }
+}
+
+/// `position` maps an attribute number to the column's position.
+fn decode_index(index: StoredIndex, position: &impl Fn(i32) -> Result<usize>) -> Result<IndexDesc> {
+    let column = |column: StoredIndexColumn| decode_index_column(column, position);
+    let method = match index.method.as_str() {
+        "" => IndexMethod::default(),
+        name => IndexMethod::from_name(name).ok_or_else(|| corrupt("unknown index access method"))?,
+    };
+    Ok(IndexDesc {
+        id: index.id,
+        name: index.name,
+        unique: index.unique,
+        columns: index.columns.into_iter().map(column).collect::<Result<_>>()?,
+        primary_key: index.primary_key,
+        constraint: index.constraint,
+        collation_version: index.collation_version,
+        predicate: index.predicate.map(RowExpression::try_from).transpose()?,
+        included: index.included.into_iter().map(position).collect::<Result<_>>()?,
+        nulls_not_distinct: index.nulls_not_distinct,
+        method,
+        options: index.options,
+        deferred_key: (index.deferred_key_flags & FLAG_DEFERRED_KEY != 0).then_some(DeferredKey {
+            exclusion: index.deferred_key_flags & FLAG_EXCLUSION != 0,
+            deferrable: index.deferred_key_flags & FLAG_DEFERRABLE != 0,
+            deferred: index.deferred_key_flags & FLAG_INITIALLY_DEFERRED != 0,
+        }),
+        is_clustered: index.is_clustered,
+        parent: (index.parent != 0).then_some(index.parent),
+        is_incomplete: index.is_incomplete,
+    })
+}
+
+impl From<&RowExpression> for StoredExpression {
+    fn from(expression: &RowExpression) -> StoredExpression {
+        let StoredColumn { type_oid, modifier, representation, array_or_element, .. } =
+            encode_type(expression.ty);
+        let (text, columns) = (expression.text.clone(), widen_attnums(&expression.columns));
+        StoredExpression { text, columns, type_oid, modifier, representation, array_or_element }
+    }
+}
+
+impl TryFrom<StoredExpression> for RowExpression {
+    type Error = SqlError;
+
+    fn try_from(stored: StoredExpression) -> Result<RowExpression> {
+        let StoredExpression { text, columns, type_oid, modifier, representation, array_or_element } = stored;
+        let ty =
+            StoredColumn { type_oid, modifier, representation, array_or_element, ..StoredColumn::default() };
+        Ok(RowExpression::new(text, decode_type(&ty)?, narrow_attnums(columns)))
+    }
+}
+
+impl From<&ViewRelation> for StoredViewRelation {
+    fn from(relation: &ViewRelation) -> StoredViewRelation {
+        let column = |column: &ViewColumn| StoredViewColumn {
+            attnum: column.attnum.into(),
+            name: column.name.clone(),
+            is_used: column.is_used,
+        };
+        StoredViewRelation {
+            id: relation.id,
+            name: relation.name.clone(),
+            columns: relation.columns.iter().map(column).collect(),
+            by_key: relation.grouped_by_key,
+        }
+    }
+}
+
+impl From<&ViewDesc> for StoredView {
+    fn from(view: &ViewDesc) -> StoredView {
+        StoredView {
+            query: view.query.clone(),
+            relations: view.relations.iter().map(Into::into).collect(),
+            options: view.options.iter().flat_map(|(name, value)| [name.clone(), value.clone()]).collect(),
+            is_empty: view.is_unpopulated,
+        }
+    }
+}
+
+impl From<StoredViewRelation> for ViewRelation {
+    fn from(relation: StoredViewRelation) -> ViewRelation {
+        let column = |column: StoredViewColumn| ViewColumn {
+            attnum: column.attnum as i16,
+            name: column.name,
+            is_used: column.is_used,
+        };
+        ViewRelation {
+            id: relation.id,
+            name: relation.name,
+            columns: relation.columns.into_iter().map(column).collect(),
+            grouped_by_key: relation.by_key,
+        }
+    }
+}
+
+impl From<StoredView> for ViewDesc {
+    fn from(stored: StoredView) -> ViewDesc {
+        let options = stored.options.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+        ViewDesc {
+            query: stored.query,
+            relations: stored.relations.into_iter().map(Into::into).collect(),
+            options: options.collect(),
+            is_unpopulated: stored.is_empty,
+        }
+    }
+}
+
+fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
+    let missing = match &column.missing {
+        None | Some(Datum::Null) => None,
+        Some(datum) => Some(value::encode_datum(datum, column.ty.kind)?),
+    };
+    Ok(StoredColumn {
+        name: column.name.clone(),
+        not_null: column.not_null,
+        default_text: column.default.clone(),
+        attnum: column.attnum as i32,
+        hidden: column.hidden,
+        missing,
+        domain: column.domain.unwrap_or(0),
+        generated: column.generated.as_ref().map(StoredExpression::from),
+        identity: match column.identity {
+            None => 0,
+            Some(Identity::Always) => 1,
+            Some(Identity::ByDefault) => 2,
+        },
+        statistics: column.storage.statistics,
+        storage: column.storage.storage.unwrap_or(0).into(),
+        compression: column.storage.compression.unwrap_or(0).into(),
+        options: column.storage.options.clone(),
+        collation: column.storage.collation.clone(),
+        inherited: encode_inherited(column.inherited),
+        ..encode_type(column.ty)
+    })
+}
+
+/// Returns a `StoredColumn` with only the type fields set.
+fn encode_type(ty: Type) -> StoredColumn {
+    let (array_or_element, representation) = ty.kind.to_stored();
+    StoredColumn {
+        type_oid: ty.oid(),
+        modifier: ty.modifier,
+        array_or_element,
+        representation,
+        ..StoredColumn::default()
+    }
+}
+
+fn encode_definition(definition: &TypeDesc) -> StoredType {
+    let stored = StoredType { array: definition.array, ..StoredType::default() };
+    let ranges = |form, kinds: &[TypeKind]| StoredType {
+        form,
+        fields: kinds.iter().map(|kind| encode_type(Type::new(*kind))).collect(),
+        ..stored.clone()
+    };
+    match &definition.form {
+        TypeForm::Range { subtype, multirange } => ranges(3, &[*subtype, *multirange]),
+        TypeForm::Multirange(range) => ranges(4, &[*range]),
+        TypeForm::Enum(labels) => {
+            let label =
+                |l: &EnumLabel| StoredLabel { id: l.id, sort_order: l.position, name: l.name.clone() };
+            StoredType { labels: labels.iter().map(label).collect(), ..stored }
+        }
+        TypeForm::Composite(fields) => {
+            let field = |f: &Field| {
+                let domain = f.domain.unwrap_or(0);
+                StoredColumn { name: f.name.clone(), domain, ..encode_type(f.ty) }
+            };
+            StoredType { form: 1, fields: fields.iter().map(field).collect(), ..stored }
+        }
+        TypeForm::Domain(domain) => {
+            let value = StoredColumn {
+                not_null: domain.not_null,
+                default_text: domain.default.clone(),
+                domain: domain.parent_domain.unwrap_or(0),
+                collation: domain.collation.clone(),
+                ..encode_type(domain.base)
+            };
+            let check = |check: &DomainCheck| StoredDomainCheck {
+                name: check.name.clone(),
+                condition: check.condition.clone(),
+                not_valid: !check.validated,
+            };
+            StoredType {
+                form: 2,
+                fields: vec![value],
+                checks: domain.checks.iter().map(check).collect(),
+                ..stored
+            }
+        }
+    }
+}
+
+fn decode_definition(stored: StoredType) -> Result<TypeDesc> {
+    let form = match stored.form {
+        0 => {
+            let labels = stored.labels.into_iter().map(|l| EnumLabel {
+                id: l.id,
+                position: l.sort_order,
+                name: l.name,
+            });
+            TypeForm::Enum(EnumLabels::new(labels.collect()))
+        }
+        1 => {
+            let field = |f: StoredColumn| {
+                let domain = (f.domain != 0).then_some(f.domain);
+                Ok(Field { ty: decode_type(&f)?, name: f.name, domain })
+            };
+            TypeForm::Composite(stored.fields.into_iter().map(field).collect::<Result<_>>()?)
+        }
+        2 => {
+            let value = stored.fields.into_iter().next().ok_or_else(|| corrupt("a domain has no type"))?;
+            let check = |check: StoredDomainCheck| DomainCheck {
+                name: check.name,
+                condition: check.condition,
+                validated: !check.not_valid,
+            };
+            TypeForm::Domain(Domain {
+                base: decode_type(&value)?,
+                parent_domain: (value.domain != 0).then_some(value.domain),
+                collation: value.collation,
+                not_null: value.not_null,
+                default: value.default_text,
+                checks: stored.checks.into_iter().map(check).collect(),
+            })
+        }
+        3 | 4 => {
+            let kinds = stored.fields.iter().map(|field| Ok(decode_type(field)?.kind));
+            match kinds.collect::<Result<Vec<TypeKind>>>()?[..] {
+                [subtype, multirange] => TypeForm::Range { subtype, multirange },
+                [range] => TypeForm::Multirange(range),
+                _ => return Err(corrupt("a range type has no subtype")),
+            }
+        }
+        _ => return Err(corrupt("unknown kind of type")),
+    };
+    Ok(TypeDesc { array: stored.array, form })
+}
+
+/// Decodes a descriptor. Fails with `DATA_CORRUPTED` if it is malformed or its format is too new.
+pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
+    let stored = StoredTable::decode(bytes).map_err(|e| corrupt(&e.to_string()))?;
+    if stored.format > FORMAT {
+        return Err(SqlError::new(
+            SqlState::DATA_CORRUPTED,
+            format!(
+                "descriptor format {} is newer than this binary's {FORMAT}: use a newer cairn",
+                stored.format
+            ),
+        ));
+    }
+    let columns = stored.columns.into_iter().map(decode_column).collect::<Result<Vec<_>>>()?;
+    let position = |attnum: i32| {
+        columns
+            .iter()
+            .position(|c| c.attnum as i32 == attnum)
+            .ok_or_else(|| corrupt("an index names a column that does not exist"))
+    };
+    let indexes = stored.indexes.into_iter().map(|index| decode_index(index, &position));
+    let indexes = indexes.collect::<Result<Vec<_>>>()?;
+    let partition_key = stored.partition_key.map(|key| decode_key(key, &position)).transpose()?;
+    let dropped = stored
+        .dropped
+        .into_iter()
+        .map(|d| Ok(DroppedColumn { attnum: d.attnum as i16, ty: decode_type(&d)? }))
+        .collect::<Result<Vec<_>>>()?;
+    let kind = match stored.kind {
+        0 => RelationKind::Table,
+        1 => RelationKind::Sequence,
+        2 => RelationKind::Type,
+        3 => RelationKind::View,
+        4 => RelationKind::MaterializedView,
+        5 => RelationKind::Routine,
+        6 => RelationKind::Schema,
+        7 => RelationKind::Database,
+        8 => RelationKind::Extension,
+        9 => RelationKind::Operator,
+        10 => RelationKind::Cast,
+        _ => return Err(corrupt("unknown kind of relation")),
+    };
+    let numbers = columns.iter().map(|c| c.attnum).chain(dropped.iter().map(|d| d.attnum));
+    if numbers.into_iter().any(|n| n < 1 || n as i32 >= stored.next_attnum) {
+        return Err(corrupt("a column number is out of range"));
+    }
+    let desc = TableDesc {
+        id: stored.id,
+        schema: stored.schema,
+        name: stored.name,
+        kind,
+        version: stored.version,
+        columns,
+        indexes,
+        next_attnum: stored.next_attnum as i16,
+        stats: stored.stats.map(|stats| TableStats::from(stats).into()),
+        planner_stats: Default::default(),
+        estimated_rows: Default::default(),
+        dropped,
+        sequence: stored.sequence.map(|s| SequenceDesc {
+            start: s.start,
+            increment: s.increment,
+            min: s.min,
+            max: s.max,
+            cycle: s.cycle,
+            ty: TypeKind::from_oid(s.type_oid).unwrap_or(TypeKind::Int8),
+            cache: s.cache.max(1),
+            owned_by: (s.owner_table != 0).then_some((s.owner_table, s.owner_attnum as i16)),
+            state_id: if s.state_id == 0 { stored.id } else { s.state_id },
+        }),
+        checks: stored.checks.into_iter().map(CheckDesc::from).collect(),
+        foreign_keys: stored.foreign_keys.into_iter().map(ForeignKeyDesc::try_from).collect::<Result<_>>()?,
+        referenced_by: stored.referenced_by,
+        options: stored.options,
+        replica_identity: match stored.replica_identity {
+            0 => ReplicaIdentity::Default,
+            1 => ReplicaIdentity::Full,
+            2 => ReplicaIdentity::Nothing,
+            index => ReplicaIdentity::Index(index),
+        },
+        definition: stored.definition.map(decode_definition).transpose()?,
+        database: stored.database.map(DatabaseDesc::from),
+        owner: if stored.owner == 0 { oids::POSTGRES_ROLE } else { stored.owner },
+        view: stored.view.map(ViewDesc::from),
+        of_type: (stored.of_type != 0).then_some(stored.of_type),
+        on_commit: OnCommit::default(),
+        routine: stored.routine.map(TryInto::try_into).transpose()?,
+        triggers: stored.triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        fk_trigger_states: stored
+            .fk_trigger_states
+            .into_iter()
+            .map(|switch| {
+                let state = decode_letter(switch.state).and_then(TriggerState::from_letter);
+                Ok((switch.key, state.ok_or_else(|| corrupt("unknown state of a foreign key"))?))
+            })
+            .collect::<Result<_>>()?,
+        partition_fk_names: stored
+            .partition_fk_names
+            .into_iter()
+            .map(|entry| ((entry.key, entry.partition), entry.name))
+            .collect(),
+        detach_pending: stored.detach_pending,
+        unlogged: stored.unlogged,
+        uses_temp_objects: false,
+        parents: stored.parents,
+        partition_key,
+        bound: stored.bound.map(PartitionBound::try_from).transpose()?,
+        policies: stored.policies.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        row_security: stored.row_security,
+        forces_row_security: stored.forces_row_security,
+        rules: stored.rules.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        operator: stored.operator.map(TryInto::try_into).transpose()?,
+        cast: stored.cast.map(TryInto::try_into).transpose()?,
+        event_triggers: stored.event_triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        row_fields: Default::default(),
+        comments: stored
+            .comments
+            .into_iter()
+            .map(|comment| Ok((decode_part(comment.part)?, comment.text)))
+            .collect::<Result<_>>()?,
+        grants: stored
+            .grants
+            .into_iter()
+            .map(|grants| {
+                Ok((decode_part(grants.part)?, grants.list.into_iter().map(AclItem::from).collect()))
+            })
+            .collect::<Result<_>>()?,
+        default_privileges: stored
+            .default_privileges
+            .into_iter()
+            .map(DefaultPrivileges::try_from)
+            .collect::<Result<_>>()?,
+        changed_at: cairn_kv::Timestamp::ZERO,
+        layout_changed_at: cairn_kv::Timestamp::ZERO,
+        indexes_after_snapshot: Vec::new(),
+    };
+    desc.register_range_type();
+    Ok(desc)
+}
+
+fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
+    let ty = decode_type(&column)?;
+    let missing = column.missing.map(|bytes| value::decode_datum(&bytes, ty.kind)).transpose()?;
+    Ok(ColumnDesc {
+        name: column.name,
+        ty,
+        domain: (column.domain != 0).then_some(column.domain),
+        not_null: column.not_null,
+        default: column.default_text,
+        attnum: column.attnum as i16,
+        hidden: column.hidden,
+        missing,
+        generated: column.generated.map(RowExpression::try_from).transpose()?,
+        identity: match column.identity {
+            0 => None,
+            1 => Some(Identity::Always),
+            _ => Some(Identity::ByDefault),
+        },
+        storage: ColumnStorage {
+            statistics: column.statistics,
+            storage: decode_letter(column.storage),
+            compression: decode_letter(column.compression),
+            options: column.options,
+            collation: column.collation,
+        },
+        inherited: decode_inherited(column.inherited),
+    })
+}
+
+fn decode_letter(stored: u32) -> Option<u8> {
+    u8::try_from(stored).ok().filter(|letter| *letter != 0)
+}
+
+fn decode_type(column: &StoredColumn) -> Result<Type> {
+    let kind = TypeKind::from_stored(column.type_oid, column.array_or_element, column.representation);
+    Ok(Type { kind: kind.ok_or_else(|| corrupt("unknown column type"))?, modifier: column.modifier })
+}
+
+fn corrupt(reason: &str) -> SqlError {
+    SqlError::new(SqlState::DATA_CORRUPTED, format!("stored descriptor is malformed: {reason}"))
+}

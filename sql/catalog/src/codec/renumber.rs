@@ -1,0 +1,195 @@
+//! Copies descriptors under new OIDs, for CREATE DATABASE … TEMPLATE.
+//!
+//! Renumbering works on the stored form, in which every OID is a plain number and no expression is
+//! bound.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_sql_types::{Datum, Oid, Record, Result, TypeKind};
+use prost::Message;
+
+use super::{
+    StoredColumn, StoredExpression, StoredIndexColumn, StoredPart, StoredTable, StoredView, corrupt, decode,
+    decode_part, encode, encode_part,
+};
+use crate::dependency::{self, Part};
+use crate::{FIRST_USER_OID, TableDesc};
+
+/// Maps old OIDs to new ones.
+#[derive(Debug, Default)]
+pub struct Renumbering(pub BTreeMap<Oid, Oid>);
+
+impl Renumbering {
+    /// Returns the OIDs of an object and of its parts. The copy needs a new OID for each.
+    pub fn own_oids(object: &TableDesc) -> Vec<Oid> {
+        let mut all = vec![object.id];
+        all.extend(object.indexes.iter().map(|index| index.id));
+        all.extend(object.checks.iter().map(|check| check.id));
+        all.extend(object.foreign_keys.iter().map(|key| key.id));
+        all.extend(object.triggers.iter().map(|trigger| trigger.id));
+        all.extend(object.event_triggers.iter().map(|trigger| trigger.id));
+        all.extend(object.policies.iter().map(|policy| policy.id));
+        all.extend(object.rules.iter().map(|rule| rule.id));
+        all.extend(object.default_privileges.iter().map(|defaults| defaults.id));
+        all.extend(object.sequence.iter().map(|sequence| sequence.state_id));
+        all.extend(object.definition.iter().map(|definition| definition.array));
+        all.extend(object.labels().into_iter().flat_map(|labels| labels.iter()).map(|label| label.id));
+        all
+    }
+
+    /// Returns a copy of the descriptor that uses the new OIDs.
+    pub fn copy(&self, object: &TableDesc) -> Result<TableDesc> {
+        let bytes = encode(object)?;
+        let mut stored =
+            StoredTable::decode(bytes.as_slice()).map_err(|error| corrupt(&error.to_string()))?;
+        self.map_object_oid(&mut stored.id);
+        self.map_object_oid(&mut stored.schema);
+        stored.version = 1;
+        self.map_table_structure(&mut stored);
+        self.map_attachments(&mut stored)?;
+        if let Some(sequence) = &mut stored.sequence {
+            self.map_oid(&mut sequence.owner_table);
+            self.map_oid(&mut sequence.state_id);
+        }
+        if let Some(definition) = &mut stored.definition {
+            self.map_oid(&mut definition.array);
+            definition.labels.iter_mut().for_each(|label| self.map_oid(&mut label.id));
+            definition.fields.iter_mut().for_each(|field| self.map_column(field));
+            definition.checks.iter_mut().for_each(|check| self.map_text(&mut check.condition));
+        }
+        stored.view.iter_mut().for_each(|view| self.map_view(view));
+        stored.routine.iter_mut().for_each(|routine| routine.renumber(self));
+        stored.operator.iter_mut().for_each(|operator| operator.renumber(self));
+        stored.cast.iter_mut().for_each(|cast| cast.renumber(self));
+        let mut copy = decode(&stored.encode_to_vec())?;
+        for missing in copy.columns.iter_mut().filter_map(|column| column.missing.as_mut()) {
+            *missing = self.map_value(missing);
+        }
+        Ok(copy)
+    }
+
+    /// Returns a copy of a value that uses the new OIDs. Arrays and records contain the types of
+    /// their elements and fields.
+    pub fn map_value(&self, value: &Datum) -> Datum {
+        match value {
+            Datum::Array(array) => {
+                let items = array.items.iter().map(|item| self.map_value(item)).collect();
+                array.with_items(self.map_kind(array.element), items)
+            }
+            Datum::Record(record) => {
+                let fields = record
+                    .fields
+                    .iter()
+                    .map(|(kind, base)| (self.map_kind(*kind), self.map_value(base)))
+                    .collect();
+                Datum::Record(Arc::new(Record::new(fields, record.names.clone())))
+            }
+            other => other.clone(),
+        }
+    }
+
+    fn map_kind(&self, kind: TypeKind) -> TypeKind {
+        let (mut oid, (mut partner, representation)) = (kind.oid(), kind.to_stored());
+        self.map_oids([&mut oid, &mut partner]);
+        TypeKind::from_stored(oid, partner, representation).unwrap_or(kind)
+    }
+
+    /// Renumbers the columns, indexes, constraints and inheritance links of a table.
+    fn map_table_structure(&self, stored: &mut StoredTable) {
+        stored.columns.iter_mut().chain(&mut stored.dropped).for_each(|column| self.map_column(column));
+        for index in &mut stored.indexes {
+            self.map_oid(&mut index.id);
+            self.map_oid(&mut index.parent);
+            index.columns.iter_mut().for_each(|part| self.map_index_column(part));
+            index.predicate.iter_mut().for_each(|predicate| self.map_expression(predicate));
+        }
+        for check in &mut stored.checks {
+            self.map_oid(&mut check.id);
+            self.map_text(&mut check.condition);
+        }
+        for key in &mut stored.foreign_keys {
+            self.map_oids([&mut key.id, &mut key.table, &mut key.parent]);
+        }
+        stored
+            .partition_fk_names
+            .iter_mut()
+            .for_each(|name| self.map_oids([&mut name.key, &mut name.partition]));
+        self.map_oids(stored.fk_trigger_states.iter_mut().map(|entry| &mut entry.key));
+        self.map_oids(stored.referenced_by.iter_mut().chain(&mut stored.parents));
+        self.map_oids([&mut stored.of_type, &mut stored.replica_identity]);
+        stored.partition_key.iter_mut().for_each(|key| key.renumber(self));
+        stored.bound.iter_mut().for_each(|bound| bound.renumber(self));
+    }
+
+    /// Renumbers triggers, policies, rules, privileges and comments. Roles keep their OIDs, because
+    /// all databases share them.
+    fn map_attachments(&self, stored: &mut StoredTable) -> Result<()> {
+        stored.triggers.iter_mut().for_each(|trigger| trigger.renumber(self));
+        stored.event_triggers.iter_mut().for_each(|trigger| trigger.renumber(self));
+        stored.policies.iter_mut().for_each(|policy| policy.renumber(self));
+        stored.rules.iter_mut().for_each(|rule| rule.renumber(self));
+        self.map_oids(stored.default_privileges.iter_mut().map(|defaults| &mut defaults.id));
+        stored.comments.iter_mut().try_for_each(|comment| self.map_part(&mut comment.part))?;
+        stored.grants.iter_mut().try_for_each(|grants| self.map_part(&mut grants.part))
+    }
+
+    /// Renumbers the OID of an object or of its container. Unlike `map_oid`, this also maps OIDs
+    /// below `FIRST_USER_OID`. Here they can only be initial databases and schemas, while in other
+    /// fields they denote other things.
+    pub(super) fn map_object_oid(&self, oid: &mut Oid) {
+        *oid = self.0.get(&*oid).copied().unwrap_or(*oid);
+    }
+
+    /// Renumbers any other OID. This includes the derived OID of an array of a row type or domain.
+    pub(super) fn map_oid(&self, oid: &mut Oid) {
+        let base = TypeKind::row_type_table(*oid);
+        if let Some(new) = self.0.get(&base).filter(|_| base >= FIRST_USER_OID) {
+            *oid = *oid - base + new;
+        }
+    }
+
+    pub(super) fn map_oids<'a>(&self, oids: impl IntoIterator<Item = &'a mut Oid>) {
+        oids.into_iter().for_each(|oid| self.map_oid(oid));
+    }
+
+    pub(super) fn map_text(&self, text: &mut String) {
+        *text = dependency::renumber_text(text, &|oid| self.map_oid(oid));
+    }
+
+    pub(super) fn map_column(&self, column: &mut StoredColumn) {
+        self.map_oids([&mut column.type_oid, &mut column.array_or_element, &mut column.domain]);
+        column.default_text.iter_mut().for_each(|text| self.map_text(text));
+        column.generated.iter_mut().for_each(|generated| self.map_expression(generated));
+    }
+
+    pub(super) fn map_index_column(&self, part: &mut StoredIndexColumn) {
+        part.expression.iter_mut().for_each(|expression| self.map_expression(expression));
+    }
+
+    pub(super) fn map_view(&self, view: &mut StoredView) {
+        self.map_text(&mut view.query);
+        self.map_oids(view.relations.iter_mut().map(|relation| &mut relation.id));
+    }
+
+    fn map_expression(&self, expression: &mut StoredExpression) {
+        self.map_text(&mut expression.text);
+        self.map_oids([&mut expression.type_oid, &mut expression.array_or_element]);
+    }
+
+    fn map_part(&self, stored: &mut StoredPart) -> Result<()> {
+        let mut part = decode_part(*stored)?;
+        match &mut part {
+            Part::Constraint(id)
+            | Part::Index(id)
+            | Part::Trigger(id)
+            | Part::Policy(id)
+            | Part::Rule(id) => {
+                self.map_oid(id);
+            }
+            Part::Whole | Part::Column(_) | Part::Default(_) | Part::Array => {}
+        }
+        *stored = encode_part(part);
+        Ok(())
+    }
+}

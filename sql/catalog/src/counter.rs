@@ -1,0 +1,143 @@
+//! Block allocation of OIDs and hidden row ids.
+//!
+//! A node reserves a block of numbers in a small, separate transaction and then hands them out from
+//! memory. User transactions therefore neither conflict on the counter's key nor wait for each
+//! other's commits. A crash loses the unused rest of the block.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_txn::{Db, TxnOptions};
+use parking_lot::Mutex;
+
+use crate::rowenc::ids;
+use crate::store::system_key;
+
+/// Performs a read-modify-write of one key in a separate transaction, and retries after conflicts.
+///
+/// `change` receives the current value and returns the new value and a result. It may be called
+/// more than once.
+#[allow(clippy::type_complexity)] // a name for a type used once would hide it
+pub async fn update_key<T: Send>(
+    db: &Arc<Db>,
+    options: &TxnOptions,
+    key: &Bytes,
+    change: &mut (dyn FnMut(Option<&[u8]>) -> Result<(Bytes, T)> + Send),
+) -> Result<T> {
+    let mut attempt = 0;
+    loop {
+        let mut txn = db.begin(options.clone());
+        let outcome = async {
+            txn.begin_statement().await?;
+            let value = txn.get_for_update(key).await?;
+            let (new, result) = change(value.as_deref())?;
+            txn.put(key.clone(), new).await?;
+            txn.commit().await?;
+            Ok::<T, SqlError>(result)
+        }
+        .await;
+        txn.rollback().await;
+        match outcome {
+            Err(error) => retry_after(db, error, &mut attempt).await?,
+            done => return done,
+        }
+    }
+}
+
+/// Backs off before another attempt at a small transaction, or returns `error` if that cannot help.
+pub(crate) async fn retry_after(db: &Db, error: SqlError, attempt: &mut u64) -> Result<()> {
+    const MAX_ATTEMPTS: u64 = 30;
+    // If the catalog is stale, the caller has another key to update.
+    if !error.fields().retryable || error.fields().stale || *attempt == MAX_ATTEMPTS {
+        return Err(error);
+    }
+    *attempt += 1;
+    db.store().env().runtime.sleep(Duration::from_millis(*attempt)).await;
+    Ok(())
+}
+
+/// A persistent counter whose numbers are reserved in blocks.
+pub struct Counter {
+    key: Bytes,
+    first: u64,
+    block: u64,
+    /// The reserved numbers that are still unused, as a half-open range.
+    range: Mutex<(u64, u64)>,
+    refill: tokio::sync::Mutex<()>,
+    allocated_at: AtomicU64,
+}
+
+impl Counter {
+    /// Creates a counter that is stored at `key`, starts at `first` and reserves `block` numbers at
+    /// a time.
+    pub fn new(key: Bytes, first: u64, block: u64) -> Counter {
+        Counter {
+            key,
+            first,
+            block,
+            range: Mutex::new((0, 0)),
+            refill: tokio::sync::Mutex::new(()),
+            allocated_at: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns a timestamp at which the stored number covers all numbers taken on this node.
+    pub fn allocated_at(&self) -> Timestamp {
+        Timestamp(self.allocated_at.load(Ordering::SeqCst))
+    }
+
+    /// Takes `n` consecutive numbers from the reserved block and returns the first. Returns `None`
+    /// if too few remain.
+    pub fn try_take(&self, n: u64) -> Option<u64> {
+        let mut range = self.range.lock();
+        (range.1 - range.0 >= n).then(|| {
+            range.0 += n;
+            range.0 - n
+        })
+    }
+
+    /// Takes `n` consecutive numbers and returns the first. Reserves a new block if necessary.
+    pub async fn take(&self, db: &Arc<Db>, n: u64) -> Result<u64> {
+        loop {
+            if let Some(first) = self.try_take(n) {
+                return Ok(first);
+            }
+            let _refill = self.refill.lock().await;
+            if let Some(first) = self.try_take(n) {
+                return Ok(first);
+            }
+            let count = self.block.max(n);
+            let (from, to) = update_key(db, &TxnOptions::default(), &self.key, &mut |value| {
+                let next = match value {
+                    None => self.first,
+                    Some(bytes) => u64::from_le_bytes(bytes.try_into().map_err(|_| {
+                        SqlError::new(SqlState::DATA_CORRUPTED, "stored counter is malformed")
+                    })?),
+                };
+                let end = next + count;
+                Ok((Bytes::copy_from_slice(&end.to_le_bytes()), (next, end)))
+            })
+            .await?;
+            // This node's clock is now at or after the commit timestamp.
+            self.allocated_at.store(db.store().hlc().last().0, Ordering::SeqCst);
+            *self.range.lock() = (from, to);
+        }
+    }
+}
+
+/// Keys in the system table of counters.
+pub mod counters {
+    pub const FORMAT: u64 = 0;
+    pub const OIDS: u64 = 1;
+    pub const ROW_IDS: u64 = 2;
+    pub const SECRET: u64 = 3;
+}
+
+/// Returns the key of the catalog's format version, which the first node to open a store writes.
+pub fn format_key() -> Bytes {
+    system_key(ids::COUNTERS, counters::FORMAT)
+}

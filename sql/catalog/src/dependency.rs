@@ -1,0 +1,555 @@
+//! Dependencies between objects: the equivalent of PostgreSQL's `pg_depend`, computed instead of
+//! stored.
+//!
+//! Each descriptor reports the dependencies of its parts ([`TableDesc::dependencies`]), and stored
+//! SQL text refers to objects by OID ([`referenced`]). There is thus no separate table to keep
+//! consistent. A transaction that adds a reference to an object holds that object's lock until it
+//! commits, and DROP examines the descriptors while holding the same lock (`ddl/dependents.rs`), so
+//! it cannot miss a new dependent.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairn_sql_parser::parse::lex::{self, Token, TokenKind};
+use cairn_sql_types::{Domain, Oid, TypeKind};
+
+use crate::descriptor::cast::UserCastMethod;
+use crate::{Catalog, ColumnDesc, FunctionRef, RelationKind, TableDesc, TypeForm, ViewDesc, ViewRelation};
+
+/// A part of an object that can be dropped on its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    /// The object itself.
+    Whole,
+    /// A column by attribute number, or a field of a composite type by 1-based position.
+    Column(i16),
+    /// A column's default.
+    Default(i16),
+    /// A constraint by OID. A constraint with an index uses the index's OID. A domain constraint
+    /// uses its 1-based position.
+    Constraint(Oid),
+    Index(Oid),
+    Trigger(Oid),
+    Policy(Oid),
+    Rule(Oid),
+    /// The array type of a type.
+    Array,
+}
+
+/// An object, or a part of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ObjectRef {
+    /// OID of the object's descriptor.
+    pub object: Oid,
+    pub part: Part,
+}
+
+/// Determines what happens to a dependent object when the referenced object is dropped
+/// (`pg_depend.deptype`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DependencyType {
+    /// The drop fails unless CASCADE is specified.
+    Normal,
+    /// The dependent object is dropped silently.
+    Auto,
+}
+
+/// A dependency of one part of an object on another object or part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Dependency {
+    /// The dependent part.
+    pub dependent: Part,
+    /// The object or part that it depends on.
+    pub referenced: ObjectRef,
+    pub kind: DependencyType,
+}
+
+impl ObjectRef {
+    pub fn whole(object: Oid) -> ObjectRef {
+        ObjectRef { object, part: Part::Whole }
+    }
+}
+
+impl Dependency {
+    /// Creates a dependency that prevents dropping `referenced` without CASCADE.
+    pub fn normal(dependent: Part, referenced: ObjectRef) -> Dependency {
+        Dependency { dependent, referenced, kind: DependencyType::Normal }
+    }
+
+    /// Creates a dependency that drops `dependent` together with `referenced`.
+    pub fn auto(dependent: Part, referenced: ObjectRef) -> Dependency {
+        Dependency { dependent, referenced, kind: DependencyType::Auto }
+    }
+}
+
+impl TableDesc {
+    /// Returns the dependencies of all parts of this object, including those on its own parts.
+    pub fn dependencies(&self) -> Vec<Dependency> {
+        let mut deps = Vec::new();
+        if self.kind != RelationKind::Database {
+            deps.push(Dependency::normal(Part::Whole, ObjectRef::whole(self.schema)));
+        }
+        match self.kind {
+            RelationKind::Table => self.add_table_deps(&mut deps),
+            RelationKind::Sequence => {
+                let owner = self.sequence.as_ref().and_then(|sequence| sequence.owned_by);
+                deps.extend(owner.map(|(object, column)| {
+                    Dependency::auto(Part::Whole, ObjectRef { object, part: Part::Column(column) })
+                }));
+            }
+            RelationKind::Type => self.add_type_deps(&mut deps),
+            RelationKind::View => {
+                self.add_trigger_deps(&mut deps);
+                self.add_view_deps(&mut deps);
+            }
+            RelationKind::MaterializedView => {
+                self.add_table_deps(&mut deps);
+                self.add_view_deps(&mut deps);
+            }
+            RelationKind::Routine => self.add_routine_deps(&mut deps),
+            RelationKind::Operator => self.add_operator_deps(&mut deps),
+            RelationKind::Cast => self.add_cast_deps(&mut deps),
+            RelationKind::Database => {
+                let triggers = self.event_triggers.iter();
+                deps.extend(triggers.map(|trigger| {
+                    Dependency::normal(Part::Trigger(trigger.id), ObjectRef::whole(trigger.function))
+                }));
+            }
+            RelationKind::Schema | RelationKind::Extension => {}
+        }
+        for rule in &self.rules {
+            let dependent = Part::Rule(rule.id);
+            deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));
+            let used = rule.uses.iter().filter(|used| **used != self.part_ref(Part::Whole));
+            deps.extend(used.map(|used| Dependency::normal(dependent, *used)));
+        }
+        let named = self.bound_texts().flat_map(|(dependent, text)| text_deps(text, dependent));
+        deps.extend(named.filter(|needed| needed.referenced != self.part_ref(Part::Whole)));
+        deps.extend(
+            self.bindings().flat_map(|(dependent, bindings)| column_deps(&bindings.relations, dependent)),
+        );
+        deps
+    }
+
+    /// Returns the OIDs of the objects that this one depends on, excluding itself and its schema.
+    pub fn referenced_objects(&self) -> BTreeSet<Oid> {
+        let needed = self.dependencies().into_iter().map(|needed| needed.referenced.object);
+        let viewed = self.view.iter().flat_map(|view| &view.relations).map(|relation| relation.id);
+        let members = self.bindings().flat_map(|(_, bindings)| &bindings.members).map(|member| member.object);
+        needed.chain(viewed).chain(members).filter(|id| *id != self.id && *id != self.schema).collect()
+    }
+
+    /// Returns the user-defined types in the object's declaration: those of its columns, fields,
+    /// arguments and result, or a domain's base type.
+    pub fn declared_types(&self) -> BTreeSet<(Part, Oid)> {
+        let column = |column: &ColumnDesc| (Part::Column(column.attnum), column.ty.kind, column.domain);
+        let mut deps: Vec<(Part, TypeKind, Option<Oid>)> = self.columns.iter().map(column).collect();
+        for (position, field) in (1..).zip(self.fields().unwrap_or_default()) {
+            deps.push((Part::Column(position), field.ty.kind, field.domain));
+        }
+        deps.extend(self.domain().map(|domain| (Part::Whole, domain.base.kind, domain.parent_domain)));
+        if let Some(routine) = &self.routine {
+            deps.extend(routine.args.iter().map(|arg| (Part::Whole, arg.ty.kind, arg.domain)));
+            deps.push((Part::Whole, routine.result.ty.kind, routine.result.domain));
+        }
+        let declared = |(part, kind, domain): (Part, TypeKind, Option<Oid>)| {
+            Some((part, domain.map(domain_ref).or_else(|| type_ref(kind))?.object))
+        };
+        deps.into_iter().filter_map(declared).collect()
+    }
+
+    /// Returns the user-defined types that its values directly contain, and its parent tables.
+    pub fn components(&self) -> BTreeSet<Oid> {
+        if self.routine.is_some() {
+            return BTreeSet::new();
+        }
+        let subtype = match self.definition.as_ref().map(|definition| &definition.form) {
+            Some(TypeForm::Range { subtype: of, .. } | TypeForm::Multirange(of)) => type_ref(*of),
+            _ => None,
+        };
+        let declared = self.declared_types().into_iter().map(|(_, id)| id);
+        declared.chain(subtype.map(|ty| ty.object)).chain(self.parents.iter().copied()).collect()
+    }
+
+    fn part_ref(&self, part: Part) -> ObjectRef {
+        ObjectRef { object: self.id, part }
+    }
+
+    fn add_table_deps(&self, deps: &mut Vec<Dependency>) {
+        deps.extend(self.of_type.map(|ty| Dependency::normal(Part::Whole, ObjectRef::whole(ty))));
+        let kind = if self.is_partition() { DependencyType::Auto } else { DependencyType::Normal };
+        let parents = self.parents.iter().map(|parent| ObjectRef::whole(*parent));
+        deps.extend(parents.map(|on| Dependency { dependent: Part::Whole, referenced: on, kind }));
+        for column in &self.columns {
+            let part = Part::Column(column.attnum);
+            let ty = column.domain.map(domain_ref).or_else(|| type_ref(column.ty.kind));
+            deps.extend(ty.map(|ty| Dependency::normal(part, ty)));
+            if let Some(generated) = &column.generated {
+                let used = generated.columns.iter().map(|attnum| self.part_ref(Part::Column(*attnum)));
+                deps.extend(used.map(|used| Dependency::normal(part, used)));
+                deps.extend(text_deps(&generated.text, part));
+            }
+            if let Some(text) = &column.default {
+                let default = Part::Default(column.attnum);
+                deps.push(Dependency::auto(default, self.part_ref(part)));
+                deps.extend(text_deps(text, default));
+            }
+        }
+        for index in &self.indexes {
+            let mut dependent = Part::Index(index.id);
+            if index.constraint || index.primary_key {
+                let constraint = Part::Constraint(index.id);
+                deps.push(Dependency::auto(dependent, self.part_ref(constraint)));
+                dependent = constraint;
+            }
+            deps.extend(
+                index
+                    .parent
+                    .and_then(|parent_part| self.parent_part_dep(dependent, Part::Index(parent_part))),
+            );
+            let key_columns = index.positions().chain(index.included.iter().copied());
+            let key_columns = key_columns.map(|position| self.columns[position].attnum);
+            let expr_columns = index.expressions().flat_map(|expression| expression.columns.iter().copied());
+            let columns = key_columns.chain(expr_columns).map(Part::Column);
+            deps.extend(columns.map(|column| Dependency::auto(dependent, self.part_ref(column))));
+            deps.extend(index.expressions().flat_map(|expression| text_deps(&expression.text, dependent)));
+        }
+        for check in &self.checks {
+            let dependent = Part::Constraint(check.id);
+            deps.extend(self.constraint_column_deps(dependent, &check.columns));
+            deps.extend(text_deps(&check.condition, dependent));
+        }
+        self.add_trigger_deps(deps);
+        for policy in &self.policies {
+            let dependent = Part::Policy(policy.id);
+            deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));
+            let used = policy.conditions().flat_map(|condition| query_deps(condition, dependent));
+            // A policy's conditions refer to the table itself, which is already an automatic
+            // dependency.
+            deps.extend(used.filter(|needed| needed.referenced != self.part_ref(Part::Whole)));
+        }
+        for key in &self.foreign_keys {
+            let dependent = Part::Constraint(key.id);
+            deps.extend(self.constraint_column_deps(dependent, &key.columns));
+            if let Some(parent_part) = key.parent {
+                // A cloned foreign key depends only on the partitioned table's constraint, not on
+                // the referenced table.
+                deps.extend(self.parent_part_dep(dependent, Part::Constraint(parent_part)));
+                continue;
+            }
+            let referenced = key.referenced.iter().map(|attnum| Part::Column(*attnum));
+            deps.extend(
+                referenced.map(|part| Dependency::normal(dependent, ObjectRef { object: key.table, part })),
+            );
+        }
+    }
+
+    fn add_routine_deps(&self, deps: &mut Vec<Dependency>) {
+        let Some(routine) = &self.routine else { return };
+        let types = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
+        for (kind, domain) in types.chain([(routine.result.ty.kind, routine.result.domain)]) {
+            let ty = domain.map(domain_ref).or_else(|| type_ref(kind));
+            deps.extend(ty.map(|ty| Dependency::normal(Part::Whole, ty)));
+        }
+        let defaults = routine.args.iter().filter_map(|arg| arg.default.as_ref());
+        deps.extend(defaults.flat_map(|text| text_deps(text, Part::Whole)));
+        let Some(aggregate) = &routine.aggregate else { return };
+        deps.extend(
+            aggregate.functions().chain(&aggregate.sort_operator).filter_map(FunctionRef::dependency),
+        );
+        let moving = aggregate.moving.iter().map(|(transition, _)| transition);
+        let states =
+            std::iter::once(&aggregate.transition).chain(moving).map(|transition| transition.state.kind);
+        deps.extend(states.filter_map(type_ref).map(|ty| Dependency::normal(Part::Whole, ty)));
+    }
+
+    fn add_operator_deps(&self, deps: &mut Vec<Dependency>) {
+        let Some(operator) = &self.operator else { return };
+        deps.extend(operator.function.dependency());
+        let types = operator.operands().into_iter().chain([operator.result]).filter_map(type_ref);
+        deps.extend(types.map(|ty| Dependency::normal(Part::Whole, ty)));
+    }
+
+    fn add_cast_deps(&self, deps: &mut Vec<Dependency>) {
+        let Some(cast) = &self.cast else { return };
+        let types = [cast.from, cast.to].into_iter().filter_map(type_ref);
+        deps.extend(types.map(|ty| Dependency::normal(Part::Whole, ty)));
+        if let UserCastMethod::Function(function) = &cast.method {
+            deps.extend(function.dependency());
+        }
+    }
+
+    fn add_trigger_deps(&self, deps: &mut Vec<Dependency>) {
+        for trigger in &self.triggers {
+            let dependent = Part::Trigger(trigger.id);
+            deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));
+            if let Some(parent_part) = trigger.parent {
+                deps.extend(self.parent_part_dep(dependent, Part::Trigger(parent_part)));
+                continue;
+            }
+            deps.push(Dependency::normal(dependent, ObjectRef::whole(trigger.function)));
+            let columns = trigger.columns.iter().copied().chain(trigger.used_columns());
+            deps.extend(
+                columns.map(|attnum| Dependency::normal(dependent, self.part_ref(Part::Column(attnum)))),
+            );
+            deps.extend(trigger.condition.iter().flat_map(|text| text_deps(text, dependent)));
+        }
+    }
+
+    /// Returns the automatic dependency of a partition's part on the corresponding part of the
+    /// partitioned table.
+    fn parent_part_dep(&self, dependent: Part, part: Part) -> Option<Dependency> {
+        self.partition_of().map(|object| Dependency::auto(dependent, ObjectRef { object, part }))
+    }
+
+    /// Returns the automatic dependencies of a constraint on each of its columns, or on the table
+    /// if it uses no columns.
+    fn constraint_column_deps<'a>(
+        &'a self,
+        dependent: Part,
+        columns: &'a [i16],
+    ) -> impl Iterator<Item = Dependency> + 'a {
+        let parent_part = columns.is_empty().then_some(Part::Whole);
+        let parts = columns.iter().map(|attnum| Part::Column(*attnum)).chain(parent_part);
+        parts.map(move |part| Dependency::auto(dependent, self.part_ref(part)))
+    }
+
+    fn add_view_deps(&self, deps: &mut Vec<Dependency>) {
+        deps.extend(self.view.iter().flat_map(|view| query_deps(view, Part::Whole)));
+    }
+
+    fn add_type_deps(&self, deps: &mut Vec<Dependency>) {
+        deps.push(Dependency::auto(Part::Array, self.part_ref(Part::Whole)));
+        match self.definition.as_ref().map(|definition| &definition.form) {
+            Some(TypeForm::Composite(fields)) => {
+                for (position, field) in (1..).zip(fields) {
+                    let ty = field.domain.map(domain_ref).or_else(|| type_ref(field.ty.kind));
+                    deps.extend(ty.map(|ty| Dependency::normal(Part::Column(position), ty)));
+                }
+            }
+            Some(TypeForm::Domain(domain)) => self.add_domain_deps(domain, deps),
+            Some(TypeForm::Range { subtype, .. }) => {
+                deps.extend(type_ref(*subtype).map(|subtype| Dependency::normal(Part::Whole, subtype)));
+            }
+            Some(TypeForm::Multirange(range)) => {
+                deps.extend(type_ref(*range).map(|range| Dependency::auto(Part::Whole, range)));
+            }
+            Some(TypeForm::Enum(_)) | None => {}
+        }
+    }
+
+    fn add_domain_deps(&self, domain: &Domain, deps: &mut Vec<Dependency>) {
+        let base = domain.parent_domain.map(ObjectRef::whole).or_else(|| type_ref(domain.base.kind));
+        deps.extend(base.map(|base| Dependency::normal(Part::Whole, base)));
+        deps.extend(domain.default.iter().flat_map(|text| text_deps(text, Part::Whole)));
+        for (position, check) in (1..).zip(&domain.checks) {
+            let dependent = Part::Constraint(position);
+            deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));
+            deps.extend(text_deps(&check.condition, dependent));
+        }
+    }
+}
+
+impl Catalog {
+    /// Returns all dependencies in the catalog, each with its dependent object.
+    pub fn dependencies(&self) -> Vec<(ObjectRef, Dependency)> {
+        self.all().flat_map(|table| self.dependencies_of(table)).collect()
+    }
+
+    /// Returns the dependencies of an object, including those that can be determined only from
+    /// other descriptors.
+    pub fn dependencies_of(&self, table: &TableDesc) -> Vec<(ObjectRef, Dependency)> {
+        let needed = table.dependencies().into_iter();
+        let mut deps: Vec<_> =
+            needed.map(|dependency| (table.part_ref(dependency.dependent), dependency)).collect();
+        // A query that groups by a primary key, and selects other columns, depends on that key.
+        let view_relations = table.view.iter().map(|view| (Part::Whole, &view.relations));
+        for (dependent, relations) in view_relations
+            .chain(table.bindings().map(|(dependent, bindings)| (dependent, &bindings.relations)))
+        {
+            deps.extend(relations.iter().filter(|used| used.grouped_by_key).filter_map(|used| {
+                let key = self.get(used.id)?.indexes.first()?.id;
+                let referenced = ObjectRef { object: used.id, part: Part::Constraint(key) };
+                Some((table.part_ref(dependent), Dependency::normal(dependent, referenced)))
+            }));
+        }
+        for (dependent, bindings) in table.bindings() {
+            deps.extend(bindings.members.iter().filter_map(|member| {
+                let referenced =
+                    ObjectRef { object: member.object, part: member.find(self.get(member.object)?)? };
+                Some((table.part_ref(dependent), Dependency::normal(dependent, referenced)))
+            }));
+        }
+        // A foreign key depends on the unique index of the referenced columns. Only the referenced
+        // table's descriptor identifies that index.
+        for key in table.foreign_keys.iter().filter(|key| key.parent.is_none()) {
+            let parent = self.get(key.table);
+            let index = parent.and_then(|parent| Some(parent.indexes[key.referenced_index(parent)?].id));
+            deps.extend(index.map(|index| {
+                let referenced = ObjectRef { object: key.table, part: Part::Index(index) };
+                let dependency = Dependency::normal(Part::Constraint(key.id), referenced);
+                (table.part_ref(dependency.dependent), dependency)
+            }));
+            // It also depends on every partition of the referenced table.
+            let partitions = match parent.is_some_and(|parent| parent.is_partitioned()) {
+                true => self.descendants(key.table),
+                false => Vec::new(),
+            };
+            deps.extend(partitions.into_iter().map(|partition| {
+                let dependent = Part::Constraint(key.id);
+                (table.part_ref(dependent), Dependency::normal(dependent, ObjectRef::whole(partition)))
+            }));
+        }
+        deps
+    }
+
+    /// Returns a superset of the objects that depend on `object` or on one of its parts. It
+    /// includes `object` itself.
+    pub fn candidate_dependents(&self, object: &TableDesc) -> BTreeSet<Oid> {
+        // A foreign key to a partitioned table may reference a row in any partition.
+        let tables = self.ancestors(object).into_iter().chain([object.id]);
+        let mut dependents: BTreeSet<Oid> =
+            tables.flat_map(|id| self.possible_dependents(id)).copied().collect();
+        dependents.insert(object.id);
+        if matches!(object.kind, RelationKind::Schema | RelationKind::Database) {
+            dependents.extend(self.all().filter(|member| member.schema == object.id).map(|member| member.id));
+        }
+        dependents
+    }
+
+    /// Returns the other objects that depend on `object` or on one of its parts.
+    pub fn dependents_of(&self, object: Oid) -> Vec<Oid> {
+        let uses = |id: &Oid| {
+            let needs = |dependent: &Arc<TableDesc>| {
+                dependent.dependencies().iter().any(|need| need.referenced.object == object)
+            };
+            *id != object && self.get(*id).is_some_and(needs)
+        };
+        let possible =
+            self.get(object).map_or_else(BTreeSet::new, |object| self.candidate_dependents(object));
+        possible.into_iter().filter(uses).collect()
+    }
+}
+
+/// Returns a reference to a domain or to its array type.
+fn domain_ref(oid: Oid) -> ObjectRef {
+    let (object, is_array) = cairn_sql_types::domain::split_oid(oid);
+    ObjectRef { object, part: if is_array { Part::Array } else { Part::Whole } }
+}
+
+/// Returns a reference to a user-defined type or to its array type. Returns `None` for a built-in
+/// type.
+fn type_ref(kind: TypeKind) -> Option<ObjectRef> {
+    let object = kind.element().unwrap_or(kind).oid();
+    let part = if kind.is_array() { Part::Array } else { Part::Whole };
+    TypeKind::from_oid(object).is_none().then_some(ObjectRef { object, part })
+}
+
+/// Returns the dependencies of a stored query: the objects that it names and the columns that it
+/// uses.
+fn query_deps(query: &ViewDesc, dependent: Part) -> impl Iterator<Item = Dependency> {
+    text_deps(&query.query, dependent).chain(column_deps(&query.relations, dependent))
+}
+
+fn column_deps(relations: &[ViewRelation], dependent: Part) -> impl Iterator<Item = Dependency> {
+    let columns = relations.iter().flat_map(|relation| {
+        let used = relation.columns.iter().filter(|column| column.is_used);
+        used.map(|column| ObjectRef { object: relation.id, part: Part::Column(column.attnum) })
+    });
+    columns.map(move |column| Dependency::normal(dependent, column))
+}
+
+fn text_deps(text: &str, dependent: Part) -> impl Iterator<Item = Dependency> {
+    objects_in_text(text).into_iter().map(move |referenced| Dependency::normal(dependent, referenced))
+}
+
+/// Pseudo-schemas by which stored SQL text refers to objects by OID, as in `pg_type."16390"`.
+const OID_SCHEMAS: [&str; 3] = ["pg_type", "pg_class", "pg_proc"];
+
+/// Returns the objects to which a stored expression or query refers.
+pub fn objects_in_text(text: &str) -> Vec<ObjectRef> {
+    // Fast path: most defaults and conditions refer to no objects.
+    if ![":regclass", "OPERATOR("].iter().chain(&OID_SCHEMAS).any(|word| text.contains(word)) {
+        return Vec::new();
+    }
+    let object = |(token, part): (Token, Part)| {
+        let object = text.get(token.start + 1..token.end - 1)?.parse().ok()?;
+        Some(ObjectRef { object, part })
+    };
+    find_oid_tokens(text, |ty| ty == "regclass").into_iter().filter_map(object).collect()
+}
+
+/// Returns `text` with every object OID mapped by `renumber`.
+pub fn renumber_text(text: &str, renumber: &dyn Fn(&mut Oid)) -> String {
+    let (mut out, mut copied) = (String::with_capacity(text.len()), 0);
+    for (token, _) in find_oid_tokens(text, |ty| ty.starts_with("reg")) {
+        let written = &text[token.start..token.end];
+        if written.replace("NULL", "").contains(char::is_alphabetic) {
+            continue;
+        }
+        out += &text[copied..token.start];
+        // An array literal contains several OIDs.
+        for piece in written.split_inclusive(|c: char| !c.is_ascii_digit()) {
+            let digits = piece.trim_end_matches(|c: char| !c.is_ascii_digit());
+            match digits.parse() {
+                Ok(mut object) => {
+                    renumber(&mut object);
+                    out += &format!("{object}{}", &piece[digits.len()..]);
+                }
+                Err(_) => out += piece,
+            }
+        }
+        copied = token.end;
+    }
+    out + &text[copied..]
+}
+
+/// Returns the tokens of `text` that contain object OIDs. A string literal counts if `is_oid_type`
+/// accepts the type to which it is cast.
+fn find_oid_tokens(text: &str, is_oid_type: fn(&str) -> bool) -> Vec<(Token, Part)> {
+    let Some(tokens) = lex::tokens(text) else { return Vec::new() };
+    let word = |i: usize| tokens.get(i).map_or("", |token| &text[token.start..token.end]);
+    let mut found = Vec::new();
+    for (i, token) in tokens.iter().enumerate() {
+        let is_mention = match token.kind {
+            // `pg_type."16390"`
+            TokenKind::Quoted if i >= 2 && word(i - 1) == "." => OID_SCHEMAS.contains(&word(i - 2)),
+            // `OPERATOR("16390".+)`
+            TokenKind::Quoted => i >= 2 && word(i - 1) == "(" && word(i - 2) == "OPERATOR",
+            // `'16390'::regclass`
+            TokenKind::String => word(i + 1) == "::" && is_oid_type(word(i + 2)),
+            _ => false,
+        };
+        if is_mention {
+            let is_array = word(i + 1) == "[" && word(i + 2) == "]";
+            found.push((*token, if is_array { Part::Array } else { Part::Whole }));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_objects_referenced_in_text() {
+        let text = "(\"$1\" = ANY ('{1}'::pg_type.\"20001\"[])) AND nextval('20002'::regclass) > 'pg_type.\"3\"'::text \
+                    AND pg_proc.\"20004\"(1) AND (\"$2\")::pg_type.\"20005\" IS NULL OR 1 OPERATOR(\"20006\".+) 2";
+        let found = objects_in_text(text);
+        let array = ObjectRef { object: 20_001, part: Part::Array };
+        let others = [20_002, 20_004, 20_005, 20_006].map(ObjectRef::whole);
+        assert_eq!(found, [&[array], &others[..]].concat());
+        assert!(objects_in_text("'x'::regclass").is_empty() && objects_in_text("1 + 1").is_empty());
+    }
+
+    #[test]
+    fn renumbers_only_object_references() {
+        let text = |oid: u32| {
+            format!(
+                "'{{{oid},NULL,{oid}}}'::regclass[], '{oid}'::regtype, pg_proc.\"{oid}\"(7), 't7'::regclass, '7'::text"
+            )
+        };
+        assert_eq!(renumber_text(&text(7), &|oid| *oid += 10), text(17));
+    }
+}

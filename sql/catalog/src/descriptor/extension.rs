@@ -1,0 +1,277 @@
+//! The PostgreSQL extensions that Cairn has built in.
+//!
+//! Their functions are always available, in every database and under every schema name. CREATE
+//! EXTENSION only creates a descriptor that records the extension and its schema, because clients
+//! query `pg_extension` and pg_dump restores from it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairn_sql_parser::parse::lex;
+use cairn_sql_types::{Oid, Repr, TypeKind, type_by_name};
+
+use crate::dependency::{ObjectRef, Part};
+use crate::{Catalog, IndexColumn, IndexMethod, RelationKind, TableDesc};
+
+/// A built-in extension.
+#[derive(Debug)]
+pub struct Extension {
+    pub name: &'static str,
+    /// The only available version.
+    pub version: &'static str,
+    /// The description shown in `pg_available_extensions`.
+    pub comment: &'static str,
+    /// Names of its functions. An entry that ends in `_`, such as `uuid_ns_`, is a prefix.
+    functions: &'static [&'static str],
+    /// Names of its views.
+    views: &'static [&'static str],
+}
+
+/// The extension that is installed in every database from the start.
+pub static BUILT_IN: Extension = Extension {
+    name: "plpgsql",
+    version: "1.0",
+    comment: "PL/pgSQL procedural language",
+    functions: &[],
+    views: &[],
+};
+
+/// The extensions that CREATE EXTENSION accepts.
+pub static AVAILABLE: [Extension; 10] = [
+    Extension {
+        name: "btree_gin",
+        version: "1.3",
+        comment: "support for indexing common datatypes in GIN",
+        functions: &[],
+        views: &[],
+    },
+    Extension {
+        name: "btree_gist",
+        version: "1.7",
+        comment: "support for indexing common datatypes in GiST",
+        functions: &[],
+        views: &[],
+    },
+    Extension {
+        name: "citext",
+        version: "1.6",
+        comment: "data type for case-insensitive character strings",
+        functions: &["citext_"],
+        views: &[],
+    },
+    Extension {
+        name: "fuzzystrmatch",
+        version: "1.1",
+        comment: "determine similarities and distance between strings",
+        functions: &["soundex", "text_soundex", "difference", "levenshtein", "levenshtein_less_equal"],
+        views: &[],
+    },
+    Extension {
+        name: "hstore",
+        version: "1.8",
+        comment: "data type for storing sets of (key, value) pairs",
+        functions: &[
+            "hstore",
+            "hstore_",
+            "hs_",
+            "akeys",
+            "avals",
+            "skeys",
+            "svals",
+            "each",
+            "exist",
+            "exists_",
+            "isexists",
+            "defined",
+            "isdefined",
+            "delete",
+            "fetchval",
+            "slice",
+            "slice_array",
+            "tconvert",
+            "populate_record",
+        ],
+        views: &[],
+    },
+    Extension {
+        name: "pg_stat_statements",
+        version: "1.10",
+        comment: "track planning and execution statistics of all SQL statements executed",
+        functions: &["pg_stat_statements_reset"],
+        views: &["pg_stat_statements", "pg_stat_statements_info"],
+    },
+    Extension {
+        name: "pg_trgm",
+        version: "1.6",
+        comment: "text similarity measurement and index searching based on trigrams",
+        functions: &["similarity", "word_similarity", "strict_word_similarity", "show_trgm"],
+        views: &[],
+    },
+    Extension {
+        name: "pgcrypto",
+        version: "1.3",
+        comment: "cryptographic functions",
+        functions: &["digest", "hmac", "crypt", "gen_salt", "gen_random_bytes", "gen_random_uuid"],
+        views: &[],
+    },
+    Extension {
+        name: "unaccent",
+        version: "1.1",
+        comment: "text search dictionary that removes accents",
+        functions: &["unaccent"],
+        views: &[],
+    },
+    Extension {
+        name: "uuid-ossp",
+        version: "1.1",
+        comment: "generate universally unique identifiers (UUIDs)",
+        functions: &["uuid_generate_", "uuid_nil", "uuid_ns_"],
+        views: &[],
+    },
+];
+
+/// Functions that these extensions have in PostgreSQL but not in Cairn. An entry that ends in `_`
+/// is a prefix.
+const UNSUPPORTED_FUNCTIONS: [&str; 12] = [
+    "armor",
+    "dearmor",
+    "decrypt",
+    "decrypt_iv",
+    "dmetaphone",
+    "dmetaphone_alt",
+    "encrypt",
+    "encrypt_iv",
+    "metaphone",
+    "pgp_",
+    "set_limit",
+    "show_limit",
+];
+
+impl Extension {
+    /// Finds an available extension by name.
+    pub fn named(name: &str) -> Option<&'static Extension> {
+        AVAILABLE.iter().find(|extension| extension.name == name)
+    }
+
+    /// Returns the parts of an object that use this extension.
+    fn parts_using(&self, dependent: &TableDesc) -> BTreeSet<Part> {
+        let mut used: Vec<(Part, bool)> = Vec::new();
+        for column in &dependent.columns {
+            let part = if dependent.view.is_some() { Part::Whole } else { Part::Column(column.attnum) };
+            used.push((part, column.domain.is_none() && self.has_type(column.ty.kind)));
+            used.extend(column.generated.iter().map(|generated| (part, self.is_used_in(&generated.text))));
+            used.extend(
+                column.default.iter().map(|text| (Part::Default(column.attnum), self.is_used_in(text))),
+            );
+        }
+        for index in &dependent.indexes {
+            let part = if index.constraint { Part::Constraint(index.id) } else { Part::Index(index.id) };
+            used.extend(index.expressions().map(|expression| (part, self.is_used_in(&expression.text))));
+            used.extend(
+                index.columns.iter().map(|key| (part, self.has_opclass(index.method, key, dependent))),
+            );
+        }
+        used.extend(
+            dependent
+                .checks
+                .iter()
+                .map(|check| (Part::Constraint(check.id), self.is_used_in(&check.condition))),
+        );
+        for trigger in &dependent.triggers {
+            used.extend(
+                trigger.condition.iter().map(|text| (Part::Trigger(trigger.id), self.is_used_in(text))),
+            );
+        }
+        for policy in &dependent.policies {
+            used.extend(
+                policy
+                    .conditions()
+                    .map(|condition| (Part::Policy(policy.id), self.is_used_in(&condition.query))),
+            );
+        }
+        used.extend(dependent.view.iter().map(|view| (Part::Whole, self.is_used_in(&view.query))));
+        used.extend(dependent.bound_texts().map(|(part, text)| (part, self.is_used_in(text))));
+        if let Some(routine) = &dependent.routine {
+            let types = routine.args.iter().map(|arg| arg.ty.kind).chain([routine.result.ty.kind]);
+            used.extend(types.map(|kind| (Part::Whole, self.has_type(kind))));
+        }
+        if let Some(domain) = dependent.domain() {
+            used.push((Part::Whole, self.has_type(domain.base.kind)));
+        }
+        let fields = (1..).zip(dependent.fields().unwrap_or_default());
+        used.extend(fields.map(|(position, field)| (Part::Column(position), self.has_type(field.ty.kind))));
+        used.into_iter().filter_map(|(part, is_used)| is_used.then_some(part)).collect()
+    }
+
+    fn has_type(&self, kind: TypeKind) -> bool {
+        kind.is_extension() && kind.element().unwrap_or(kind).name() == self.name
+    }
+
+    /// Returns whether an index column uses an operator class of this extension.
+    fn has_opclass(&self, method: IndexMethod, key: &IndexColumn, table: &TableDesc) -> bool {
+        let kind = key.ty(table).kind;
+        let is_scalar = !kind.is_array()
+            && !matches!(kind.repr(), Repr::Range | Repr::Multirange)
+            && !matches!(kind, TypeKind::Jsonb | TypeKind::TsVector | TypeKind::Hstore);
+        match (self.name, key.opclass.as_deref()) {
+            ("pg_trgm", Some(class)) => class.ends_with("_trgm_ops"),
+            ("btree_gist", None) => method == IndexMethod::Gist && is_scalar,
+            ("btree_gin", None) => method == IndexMethod::Gin && is_scalar,
+            _ => false,
+        }
+    }
+
+    /// Returns whether stored SQL text calls one of the extension's functions or casts to its type.
+    fn is_used_in(&self, text: &str) -> bool {
+        let tokens = lex::tokens(text).unwrap_or_default();
+        let words: Vec<&str> = tokens.iter().map(|token| &text[token.start..token.end]).collect();
+        words.windows(2).any(|pair| match *pair {
+            // `gen_random_uuid` is also a core function of PostgreSQL.
+            [name, "("] => name != "gen_random_uuid" && matches_function(self.functions, name),
+            ["::", name] => type_by_name(name).is_some_and(|kind| self.has_type(kind)),
+            _ => false,
+        })
+    }
+}
+
+fn matches_function(functions: &[&str], name: &str) -> bool {
+    functions.iter().any(|entry| *entry == name || entry.ends_with('_') && name.starts_with(entry))
+}
+
+/// Returns whether a function belongs to an extension, in which case any schema may qualify its
+/// name.
+pub fn has_function(name: &str) -> bool {
+    AVAILABLE.iter().any(|extension| matches_function(extension.functions, name))
+}
+
+impl Catalog {
+    /// Returns whether `name` is a view of an extension that is installed in `schema`.
+    pub fn has_extension_view(&self, schema: Oid, name: &str) -> bool {
+        let mut extensions = self.extensions().filter(|extension| extension.schema == schema);
+        extensions.any(|entry| Extension::named(&entry.name).is_some_and(|found| found.views.contains(&name)))
+    }
+}
+
+/// Returns whether `name` is an extension function that Cairn does not implement.
+pub(crate) fn is_unsupported_function(name: &str) -> bool {
+    matches_function(&UNSUPPORTED_FUNCTIONS, name)
+}
+
+impl Catalog {
+    /// Returns the installed extensions in OID order.
+    pub fn extensions(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+        self.all().filter(|found| found.kind == RelationKind::Extension)
+    }
+
+    /// Returns the objects in the current database that use an extension's types, functions or
+    /// operator classes. Those have no descriptors, so ordinary dependencies do not cover them.
+    pub fn extension_dependents(&self, name: &str) -> Vec<ObjectRef> {
+        let Some(extension) = Extension::named(name) else { return Vec::new() };
+        let objects = self.all().filter(|object| self.database_of(object) == self.database);
+        let parts = |dependent: &Arc<TableDesc>| {
+            let object = dependent.id;
+            extension.parts_using(dependent).into_iter().map(move |part| ObjectRef { object, part })
+        };
+        objects.flat_map(parts).collect()
+    }
+}

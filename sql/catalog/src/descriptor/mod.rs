@@ -1,0 +1,21 @@
+//! The parts of a descriptor that are specific to one kind of object.
+
+pub mod aggregate;
+pub mod cast;
+pub(crate) mod constraint;
+pub mod event_trigger;
+pub mod extension;
+pub mod function_ref;
+pub(crate) mod index;
+pub mod inheritance;
+pub mod namespace;
+pub mod operator;
+pub mod policy;
+pub mod routine;
+pub mod row_expression;
+pub(crate) mod rule;
+pub mod sequence;
+pub mod storage_option;
+pub mod trigger;
+pub mod user_type;
+pub mod view;

@@ -1,0 +1,119 @@
+//! Expressions stored in a table descriptor: index and partition key expressions, partial index
+//! predicates and generation expressions.
+//!
+//! They are stored as SQL text that refers to columns as `"$n"`, where `n` is the attribute number,
+//! so renaming a column does not affect them. The binder binds the text once, before the planner or
+//! executor needs it ([`crate::bind::Binder::bind_table_expressions`]). All versions of the
+//! descriptor share the result.
+
+use std::sync::{Arc, OnceLock};
+
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::deparse::deparse_typed;
+use cairn_sql_types::Type;
+use cairn_sql_types::keyword::quote_identifier;
+
+use crate::{ColumnDesc, TableDesc};
+
+/// An expression over the columns of one row.
+#[derive(Clone, Debug)]
+pub struct RowExpression {
+    /// SQL text.
+    pub text: String,
+    /// The result type.
+    pub ty: Type,
+    /// Attribute numbers of the columns that it uses.
+    pub columns: Vec<i16>,
+    /// The bound expression. It also refers to columns by attribute number.
+    bound: Arc<OnceLock<Scalar>>,
+}
+
+impl PartialEq for RowExpression {
+    fn eq(&self, other: &RowExpression) -> bool {
+        let is_same = match (self.bound.get(), other.bound.get()) {
+            (Some(bound), Some(other)) => bound.is_same(other),
+            _ => self.text == other.text,
+        };
+        is_same && self.ty == other.ty
+    }
+}
+
+impl RowExpression {
+    /// Creates an unbound expression.
+    pub fn new(text: String, ty: Type, columns: Vec<i16>) -> RowExpression {
+        RowExpression { text, ty, columns, bound: Arc::default() }
+    }
+
+    pub fn is_bound(&self) -> bool {
+        self.bound.get().is_some()
+    }
+
+    /// Stores the bound form. `scalar` refers to `columns` by position.
+    pub fn bind(&self, columns: &[ColumnDesc], mut scalar: Scalar) {
+        scalar.map_columns(&mut |position| columns[position].attnum as usize);
+        // If another session bound it first, its result is equivalent.
+        let _ = self.bound.set(scalar);
+    }
+
+    /// Returns the bound expression with columns identified by their position in `table`. Returns
+    /// `None` if it is not bound yet or a column is missing.
+    pub fn to_scalar(&self, table: &TableDesc) -> Option<Scalar> {
+        let mut scalar = self.bound.get()?.clone();
+        let mut all_found = true;
+        scalar.map_columns(&mut |attnum| {
+            let position = table.position_of(attnum as i16);
+            all_found &= position.is_some();
+            position.unwrap_or(0)
+        });
+        all_found.then_some(scalar)
+    }
+
+    /// Returns an unbound copy with its attribute numbers mapped by `number`. Unmapped numbers are
+    /// unchanged.
+    pub fn remap(&self, number: &dyn Fn(i16) -> Option<i16>) -> RowExpression {
+        let text = replace_columns(&self.text, |attnum| Some(format!("\"${}\"", number(attnum)?)));
+        let columns = self.columns.iter().map(|attnum| number(*attnum).unwrap_or(*attnum));
+        RowExpression::new(text, self.ty, columns.collect())
+    }
+
+    /// Returns the SQL text with the current column names.
+    pub fn to_sql(&self, table: &TableDesc) -> String {
+        with_column_names(&self.text, table)
+    }
+
+    /// Deparses the expression for messages and EXPLAIN.
+    pub fn deparse(&self, table: &TableDesc) -> String {
+        let name = |position: usize, ty: Type| {
+            let column = &table.columns[position];
+            let name = quote_identifier(&column.name);
+            if ty.kind == column.ty.kind { name } else { format!("({name})::{}", Type::new(ty.kind)) }
+        };
+        self.to_scalar(table).map_or_else(|| self.to_sql(table), |value| deparse_typed(&value, &name))
+    }
+}
+
+/// Returns stored SQL text with the current column names of `table`.
+pub fn with_column_names(text: &str, table: &TableDesc) -> String {
+    replace_columns(text, |attnum| Some(quote_identifier(&table.columns[table.position_of(attnum)?].name)))
+}
+
+/// Replaces each `"$n"` in stored SQL text by `column(n)`, unless that is `None`.
+pub fn replace_columns(text: &str, column: impl Fn(i16) -> Option<String>) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut rest = text;
+    // Skip string literals, which may contain anything. Only quoted identifiers can be column
+    // references.
+    while let Some(start) = rest.find(['\'', '"']) {
+        let quote = &rest[start..=start];
+        let Some(len) = rest[start + 1..].find(quote) else { break };
+        let (before, quoted) = (&rest[..start], &rest[start + 1..start + 1 + len]);
+        out.push_str(before);
+        let number = quoted.strip_prefix('$').filter(|_| quote == "\"");
+        match number.and_then(|number| column(number.parse().ok()?)) {
+            Some(column) => out += &column,
+            None => out.extend([quote, quoted, quote]),
+        }
+        rest = &rest[start + 2 + len..];
+    }
+    out + rest
+}

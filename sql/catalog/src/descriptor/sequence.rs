@@ -1,0 +1,204 @@
+//! The states of sequences, which change outside transactions as in PostgreSQL. The counters are at
+//! the leaseholder ([`cairn_txn::sequence`]); `session/sequences.rs` supplies `nextval`.
+//!
+//! A state is identified by [`SequenceDesc::state_id`]. ALTER SEQUENCE and RESTART create a new one
+//! and mark the old one as [`MOVED`] in their transaction. Sessions that need values meanwhile wait
+//! for that transaction, and replan if it commits.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
+use cairn_txn::sequence::{Block, MOVED, Operation, Sequence, Version};
+use cairn_txn::{Db, Txn, TxnOptions};
+use parking_lot::Mutex;
+
+use crate::SequenceDesc;
+use crate::counter::retry_after;
+use crate::rowenc::ids;
+use crate::store::system_key;
+
+pub use cairn_txn::sequence::SequenceState;
+
+/// Maximum number of sequences whose positions are read in one request.
+const READ_BATCH: usize = 4096;
+
+/// A node's access to the counters of sequences.
+#[derive(Default)]
+pub struct Sequences {
+    /// Counters that this node's transactions have suspended, until these begin to commit.
+    suspended: Mutex<BTreeMap<u64, (Version, Weak<SuspensionGuard>)>>,
+}
+
+/// Held by a transaction that replaces a sequence's state with a new one.
+#[derive(Debug)]
+pub struct SuspensionGuard {
+    state_id: Oid,
+}
+
+impl Sequences {
+    /// Executes `Take` or `LogAhead`, waiting under `options` for a transaction that alters the
+    /// sequence. Returns the values and the timestamp at which they were logged.
+    pub async fn allocate(
+        &self,
+        db: &Arc<Db>,
+        options: &TxnOptions,
+        sequence: &Sequence,
+        operation: Operation,
+    ) -> Result<(Block, u64)> {
+        loop {
+            let response = db.sequence(sequence, operation, &options.cancel).await?;
+            if let Some(block) = response.block {
+                return Ok((block, response.logged_at));
+            }
+            match self.take_undone(sequence.id) {
+                Some(version) => {
+                    db.sequence(sequence, Operation::Resume(version), &options.cancel).await?;
+                }
+                None => db.wait_for_sequence(sequence, options).await?,
+            }
+        }
+    }
+
+    /// Returns the suspension of an ALTER that was undone. A statement retry keeps its locks, so
+    /// waiting for the key could mean waiting for the session's own transaction.
+    fn take_undone(&self, id: u64) -> Option<Version> {
+        let mut suspended = self.suspended.lock();
+        suspended.get(&id).filter(|(_, guard)| guard.strong_count() == 0)?;
+        suspended.remove(&id).map(|(version, _)| version)
+    }
+
+    /// Marks a state as moved in `txn`, which must keep the returned guard, and returns the
+    /// sequence's position. No values are handed out until the transaction ends.
+    pub async fn suspend(
+        &self,
+        db: &Db,
+        txn: &mut Txn,
+        desc: &SequenceDesc,
+    ) -> Result<(SequenceState, Arc<SuspensionGuard>)> {
+        let sequence = desc.counter();
+        let stored = sequence.decode(txn.get_for_update(&sequence.key).await?.as_deref())?;
+        txn.put(sequence.key.clone(), Bytes::from_static(MOVED)).await?;
+        let guard = Arc::new(SuspensionGuard { state_id: desc.state_id });
+        let response = db.sequence(&sequence, Operation::Suspend(()), txn.cancel_token()).await?;
+        let Some(block) = response.block else { return Ok((stored, guard)) };
+        self.suspended.lock().insert(sequence.id, (block.version, Arc::downgrade(&guard)));
+        Ok((block.position, guard))
+    }
+
+    /// Records that the transaction that holds the guard is about to commit. From then on, dropping
+    /// the guard no longer means that the change was undone.
+    pub fn prepare_commit(&self, guard: &SuspensionGuard) {
+        self.suspended.lock().remove(&u64::from(guard.state_id));
+    }
+}
+
+/// Sets a sequence's position for all nodes, in a transaction of its own with `options`. Returns
+/// the commit timestamp.
+pub async fn set_position(
+    db: &Arc<Db>,
+    options: &TxnOptions,
+    sequence: &Sequence,
+    position: SequenceState,
+) -> Result<u64> {
+    let mut attempt = 0;
+    loop {
+        let mut txn = db.begin(options.clone());
+        let outcome = async {
+            txn.begin_statement().await?;
+            sequence.decode(txn.get_for_update(&sequence.key).await?.as_deref())?;
+            db.sequence(sequence, Operation::Discard(()), &options.cancel).await?;
+            txn.put(sequence.key.clone(), position.encode()).await?;
+            txn.commit().await
+        }
+        .await;
+        txn.rollback().await;
+        match outcome {
+            Ok(ts) => return Ok(ts.0),
+            Err(error) => retry_after(db, error.into(), &mut attempt).await?,
+        }
+    }
+}
+
+/// Positions a new sequence after every value of another one that `reader`'s snapshot can contain.
+pub async fn copy_position(
+    db: &Db,
+    (reader, from): (&mut Txn, &SequenceDesc),
+    (writer, to): (&mut Txn, &SequenceDesc),
+) -> Result<()> {
+    let from = from.counter();
+    let stored = from.decode(reader.get(&from.key).await?.as_deref())?;
+    let response = db.sequence(&from, Operation::Read(()), reader.cancel_token()).await?;
+    // The exact position avoids a gap, but only applies if the snapshot has the counter's last
+    // write.
+    let is_in_snapshot = response.logged_at <= reader.read_ts().await?.0;
+    let exact = response.block.filter(|_| is_in_snapshot).map(|block| block.position);
+    Ok(writer.put(to.counter().key, exact.unwrap_or(stored).encode()).await?)
+}
+
+/// Returns the current positions of `sequences`, by [`SequenceDesc::state_id`].
+pub async fn read_positions(
+    db: &Arc<Db>,
+    options: &TxnOptions,
+    sequences: &[Sequence],
+) -> Result<BTreeMap<Oid, SequenceState>> {
+    let mut txn = db.begin(options.clone());
+    txn.begin_statement().await?;
+    let mut positions = BTreeMap::new();
+    for sequences in sequences.chunks(READ_BATCH) {
+        let requests: Vec<_> =
+            sequences.iter().map(|sequence| sequence.request(Operation::Read(()))).collect();
+        let keys: Vec<Bytes> = sequences.iter().map(|sequence| sequence.key.clone()).collect();
+        let mut stored = Vec::with_capacity(keys.len());
+        txn.get_many(&keys, &mut |index, value| {
+            stored.push(sequences[index].decode(value));
+            true
+        })
+        .await?;
+        let responses = db.sequence_batch(&requests, &options.cancel).await?;
+        for ((sequence, stored), response) in sequences.iter().zip(stored).zip(responses) {
+            positions.insert(sequence.id as Oid, response.block.map_or(stored?, |block| block.position));
+        }
+    }
+    Ok(positions)
+}
+
+/// Returns the stored form of a column default that calls `nextval` on the sequence.
+pub fn nextval(sequence: Oid) -> String {
+    format!("nextval('{sequence}'::regclass)")
+}
+
+impl SequenceDesc {
+    /// Returns the definition of its counter.
+    pub fn counter(&self) -> Sequence {
+        let SequenceDesc { start, increment, min, max, cycle, .. } = *self;
+        let id = u64::from(self.state_id);
+        let key = system_key(ids::SEQUENCES, id);
+        Sequence { id, key, start, increment, min, max, cycle, is_cached: self.cache > 1 }
+    }
+
+    /// Creates a sequence of type `ty` with the defaults of CREATE SEQUENCE.
+    pub fn new(ty: TypeKind, state_id: Oid, owned_by: Option<(Oid, i16)>) -> SequenceDesc {
+        let max = limits(ty).1;
+        SequenceDesc { start: 1, increment: 1, min: 1, max, cycle: false, ty, cache: 1, owned_by, state_id }
+    }
+}
+
+/// Returns the minimum and maximum value of a sequence's data type.
+pub fn limits(ty: TypeKind) -> (i64, i64) {
+    match ty {
+        TypeKind::Int2 => (i16::MIN.into(), i16::MAX.into()),
+        TypeKind::Int4 => (i32::MIN.into(), i32::MAX.into()),
+        _ => (i64::MIN, i64::MAX),
+    }
+}
+
+/// Returns error 2200H, for a sequence that has reached its limit.
+pub fn exhausted(name: &str, s: &SequenceDesc) -> SqlError {
+    let (bound, value) = if s.increment > 0 { ("maximum", s.max) } else { ("minimum", s.min) };
+    SqlError::new(
+        SqlState(*b"2200H"),
+        format!("nextval: reached {bound} value of sequence \"{name}\" ({value})"),
+    )
+}

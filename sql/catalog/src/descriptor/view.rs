@@ -1,0 +1,137 @@
+//! Descriptors of views and materialized views.
+//!
+//! A view's query is stored as SQL text whose meaning is unaffected by renames: it refers to
+//! relations and types by OID, and its constants have explicit types. It refers to columns by the
+//! names that they had at creation, which [`ViewDesc::relations`] records. A column that is added
+//! to a table later therefore neither appears in `*` nor makes a name ambiguous.
+
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+
+use crate::{RelationKind, TableDesc};
+
+/// The view-specific part of a descriptor.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ViewDesc {
+    /// The query in stored form (see [`crate::plan::print`]).
+    pub query: String,
+    /// The relations that the query uses.
+    pub relations: Vec<ViewRelation>,
+    /// The view's options, with their values as written. [`validate_option`] validates them.
+    pub options: Vec<(String, String)>,
+    /// True for a materialized view that has not been populated.
+    pub is_unpopulated: bool,
+}
+
+/// A relation as it was when a stored query was bound.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ViewRelation {
+    pub id: Oid,
+    /// The name at bind time.
+    pub name: String,
+    /// The columns at bind time.
+    pub columns: Vec<ViewColumn>,
+    /// True if the query groups by this relation's primary key and uses other columns that
+    /// functionally depend on it.
+    pub grouped_by_key: bool,
+}
+
+/// A column of a [`ViewRelation`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ViewColumn {
+    pub attnum: i16,
+    /// The name at bind time.
+    pub name: String,
+    /// Whether the query uses it.
+    pub is_used: bool,
+}
+
+/// WITH CHECK OPTION: the conditions that rows written through a view must satisfy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckOption {
+    /// Only this view's condition.
+    Local,
+    /// Also the conditions of all underlying views.
+    Cascaded,
+}
+
+impl ViewDesc {
+    fn option(&self, name: &str) -> Option<&str> {
+        self.options.iter().find(|(option, _)| option == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the `security_barrier` option: the view's own conditions are evaluated before those
+    /// of the outer query.
+    pub fn is_barrier(&self) -> bool {
+        self.option("security_barrier").and_then(parse_bool) == Some(true)
+    }
+
+    /// Returns the `security_invoker` option: privileges on the underlying relations are checked
+    /// for the querying role instead of the owner.
+    pub fn runs_as_invoker(&self) -> bool {
+        self.option("security_invoker").and_then(parse_bool) == Some(true)
+    }
+
+    /// Returns the `validate_option` option.
+    pub fn check(&self) -> Option<CheckOption> {
+        match self.option("check_option")? {
+            "local" => Some(CheckOption::Local),
+            _ => Some(CheckOption::Cascaded),
+        }
+    }
+
+    /// Finds a relation that the query uses.
+    pub fn relation(&self, id: Oid) -> Option<&ViewRelation> {
+        self.relations.iter().find(|relation| relation.id == id)
+    }
+}
+
+fn parse_bool(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "true" | "on" | "yes" | "1" => Some(true),
+        "false" | "off" | "no" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+/// Checks the name and value of a view option.
+pub fn validate_option(name: &str, value: &str) -> Result<()> {
+    let invalid_parameter = |message: String| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message);
+    Err(match name {
+        "security_barrier" | "security_invoker" if parse_bool(value).is_some() => return Ok(()),
+        "security_barrier" | "security_invoker" => {
+            invalid_parameter(format!("invalid value for boolean option \"{name}\": {value}"))
+        }
+        "check_option" if matches!(value, "local" | "cascaded") => return Ok(()),
+        "check_option" => invalid_parameter(format!("invalid value for enum option \"{name}\": {value}"))
+            .detail("Valid values are \"local\" and \"cascaded\"."),
+        _ => invalid_parameter(format!("unrecognized parameter \"{name}\"")),
+    })
+}
+
+impl ViewRelation {
+    /// Records a relation with its columns, given as attribute numbers and names.
+    pub fn new<'a>(id: Oid, name: &str, columns: impl Iterator<Item = (i16, &'a str)>) -> ViewRelation {
+        let columns =
+            columns.map(|(attnum, name)| ViewColumn { attnum, name: name.to_owned(), is_used: false });
+        ViewRelation { id, name: name.to_owned(), columns: columns.collect(), grouped_by_key: false }
+    }
+
+    /// Returns the name by which the query refers to a column, or `None` if the column was added
+    /// later.
+    pub fn name_of(&self, attnum: i16) -> Option<&str> {
+        let column = self.columns.iter().find(|column| column.attnum == attnum);
+        column.map(|column| column.name.as_str())
+    }
+}
+
+impl TableDesc {
+    /// Returns whether this is a plain view. False for a materialized view.
+    pub fn is_view(&self) -> bool {
+        self.kind == RelationKind::View
+    }
+
+    /// Returns whether this is a table or a materialized view.
+    pub fn has_rows(&self) -> bool {
+        matches!(self.kind, RelationKind::Table | RelationKind::MaterializedView)
+    }
+}

@@ -1,0 +1,395 @@
+//! The storage layout of a table and its indexes, and the construction of index entries from rows.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use cairn_kv::encoding::{self, Direction};
+use cairn_sql_expr::{EvalContext, Program};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TypeKind, interrupt};
+
+use super::inverted::{TermKind, extract_terms};
+use super::key::{self, PREFIX_LEN};
+use super::row::{KeyColumn, RowLayout};
+use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use crate::{IndexColumn, IndexDesc, RowExpression, TableDesc};
+
+/// The storage layout of a table. Derived from its descriptor once per plan.
+#[derive(Clone, Debug)]
+pub struct TableLayout {
+    pub row: RowLayout,
+    /// In the order of `TableDesc::indexes`. The first is the primary index.
+    pub indexes: Vec<IndexLayout>,
+}
+
+/// The storage layout of an index.
+#[derive(Clone, Debug)]
+pub struct IndexLayout {
+    pub id: Oid,
+    /// The prefix of all keys of the index.
+    pub prefix: [u8; PREFIX_LEN],
+    pub unique: bool,
+    /// The leading elements of each key: the key columns and the INCLUDE columns that are stored in
+    /// the key. The keys of a unique index have nothing else, unless they contain a NULL.
+    pub columns: Vec<KeyColumn>,
+    /// For an exclusion or deferrable unique constraint, the number of leading columns that are
+    /// equal in any two conflicting rows.
+    equality_columns: usize,
+    /// NULLS NOT DISTINCT.
+    nulls_are_equal: bool,
+    /// For an inverted index, the sources of its terms.
+    inverted: Option<Vec<InvertedColumn>>,
+    expressions: IndexExpressions,
+    /// Number of primary key columns.
+    primary_columns: usize,
+}
+
+/// An indexed column or expression of an inverted index.
+#[derive(Clone, Copy, Debug)]
+struct InvertedColumn {
+    /// `None` for an expression.
+    column: Option<usize>,
+    term_kind: TermKind,
+}
+
+/// The key expressions and predicate of an index.
+#[derive(Clone, Debug)]
+enum IndexExpressions {
+    Plain,
+    Compiled(Arc<IndexPrograms>),
+    /// The expressions have not been bound. Entries can be read but not built.
+    Unbound,
+}
+
+#[derive(Debug)]
+struct IndexPrograms {
+    /// The expression of each key element, or `None` for a plain column.
+    values: Vec<Option<Program>>,
+    /// The predicate of a partial index.
+    predicate: Option<Program>,
+}
+
+/// The context for index expressions. They are immutable, so they need no session.
+static IMMUTABLE_CONTEXT: LazyLock<EvalContext> = LazyLock::new(EvalContext::constant);
+
+/// The kind of entry that [`IndexLayout::encode_entry`] built.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EntryKind {
+    /// The row is not in this partial index. No key was written.
+    Absent,
+    /// The key consists of the index columns only, so only one row can have it. The value is the
+    /// row's primary key.
+    Unique,
+    /// The key ends with the primary key, and the value is empty.
+    Plain,
+}
+
+impl TableLayout {
+    pub fn new(table: &TableDesc) -> TableLayout {
+        let primary_columns = table.indexes.first().map_or(0, |i| i.columns.len());
+        let index = |index: &IndexDesc| {
+            let mut columns: Vec<KeyColumn> =
+                index.columns.iter().map(|c| KeyColumn::new(c, table)).collect();
+            let included = index.included_in_key().iter().map(|position| IndexColumn::new(*position));
+            columns.extend(included.map(|c| KeyColumn::new(&c, table)));
+            let inverted = index.is_inverted().then(|| {
+                let term =
+                    KeyColumn { column: None, kind: TypeKind::Bytea, descending: false, nulls_first: false };
+                columns = vec![term];
+                let part = |c: &IndexColumn| InvertedColumn {
+                    column: c.column(),
+                    term_kind: TermKind::for_opclass(c.opclass.as_deref(), c.ty(table).kind),
+                };
+                index.columns.iter().map(part).collect()
+            });
+            IndexLayout {
+                id: index.id,
+                prefix: key::index_prefix(index.id),
+                unique: index.unique,
+                columns,
+                equality_columns: index
+                    .columns
+                    .iter()
+                    .take_while(|column| column.exclusion_op == cairn_sql_parser::ast::ExclusionOp::Equal)
+                    .count(),
+                nulls_are_equal: index.nulls_not_distinct,
+                inverted,
+                expressions: IndexExpressions::of(index, table),
+                primary_columns,
+            }
+        };
+        TableLayout { row: RowLayout::new(table), indexes: table.indexes.iter().map(index).collect() }
+    }
+
+    /// Returns the layout of the primary index.
+    pub fn primary(&self) -> &IndexLayout {
+        &self.indexes[0]
+    }
+
+    /// Appends the row's complete key: the index prefix and the encoded primary key.
+    pub fn row_key(&self, row: &[Datum], out: &mut Vec<u8>) -> Result<()> {
+        out.extend_from_slice(&self.primary().prefix);
+        self.row.encode_key(row, out)?;
+        check_key(out)
+    }
+
+    /// Appends the row's encoded value. `xid` identifies the writing transaction.
+    pub fn row_value(&self, row: &[Datum], xid: u32, out: &mut Vec<u8>) -> Result<()> {
+        // Check a lower bound first, to avoid copying a row of hundreds of MB only to reject it.
+        check_size(row.iter().map(min_encoded_size).sum())?;
+        let start = out.len();
+        self.row.encode(row, xid, out)?;
+        check_size(out.len() - start)
+    }
+}
+
+/// Returns a lower bound on the encoded size of a value.
+fn min_encoded_size(datum: &Datum) -> usize {
+    match datum {
+        Datum::Text(text) => text.len(),
+        Datum::Bytea(bytes) => bytes.len(),
+        Datum::Jsonb(document) => document.as_bytes().len(),
+        _ => 0,
+    }
+}
+
+fn check_size(bytes: usize) -> Result<()> {
+    if bytes > MAX_VALUE_BYTES {
+        let message = format!("row of {bytes} bytes exceeds the limit of {MAX_VALUE_BYTES} bytes");
+        return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
+    }
+    Ok(())
+}
+
+impl IndexExpressions {
+    fn of(index: &IndexDesc, table: &TableDesc) -> IndexExpressions {
+        if index.is_plain() {
+            return IndexExpressions::Plain;
+        }
+        IndexPrograms::new(index, table)
+            .map_or(IndexExpressions::Unbound, |programs| IndexExpressions::Compiled(Arc::new(programs)))
+    }
+}
+
+impl IndexPrograms {
+    /// Returns `None` if an expression is not bound or does not compile.
+    fn new(index: &IndexDesc, table: &TableDesc) -> Option<IndexPrograms> {
+        let compiled = |expression: Option<&RowExpression>| match expression {
+            None => Some(None),
+            Some(expression) => Program::compile(&expression.to_scalar(table)?).ok().map(Some),
+        };
+        Some(IndexPrograms {
+            values: index
+                .columns
+                .iter()
+                .map(|column| compiled(column.expression()))
+                .collect::<Option<_>>()?,
+            predicate: compiled(index.predicate.as_ref())?,
+        })
+    }
+}
+
+impl IndexLayout {
+    /// Appends the key of a row's entry in this index, which must be a secondary index and not
+    /// inverted. `primary_key` is the row's encoded primary key without the prefix.
+    pub fn encode_entry(&self, row: &[Datum], primary_key: &[u8], out: &mut Vec<u8>) -> Result<EntryKind> {
+        let programs = self.computed()?;
+        if !has_entry(programs, row)? {
+            return Ok(EntryKind::Absent);
+        }
+        let has_null = self.put_columns(&self.columns, row, programs, out)?;
+        let is_unique = self.unique && (!has_null || self.nulls_are_equal);
+        let kind = if is_unique { EntryKind::Unique } else { EntryKind::Plain };
+        if kind == EntryKind::Plain {
+            out.extend_from_slice(primary_key);
+        }
+        check_key(out)?;
+        Ok(kind)
+    }
+
+    /// Appends the index prefix and the given leading columns. Returns true if one of them is NULL.
+    fn put_columns(
+        &self,
+        columns: &[KeyColumn],
+        row: &[Datum],
+        programs: Option<&IndexPrograms>,
+        out: &mut Vec<u8>,
+    ) -> Result<bool> {
+        out.extend_from_slice(&self.prefix);
+        let mut has_null = false;
+        for (n, c) in columns.iter().enumerate() {
+            let value;
+            let datum = match c.column {
+                Some(position) => &row[position],
+                None => {
+                    value = computed_value(programs, n, row)?;
+                    &value
+                }
+            };
+            has_null |= matches!(datum, Datum::Null);
+            let start = out.len();
+            key::put_datum(out, datum, c.kind, c.descending, c.nulls_first);
+            cairn_sql_types::memory::check_copy(out.len() - start)?;
+        }
+        Ok(has_null)
+    }
+
+    /// Returns true if two versions of a row have the same entry.
+    pub fn is_unchanged(&self, old: &[Datum], new: &[Datum]) -> Result<bool> {
+        let (mut before, mut after) = (Vec::new(), Vec::new());
+        Ok(self.encode_entry(old, &[], &mut before)? == self.encode_entry(new, &[], &mut after)?
+            && before == after)
+    }
+
+    /// Returns the key prefix shared by the entries of all rows that can conflict with this one.
+    /// Returns `None` if the row cannot conflict, because it has no entry or has a NULL.
+    pub fn conflict_prefix(&self, row: &[Datum]) -> Result<Option<Bytes>> {
+        let programs = self.computed()?;
+        if !has_entry(programs, row)? {
+            return Ok(None);
+        }
+        let mut key = Vec::with_capacity(32);
+        let has_null = self.put_columns(&self.columns[..self.equality_columns], row, programs, &mut key)?;
+        Ok((!has_null || self.nulls_are_equal).then(|| key.into()))
+    }
+
+    /// Returns the keys of a row's entries in an inverted index. Their values are empty. Returns
+    /// `None` if the index is not inverted.
+    pub fn inverted_keys(&self, row: &[Datum], primary_key: &[u8]) -> Result<Option<BTreeSet<Bytes>>> {
+        let Some(parts) = &self.inverted else { return Ok(None) };
+        let programs = self.computed()?;
+        let mut keys = BTreeSet::new();
+        if !has_entry(programs, row)? {
+            return Ok(Some(keys));
+        }
+        for (n, part) in parts.iter().enumerate() {
+            let value = match part.column {
+                Some(position) => Cow::Borrowed(&row[position]),
+                None => Cow::Owned(computed_value(programs, n, row)?),
+            };
+            // No search matches a NULL.
+            if value.is_null() {
+                continue;
+            }
+            for term in interrupt::catch(|| Ok(extract_terms(&value, part.term_kind)))? {
+                let mut key = self.prefix.to_vec();
+                put_term(&mut key, n, &term);
+                key.extend_from_slice(primary_key);
+                check_key(&key)?;
+                keys.insert(key.into());
+            }
+        }
+        Ok(Some(keys))
+    }
+
+    /// Returns the keys that an update removes from and adds to an inverted index. Each row is
+    /// passed with its encoded primary key. Returns `None` if the index is not inverted.
+    pub fn inverted_change(
+        &self,
+        (old, old_key): (&[Datum], &[u8]),
+        (new, new_key): (&[Datum], &[u8]),
+    ) -> Result<Option<[Vec<Bytes>; 2]>> {
+        let Some(parts) = &self.inverted else { return Ok(None) };
+        let is_unchanged =
+            |part: &InvertedColumn| match part.column.map(|column| (&old[column], &new[column])) {
+                Some((Datum::Jsonb(old), Datum::Jsonb(new))) => old.as_bytes() == new.as_bytes(),
+                Some((Datum::Text(old), Datum::Text(new))) => old == new,
+                Some((old, new)) => old.is_null() && new.is_null(),
+                None => false,
+            };
+        if matches!(self.expressions, IndexExpressions::Plain)
+            && old_key == new_key
+            && parts.iter().all(is_unchanged)
+        {
+            return Ok(Some([Vec::new(), Vec::new()]));
+        }
+        let (before, after) = (self.inverted_keys(old, old_key)?, self.inverted_keys(new, new_key)?);
+        let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
+        let difference = |a: &BTreeSet<Bytes>, b: &BTreeSet<Bytes>| a.difference(b).cloned().collect();
+        Ok(Some([difference(&before, &after), difference(&after, &before)]))
+    }
+
+    /// Returns the keys and values of all of a row's entries.
+    pub fn entries(&self, row: &[Datum], primary_key: &[u8]) -> Result<Vec<(Bytes, Bytes)>> {
+        if let Some(keys) = self.inverted_keys(row, primary_key)? {
+            return Ok(keys.into_iter().map(|key| (key, Bytes::new())).collect());
+        }
+        let mut key = Vec::new();
+        let kind = self.encode_entry(row, primary_key, &mut key)?;
+        let entry =
+            (kind != EntryKind::Absent).then(|| (key.into(), IndexLayout::entry_value(kind, primary_key)));
+        Ok(entry.into_iter().collect())
+    }
+
+    /// Returns the values of a row's index key.
+    pub fn values(&self, row: &[Datum]) -> Result<Vec<Datum>> {
+        let programs = self.computed()?;
+        let value = |(n, c): (usize, &KeyColumn)| match c.column {
+            Some(position) => Ok(row[position].clone()),
+            None => computed_value(programs, n, row),
+        };
+        self.columns.iter().enumerate().map(value).collect()
+    }
+
+    fn computed(&self) -> Result<Option<&IndexPrograms>> {
+        match &self.expressions {
+            IndexExpressions::Plain => Ok(None),
+            IndexExpressions::Compiled(programs) => Ok(Some(programs)),
+            IndexExpressions::Unbound => {
+                Err(SqlError::new(SqlState::INTERNAL, "index expressions are not bound"))
+            }
+        }
+    }
+
+    /// Returns the encoded primary key, without prefix, that an entry points to. `key` is the
+    /// entry's key without the prefix.
+    pub fn primary_key<'a>(&self, mut key: &'a [u8], value: &'a [u8]) -> Result<&'a [u8]> {
+        for _ in 0..self.columns.len() {
+            encoding::skip(&mut key).map_err(key::corrupt)?;
+        }
+        let primary_key = if key.is_empty() { value } else { key };
+        if primary_key.is_empty() && self.primary_columns > 0 {
+            return Err(SqlError::new(SqlState::DATA_CORRUPTED, "index entry without a primary key"));
+        }
+        Ok(primary_key)
+    }
+
+    /// Returns the value to store for an entry.
+    pub fn entry_value(kind: EntryKind, primary_key: &[u8]) -> Bytes {
+        match kind {
+            EntryKind::Unique => Bytes::copy_from_slice(primary_key),
+            EntryKind::Plain | EntryKind::Absent => Bytes::new(),
+        }
+    }
+}
+
+/// Appends the key element for a term of an inverted index. `part` is the position of the indexed
+/// column.
+pub fn put_term(out: &mut Vec<u8>, part: usize, term: &[u8]) {
+    encoding::put_bytes(out, &[&[part as u8], term].concat(), Direction::Asc);
+}
+
+/// Returns true if the row satisfies the index predicate, or if there is none.
+fn has_entry(programs: Option<&IndexPrograms>, row: &[Datum]) -> Result<bool> {
+    match programs.and_then(|programs| programs.predicate.as_ref()) {
+        Some(predicate) => predicate.is_true(&IMMUTABLE_CONTEXT, row),
+        None => Ok(true),
+    }
+}
+
+#[cold]
+fn computed_value(programs: Option<&IndexPrograms>, element: usize, row: &[Datum]) -> Result<Datum> {
+    let program = programs.and_then(|programs| programs.values[element].as_ref());
+    program.expect("a key element that is not a column has an expression").eval_row(&IMMUTABLE_CONTEXT, row)
+}
+
+fn check_key(key: &[u8]) -> Result<()> {
+    if key.len() > MAX_KEY_BYTES {
+        return Err(SqlError::new(
+            SqlState::PROGRAM_LIMIT,
+            format!("index row of {} bytes exceeds the limit of {MAX_KEY_BYTES} bytes", key.len()),
+        ));
+    }
+    Ok(())
+}

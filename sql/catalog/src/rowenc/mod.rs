@@ -1,0 +1,75 @@
+//! The key-value encoding of rows and index entries.
+//!
+//! Every key of an index starts with [`DATA`] and the index's OID (4 bytes, big-endian), followed
+//! by the encoded key columns.
+//!
+//! - The entries of a table's primary index are its rows. Their values use the [`row`] format.
+//! - A secondary index entry has an empty value. If the index is unique and the key has no NULLs,
+//!   the value is the row's encoded primary key instead (invariant `unique-key-lock`).
+//! - An inverted index has one entry for each term of a row. The term is a byte string that takes
+//!   the place of the key columns.
+
+use bytes::Bytes;
+use cairn_sql_types::Oid;
+
+pub mod entry_batch;
+pub mod inverted;
+pub mod key;
+pub mod large_object;
+pub mod layout;
+pub mod row;
+pub mod size;
+pub mod value;
+
+/// Key prefix of rows and index entries.
+pub const DATA: u8 = 0x10;
+/// Prefix of lock table keys that protect the existence of the key that follows, for foreign key
+/// checks. Such keys are never stored.
+pub const EXISTENCE_LOCK: u8 = 0x1f;
+/// Prefix of lock table keys for catalog objects. Lock requests for keys from this prefix upward
+/// are queued ([`cairn_txn::DbConfig::object_keys_start`]).
+pub const OBJECT_LOCK: u8 = 0x20;
+/// Prefix of lock table keys that reserve names about to be created.
+pub const NAME_LOCK: u8 = 0x21;
+/// Prefix of lock table keys for advisory locks.
+pub const ADVISORY_LOCK: u8 = 0x23;
+
+/// The lock table key taken by transactions that send notifications (NOTIFY).
+pub const NOTIFY_LOCK: u8 = 0x24;
+
+/// Prefix of lock table keys that register exported snapshots.
+pub const SNAPSHOT_LOCK: u8 = 0x28;
+
+/// Index IDs of the system's own data.
+pub mod ids {
+    /// Roles, by OID. Adjacent to the descriptors, so that one span covers both for the catalog
+    /// version check.
+    pub const ROLES: u32 = 0;
+    /// Descriptors, by OID.
+    pub const DESCRIPTORS: u32 = 1;
+    /// Counters for the next OID and the next block of row IDs.
+    pub const COUNTERS: u32 = 2;
+    /// Sequence states, by [`crate::SequenceDesc::state_id`].
+    pub const SEQUENCES: u32 = 3;
+    /// IDs of the indexes whose entries must be removed in the background.
+    pub const GARBAGE: u32 = 4;
+    /// The cluster's nodes, by ID.
+    pub const NODES: u32 = 5;
+    /// Notifications, in order ([`crate::notify`]).
+    pub const NOTIFICATIONS: u32 = 6;
+    /// Activity counters, by table OID ([`crate::statistics`]).
+    pub const TABLE_ACTIVITY: u32 = 8;
+    /// Results of automatic ANALYZE, by table OID.
+    pub const TABLE_STATISTICS: u32 = 9;
+}
+
+/// Maximum size of an encoded row. A row must fit in one command (invariant `command-size-limit`).
+pub const MAX_VALUE_BYTES: usize = 3 << 20;
+/// Maximum size of an encoded key.
+pub const MAX_KEY_BYTES: usize = 64 << 10;
+
+/// Returns the lock table key for a catalog object.
+pub fn object_lock(id: Oid) -> Bytes {
+    let [a, b, c, d] = id.to_be_bytes();
+    Bytes::copy_from_slice(&[OBJECT_LOCK, a, b, c, d])
+}

@@ -1,0 +1,49 @@
+//! Approximate relation sizes, for `pg_relation_size` and related functions.
+//!
+//! For a range without a local replica, the size is what its leaseholder has reported for the
+//! latest versions in its files.
+
+use cairn_kv::engine::Cf;
+use cairn_sql_types::Oid;
+use cairn_txn::Db;
+
+use super::key;
+
+/// Maximum number of entries to measure individually.
+const MAX_SCANNED_ENTRIES: usize = 20_000;
+
+/// Returns the size of an index, including old versions. The engine reports only data in files. To
+/// include data that is still in memory, the first entries are also measured directly, which covers
+/// a small index and is negligible for a large one.
+pub fn index_size(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
+    let (start, end) = (key::index_prefix(index), key::index_end(index));
+    let in_files = span_size(db, &start, &end)?;
+    let mut iter = db.store().engine().iter(Cf::Data, &start, &end)?;
+    iter.seek_to_first();
+    let (mut count, mut bytes) = (0, 0);
+    while count < MAX_SCANNED_ENTRIES
+        && let Some((key, value)) = iter.entry()
+    {
+        bytes += (key.len() + value.len()) as u64;
+        count += 1;
+        iter.next();
+    }
+    iter.status()?;
+    Ok(in_files.max(bytes))
+}
+
+/// Returns the size of a span, including old versions but not data that is still in memory.
+pub fn span_size(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
+    Ok(latest_versions_size(db, start, end)?
+        + db.store().engine().approximate_size(Cf::History, start, end)?)
+}
+
+/// Returns the size of the latest versions of an index, excluding data that is still in memory.
+/// Needs no scan.
+pub fn index_size_in_files(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
+    latest_versions_size(db, &key::index_prefix(index), &key::index_end(index))
+}
+
+fn latest_versions_size(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
+    Ok(db.store().engine().approximate_size(Cf::Data, start, end)? + db.remote_bytes(start, end))
+}

@@ -1,0 +1,189 @@
+//! Reads and writes descriptors and roles in the key-value store.
+//!
+//! They are keyed by OID and versioned like user data, so a historical read finds the descriptors
+//! that were current at its timestamp.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::encoding::{self, Direction};
+use cairn_sql_types::text::split_name;
+use cairn_sql_types::{Oid, Result, SqlError};
+use cairn_txn::{Scan, Txn};
+
+use crate::descriptor::sequence::nextval;
+use crate::role::Role;
+use crate::rowenc::{ids, key};
+use crate::{Catalog, FIRST_USER_OID, TableDesc, codec};
+
+/// Returns the key span whose contents are cached in memory as a [`Catalog`].
+pub fn cached_span() -> (Bytes, Bytes) {
+    let (start, end) = (key::index_prefix(ids::ROLES), key::index_end(ids::DESCRIPTORS));
+    (Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end))
+}
+
+/// Returns the key of a row in one of the catalog's internal tables.
+pub fn system_key(table: u32, id: u64) -> Bytes {
+    let mut out = key::index_prefix(table).to_vec();
+    encoding::put_i64(&mut out, id as i64, Direction::Asc);
+    out.into()
+}
+
+/// Reads the whole catalog at the transaction's snapshot.
+pub async fn load(txn: &mut Txn) -> Result<Catalog> {
+    let mut catalog = Catalog::default();
+    for (_, value) in scan_all(txn, ids::DESCRIPTORS).await? {
+        let object = codec::decode(&value)?;
+        match object.name.is_empty() {
+            true => catalog.remove(object.id),
+            false => catalog.put(Arc::new(object)),
+        }
+    }
+    for (_, value) in scan_all(txn, ids::ROLES).await? {
+        catalog.roles.put(Arc::new(Role::decode(&value)?));
+    }
+    upgrade_serial_defaults(&mut catalog);
+    Ok(catalog)
+}
+
+/// Upgrades SERIAL defaults written by earlier versions, which referred to the sequence by name
+/// instead of by OID.
+fn upgrade_serial_defaults(catalog: &mut Catalog) {
+    let mut changed = Vec::new();
+    for table in catalog.tables() {
+        let by_oid = |text: &String| resolve_nextval_name(text, table.schema, catalog);
+        let found: Vec<_> =
+            table.columns.iter().map(|column| column.default.as_ref().and_then(by_oid)).collect();
+        if found.iter().any(Option::is_some) {
+            let mut table = (**table).clone();
+            for (column, default) in table.columns.iter_mut().zip(found) {
+                column.default = default.or(column.default.take());
+            }
+            changed.push(Arc::new(table));
+        }
+    }
+    changed.into_iter().for_each(|table| catalog.put(table));
+}
+
+/// Replaces the sequence name in a `nextval` call by its OID. Returns `None` if the text names no
+/// existing sequence or already uses an OID.
+fn resolve_nextval_name(text: &str, schema: Oid, catalog: &Catalog) -> Option<String> {
+    let (before, rest) = text.split_once("nextval('")?;
+    let (quoted, after) = rest.split_once("'::regclass)")?;
+    let name = quoted.replace("''", "'");
+    let named = |name: &str| catalog.find(schema, name).filter(|found| found.sequence.is_some());
+    let found = named(&name).or_else(|| named(split_name(&name)?.last()?))?;
+    Some(format!("{before}{}{after}", nextval(found.id)))
+}
+
+/// Reads one descriptor.
+pub async fn read(txn: &mut Txn, id: Oid) -> Result<Option<TableDesc>> {
+    let value = txn.get(&system_key(ids::DESCRIPTORS, id as u64)).await?;
+    value.map(|v| codec::decode(&v)).transpose()
+}
+
+/// Writes a descriptor. The object must be new or locked exclusively.
+pub async fn write(txn: &mut Txn, table: &TableDesc) -> Result<()> {
+    let key = system_key(ids::DESCRIPTORS, table.id as u64);
+    txn.get_for_update(&key).await?;
+    txn.put(key, codec::encode(table)?.into()).await?;
+    Ok(())
+}
+
+/// Deletes a descriptor. An initial database or schema is replaced by a tombstone: a descriptor
+/// with an empty name.
+pub async fn remove(txn: &mut Txn, object: &TableDesc) -> Result<()> {
+    if object.id < FIRST_USER_OID {
+        let tombstone =
+            TableDesc { id: object.id, kind: object.kind, next_attnum: 1, ..TableDesc::default() };
+        return write(txn, &tombstone).await;
+    }
+    let key = system_key(ids::DESCRIPTORS, object.id as u64);
+    txn.get_for_update(&key).await?;
+    txn.delete(key).await?;
+    Ok(())
+}
+
+/// Writes a role, which must be new or locked.
+pub async fn write_role(txn: &mut Txn, role: &Role) -> Result<()> {
+    let key = system_key(ids::ROLES, role.id as u64);
+    txn.get_for_update(&key).await?;
+    txn.put(key, role.encode().into()).await?;
+    Ok(())
+}
+
+/// Deletes a role, which must be locked.
+pub async fn remove_role(txn: &mut Txn, id: Oid) -> Result<()> {
+    let key = system_key(ids::ROLES, id as u64);
+    txn.get_for_update(&key).await?;
+    txn.delete(key).await?;
+    Ok(())
+}
+
+/// Returns the id and value of every row in one of the catalog's internal tables.
+pub async fn scan_all(txn: &mut Txn, table: u32) -> Result<Vec<(u64, Bytes)>> {
+    let mut rows = Vec::new();
+    let mut failure = None;
+    let mut scan = Scan {
+        start: Bytes::copy_from_slice(&key::index_prefix(table)),
+        end: Bytes::copy_from_slice(&key::index_end(table)),
+        reverse: false,
+    };
+    loop {
+        let next = txn
+            .scan(&scan, &mut |key, value| {
+                let mut rest = &key[key::PREFIX_LEN..];
+                match encoding::take_i64(&mut rest) {
+                    Ok(Some(id)) => rows.push((id as u64, Bytes::copy_from_slice(value))),
+                    Ok(None) => {}
+                    Err(e) => failure = Some(e),
+                }
+                true
+            })
+            .await?;
+        if let Some(e) = failure {
+            return Err(SqlError::from(cairn_txn::TxnError::from(e)));
+        }
+        match next {
+            Some(next) => scan.start = next,
+            None => return Ok(rows),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ColumnDesc, RelationKind, SequenceDesc, oids};
+    use cairn_sql_types::TypeKind;
+
+    #[test]
+    fn serial_defaults_are_upgraded_to_oids() {
+        let mut catalog = Catalog::default();
+        let named = |id: Oid, name: &str| TableDesc {
+            id,
+            schema: oids::PUBLIC,
+            name: name.into(),
+            kind: RelationKind::Sequence,
+            sequence: Some(SequenceDesc::new(TypeKind::Int8, id, None)),
+            ..TableDesc::default()
+        };
+        catalog.put(Arc::new(named(20_001, "t_a_seq")));
+        catalog.put(Arc::new(named(20_002, "T_it's_seq")));
+        let defaults = [
+            ("nextval('t_a_seq'::regclass)", "nextval('20001'::regclass)"),
+            ("nextval('\"T_it''s_seq\"'::regclass)", "nextval('20002'::regclass)"),
+            // The earliest versions did not quote the name.
+            ("1 + nextval('T_it''s_seq'::regclass)", "1 + nextval('20002'::regclass)"),
+            ("nextval('20001'::regclass)", "nextval('20001'::regclass)"),
+            ("nextval('gone'::regclass)", "nextval('gone'::regclass)"),
+        ];
+        let column = |text: &str| ColumnDesc { default: Some(text.into()), ..ColumnDesc::default() };
+        let columns = defaults.iter().map(|(stored, _)| column(stored)).collect();
+        let table = TableDesc { id: 20_003, schema: oids::PUBLIC, columns, ..TableDesc::default() };
+        catalog.put(Arc::new(table));
+        upgrade_serial_defaults(&mut catalog);
+        let found = catalog.get(20_003).unwrap().columns.iter().map(|column| column.default.clone().unwrap());
+        assert!(found.eq(defaults.iter().map(|(_, by_oid)| (*by_oid).to_owned())));
+    }
+}

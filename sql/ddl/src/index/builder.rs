@@ -1,0 +1,392 @@
+//! Bulk loading of indexes that no other transaction reads yet.
+//!
+//! [`IndexBuilder`] builds indexes from a stream of rows, for CREATE INDEX and table rewrites.
+//! [`BulkLoader`] loads new rows into a table that the same transaction has created.
+//!
+//! Entries are encoded and sorted in *parts* on background tasks. The parts that fit in memory form
+//! a *run*, which is merged and written in *chunks* of one command each.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::effects::BulkLoad;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
+use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_exec::ExecEnv;
+use cairn_sql_exec::dml::bulk::BULK_THRESHOLD_ROWS;
+use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
+use cairn_sql_exec::dml::writer::describe_key;
+use cairn_sql_exec::node::IndexBuildGuard;
+use cairn_sql_expr::{EvalContext, SessionView};
+use cairn_sql_types::batch::Batch;
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt};
+use cairn_txn::{Txn, TxnError};
+use tokio::sync::oneshot;
+
+use super::begin_building;
+use crate::SchemaChanges;
+
+/// Row and byte limits of a part. A part is small enough to be sorted within the CPU cache.
+const PART_ROWS: usize = 32_768;
+const PART_BYTES: usize = 8 << 20;
+
+/// Estimated ratio of the size of a row's inverted index entries to the size of the row. It is
+/// large because each term repeats the row's key.
+const INVERTED_EXPANSION: usize = 32;
+
+/// Builds some indexes of a table. Background tasks encode and sort the entries in parts while more
+/// rows are read. When the memory limit is reached, the parts are merged and written in chunks,
+/// also in the background.
+pub struct IndexBuilder<'a> {
+    node: &'a Arc<ExecEnv>,
+    table: &'a TableDesc,
+    encoder: Arc<EntryEncoder>,
+    /// Lets the sort tasks check for cancellation.
+    session: Arc<dyn SessionView>,
+    destination: Destination,
+    /// Memory limit for a run, in bytes.
+    memory: usize,
+    /// Whether any of the indexes is unique.
+    unique: bool,
+    /// Size of the input rows at which a part is started, in bytes.
+    part_bytes: usize,
+    /// The rows for the next part.
+    next: Vec<Batch>,
+    next_rows: usize,
+    next_bytes: usize,
+    /// Number of rows in the current run that have been handed to sort tasks. An entry's tag is its
+    /// row's number in the run.
+    run_rows: u64,
+    /// Parts being sorted, oldest first.
+    sorting: VecDeque<oneshot::Receiver<Result<SortedEntries>>>,
+    parts: Vec<SortedEntries>,
+    /// Memory used by `parts` and `rows`.
+    bytes: usize,
+    /// The rows of the current run, for reporting duplicate keys. Kept only if an index is unique
+    /// and the primary index, which would contain them, is not being built.
+    rows: Option<Vec<Batch>>,
+    /// Number of runs whose writing has started.
+    runs: usize,
+    /// Chunks being written, oldest first.
+    in_flight: VecDeque<InFlightChunk>,
+    /// For formatting error messages.
+    text: Arc<TextContext>,
+}
+
+/// How a [`IndexBuilder`] writes index entries.
+pub enum Destination {
+    /// As bulk loads outside the transaction, which only later snapshots see. The marks keep the
+    /// garbage collector away from the indexes until all loads have ended.
+    Load(Vec<Arc<IndexBuildGuard>>),
+    /// As writes of the transaction. This is slower, but it sees them at its current snapshot.
+    Transaction,
+}
+
+/// Encodes rows as entries of the indexes being built. Shared with the sort tasks.
+struct EntryEncoder {
+    layout: TableLayout,
+    positions: Vec<usize>,
+    /// The table position of each column in the input batches.
+    columns: Vec<usize>,
+    /// The transaction id to store in the rows.
+    xid: u32,
+}
+
+/// Sorted index entries, with their source rows if those are kept.
+struct SortedRun {
+    parts: Vec<SortedEntries>,
+    rows: Option<Vec<Batch>>,
+}
+
+/// A chunk being written.
+struct InFlightChunk {
+    run: Arc<SortedRun>,
+    outcome: LoadReceiver,
+}
+
+/// Starts loading a table, and marks its indexes as being built.
+pub async fn begin_filling(
+    node: &Arc<ExecEnv>,
+    txn: &mut Txn,
+    changes: &mut SchemaChanges,
+    table: &TableDesc,
+) -> Result<BulkLoader> {
+    let ids: Vec<Oid> = table.indexes.iter().map(|index| index.id).collect();
+    let is_marked = |id: &Oid| changes.building.iter().any(|mark| mark.index() == *id);
+    // This transaction has already deleted the marked indexes from the garbage list. Listing them
+    // again, in a separate transaction, would wait for this one.
+    let unmarked: Vec<Oid> = ids.iter().copied().filter(|id| !is_marked(id)).collect();
+    begin_building(node, txn, changes, &unmarked).await?;
+    txn.expect_loads();
+    let building = changes.building.iter().filter(|mark| ids.contains(&mark.index())).cloned().collect();
+    Ok(BulkLoader::new(node.clone(), building))
+}
+
+/// Writes entries packed by [`EntryMerge::pack`] in a transaction. With `may_exist`, fails with
+/// [`TxnError::Exists`] if the transaction has already written one of the keys.
+async fn insert(txn: &mut Txn, entries: Bytes, may_exist: bool) -> std::result::Result<(), TxnError> {
+    let mut writes = Vec::new();
+    BulkLoad { ts: 0, entries }.for_each(|key, value| {
+        writes.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        Ok(())
+    })?;
+    if may_exist || writes.len() >= BULK_THRESHOLD_ROWS as usize {
+        return txn.insert_new(writes).await;
+    }
+    for (key, value) in writes {
+        txn.put(key, value).await?;
+    }
+    Ok(())
+}
+
+impl<'a> IndexBuilder<'a> {
+    /// Creates a builder for the indexes at `positions` in `table`, with a limit of `memory` bytes.
+    /// Input batches contain the table columns listed in `columns`.
+    pub fn new(
+        node: &'a Arc<ExecEnv>,
+        table: &'a TableDesc,
+        (positions, columns): (&[usize], &[usize]),
+        destination: Destination,
+        memory: usize,
+        eval: &EvalContext,
+    ) -> IndexBuilder<'a> {
+        let unique = positions.iter().any(|position| table.indexes[*position].unique);
+        let is_inverted = positions.iter().any(|position| table.indexes[*position].is_inverted());
+        let part_bytes = PART_BYTES.min(memory / 4) / if is_inverted { INVERTED_EXPANSION } else { 1 };
+        let rows = (unique && !positions.contains(&0)).then(Vec::new);
+        let (layout, positions, columns) = (TableLayout::new(table), positions.to_vec(), columns.to_vec());
+        IndexBuilder {
+            node,
+            table,
+            encoder: Arc::new(EntryEncoder { layout, positions, columns, xid: eval.xid() }),
+            destination,
+            memory,
+            unique,
+            part_bytes,
+            next: Vec::new(),
+            next_rows: 0,
+            next_bytes: 0,
+            run_rows: 0,
+            sorting: VecDeque::new(),
+            parts: Vec::new(),
+            bytes: 0,
+            rows,
+            runs: 0,
+            in_flight: VecDeque::new(),
+            text: eval.text.clone(),
+            session: eval.session.clone(),
+        }
+    }
+
+    /// Adds a batch of rows.
+    pub async fn add(&mut self, txn: &mut Txn, batch: Batch) -> Result<()> {
+        if self.encoder.positions.is_empty() {
+            return Ok(());
+        }
+        let bytes = batch.memory();
+        if let Some(rows) = &mut self.rows {
+            self.bytes += bytes;
+            rows.push(batch.clone());
+        }
+        self.next_rows += batch.rows;
+        self.next_bytes += bytes;
+        self.next.push(batch);
+        if self.next_rows >= PART_ROWS || self.next_bytes >= self.part_bytes {
+            self.spawn_sort();
+            if self.sorting.len() > MAX_IN_FLIGHT {
+                self.take_part().await?;
+            }
+            if self.bytes >= self.memory {
+                self.write_run(txn).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the remaining entries and waits for all writes.
+    pub async fn finish(mut self, txn: &mut Txn) -> Result<()> {
+        self.write_run(txn).await?;
+        if matches!(self.destination, Destination::Transaction) {
+            // The rest of the statement may read the entries.
+            txn.advance_command();
+        }
+        self.wait_for_all().await
+    }
+
+    /// Starts encoding and sorting the buffered rows as one part. This runs on a blocking thread,
+    /// because extracting terms from long texts is slow.
+    fn spawn_sort(&mut self) {
+        let (batches, first) = (std::mem::take(&mut self.next), self.run_rows);
+        self.run_rows += self.next_rows as u64;
+        (self.next_rows, self.next_bytes) = (0, 0);
+        let (sender, outcome) = oneshot::channel();
+        let (encoder, session) = (self.encoder.clone(), self.session.clone());
+        let sort = move || {
+            let source = Box::new(move || session.check_cancel());
+            // The builder may have been dropped.
+            let _ = sender.send(interrupt::catch_on_worker(source, || encoder.sort(&batches, first)));
+        };
+        let runtime = self.node.db().store().env().runtime.clone();
+        let blocking_runtime = runtime.clone();
+        let sort = async move { blocking_runtime.blocking("index sort", Box::new(sort)).await };
+        runtime.spawn("index sort", Box::pin(sort));
+        self.sorting.push_back(outcome);
+    }
+
+    /// Waits for the oldest part that is being sorted.
+    async fn take_part(&mut self) -> Result<()> {
+        let Some(outcome) = self.sorting.pop_front() else { return Ok(()) };
+        let part = outcome.await.map_err(|_| node_stopping_error())??;
+        self.bytes += part.bytes();
+        self.parts.push(part);
+        Ok(())
+    }
+
+    /// Merges the collected parts into a run and starts writing it.
+    async fn write_run(&mut self, txn: &mut Txn) -> Result<()> {
+        if !self.next.is_empty() {
+            self.spawn_sort();
+        }
+        while !self.sorting.is_empty() {
+            self.take_part().await?;
+        }
+        let run = SortedRun {
+            parts: std::mem::take(&mut self.parts),
+            rows: self.rows.as_mut().map(std::mem::take),
+        };
+        (self.bytes, self.run_rows) = (0, 0);
+        // For uniqueness, this run's keys are checked against the earlier runs, which must be fully
+        // written first.
+        let may_exist = self.unique && self.runs > 0;
+        if may_exist {
+            self.wait_for_all().await?;
+        }
+        self.runs += 1;
+        let run = Arc::new(run);
+        let mut merge = EntryMerge::new(&run.parts);
+        while let Some(entries) =
+            merge.pack(CHUNK_BYTES).map_err(|entry| self.duplicate_key_error(entry, &run))?
+        {
+            while self.in_flight.len() >= MAX_IN_FLIGHT {
+                self.wait_for_oldest().await?;
+            }
+            match &self.destination {
+                Destination::Load(building) => {
+                    let outcome = spawn_load(self.node, building.clone(), entries, may_exist, None);
+                    self.in_flight.push_back(InFlightChunk { run: run.clone(), outcome });
+                }
+                Destination::Transaction => {
+                    let written = Box::pin(insert(txn, entries, may_exist)).await;
+                    written.map_err(|error| self.write_error(error, &run))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for_all(&mut self) -> Result<()> {
+        while !self.in_flight.is_empty() {
+            self.wait_for_oldest().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the oldest chunk in flight.
+    async fn wait_for_oldest(&mut self) -> Result<()> {
+        let Some(InFlightChunk { run, outcome }) = self.in_flight.pop_front() else { return Ok(()) };
+        outcome.await.map_err(|_| node_stopping_error())?.map_err(|error| self.write_error(error, &run))
+    }
+
+    /// Converts an error from writing entries of `run`.
+    fn write_error(&self, error: TxnError, run: &SortedRun) -> SqlError {
+        let TxnError::Exists { key } = &error else { return error.into() };
+        let entry =
+            run.parts.iter().find_map(|part| part.find(key)).expect("the duplicate key belongs to this run");
+        self.duplicate_key_error(entry, run)
+    }
+
+    /// Returns the row from which an entry was built.
+    fn row(&self, entry: &BatchEntry, run: &SortedRun) -> Option<Vec<Datum>> {
+        if let Some(rows) = &run.rows {
+            let mut number = entry.tag as usize;
+            for batch in rows {
+                if number < batch.rows {
+                    let mut row = vec![Datum::Null; self.table.columns.len()];
+                    self.encoder.read(batch, number, &mut row);
+                    return Some(row);
+                }
+                number -= batch.rows;
+            }
+            return None;
+        }
+        run.parts.iter().find_map(|part| {
+            let mut entries = part.entries().iter();
+            let stored = entries.find(|other| other.index() == 0 && other.tag == entry.tag)?;
+            let (key, mut row) = (&part.key(stored)[PREFIX_LEN..], Vec::new());
+            self.encoder.layout.row.decode(key, part.value(stored), &mut row).ok()?;
+            Some(row)
+        })
+    }
+
+    fn duplicate_key_error(&self, entry: &BatchEntry, run: &SortedRun) -> SqlError {
+        let index = &self.table.indexes[entry.index()];
+        let excludes = index.deferred_key.is_some_and(|deferred_key| deferred_key.exclusion);
+        let mut error = match excludes {
+            true => SqlError::new(
+                SqlState::EXCLUSION_VIOLATION,
+                format!("could not create exclusion constraint \"{}\"", index.name),
+            ),
+            false => SqlError::new(
+                SqlState::UNIQUE_VIOLATION,
+                format!("could not create unique index \"{}\"", index.name),
+            ),
+        };
+        if let Some(row) = self.row(entry, run) {
+            let key = describe_key(self.table, &self.encoder.layout, entry.index(), &row, &self.text);
+            let problem =
+                if excludes { format!("conflicts with key {key}") } else { "is duplicated".to_owned() };
+            error = error.detail(format!("Key {key} {problem}."));
+        }
+        let fields = error.fields_mut();
+        fields.schema = self.text.schema_name(self.table.schema);
+        fields.table = Some(self.table.name.clone());
+        fields.constraint = Some(index.name.clone());
+        error
+    }
+}
+
+impl EntryEncoder {
+    /// Copies row `number` of a batch into the corresponding columns of `row`.
+    fn read(&self, batch: &Batch, number: usize, row: &mut [Datum]) {
+        for (column, values) in self.columns.iter().zip(&batch.columns) {
+            row[*column] = values.get(number);
+        }
+    }
+
+    /// Encodes and sorts the entries for some rows, which are tagged with numbers starting at
+    /// `first`.
+    fn sort(&self, batches: &[Batch], first: u64) -> Result<SortedEntries> {
+        let rows: usize = batches.iter().map(|batch| batch.rows).sum();
+        let (count, bytes) = (rows * self.positions.len(), batches.iter().map(Batch::memory).sum::<usize>());
+        // Allow 32 extra bytes per entry for the key prefix and the columns that make the key
+        // unique.
+        let mut entries = EntryBatch::with_capacity(count, bytes + count * 32);
+        let mut row = vec![Datum::Null; self.layout.row.width()];
+        let mut tag = first;
+        for batch in batches {
+            for number in 0..batch.rows {
+                self.read(batch, number, &mut row);
+                entries.add(&self.layout, self.positions.iter().copied(), &row, self.xid, tag)?;
+                tag += 1;
+            }
+        }
+        Ok(entries.sort())
+    }
+}
+
+fn node_stopping_error() -> SqlError {
+    TxnError::Unavailable("the node is stopping".into()).into()
+}

@@ -1,0 +1,412 @@
+//! CREATE INDEX, REINDEX and DROP INDEX, and index builds on non-empty tables.
+//!
+//! No other transaction reads a new index's id yet. Its entries are therefore bulk-loaded in sorted
+//! order by separate commands, whatever the table's size. Several commands run concurrently with
+//! the scan of the table, which stays locked exclusively ([`IndexBuilder`]). Sorting reveals
+//! duplicates in a unique index. If the entries do not all fit in memory, each command also checks
+//! in one pass that its keys are free.
+//!
+//! Before the build, a separate transaction adds the id to the garbage list. The transaction that
+//! publishes the descriptor removes it again, so after a crash or rollback the collector deletes
+//! the partial index. After the build, the transaction refreshes past it, so that it can use the
+//! index itself.
+//!
+//! A REPEATABLE READ transaction cannot refresh, so it writes the entries as its own writes
+//! instead. They describe the latest committed rows. If its snapshot shows other rows, its queries
+//! do not use the new index, like those of PostgreSQL with an index marked `indcheckxmin`.
+
+pub mod builder;
+pub mod concurrent;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_sql_catalog::dependency::{ObjectRef, Part};
+use cairn_sql_catalog::rowenc::object_lock;
+use cairn_sql_catalog::{ColumnDesc, IndexDesc, TableDesc};
+use cairn_sql_exec::ExecEnv;
+use cairn_sql_exec::dml::writer::TableWriter;
+use cairn_sql_exec::node::IndexBuildGuard;
+use cairn_sql_exec::scan::whole_table::FullTableReader;
+use cairn_sql_parser::ast::{CreateIndex, Drop, Reindex, ReindexTarget};
+use cairn_sql_planner::plan::WriteConstraints;
+use cairn_sql_types::batch::{Batch, Column, ColumnValues};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext};
+use cairn_txn::{Isolation, LockStrength, Txn, TxnError, TxnOptions};
+
+use self::builder::{Destination, IndexBuilder};
+use crate::table::constraint::LatestRowScan;
+use crate::table::rewrite::RewriteValues;
+use crate::{Ddl, SchemaChanges, duplicate_relation, garbage, wrong_object_type};
+
+impl Ddl<'_> {
+    /// Executes CREATE INDEX.
+    pub async fn create_index(&mut self, new: &CreateIndex) -> Result<()> {
+        if let Some(view) = self.find(&new.table).filter(|found| found.is_view()) {
+            let message = format!("cannot create index on relation \"{}\"", view.name);
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+                .detail("This operation is not supported for views."));
+        }
+        let table = self.lock_relation(&new.table, TableDesc::has_rows).await?;
+        self.check_owner(&table)?;
+        let mut index = self.bind(|binder| binder.bind_create_index(&table, new))?;
+        if new.name.is_none() {
+            index.name = self.choose_relation_name(&table, &index.column_names(&table), "idx");
+        }
+        let name = &index.name;
+        let taken = table.indexes.iter().any(|i| i.name == *name) || table.name == *name;
+        if taken || !self.lock_name(table.schema, name).await? {
+            if new.if_not_exists {
+                let message = format!("relation \"{name}\" already exists, skipping");
+                self.notice(SqlState::DUPLICATE_TABLE, message);
+                return Ok(());
+            }
+            return Err(duplicate_relation(name));
+        }
+        if new.concurrently && table.is_partitioned() {
+            let message = format!("cannot create index on partitioned table \"{}\" concurrently", table.name);
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+        }
+        self.check_partitioned_unique(&table, &index)?;
+        let (id, only) = (self.node.new_oid().await?, new.table.only && table.is_partitioned());
+        index.id = id;
+        if self.builds_concurrently(&table, new.concurrently).await? {
+            return self.add_incomplete_indexes(&table, vec![(index, None)]).await;
+        }
+        index.is_incomplete = only && self.catalog().children(table.id).next().is_some();
+        self.add_index(&table, index).await?;
+        if only { Ok(()) } else { Box::pin(self.clone_to_partitions(table.id, id)).await }
+    }
+
+    /// Adds an index to a locked table and builds it.
+    pub(crate) async fn add_index(&mut self, table: &TableDesc, index: IndexDesc) -> Result<()> {
+        let mut changed = table.clone();
+        changed.indexes.push(index);
+        let position = changed.indexes.len() - 1;
+        self.build_indexes(table, &changed, &[position], &RewriteValues::default()).await?;
+        self.put(changed).await?;
+        Ok(())
+    }
+
+    /// Builds the indexes at `positions` in `new` from the rows of `old`, the same table before the
+    /// change. Also checks the NOT NULL constraints of the columns that it reads.
+    ///
+    /// Columns are matched by attribute number, except those that `values` computes. Such values
+    /// require all indexes to be rebuilt. Rows get new hidden row ids if `old` has none.
+    pub(crate) async fn build_indexes(
+        &mut self,
+        old: &TableDesc,
+        new: &TableDesc,
+        positions: &[usize],
+        values: &RewriteValues,
+    ) -> Result<()> {
+        self.bind(|binder| binder.bind_table_expressions(new))?;
+        if new.is_partitioned() {
+            return Ok(());
+        }
+        let ids: Vec<Oid> = positions.iter().map(|position| new.indexes[*position].id).collect();
+        let has_fixed_snapshot = self.isolation == Isolation::RepeatableRead;
+        // A rewrite with new values makes the latest rows visible, as it does in PostgreSQL. Any
+        // other build must not change the rows that the transaction sees.
+        if has_fixed_snapshot
+            && !ids.is_empty()
+            && values.is_empty()
+            && Box::pin(LatestRowScan::changed_since_snapshot(old, self.txn)).await?
+        {
+            if positions.contains(&0) {
+                let reason = "could not serialize access due to concurrent update".to_owned();
+                let error = SqlError::from(TxnError::Retry { reason, key: None, other_session: None });
+                return Err(error
+                    .detail(format!(
+                        "Table \"{}\" must be rewritten, but has changed since the snapshot.",
+                        old.name
+                    ))
+                    .hint("Lock the table before the transaction's first query, or use READ COMMITTED."));
+            }
+            self.changes.indexes_after_snapshot.extend(&ids);
+        }
+        // An empty table stays empty until the commit, because it is locked. Most indexes of a new
+        // schema therefore cost only a descriptor write.
+        if !LatestRowScan::new(old, self.txn).await?.has_any(self.txn).await? {
+            return Ok(());
+        }
+        let destination = match has_fixed_snapshot {
+            true => Destination::Transaction,
+            false => Destination::Load(begin_building(self.node, self.txn, self.changes, &ids).await?),
+        };
+        let from: Vec<Option<usize>> =
+            new.columns.iter().map(|c| old.columns.iter().position(|o| o.attnum == c.attnum)).collect();
+        let hidden = new.columns.iter().position(|c| c.hidden);
+        let hidden = hidden.filter(|c| from[*c].is_none() || values.order.is_some());
+        let needed = needed_columns(old, new, positions);
+        let read: Vec<usize> = needed.iter().filter_map(|c| from[*c]).collect();
+        let targets = (positions, &needed[..]);
+        let mut builder = IndexBuilder::new(self.node, new, targets, destination, self.memory, self.eval);
+        let mut rows = match values.order {
+            Some(index) => FullTableReader::open_in_index_order(self.txn, old, &read, index).await?,
+            None => FullTableReader::open(self.txn, self.node, old, &read).await?,
+        };
+        while let Some(batch) = rows.next(self.txn).await? {
+            let row_id = match hidden {
+                Some(_) => self.node.new_row_ids(batch.rows as u64).await? as i64,
+                None => 0,
+            };
+            let column = |column: &usize| {
+                let kind = new.columns[*column].ty.kind;
+                if hidden == Some(*column) {
+                    let ids = ColumnValues::I64((row_id..row_id + batch.rows as i64).collect());
+                    return Arc::new(Column::from_values(kind, ids, None));
+                }
+                match from[*column].and_then(|from| read.iter().position(|column| *column == from)) {
+                    Some(index_pos) => batch.columns[index_pos].clone(),
+                    None => {
+                        let missing = new.columns[*column].missing.as_ref().unwrap_or(&Datum::Null);
+                        Arc::new(Column::repeat(kind, missing, batch.rows))
+                    }
+                }
+            };
+            let mut new_batch = Batch::new(needed.iter().map(column).collect(), batch.rows);
+            if !values.is_empty() {
+                new_batch = values.apply(self, (old, &read, &batch), (new, &needed, &new_batch)).await?;
+            }
+            check_nulls(new, &needed, &new_batch, &self.eval.text)?;
+            builder.add(self.txn, new_batch).await?;
+        }
+        builder.finish(self.txn).await?;
+        let is_deferred = |position: &usize| {
+            new.indexes[*position].deferred_key.is_some() && !new.indexes[*position].unique
+        };
+        let deferred = positions.iter().copied().filter(is_deferred);
+        let overlaps = |position: &usize| new.indexes[*position].has_non_equal_exclusion();
+        let (overlapping, deferred): (Vec<usize>, Vec<usize>) = deferred.partition(overlaps);
+        if !deferred.is_empty() {
+            self.check_deferred_keys(new, &deferred).await?;
+        }
+        for position in overlapping {
+            self.check_overlaps(new, position).await?;
+        }
+        // Under READ COMMITTED, the next statement's snapshot is later than the load.
+        if self.isolation == Isolation::Serializable {
+            let now = self.node.db().now().await?;
+            self.txn.refresh_to(now).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the indexes of deferrable keys for duplicates, by building temporary unique copies of
+    /// them and dropping those again.
+    async fn check_deferred_keys(&mut self, table: &TableDesc, positions: &[usize]) -> Result<()> {
+        let mut unique_copy = table.clone();
+        for position in positions {
+            let index = &mut unique_copy.indexes[*position];
+            (index.unique, index.id) = (true, self.node.new_oid().await?);
+        }
+        Box::pin(self.build_indexes(table, &unique_copy, positions, &RewriteValues::default())).await?;
+        for position in positions {
+            self.drop_index_data(unique_copy.indexes[*position].id).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no two rows violate an exclusion constraint. Each row is compared with all rows
+    /// that match it in the equality columns, so all rows are held in memory.
+    async fn check_overlaps(&mut self, table: &TableDesc, position: usize) -> Result<()> {
+        let writer = TableWriter::new(Arc::new(table.clone()), &WriteConstraints::default())?;
+        let mut rows = LatestRowScan::new(table, self.txn).await?;
+        let mut seen: BTreeMap<Bytes, Vec<Vec<Datum>>> = BTreeMap::new();
+        while let Some(chunk) = rows.next(self.txn).await? {
+            for row in chunk {
+                let Some(key) = writer.layout.indexes[position].conflict_prefix(&row)? else { continue };
+                let others = seen.entry(key).or_default();
+                for other in others.iter() {
+                    if writer.rows_conflict(position, &row, other, self.eval)? {
+                        return Err(writer.key_violation(position, &row, other, &self.eval.text));
+                    }
+                }
+                others.push(row);
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes REINDEX. The primary index is not rebuilt, because it holds the rows themselves.
+    pub async fn reindex(&mut self, reindex: &Reindex) -> Result<()> {
+        let (name, only) = (&reindex.name, reindex.target == ReindexTarget::Index);
+        let found = if only { self.lock_index(name).await? } else { None };
+        let table = match found {
+            Some((table, _)) => table,
+            None if only && self.find(name).is_some() => return Err(wrong_object_type("index", &name.name)),
+            None if only => return Err(self.undefined_relation(name)),
+            None if self.find(name).is_none() && self.find_index(name).is_some() => {
+                return Err(wrong_object_type("table or materialized view", &name.name));
+            }
+            None => self.lock_relation(name, TableDesc::has_rows).await?.id,
+        };
+        let old = self.locked(table);
+        match only {
+            true => self.check_index_owner(&old, &name.name)?,
+            false => self.check_owner(&old)?,
+        }
+        let is_target = |index_pos: &usize| found.is_none_or(|(_, id)| old.indexes[*index_pos].id == id);
+        let positions: Vec<usize> = (1..old.indexes.len()).filter(is_target).collect();
+        if old.is_partitioned() && only {
+            return Err(SqlError::unsupported("REINDEX INDEX of a partitioned table"));
+        }
+        if old.is_partitioned() {
+            for partition in self.lock_descendants(table).await? {
+                let partition = self.locked(partition);
+                if !partition.is_partitioned() {
+                    let all: Vec<usize> = (1..partition.indexes.len()).collect();
+                    self.rebuild_indexes(&partition, &all, reindex.concurrently).await?;
+                }
+            }
+            return Ok(());
+        }
+        self.rebuild_indexes(&old, &positions, reindex.concurrently).await
+    }
+
+    /// Rebuilds the indexes at `positions`.
+    async fn rebuild_indexes(
+        &mut self,
+        old: &TableDesc,
+        positions: &[usize],
+        concurrently: bool,
+    ) -> Result<()> {
+        if positions.is_empty() {
+            return Ok(());
+        }
+        if self.builds_concurrently(old, concurrently).await? {
+            return self.add_replacement_indexes(old, positions).await;
+        }
+        let mut new = old.clone();
+        for position in positions {
+            self.assign_new_index_id(&mut new, *position).await?;
+        }
+        self.build_indexes(old, &new, positions, &RewriteValues::default()).await?;
+        for position in positions {
+            self.drop_index_data(old.indexes[*position].id).await?;
+        }
+        self.put(new).await?;
+        Ok(())
+    }
+
+    /// Executes DROP INDEX.
+    pub async fn drop_indexes(&mut self, drop: &Drop) -> Result<()> {
+        let mut roots = Vec::new();
+        for name in &drop.names {
+            self.check_schema_usage(name.schema.as_deref())?;
+            let Some((table, position)) = self.find_index(name) else {
+                if self.find(name).is_some() {
+                    return Err(wrong_object_type("index", &name.name));
+                }
+                if drop.if_exists {
+                    self.notice(
+                        SqlState::SUCCESS,
+                        format!("index \"{}\" does not exist, skipping", name.name),
+                    );
+                    continue;
+                }
+                return Err(SqlError::new(
+                    SqlState::UNDEFINED_OBJECT,
+                    format!("index \"{name}\" does not exist"),
+                ));
+            };
+            let id = table.indexes[position].id;
+            self.check_index_owner(&table, &table.indexes[position].name)?;
+            if drop.concurrently && table.is_partitioned() {
+                let message = format!("cannot drop partitioned index \"{}\" concurrently", name.name);
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+            }
+            let Some(table) = self.lock(table.id).await? else { continue };
+            let Some(position) = table.indexes.iter().position(|i| i.id == id) else { continue };
+            let index = &table.indexes[position];
+            self.check_index_owner(&table, &index.name)?;
+            if let Some(parent_index) = index.parent {
+                let parent = table.partition_of().map(|parent| self.locked(parent));
+                let parent_index =
+                    parent.and_then(|parent| parent.indexes.iter().find(|i| i.id == parent_index).cloned());
+                let (name, parent_index) =
+                    (&index.name, parent_index.map_or_else(String::new, |parent_index| parent_index.name));
+                let message = format!("cannot drop index {name} because index {parent_index} requires it");
+                return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message)
+                    .hint(format!("You can drop index {parent_index} instead.")));
+            }
+            if index.constraint || position == 0 {
+                return Err(SqlError::new(
+                    SqlState::DEPENDENT_OBJECTS,
+                    format!(
+                        "cannot drop index {0} because constraint {0} on table {1} requires it",
+                        index.name, table.name
+                    ),
+                )
+                .hint(format!("You can drop constraint {} on table {} instead.", index.name, table.name)));
+            }
+            roots.push(ObjectRef { object: table.id, part: Part::Index(id) });
+        }
+        self.drop_objects(&roots, drop.cascade).await
+    }
+}
+
+/// Marks new indexes as being built until the transaction ends. They are garbage unless it commits.
+pub async fn begin_building(
+    node: &Arc<ExecEnv>,
+    txn: &mut Txn,
+    changes: &mut SchemaChanges,
+    ids: &[Oid],
+) -> Result<Vec<Arc<IndexBuildGuard>>> {
+    let mut building = Vec::with_capacity(ids.len());
+    for id in ids {
+        // The mark is local to this node. The lock keeps the collectors of other nodes away.
+        txn.lock(&object_lock(*id), LockStrength::SchemaChange).await?;
+        let mark = Arc::new(node.begin_index_build(*id));
+        changes.building.push(mark.clone());
+        building.push(mark);
+    }
+    if !ids.is_empty() {
+        let mut listing = node.db().begin(TxnOptions::default());
+        listing.begin_statement().await?;
+        for id in ids {
+            garbage::list(&mut listing, *id, garbage::GarbageReason::Building).await?;
+        }
+        listing.commit().await?;
+    }
+    for id in ids {
+        garbage::unlist(txn, *id).await?;
+    }
+    Ok(building)
+}
+
+/// Returns the columns that must be read to build the indexes at `positions`.
+fn needed_columns(old: &TableDesc, new: &TableDesc, positions: &[usize]) -> Vec<usize> {
+    let same = |(a, b): (&ColumnDesc, &ColumnDesc)| (a.attnum, a.not_null) == (b.attnum, b.not_null);
+    let is_index = !positions.is_empty()
+        && !positions.contains(&0)
+        && old.columns.len() == new.columns.len()
+        && old.columns.iter().zip(&new.columns).all(same);
+    let in_keys = |column: &usize| {
+        let mut indexes = positions.iter().chain(&[0]).map(|position| &new.indexes[*position]);
+        indexes.any(|index| index.uses(new, *column))
+    };
+    (0..new.columns.len()).filter(|column| !is_index || in_keys(column)).collect()
+}
+
+/// Fails where a NOT NULL column holds a NULL.
+fn check_nulls(table: &TableDesc, columns: &[usize], rows: &Batch, text: &TextContext) -> Result<()> {
+    let first_null = |(position, values): (&usize, &Arc<Column>)| {
+        let row = (0..rows.rows).find(|row| values.is_null(*row))?;
+        Some((row, *position)).filter(|_| table.columns[*position].not_null)
+    };
+    let with_nulls = columns.iter().zip(&rows.columns).filter(|(_, values)| values.nulls().is_some());
+    let Some((_, position)) = with_nulls.filter_map(first_null).min() else { return Ok(()) };
+    let column = &table.columns[position];
+    let mut error = SqlError::new(
+        SqlState::NOT_NULL_VIOLATION,
+        format!("column \"{}\" of relation \"{}\" contains null values", column.name, table.name),
+    );
+    let fields = error.fields_mut();
+    fields.schema = text.schema_name(table.schema);
+    fields.table = Some(table.name.clone());
+    fields.column = Some(column.name.clone());
+    Err(error)
+}

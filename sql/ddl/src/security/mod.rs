@@ -1,0 +1,7 @@
+//! Roles, privileges and row-level security policies.
+
+pub(crate) mod default_privileges;
+pub(crate) mod grant;
+pub(crate) mod own_role;
+pub(crate) mod policy;
+pub(crate) mod role;

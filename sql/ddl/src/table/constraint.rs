@@ -1,0 +1,343 @@
+//! Adds, validates, renames and drops table constraints, in particular CHECK constraints. Also
+//! provides the table scan with which DDL validates existing rows.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_sql_catalog::dependency::{ObjectRef, Part};
+use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::{CheckDesc, TableDesc};
+use cairn_sql_expr::Program;
+use cairn_sql_planner::bind::Binder;
+use cairn_sql_planner::plan::privileges::RequiredPrivileges;
+use cairn_sql_planner::plan::{NewCheck, PlanSettings};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+use cairn_txn::{Scan, Txn};
+
+use crate::Ddl;
+
+/// A chunked scan of a locked table. It reads the latest committed rows, regardless of the
+/// transaction's snapshot.
+pub(crate) struct LatestRowScan {
+    layout: TableLayout,
+    remaining: Option<Scan>,
+    /// The timestamp at which the scan reads.
+    pub read_ts: Timestamp,
+}
+
+impl LatestRowScan {
+    /// Starts a scan of the whole table.
+    pub async fn new(table: &TableDesc, txn: &mut Txn) -> Result<LatestRowScan> {
+        let layout = TableLayout::new(table);
+        let remaining = Some(Scan {
+            start: Bytes::copy_from_slice(&layout.primary().prefix),
+            end: Bytes::copy_from_slice(&key::index_end(layout.primary().id)),
+            reverse: false,
+        });
+        Ok(LatestRowScan { layout, remaining, read_ts: txn.latest_timestamp().await? })
+    }
+
+    /// Returns whether the latest rows of a locked table differ from those in the transaction's
+    /// snapshot. Scans the table twice, and holds one chunk of each scan in memory.
+    pub async fn changed_since_snapshot(table: &TableDesc, txn: &mut Txn) -> Result<bool> {
+        let (mut latest, mut snapshot) =
+            (LatestRowScan::new(table, txn).await?, LatestRowScan::new(table, txn).await?);
+        snapshot.read_ts = txn.read_ts().await?;
+        let (mut latest_rows, mut snapshot_rows) = (VecDeque::new(), VecDeque::new());
+        loop {
+            let row = latest.next_encoded(txn, &mut latest_rows).await?;
+            if row != snapshot.next_encoded(txn, &mut snapshot_rows).await? {
+                return Ok(true);
+            }
+            if row.is_none() {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Returns the next key and value, scanning another chunk into `buffer` if it is empty.
+    async fn next_encoded(
+        &mut self,
+        txn: &mut Txn,
+        buffer: &mut VecDeque<(Bytes, Bytes)>,
+    ) -> Result<Option<(Bytes, Bytes)>> {
+        while let Some(scan) = self.remaining.take_if(|_| buffer.is_empty()) {
+            let before = txn.begin_latest_read(self.read_ts, false);
+            let next = txn
+                .scan(&scan, &mut |key, value| {
+                    buffer.push_back((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                    true
+                })
+                .await;
+            txn.end_latest_read(before);
+            self.remaining = next?.map(|start| Scan { start, ..scan });
+        }
+        Ok(buffer.pop_front())
+    }
+
+    /// Returns whether the table has at least one row.
+    pub async fn has_any(mut self, txn: &mut Txn) -> Result<bool> {
+        let mut has_any = false;
+        while let Some(scan) = self.remaining.take().filter(|_| !has_any) {
+            let before = txn.begin_latest_read(self.read_ts, false);
+            let next = txn
+                .scan(&scan, &mut |_, _| {
+                    has_any = true;
+                    false
+                })
+                .await;
+            txn.end_latest_read(before);
+            self.remaining = next?.map(|start| Scan { start, ..scan });
+        }
+        Ok(has_any)
+    }
+
+    /// Returns the next chunk of rows, or `None` at the end.
+    pub async fn next(&mut self, txn: &mut Txn) -> Result<Option<Vec<Vec<Datum>>>> {
+        let Some(scan) = self.remaining.take() else { return Ok(None) };
+        let (mut rows, mut failure) = (Vec::new(), None);
+        let before = txn.begin_latest_read(self.read_ts, false);
+        let next = txn
+            .scan(&scan, &mut |key, value| {
+                let mut row = Vec::new();
+                match self.layout.row.decode(&key[PREFIX_LEN..], value, &mut row) {
+                    Ok(()) => rows.push(row),
+                    Err(error) => failure = Some(error),
+                }
+                failure.is_none()
+            })
+            .await;
+        txn.end_latest_read(before);
+        let next = next?;
+        if let Some(error) = failure {
+            return Err(error);
+        }
+        self.remaining = next.map(|start| Scan { start, ..scan });
+        Ok(Some(rows))
+    }
+}
+
+impl Ddl<'_> {
+    /// Fails if the table already has a constraint with this name.
+    pub(crate) fn check_constraint_name(&self, table: &TableDesc, name: &str) -> Result<()> {
+        if table.has_constraint(name) {
+            let message = format!("constraint \"{name}\" for relation \"{}\" already exists", table.name);
+            return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
+        }
+        Ok(())
+    }
+
+    /// Adds a CHECK constraint to a descriptor without validating existing rows. Returns the
+    /// constraint's name.
+    pub(crate) async fn push_check(&mut self, table: &mut TableDesc, new: &NewCheck) -> Result<String> {
+        let mut columns = Vec::with_capacity(new.columns.len());
+        for (attnum, name) in &new.columns {
+            // The constraint was bound before the table was locked, so the columns may have
+            // changed.
+            if table.position_of(*attnum).is_none_or(|position| table.columns[position].name != *name) {
+                return Err(concurrently_altered(table));
+            }
+            columns.push(*attnum);
+        }
+        let name = match &new.name {
+            Some(name) => {
+                self.check_constraint_name(table, name)?;
+                name.clone()
+            }
+            None => {
+                let column = match new.columns.as_slice() {
+                    [(_, column)] => std::slice::from_ref(column),
+                    _ => &[],
+                };
+                self.choose_constraint_name(table, column, "check")
+            }
+        };
+        table.checks.push(CheckDesc {
+            id: self.node.new_oid().await?,
+            name: name.clone(),
+            condition: new.condition.clone(),
+            columns,
+            no_inherit: new.no_inherit,
+            validated: new.validated,
+            inherited: new.inherited,
+        });
+        Ok(name)
+    }
+
+    /// Executes ALTER TABLE … ADD CHECK.
+    pub(crate) async fn add_check(&mut self, table: &TableDesc, new: &NewCheck) -> Result<()> {
+        let mut changed = table.clone();
+        // An identical inherited constraint is merged with the new local definition.
+        let same = changed.checks.iter_mut().find(|existing| {
+            existing.inherited.inherited_only
+                && Some(&existing.name) == new.name.as_ref()
+                && existing.condition == new.condition
+        });
+        if let Some(existing) = same {
+            existing.inherited.inherited_only = table.is_partition();
+            let name = existing.name.clone();
+            self.notice_merged(&name);
+            self.put(changed).await?;
+            return Ok(());
+        }
+        let name = self.push_check(&mut changed, new).await?;
+        if new.validated {
+            self.check_rows(&changed, &name).await?;
+        }
+        self.put(changed).await?;
+        if new.no_inherit { Ok(()) } else { self.propagate_check(table.id, &name).await }
+    }
+
+    /// Executes ALTER TABLE … VALIDATE CONSTRAINT.
+    pub(crate) async fn validate_constraint(&mut self, table: &Arc<TableDesc>, name: &str) -> Result<()> {
+        if let Some(position) = table.foreign_keys.iter().position(|key| key.name == name) {
+            let key = &table.foreign_keys[position];
+            if key.validated {
+                return Ok(());
+            }
+            // Lock the referenced table, so that its rows cannot change during validation.
+            if key.table != table.id {
+                self.lock(key.table).await?;
+            }
+            self.check_references(table, key.id).await?;
+            let mut changed = (**table).clone();
+            changed.foreign_keys[position].validated = true;
+            self.put(changed).await?;
+            return Ok(());
+        }
+        let Some(position) = table.checks.iter().position(|check| check.name == name) else {
+            if table.has_constraint(name) {
+                let message = format!(
+                    "constraint \"{name}\" of relation \"{}\" is not a foreign key or check constraint",
+                    table.name
+                );
+                return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
+            }
+            return Err(undefined_constraint(name, table));
+        };
+        if table.checks[position].validated {
+            return Ok(());
+        }
+        self.check_rows(table, name).await?;
+        let mut changed = (**table).clone();
+        changed.checks[position].validated = true;
+        self.put(changed).await?;
+        Ok(())
+    }
+
+    /// Runs `bind` with a binder for this transaction's catalog.
+    pub(crate) fn bind<T>(&self, bind: impl FnOnce(&mut Binder<'_>) -> Result<T>) -> Result<T> {
+        let view = self.catalog_view();
+        let settings = PlanSettings { text: self.eval.text.clone(), ..PlanSettings::default() };
+        let mut binder = Binder::new(&view, &settings, &[]);
+        let bound = bind(&mut binder)?;
+        // Check EXECUTE privileges, because the result may be evaluated for every row.
+        binder.required_privileges.check_functions(&view.catalog, self.acting.current.id)?;
+        Ok(bound)
+    }
+
+    /// Verifies that all rows satisfy the named CHECK constraint.
+    pub(crate) async fn check_rows(&mut self, table: &TableDesc, name: &str) -> Result<()> {
+        let condition = self.bind(|binder| binder.bind_table_check(table, name))?;
+        let mut required = RequiredPrivileges::default();
+        required.add_functions(0, &condition);
+        required.check(&self.catalog(), self.acting.current.id)?;
+        let condition = Program::compile(&condition)?;
+        let mut rows = LatestRowScan::new(table, self.txn).await?;
+        while let Some(chunk) = rows.next(self.txn).await? {
+            for row in chunk {
+                if matches!(self.evaluate(&condition, &row).await?, Datum::Bool(false)) {
+                    let message = format!(
+                        "check constraint \"{name}\" of relation \"{}\" is violated by some row",
+                        table.name
+                    );
+                    let mut error = SqlError::new(SqlState::CHECK_VIOLATION, message);
+                    let fields = error.fields_mut();
+                    fields.schema = self.eval.text.schema_name(table.schema);
+                    fields.table = Some(table.name.clone());
+                    fields.constraint = Some(name.to_owned());
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes ALTER TABLE … DROP CONSTRAINT.
+    pub(crate) async fn drop_constraint(
+        &mut self,
+        table: &TableDesc,
+        name: &str,
+        if_exists: bool,
+        (cascade, only): (bool, bool),
+    ) -> Result<()> {
+        match table.find_constraint(name) {
+            Some(id) => {
+                let check_position =
+                    |table: &TableDesc| table.checks.iter().position(|check| check.name == name);
+                let is_inherited =
+                    check_position(table).is_some_and(|position| !table.checks[position].no_inherit);
+                let found = |child: &TableDesc| {
+                    let inherited = child.checks[check_position(child)?].inherited;
+                    Some(inherited).filter(|inherited| is_inherited && inherited.is_inherited())
+                };
+                let (dropping, retained) = self.plan_inherited_drop(table.id, only, &found);
+                for (child, inherited) in retained {
+                    let mut child = (*self.locked(child)).clone();
+                    let position = check_position(&child).expect("the child has the constraint");
+                    child.checks[position].inherited = inherited;
+                    self.put(child).await?;
+                }
+                let mut dropped = vec![ObjectRef { object: table.id, part: Part::Constraint(id) }];
+                for object in dropping {
+                    let child = self.locked(object);
+                    let check = &child.checks[check_position(&child).expect("the child has the constraint")];
+                    dropped.push(ObjectRef { object, part: Part::Constraint(check.id) });
+                }
+                self.drop_objects(&dropped, cascade).await
+            }
+            None if if_exists => {
+                let message =
+                    format!("constraint \"{name}\" of relation \"{}\" does not exist, skipping", table.name);
+                self.notice(SqlState::SUCCESS, message);
+                Ok(())
+            }
+            None => Err(undefined_constraint(name, table)),
+        }
+    }
+
+    /// Executes ALTER TABLE … RENAME CONSTRAINT.
+    pub(crate) async fn rename_constraint(&mut self, table: &TableDesc, from: &str, to: &str) -> Result<()> {
+        if table.indexes.iter().any(|index| index.constraint && index.name == from) {
+            self.check_constraint_name(table, to)?;
+            return self.rename_index(table, from, to).await;
+        }
+        let mut changed = table.clone();
+        let checks = changed.checks.iter_mut().map(|check| &mut check.name);
+        let mut names = checks.chain(changed.foreign_keys.iter_mut().map(|key| &mut key.name));
+        let Some(name) = names.find(|name| *name == from) else {
+            let message = format!("constraint \"{from}\" for table \"{}\" does not exist", table.name);
+            return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
+        };
+        self.check_constraint_name(table, to)?;
+        *name = to.to_owned();
+        self.put(changed).await?;
+        Ok(())
+    }
+}
+
+/// Returns the error for a table that has changed since the statement was bound.
+pub(crate) fn concurrently_altered(table: &TableDesc) -> SqlError {
+    let message = format!("table \"{}\" was changed meanwhile; try again", table.name);
+    let mut error = SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message);
+    error.fields_mut().stale = true;
+    error
+}
+
+pub(crate) fn undefined_constraint(name: &str, table: &TableDesc) -> SqlError {
+    let message = format!("constraint \"{name}\" of relation \"{}\" does not exist", table.name);
+    SqlError::new(SqlState::UNDEFINED_OBJECT, message)
+}

@@ -1,0 +1,198 @@
+//! Temporary relations.
+//!
+//! Only the creating session can see them, so their descriptors are not stored. The session
+//! overlays them on the node's catalog. Creating one therefore needs no catalog update in the
+//! cluster, invalidates no other session's plans and reserves no shared names.
+//!
+//! Their rows are stored like other rows. Their indexes are on the garbage list from the start,
+//! protected by a lock that the session holds. A collector that obtains this lock may clear them,
+//! because the session has ended or its node has failed.
+//!
+//! The overlay omits anything that depends on an object that another session has dropped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_sql_catalog::dependency::{ObjectRef, Part};
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::role::permission_denied;
+use cairn_sql_catalog::{Catalog, OnCommit, RelationKind, TableDesc, oids};
+use cairn_sql_parser::ast::ObjectName;
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+
+use crate::dependents::{remove_orphans, roles_in};
+use crate::{Ddl, SchemaChanges, garbage, name_lock};
+
+/// A session's committed temporary relations.
+#[derive(Debug, Default)]
+pub struct TempRelations {
+    /// The OID of the session's lock, which protects the relations' data from the garbage
+    /// collector.
+    pub owner: Oid,
+    pub relations: BTreeMap<Oid, Arc<TableDesc>>,
+}
+
+impl TempRelations {
+    /// Returns the lock that sessions share while their temporary objects refer to `role`.
+    pub fn role_lock(role: Oid) -> Bytes {
+        name_lock(role, "temporary objects")
+    }
+
+    /// Returns the droppable roles that the relations refer to.
+    pub fn roles(&self) -> BTreeSet<Oid> {
+        self.relations.values().flat_map(|table| roles_in(table)).collect()
+    }
+
+    /// Returns the ids of these relations that are on the garbage list, unless a collector has
+    /// removed them.
+    pub fn garbage_ids(&self) -> Vec<Oid> {
+        self.relations.values().flat_map(|table| storage_ids(table)).collect()
+    }
+}
+
+/// Returns the ids under which a temporary relation stores data: those of its indexes, or of a
+/// sequence's state.
+fn storage_ids(table: &TableDesc) -> Vec<Oid> {
+    let state = table.sequence.as_ref().map(|sequence| sequence.state_id);
+    table.indexes.iter().map(|index| index.id).chain(state).collect()
+}
+
+impl SchemaChanges {
+    /// Returns whether the session's catalog equals the node's: there are no changes and no
+    /// temporary relations.
+    pub fn has_no_overlay(&self) -> bool {
+        self.is_empty() && self.temporary.relations.is_empty()
+    }
+
+    /// Returns whether any role or non-temporary object was changed.
+    pub fn has_shared_changes(&self) -> bool {
+        let is_temporary = |(id, table): (&Oid, &Option<Arc<TableDesc>>)| match table {
+            Some(table) => table.is_temporary(),
+            None => self.temporary.relations.contains_key(id),
+        };
+        !self.roles.is_empty() || !self.descriptors.iter().all(is_temporary)
+    }
+
+    /// Returns the state with which the session starts its next transaction after this one has
+    /// committed.
+    pub fn after_commit(&self) -> SchemaChanges {
+        let mut relations = self.temporary.relations.clone();
+        for (id, table) in self.descriptors.iter() {
+            match table {
+                Some(table) if table.is_temporary() => drop(relations.insert(*id, table.clone())),
+                Some(_) => {}
+                None => drop(relations.remove(id)),
+            }
+        }
+        let temporary = Arc::new(TempRelations { owner: self.temporary.owner, relations });
+        SchemaChanges { temporary, count: self.count + 1, ..SchemaChanges::default() }
+    }
+
+    /// Adds the session's temporary schema and relations to a catalog.
+    pub(crate) fn overlay(&self, catalog: &mut Catalog) {
+        if self.temporary.owner != 0 {
+            let (id, name) = (oids::TEMPORARY, "pg_temp".to_owned());
+            let (kind, schema, owner) = (RelationKind::Schema, catalog.database, oids::POSTGRES_ROLE);
+            catalog.put(Arc::new(TableDesc { id, name, kind, schema, owner, ..TableDesc::default() }));
+        }
+        self.temporary.relations.values().for_each(|table| catalog.put(table.clone()));
+        remove_orphans(catalog, &self.temporary);
+    }
+
+    /// Returns the temporary tables with ON COMMIT DROP or ON COMMIT DELETE ROWS.
+    pub fn on_commit_tables(&self, catalog: &Catalog) -> Vec<Arc<TableDesc>> {
+        let touched = self.descriptors.values().flatten().map(|table| table.id);
+        let ids = self.temporary.relations.keys().copied().chain(touched);
+        let mut tables: BTreeMap<Oid, Arc<TableDesc>> = BTreeMap::new();
+        for table in ids.filter_map(|id| catalog.get(id)) {
+            if table.is_temporary() && table.on_commit != OnCommit::PreserveRows {
+                tables.insert(table.id, table.clone());
+            }
+        }
+        tables.into_values().collect()
+    }
+}
+
+/// Fails if a table with ON COMMIT DELETE ROWS would have a permanent ancestor. `ancestors` lists
+/// the ancestors of `table`. Every commit would change the permanent table's descriptor, and so
+/// would wait for, and block, all transactions that use it.
+pub(crate) fn check_temp_inheritance(catalog: &Catalog, table: &TableDesc, ancestors: &[Oid]) -> Result<()> {
+    let is_permanent = |id: &Oid| catalog.get(*id).is_some_and(|parent| !parent.is_temporary());
+    if !table.is_temporary() || !ancestors.iter().any(is_permanent) {
+        return Ok(());
+    }
+    let is_emptied = |table: &TableDesc| table.on_commit == OnCommit::DeleteRows;
+    let descendants = catalog.descendants(table.id);
+    if is_emptied(table)
+        || descendants.iter().filter_map(|id| catalog.get(*id)).any(|child| is_emptied(child))
+    {
+        return Err(SqlError::unsupported(
+            "ON COMMIT DELETE ROWS of a table that inherits from a permanent one",
+        ));
+    }
+    Ok(())
+}
+
+impl Ddl<'_> {
+    /// Returns the schema for a new object that may be temporary, and checks the privilege to
+    /// create it there.
+    pub(crate) fn schema_for_new_object(&self, name: &ObjectName, temporary: bool) -> Result<Oid> {
+        if !temporary && name.schema.as_deref() != Some("pg_temp") {
+            return self.creation_schema(name);
+        }
+        match name.schema.as_deref() {
+            None | Some("pg_temp") => {
+                let catalog = self.catalog();
+                let database = catalog.get(self.database);
+                let is_allowed = |database: &Arc<TableDesc>| {
+                    let privileges = catalog.privileges(self.acting.current.id, database, Part::Whole);
+                    !privileges.intersection(Privileges::TEMPORARY).is_empty()
+                };
+                if let Some(database) = database.filter(|database| !is_allowed(database)) {
+                    let message = format!(
+                        "permission denied to create temporary tables in database \"{}\"",
+                        database.name
+                    );
+                    return Err(permission_denied(message));
+                }
+                self.eval.session.check_unrestricted("create temporary table")?;
+                Ok(oids::TEMPORARY)
+            }
+            Some(_) => {
+                let message = "cannot create temporary relation in non-temporary schema";
+                Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message).at(name.position))
+            }
+        }
+    }
+
+    /// Adds the new storage ids of a temporary relation to the garbage list.
+    pub(crate) async fn list_temporary(&mut self, table: &TableDesc) -> Result<()> {
+        let catalog = self.catalog();
+        let already_listed: Vec<Oid> = catalog.get(table.id).map_or_else(Vec::new, |old| storage_ids(old));
+        let reason = garbage::GarbageReason::Temporary(self.changes.temporary.owner);
+        for id in storage_ids(table) {
+            if !already_listed.contains(&id) {
+                garbage::list(self.txn, id, reason).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes the ON COMMIT actions of temporary tables.
+    pub async fn run_on_commit_actions(&mut self, tables: &[Arc<TableDesc>]) -> Result<()> {
+        let (dropped, emptied): (Vec<_>, Vec<_>) =
+            tables.iter().partition(|table| table.on_commit == OnCommit::Drop);
+        let dropped: Vec<ObjectRef> = dropped.iter().map(|table| ObjectRef::whole(table.id)).collect();
+        self.drop_objects(&dropped, true).await?;
+        self.empty_tables(emptied.iter().map(|table| table.id).collect(), false).await
+    }
+
+    /// Drops all temporary relations of the session.
+    pub async fn drop_temporary(&mut self) -> Result<()> {
+        let catalog = self.catalog();
+        let all = catalog.all().filter(|table| table.is_temporary());
+        let all: Vec<ObjectRef> = all.map(|table| ObjectRef::whole(table.id)).collect();
+        self.drop_objects(&all, true).await
+    }
+}

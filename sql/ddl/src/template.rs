@@ -1,0 +1,203 @@
+//! Copies a template database for CREATE DATABASE: all objects get new OIDs, and their index
+//! entries get new key prefixes.
+//!
+//! Descriptors and entries are read from one snapshot, so they are consistent. Unlike in
+//! PostgreSQL, other sessions may continue to use the template. Entries are copied as raw bytes,
+//! without evaluating expressions or sorting. Only rows with composite values are re-encoded,
+//! because those contain type OIDs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_sql_catalog::codec::Renumbering;
+use cairn_sql_catalog::descriptor::namespace::public;
+use cairn_sql_catalog::descriptor::sequence::copy_position;
+use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::large_object;
+use cairn_sql_catalog::rowenc::row::{RowLayout, xid_of};
+use cairn_sql_catalog::session::CatalogSession;
+use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, TypeForm, store};
+use cairn_sql_exec::dml::load::CHUNK_BYTES;
+use cairn_sql_types::{Datum, Oid, Repr, Result, SqlError, SqlState, TypeKind};
+use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
+
+use crate::Ddl;
+use crate::dependents::roles_in;
+
+/// An index of the template that is to be copied.
+struct TemplateIndex {
+    index: Oid,
+    /// Set if the entries are rows that contain composite values, which must be re-encoded.
+    rows: Option<RowLayout>,
+}
+
+impl TemplateIndex {
+    /// Returns an entry's value as it is to be stored in the copy.
+    fn copy_value(&self, key: &[u8], value: &[u8], renumbering: &Renumbering) -> Result<Bytes> {
+        let Some(layout) = &self.rows else { return Ok(Bytes::copy_from_slice(value)) };
+        let (mut row, mut out) = (Vec::new(), Vec::new());
+        layout.decode(key, value, &mut row)?;
+        let row: Vec<Datum> = row.iter().map(|value| renumbering.map_value(value)).collect();
+        layout.encode(&row, xid_of(value), &mut out)?;
+        Ok(out.into())
+    }
+}
+
+impl Ddl<'_> {
+    /// Creates `database` as a copy of `template`.
+    pub(crate) async fn copy_database(&mut self, template: Oid, database: TableDesc) -> Result<()> {
+        let (isolation, options) = (Isolation::RepeatableRead, self.eval.session.aux_txn_options());
+        let mut reader = self.node.db().begin(TxnOptions { isolation, read_only: true, ..options });
+        let copied = self.copy_from(&mut reader, template, database).await;
+        reader.rollback().await;
+        copied
+    }
+
+    async fn copy_from(&mut self, reader: &mut Txn, template: Oid, database: TableDesc) -> Result<()> {
+        reader.begin_statement().await?;
+        let catalog = store::load(reader).await?;
+        let Some(source) = catalog.get(template) else {
+            return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, "template database does not exist"));
+        };
+        let is_within = |object: &TableDesc| object.id != template && catalog.database_of(object) == template;
+        let objects: Vec<Arc<TableDesc>> =
+            catalog.all().filter(|object| is_within(object)).cloned().collect();
+        let mut old: BTreeSet<Oid> = Renumbering::own_oids(source).into_iter().collect();
+        for object in &objects {
+            check_copyable(reader, &catalog, object).await?;
+            old.extend(Renumbering::own_oids(object));
+        }
+        // Assign the new OIDs in the order of the old ones, which determines the order of dumps and
+        // of DROP messages.
+        let mut renumbering = Renumbering::default();
+        for oid in old {
+            renumbering.0.insert(oid, if oid == template { database.id } else { self.node.new_oid().await? });
+        }
+        let (id, mut roles) = (database.id, BTreeSet::new());
+        let large_objects = TemplateIndex { index: large_object::storage_index_id(template), rows: None };
+        let mut indexes = BTreeMap::from([(large_object::storage_index_id(id), large_objects)]);
+        for object in &objects {
+            let copy = renumbering.copy(object)?;
+            let has_records = object.columns.iter().any(|column| is_composite(column.ty.kind));
+            for (position, (to, from)) in copy.indexes.iter().zip(&object.indexes).enumerate() {
+                let rows = (position == 0 && has_records).then(|| RowLayout::new(&copy));
+                indexes.insert(to.id, TemplateIndex { index: from.id, rows });
+            }
+            if let Some((from, to)) = object.sequence.as_ref().zip(copy.sequence.as_ref()) {
+                copy_position(self.node.db(), (&mut *reader, from), (&mut *self.txn, to)).await?;
+            }
+            roles.extend(roles_in(&copy));
+            // Its dependencies need no locks, because they are also new and invisible to other
+            // transactions.
+            store::write(self.txn, &copy).await?;
+            self.changes.descriptors.insert(copy.id, Some(Arc::new(copy)));
+            self.changes.count += 1;
+        }
+        if !roles.is_empty() {
+            self.lock_referenced_roles(&Vec::from_iter(roles)).await?;
+        }
+        let TableDesc { event_triggers, default_privileges, .. } = renumbering.copy(source)?;
+        self.put(TableDesc { event_triggers, default_privileges, ..database }).await?;
+        if !objects.iter().any(|object| object.kind == RelationKind::Schema) {
+            let schema = self.node.new_oid().await?;
+            self.put(TableDesc { next_attnum: 1, ..public(schema, id) }).await?;
+        }
+        self.copy_entries(reader, indexes, &renumbering).await
+    }
+
+    /// Copies the entries of the template's indexes to the new ones. Entries of small indexes are
+    /// batched together.
+    async fn copy_entries(
+        &mut self,
+        reader: &mut Txn,
+        indexes: BTreeMap<Oid, TemplateIndex>,
+        renumbering: &Renumbering,
+    ) -> Result<()> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for (to, from) in indexes {
+            let (prefix, mut rest) = (key::index_prefix(to), Some(index_scan(from.index)));
+            while let Some(scan) = rest {
+                self.eval.session.check_cancel()?;
+                let mut failure = None;
+                let mut take = |key: &[u8], value: &[u8]| {
+                    let key_suffix = &key[PREFIX_LEN..];
+                    match from.copy_value(key_suffix, value, renumbering) {
+                        Ok(value) => {
+                            bytes += key.len() + value.len();
+                            entries.push((Bytes::from([&prefix[..], key_suffix].concat()), value));
+                        }
+                        Err(error) => failure = Some(error),
+                    }
+                    failure.is_none()
+                };
+                let next = reader.scan(&scan, &mut take).await?;
+                failure.map_or(Ok(()), Err)?;
+                rest = next.map(|start| Scan { start, ..scan });
+                if bytes >= CHUNK_BYTES {
+                    self.txn.insert_new(std::mem::take(&mut entries)).await?;
+                    bytes = 0;
+                }
+            }
+        }
+        Ok(self.txn.insert_new(entries).await?)
+    }
+}
+
+fn index_scan(index: Oid) -> Scan {
+    let (start, end) = (key::index_prefix(index), key::index_end(index));
+    Scan { start: Bytes::copy_from_slice(&start), end: Bytes::copy_from_slice(&end), reverse: false }
+}
+
+/// Fails if a table stores values that would still refer to the template's objects in the copy.
+async fn check_copyable(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) -> Result<()> {
+    let has_oid_columns = table.columns.iter().any(|column| has_unmapped_oids(catalog, column.ty.kind))
+        || table.row_expressions().any(|expression| has_unmapped_oids(catalog, expression.ty.kind));
+    // Partition bounds are stored values too.
+    let parts = table.partition_key.as_ref().map_or(&[][..], |key| key.columns.as_slice());
+    let mut found_oids = parts.iter().any(|part| may_contain_oids(catalog, part.ty(table).kind));
+    let mut rest = table.indexes.first().filter(|_| has_oid_columns).map(|rows| index_scan(rows.id));
+    while let Some(scan) = rest.take().filter(|_| !found_oids) {
+        let mut on_row = |_: &[u8], _: &[u8]| {
+            found_oids = true;
+            false
+        };
+        let next = reader.scan(&scan, &mut on_row).await?;
+        rest = next.map(|start| Scan { start, ..scan });
+    }
+    if !found_oids {
+        return Ok(());
+    }
+    Err(SqlError::unsupported(format!("copying a template whose table \"{}\" stores object OIDs", table.name))
+        .detail(
+            "This applies to regclass and similar types, and to composite values used as range or partition bounds.",
+        ))
+}
+
+/// Returns whether values of a type contain OIDs of database objects that
+/// [`Renumbering::map_value`] does not renumber.
+fn has_unmapped_oids(catalog: &Catalog, kind: TypeKind) -> bool {
+    let kind = kind.element().unwrap_or(kind);
+    if TypeKind::from_oid(kind.oid()).is_some() {
+        return kind.is_oid_alias() && ![TypeKind::Regconfig, TypeKind::Regrole].contains(&kind);
+    }
+    let Some(ty) = catalog.get(kind.oid()) else { return false };
+    match ty.definition.as_ref().map(|definition| &definition.form) {
+        Some(TypeForm::Range { subtype, .. } | TypeForm::Multirange(subtype)) => {
+            may_contain_oids(catalog, *subtype)
+        }
+        _ => {
+            let fields = ty.fields().unwrap_or_else(|| ty.row_fields());
+            fields.iter().any(|field| has_unmapped_oids(catalog, field.ty.kind))
+        }
+    }
+}
+
+/// Returns whether values of a type may contain any OIDs of database objects.
+fn may_contain_oids(catalog: &Catalog, kind: TypeKind) -> bool {
+    is_composite(kind) || has_unmapped_oids(catalog, kind)
+}
+
+fn is_composite(kind: TypeKind) -> bool {
+    kind.element().unwrap_or(kind).repr() == Repr::Record
+}

@@ -1,0 +1,629 @@
+//! Compiles a physical plan into an executable [`PlanRef`].
+//!
+//! Besides compiling expressions, this pass decides where operators must process one row at a time.
+//! Batching changes the order in which expressions are evaluated, which is observable if their side
+//! effects conflict.
+
+use std::sync::Arc;
+
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_expr::func::Body;
+use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
+use cairn_sql_parser::ast::{LockWait, RowLock};
+use cairn_sql_planner::plan::access::AccessPlan;
+use cairn_sql_planner::plan::choice::PruningPlan;
+use cairn_sql_planner::plan::physical::{
+    AggregateCall, ApplyKind, Assignment, LazySubquery, MergeAction, MergeClause, Node, OnConflict, Op,
+    RowSource, SortKey, WindowCall, children,
+};
+use cairn_sql_planner::plan::{WriteConstraints, has_table_oid_column};
+use cairn_sql_types::{Result, TypeKind};
+
+use crate::aggregate::state::AggregateImpl;
+use crate::aggregate::{AggregatePlan, CompiledAggregate};
+use crate::dml::foreign_key::ForeignKeyChecks;
+use crate::dml::modify::{
+    self, Assignments, DeletePlan, InsertPlan, MergePlan, MergeWhenPlan, OnConflictPlan, UpdatePlan,
+};
+use crate::dml::triggers::TriggerOp;
+use crate::dml::writer::{TableWriter, WriteOperation};
+use crate::join::hash::HashJoinPlan;
+use crate::join::lookup::LookupJoinPlan;
+use crate::join::nested_loop::{LateralJoinPlan, NestedLoopPlan};
+use crate::operator::append::AppendPlan;
+use crate::operator::apply::{ApplyPlan, SubplanKind, Subquery};
+use crate::operator::conditional::ConditionalPlan;
+use crate::operator::cte::{CteScanPlan, WithPlan};
+use crate::operator::distinct::DistinctPlan;
+use crate::operator::filter::{FilterPlan, ProjectPlan};
+use crate::operator::limit::LimitPlan;
+use crate::operator::lock_rows::{LimitHint, LockRowsPlan};
+use crate::operator::recursive::RecursivePlan;
+use crate::operator::row_order::{Effects, RowByRowPlan};
+use crate::operator::set_op::SetOpPlan;
+use crate::operator::sort::{SortColumn, SortKeyProgram, SortPlan};
+use crate::operator::values::ValuesPlan;
+use crate::scan::ScanPlan;
+use crate::scan::filter::ScanFilter;
+use crate::scan::function::{FunctionScanPlan, FunctionSource};
+use crate::scan::system::SystemScanPlan;
+use crate::window::{self, WindowPlan};
+use crate::{Plan, PlanRef};
+
+/// Compiles a plan. `rules` holds the constraints that its writes must enforce. Nodes are numbered
+/// in preorder, with subplans after inputs.
+pub fn compile(root: &Node, rules: &Arc<WriteConstraints>) -> Result<PlanRef> {
+    let foreign_keys = ForeignKeyChecks::new(rules)?;
+    let is_plain_insert = matches!(root.op, Op::Insert { .. });
+    let unused_columns = Vec::new();
+    Compiler {
+        next_number: 0,
+        ancestor_effects: Effects::default(),
+        limit_hint: None,
+        unused_columns,
+        is_plain_insert,
+        rules,
+        foreign_keys,
+    }
+    .compile_node(root)
+}
+
+/// Compiles a subquery that runs outside any plan.
+pub fn compile_subquery(branch: &LazySubquery<Node>) -> Result<Subquery> {
+    let rules = Arc::default();
+    let mut compiler = Compiler {
+        next_number: 0,
+        ancestor_effects: Effects::default(),
+        limit_hint: None,
+        unused_columns: Vec::new(),
+        is_plain_insert: false,
+        rules: &rules,
+        foreign_keys: None,
+    };
+    compiler.compile_subplan(&branch.subplan, &branch.slots, &branch.kind)
+}
+
+fn sequences_used<'a>(scalars: impl IntoIterator<Item = &'a Scalar>) -> Vec<SequenceRef> {
+    let mut out = Vec::new();
+    scalars.into_iter().for_each(|s| collect_sequences(s, &mut out));
+    out
+}
+
+fn compile_optional(scalar: &Option<Scalar>) -> Result<Option<Program>> {
+    scalar.as_ref().map(Program::compile).transpose()
+}
+
+fn compile_shared(scalar: &Option<Scalar>) -> Result<Option<Arc<Program>>> {
+    Ok(compile_optional(scalar)?.map(Arc::new))
+}
+
+fn compile_slots(slots: &[(usize, Scalar)]) -> Result<Vec<(usize, Program)>> {
+    slots.iter().map(|(slot, scalar)| Ok((*slot, Program::compile(scalar)?))).collect()
+}
+
+fn compile_assignments(assignments: &[Assignment]) -> Result<Assignments> {
+    assignments.iter().map(|a| Ok((a.column, Program::compile(&a.value)?))).collect()
+}
+
+/// Returns the trigger events that a MERGE with these clauses can fire.
+fn merge_events(clauses: &[MergeClause]) -> &'static [TriggerOp] {
+    const ALL: [TriggerOp; 3] = [TriggerOp::Insert, TriggerOp::Update, TriggerOp::Delete];
+    const INSERT_AND_DELETE: [TriggerOp; 2] = [TriggerOp::Insert, TriggerOp::Delete];
+    let has_action = |wanted: fn(&MergeAction) -> bool| clauses.iter().any(|clause| wanted(&clause.action));
+    let inserts = has_action(|action| matches!(action, MergeAction::Insert(_)));
+    let updates = has_action(|action| matches!(action, MergeAction::Update(_)));
+    let deletes = has_action(|action| matches!(action, MergeAction::Delete));
+    match (inserts, updates, deletes) {
+        (false, false, false) => &[],
+        (true, false, false) => &ALL[..1],
+        (true, true, false) => &ALL[..2],
+        (true, true, true) => &ALL,
+        (true, false, true) => &INSERT_AND_DELETE,
+        (false, true, false) => &ALL[1..2],
+        (false, true, true) => &ALL[1..],
+        (false, false, true) => &ALL[2..],
+    }
+}
+
+fn merge_operation(clauses: &[MergeClause]) -> WriteOperation {
+    let assignments = clauses.iter().flat_map(|clause| match &clause.action {
+        MergeAction::Update(assignments) => assignments.as_slice(),
+        _ => &[],
+    });
+    WriteOperation::new(&[], assignments)
+}
+
+fn compile_merge_clause(clause: &MergeClause) -> Result<MergeWhenPlan> {
+    Ok(MergeWhenPlan {
+        matched: clause.matched,
+        condition: compile_optional(&clause.condition)?,
+        action: match &clause.action {
+            MergeAction::Nothing => modify::MergeActionPlan::Nothing,
+            MergeAction::Update(a) => modify::MergeActionPlan::Update(compile_assignments(a)?),
+            MergeAction::Delete => modify::MergeActionPlan::Delete,
+            MergeAction::Insert(values) => modify::MergeActionPlan::Insert(Program::compile_all(values)?),
+        },
+    })
+}
+
+/// Maps expressions to column positions. Computed columns follow the `width` input columns.
+struct ColumnAllocator {
+    width: usize,
+    computed: Vec<Program>,
+}
+
+impl ColumnAllocator {
+    fn column_for(&mut self, scalar: &Scalar) -> Result<usize> {
+        let program = Program::compile(scalar)?;
+        Ok(program.as_column().unwrap_or_else(|| {
+            self.computed.push(program);
+            self.width + self.computed.len() - 1
+        }))
+    }
+
+    fn window_call(&mut self, call: &WindowCall) -> Result<window::CompiledWindowCall> {
+        let constant = match call.args.get(1) {
+            Some(arg) => Program::compile(arg)?.as_const().cloned(),
+            None => None,
+        };
+        Ok(window::CompiledWindowCall {
+            function: window::WindowFunctionImpl::new(&call.function)?,
+            args: call.args.iter().map(|arg| Ok((self.column_for(arg)?, arg.ty()))).collect::<Result<_>>()?,
+            constant,
+            filter: call.filter.as_ref().map(|filter| self.column_for(filter)).transpose()?,
+            frame: call.frame.try_map(|distance| self.column_for(distance))?,
+            ty: call.ty,
+        })
+    }
+}
+
+fn compile_aggregate_call(call: &AggregateCall) -> Result<CompiledAggregate> {
+    let mut args = Program::compile_all(&call.args)?;
+    let mut order = Vec::with_capacity(call.order.len());
+    for key in &call.order {
+        // Reuse an argument that is identical to the sort key.
+        let same = call.args.iter().position(|arg| arg.is_same(&key.expr) && !arg.is_volatile());
+        let index = match same {
+            Some(index) => index,
+            None => {
+                args.push(Program::compile(&key.expr)?);
+                args.len() - 1
+            }
+        };
+        order.push(SortColumn { index, descending: key.descending, nulls_first: key.nulls_first });
+    }
+    Ok(CompiledAggregate {
+        function: AggregateImpl::new(&call.function, &args)?,
+        arg_count: call.args.len(),
+        args,
+        distinct: call.distinct,
+        order: order.into(),
+        filter: compile_optional(&call.filter)?,
+        ty: call.ty,
+    })
+}
+
+/// Returns true if the plan may read `table`.
+fn may_read_table(node: &Node, table: &TableDesc) -> bool {
+    let matches_here = match &node.op {
+        Op::TableScan { table: t, .. } | Op::LookupJoin { table: t, .. } => t.id == table.id,
+        Op::CteScan { .. } => true,
+        _ => false,
+    };
+    matches_here || children(node).into_iter().any(|child| may_read_table(child, table))
+}
+
+/// Returns true if the plan contains a join and may therefore return a table row more than once,
+/// even if no column of the other side is projected.
+fn contains_join(node: &Node) -> bool {
+    let matches_here = matches!(
+        node.op,
+        Op::LookupJoin { .. } | Op::NestedLoopJoin { .. } | Op::HashJoin { .. } | Op::LateralJoin { .. }
+    );
+    matches_here || children(node).into_iter().any(contains_join)
+}
+
+/// Returns true if the plan calls functions that can block, such as locking functions.
+fn may_block(node: &Node) -> bool {
+    let matches_here =
+        |source: &RowSource| matches!(source, RowSource::Blocking { .. } | RowSource::Routine { .. });
+    matches!(&node.op, Op::FunctionScan { sources, .. } if sources.iter().any(matches_here))
+        || children(node).into_iter().any(may_block)
+}
+
+/// Returns true if the plan only scans one table, possibly with filters, projections and sorts.
+fn is_simple_scan(node: &Node) -> bool {
+    match &node.op {
+        Op::TableScan { .. } => true,
+        Op::Filter { input, .. } | Op::Project { input, .. } | Op::Sort { input, .. } => {
+            is_simple_scan(input)
+        }
+        _ => false,
+    }
+}
+
+struct Compiler<'a> {
+    rules: &'a Arc<WriteConstraints>,
+    /// The foreign key checks derived from `rules`.
+    foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    next_number: usize,
+    /// Whether the statement is a plain INSERT, so that no other part of it reads while it writes.
+    is_plain_insert: bool,
+    /// Side effects of the ancestor operators that process each row as soon as it is produced.
+    ancestor_effects: Effects,
+    /// LIMIT and OFFSET of the parent, if they determine how many rows it fetches.
+    limit_hint: Option<LimitHint>,
+    /// Output columns of the next node that its parent does not read.
+    unused_columns: Vec<usize>,
+}
+
+impl Compiler<'_> {
+    /// Compiles the input of an operator that has `effects`.
+    fn compile_input(&mut self, input: &Node, effects: Effects) -> Result<PlanRef> {
+        self.ancestor_effects.add(effects);
+        self.compile_node(input)
+    }
+
+    /// Compiles the input of a write whose new values have `effects`. Rows are written one at a
+    /// time if RETURNING, or an operator that consumes it, could observe later rows.
+    fn compile_write_input(
+        &mut self,
+        input: &Node,
+        effects: Effects,
+        returning: &Option<Vec<Scalar>>,
+    ) -> Result<PlanRef> {
+        self.ancestor_effects.add(Effects::of(returning.iter().flatten()));
+        let is_observed = self.ancestor_effects.is_unknown || self.ancestor_effects.conflicts_with(&effects);
+        let mut input = self.compile_input(input, effects)?;
+        if is_observed {
+            input.plan = Arc::new(RowByRowPlan::new(input.plan, None)?);
+        }
+        Ok(input)
+    }
+
+    fn compile_subplan(
+        &mut self,
+        subplan: &Node,
+        s: &[(usize, Scalar)],
+        kind: &ApplyKind,
+    ) -> Result<Subquery> {
+        Ok(Subquery {
+            subplan: self.compile_node(subplan)?,
+            slots: compile_slots(s)?,
+            kind: match kind {
+                ApplyKind::Scalar => SubplanKind::Scalar,
+                ApplyKind::Exists => SubplanKind::Exists,
+                ApplyKind::Quantified { operator, all, .. } => {
+                    SubplanKind::Quantified { operator, all: *all }
+                }
+                ApplyKind::Array => SubplanKind::Array(subplan.schema[0].ty.kind),
+            },
+        })
+    }
+
+    fn compile_node(&mut self, node: &Node) -> Result<PlanRef> {
+        let number = self.next_number;
+        self.next_number += 1;
+        let kinds: Arc<[TypeKind]> = node.schema.iter().map(|c| c.ty.kind).collect();
+        let above = self.ancestor_effects.clone();
+        let plan = self.compile_operator(node, &kinds)?;
+        self.ancestor_effects = above;
+        Ok(PlanRef { plan, number, kinds })
+    }
+
+    fn compile_operator(&mut self, node: &Node, kinds: &Arc<[TypeKind]>) -> Result<Arc<dyn Plan>> {
+        let (limit_hint, mut unused_columns) =
+            (self.limit_hint.take(), std::mem::take(&mut self.unused_columns));
+        Ok(match &node.op {
+            Op::Values { rows } => Arc::new(ValuesPlan {
+                row_at_a_time: {
+                    let effects = Effects::of(rows.iter().flatten());
+                    effects.is_unknown || effects.conflicts_with(&self.ancestor_effects)
+                },
+                rows: rows.iter().map(Program::compile_all).collect::<Result<_>>()?,
+                kinds: kinds.clone(),
+                sequences: rows
+                    .chunks(cairn_sql_types::batch::BATCH_ROWS)
+                    .map(|rows| sequences_used(rows.iter().flatten()))
+                    .collect(),
+            }),
+            Op::TableScan { table, access, columns, filter, limit } => {
+                let access = AccessPlan::new(access)?;
+                let is_pure = Effects::of(filter).is_empty();
+                let scan_filter = ScanFilter::new(filter.as_ref().filter(|_| is_pure))?;
+                if let Some(filter) = filter {
+                    filter.for_each_column(&mut |column| {
+                        unused_columns.retain(|unused_columns| *unused_columns != column)
+                    });
+                }
+                let scan: Arc<dyn Plan> = Arc::new(Arc::new(ScanPlan::new(
+                    table,
+                    access,
+                    (columns, &unused_columns),
+                    scan_filter,
+                    *limit,
+                )));
+                if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
+            }
+            Op::SystemScan { view, columns, filter } => {
+                Arc::new(Arc::new(SystemScanPlan::new(view, columns, filter.as_ref())?))
+            }
+            Op::FunctionScan { sources, ordinality } => {
+                let sources = sources.iter().map(|source| {
+                    Ok(match source {
+                        RowSource::Call { function, args } => {
+                            FunctionSource::Call(function, Program::compile_all(args)?)
+                        }
+                        RowSource::Blocking { function, args } => {
+                            let Body::Async(wait) = function.body else {
+                                unreachable!("a blocking row source has a blocking function body")
+                            };
+                            FunctionSource::Blocking(function, wait, Program::compile_all(args)?)
+                        }
+                        RowSource::Routine { called, args, expands } => {
+                            FunctionSource::Routine(called.clone(), Program::compile_all(args)?, *expands)
+                        }
+                        RowSource::Value(value) => FunctionSource::Value(Program::compile(value)?),
+                    })
+                });
+                let sources = sources.collect::<Result<_>>()?;
+                let kinds = kinds.clone();
+                Arc::new(Arc::new(FunctionScanPlan { sources, ordinality: *ordinality, kinds }))
+            }
+            Op::Filter { input, predicate } if !Effects::of([predicate]).is_empty() => {
+                let input = Arc::new(self.compile_input(input, Effects::of([predicate]))?);
+                Arc::new(RowByRowPlan::new(input, Some(predicate))?)
+            }
+            Op::Filter { input, predicate } => Arc::new(FilterPlan {
+                input: self.compile_node(input)?,
+                predicate: Arc::new(Program::compile(predicate)?),
+            }),
+            Op::Project { input, exprs } => {
+                let sequences = sequences_used(exprs);
+                let effects = Effects::of(exprs);
+                self.limit_hint = limit_hint;
+                Arc::new(ProjectPlan {
+                    row_at_a_time: effects.conflicts_with(&self.ancestor_effects),
+                    input: self.compile_input(input, effects)?,
+                    exprs: Program::compile_all(exprs)?.into(),
+                    sequences: sequences.into(),
+                })
+            }
+            Op::NestedLoopJoin { kind, left, right, on } => Arc::new(Arc::new(NestedLoopPlan {
+                kind: *kind,
+                left: self.compile_node(left)?,
+                right: self.compile_node(right)?,
+                on: compile_optional(on)?,
+            })),
+            Op::HashJoin { kind, left, right, left_keys, right_keys, residual } => {
+                Arc::new(Arc::new(HashJoinPlan {
+                    kind: *kind,
+                    left: self.compile_node(left)?,
+                    right: self.compile_node(right)?,
+                    left_keys: Program::compile_all(left_keys)?,
+                    right_keys: Program::compile_all(right_keys)?,
+                    residual: compile_optional(residual)?,
+                }))
+            }
+            Op::LookupJoin { kind, left, table, access, columns, residual } => {
+                let left = self.compile_node(left)?;
+                let access = AccessPlan::new(access)?;
+                let residual = compile_optional(residual)?;
+                Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)))
+            }
+            Op::Apply { input, subplan, slots, kind, has_effects } => {
+                let input = self.compile_node(input)?;
+                let left = match kind {
+                    ApplyKind::Quantified { left, .. } => Some(Program::compile(left)?),
+                    _ => None,
+                };
+                let subquery = self.compile_subplan(subplan, slots, kind)?;
+                let (row_at_a_time, ty) = (may_block(subplan), kinds[kinds.len() - 1]);
+                let memoize = !has_effects && !slots.is_empty() && left.is_none();
+                Arc::new(Arc::new(ApplyPlan { input, subquery, left, row_at_a_time, memoize, ty }))
+            }
+            Op::Conditional { input, subqueries, value } => Arc::new(Arc::new(ConditionalPlan {
+                row_at_a_time: value.is_volatile() && value.calls_routines()
+                    || Effects::of([value]).conflicts_with(&self.ancestor_effects),
+                input: self.compile_input(input, Effects::of([value]))?,
+                subqueries: subqueries
+                    .iter()
+                    .map(|b| self.compile_subplan(&b.subplan, &b.slots, &b.kind))
+                    .collect::<Result<_>>()?,
+                value: Program::compile(value)?,
+            })),
+            Op::LateralJoin { kind, left, right, slots: s, on } => Arc::new(Arc::new(LateralJoinPlan {
+                kind: *kind,
+                left: self.compile_node(left)?,
+                right: self.compile_node(right)?,
+                slots: compile_slots(s)?,
+                on: compile_optional(on)?,
+            })),
+            Op::Aggregate { input, keys, calls, empty_sets, is_sorted } => {
+                let calls = calls.iter().map(compile_aggregate_call).collect::<Result<_>>()?;
+                let keys = Program::compile_all(keys)?;
+                let (empty_sets, is_sorted) = (empty_sets.clone(), *is_sorted);
+                // Hash aggregation consumes all input before it returns a row, so effects above it
+                // cannot interleave with those below.
+                if !is_sorted {
+                    self.ancestor_effects = Effects::default();
+                }
+                Arc::new(Arc::new(AggregatePlan {
+                    input: self.compile_node(input)?,
+                    keys,
+                    calls,
+                    totals: empty_sets,
+                    is_sorted,
+                }))
+            }
+            Op::Sort { input, keys, limit } => {
+                let keys = keys
+                    .iter()
+                    .map(|key| {
+                        Ok(SortKeyProgram {
+                            program: Program::compile(&key.expr)?,
+                            descending: key.descending,
+                            nulls_first: key.nulls_first,
+                        })
+                    })
+                    .collect::<Result<Vec<_>>>()?;
+                self.ancestor_effects = Effects::default();
+                Arc::new(SortPlan { input: self.compile_node(input)?, keys: keys.into(), limit: *limit })
+            }
+            Op::Limit { input, limit, offset, ties } => {
+                let (limit, offset) = (compile_shared(limit)?, compile_shared(offset)?);
+                let is_volatile = |program: &Option<Arc<Program>>| {
+                    program.as_ref().is_some_and(|program| program.is_volatile())
+                };
+                let is_known = ties.is_empty() && !is_volatile(&limit) && !is_volatile(&offset);
+                self.limit_hint = is_known.then(|| (limit.clone(), offset.clone()));
+                // Rows beyond the limit must not cause side effects.
+                self.ancestor_effects.is_unknown = true;
+                let ties = Program::compile_all(ties)?.into();
+                Arc::new(LimitPlan { input: self.compile_node(input)?, limit, offset, ties })
+            }
+            Op::Distinct { input, on } => Arc::new(DistinctPlan {
+                input: self.compile_node(input)?,
+                on: Program::compile_all(on)?.into(),
+            }),
+            Op::Append { inputs, order, pruning } => {
+                let column = |key: &SortKey| {
+                    let Scalar::Column { index, .. } = key.expr else {
+                        unreachable!("MergeAppend keys are column references")
+                    };
+                    SortColumn { index, descending: key.descending, nulls_first: key.nulls_first }
+                };
+                Arc::new(AppendPlan {
+                    inputs: inputs.iter().map(|input| self.compile_node(input)).collect::<Result<_>>()?,
+                    order: order.iter().map(column).collect(),
+                    pruning: pruning.as_ref().map(PruningPlan::new).transpose()?.map(Arc::new),
+                    kinds: kinds.clone(),
+                })
+            }
+            Op::SetOp { left, right, except, all } => Arc::new(SetOpPlan {
+                left: self.compile_node(left)?,
+                right: self.compile_node(right)?,
+                except: *except,
+                all: *all,
+            }),
+            Op::Window { input, partition, order, calls } => {
+                let input = self.compile_node(input)?;
+                let mut columns = ColumnAllocator { width: input.kinds().len(), computed: Vec::new() };
+                let mut key = |key: &SortKey| -> Result<SortColumn> {
+                    let SortKey { descending, nulls_first, .. } = *key;
+                    Ok(SortColumn { index: columns.column_for(&key.expr)?, descending, nulls_first })
+                };
+                let order = order.iter().map(&mut key).collect::<Result<_>>()?;
+                let partition = partition.iter().map(|s| columns.column_for(s)).collect::<Result<_>>()?;
+                let calls = calls.iter().map(|call| columns.window_call(call)).collect::<Result<_>>()?;
+                let computed = columns.computed;
+                Arc::new(Arc::new(WindowPlan { input, computed, partition, order, calls }))
+            }
+            Op::Recursive { number, first, next, distinct } => {
+                let (first, next) = (self.compile_node(first)?, self.compile_node(next)?);
+                Arc::new(Arc::new(RecursivePlan { number: *number, first, next, distinct: *distinct }))
+            }
+            Op::With { tables: ctes, input } => {
+                let ctes = ctes
+                    .iter()
+                    .map(|table| Ok((table.number, self.compile_node(&table.plan)?, table.timing)));
+                let ctes = ctes.collect::<Result<_>>()?;
+                Arc::new(WithPlan {
+                    ctes,
+                    input: self.compile_node(input)?,
+                    foreign_keys: self.foreign_keys.clone(),
+                })
+            }
+            Op::CteScan { number, columns, .. } => {
+                Arc::new(CteScanPlan { number: *number, columns: columns.as_slice().into() })
+            }
+            Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
+                let sequences = sequences_used(values.iter().chain(returning.iter().flatten()));
+                let reads_own_table = !self.is_plain_insert || may_read_table(input, table);
+                let input = self.compile_write_input(input, Effects::of(values), returning)?;
+                let operation =
+                    WriteOperation::new(view_checks, on_conflict.iter().flat_map(|c| &c.assignments));
+                let on_conflict = match on_conflict {
+                    None => None,
+                    Some(OnConflict { arbiters, assignments: a, filter, subqueries }) => {
+                        Some(OnConflictPlan {
+                            arbiters: arbiters.clone(),
+                            assignments: compile_assignments(a)?,
+                            filter: compile_optional(filter)?,
+                            subqueries: subqueries
+                                .iter()
+                                .map(|b| self.compile_subplan(&b.subplan, &b.slots, &b.kind))
+                                .collect::<Result<_>>()?,
+                        })
+                    }
+                };
+                Arc::new(Arc::new(InsertPlan {
+                    writer: TableWriter::for_statement(table.clone(), self.rules, operation)?,
+                    foreign_keys: self.foreign_keys.clone(),
+                    reads_own_table,
+                    input,
+                    values: Program::compile_all(values)?,
+                    on_conflict,
+                    returning: returning.as_ref().map(Program::compile_all).transpose()?,
+                    sequences,
+                }))
+            }
+            Op::Update { table, input, assignments: a, returning, view_checks } => {
+                Arc::new(Arc::new(UpdatePlan {
+                    writer: TableWriter::for_statement(
+                        table.clone(),
+                        self.rules,
+                        WriteOperation::new(view_checks, a),
+                    )?,
+                    foreign_keys: self.foreign_keys.clone(),
+                    may_repeat: contains_join(input),
+                    has_tableoid: has_table_oid_column(&input.schema, table),
+                    input: self.compile_write_input(
+                        input,
+                        Effects::of(a.iter().map(|a| &a.value)),
+                        returning,
+                    )?,
+                    assignments: compile_assignments(a)?,
+                    returning: returning.as_ref().map(Program::compile_all).transpose()?,
+                    sequences: sequences_used(a.iter().map(|a| &a.value).chain(returning.iter().flatten())),
+                }))
+            }
+            Op::Delete { table, input, returning } => Arc::new(Arc::new(DeletePlan {
+                writer: {
+                    let writer =
+                        TableWriter::for_statement(table.clone(), self.rules, WriteOperation::default())?;
+                    if returning.is_none() {
+                        self.unused_columns = writer.columns_unused_by_delete();
+                    }
+                    writer
+                },
+                foreign_keys: self.foreign_keys.clone(),
+                may_repeat: contains_join(input),
+                input: self.compile_write_input(input, Effects::default(), returning)?,
+                returning: returning.as_ref().map(Program::compile_all).transpose()?,
+            })),
+            Op::Merge { table, input, clauses } => Arc::new(Arc::new(MergePlan {
+                writer: TableWriter::for_statement(table.clone(), self.rules, merge_operation(clauses))?,
+                events: merge_events(clauses),
+                foreign_keys: self.foreign_keys.clone(),
+                input: self.compile_node(input)?,
+                clauses: clauses.iter().map(compile_merge_clause).collect::<Result<_>>()?,
+                sequences: sequences_used(clauses.iter().flat_map(|clause| clause.scalars())),
+            })),
+            Op::LockRows { input, table, key_column, strength, wait } => Arc::new(Arc::new(LockRowsPlan {
+                // FOR KEY SHARE allows concurrent updates of the row, so only the recorded read can
+                // tell which version was seen.
+                is_skip_locked_scan: *wait == LockWait::SkipLocked
+                    && *strength != RowLock::KeyShare
+                    && is_simple_scan(input),
+                input: self.compile_node(input)?,
+                table: table.name.clone(),
+                key_column: *key_column,
+                strength: *strength,
+                wait: *wait,
+                is_referenced: !table.referenced_by.is_empty(),
+                limit_hint,
+            })),
+        })
+    }
+}

@@ -1,0 +1,332 @@
+//! Bulk writes for statements that change many rows.
+//!
+//! Thousands of rows are encoded, sorted and written together as intents. The write itself
+//! verifies, for the whole batch, that new keys do not exist ([`Txn::insert_new`]) and that changed
+//! rows are still as the statement read them ([`Txn::update_unchanged`]). A row therefore needs
+//! neither its own lock nor its own read.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_sql_catalog::activity::{RowChange, TableKey};
+use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch};
+use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout};
+use cairn_sql_expr::EvalContext;
+use cairn_sql_types::batch::{Column, ColumnValues};
+use cairn_sql_types::{Datum, Result, SqlError, TextContext};
+use cairn_txn::{Txn, TxnError};
+
+use super::load::{BulkLoader, CHUNK_BYTES};
+use super::writer::{TableWriter, WriteState};
+
+/// Number of rows that a statement writes individually before it switches to bulk writes.
+pub const BULK_THRESHOLD_ROWS: u64 = 1000;
+
+/// Limits on the entries and bytes in one batch. A batch takes one command per table and index, and
+/// one log sync.
+const MAX_ENTRIES: usize = 32_768;
+const MAX_BYTES: usize = 2 << 20;
+
+/// Batch size for a bulk load. It is slightly below `CHUNK_BYTES`, so that the row that crosses the
+/// limit still fits in the same command.
+const MAX_LOAD_BYTES: usize = CHUNK_BYTES - CHUNK_BYTES / 16;
+
+/// Buffered inserts into one table.
+#[derive(Default)]
+pub struct InsertBuffer {
+    entries: EntryBatch,
+    /// Number of rows in `entries`.
+    rows: u64,
+    /// The bulk loader. Set if the table is private to this transaction.
+    loader: Option<BulkLoader>,
+}
+
+impl InsertBuffer {
+    /// Switches to bulk loading. The table must be private to this transaction.
+    pub fn set_loader(&mut self, loader: BulkLoader) {
+        self.loader = Some(loader);
+    }
+
+    /// Checks and buffers a row. Its hidden row ID, if any, must already be set. `tag` identifies
+    /// the row in errors.
+    pub fn add(
+        &mut self,
+        writer: &TableWriter,
+        state: &mut WriteState,
+        row: &[Datum],
+        eval: &EvalContext,
+        tag: u64,
+    ) -> Result<()> {
+        writer.check_row(row, eval)?;
+        writer.check_views(row, eval)?;
+        writer.assert_row_id(row);
+        writer.queue_bulk_checks(state, row, eval)?;
+        self.rows += 1;
+        self.entries.add(&writer.layout, 0..writer.layout.indexes.len(), row, eval.xid(), tag)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns true if the buffer should be flushed.
+    pub fn is_full(&self) -> bool {
+        match self.loader {
+            Some(_) => self.entries.stored_bytes() >= MAX_LOAD_BYTES,
+            None => self.entries.len() >= MAX_ENTRIES || self.entries.bytes() >= MAX_BYTES,
+        }
+    }
+
+    /// Waits until all flushed rows are visible to the transaction.
+    pub async fn wait_for_writes(&mut self) -> Result<()> {
+        match &mut self.loader {
+            Some(loader) => Ok(loader.flush().await?),
+            None => Ok(()),
+        }
+    }
+
+    /// Writes the buffered rows. An error caused by a specific row includes that row's tag.
+    pub async fn flush(
+        &mut self,
+        txn: &mut Txn,
+        writer: &TableWriter,
+        text: &TextContext,
+    ) -> std::result::Result<(), (Option<u64>, SqlError)> {
+        RowChange::Insert.count(txn, TableKey::of(&writer.table), std::mem::take(&mut self.rows));
+        let sorted = self.entries.sort();
+        let violation = |entry: &BatchEntry| {
+            let is_row = |other: &&BatchEntry| other.index() == 0 && other.tag == entry.tag;
+            let row = sorted
+                .entries()
+                .iter()
+                .find(is_row)
+                .expect("every index entry has a row entry in the same batch");
+            let mut values = Vec::new();
+            let key = &sorted.key(row)[PREFIX_LEN..];
+            let error = match writer.layout.row.decode(key, sorted.value(row), &mut values) {
+                Ok(()) => writer.unique_violation(entry.index(), &values, text),
+                Err(error) => error,
+            };
+            (Some(entry.tag), error)
+        };
+        if let Some(entry) = sorted.find_duplicate() {
+            return Err(violation(entry));
+        }
+        let written = match &mut self.loader {
+            Some(loader) => loader.write(txn, &sorted, writer.has_unique_keys()).await,
+            None => txn.insert_new(sorted.writes()).await,
+        };
+        match written {
+            Ok(()) => Ok(()),
+            Err(TxnError::Exists { key }) => {
+                Err(violation(sorted.find(&key).expect("the conflicting key is in the batch")))
+            }
+            Err(error) => Err((None, error.into())),
+        }
+    }
+}
+
+/// Buffered inserts into a table and its partitions.
+#[derive(Default)]
+pub struct InsertBuffers {
+    root: InsertBuffer,
+    /// Keyed by the partition's position among the members of the inheritance tree.
+    partitions: BTreeMap<usize, InsertBuffer>,
+}
+
+impl InsertBuffers {
+    /// Switches the table itself to bulk loading. It must be private to this transaction.
+    pub fn set_loader(&mut self, loader: BulkLoader) {
+        self.root.set_loader(loader);
+    }
+
+    /// Returns true if rows of the table itself go through the bulk loader.
+    pub fn is_loading(&self) -> bool {
+        self.root.loader.is_some()
+    }
+
+    /// Returns the buffer of a partition, or of the table itself for `None`.
+    pub fn buffer_for(&mut self, partition: Option<usize>) -> &mut InsertBuffer {
+        match partition {
+            None => &mut self.root,
+            Some(member) => self.partitions.entry(member).or_default(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.root.is_empty() && self.partitions.values().all(InsertBuffer::is_empty)
+    }
+
+    /// Returns true if the buffers should be flushed.
+    pub fn is_full(&self) -> bool {
+        let parts = || self.partitions.values().map(|part| &part.entries);
+        self.root.is_full()
+            || parts().map(EntryBatch::len).sum::<usize>() >= MAX_ENTRIES
+            || parts().map(EntryBatch::bytes).sum::<usize>() >= MAX_BYTES
+    }
+
+    /// Waits until all flushed rows are visible to the transaction.
+    pub async fn wait_for_writes(&mut self) -> Result<()> {
+        self.root.wait_for_writes().await
+    }
+
+    /// Flushes the buffers of the table and of all partitions. See [`InsertBuffer::flush`].
+    pub async fn flush(
+        &mut self,
+        txn: &mut Txn,
+        root_writer: &TableWriter,
+        text: &TextContext,
+    ) -> std::result::Result<(), (Option<u64>, SqlError)> {
+        if !self.root.is_empty() {
+            self.root.flush(txn, root_writer, text).await?;
+        }
+        for (member, mut part) in std::mem::take(&mut self.partitions) {
+            let writer = root_writer.writer_for(Some(member)).map_err(|error| (None, error))?;
+            part.flush(txn, writer, text).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Buffered updates and deletions of existing rows.
+#[derive(Default)]
+pub struct ChangeBuffer {
+    /// Keys with their new values. `None` deletes the key.
+    writes: Vec<(Bytes, Option<Bytes>)>,
+    bytes: usize,
+    /// Number of rows in `writes`, per table and kind of change.
+    rows: BTreeMap<(TableKey, RowChange), u64>,
+}
+
+impl ChangeBuffer {
+    /// Buffers an update of a row that the statement has read. Returns false and buffers nothing if
+    /// the update adds or removes a unique key, because the statement's other changes must be able
+    /// to see that.
+    pub fn update(
+        &mut self,
+        writer: &TableWriter,
+        (old, old_key): (&[Datum], &[u8]),
+        new: &[Datum],
+        eval: &EvalContext,
+    ) -> Result<bool> {
+        writer.check_row(new, eval)?;
+        writer.check_views(new, eval)?;
+        let first_new = self.writes.len();
+        let mut key = Vec::with_capacity(old_key.len());
+        writer.layout.row_key(new, &mut key)?;
+        let mut keeps_keys = key == old_key;
+        for index in writer.layout.indexes.iter().skip(1) {
+            if !keeps_keys {
+                break;
+            }
+            let primary_key = &old_key[PREFIX_LEN..];
+            if let Some([removed_keys, added_keys]) =
+                index.inverted_change((old, primary_key), (new, primary_key))?
+            {
+                self.writes.extend(removed_keys.into_iter().map(|key| (key, None)));
+                self.writes.extend(added_keys.into_iter().map(|key| (key, Some(Bytes::new()))));
+                continue;
+            }
+            let (mut before, mut after) = (Vec::new(), Vec::new());
+            let old_kind = index.encode_entry(old, &old_key[PREFIX_LEN..], &mut before)?;
+            let kind = index.encode_entry(new, &old_key[PREFIX_LEN..], &mut after)?;
+            if before != after {
+                keeps_keys = old_kind != EntryKind::Unique && kind != EntryKind::Unique;
+                if old_kind != EntryKind::Absent {
+                    self.writes.push((before.into(), None));
+                }
+                if kind != EntryKind::Absent {
+                    let value = IndexLayout::entry_value(kind, &old_key[PREFIX_LEN..]);
+                    self.writes.push((after.into(), Some(value)));
+                }
+            }
+        }
+        if !keeps_keys {
+            self.writes.truncate(first_new);
+            return Ok(false);
+        }
+        let mut value = Vec::with_capacity(64);
+        writer.layout.row_value(new, eval.xid(), &mut value)?;
+        self.writes.push((key.into(), Some(value.into())));
+        self.count_rows(writer, RowChange::Update, 1);
+        self.count_bytes_from(first_new);
+        Ok(true)
+    }
+
+    /// Buffers the deletion of a row that the statement has read. Returns false and buffers nothing
+    /// if a unique index is still being backfilled, because the index key might then belong to
+    /// another row.
+    pub fn delete(&mut self, writer: &TableWriter, old: &[Datum], old_key: &[u8]) -> Result<bool> {
+        if writer.table.indexes.iter().any(|index| index.unique && index.is_incomplete) {
+            return Ok(false);
+        }
+        let first_new = self.writes.len();
+        for index in writer.layout.indexes.iter().skip(1) {
+            if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..])? {
+                self.writes.extend(keys.into_iter().map(|key| (key, None)));
+                continue;
+            }
+            let mut entry = Vec::with_capacity(old_key.len() + 16);
+            if index.encode_entry(old, &old_key[PREFIX_LEN..], &mut entry)? != EntryKind::Absent {
+                self.writes.push((entry.into(), None));
+            }
+        }
+        self.writes.push((Bytes::copy_from_slice(old_key), None));
+        self.count_rows(writer, RowChange::Delete, 1);
+        self.count_bytes_from(first_new);
+        Ok(true)
+    }
+
+    /// Buffers the deletion of the rows with the given keys and returns their number. Returns
+    /// `None` and buffers nothing if the keys are not enough, for example because the table has
+    /// secondary indexes.
+    pub fn delete_rows(&mut self, writer: &TableWriter, row_keys: &Column) -> Option<usize> {
+        let (ColumnValues::Bytea(row_keys), None) = (row_keys.values(), row_keys.nulls()) else {
+            return None;
+        };
+        if writer.layout.indexes.len() > 1 {
+            return None;
+        }
+        let rows = row_keys.len();
+        // Store all keys in one allocation.
+        let (mut keys, mut ends) = (Vec::new(), Vec::with_capacity(rows));
+        for row in 0..rows {
+            keys.extend_from_slice(row_keys.get(row));
+            ends.push(keys.len());
+        }
+        let (keys, mut start) = (Bytes::from(keys), 0);
+        self.bytes += keys.len();
+        for end in ends {
+            self.writes.push((keys.slice(start..end), None));
+            start = end;
+        }
+        self.count_rows(writer, RowChange::Delete, rows as u64);
+        Some(rows)
+    }
+
+    fn count_rows(&mut self, writer: &TableWriter, change: RowChange, rows: u64) {
+        *self.rows.entry((TableKey::of(&writer.table), change)).or_default() += rows;
+    }
+
+    fn count_bytes_from(&mut self, first_new: usize) {
+        let bytes = |(key, value): &(Bytes, Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.bytes += self.writes[first_new..].iter().map(bytes).sum::<usize>();
+    }
+
+    /// Returns true if the buffer should be flushed.
+    pub fn is_full(&self) -> bool {
+        self.writes.len() >= MAX_ENTRIES || self.bytes >= MAX_BYTES
+    }
+
+    /// Writes the buffered changes.
+    pub async fn flush(&mut self, txn: &mut Txn) -> Result<()> {
+        let mut writes = std::mem::take(&mut self.writes);
+        self.bytes = 0;
+        for ((table, change), rows) in std::mem::take(&mut self.rows) {
+            change.count(txn, table, rows);
+        }
+        writes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        Ok(txn.update_unchanged(writes).await?)
+    }
+}

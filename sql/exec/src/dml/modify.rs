@@ -1,0 +1,971 @@
+//! The operator for INSERT, UPDATE, DELETE and MERGE (PostgreSQL's ModifyTable).
+//!
+//! It returns the RETURNING rows. Without RETURNING it returns batches that have no columns and
+//! only carry the row count. Rows are written one at a time through a [`TableWriter`]. A statement
+//! that changes many rows switches to bulk writes if nothing can observe the individual changes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::row::xid_of;
+use cairn_sql_expr::{Program, SequenceRef};
+use cairn_sql_planner::plan::PolicyEvent;
+use cairn_sql_types::batch::{Batch, Column};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
+use cairn_txn::LockStrength;
+
+use super::bulk::{self, ChangeBuffer, InsertBuffers};
+use super::foreign_key::ForeignKeyChecks;
+use super::triggers::{TriggerOp, already_modified_error, check_unmodified};
+use super::writer::{SharedWriteState, TableWriter, WriteState};
+use crate::context::Context;
+use crate::operator::apply::{CachedSubqueryResult, Subquery};
+use crate::operator::conditional::evaluate;
+use crate::scan::read_row;
+use crate::{ExecState, Operator, Plan, PlanRef};
+
+/// Pairs of column position and new value.
+pub type Assignments = Vec<(usize, Program)>;
+
+pub struct InsertPlan {
+    pub writer: TableWriter,
+    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// The source rows.
+    pub input: PlanRef,
+    /// One expression per table column, evaluated on the source row.
+    pub values: Vec<Program>,
+    pub on_conflict: Option<OnConflictPlan>,
+    pub returning: Option<Vec<Program>>,
+    /// Whether the statement may read the target table.
+    pub reads_own_table: bool,
+    /// The `nextval` calls made for each row.
+    pub sequences: Vec<SequenceRef>,
+}
+
+/// A compiled ON CONFLICT clause.
+pub struct OnConflictPlan {
+    /// The arbiter indexes. `None` means all unique indexes.
+    pub arbiters: Option<Box<[usize]>>,
+    /// The SET list of DO UPDATE, evaluated on the existing row followed by the proposed row. Empty
+    /// for DO NOTHING.
+    pub assignments: Assignments,
+    /// The WHERE clause of DO UPDATE.
+    pub filter: Option<Program>,
+    /// The subqueries in `assignments` and `filter`.
+    pub subqueries: Vec<Subquery>,
+}
+
+pub struct UpdatePlan {
+    pub writer: TableWriter,
+    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// Each input row has all table columns, then the encoded primary key, then any extra columns.
+    pub input: PlanRef,
+    /// Whether a table row can occur more than once in the input. Only the first occurrence is
+    /// updated.
+    pub may_repeat: bool,
+    /// Whether the column after the encoded primary key is `tableoid`.
+    pub has_tableoid: bool,
+    /// The SET list, evaluated on the input row.
+    pub assignments: Assignments,
+    /// Evaluated on the new row followed by the extra columns.
+    pub returning: Option<Vec<Program>>,
+    /// The `nextval` calls made for each row.
+    pub sequences: Vec<SequenceRef>,
+}
+
+pub struct DeletePlan {
+    pub writer: TableWriter,
+    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// Has the same layout as [`UpdatePlan::input`].
+    pub input: PlanRef,
+    /// See [`UpdatePlan::may_repeat`].
+    pub may_repeat: bool,
+    /// Evaluated on the old row followed by the extra columns.
+    pub returning: Option<Vec<Program>>,
+}
+
+pub struct MergePlan {
+    pub writer: TableWriter,
+    pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// Each input row has all target columns, then the encoded primary key, then the source
+    /// columns.
+    pub input: PlanRef,
+    /// The WHEN clauses, in order.
+    pub clauses: Vec<MergeWhenPlan>,
+    /// The trigger events that the statement can fire.
+    pub events: &'static [TriggerOp],
+    /// The `nextval` calls made for each row.
+    pub sequences: Vec<SequenceRef>,
+}
+
+/// A compiled WHEN clause of MERGE.
+pub struct MergeWhenPlan {
+    /// True for WHEN MATCHED, false for WHEN NOT MATCHED.
+    pub matched: bool,
+    /// The AND condition.
+    pub condition: Option<Program>,
+    pub action: MergeActionPlan,
+}
+
+/// The action of a WHEN clause. Its expressions are evaluated on the input row.
+pub enum MergeActionPlan {
+    Nothing,
+    Update(Assignments),
+    Delete,
+    Insert(Vec<Program>),
+}
+
+enum ModifyKind {
+    Insert(Arc<InsertPlan>, InsertState),
+    Update(Arc<UpdatePlan>, PendingChanges),
+    Delete(Arc<DeletePlan>, PendingChanges),
+    Merge(Arc<MergePlan>),
+}
+
+/// The pending changes of an UPDATE or DELETE. The first rows are queued until it is clear whether
+/// there are enough for a bulk write, because a single-row lock would wait for other transactions
+/// in cases where a bulk write does not.
+#[derive(Default)]
+struct PendingChanges {
+    queued: Vec<QueuedChange>,
+    /// Size of the values in `queued`.
+    bytes: usize,
+    is_bulk: bool,
+    bulk: ChangeBuffer,
+}
+
+/// The old values, key and new values of a row. `None` means that the row is deleted.
+type QueuedChange = (Vec<Datum>, Vec<u8>, Option<Vec<Datum>>);
+
+/// An update or deletion of one row.
+#[derive(Clone, Copy)]
+struct RowModification<'a> {
+    old: &'a [Datum],
+    key: &'a [u8],
+    /// `None` deletes the row.
+    new: Option<&'a [Datum]>,
+}
+
+/// Size of the queued values at which the statement switches to bulk writes, even with few rows.
+const BULK_THRESHOLD_BYTES: usize = 1 << 20;
+
+impl PendingChanges {
+    /// Accepts a change that nothing needs to observe before the statement ends.
+    async fn push(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &TableWriter,
+        state: &mut WriteState,
+        change: RowModification<'_>,
+    ) -> Result<()> {
+        if self.is_bulk {
+            return self.add_to_bulk(cx, writer, state, change).await;
+        }
+        let RowModification { old, key, new } = change;
+        let values = old.iter().chain(new.into_iter().flatten());
+        self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
+        self.queued.push((old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec)));
+        if self.queued.len() as u64 >= bulk::BULK_THRESHOLD_ROWS || self.bytes >= BULK_THRESHOLD_BYTES {
+            self.is_bulk = true;
+            for (old, key, new) in std::mem::take(&mut self.queued) {
+                let change = RowModification { old: &old, key: &key, new: new.as_deref() };
+                self.add_to_bulk(cx, writer, state, change).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_to_bulk(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &TableWriter,
+        state: &mut WriteState,
+        change: RowModification<'_>,
+    ) -> Result<()> {
+        let RowModification { old, key, new } = change;
+        let is_added = match new {
+            Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
+            None => self.bulk.delete(writer, old, key)?,
+        };
+        if is_added { self.flush_if_full(cx).await } else { modify_row(cx, writer, state, change).await }
+    }
+
+    async fn flush_if_full(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        if self.bulk.is_full() { self.bulk.flush(cx.txn).await } else { Ok(()) }
+    }
+
+    /// Writes all queued and buffered changes.
+    async fn finish(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &TableWriter,
+        state: &mut WriteState,
+    ) -> Result<()> {
+        for (old, key, new) in std::mem::take(&mut self.queued) {
+            modify_row(cx, writer, state, RowModification { old: &old, key: &key, new: new.as_deref() })
+                .await?;
+        }
+        self.bulk.flush(cx.txn).await
+    }
+}
+
+/// Locks and changes a single row. If the row has a newer version than the one that was read, this
+/// fails and the statement is retried.
+async fn modify_row(
+    cx: &mut Context<'_>,
+    writer: &TableWriter,
+    state: &mut WriteState,
+    RowModification { old, key, new }: RowModification<'_>,
+) -> Result<()> {
+    let (event, verb) =
+        if new.is_some() { (TriggerOp::Update, "updated") } else { (TriggerOp::Delete, "deleted") };
+    let seen = cx.txn.get_locked(key, writer.change_lock_strength(old, new)).await?;
+    check_unmodified(cx, key, seen.as_ref(), verb).await?;
+    match new {
+        Some(new) => writer.update(cx.txn, state, old, key, new, cx.eval).await?,
+        None => writer.delete(cx.txn, state, old, key).await?,
+    }
+    writer.queue_after_row(cx, &mut state.events, event, Some(old), new).await
+}
+
+impl ModifyKind {
+    fn writer(&self) -> &TableWriter {
+        match self {
+            ModifyKind::Insert(plan, _) => &plan.writer,
+            ModifyKind::Update(plan, _) => &plan.writer,
+            ModifyKind::Delete(plan, _) => &plan.writer,
+            ModifyKind::Merge(plan) => &plan.writer,
+        }
+    }
+
+    /// Returns the trigger events that the statement can fire.
+    fn events(&self) -> &'static [TriggerOp] {
+        match self {
+            ModifyKind::Insert(plan, _)
+                if plan.on_conflict.as_ref().is_some_and(|c| !c.assignments.is_empty()) =>
+            {
+                &[TriggerOp::Insert, TriggerOp::Update]
+            }
+            ModifyKind::Insert(..) => &[TriggerOp::Insert],
+            ModifyKind::Update(..) => &[TriggerOp::Update],
+            ModifyKind::Delete(..) => &[TriggerOp::Delete],
+            ModifyKind::Merge(plan) => plan.events,
+        }
+    }
+
+    fn foreign_keys(&self) -> Option<&Arc<ForeignKeyChecks>> {
+        match self {
+            ModifyKind::Insert(plan, _) => plan.foreign_keys.as_ref(),
+            ModifyKind::Update(plan, _) => plan.foreign_keys.as_ref(),
+            ModifyKind::Delete(plan, _) => plan.foreign_keys.as_ref(),
+            ModifyKind::Merge(plan) => plan.foreign_keys.as_ref(),
+        }
+    }
+}
+
+/// The state of an INSERT. It uses bulk writes only if there is no RETURNING, because only then is
+/// the plan certain to run to completion and flush them.
+#[derive(Default)]
+struct InsertState {
+    rows: u64,
+    bulk: InsertBuffers,
+    /// Used to run the subqueries of ON CONFLICT.
+    exec_state: ExecState,
+    cached_results: Vec<CachedSubqueryResult>,
+}
+
+struct ModifyTable {
+    kind: ModifyKind,
+    input: Box<dyn Operator>,
+    writes: SharedWriteState,
+    /// Whether this is the statement's only data-modifying node, so that `writes` is not shared.
+    is_sole_writer: bool,
+    started: bool,
+}
+
+impl ModifyTable {
+    /// See [`WriteState::new`] for `tracks_changes`.
+    fn open(
+        kind: ModifyKind,
+        input: &PlanRef,
+        tracks_changes: bool,
+        exec_state: &ExecState,
+    ) -> Box<dyn Operator> {
+        let input = input.open(exec_state);
+        let (writes, is_sole_writer) = match &exec_state.writes {
+            Some(writes) => (writes.clone(), false),
+            None => (SharedWriteState::new(WriteState::new(tracks_changes)), true),
+        };
+        Box::new(ModifyTable { kind, input, writes, is_sole_writer, started: false })
+    }
+}
+
+impl Plan for Arc<InsertPlan> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        // DO UPDATE must recognize the rows that this statement has inserted, so they are tracked.
+        let tracks_changes = self.reads_own_table || self.on_conflict.is_some();
+        let subqueries = self.on_conflict.iter().flat_map(|conflict| &conflict.subqueries);
+        let insert_state = InsertState {
+            exec_state: exec_state.clone(),
+            cached_results: subqueries.map(|_| None).collect(),
+            ..InsertState::default()
+        };
+        ModifyTable::open(
+            ModifyKind::Insert(self.clone(), insert_state),
+            &self.input,
+            tracks_changes,
+            exec_state,
+        )
+    }
+}
+
+impl Plan for Arc<UpdatePlan> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        ModifyTable::open(
+            ModifyKind::Update(self.clone(), PendingChanges::default()),
+            &self.input,
+            true,
+            exec_state,
+        )
+    }
+}
+
+impl Plan for Arc<DeletePlan> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        ModifyTable::open(
+            ModifyKind::Delete(self.clone(), PendingChanges::default()),
+            &self.input,
+            true,
+            exec_state,
+        )
+    }
+}
+
+impl Plan for Arc<MergePlan> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        ModifyTable::open(ModifyKind::Merge(self.clone()), &self.input, true, exec_state)
+    }
+}
+
+impl Operator for ModifyTable {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            if !std::mem::replace(&mut self.started, true) && self.kind.writer().triggers.is_some() {
+                let mut state = self.writes.take();
+                self.kind.writer().before_statement(cx, &mut state.events, self.kind.events()).await?;
+                self.writes.put(state);
+            }
+            let Some(batch) = self.input.next(cx).await? else {
+                match &mut self.kind {
+                    ModifyKind::Insert(plan, insert_state) => insert_state.flush(plan, cx).await?,
+                    ModifyKind::Update(..) | ModifyKind::Delete(..) | ModifyKind::Merge(_) => {}
+                }
+                let mut state = self.writes.take();
+                match &mut self.kind {
+                    ModifyKind::Update(plan, pending) => pending.finish(cx, &plan.writer, &mut state).await?,
+                    ModifyKind::Delete(plan, pending) => pending.finish(cx, &plan.writer, &mut state).await?,
+                    ModifyKind::Insert(..) | ModifyKind::Merge(_) => {}
+                }
+                state.end_operation(self.kind.writer(), self.kind.events());
+                if self.is_sole_writer {
+                    state.finish(cx, self.kind.foreign_keys()).await?;
+                }
+                self.writes.put(state);
+                return Ok(None);
+            };
+            cx.check_cancel()?;
+            let batch = batch.compact();
+            let mut state = self.writes.take();
+            let out = match &mut self.kind {
+                ModifyKind::Insert(plan, insert_state) => {
+                    insert(plan, &mut state, insert_state, cx, &batch).await?
+                }
+                ModifyKind::Update(plan, pending) => update(plan, &mut state, pending, cx, &batch).await?,
+                ModifyKind::Delete(plan, pending) => delete(plan, &mut state, pending, cx, &batch).await?,
+                ModifyKind::Merge(plan) => merge(plan, &mut state, cx, &batch).await?,
+            };
+            state.events.spill_if_full(cx)?;
+            let memory = state.memory();
+            cx.memory.release(state.reserved_bytes.saturating_sub(memory));
+            cx.memory.reserve(memory.saturating_sub(state.reserved_bytes))?;
+            state.reserved_bytes = memory;
+            self.writes.put(state);
+            Ok(Some(out))
+        })
+    }
+}
+
+/// Collects rows for RETURNING, or only counts them.
+struct ReturningBuffer {
+    columns: Vec<Column>,
+    rows: usize,
+}
+
+impl ReturningBuffer {
+    fn new(kinds: Option<Vec<TypeKind>>) -> ReturningBuffer {
+        let columns = kinds.unwrap_or_default().into_iter().map(|kind| Column::new(kind, 16)).collect();
+        ReturningBuffer { columns, rows: 0 }
+    }
+
+    fn push<'d>(&mut self, row: impl IntoIterator<Item = &'d Datum>) {
+        self.rows += 1;
+        for (column, value) in self.columns.iter_mut().zip(row) {
+            column.push(value);
+        }
+    }
+
+    async fn finish(self, returning: Option<&[Program]>, cx: &mut Context<'_>) -> Result<Batch> {
+        let batch = Batch::new(self.columns.into_iter().map(Arc::new).collect(), self.rows);
+        match returning {
+            Some(programs) => Ok(Batch::new(cx.evaluate_all(programs, &batch).await?, batch.rows)),
+            None => Ok(batch),
+        }
+    }
+}
+
+fn table_kinds(writer: &TableWriter) -> Vec<TypeKind> {
+    writer.table.columns.iter().map(|c| c.ty.kind).collect()
+}
+
+impl InsertState {
+    /// Writes the buffered rows.
+    async fn flush(&mut self, plan: &InsertPlan, cx: &mut Context<'_>) -> Result<()> {
+        if self.bulk.is_empty() {
+            return Ok(());
+        }
+        let text = cx.eval.text.clone();
+        self.bulk.flush(cx.txn, &plan.writer, &text).await.map_err(|(_, error)| error)
+    }
+}
+
+async fn insert(
+    plan: &InsertPlan,
+    state: &mut WriteState,
+    insert_state: &mut InsertState,
+    cx: &mut Context<'_>,
+    batch: &Batch,
+) -> Result<Batch> {
+    cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
+    // Functions see the preceding rows, and triggers see the `currval` of their own row.
+    let eval_per_row =
+        plan.values.iter().any(Program::calls_routines) || cx.session.is_some() && !plan.sequences.is_empty();
+    let columns = if eval_per_row { Vec::new() } else { cx.evaluate_all(&plan.values, batch).await? };
+    let mut row_ids = match plan.writer.needs_row_ids() {
+        true => cx.node.new_row_ids(batch.rows as u64).await?,
+        false => 0,
+    };
+    let xmax = (plan.on_conflict.is_some() && !plan.writer.table.is_view()).then_some(TypeKind::Xid);
+    let kinds = || table_kinds(&plan.writer).into_iter().chain([TypeKind::Oid]).chain(xmax).collect();
+    let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
+    let (mut row, mut source): (Vec<Datum>, Vec<Datum>) = (Vec::new(), Vec::new());
+    for i in 0..batch.rows {
+        row.clear();
+        row.extend(columns.iter().map(|c| c.get(i)));
+        if eval_per_row {
+            read_row(batch, i, &mut source);
+            for value in &plan.values {
+                row.push(cx.evaluate(value, &source).await?);
+            }
+        }
+        if let Some(hidden) = plan.writer.row_id_column {
+            row[hidden] = Datum::Int8(row_ids as i64);
+        }
+        if plan.writer.table.is_view() {
+            if plan.writer.fire_instead_of(cx, TriggerOp::Insert, None, Some(&mut row)).await? {
+                output.push(row.iter().chain([&Datum::Oid(plan.writer.table.id)]));
+            }
+            continue;
+        }
+        let partition = plan.writer.route_row(&row, cx.eval)?;
+        let (writer, member) = (plan.writer.writer_for(partition)?, plan.writer.member(partition));
+        let oid = Datum::Oid(writer.table.id);
+        if let Some(member) = member {
+            row = writer.to_member_row(member, std::mem::take(&mut row), row_ids);
+        }
+        row_ids += 1;
+        insert_state.rows += 1;
+        if !writer.before_insert(cx, &mut row).await? {
+            continue;
+        }
+        plan.writer.check_partition(partition, &row, cx.eval)?;
+        writer.compute_generated(&mut row, cx.eval)?;
+        plan.writer.check_policies(cx, PolicyEvent::Insert, member, &row).await?;
+        writer.check_routine_constraints(cx, &row).await?;
+        let row_at_a_time = plan.returning.is_some()
+            || plan.writer.triggers.is_some()
+            || writer.triggers.is_some()
+            || state.is_shared
+            || cx.session.is_some();
+        match &plan.on_conflict {
+            None if insert_state.rows >= bulk::BULK_THRESHOLD_ROWS && !row_at_a_time => {
+                let number = insert_state.rows;
+                insert_state.bulk.buffer_for(partition).add(writer, state, &row, cx.eval, number)?;
+                output.push(&row);
+                if insert_state.bulk.is_full() {
+                    insert_state.flush(plan, cx).await?;
+                }
+            }
+            None => {
+                writer.insert(cx.txn, state, &row, cx.eval).await?;
+                writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(&row)).await?;
+                if let Some(member) = member {
+                    plan.writer.queue_member_transition(
+                        &mut state.events,
+                        TriggerOp::Insert,
+                        member,
+                        None,
+                        Some(&row),
+                    );
+                }
+                match member {
+                    Some(member) => output.push(member.to_root_row(&row).iter().chain([&oid])),
+                    None => output.push(row.iter().chain([&oid])),
+                }
+            }
+            Some(conflict) => {
+                writer.check_row(&row, cx.eval)?;
+                let written =
+                    insert_on_conflict(&plan.writer, partition, conflict, state, insert_state, cx, &row)
+                        .await?;
+                let Some((written, event)) = written else { continue };
+                let xmax = Datum::Oid(if matches!(event, TriggerOp::Update) { cx.eval.xid() } else { 0 });
+                match member {
+                    Some(member) => output.push(member.to_root_row(&written).iter().chain([&oid, &xmax])),
+                    None => output.push(written.iter().chain([&oid, &xmax])),
+                }
+            }
+        }
+    }
+    plan.writer.check_references_early(cx.txn, state).await?;
+    output.finish(plan.returning.as_deref(), cx).await
+}
+
+/// Executes INSERT ... ON CONFLICT for one row. Returns the written row and whether it was inserted
+/// or updated, or `None` if nothing was written.
+async fn insert_on_conflict(
+    root_writer: &TableWriter,
+    partition: Option<usize>,
+    conflict: &OnConflictPlan,
+    state: &mut WriteState,
+    insert_state: &mut InsertState,
+    cx: &mut Context<'_>,
+    row: &[Datum],
+) -> Result<Option<(Vec<Datum>, TriggerOp)>> {
+    let (writer, member) = (root_writer.writer_for(partition)?, root_writer.member(partition));
+    let member_index = |index: &usize| member.map_or(Some(*index), |member| member.indexes[*index]);
+    let arbiters: Option<Vec<usize>> =
+        conflict.arbiters.as_ref().map(|arbiters| arbiters.iter().filter_map(member_index).collect());
+    let is_do_update = !conflict.assignments.is_empty();
+    let conflicting = writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), is_do_update).await?;
+    let Some((_, primary_key)) = conflicting else {
+        writer.insert(cx.txn, state, row, cx.eval).await?;
+        writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(row)).await?;
+        if let Some(member) = member {
+            root_writer.queue_member_transition(
+                &mut state.events,
+                TriggerOp::Insert,
+                member,
+                None,
+                Some(row),
+            );
+        }
+        let mut key = Vec::new();
+        writer.layout.row_key(row, &mut key)?;
+        state.mark_changed(&key);
+        return Ok(Some((row.to_vec(), TriggerOp::Insert)));
+    };
+    if !is_do_update {
+        return Ok(None);
+    }
+    let key: Bytes = [&writer.layout.primary().prefix, &primary_key[..]].concat().into();
+    if state.has_changed(&key) {
+        return Err(SqlError::new(
+            SqlState::CARDINALITY_VIOLATION,
+            "ON CONFLICT DO UPDATE command cannot affect row a second time",
+        )
+        .hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
+    }
+    let is_assigned = |member_index: usize| match member {
+        None => assigned_columns(&conflict.assignments)(member_index),
+        Some(member) => {
+            member.root_position(member_index).is_some_and(assigned_columns(&conflict.assignments))
+        }
+    };
+    if writer.update_lock_strength(is_assigned) == LockStrength::Exclusive {
+        cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
+    }
+    let Some(value) = cx.txn.get_newest(&key).await? else {
+        return Err(crate::scan::dangling_entry_error(&key));
+    };
+    let mut existing = Vec::new();
+    writer.layout.row.decode(&key[PREFIX_LEN..], &value, &mut existing)?;
+    // A subquery may read a data-modifying CTE and so cause it to run. Hand the shared write state
+    // back for that time.
+    let writes = insert_state.exec_state.writes.clone().filter(|_| !conflict.subqueries.is_empty());
+    if let Some(writes) = &writes {
+        writes.put(Box::new(std::mem::take(state)));
+    }
+    let xmin = Datum::Oid(xid_of(&value));
+    let new = match member {
+        None => eval_do_update(root_writer, conflict, insert_state, cx, [&existing, row, &[xmin]]).await?,
+        Some(member) => {
+            let (seen, proposed) = (member.to_root_row(&existing), member.to_root_row(row));
+            let new =
+                eval_do_update(root_writer, conflict, insert_state, cx, [&seen, &proposed, &[xmin]]).await?;
+            new.map(|new| member.merge_root_row(&existing, new))
+        }
+    };
+    if let Some(writes) = &writes {
+        *state = *writes.take();
+    }
+    let Some(mut new) = new else { return Ok(None) };
+    if state.has_changed(&key) {
+        // A data-modifying CTE that a subquery ran has changed the row. A statement changes each
+        // row at most once.
+        return Ok(None);
+    }
+    let may_have_changed = writes.is_some() || cx.session.is_some();
+    if may_have_changed && cx.txn.get_newest(&key).await?.as_ref() != Some(&value) {
+        return Err(already_modified_error("updated"));
+    }
+    if !writer.before_change(cx, &existing, &key, Some(&mut new)).await? {
+        return Ok(None);
+    }
+    if root_writer.new_partition(partition, &new, cx.eval)?.is_some() {
+        let message = "invalid ON UPDATE specification";
+        return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+            .detail("The result tuple would appear in a different partition than the original tuple."));
+    }
+    writer.compute_generated(&mut new, cx.eval)?;
+    root_writer.check_policies(cx, PolicyEvent::Update, member, &new).await?;
+    writer.check_routine_constraints(cx, &new).await?;
+    writer.update(cx.txn, state, &existing, &key, &new, cx.eval).await?;
+    writer.queue_after_row(cx, &mut state.events, TriggerOp::Update, Some(&existing), Some(&new)).await?;
+    if let Some(member) = member {
+        root_writer.queue_member_transition(
+            &mut state.events,
+            TriggerOp::Update,
+            member,
+            Some(&existing),
+            Some(&new),
+        );
+    }
+    state.mark_changed(&key);
+    let mut new_key = Vec::new();
+    writer.layout.row_key(&new, &mut new_key)?;
+    state.mark_changed(&new_key);
+    Ok(Some((new, TriggerOp::Update)))
+}
+
+/// Returns a predicate that is true for the assigned columns.
+pub fn assigned_columns(assignments: &Assignments) -> impl Fn(usize) -> bool {
+    move |column| assignments.iter().any(|(assigned, _)| *assigned == column)
+}
+
+/// Computes the new row for DO UPDATE, or returns `None` if its WHERE clause rejects the row.
+/// `seen` holds the existing row, the proposed row and the existing row's `xmin`.
+async fn eval_do_update(
+    root_writer: &TableWriter,
+    conflict: &OnConflictPlan,
+    insert_state: &mut InsertState,
+    cx: &mut Context<'_>,
+    seen: [&[Datum]; 3],
+) -> Result<Option<Vec<Datum>>> {
+    let (existing, seen) = (seen[0], seen.concat());
+    let (subqueries, InsertState { exec_state, cached_results, .. }) = (&conflict.subqueries, insert_state);
+    if let Some(filter) = &conflict.filter
+        && evaluate(filter, subqueries, cached_results, &seen, exec_state, cx).await?.as_bool() != Some(true)
+    {
+        return Ok(None);
+    }
+    root_writer.check_policies(cx, PolicyEvent::Conflict, None, existing).await?;
+    let mut new = existing.to_vec();
+    for (column, program) in &conflict.assignments {
+        new[*column] = evaluate(program, subqueries, cached_results, &seen, exec_state, cx).await?;
+    }
+    Ok(Some(new))
+}
+
+/// Returns a copy of `old` with the assignments applied. They are evaluated on `input`.
+pub async fn apply_assignments(
+    assignments: &Assignments,
+    old: &[Datum],
+    input: &[Datum],
+    cx: &mut Context<'_>,
+) -> Result<Vec<Datum>> {
+    let mut new = old.to_vec();
+    for (column, program) in assignments {
+        new[*column] = cx.evaluate(program, input).await?;
+    }
+    Ok(new)
+}
+
+/// Returns the key of the target row in an input row.
+fn row_key(writer: &TableWriter, input: &[Datum]) -> Option<Arc<[u8]>> {
+    match &input[writer.table.columns.len()] {
+        Datum::Bytea(key) => Some(key.clone()),
+        // An outer join produced no target row.
+        _ => None,
+    }
+}
+
+fn returning_kinds(writer: &TableWriter, input: &PlanRef) -> Vec<TypeKind> {
+    let mut kinds = table_kinds(writer);
+    kinds.extend(&input.kinds()[writer.table.columns.len() + 1..]);
+    kinds
+}
+
+async fn update(
+    plan: &UpdatePlan,
+    state: &mut WriteState,
+    pending: &mut PendingChanges,
+    cx: &mut Context<'_>,
+    batch: &Batch,
+) -> Result<Batch> {
+    cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
+    let width = plan.writer.table.columns.len();
+    let mut output =
+        ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
+    let mut input = Vec::new();
+    for i in 0..batch.rows {
+        read_row(batch, i, &mut input);
+        if plan.writer.table.is_view() {
+            let mut new = apply_assignments(&plan.assignments, &input[..width], &input, cx).await?;
+            if plan
+                .writer
+                .fire_instead_of(cx, TriggerOp::Update, Some(&input[..width]), Some(&mut new))
+                .await?
+            {
+                output.push(new.iter().chain(&input[width + 1..]));
+            }
+            continue;
+        }
+        let Some(key) = row_key(&plan.writer, &input) else { continue };
+        if (plan.may_repeat || state.is_shared) && !state.mark_changed(&key) {
+            continue;
+        }
+        let mut new = apply_assignments(&plan.assignments, &input[..width], &input, cx).await?;
+        if plan.writer.members.is_some() {
+            let seen = (&input[..width], new);
+            if let Some((new, table)) = plan.writer.update_member(cx, state, &key, seen).await? {
+                if plan.has_tableoid {
+                    input[width + 1] = Datum::Oid(table);
+                }
+                output.push(new.iter().chain(&input[width + 1..]));
+            }
+            continue;
+        }
+        if !plan.writer.before_change(cx, &input[..width], &key, Some(&mut new)).await? {
+            continue;
+        }
+        plan.writer.compute_generated(&mut new, cx.eval)?;
+        plan.writer.check_policies(cx, PolicyEvent::Update, None, &new).await?;
+        plan.writer.check_routine_constraints(cx, &new).await?;
+        // RETURNING, foreign keys, triggers, other CTEs and routines can read or change the rows,
+        // so they rule out buffering.
+        let row_at_a_time = plan.returning.is_some()
+            || plan.foreign_keys.is_some()
+            || plan.writer.triggers.is_some()
+            || state.is_shared
+            || cx.session.is_some();
+        output.push(new.iter().chain(&input[width + 1..]));
+        let change = RowModification { old: &input[..width], key: &key, new: Some(&new) };
+        if row_at_a_time {
+            modify_row(cx, &plan.writer, state, change).await?;
+        } else {
+            pending.push(cx, &plan.writer, state, change).await?;
+        }
+    }
+    plan.writer.check_references_early(cx.txn, state).await?;
+    output.finish(plan.returning.as_deref(), cx).await
+}
+
+async fn delete(
+    plan: &DeletePlan,
+    state: &mut WriteState,
+    pending: &mut PendingChanges,
+    cx: &mut Context<'_>,
+    batch: &Batch,
+) -> Result<Batch> {
+    let width = plan.writer.table.columns.len();
+    let mut output =
+        ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
+    if pending.is_bulk
+        && !plan.may_repeat
+        && let Some(deleted) = pending.bulk.delete_rows(&plan.writer, &batch.columns[width])
+    {
+        pending.flush_if_full(cx).await?;
+        output.rows = deleted;
+        return output.finish(None, cx).await;
+    }
+    let mut input = Vec::new();
+    for i in 0..batch.rows {
+        read_row(batch, i, &mut input);
+        if plan.writer.table.is_view() {
+            if plan.writer.fire_instead_of(cx, TriggerOp::Delete, Some(&input[..width]), None).await? {
+                output.push(input[..width].iter().chain(&input[width + 1..]));
+            }
+            continue;
+        }
+        let Some(key) = row_key(&plan.writer, &input) else { continue };
+        if (plan.may_repeat || state.is_shared) && !state.mark_changed(&key) {
+            continue;
+        }
+        if plan.writer.members.is_some() {
+            if plan.writer.delete_member(cx, state, &key).await? {
+                output.push(input[..width].iter().chain(&input[width + 1..]));
+            }
+            continue;
+        }
+        if !plan.writer.before_change(cx, &input[..width], &key, None).await? {
+            continue;
+        }
+        // RETURNING, foreign keys, triggers, other CTEs and routines can read or change the rows,
+        // so they rule out buffering.
+        let row_at_a_time = plan.returning.is_some()
+            || plan.foreign_keys.is_some()
+            || plan.writer.triggers.is_some()
+            || state.is_shared
+            || cx.session.is_some();
+        output.push(input[..width].iter().chain(&input[width + 1..]));
+        let change = RowModification { old: &input[..width], key: &key, new: None };
+        if row_at_a_time {
+            modify_row(cx, &plan.writer, state, change).await?;
+        } else {
+            pending.push(cx, &plan.writer, state, change).await?;
+        }
+    }
+    output.finish(plan.returning.as_deref(), cx).await
+}
+
+async fn merge(
+    plan: &MergePlan,
+    state: &mut WriteState,
+    cx: &mut Context<'_>,
+    batch: &Batch,
+) -> Result<Batch> {
+    cx.eval.reserve_sequences(&plan.sequences, batch.rows as u64).await?;
+    let writer = &plan.writer;
+    let width = writer.table.columns.len();
+    let mut row_ids = match writer.needs_row_ids() && plan.events.contains(&TriggerOp::Insert) {
+        true => cx.node.new_row_ids(batch.rows as u64).await?,
+        false => 0,
+    };
+    let mut output = ReturningBuffer::new(None);
+    let mut input = Vec::new();
+    for i in 0..batch.rows {
+        read_row(batch, i, &mut input);
+        let key = row_key(writer, &input);
+        let mut action = &MergeActionPlan::Nothing;
+        for clause in plan.clauses.iter().filter(|clause| clause.matched == key.is_some()) {
+            let applies = match &clause.condition {
+                None => true,
+                Some(condition) => cx.evaluate(condition, &input).await?.as_bool() == Some(true),
+            };
+            if applies {
+                action = &clause.action;
+                break;
+            }
+        }
+        if let MergeActionPlan::Nothing = action {
+            continue;
+        }
+        let mut seen = None;
+        if let Some(key) = &key {
+            if !state.mark_changed(key) {
+                let message = "MERGE command cannot affect row a second time";
+                return Err(SqlError::new(SqlState::CARDINALITY_VIOLATION, message)
+                    .hint("Ensure that not more than one source row matches any one target row."));
+            }
+            // If the row has a newer version than the one that was read, this fails and the
+            // statement is retried.
+            let strength = match action {
+                MergeActionPlan::Update(assignments) => {
+                    writer.update_lock_strength(assigned_columns(assignments))
+                }
+                _ => LockStrength::Exclusive,
+            };
+            seen = cx.txn.get_locked(key, strength).await?;
+        }
+        let old = &input[..width];
+        match (action, key) {
+            (MergeActionPlan::Update(assignments), Some(key)) => {
+                writer.check_policies(cx, PolicyEvent::MergeUpdate, None, old).await?;
+                let mut new = apply_assignments(assignments, old, &input, cx).await?;
+                if writer.members.is_some() {
+                    if writer.update_member(cx, state, &key, (old, new)).await?.is_some() {
+                        output.push([]);
+                    }
+                    continue;
+                }
+                if !writer.before_change(cx, old, &key, Some(&mut new)).await? {
+                    continue;
+                }
+                writer.compute_generated(&mut new, cx.eval)?;
+                writer.check_policies(cx, PolicyEvent::Update, None, &new).await?;
+                writer.check_routine_constraints(cx, &new).await?;
+                check_unmodified(cx, &key, seen.as_ref(), "updated or deleted").await?;
+                writer.update(cx.txn, state, old, &key, &new, cx.eval).await?;
+                writer
+                    .queue_after_row(cx, &mut state.events, TriggerOp::Update, Some(old), Some(&new))
+                    .await?;
+            }
+            (MergeActionPlan::Delete, Some(key)) => {
+                writer.check_policies(cx, PolicyEvent::MergeDelete, None, old).await?;
+                if writer.members.is_some() {
+                    if writer.delete_member(cx, state, &key).await? {
+                        output.push([]);
+                    }
+                    continue;
+                }
+                if !writer.before_change(cx, old, &key, None).await? {
+                    continue;
+                }
+                check_unmodified(cx, &key, seen.as_ref(), "updated or deleted").await?;
+                writer.delete(cx.txn, state, old, &key).await?;
+                writer.queue_after_row(cx, &mut state.events, TriggerOp::Delete, Some(old), None).await?;
+            }
+            (MergeActionPlan::Insert(values), _) => {
+                let mut row = Vec::with_capacity(width);
+                for value in values {
+                    row.push(cx.evaluate(value, &input).await?);
+                }
+                if let Some(hidden) = writer.row_id_column {
+                    row[hidden] = Datum::Int8(row_ids as i64);
+                }
+                let partition = writer.route_row(&row, cx.eval)?;
+                let (root_writer, writer) = (writer, writer.writer_for(partition)?);
+                if let Some(member) = root_writer.member(partition) {
+                    row = writer.to_member_row(member, row, row_ids);
+                }
+                row_ids += 1;
+                if !writer.before_insert(cx, &mut row).await? {
+                    continue;
+                }
+                root_writer.check_partition(partition, &row, cx.eval)?;
+                writer.compute_generated(&mut row, cx.eval)?;
+                root_writer
+                    .check_policies(cx, PolicyEvent::Insert, root_writer.member(partition), &row)
+                    .await?;
+                writer.check_routine_constraints(cx, &row).await?;
+                writer.insert(cx.txn, state, &row, cx.eval).await?;
+                writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(&row)).await?;
+                if let Some(member) = root_writer.member(partition) {
+                    root_writer.queue_member_transition(
+                        &mut state.events,
+                        TriggerOp::Insert,
+                        member,
+                        None,
+                        Some(&row),
+                    );
+                }
+            }
+            _ => unreachable!("only WHEN MATCHED clauses update or delete"),
+        }
+        output.push([]);
+    }
+    writer.check_references_early(cx.txn, state).await?;
+    output.finish(None, cx).await
+}

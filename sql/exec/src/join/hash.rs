@@ -1,0 +1,552 @@
+//! Hash join. The right input is the build side and the left input is the probe side.
+//!
+//! If the build side does not fit in memory, both sides are partitioned by the hash of their keys,
+//! and the partitions are joined one after another (Grace hash join). A partition that hashing
+//! cannot split further, because its rows share one key, is joined in several passes
+//! ([`MultiPassState`]).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use cairn_kv::env::BoxFuture;
+use cairn_sql_expr::Program;
+use cairn_sql_planner::plan::physical::JoinKind;
+use cairn_sql_types::batch::{BATCH_ROWS, Batch, Bitmap, Column};
+use cairn_sql_types::{Result, TypeKind};
+use hashbrown::HashTable;
+
+use crate::row_hash::{MaterializedRows, count_fitting_pairs, hash_rows, materialize};
+use crate::scan::runtime_filter::{KeyBloomFilter, RuntimeFilter, RuntimeFilterKind};
+use crate::spill::{MAX_SPILL_DEPTH, RunScan, SpillPartitions, SpillRun};
+use crate::{Context, ExecState, Operator, Plan, PlanRef};
+
+/// Number of matching pairs at which probing of a batch pauses. Without a limit, duplicate keys
+/// could produce a quadratic number of pairs at once.
+const MAX_PENDING_PAIRS: usize = 64 * BATCH_ROWS;
+
+pub struct HashJoinPlan {
+    pub kind: JoinKind,
+    /// The probe side.
+    pub left: PlanRef,
+    /// The build side.
+    pub right: PlanRef,
+    /// Join keys, evaluated on left rows.
+    pub left_keys: Vec<Program>,
+    /// Join keys, evaluated on right rows.
+    pub right_keys: Vec<Program>,
+    /// The remaining join condition, evaluated on the left columns followed by the right columns.
+    pub residual: Option<Program>,
+}
+
+struct HashJoin {
+    plan: Arc<HashJoinPlan>,
+    left: Box<dyn Operator>,
+    right: Box<dyn Operator>,
+    hash_table: Option<JoinHashTable>,
+    /// The rows of the current probe batch that have not been probed yet.
+    unprobed: Option<Batch>,
+    /// Matches that have not been returned yet.
+    pending: Option<MatchedPairs>,
+    left_done: bool,
+    /// The next build row to check when returning unmatched right rows.
+    next_unmatched: usize,
+    /// Recursion depth: the number of times the inputs have been partitioned.
+    level: u32,
+    /// All left rows, if this join processes a spilled partition.
+    spilled_left: Option<Arc<SpillRun>>,
+    partitions: Option<JoinPartitions>,
+    multi_pass: Option<MultiPassState>,
+}
+
+/// The spilled partitions of both inputs.
+struct JoinPartitions {
+    /// Left and right rows of each partition that has not been joined yet.
+    pending: VecDeque<(Arc<SpillRun>, Arc<SpillRun>)>,
+    /// The join of the current partition.
+    current: Option<Box<HashJoin>>,
+    /// Total number of right rows in all partitions.
+    right_rows: usize,
+}
+
+/// State of a multi-pass join. Each pass loads as many right rows as fit in memory and probes them
+/// with all left rows.
+struct MultiPassState {
+    /// Left rows that have matched in any pass.
+    matched: Bitmap,
+    /// The next left row to probe in this pass.
+    next_row: usize,
+    /// Whether this is the last pass.
+    is_last_pass: bool,
+    /// A final scan of the left rows after the last pass, for outer, semi and anti joins.
+    final_scan: Option<RunScan>,
+}
+
+struct JoinHashTable {
+    rows: MaterializedRows,
+    keys: Vec<Arc<Column>>,
+    /// The first row of each key's chain.
+    table: HashTable<u32>,
+    hashes: Vec<u64>,
+    /// For each row, the next row with the same key, or [`NO_ROW`].
+    next: Vec<u32>,
+    matched: Vec<bool>,
+}
+
+/// Matches of a probe batch, as parallel lists of left and right row numbers. [`NO_ROW`] on the
+/// right stands for a row of NULLs.
+struct MatchedPairs {
+    batch: Batch,
+    left: Vec<u32>,
+    right: Vec<u32>,
+    from: usize,
+}
+
+/// A row number that means "no row". In join output it stands for a row of NULLs.
+pub const NO_ROW: u32 = u32::MAX;
+
+impl Plan for Arc<HashJoinPlan> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        Box::new(HashJoin::new(self, self.left.open(exec_state), self.right.open(exec_state)))
+    }
+}
+
+impl JoinHashTable {
+    fn new(plan: &HashJoinPlan, mut rows: MaterializedRows, cx: &Context<'_>) -> Result<JoinHashTable> {
+        let columns = std::mem::take(&mut rows.columns).into_iter().map(Arc::new).collect();
+        let batch = Batch::new(columns, rows.rows);
+        let keys = plan.right_keys.iter().map(|p| p.eval(cx.eval, &batch)).collect::<Result<Vec<_>>>()?;
+        let key_columns: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
+        let hashes = hash_rows(&key_columns, rows.rows);
+        let mut table: HashTable<u32> = HashTable::with_capacity(rows.rows);
+        let mut next = vec![NO_ROW; rows.rows];
+        // Insert in reverse, so that each chain is in input order.
+        for row in (0..rows.rows).rev() {
+            if key_columns.iter().any(|k| k.is_null(row)) {
+                continue;
+            }
+            let equal = |other: &u32| {
+                hashes[*other as usize] == hashes[row]
+                    && key_columns.iter().all(|k| k.compare_rows(row, k, *other as usize).is_eq())
+            };
+            match table.find_mut(hashes[row], equal) {
+                Some(head) => next[row] = std::mem::replace(head, row as u32),
+                None => {
+                    table.insert_unique(hashes[row], row as u32, |r| hashes[*r as usize]);
+                }
+            }
+        }
+        let matched = match plan.kind {
+            JoinKind::Right | JoinKind::Full => vec![false; rows.rows],
+            _ => Vec::new(),
+        };
+        drop(key_columns);
+        rows.columns = batch.columns.into_iter().map(Arc::unwrap_or_clone).collect();
+        Ok(JoinHashTable { rows, keys, table, hashes, next, matched })
+    }
+
+    fn find(&self, keys: &[&Column], i: usize, hash: u64) -> u32 {
+        if keys.iter().any(|k| k.is_null(i)) {
+            return NO_ROW;
+        }
+        let equal = |row: &u32| {
+            self.hashes[*row as usize] == hash
+                && self
+                    .keys
+                    .iter()
+                    .zip(keys)
+                    .all(|(build_key, k)| build_key.compare_rows(*row as usize, k, i).is_eq())
+        };
+        self.table.find(hash, equal).copied().unwrap_or(NO_ROW)
+    }
+}
+
+/// Adds the rows of a dense batch to the partitions selected by their key hashes.
+fn partition_batch(
+    keys: &[Program],
+    batch: &Batch,
+    partitions: &mut SpillPartitions,
+    cx: &Context<'_>,
+) -> Result<()> {
+    let keys = keys.iter().map(|p| p.eval(cx.eval, batch)).collect::<Result<Vec<_>>>()?;
+    let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
+    let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
+    partitions.add(&columns, &hash_rows(&keys, batch.rows), 0..batch.rows as u32)
+}
+
+/// Builds a joined batch from the given left and right row numbers. [`NO_ROW`] yields NULLs.
+pub fn join_rows(
+    left: &Batch,
+    left_rows: &[u32],
+    right: &[Column],
+    right_kinds: &[TypeKind],
+    right_rows: &[u32],
+) -> Batch {
+    let mut columns: Vec<Arc<Column>> = left.columns.iter().map(|c| Arc::new(c.gather(left_rows))).collect();
+    let no_nulls = right_rows.iter().all(|r| *r != NO_ROW);
+    for (column, kind) in right.iter().zip(right_kinds) {
+        columns.push(Arc::new(match no_nulls {
+            true => column.gather(right_rows),
+            false => {
+                let mut out = Column::new(*kind, right_rows.len());
+                for row in right_rows {
+                    match *row {
+                        NO_ROW => out.push_null(),
+                        row => out.push_from(column, row as usize),
+                    }
+                }
+                out
+            }
+        }));
+    }
+    Batch::new(columns, left_rows.len())
+}
+
+impl HashJoin {
+    fn new(plan: &Arc<HashJoinPlan>, left: Box<dyn Operator>, right: Box<dyn Operator>) -> HashJoin {
+        HashJoin {
+            plan: plan.clone(),
+            left,
+            right,
+            hash_table: None,
+            unprobed: None,
+            pending: None,
+            left_done: false,
+            next_unmatched: 0,
+            level: 0,
+            spilled_left: None,
+            partitions: None,
+            multi_pass: None,
+        }
+    }
+
+    fn is_semi_or_anti(&self) -> bool {
+        matches!(self.plan.kind, JoinKind::Semi | JoinKind::Anti)
+    }
+
+    /// Builds the hash table from as many right rows as fit in memory. If they do not all fit and
+    /// the recursion limit allows it, partitions both inputs instead.
+    async fn build(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        let (rows, is_complete) = materialize(&mut self.right, self.plan.right.kinds(), cx).await?;
+        if !is_complete && self.level < MAX_SPILL_DEPTH {
+            self.partitions = Some(self.partition_inputs(rows, cx).await?);
+            return Ok(());
+        }
+        if let (None, false, Some(left)) = (&self.multi_pass, is_complete, &self.spilled_left) {
+            self.multi_pass = Some(MultiPassState {
+                matched: Bitmap::zeroes(left.rows()),
+                next_row: 0,
+                is_last_pass: false,
+                final_scan: None,
+            });
+        }
+        if let Some(multi_pass) = &mut self.multi_pass {
+            multi_pass.is_last_pass = is_complete;
+        }
+        let hash_table = JoinHashTable::new(&self.plan, rows, cx)?;
+        if is_complete && self.level == 0 {
+            self.push_build_keys(&hash_table);
+        }
+        self.hash_table = Some(hash_table);
+        Ok(())
+    }
+
+    /// Pushes a runtime filter of the build keys to the probe side, if the join does not return
+    /// unmatched left rows.
+    fn push_build_keys(&mut self, hash_table: &JoinHashTable) {
+        if !matches!(self.plan.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi) {
+            return;
+        }
+        let columns = self.plan.left_keys.iter().map(Program::as_column).collect::<Option<Vec<_>>>();
+        if let Some(columns) = columns
+            && let Some(keys) = KeyBloomFilter::new(&hash_table.hashes)
+        {
+            self.left.push_runtime_filter(&RuntimeFilter {
+                kind: RuntimeFilterKind::JoinKeys(Arc::new(keys)),
+                columns,
+            });
+        }
+    }
+
+    /// Partitions both inputs. `first` holds the right rows that have already been read.
+    async fn partition_inputs(
+        &mut self,
+        first: MaterializedRows,
+        cx: &mut Context<'_>,
+    ) -> Result<JoinPartitions> {
+        let plan = self.plan.clone();
+        let mut right = SpillPartitions::new(plan.right.kinds(), self.level, cx)?;
+        partition_batch(&plan.right_keys, &first.into_batch(), &mut right, cx)?;
+        while let Some(batch) = self.right.next(cx).await? {
+            partition_batch(&plan.right_keys, &batch.compact(), &mut right, cx)?;
+            cx.yield_now().await?;
+        }
+        let right = right.finish()?;
+        let mut left = SpillPartitions::new(plan.left.kinds(), self.level, cx)?;
+        while let Some(batch) = self.left.next(cx).await? {
+            partition_batch(&plan.left_keys, &batch.compact(), &mut left, cx)?;
+            cx.yield_now().await?;
+        }
+        let right_rows = right.iter().map(|run| run.rows()).sum();
+        let mut pending: VecDeque<_> = left.finish()?.into_iter().zip(right).collect();
+        // Skip a partition with one empty side, unless the join returns unmatched rows of the other
+        // side.
+        let (keeps_left, keeps_right) = match plan.kind {
+            JoinKind::Inner | JoinKind::Semi => (false, false),
+            JoinKind::Left | JoinKind::Anti => (true, false),
+            JoinKind::Right => (false, true),
+            JoinKind::Full => (true, true),
+        };
+        pending.retain(|(left, right)| (keeps_left || right.rows() > 0) && (keeps_right || left.rows() > 0));
+        Ok(JoinPartitions { pending, current: None, right_rows })
+    }
+
+    /// Returns the next batch from the joins of the partitions.
+    async fn next_from_partitions(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
+        let partitions = self.partitions.as_mut().expect("the inputs have been partitioned");
+        loop {
+            if let Some(partition) = &mut partitions.current {
+                if let Some(batch) = partition.next(cx).await? {
+                    return Ok(Some(batch));
+                }
+                partitions.current = None;
+            }
+            let Some((left, right)) = partitions.pending.pop_front() else { return Ok(None) };
+            // If one partition received over 90% of the rows, they probably share a key, and
+            // partitioning again would not help.
+            let level =
+                if right.rows() > partitions.right_rows / 10 * 9 { MAX_SPILL_DEPTH } else { self.level + 1 };
+            let scan = |run: &Arc<SpillRun>| Box::new(RunScan::new(run.clone()));
+            let partition = HashJoin::new(&self.plan, scan(&left), scan(&right));
+            partitions.current = Some(Box::new(HashJoin { level, spilled_left: Some(left), ..partition }));
+        }
+    }
+
+    /// After the last pass, returns the left rows that matched in some pass (semi join) or in none
+    /// (outer and anti joins).
+    fn next_from_final_scan(&mut self) -> Result<Option<Batch>> {
+        let (Some(multi_pass), Some(left)) = (&mut self.multi_pass, &self.spilled_left) else {
+            return Ok(None);
+        };
+        let filter = match self.plan.kind {
+            JoinKind::Inner | JoinKind::Right => return Ok(None),
+            JoinKind::Semi => true,
+            JoinKind::Left | JoinKind::Full | JoinKind::Anti => false,
+        };
+        let scan = multi_pass.final_scan.get_or_insert_with(|| {
+            multi_pass.next_row = 0;
+            RunScan::new(left.clone())
+        });
+        while let Some(batch) = scan.read()? {
+            let from = multi_pass.next_row;
+            multi_pass.next_row += batch.rows;
+            let rows =
+                (0..batch.rows as u32).filter(|i| multi_pass.matched.get(from + *i as usize) == filter);
+            let rows: Vec<u32> = rows.collect();
+            if !rows.is_empty() {
+                let mut columns: Vec<Arc<Column>> =
+                    batch.columns.iter().map(|c| Arc::new(c.gather(&rows))).collect();
+                if matches!(self.plan.kind, JoinKind::Left | JoinKind::Full) {
+                    let kinds = self.plan.right.kinds().iter();
+                    columns.extend(kinds.map(|kind| Arc::new(null_column(*kind, rows.len()))));
+                }
+                return Ok(Some(Batch::new(columns, rows.len())));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Probes the hash table with a batch and applies the residual condition. If there are too many
+    /// matches, saves the rest of the batch in `unprobed`.
+    fn probe(&mut self, batch: Batch, cx: &mut Context<'_>) -> Result<MatchedPairs> {
+        let (plan, is_semi_or_anti) = (self.plan.clone(), self.is_semi_or_anti());
+        let build = self.hash_table.as_mut().expect("built before probing");
+        let keys = plan.left_keys.iter().map(|p| p.eval(cx.eval, &batch)).collect::<Result<Vec<_>>>()?;
+        let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
+        let hashes = hash_rows(&keys, batch.rows);
+        let (mut left, mut right) = (Vec::new(), Vec::new());
+        let mut probed = batch.rows;
+        for (i, hash) in hashes.into_iter().enumerate() {
+            if left.len() >= MAX_PENDING_PAIRS {
+                probed = i;
+                self.unprobed = Some(crate::operator::limit::slice(batch.clone(), i, batch.rows).compact());
+                break;
+            }
+            let mut row = build.find(&keys, i, hash);
+            let stop_at_first =
+                plan.residual.is_none() && matches!(plan.kind, JoinKind::Semi | JoinKind::Anti);
+            while row != NO_ROW {
+                left.push(i as u32);
+                right.push(row);
+                row = if stop_at_first { NO_ROW } else { build.next[row as usize] };
+            }
+        }
+        if let Some(residual) = &plan.residual {
+            let mut passed = (Vec::new(), Vec::new());
+            let mut from = 0;
+            while from < left.len() {
+                cx.check_cancel()?;
+                let to = left.len().min(from + 4 * BATCH_ROWS);
+                let (l, r) = (&left[from..to], &right[from..to]);
+                let fitting = count_fitting_pairs(&batch.columns, l, &build.rows.columns, r);
+                let (l, r) = (&l[..fitting], &r[..fitting]);
+                let pairs = join_rows(&batch, l, &build.rows.columns, plan.right.kinds(), r);
+                for i in residual.select(cx.eval, &pairs)? {
+                    passed.0.push(l[i as usize]);
+                    passed.1.push(r[i as usize]);
+                }
+                from += fitting;
+            }
+            (left, right) = passed;
+        }
+        if !build.matched.is_empty() {
+            for row in &right {
+                build.matched[*row as usize] = true;
+            }
+        }
+        let (left, right) = match &mut self.multi_pass {
+            None => apply_join_kind(plan.kind, probed, left, right),
+            // Results that depend on all matches of a left row are deferred until after the last
+            // pass.
+            Some(multi_pass) => {
+                left.iter().for_each(|row| multi_pass.matched.set(multi_pass.next_row + *row as usize));
+                multi_pass.next_row += probed;
+                if is_semi_or_anti { Default::default() } else { (left, right) }
+            }
+        };
+        Ok(MatchedPairs { batch, left, right, from: 0 })
+    }
+}
+
+/// Converts matching pairs, ordered by left row, into the pairs that the join type returns.
+/// Unmatched right rows are not included.
+pub fn apply_join_kind(kind: JoinKind, rows: usize, left: Vec<u32>, right: Vec<u32>) -> (Vec<u32>, Vec<u32>) {
+    match kind {
+        JoinKind::Inner | JoinKind::Right => (left, right),
+        JoinKind::Semi => {
+            let mut left = left;
+            left.dedup();
+            let right = vec![NO_ROW; left.len()];
+            (left, right)
+        }
+        JoinKind::Anti => {
+            let mut matched = left.into_iter().peekable();
+            let mut unmatched = Vec::new();
+            for row in 0..rows as u32 {
+                let mut found = false;
+                while matched.next_if_eq(&row).is_some() {
+                    found = true;
+                }
+                if !found {
+                    unmatched.push(row);
+                }
+            }
+            let right = vec![NO_ROW; unmatched.len()];
+            (unmatched, right)
+        }
+        JoinKind::Left | JoinKind::Full => {
+            let mut out = (Vec::with_capacity(left.len()), Vec::with_capacity(left.len()));
+            let mut pairs = left.into_iter().zip(right).peekable();
+            for row in 0..rows as u32 {
+                let mut found = false;
+                while let Some((l, r)) = pairs.next_if(|(l, _)| *l == row) {
+                    found = true;
+                    out.0.push(l);
+                    out.1.push(r);
+                }
+                if !found {
+                    out.0.push(row);
+                    out.1.push(NO_ROW);
+                }
+            }
+            out
+        }
+    }
+}
+
+impl Operator for HashJoin {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            let is_semi_or_anti = self.is_semi_or_anti();
+            loop {
+                if self.partitions.is_none() && self.hash_table.is_none() {
+                    self.build(cx).await?;
+                }
+                if self.partitions.is_some() {
+                    return self.next_from_partitions(cx).await;
+                }
+                cx.yield_now().await?;
+                if let Some(pairs) = &mut self.pending {
+                    let to = pairs.left.len().min(pairs.from + 4 * BATCH_ROWS);
+                    let (left, right) = (&pairs.left[pairs.from..to], &pairs.right[pairs.from..to]);
+                    if !left.is_empty() {
+                        let build = self.hash_table.as_ref().expect("built before probing");
+                        let columns = if is_semi_or_anti { &[][..] } else { &build.rows.columns[..] };
+                        let fitting = count_fitting_pairs(&pairs.batch.columns, left, columns, right);
+                        let (left, right) = (&left[..fitting], &right[..fitting]);
+                        let batch = join_rows(&pairs.batch, left, columns, self.plan.right.kinds(), right);
+                        pairs.from += fitting;
+                        return Ok(Some(batch));
+                    }
+                    self.pending = None;
+                }
+                if let Some(rest) = self.unprobed.take() {
+                    let pairs = self.probe(rest, cx)?;
+                    self.pending = Some(pairs);
+                    continue;
+                }
+                if !self.left_done {
+                    match self.left.next(cx).await? {
+                        Some(batch) => {
+                            let pairs = self.probe(batch.compact(), cx)?;
+                            self.pending = Some(pairs);
+                        }
+                        None => self.left_done = true,
+                    }
+                    continue;
+                }
+                let build = self.hash_table.as_ref().expect("built before probing");
+                if let JoinKind::Right | JoinKind::Full = self.plan.kind {
+                    let unmatched = (self.next_unmatched..build.rows.rows).filter(|r| !build.matched[*r]);
+                    let rows: Vec<u32> = unmatched.take(BATCH_ROWS).map(|r| r as u32).collect();
+                    if let Some(last) = rows.last() {
+                        self.next_unmatched = *last as usize + 1;
+                        let left_kinds = self.plan.left.kinds();
+                        let mut columns: Vec<Arc<Column>> =
+                            left_kinds.iter().map(|kind| Arc::new(null_column(*kind, rows.len()))).collect();
+                        columns.extend(build.rows.gather(&rows).columns);
+                        return Ok(Some(Batch::new(columns, rows.len())));
+                    }
+                }
+                match (&mut self.multi_pass, &self.spilled_left) {
+                    (Some(multi_pass), Some(left)) if !multi_pass.is_last_pass => {
+                        multi_pass.next_row = 0;
+                        self.left = Box::new(RunScan::new(left.clone()));
+                        (self.hash_table, self.left_done, self.next_unmatched) = (None, false, 0);
+                    }
+                    _ => return self.next_from_final_scan(),
+                }
+            }
+        })
+    }
+
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        let width = self.plan.left.kinds().len();
+        let left_filter = filter.remap(|column| (column < width).then_some(column));
+        let right_filter = filter.remap(|column| column.checked_sub(width));
+        match (self.plan.kind, left_filter, right_filter) {
+            (JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti, Some(filter), _) => {
+                self.left.push_runtime_filter(&filter);
+            }
+            (JoinKind::Inner | JoinKind::Right, _, Some(filter)) => self.right.push_runtime_filter(&filter),
+            _ => {}
+        }
+    }
+}
+
+pub fn null_column(kind: TypeKind, rows: usize) -> Column {
+    let mut column = Column::new(kind, rows);
+    for _ in 0..rows {
+        column.push_null();
+    }
+    column
+}

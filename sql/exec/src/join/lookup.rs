@@ -1,0 +1,333 @@
+//! Lookup join (index nested-loop join): finds the matching table rows for each left row through an
+//! index.
+//!
+//! If a non-unique lookup uses a covering index, rows are decoded from the index entries. Otherwise
+//! the join first collects the primary keys of the matches and then fetches those rows with batched
+//! lookups.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_expr::Program;
+use cairn_sql_planner::plan::access::AccessPlan;
+use cairn_sql_planner::plan::physical::JoinKind;
+use cairn_sql_types::batch::{BATCH_BYTES, Batch, Column};
+use cairn_sql_types::{Datum, Result, TypeKind};
+
+use super::hash::{NO_ROW, join_rows};
+use crate::scan::decode::{BatchDecoder, scan_column_kind};
+use crate::scan::index_cursor::IndexCursor;
+use crate::scan::{dangling_entry_error, fetch_keys, read_row};
+use crate::{Context, ExecState, Operator, Plan, PlanRef};
+
+/// Maximum number of matches to collect before fetching their rows.
+const MAX_PENDING_MATCHES: usize = 4096;
+
+pub struct LookupJoinPlan {
+    kind: JoinKind,
+    left: PlanRef,
+    layout: Arc<TableLayout>,
+    access: AccessPlan,
+    kinds: Vec<TypeKind>,
+    /// Decodes the index entries if `is_index_only` is true, otherwise the table rows that they
+    /// point to.
+    decoder: BatchDecoder,
+    is_index_only: bool,
+    residual: Option<Program>,
+}
+
+impl LookupJoinPlan {
+    pub fn new(
+        kind: JoinKind,
+        left: PlanRef,
+        table: &TableDesc,
+        access: AccessPlan,
+        columns: &[usize],
+        residual: Option<Program>,
+    ) -> LookupJoinPlan {
+        let layout = Arc::new(TableLayout::new(table));
+        // A unique lookup uses batched point reads instead of a cursor.
+        let index_decoder =
+            if access.unique { None } else { BatchDecoder::for_index(table, &layout, access.index, columns) };
+        let is_index_only = index_decoder.is_some();
+        let decoder = index_decoder.unwrap_or_else(|| BatchDecoder::for_rows(table, &layout, columns));
+        let kinds = columns.iter().map(|c| scan_column_kind(table, *c)).collect();
+        LookupJoinPlan { kind, left, layout, access, kinds, decoder, is_index_only, residual }
+    }
+}
+
+struct LookupJoin {
+    plan: Arc<LookupJoinPlan>,
+    left: Box<dyn Operator>,
+    probe: Option<LookupBatch>,
+}
+
+/// The join state for one left batch. Matches are fetched in chunks, because the matches of even
+/// one left row may not fit in memory.
+struct LookupBatch {
+    batch: Batch,
+    /// The next left row to look up. All matches of earlier rows have been found.
+    next_row: usize,
+    /// The cursor over the remaining index entries of that row, if its lookup has started.
+    open_cursor: Option<IndexCursor>,
+    /// The matches found: `left[i]` is the left row and `keys[i]` is the key of the table row.
+    left: Vec<u32>,
+    keys: Vec<Bytes>,
+    /// Number of leading `keys` that have been fetched.
+    fetched: usize,
+    /// The first left row whose matches may not all have been in the previous chunk.
+    first_incomplete: usize,
+    /// Whether that row has matched so far.
+    matched: bool,
+}
+
+impl Plan for Arc<LookupJoinPlan> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        Box::new(LookupJoin { plan: self.clone(), left: self.left.open(exec_state), probe: None })
+    }
+}
+
+impl LookupBatch {
+    fn new(batch: Batch) -> LookupBatch {
+        LookupBatch {
+            batch,
+            next_row: 0,
+            open_cursor: None,
+            left: Vec::new(),
+            keys: Vec::new(),
+            fetched: 0,
+            first_incomplete: 0,
+            matched: false,
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.next_row == self.batch.rows && self.fetched == self.keys.len()
+    }
+
+    /// Returns the cursor over the remaining index entries for the next left row.
+    fn cursor(
+        &mut self,
+        plan: &LookupJoinPlan,
+        cx: &mut Context<'_>,
+        row: &mut Vec<Datum>,
+    ) -> Result<IndexCursor> {
+        if let Some(rest) = self.open_cursor.take() {
+            return Ok(rest);
+        }
+        read_row(&self.batch, self.next_row, row);
+        IndexCursor::open(&plan.access, &plan.layout, cx.eval, row)
+    }
+
+    /// Advances to the next left row, or saves `cursor` if it has more entries.
+    fn advance(&mut self, cursor: IndexCursor) {
+        if cursor.is_done() {
+            self.next_row += 1;
+        } else {
+            self.open_cursor = Some(cursor);
+        }
+    }
+
+    /// Decodes the next matches directly from the index entries, up to about one batch of output
+    /// bytes. Returns the left row of each match and the right columns.
+    async fn read_index_only(
+        &mut self,
+        plan: &LookupJoinPlan,
+        cx: &mut Context<'_>,
+    ) -> Result<(Vec<u32>, Vec<Column>)> {
+        let (mut left, mut row) = (Vec::new(), Vec::new());
+        let mut rows = plan.decoder.start((self.batch.rows - self.next_row).min(MAX_PENDING_MATCHES));
+        let mut bytes = 0;
+        while self.next_row < self.batch.rows && rows.rows() < MAX_PENDING_MATCHES && bytes < BATCH_BYTES {
+            cx.check_cancel()?;
+            let left_row = self.next_row as u32;
+            let mut cursor = self.cursor(plan, cx, &mut row)?;
+            let left_bytes = self.heap_size(self.next_row);
+            let mut error_slot = None;
+            let mut take = |key: &[u8], value: &[u8]| {
+                bytes += value.len() + left_bytes;
+                error_slot = rows.add(key, value).err();
+                error_slot.is_none() && rows.rows() < MAX_PENDING_MATCHES && bytes < BATCH_BYTES
+            };
+            cursor.visit(cx, &mut take).await?;
+            error_slot.map_or(Ok(()), Err)?;
+            left.resize(rows.rows(), left_row);
+            self.advance(cursor);
+        }
+        Ok((left, rows.finish()?))
+    }
+
+    /// Returns the variable-length bytes that a left row adds to each output row.
+    fn heap_size(&self, row: usize) -> usize {
+        let varying = self.batch.columns.iter().filter(|column| column.is_variable_width());
+        varying.map(|column| column.heap_size(row)).sum()
+    }
+
+    /// Collects the primary keys of the next matches.
+    async fn find_matches(&mut self, plan: &LookupJoinPlan, cx: &mut Context<'_>) -> Result<()> {
+        let index = &plan.layout.indexes[plan.access.index];
+        let primary = plan.layout.primary().prefix;
+        let (mut left, mut keys) = (std::mem::take(&mut self.left), std::mem::take(&mut self.keys));
+        left.clear();
+        keys.clear();
+        self.fetched = 0;
+        let mut row = Vec::new();
+        // Keys in a unique secondary index. They are read in one batch after the loop.
+        let mut points: Vec<(u32, Bytes)> = Vec::new();
+        while self.next_row < self.batch.rows && keys.len() + points.len() < MAX_PENDING_MATCHES {
+            cx.check_cancel()?;
+            let left_row = self.next_row as u32;
+            if plan.access.unique {
+                read_row(&self.batch, self.next_row, &mut row);
+                self.next_row += 1;
+                let mut key = Vec::with_capacity(32);
+                if plan.access.encode_point_key(&plan.layout, cx.eval, &row, &mut key)? {
+                    match plan.access.index {
+                        0 => {
+                            left.push(left_row);
+                            keys.push(key.into());
+                        }
+                        _ => points.push((left_row, key.into())),
+                    }
+                }
+                continue;
+            }
+            let mut cursor = self.cursor(plan, cx, &mut row)?;
+            let mut error_slot = None;
+            let mut find = |key: &[u8], value: &[u8]| {
+                match index.primary_key(&key[PREFIX_LEN..], value) {
+                    Ok(primary_key) => keys.push([&primary, primary_key].concat().into()),
+                    Err(error) => error_slot = Some(error),
+                }
+                error_slot.is_none() && keys.len() < MAX_PENDING_MATCHES
+            };
+            cursor.visit(cx, &mut find).await?;
+            error_slot.map_or(Ok(()), Err)?;
+            left.resize(keys.len(), left_row);
+            self.advance(cursor);
+        }
+        if !points.is_empty() {
+            let entries: Vec<Bytes> = points.iter().map(|(_, key)| key.clone()).collect();
+            cx.txn
+                .get_many(&entries, &mut |position, value| {
+                    if let Some(primary_key) = value {
+                        left.push(points[position].0);
+                        keys.push([&primary, primary_key].concat().into());
+                    }
+                    true
+                })
+                .await?;
+        }
+        (self.left, self.keys) = (left, keys);
+        Ok(())
+    }
+
+    /// Fetches matched rows, up to about one batch of output bytes. Returns the left row of each
+    /// match and the right columns.
+    async fn fetch(
+        &mut self,
+        plan: &LookupJoinPlan,
+        cx: &mut Context<'_>,
+    ) -> Result<(Vec<u32>, Vec<Column>)> {
+        let (left, keys) = (&self.left[self.fetched..], &self.keys[self.fetched..]);
+        // A primary key computed from the left row may not exist. A key taken from an index entry
+        // must.
+        let may_be_absent = plan.access.index == 0 && plan.access.unique;
+        let mut rows = plan.decoder.start(keys.len());
+        let mut found = Vec::with_capacity(keys.len());
+        let fetched = fetch_keys(cx, keys, |position, value| match value {
+            Some(value) => {
+                let row = left[position];
+                found.push(row);
+                rows.add(&keys[position], value)?;
+                Ok(value.len() + self.heap_size(row as usize))
+            }
+            None if may_be_absent => Ok(0),
+            None => Err(dangling_entry_error(&keys[position])),
+        })
+        .await?;
+        self.fetched += fetched;
+        Ok((found, rows.finish()?))
+    }
+
+    /// Returns the next chunk of join output, which may be empty.
+    async fn next_chunk(&mut self, plan: &LookupJoinPlan, cx: &mut Context<'_>) -> Result<Batch> {
+        let (mut left, columns) = if plan.is_index_only {
+            self.read_index_only(plan, cx).await?
+        } else {
+            if self.fetched == self.keys.len() {
+                self.find_matches(plan, cx).await?;
+            }
+            self.fetch(plan, cx).await?
+        };
+        let mut right: Vec<u32> = (0..left.len() as u32).collect();
+        if let Some(residual) = &plan.residual {
+            let pairs = join_rows(&self.batch, &left, &columns, &plan.kinds, &right);
+            let selected = residual.select(cx.eval, &pairs)?;
+            left = selected.iter().map(|i| left[*i as usize]).collect();
+            right = selected;
+        }
+        let (left, right) = self.apply_join_kind(plan.kind, left, right);
+        let is_semi_or_anti = matches!(plan.kind, JoinKind::Semi | JoinKind::Anti);
+        let columns = if is_semi_or_anti { &[][..] } else { &columns[..] };
+        Ok(join_rows(&self.batch, &left, columns, &plan.kinds, &right))
+    }
+
+    /// Converts matching pairs, ordered by left row, into the pairs that the join type returns.
+    fn apply_join_kind(&mut self, kind: JoinKind, left: Vec<u32>, right: Vec<u32>) -> (Vec<u32>, Vec<u32>) {
+        // The first left row that may still get more matches.
+        let first_open = self.left.get(self.fetched).map_or(self.next_row, |row| *row as usize);
+        let mut out = (Vec::with_capacity(left.len()), Vec::with_capacity(left.len()));
+        let mut put = |left: u32, right: u32| {
+            out.0.push(left);
+            out.1.push(right);
+        };
+        let mut pairs = left.into_iter().zip(right).peekable();
+        for row in self.first_incomplete..=first_open {
+            while let Some((left, right)) = pairs.next_if(|(left, _)| *left as usize == row) {
+                match kind {
+                    JoinKind::Semi if !self.matched => put(left, NO_ROW),
+                    JoinKind::Semi | JoinKind::Anti => {}
+                    JoinKind::Inner | JoinKind::Left | JoinKind::Right | JoinKind::Full => put(left, right),
+                }
+                self.matched = true;
+            }
+            if row < first_open {
+                let outer = matches!(kind, JoinKind::Left | JoinKind::Full | JoinKind::Anti);
+                if outer && !self.matched {
+                    put(row as u32, NO_ROW);
+                }
+                self.matched = false;
+            }
+        }
+        self.first_incomplete = first_open;
+        out
+    }
+}
+
+impl Operator for LookupJoin {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            let plan = self.plan.clone();
+            loop {
+                let Some(probe) = &mut self.probe else {
+                    let Some(batch) = self.left.next(cx).await? else { return Ok(None) };
+                    self.probe = Some(LookupBatch::new(batch.compact()));
+                    continue;
+                };
+                cx.check_cancel()?;
+                let joined = probe.next_chunk(&plan, cx).await?;
+                if probe.is_done() {
+                    self.probe = None;
+                }
+                if joined.rows > 0 {
+                    return Ok(Some(joined));
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,5 @@
+//! Join operators: hash join, lookup join and nested-loop join.
+
+pub(crate) mod hash;
+pub(crate) mod lookup;
+pub(crate) mod nested_loop;

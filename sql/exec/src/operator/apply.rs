@@ -1,0 +1,335 @@
+//! The Apply operator, which evaluates a subquery in an expression (PostgreSQL's SubPlan).
+//!
+//! It runs the subplan for each input row and appends the result as a new column. An uncorrelated
+//! subquery runs only once. Results of a correlated subquery can be memoized by parameter values.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_kv::env::BoxFuture;
+use cairn_sql_expr::func::{Builtin, Comparison};
+use cairn_sql_expr::{Program, fold_truth, truth, truth_datum};
+use cairn_sql_types::batch::{Batch, Column};
+use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, hash, interrupt, is_equal};
+use hashbrown::HashTable;
+
+use crate::join::nested_loop::set_slots;
+use crate::scan::read_row;
+use crate::{Context, ExecState, Operator, Plan, PlanRef};
+
+/// How the rows of a subquery are reduced to a value.
+pub enum SubplanKind {
+    /// The value of the only row, or NULL if there is no row.
+    Scalar,
+    /// Whether there is a row.
+    Exists,
+    /// `left op ANY/ALL (subplan)`.
+    Quantified {
+        /// The comparison operator.
+        operator: &'static Builtin,
+        /// True for ALL, false for ANY.
+        all: bool,
+    },
+    /// `ARRAY(subquery)`, with the element type.
+    Array(TypeKind),
+}
+
+/// A compiled subquery in an expression.
+pub struct Subquery {
+    pub subplan: PlanRef,
+    /// Correlation parameters: each slot number with the expression that computes its value from
+    /// the input row.
+    pub slots: Vec<(usize, Program)>,
+    pub kind: SubplanKind,
+}
+
+/// The cached result of an uncorrelated subquery, or `None` if it has not run yet.
+pub type CachedSubqueryResult = Option<SubqueryResult>;
+
+/// The values of the first column of a subquery.
+pub struct SubqueryResult {
+    values: Vec<Datum>,
+    /// Hash index over `values`, which avoids a linear search for `= ANY` and `<> ALL`.
+    hash_index: Option<ValueHashIndex>,
+}
+
+struct ValueHashIndex {
+    kind: TypeKind,
+    table: HashTable<usize>,
+    has_null: bool,
+}
+
+impl ValueHashIndex {
+    /// Evaluates `left = ANY (values)`, or `left <> ALL (values)` if `all` is true.
+    fn search(&self, values: &[Datum], left: &Datum, all: bool) -> Datum {
+        let ValueHashIndex { kind, table, has_null } = self;
+        if values.is_empty() {
+            return Datum::Bool(all);
+        }
+        if left.is_null() {
+            return Datum::Null;
+        }
+        match table.find(hash(left, *kind), |p| is_equal(&values[*p], left, *kind)) {
+            Some(_) => Datum::Bool(!all),
+            None if *has_null => Datum::Null,
+            None => Datum::Bool(all),
+        }
+    }
+}
+
+impl Subquery {
+    /// Evaluates the subquery for one input row. `left` is the left operand of IN, ANY or ALL.
+    pub async fn evaluate(
+        &self,
+        cached: &mut CachedSubqueryResult,
+        left: Option<Datum>,
+        row: &[Datum],
+        exec_state: &ExecState,
+        cx: &mut Context<'_>,
+    ) -> Result<Datum> {
+        if !self.slots.is_empty() {
+            set_slots(&self.slots, cx, row)?;
+            let result = SubqueryResult { values: self.run(exec_state, cx).await?, hash_index: None };
+            return self.combine(&result, left, cx);
+        }
+        if cached.is_none() {
+            *cached = Some(self.index_result(self.run(exec_state, cx).await?));
+        }
+        self.combine(cached.as_ref().expect("the result was cached above"), left, cx)
+    }
+
+    /// Runs the subplan and collects its first column. EXISTS stops after the first row.
+    async fn run(&self, exec_state: &ExecState, cx: &mut Context<'_>) -> Result<Vec<Datum>> {
+        let mut subplan = self.subplan.open(exec_state);
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        while let Some(batch) = subplan.next(cx).await? {
+            cx.check_cancel()?;
+            for i in 0..batch.len() {
+                let row_index = batch.physical(i);
+                let value = batch.columns.first().map_or(Datum::Null, |c| c.get(row_index));
+                bytes += VALUE_BYTES + value.heap_size();
+                values.push(value);
+            }
+            cx.memory.check_unspillable(bytes)?;
+            match self.kind {
+                SubplanKind::Exists if !values.is_empty() => break,
+                SubplanKind::Scalar if values.len() > 1 => {
+                    return Err(SqlError::new(
+                        SqlState::CARDINALITY_VIOLATION,
+                        "more than one row returned by a subquery used as an expression",
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(values)
+    }
+
+    /// Wraps the values for repeated use, and builds a hash index if the operator allows it.
+    fn index_result(&self, values: Vec<Datum>) -> SubqueryResult {
+        let equality = |operator: &Builtin, all: bool| {
+            let [left, right] = operator.args else { return None };
+            let required = if all { Comparison::Ne } else { Comparison::Eq };
+            let is_hashable = left == right || is_integer(*left) && is_integer(*right);
+            (is_hashable && left.is_ordered() && operator.comparison() == Some(required)).then_some(*left)
+        };
+        let kind = match &self.kind {
+            SubplanKind::Quantified { operator, all } => equality(operator, *all),
+            _ => None,
+        };
+        let hash_index = kind.map(|kind| {
+            let hash_at = |position: &usize| hash(&values[*position], kind);
+            let mut table = HashTable::with_capacity(values.len());
+            for (position, value) in values.iter().enumerate().filter(|(_, v)| !v.is_null()) {
+                let entry = table.entry(hash(value, kind), |p| is_equal(&values[*p], value, kind), hash_at);
+                entry.or_insert(position);
+            }
+            ValueHashIndex { kind, table, has_null: values.iter().any(Datum::is_null) }
+        });
+        SubqueryResult { values, hash_index }
+    }
+
+    fn combine(&self, found: &SubqueryResult, left: Option<Datum>, cx: &Context<'_>) -> Result<Datum> {
+        let values = &found.values;
+        Ok(match &self.kind {
+            SubplanKind::Scalar => values.first().cloned().unwrap_or(Datum::Null),
+            SubplanKind::Exists => Datum::Bool(!values.is_empty()),
+            SubplanKind::Array(kind) => Array::accumulate(*kind, values.to_vec())?,
+            SubplanKind::Quantified { operator, all } => {
+                let left = left.expect("IN, ANY and ALL have a left operand");
+                if let Some(hash_index) = &found.hash_index {
+                    return Ok(hash_index.search(values, &left, *all));
+                }
+                let types: Vec<Type> = operator.args.iter().map(|kind| Type::new(*kind)).collect();
+                let mut result = Some(*all);
+                for value in values {
+                    let value =
+                        interrupt::catch(|| operator.call(cx.eval, &types, &[left.clone(), value.clone()]))?;
+                    if fold_truth(&mut result, truth(&value), !*all) {
+                        break;
+                    }
+                }
+                truth_datum(result)
+            }
+        })
+    }
+}
+
+/// Estimated bytes per value, including its hash table entry but not its heap data.
+const VALUE_BYTES: usize = 40;
+
+fn is_integer(kind: TypeKind) -> bool {
+    matches!(kind, TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8)
+}
+
+pub struct ApplyPlan {
+    pub input: PlanRef,
+    /// The subquery whose value is appended.
+    pub subquery: Subquery,
+    /// Left operand of IN, ANY or ALL.
+    pub left: Option<Program>,
+    /// Whether to return one row per batch. This is needed if the subquery has side effects such as
+    /// locking: a consumer that fetches one row must acquire only one lock.
+    pub row_at_a_time: bool,
+    /// Whether results can be memoized, because equal slot values always give the same result.
+    pub memoize: bool,
+    /// Type of the appended column.
+    pub ty: TypeKind,
+}
+
+struct Apply {
+    plan: Arc<ApplyPlan>,
+    exec_state: ExecState,
+    input: InputReader,
+    cached_result: CachedSubqueryResult,
+    /// `None` if memoization is disabled or has turned out to be ineffective.
+    memo: Option<SubqueryMemo>,
+}
+
+/// Size limit of the memoization cache.
+const MAX_MEMO_BYTES: usize = 1 << 18;
+
+/// Subquery results for earlier rows, keyed by slot values.
+#[derive(Default)]
+struct SubqueryMemo {
+    values: BTreeMap<Vec<SlotValue>, Datum>,
+    bytes: usize,
+    hits: usize,
+}
+
+/// A cache key element. Limited to types whose equal values are indistinguishable, unlike `numeric`
+/// 1.0 and 1.00.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SlotValue {
+    Null,
+    Integer(i64),
+    Text(String),
+}
+
+impl Apply {
+    /// Evaluates the subquery for a row, reusing a cached result for the same slot values. Disables
+    /// the cache if a slot value cannot be used as a key, or if the cache fills up without a hit.
+    async fn evaluate_memoized(&mut self, row: &[Datum], cx: &mut Context<'_>) -> Result<Datum> {
+        let subquery = &self.plan.subquery;
+        set_slots(&subquery.slots, cx, row)?;
+        let mut bytes = VALUE_BYTES;
+        let key = subquery.slots.iter().map(|(slot, _)| {
+            let value = &cx.eval.outer[*slot];
+            bytes += VALUE_BYTES + value.heap_size();
+            match value {
+                Datum::Null => Some(SlotValue::Null),
+                Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => value.as_i64().map(SlotValue::Integer),
+                Datum::Text(text) => Some(SlotValue::Text(text.to_string())),
+                _ => None,
+            }
+        });
+        let key: Option<Vec<SlotValue>> = key.collect();
+        if let (Some(memo), Some(key)) = (&mut self.memo, &key)
+            && let Some(value) = memo.values.get(key)
+        {
+            memo.hits += 1;
+            return Ok(value.clone());
+        }
+        let result = SubqueryResult { values: subquery.run(&self.exec_state, cx).await?, hash_index: None };
+        let value = subquery.combine(&result, None, cx)?;
+        bytes += value.heap_size();
+        match (&mut self.memo, key) {
+            (Some(memo), Some(key)) if memo.bytes + bytes <= MAX_MEMO_BYTES => {
+                memo.bytes += bytes;
+                memo.values.insert(key, value.clone());
+            }
+            (Some(memo), Some(_)) if memo.hits > 0 => {}
+            _ => self.memo = None,
+        }
+        Ok(value)
+    }
+}
+
+/// Reads an input either in its own batches or one row at a time.
+pub struct InputReader {
+    input: Box<dyn Operator>,
+    row_at_a_time: bool,
+    /// In row-at-a-time mode, the current batch and the index of its next row.
+    pending: Option<(Batch, usize)>,
+}
+
+impl Plan for Arc<ApplyPlan> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        Box::new(Apply {
+            plan: self.clone(),
+            exec_state: exec_state.clone(),
+            input: InputReader::new(self.input.open(exec_state), self.row_at_a_time),
+            cached_result: None,
+            memo: self.memoize.then(SubqueryMemo::default),
+        })
+    }
+}
+
+impl InputReader {
+    pub fn new(input: Box<dyn Operator>, row_at_a_time: bool) -> InputReader {
+        InputReader { input, row_at_a_time, pending: None }
+    }
+
+    /// Returns the next rows as a dense batch.
+    pub async fn next(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
+        let Some((batch, next)) = self.pending.take() else {
+            let Some(batch) = self.input.next(cx).await? else { return Ok(None) };
+            let batch = batch.compact();
+            if self.row_at_a_time && batch.rows > 1 {
+                self.pending = Some((batch.clone(), 1));
+                return Ok(Some(super::limit::slice(batch, 0, 1).compact()));
+            }
+            return Ok(Some(batch));
+        };
+        if next + 1 < batch.rows {
+            self.pending = Some((batch.clone(), next + 1));
+        }
+        Ok(Some(super::limit::slice(batch, next, next + 1).compact()))
+    }
+}
+
+impl Operator for Apply {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            let Some(mut batch) = self.input.next(cx).await? else { return Ok(None) };
+            let plan = self.plan.clone();
+            let mut column = Column::new(plan.ty, batch.rows);
+            let mut row = Vec::new();
+            for i in 0..batch.rows {
+                read_row(&batch, i, &mut row);
+                if self.memo.is_some() && batch.rows > 1 {
+                    column.push(&self.evaluate_memoized(&row, cx).await?);
+                    cx.check_cancel()?;
+                    continue;
+                }
+                let left = plan.left.as_ref().map(|left| left.eval_row(cx.eval, &row)).transpose()?;
+                let value =
+                    plan.subquery.evaluate(&mut self.cached_result, left, &row, &self.exec_state, cx).await?;
+                column.push(&value);
+                cx.check_cancel()?;
+            }
+            batch.columns.push(Arc::new(column));
+            Ok(Some(batch))
+        })
+    }
+}

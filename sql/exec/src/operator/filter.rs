@@ -1,0 +1,119 @@
+//! The Filter and Project operators.
+
+use std::sync::Arc;
+
+use cairn_kv::env::BoxFuture;
+use cairn_sql_expr::{Program, SequenceRef};
+use cairn_sql_types::Result;
+use cairn_sql_types::batch::Batch;
+
+use crate::scan::runtime_filter::RuntimeFilter;
+use crate::{Context, ExecState, Operator, Plan, PlanRef};
+
+/// Keeps rows whose predicate is true.
+pub struct FilterPlan {
+    pub input: PlanRef,
+    pub predicate: Arc<Program>,
+}
+
+struct Filter {
+    input: Box<dyn Operator>,
+    predicate: Arc<Program>,
+}
+
+impl Plan for FilterPlan {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        Box::new(Filter { input: self.input.open(exec_state), predicate: self.predicate.clone() })
+    }
+}
+
+impl Operator for Filter {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            while let Some(mut batch) = self.input.next(cx).await? {
+                self.predicate.filter(cx.eval, &mut batch)?;
+                if !batch.is_empty() {
+                    return Ok(Some(batch));
+                }
+                cx.check_cancel()?;
+            }
+            Ok(None)
+        })
+    }
+
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        if !self.predicate.is_volatile() {
+            self.input.push_runtime_filter(filter);
+        }
+    }
+}
+
+/// Computes expressions.
+pub struct ProjectPlan {
+    pub input: PlanRef,
+    /// One expression per output column.
+    pub exprs: Arc<[Program]>,
+    /// The `nextval` calls made for each row.
+    pub sequences: Arc<[SequenceRef]>,
+    /// Whether to compute and return one row at a time. This is needed if ancestor operators have
+    /// conflicting side effects, such as calling `nextval` on the same sequence, because the
+    /// evaluation order then affects the results.
+    pub row_at_a_time: bool,
+}
+
+struct Project {
+    input: Box<dyn Operator>,
+    exprs: Arc<[Program]>,
+    sequences: Arc<[SequenceRef]>,
+    row_at_a_time: bool,
+    /// In row-at-a-time mode, the current batch and the index of its next row.
+    pending: Option<(Batch, usize)>,
+}
+
+impl Plan for ProjectPlan {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        Box::new(Project {
+            input: self.input.open(exec_state),
+            exprs: self.exprs.clone(),
+            sequences: self.sequences.clone(),
+            row_at_a_time: self.row_at_a_time,
+            pending: None,
+        })
+    }
+}
+
+impl Operator for Project {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            let (mut batch, from) = match self.pending.take() {
+                Some(rest) => rest,
+                None => match self.input.next(cx).await? {
+                    Some(batch) => (batch, 0),
+                    None => return Ok(None),
+                },
+            };
+            if self.row_at_a_time && batch.len() > 1 {
+                batch = batch.compact();
+                if from + 1 < batch.rows {
+                    self.pending = Some((batch.clone(), from + 1));
+                }
+                batch = super::limit::slice(batch, from, from + 1);
+            }
+            cx.eval.reserve_sequences(&self.sequences, batch.len() as u64).await?;
+            project(&self.exprs, cx, &batch).map(Some)
+        })
+    }
+
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        if !self.exprs.iter().any(Program::is_volatile)
+            && let Some(filter) = filter.remap(|column| self.exprs[column].as_column())
+        {
+            self.input.push_runtime_filter(&filter);
+        }
+    }
+}
+
+/// Evaluates programs over a batch's selected rows.
+pub fn project(exprs: &[Program], cx: &Context<'_>, batch: &Batch) -> Result<Batch> {
+    Ok(Batch::new(Program::eval_all(exprs, cx.eval, batch)?, batch.len()))
+}

@@ -1,0 +1,270 @@
+//! The LockRows operator: SELECT ... FOR UPDATE, FOR NO KEY UPDATE, FOR SHARE and FOR KEY SHARE.
+//!
+//! A row is locked by its key, with one of four strengths ([`cairn_txn::strength`]). If foreign
+//! keys reference the table, FOR UPDATE also takes the key's existence lock
+//! ([`crate::dml::foreign_key`]).
+//!
+//! Rows are locked only as the parent fetches them, so LIMIT 1 locks one row. SKIP LOCKED skips
+//! rows that other transactions have locked, and tries all rows of a batch in one request. At
+//! isolation levels below SERIALIZABLE, its scan also does not wait for commits in flight
+//! ([`cairn_txn::Txn::set_skip_locked_scan`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::env::BoxFuture;
+use cairn_sql_expr::Program;
+use cairn_sql_parser::ast::{LockWait, RowLock};
+use cairn_sql_types::batch::{Batch, ColumnValues};
+use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_txn::{CONCURRENT_UPDATE, Isolation, LockStrength, TxnError};
+
+use super::limit::{eval_row_count, slice};
+use crate::dml::foreign_key::existence_lock;
+use crate::{Context, ExecState, Operator, Plan, PlanRef};
+
+/// The LIMIT and OFFSET expressions of the parent node.
+pub type LimitHint = (Option<Arc<Program>>, Option<Arc<Program>>);
+
+/// Locks each input row and returns it.
+pub struct LockRowsPlan {
+    pub input: PlanRef,
+    /// The table name, for error messages.
+    pub table: String,
+    /// The input column that holds the encoded row key.
+    pub key_column: usize,
+    pub strength: RowLock,
+    /// Whether to wait for, skip or fail on rows that other transactions have locked.
+    pub wait: LockWait,
+    /// Whether foreign keys reference the table.
+    pub is_referenced: bool,
+    /// Whether the input may use the non-waiting SKIP LOCKED scan. This requires that it reads only
+    /// this table and that the lock prevents changes to the row.
+    pub is_skip_locked_scan: bool,
+    /// Set if the parent's LIMIT determines how many rows it fetches.
+    pub limit_hint: Option<LimitHint>,
+}
+
+struct LockRows {
+    plan: Arc<LockRowsPlan>,
+    input: Box<dyn Operator>,
+    /// The current batch and the index of its first unprocessed row.
+    pending: Option<(Batch, usize)>,
+    /// Number of rows still to return. `None` until the limit is evaluated.
+    remaining: Option<usize>,
+    /// The timestamp at which the SKIP LOCKED scan read.
+    read_ts: Option<Timestamp>,
+}
+
+impl Plan for Arc<LockRowsPlan> {
+    fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
+        Box::new(LockRows {
+            plan: self.clone(),
+            input: self.input.open(exec_state),
+            pending: None,
+            remaining: None,
+            read_ts: None,
+        })
+    }
+}
+
+/// Returns the retry error for a row that changed after it was read.
+pub(crate) fn concurrent_update_error() -> SqlError {
+    TxnError::Retry { reason: CONCURRENT_UPDATE.into(), key: None, other_session: None }.into()
+}
+
+impl LockRowsPlan {
+    /// Returns the encoded key of row `i`, or `None` if an outer join produced no row of this
+    /// table.
+    fn key(&self, batch: &Batch, i: usize) -> Option<Bytes> {
+        let (column, index) = (&batch.columns[self.key_column], batch.physical(i));
+        if column.is_null(index) {
+            return None;
+        }
+        let ColumnValues::Bytea(keys) = column.values() else { unreachable!("encoded keys are bytea") };
+        Some(Bytes::copy_from_slice(keys.get(index)))
+    }
+
+    /// Locks one row, and waits for conflicting locks.
+    async fn lock(&self, cx: &mut Context<'_>, key: &Bytes) -> Result<()> {
+        match self.strength {
+            RowLock::KeyShare => {
+                cx.txn.lock_row(key, LockStrength::KEY_SHARE).await?;
+                if !cx.txn.exists_now(key).await? {
+                    // The row was deleted after it was read.
+                    return Err(concurrent_update_error());
+                }
+            }
+            // The row was read before it was locked. SERIALIZABLE detects a change in between when
+            // it refreshes its reads. Lower isolation levels need a locking read.
+            RowLock::Share if cx.isolation == Isolation::Serializable => {
+                cx.txn.lock_row(key, LockStrength::Share).await?;
+            }
+            RowLock::Share => {
+                cx.txn.get_locked(key, LockStrength::Share).await?;
+            }
+            RowLock::NoKeyUpdate => {
+                cx.txn.get_locked(key, LockStrength::NO_KEY_UPDATE).await?;
+            }
+            RowLock::Update => {
+                cx.txn.get_for_update(key).await?;
+                if self.is_referenced {
+                    cx.txn.lock(&existence_lock(key), LockStrength::Exclusive).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks up to `max_rows` rows starting at `from`, and waits for conflicting locks. Returns the
+    /// index of the next row.
+    async fn lock_all(
+        &self,
+        cx: &mut Context<'_>,
+        batch: &Batch,
+        from: usize,
+        max_rows: usize,
+    ) -> Result<usize> {
+        let to = batch.len().min(from.saturating_add(max_rows));
+        for i in from..to {
+            if let Some(key) = self.key(batch, i) {
+                self.lock(cx, &key).await?;
+            }
+        }
+        Ok(to)
+    }
+
+    /// Like [`LockRowsPlan::lock_all`], but fails instead of waiting (NOWAIT).
+    async fn lock_nowait(
+        &self,
+        cx: &mut Context<'_>,
+        batch: &Batch,
+        from: usize,
+        max_rows: usize,
+    ) -> Result<usize> {
+        let timeout = cx.txn.set_lock_timeout(Some(Duration::ZERO));
+        let outcome = self.lock_all(cx, batch, from, max_rows).await;
+        cx.txn.set_lock_timeout(timeout);
+        outcome.map_err(|error| match error.state() {
+            SqlState::LOCK_NOT_AVAILABLE => {
+                let message = format!("could not obtain lock on row in relation \"{}\"", self.table);
+                SqlError::new(SqlState::LOCK_NOT_AVAILABLE, message)
+            }
+            _ => error,
+        })
+    }
+
+    /// Locks up to `max_rows` rows starting at `from`, skipping those that other transactions have
+    /// locked. Returns the indexes of the locked rows.
+    async fn lock_skip_locked(
+        &self,
+        cx: &mut Context<'_>,
+        batch: &Batch,
+        from: usize,
+        max_rows: usize,
+    ) -> Result<Vec<usize>> {
+        let strength = match self.strength {
+            RowLock::KeyShare => LockStrength::KEY_SHARE,
+            RowLock::Share => LockStrength::Share,
+            RowLock::NoKeyUpdate => LockStrength::NO_KEY_UPDATE,
+            RowLock::Update => LockStrength::Exclusive,
+        };
+        let rows = (from..batch.len()).filter_map(|i| Some((i, self.key(batch, i)?)));
+        let (rows, keys): (Vec<usize>, Vec<Bytes>) = rows.unzip();
+        let acquired = cx.txn.lock_skip_locked(&keys, strength, max_rows).await?;
+        let mut locked = Vec::with_capacity(acquired.len());
+        for index in acquired {
+            // If a foreign key check holds the existence lock, the row is skipped, but its row lock
+            // is not released.
+            if self.strength != RowLock::Update
+                || !self.is_referenced
+                || cx.txn.try_lock(&existence_lock(&keys[index]), LockStrength::Exclusive).await?
+            {
+                locked.push(rows[index]);
+            }
+        }
+        Ok(locked)
+    }
+}
+
+impl LockRows {
+    async fn read(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
+        if !self.plan.is_skip_locked_scan || cx.txn.tracks_reads() {
+            return self.input.next(cx).await;
+        }
+        cx.txn.set_skip_locked_scan(true);
+        let batch = self.input.next(cx).await;
+        cx.txn.set_skip_locked_scan(false);
+        self.read_ts = cx.txn.current_snapshot();
+        batch
+    }
+
+    /// Returns the maximum number of rows to lock for the next batch.
+    fn batch_limit(&mut self, cx: &Context<'_>) -> Result<usize> {
+        if self.remaining.is_none() {
+            let total = match &self.plan.limit_hint {
+                None => None,
+                Some((limit, offset)) => {
+                    let skipped = eval_row_count(offset.as_deref(), cx, "OFFSET", b"2201X")?.unwrap_or(0);
+                    let limit = eval_row_count(limit.as_deref(), cx, "LIMIT", b"2201W")?;
+                    limit.and_then(|limit| usize::try_from(limit.saturating_add(skipped)).ok())
+                }
+            };
+            self.remaining = Some(total.unwrap_or(usize::MAX));
+        }
+        // If the parent fetches more rows than expected, lock them one at a time.
+        Ok(self.remaining.unwrap_or(usize::MAX).max(1))
+    }
+}
+
+impl Operator for LockRows {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            let max_rows = self.batch_limit(cx)?;
+            loop {
+                if self.read_ts.is_some() && self.read_ts != cx.txn.current_snapshot() {
+                    // The read timestamp has advanced, and the scan's results are not known to be
+                    // valid at the new one.
+                    return Err(concurrent_update_error());
+                }
+                let (batch, from) = match self.pending.take() {
+                    Some(rest) => rest,
+                    None => match self.read(cx).await? {
+                        Some(batch) => (batch, 0),
+                        None => return Ok(None),
+                    },
+                };
+                let plan = self.plan.clone();
+                let (locked, to) = match plan.wait {
+                    LockWait::SkipLocked => {
+                        let acquired = plan.lock_skip_locked(cx, &batch, from, max_rows).await?;
+                        let to = if acquired.len() < max_rows {
+                            batch.len()
+                        } else {
+                            acquired[acquired.len() - 1] + 1
+                        };
+                        let selection = acquired.iter().map(|i| batch.physical(*i) as u32).collect();
+                        (Batch { selection: Some(selection), ..batch.clone() }, to)
+                    }
+                    wait => {
+                        let to = match wait {
+                            LockWait::NoWait => plan.lock_nowait(cx, &batch, from, max_rows).await?,
+                            _ => plan.lock_all(cx, &batch, from, max_rows).await?,
+                        };
+                        (slice(batch.clone(), from, to), to)
+                    }
+                };
+                if to < batch.len() {
+                    self.pending = Some((batch, to));
+                }
+                if !locked.is_empty() {
+                    self.remaining = self.remaining.map(|left| left.saturating_sub(locked.len()));
+                    return Ok(Some(locked));
+                }
+                cx.check_cancel()?;
+            }
+        })
+    }
+}

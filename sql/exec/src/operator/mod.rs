@@ -1,0 +1,16 @@
+//! The relational operators other than scans, joins, aggregates and window functions.
+
+pub(crate) mod append;
+pub(crate) mod apply;
+pub(crate) mod conditional;
+pub(crate) mod cte;
+pub(crate) mod distinct;
+pub(crate) mod filter;
+pub(crate) mod limit;
+pub(crate) mod lock_rows;
+pub(crate) mod recursive;
+pub(crate) mod row_order;
+pub(crate) mod set_op;
+pub(crate) mod sort;
+pub(crate) mod sorted_merge;
+pub(crate) mod values;

@@ -1,0 +1,478 @@
+//! The point fast path: statements that read or write a single row by key, without operators or
+//! batches.
+//!
+//! Expressions run as the same programs that the vectorized executor uses, over one row. The
+//! buffers belong to the session and are reused across statements.
+
+use std::sync::Arc;
+
+use cairn_kv::encoding;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::rowenc::row::{AttributeLocation, RowReader, xid_of};
+use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
+use cairn_sql_planner::plan::access::AccessPlan;
+use cairn_sql_planner::plan::physical::{Node, Op};
+use cairn_sql_planner::plan::{FastPathKind, PolicyEvent, QueryPlan, WriteConstraints};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
+use cairn_txn::{LockStrength, WritePredictor};
+
+use crate::Context;
+use crate::dml::foreign_key::ForeignKeyChecks;
+use crate::dml::modify::{Assignments, apply_assignments, assigned_columns};
+use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
+use crate::operator::limit::eval_row_count;
+
+/// A compiled plan for the point fast path.
+pub enum PointPlan {
+    /// SELECT by primary key.
+    Read(PointRead),
+    /// UPDATE by primary key.
+    Update(PointUpdate),
+    /// DELETE by primary key.
+    Delete(PointDelete),
+    /// INSERT of one row.
+    Insert(PointInsert),
+}
+
+/// Per-session buffers that are reused across statements.
+#[derive(Default)]
+pub struct PointBuffers {
+    key: Vec<u8>,
+    row: Vec<Datum>,
+    out: Vec<Datum>,
+}
+
+/// SELECT by primary key.
+pub struct PointRead {
+    layout: Arc<TableLayout>,
+    access: AccessPlan,
+    decoder: RowDecoder,
+    filter: Option<Program>,
+    exprs: Option<Vec<Program>>,
+    limit: Option<Program>,
+    /// Predicts whether transactions that run this read then update the row.
+    write_predictor: Arc<WritePredictor>,
+}
+
+/// UPDATE by primary key.
+pub struct PointUpdate {
+    writer: TableWriter,
+    foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    access: AccessPlan,
+    filter: Option<Program>,
+    assignments: Assignments,
+    returning: Option<Vec<Program>>,
+}
+
+/// DELETE by primary key.
+pub struct PointDelete {
+    writer: TableWriter,
+    foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    access: AccessPlan,
+    filter: Option<Program>,
+    returning: Option<Vec<Program>>,
+}
+
+/// INSERT of one row.
+pub struct PointInsert {
+    writer: TableWriter,
+    foreign_keys: Option<Arc<ForeignKeyChecks>>,
+    /// `source` computes the VALUES row, and `values` computes the table's columns from it.
+    source: Vec<Program>,
+    values: Vec<Program>,
+    returning: Option<Vec<Program>>,
+    sequences: Vec<SequenceRef>,
+}
+
+/// Decodes the requested columns of one row into datums.
+struct RowDecoder {
+    /// For each key element up to the last one needed: its type and its output position.
+    key: Vec<(TypeKind, Option<usize>)>,
+    /// Table position and output position of each column that is stored in the value.
+    values: Vec<(usize, usize)>,
+    /// Output position of the complete row key.
+    row_key: Option<usize>,
+    /// Output position of `xmin`.
+    xid: Option<usize>,
+    width: usize,
+}
+
+impl RowDecoder {
+    fn new(table: &TableDesc, layout: &TableLayout, columns: &[usize]) -> RowDecoder {
+        let mut key: Vec<(TypeKind, Option<usize>)> =
+            layout.primary().columns.iter().map(|c| (c.kind, None)).collect();
+        let (mut values, mut row_key, mut xid) = (Vec::new(), None, None);
+        for (out, column) in columns.iter().enumerate() {
+            if *column >= table.columns.len() {
+                let target = if *column == table.columns.len() { &mut row_key } else { &mut xid };
+                *target = Some(out);
+                continue;
+            }
+            match layout.row.location(*column) {
+                AttributeLocation::Key(n) if key[n].1.is_none() => key[n].1 = Some(out),
+                // The same key column is requested twice. The planner does not produce this.
+                AttributeLocation::Key(n) => key.push((key[n].0, Some(out))),
+                _ => values.push((*column, out)),
+            }
+        }
+        while key.last().is_some_and(|(_, out)| out.is_none()) {
+            key.pop();
+        }
+        RowDecoder { key, values, row_key, xid, width: columns.len() }
+    }
+
+    fn decode(&self, layout: &TableLayout, key: &[u8], value: &[u8], row: &mut Vec<Datum>) -> Result<()> {
+        row.clear();
+        row.resize(self.width, Datum::Null);
+        let mut rest = &key[PREFIX_LEN..];
+        for (kind, out) in &self.key {
+            match out {
+                Some(out) => row[*out] = key::take_datum(&mut rest, *kind)?,
+                None => encoding::skip(&mut rest).map_err(key::corrupt)?,
+            }
+        }
+        if !self.values.is_empty() {
+            let reader = RowReader::new(&layout.row, value)?;
+            for (column, out) in &self.values {
+                row[*out] = reader.datum(*column)?;
+            }
+        }
+        if let Some(out) = self.row_key {
+            row[out] = Datum::Bytea(key.into());
+        }
+        if let Some(out) = self.xid {
+            row[out] = Datum::Oid(xid_of(value));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the table scan below a chain of filters, with all predicates. Returns `None` if the plan
+/// has another shape.
+fn find_scan(node: &Node) -> Option<(&Node, Vec<&Scalar>)> {
+    match &node.op {
+        Op::TableScan { filter, .. } => Some((node, filter.iter().collect())),
+        Op::Filter { input, predicate } => {
+            let (scan, mut filters) = find_scan(input)?;
+            filters.push(predicate);
+            Some((scan, filters))
+        }
+        _ => None,
+    }
+}
+
+fn conjunction(filters: Vec<&Scalar>) -> Result<Option<Program>> {
+    match filters.as_slice() {
+        [] => Ok(None),
+        [one] => Program::compile(one).map(Some),
+        many => Program::compile(&Scalar::And(many.iter().map(|s| (*s).clone()).collect())).map(Some),
+    }
+}
+
+fn is_primary_key_lookup(scan: &Node) -> bool {
+    matches!(&scan.op, Op::TableScan { table, access, .. }
+        if access.index == 0 && access.unique && access.prefix.len() == table.indexes[0].columns.len())
+}
+
+fn compile_optional(scalars: &Option<Vec<Scalar>>) -> Result<Option<Vec<Program>>> {
+    scalars.as_ref().map(Program::compile_all).transpose()
+}
+
+impl PointPlan {
+    /// Compiles a plan that the optimizer has marked for the fast path. Returns `None` if it is not
+    /// marked or does not have the expected shape.
+    pub fn new(plan: &QueryPlan) -> Result<Option<PointPlan>> {
+        match plan.fast_path {
+            None => Ok(None),
+            Some(FastPathKind::PointRead) => Self::compile_read(&plan.root),
+            Some(FastPathKind::UpdateByKey) => Self::compile_update(&plan.root, &plan.constraints),
+            Some(FastPathKind::DeleteByKey) => Self::compile_delete(&plan.root, &plan.constraints),
+            Some(FastPathKind::InsertRow) => Self::compile_insert(&plan.root, &plan.constraints),
+        }
+    }
+
+    fn compile_read(root: &Node) -> Result<Option<PointPlan>> {
+        let (root, limit) = match &root.op {
+            Op::Limit { input, limit, .. } => (&**input, limit.as_ref()),
+            _ => (root, None),
+        };
+        let (node, exprs) = match &root.op {
+            Op::Project { input, exprs } => (&**input, Some(exprs)),
+            _ => (root, None),
+        };
+        let Some((scan, filters)) = find_scan(node).filter(|(scan, _)| is_primary_key_lookup(scan)) else {
+            return Ok(None);
+        };
+        let Op::TableScan { table, access, columns, .. } = &scan.op else { return Ok(None) };
+        let layout = Arc::new(TableLayout::new(table));
+        let decoder = RowDecoder::new(table, &layout, columns);
+        Ok(Some(PointPlan::Read(PointRead {
+            access: AccessPlan::new(access)?,
+            decoder,
+            filter: conjunction(filters)?,
+            exprs: exprs.map(Program::compile_all).transpose()?,
+            limit: limit.map(Program::compile).transpose()?,
+            write_predictor: Arc::default(),
+            layout,
+        })))
+    }
+
+    /// Compiles the scan below an UPDATE or DELETE. It must read all columns in order, followed by
+    /// the row key.
+    fn compile_target(input: &Node) -> Result<Option<(AccessPlan, Option<Program>)>> {
+        let Some((scan, filters)) = find_scan(input).filter(|(scan, _)| is_primary_key_lookup(scan)) else {
+            return Ok(None);
+        };
+        let Op::TableScan { table, access, columns, .. } = &scan.op else { return Ok(None) };
+        if !columns.iter().copied().eq(0..=table.columns.len()) {
+            return Ok(None);
+        }
+        Ok(Some((AccessPlan::new(access)?, conjunction(filters)?)))
+    }
+
+    fn compile_update(root: &Node, rules: &Arc<WriteConstraints>) -> Result<Option<PointPlan>> {
+        let Op::Update { table, input, assignments, returning, view_checks } = &root.op else {
+            return Ok(None);
+        };
+        let Some((access, filter)) = Self::compile_target(input)? else { return Ok(None) };
+        let operation = WriteOperation::new(view_checks, assignments);
+        let assignments = assignments
+            .iter()
+            .map(|a| Ok((a.column, Program::compile(&a.value)?)))
+            .collect::<Result<Assignments>>()?;
+        Ok(Some(PointPlan::Update(PointUpdate {
+            writer: TableWriter::for_statement(table.clone(), rules, operation)?,
+            foreign_keys: ForeignKeyChecks::new(rules)?,
+            access,
+            filter,
+            assignments,
+            returning: compile_optional(returning)?,
+        })))
+    }
+
+    fn compile_delete(root: &Node, rules: &Arc<WriteConstraints>) -> Result<Option<PointPlan>> {
+        let Op::Delete { table, input, returning } = &root.op else { return Ok(None) };
+        let Some((access, filter)) = Self::compile_target(input)? else { return Ok(None) };
+        Ok(Some(PointPlan::Delete(PointDelete {
+            writer: TableWriter::new(table.clone(), rules)?,
+            foreign_keys: ForeignKeyChecks::new(rules)?,
+            access,
+            filter,
+            returning: compile_optional(returning)?,
+        })))
+    }
+
+    fn compile_insert(root: &Node, rules: &Arc<WriteConstraints>) -> Result<Option<PointPlan>> {
+        let Op::Insert { table, input, values, on_conflict: None, returning, view_checks } = &root.op else {
+            return Ok(None);
+        };
+        let Op::Values { rows } = &input.op else { return Ok(None) };
+        let [source] = rows.as_slice() else { return Ok(None) };
+        let mut sequences = Vec::new();
+        for scalar in source.iter().chain(values).chain(returning.iter().flatten()) {
+            collect_sequences(scalar, &mut sequences);
+        }
+        Ok(Some(PointPlan::Insert(PointInsert {
+            writer: TableWriter::for_statement(table.clone(), rules, WriteOperation::new(view_checks, []))?,
+            foreign_keys: ForeignKeyChecks::new(rules)?,
+            source: Program::compile_all(source)?,
+            values: Program::compile_all(values)?,
+            returning: compile_optional(returning)?,
+            sequences,
+        })))
+    }
+
+    /// Returns true if the statement accesses no other row: it has no foreign keys or row security
+    /// policies to check.
+    fn accesses_one_row(&self) -> bool {
+        match self {
+            PointPlan::Read(_) => true,
+            PointPlan::Update(PointUpdate { writer, foreign_keys, .. })
+            | PointPlan::Delete(PointDelete { writer, foreign_keys, .. })
+            | PointPlan::Insert(PointInsert { writer, foreign_keys, .. }) => {
+                foreign_keys.is_none() && !writer.has_policies()
+            }
+        }
+    }
+
+    /// Runs the plan, passes each result row to `output`, and returns the number of rows found or
+    /// changed. `txn_continues` is true if the transaction continues after this statement, so that
+    /// the client may update the row it has read.
+    pub async fn run(
+        &self,
+        cx: &mut Context<'_>,
+        txn_continues: bool,
+        buffers: &mut PointBuffers,
+        output: &mut (dyn FnMut(&[Datum]) + Send),
+    ) -> Result<u64> {
+        if self.accesses_one_row() {
+            cx.txn.mark_single_row();
+        }
+        match self {
+            PointPlan::Read(plan) => plan.run(cx, txn_continues, buffers, output).await,
+            // Box the write futures, so that they do not enlarge the future of the more common
+            // read.
+            PointPlan::Update(plan) => Box::pin(plan.run(cx, buffers, output)).await,
+            PointPlan::Delete(plan) => Box::pin(plan.run(cx, buffers, output)).await,
+            PointPlan::Insert(plan) => Box::pin(plan.run(cx, buffers, output)).await,
+        }
+    }
+}
+
+fn evaluate(programs: &[Program], cx: &Context<'_>, row: &[Datum], out: &mut Vec<Datum>) -> Result<()> {
+    out.clear();
+    for program in programs {
+        out.push(program.eval_row(cx.eval, row)?);
+    }
+    Ok(())
+}
+
+impl PointRead {
+    async fn run(
+        &self,
+        cx: &mut Context<'_>,
+        txn_continues: bool,
+        buffers: &mut PointBuffers,
+        output: &mut (dyn FnMut(&[Datum]) + Send),
+    ) -> Result<u64> {
+        let PointBuffers { key, row, out } = buffers;
+        if self.limit.is_some() && eval_row_count(self.limit.as_ref(), cx, "LIMIT", b"2201W")? == Some(0) {
+            return Ok(0);
+        }
+        key.clear();
+        if !self.access.encode_point_key(&self.layout, cx.eval, &[], key)? {
+            return Ok(0);
+        }
+        if txn_continues && cx.txn.predict_write(key, &self.write_predictor) {
+            Box::pin(cx.txn.wait_in_contention_queue()).await?;
+        }
+        let Some(value) = cx.txn.get(key).await? else { return Ok(0) };
+        self.decoder.decode(&self.layout, key, &value, row)?;
+        if let Some(filter) = &self.filter
+            && !filter.is_true(cx.eval, row)?
+        {
+            return Ok(0);
+        }
+        match &self.exprs {
+            None => output(row),
+            Some(exprs) => {
+                evaluate(exprs, cx, row, out)?;
+                output(out);
+            }
+        }
+        Ok(1)
+    }
+}
+
+/// Locks and reads the row. Returns false if it does not exist or the filter rejects it. Appends a
+/// placeholder for the row key column, which the plan's row layout includes.
+async fn lock_row(
+    cx: &mut Context<'_>,
+    writer: &TableWriter,
+    access: &AccessPlan,
+    filter: Option<&Program>,
+    strength: LockStrength,
+    key: &mut Vec<u8>,
+    row: &mut Vec<Datum>,
+) -> Result<bool> {
+    key.clear();
+    if !access.encode_point_key(&writer.layout, cx.eval, &[], key)? {
+        return Ok(false);
+    }
+    let Some(value) = cx.txn.get_locked(key, strength).await? else { return Ok(false) };
+    writer.layout.row.decode(&key[PREFIX_LEN..], &value, row)?;
+    row.push(Datum::Null);
+    match filter {
+        Some(filter) => filter.is_true(cx.eval, row),
+        None => Ok(true),
+    }
+}
+
+impl PointUpdate {
+    async fn run(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut PointBuffers,
+        output: &mut (dyn FnMut(&[Datum]) + Send),
+    ) -> Result<u64> {
+        let PointBuffers { key, row, out } = buffers;
+        let strength = self.writer.update_lock_strength(assigned_columns(&self.assignments));
+        if !lock_row(cx, &self.writer, &self.access, self.filter.as_ref(), strength, key, row).await? {
+            return Ok(0);
+        }
+        let width = self.writer.table.columns.len();
+        let mut new = apply_assignments(&self.assignments, &row[..width], row, cx).await?;
+        self.writer.compute_generated(&mut new, cx.eval)?;
+        self.writer.check_policies(cx, PolicyEvent::Update, None, &new).await?;
+        let mut state = WriteState::new(false);
+        self.writer.update(cx.txn, &mut state, &row[..width], key, &new, cx.eval).await?;
+        if let Some(foreign_keys) = &self.foreign_keys {
+            foreign_keys.run_checks(cx, &mut state.events).await?;
+        }
+        if let Some(returning) = &self.returning {
+            evaluate(returning, cx, &new, out)?;
+            output(out);
+        }
+        Ok(1)
+    }
+}
+
+impl PointDelete {
+    async fn run(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut PointBuffers,
+        output: &mut (dyn FnMut(&[Datum]) + Send),
+    ) -> Result<u64> {
+        let PointBuffers { key, row, out } = buffers;
+        let strength = LockStrength::Exclusive;
+        if !lock_row(cx, &self.writer, &self.access, self.filter.as_ref(), strength, key, row).await? {
+            return Ok(0);
+        }
+        let width = self.writer.table.columns.len();
+        let mut state = WriteState::new(false);
+        self.writer.delete(cx.txn, &mut state, &row[..width], key).await?;
+        if let Some(foreign_keys) = &self.foreign_keys {
+            foreign_keys.run_checks(cx, &mut state.events).await?;
+        }
+        if let Some(returning) = &self.returning {
+            evaluate(returning, cx, row, out)?;
+            output(out);
+        }
+        Ok(1)
+    }
+}
+
+impl PointInsert {
+    async fn run(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut PointBuffers,
+        output: &mut (dyn FnMut(&[Datum]) + Send),
+    ) -> Result<u64> {
+        let PointBuffers { row, out, .. } = buffers;
+        cx.eval.reserve_sequences(&self.sequences, 1).await?;
+        evaluate(&self.source, cx, &[], out)?;
+        evaluate(&self.values, cx, out, row)?;
+        if row.len() != self.writer.table.columns.len() {
+            return Err(SqlError::new(SqlState::INTERNAL, "INSERT does not supply a value for every column"));
+        }
+        if let Some(hidden) = self.writer.row_id_column {
+            row[hidden] = Datum::Int8(cx.node.new_row_ids(1).await? as i64);
+        }
+        self.writer.compute_generated(row, cx.eval)?;
+        self.writer.check_policies(cx, PolicyEvent::Insert, None, row).await?;
+        let mut state = WriteState::new(false);
+        self.writer.insert(cx.txn, &mut state, row, cx.eval).await?;
+        if let Some(foreign_keys) = &self.foreign_keys {
+            foreign_keys.run_checks(cx, &mut state.events).await?;
+        }
+        if let Some(returning) = &self.returning {
+            evaluate(returning, cx, row, out)?;
+            output(out);
+        }
+        Ok(1)
+    }
+}

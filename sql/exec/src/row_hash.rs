@@ -1,0 +1,166 @@
+//! In-memory row storage and hashing, shared by joins, aggregation, DISTINCT and set operations.
+
+use std::sync::Arc;
+
+use cairn_kv::env::BoxFuture;
+use cairn_sql_types::batch::{BATCH_BYTES, Batch, Column};
+use cairn_sql_types::{Result, TypeKind};
+use hashbrown::HashTable;
+
+use crate::{Context, Operator};
+
+/// A hash set of rows, stored in columns. Rows are compared on all columns, and NULLs are equal to
+/// each other.
+pub struct RowHashTable {
+    /// The rows, in insertion order.
+    pub columns: Vec<Column>,
+    hashes: Vec<u64>,
+    table: HashTable<u32>,
+    /// The row count and size in bytes at the last measurement.
+    measured: (usize, usize),
+}
+
+impl RowHashTable {
+    pub fn new(kinds: &[TypeKind]) -> RowHashTable {
+        RowHashTable {
+            columns: kinds.iter().map(|kind| Column::new(*kind, 0)).collect(),
+            hashes: Vec::new(),
+            table: HashTable::new(),
+            measured: (0, 0),
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.hashes.len()
+    }
+
+    /// Returns the number of the stored row that equals row `i` of `columns`, whose hash is `hash`.
+    pub fn find(&self, columns: &[&Column], i: usize, hash: u64) -> Option<usize> {
+        let equal = |row: &u32| {
+            let stored = self.columns.iter().zip(columns);
+            self.hashes[*row as usize] == hash
+                && stored
+                    .into_iter()
+                    .all(|(stored_column, other)| stored_column.compare_rows(*row as usize, other, i).is_eq())
+        };
+        self.table.find(hash, equal).map(|row| *row as usize)
+    }
+
+    /// Finds or inserts a row. Returns its number, and true if it was inserted.
+    pub fn find_or_add(&mut self, columns: &[&Column], i: usize, hash: u64) -> (usize, bool) {
+        if let Some(row) = self.find(columns, i, hash) {
+            return (row, false);
+        }
+        let row = self.len();
+        for (stored_column, other) in self.columns.iter_mut().zip(columns) {
+            stored_column.push_from(other, i);
+        }
+        self.hashes.push(hash);
+        let hashes = &self.hashes;
+        self.table.insert_unique(hash, row as u32, |row| hashes[*row as usize]);
+        (row, true)
+    }
+
+    /// Returns the approximate memory usage in bytes. It is recomputed only after the row count has
+    /// grown by an eighth.
+    pub fn memory(&mut self) -> usize {
+        let rows = self.len();
+        if rows > self.measured.0 + self.measured.0 / 8 {
+            let bytes = self.columns.iter().map(Column::memory).sum::<usize>() + rows * 24;
+            self.measured = (rows, bytes);
+        }
+        self.measured.1
+    }
+}
+
+/// Returns the hash of each row of dense columns.
+pub fn hash_rows(columns: &[&Column], rows: usize) -> Vec<u64> {
+    let mut hashes = vec![0; rows];
+    for column in columns {
+        column.hash_rows(&mut hashes);
+    }
+    hashes
+}
+
+/// Rows held in memory as dense columns.
+pub struct MaterializedRows {
+    pub columns: Vec<Column>,
+    pub rows: usize,
+    /// Approximate memory usage.
+    pub bytes: usize,
+}
+
+/// Reads an input until it ends or exceeds `work_mem`. Returns the rows, and true if the input has
+/// ended.
+pub fn materialize<'a>(
+    input: &'a mut Box<dyn Operator>,
+    kinds: &'a [TypeKind],
+    cx: &'a mut Context<'_>,
+) -> BoxFuture<'a, Result<(MaterializedRows, bool)>> {
+    Box::pin(async move {
+        let mut rows = MaterializedRows::new(kinds);
+        while let Some(batch) = input.next(cx).await? {
+            cx.check_cancel()?;
+            rows.push(&batch.compact());
+            if rows.bytes + rows.rows * ROW_OVERHEAD_BYTES > cx.memory.limit() {
+                return Ok((rows, false));
+            }
+        }
+        Ok((rows, true))
+    })
+}
+
+/// Hash table overhead per row, in addition to the column data.
+const ROW_OVERHEAD_BYTES: usize = 24;
+
+/// Returns how many of the row pairs fit in a batch of about [`BATCH_BYTES`], and at least 1 if
+/// there are any. A row of NULLs (`u32::MAX`) counts as 0 bytes.
+pub fn count_fitting_pairs(
+    left: &[Arc<Column>],
+    left_rows: &[u32],
+    right: &[Column],
+    right_rows: &[u32],
+) -> usize {
+    let left: Vec<&Column> = left.iter().map(Arc::as_ref).filter(|c| c.is_variable_width()).collect();
+    let right: Vec<&Column> = right.iter().filter(|c| c.is_variable_width()).collect();
+    if left.is_empty() && right.is_empty() {
+        return left_rows.len();
+    }
+    let size = |columns: &[&Column], row: u32| {
+        if row == u32::MAX { 0 } else { columns.iter().map(|c| c.heap_size(row as usize)).sum::<usize>() }
+    };
+    let mut bytes = 0;
+    for (i, (l, r)) in left_rows.iter().zip(right_rows).enumerate() {
+        bytes += size(&left, *l) + size(&right, *r);
+        if bytes > BATCH_BYTES {
+            return i.max(1);
+        }
+    }
+    left_rows.len()
+}
+
+impl MaterializedRows {
+    pub fn new(kinds: &[TypeKind]) -> MaterializedRows {
+        let columns = kinds.iter().map(|kind| Column::new(*kind, 0)).collect();
+        MaterializedRows { columns, rows: 0, bytes: 0 }
+    }
+
+    /// Appends a dense batch.
+    pub fn push(&mut self, batch: &Batch) {
+        self.bytes += batch.memory();
+        self.rows += batch.rows;
+        for (column, more) in self.columns.iter_mut().zip(&batch.columns) {
+            column.extend(more);
+        }
+    }
+
+    pub fn into_batch(self) -> Batch {
+        Batch::new(self.columns.into_iter().map(Arc::new).collect(), self.rows)
+    }
+
+    /// Copies the given rows into a batch.
+    pub fn gather(&self, rows: &[u32]) -> Batch {
+        let columns = self.columns.iter().map(|c| std::sync::Arc::new(c.gather(rows))).collect();
+        Batch::new(columns, rows.len())
+    }
+}

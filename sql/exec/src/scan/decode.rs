@@ -1,0 +1,419 @@
+//! Decodes stored rows and index entries into columns.
+//!
+//! If every row is needed, each row is decoded directly from the storage buffer. If a filter may
+//! reject rows, late materialization is used: the encoded rows are collected, and each column is
+//! decoded only when it is needed and only for the surviving rows ([`LazyBatch`]).
+
+use std::sync::Arc;
+
+use cairn_kv::encoding;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::rowenc::row::{self, AttributeLocation, ColumnSlot, RowLayout, RowReader};
+use cairn_sql_catalog::rowenc::value::{ColumnAppender, appender_for, validate_column};
+use cairn_sql_types::batch::{Batch, Column};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
+
+/// The source of an output column.
+enum OutputSource {
+    /// The n-th element of the scanned key.
+    Key(usize),
+    /// A column stored in the value, by its position in the table.
+    Value(usize),
+    /// The complete encoded row key.
+    RowKey,
+    /// The `xmin` system column.
+    Xid,
+}
+
+/// Returns the type of scan column `position`. The two positions after the table's columns are the
+/// row key and `xmin`.
+pub fn scan_column_kind(table: &TableDesc, position: usize) -> TypeKind {
+    match position.checked_sub(table.columns.len()) {
+        None => table.columns[position].ty.kind,
+        Some(0) => TypeKind::Bytea,
+        Some(_) => TypeKind::Xid,
+    }
+}
+
+/// The location of a column in an encoded key-value pair.
+#[derive(Clone, Copy)]
+pub enum EncodedLocation {
+    /// The n-th element of the key.
+    Key(usize),
+    /// A slot of the value.
+    Value(ColumnSlot),
+}
+
+/// An output column that is decoded from the value.
+#[derive(Clone, Copy)]
+struct ValueColumn {
+    output: usize,
+    slot: ColumnSlot,
+    push: ColumnAppender,
+}
+
+/// Describes how to decode key-value pairs into a set of output columns.
+pub struct BatchDecoder {
+    layout: Arc<TableLayout>,
+    /// The type of each output column.
+    kinds: Vec<TypeKind>,
+    /// For each key element up to the last one needed: its type and the output columns that receive
+    /// it.
+    key_elements: Vec<(TypeKind, Vec<usize>)>,
+    value_columns: Vec<ValueColumn>,
+    /// Output columns that receive the complete row key.
+    row_keys: Vec<usize>,
+    /// Output columns that receive `xmin`.
+    xids: Vec<usize>,
+    /// Output columns that are never read. They are filled with NULL.
+    unused_columns: Vec<usize>,
+}
+
+impl BatchDecoder {
+    /// Creates a decoder for rows of the primary index.
+    pub fn for_rows(table: &TableDesc, layout: &Arc<TableLayout>, columns: &[usize]) -> BatchDecoder {
+        let sources = columns
+            .iter()
+            .map(|c| match *c {
+                c if c == table.columns.len() => OutputSource::RowKey,
+                c if c > table.columns.len() => OutputSource::Xid,
+                c => match layout.row.location(c) {
+                    AttributeLocation::Key(n) => OutputSource::Key(n),
+                    _ => OutputSource::Value(c),
+                },
+            })
+            .collect();
+        let elements = layout.primary().columns.iter().map(|c| c.kind).collect();
+        BatchDecoder::new(table, layout, columns, sources, elements)
+    }
+
+    /// Creates a decoder for the entries of an index. Returns `None` if the index does not cover
+    /// all `columns`. The primary index covers every column.
+    pub fn for_index(
+        table: &TableDesc,
+        layout: &Arc<TableLayout>,
+        index: usize,
+        columns: &[usize],
+    ) -> Option<BatchDecoder> {
+        match index {
+            0 => Some(BatchDecoder::for_rows(table, layout, columns)),
+            index => BatchDecoder::for_secondary_index(table, layout, index, columns),
+        }
+    }
+
+    fn for_secondary_index(
+        table: &TableDesc,
+        layout: &Arc<TableLayout>,
+        index: usize,
+        columns: &[usize],
+    ) -> Option<BatchDecoder> {
+        let entry = &layout.indexes[index];
+        let mut elements: Vec<(Option<usize>, TypeKind)> =
+            entry.columns.iter().map(|c| (c.column, c.kind)).collect();
+        if !entry.unique {
+            elements.extend(layout.row.key_columns().iter().map(|c| (c.column, c.kind)));
+        }
+        let sources = columns
+            .iter()
+            .map(|needed| {
+                if *needed >= table.columns.len() {
+                    return None;
+                }
+                let position =
+                    elements.iter().position(|(c, kind)| *c == Some(*needed) && key::is_exact(*kind))?;
+                Some(OutputSource::Key(position))
+            })
+            .collect::<Option<Vec<_>>>()?;
+        let kinds = elements.iter().map(|(_, kind)| *kind).collect();
+        Some(BatchDecoder::new(table, layout, columns, sources, kinds))
+    }
+
+    fn new(
+        table: &TableDesc,
+        layout: &Arc<TableLayout>,
+        columns: &[usize],
+        sources: Vec<OutputSource>,
+        elements: Vec<TypeKind>,
+    ) -> BatchDecoder {
+        let kinds: Vec<TypeKind> = columns.iter().map(|c| scan_column_kind(table, *c)).collect();
+        let mut key_elements: Vec<(TypeKind, Vec<usize>)> =
+            elements.into_iter().map(|kind| (kind, Vec::new())).collect();
+        let (mut value_columns, mut row_keys, mut xids) = (Vec::new(), Vec::new(), Vec::new());
+        for (output, source) in sources.into_iter().enumerate() {
+            match source {
+                OutputSource::Key(n) => key_elements[n].1.push(output),
+                OutputSource::Value(column) => {
+                    let (slot, push) = (layout.row.slot(column), appender_for(kinds[output]));
+                    value_columns.push(ValueColumn { output, slot, push });
+                }
+                OutputSource::RowKey => row_keys.push(output),
+                OutputSource::Xid => xids.push(output),
+            }
+        }
+        while key_elements.last().is_some_and(|(_, outputs)| outputs.is_empty()) {
+            key_elements.pop();
+        }
+        BatchDecoder {
+            layout: layout.clone(),
+            kinds,
+            key_elements,
+            value_columns,
+            row_keys,
+            xids,
+            unused_columns: Vec::new(),
+        }
+    }
+
+    pub fn layout(&self) -> &RowLayout {
+        &self.layout.row
+    }
+
+    /// Returns the type and encoded location of an output column, or `None` if it is not decoded
+    /// from a key element or value slot.
+    pub fn locate(&self, output: usize) -> Option<(TypeKind, EncodedLocation)> {
+        let key_position = || self.key_elements.iter().position(|(_, outputs)| outputs.contains(&output));
+        let stored = self.value_columns.iter().find(|stored| stored.output == output);
+        let location = stored
+            .map(|stored| EncodedLocation::Value(stored.slot))
+            .or_else(|| key_position().map(EncodedLocation::Key));
+        Some((self.kinds[output], location?))
+    }
+
+    /// Skips decoding of the given output columns, which are filled with NULL instead.
+    #[must_use]
+    pub fn without_columns(mut self, unused_columns: &[usize]) -> BatchDecoder {
+        let is_read = |output: &usize| !unused_columns.contains(output);
+        self.key_elements.iter_mut().for_each(|(_, outputs)| outputs.retain(is_read));
+        while self.key_elements.last().is_some_and(|(_, outputs)| outputs.is_empty()) {
+            self.key_elements.pop();
+        }
+        self.value_columns.retain(|stored| is_read(&stored.output));
+        self.unused_columns = unused_columns.to_vec();
+        self
+    }
+
+    fn null_column(&self, output: usize, rows: usize) -> Column {
+        Column::repeat(self.kinds[output], &Datum::Null, rows)
+    }
+
+    /// Starts a batch of about `capacity` rows.
+    pub fn start(&self, capacity: usize) -> BatchBuilder<'_> {
+        let columns = self.kinds.iter().map(|kind| Column::new(*kind, capacity)).collect();
+        BatchBuilder {
+            decoder: self,
+            columns,
+            rows: 0,
+            pending: Vec::new(),
+            ends: Vec::new(),
+            is_lazy: false,
+        }
+    }
+
+    /// Starts a batch with late materialization. Values are buffered in encoded form until
+    /// [`BatchBuilder::to_lazy_batch`].
+    pub fn start_lazy(&self, capacity: usize) -> BatchBuilder<'_> {
+        let mut decoding = BatchBuilder { is_lazy: true, ..self.start(0) };
+        if !self.value_columns.is_empty() {
+            decoding.ends.reserve(capacity);
+        }
+        decoding
+    }
+}
+
+/// Accumulates the rows of one batch.
+pub struct BatchBuilder<'a> {
+    decoder: &'a BatchDecoder,
+    columns: Vec<Column>,
+    rows: usize,
+    /// Whether decoding of values is deferred until the rows have been filtered.
+    is_lazy: bool,
+    /// The encoded values, concatenated. `ends` holds the end offset of each.
+    pending: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl BatchBuilder<'_> {
+    /// Adds one row. `key` includes the index prefix.
+    #[inline]
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        let mut rest = &key[PREFIX_LEN..];
+        for (kind, outputs) in &self.decoder.key_elements {
+            match outputs.as_slice() {
+                [] => encoding::skip(&mut rest).map_err(key::corrupt)?,
+                outputs => push_key_element(&mut rest, *kind, outputs, &mut self.columns)?,
+            }
+        }
+        for output in &self.decoder.row_keys {
+            self.columns[*output].push_bytes(key);
+        }
+        for output in &self.decoder.xids {
+            self.columns[*output].push(&Datum::Oid(row::xid_of(value)));
+        }
+        self.rows += 1;
+        if self.decoder.value_columns.is_empty() {
+            return Ok(());
+        }
+        if self.is_lazy {
+            self.pending.extend_from_slice(value);
+            self.ends.push(self.pending.len());
+            return Ok(());
+        }
+        let row = RowReader::new(&self.decoder.layout.row, value)?;
+        self.decoder
+            .value_columns
+            .iter()
+            .try_for_each(|stored| stored.decode_into(&row, &mut self.columns[stored.output]))
+    }
+
+    /// Returns the number of rows added.
+    pub fn rows(&self) -> usize {
+        self.rows
+    }
+
+    /// Returns the decoded columns.
+    pub fn finish(mut self) -> Result<Vec<Column>> {
+        assert!(!self.is_lazy, "a lazily decoded batch must be finished through late materialization");
+        self.decoder
+            .value_columns
+            .iter()
+            .try_for_each(|stored| validate_column(&self.columns[stored.output]))?;
+        for output in &self.decoder.unused_columns {
+            self.columns[*output] = self.decoder.null_column(*output, self.rows);
+        }
+        Ok(self.columns)
+    }
+
+    pub fn into_batch(self) -> Result<Batch> {
+        let rows = self.rows;
+        Ok(Batch::new(self.finish()?.into_iter().map(Arc::new).collect(), rows))
+    }
+
+    /// Returns the rows in a form that can be filtered before all columns are decoded.
+    pub fn to_lazy_batch(&mut self) -> Result<LazyBatch<'_>> {
+        let columns = std::mem::take(&mut self.columns).into_iter().map(Arc::new).collect();
+        Ok(LazyBatch {
+            decoder: self.decoder,
+            readers: self.readers()?,
+            surviving: (0..self.rows as u32).collect(),
+            // Columns that are not decoded yet have fewer than `rows` values.
+            batch: Batch { columns, rows: self.rows, selection: None },
+            undecoded: self.decoder.value_columns.clone(),
+        })
+    }
+
+    fn readers(&self) -> Result<Vec<RowReader<'_>>> {
+        let (mut start, mut readers) = (0, Vec::with_capacity(self.ends.len()));
+        for end in &self.ends {
+            readers.push(RowReader::new(&self.decoder.layout.row, &self.pending[start..*end])?);
+            start = *end;
+        }
+        Ok(readers)
+    }
+}
+
+/// A batch with late materialization: columns are decoded on demand, only for the surviving rows.
+pub struct LazyBatch<'a> {
+    decoder: &'a BatchDecoder,
+    readers: Vec<RowReader<'a>>,
+    /// Original positions of the surviving rows.
+    surviving: Vec<u32>,
+    /// The columns decoded so far, for the surviving rows.
+    batch: Batch,
+    /// The columns that are not decoded yet.
+    undecoded: Vec<ValueColumn>,
+}
+
+impl LazyBatch<'_> {
+    /// Decodes `columns`, calls `narrow` to set the batch's selection, and discards the unselected
+    /// rows.
+    pub fn filter(&mut self, columns: &[usize], narrow: impl FnOnce(&mut Batch) -> Result<()>) -> Result<()> {
+        if self.surviving.is_empty() {
+            return Ok(());
+        }
+        self.decode(|output| columns.contains(&output))?;
+        narrow(&mut self.batch)?;
+        let Some(selected) =
+            self.batch.selection.take().filter(|selected| selected.len() < self.surviving.len())
+        else {
+            return Ok(());
+        };
+        for (output, column) in self.batch.columns.iter_mut().enumerate() {
+            let is_missing = self.undecoded.iter().any(|missing| missing.output == output);
+            if !is_missing && !self.decoder.unused_columns.contains(&output) {
+                *column = Arc::new(column.gather(&selected));
+            }
+        }
+        self.surviving = selected.iter().map(|row| self.surviving[*row as usize]).collect();
+        self.batch.rows = selected.len();
+        Ok(())
+    }
+
+    /// Decodes the remaining columns and returns the surviving rows.
+    pub fn into_batch(mut self) -> Result<Batch> {
+        self.decode(|_| true)?;
+        for output in &self.decoder.unused_columns {
+            self.batch.columns[*output] = Arc::new(self.decoder.null_column(*output, self.surviving.len()));
+        }
+        Ok(Batch::new(self.batch.columns, self.batch.rows))
+    }
+
+    fn decode(&mut self, is_needed: impl Fn(usize) -> bool) -> Result<()> {
+        let parts = self.undecoded.drain(..).partition(|stored| is_needed(stored.output));
+        let (needed, missing): (Vec<_>, Vec<_>) = parts;
+        self.undecoded = missing;
+        for stored in needed {
+            let mut column = Column::new(self.batch.columns[stored.output].kind(), self.surviving.len());
+            for row in &self.surviving {
+                stored.decode_into(&self.readers[*row as usize], &mut column)?;
+            }
+            validate_column(&column)?;
+            self.batch.columns[stored.output] = Arc::new(column);
+        }
+        Ok(())
+    }
+}
+
+fn push_key_element(
+    rest: &mut &[u8],
+    kind: TypeKind,
+    outputs: &[usize],
+    columns: &mut [Column],
+) -> Result<()> {
+    // Fast path for integers, which avoids building a `Datum`.
+    if let (TypeKind::Int4 | TypeKind::Int8, [output]) = (kind, outputs) {
+        let column = &mut columns[*output];
+        match encoding::take_i64(rest).map_err(key::corrupt)? {
+            None => column.push_null(),
+            Some(v) if kind == TypeKind::Int8 => column.push_i64(v),
+            Some(v) => column.push_i32(i32::try_from(v).map_err(|_| {
+                SqlError::new(SqlState::DATA_CORRUPTED, "key element is out of range for its column type")
+            })?),
+        }
+        return Ok(());
+    }
+    let datum = key::take_datum(rest, kind)?;
+    for output in outputs {
+        columns[*output].push(&datum);
+    }
+    Ok(())
+}
+
+impl ValueColumn {
+    /// Appends this column's value in `row` to `column`.
+    #[inline]
+    fn decode_into(&self, row: &RowReader<'_>, column: &mut Column) -> Result<()> {
+        if let Some(missing) = row.missing(self.slot) {
+            column.push(missing);
+            return Ok(());
+        }
+        match row.bytes(self.slot)? {
+            Some(bytes) => (self.push)(column, bytes),
+            None => {
+                column.push_null();
+                Ok(())
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The filter of a table scan, applied with late materialization.
+//!
+//! If few rows pass the filter, decoding all columns of the other rows is wasted work. Each
+//! condition therefore decodes only the columns that it reads, and only for the rows that passed
+//! the earlier conditions. The remaining columns are decoded last, for the surviving rows.
+
+use std::sync::Arc;
+
+use cairn_sql_expr::{EvalContext, Program, Scalar};
+use cairn_sql_types::Result;
+use cairn_sql_types::batch::Batch;
+
+use super::decode::{BatchDecoder, LazyBatch};
+use super::prefilter::{ColumnComparison, Prefilter, PrefilterPass};
+use super::runtime_filter::{RuntimeFilter, RuntimeFilterKind};
+
+/// The conditions and runtime filters that a scanned row must pass.
+#[derive(Clone, Default)]
+pub struct ScanFilter {
+    conditions: Arc<[ScanCondition]>,
+    /// Runtime filters from hash joins.
+    join_filters: Vec<RuntimeFilter>,
+    /// Runtime filters from top-N sorts. These are applied only by the prefilter.
+    top_n_filters: Vec<RuntimeFilter>,
+    /// The predicates that are tested on encoded rows.
+    prefilter: Prefilter,
+}
+
+struct ScanCondition {
+    program: Program,
+    /// The columns that the condition reads.
+    columns: Vec<usize>,
+    comparison: Option<ColumnComparison>,
+}
+
+impl ScanFilter {
+    pub fn new(filter: Option<&Scalar>) -> Result<ScanFilter> {
+        let conditions: &[Scalar] = match filter {
+            None => &[],
+            Some(Scalar::And(items)) => items,
+            Some(one) => std::slice::from_ref(one),
+        };
+        let compile = |scalar: &Scalar| {
+            let mut columns = Vec::new();
+            scalar.for_each_column(&mut |column| columns.push(column));
+            Ok(ScanCondition {
+                program: Program::compile(scalar)?,
+                columns,
+                comparison: ColumnComparison::new(scalar)?,
+            })
+        };
+        let conditions = conditions.iter().map(compile).collect::<Result<_>>()?;
+        Ok(ScanFilter { conditions, ..ScanFilter::default() })
+    }
+
+    pub fn add_runtime_filter(&mut self, runtime_filter: &RuntimeFilter) {
+        let filters = match runtime_filter.kind {
+            RuntimeFilterKind::JoinKeys(_) => &mut self.join_filters,
+            RuntimeFilterKind::TopN(_) => &mut self.top_n_filters,
+        };
+        filters.push(runtime_filter.clone());
+    }
+
+    /// Enables the prefilter. Called once the scan has turned out to be large.
+    pub fn enable_prefilter(&mut self, decoder: &BatchDecoder, eval: &EvalContext) {
+        let conditions = self.conditions.iter().map(|condition| condition.comparison.as_ref());
+        self.prefilter =
+            Prefilter::new(conditions, &mut self.join_filters, &self.top_n_filters, decoder, eval);
+    }
+
+    /// Starts a prefilter pass for one chunk of rows.
+    pub fn start_prefilter<'a>(&'a self, decoder: &'a BatchDecoder) -> PrefilterPass<'a> {
+        self.prefilter.start_batch(decoder.layout())
+    }
+
+    /// Returns true if every row that passes the prefilter is kept.
+    pub fn is_empty(&self) -> bool {
+        self.conditions.is_empty() && self.join_filters.is_empty()
+    }
+
+    /// Returns true if a condition is volatile.
+    pub fn is_volatile(&self) -> bool {
+        self.conditions.iter().any(|condition| condition.program.is_volatile())
+    }
+
+    /// Filters a decoded batch.
+    pub fn filter(&self, eval: &EvalContext, batch: &mut Batch) -> Result<()> {
+        for condition in self.conditions.iter() {
+            if batch.is_empty() {
+                return Ok(());
+            }
+            condition.program.filter(eval, batch)?;
+        }
+        self.join_filters.iter().for_each(|runtime_filter| runtime_filter.apply(batch));
+        Ok(())
+    }
+
+    /// Filters a lazily decoded batch.
+    pub fn filter_lazy(&self, eval: &EvalContext, rows: &mut LazyBatch<'_>) -> Result<()> {
+        for ScanCondition { program, columns, .. } in self.conditions.iter() {
+            rows.filter(columns, |batch| program.filter(eval, batch))?;
+        }
+        for runtime_filter in
+            self.join_filters.iter().filter(|runtime_filter| !runtime_filter.is_ineffective())
+        {
+            rows.filter(&runtime_filter.columns, |batch| {
+                runtime_filter.apply(batch);
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,164 @@
+//! The FunctionScan operator, which runs set-returning functions in FROM or in a select list.
+
+use std::sync::Arc;
+
+use cairn_kv::env::BoxFuture;
+use cairn_sql_expr::func::table::Rows;
+use cairn_sql_expr::func::{AsyncOp, Builtin, TableFunction};
+use cairn_sql_expr::{Program, ResolvedRoutine};
+use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
+use cairn_sql_types::{Datum, Result, TypeKind, interrupt};
+
+use crate::large_object::call_lo_function;
+use crate::snapshot::export_snapshot;
+use crate::spill::RowBuffer;
+use crate::{Context, ExecState, Operator, Plan};
+
+/// Returns the rows of several functions side by side, as in ROWS FROM. Shorter results are padded
+/// with NULLs.
+pub struct FunctionScanPlan {
+    pub sources: Vec<FunctionSource>,
+    /// Whether to append a row number (WITH ORDINALITY).
+    pub ordinality: bool,
+    /// Types of the output columns.
+    pub kinds: Arc<[TypeKind]>,
+}
+
+/// A function or expression that produces rows.
+pub enum FunctionSource {
+    /// A set-returning function with its arguments.
+    Call(&'static TableFunction, Vec<Program>),
+    /// A built-in function that can block, with its arguments. Produces one row with one column.
+    Blocking(&'static Builtin, AsyncOp, Vec<Program>),
+    /// A user-defined function with its arguments. If the flag is true, each field of the result
+    /// becomes a separate column.
+    Routine(Arc<ResolvedRoutine>, Vec<Program>, bool),
+    /// An expression. Produces one row with one column.
+    Value(Program),
+}
+
+struct FunctionScan {
+    plan: Arc<FunctionScanPlan>,
+    /// The remaining rows and the column count of each source. `None` until the first call.
+    rows: Option<Vec<(Rows, usize)>>,
+    /// Number of rows returned so far.
+    count: i64,
+}
+
+impl Plan for Arc<FunctionScanPlan> {
+    fn open(&self, _: &ExecState) -> Box<dyn Operator> {
+        Box::new(FunctionScan { plan: self.clone(), rows: None, count: 0 })
+    }
+}
+
+impl FunctionScanPlan {
+    /// Calls each source and returns an iterator over its rows, with its column count.
+    async fn start_sources(&self, cx: &mut Context<'_>) -> Result<Vec<(Rows, usize)>> {
+        let values = |programs: &[Program], cx: &Context<'_>| -> Result<Vec<Datum>> {
+            programs.iter().map(|p| p.eval_row(cx.eval, &[])).collect()
+        };
+        let mut started = Vec::with_capacity(self.sources.len());
+        for source in &self.sources {
+            let value = match source {
+                FunctionSource::Call(function, args) => {
+                    started.push((function.rows(cx.eval, &values(args, cx)?)?, function.columns.len()));
+                    continue;
+                }
+                FunctionSource::Blocking(_, AsyncOp::ExportSnapshot, _) => {
+                    Datum::text(Box::pin(export_snapshot(cx.txn)).await?)
+                }
+                FunctionSource::Blocking(function, AsyncOp::LargeObject(call), args) => {
+                    let args = values(args, cx)?;
+                    let is_null = args.iter().any(Datum::is_null);
+                    if is_null {
+                        Datum::Null
+                    } else {
+                        call_lo_function(cx, (function.name, *call), &args).await?
+                    }
+                }
+                FunctionSource::Blocking(function, wait, args) => {
+                    let args = values(args, cx)?;
+                    let is_null = function.strict && args.iter().any(Datum::is_null);
+                    if is_null { Datum::Null } else { cx.eval.session.wait(*wait, &args).await? }
+                }
+                FunctionSource::Routine(called, args, expands) => {
+                    let args = values(args, cx)?;
+                    let rows = cx.call_for_rows(called.clone(), args, *expands).await?;
+                    let width = if *expands { called.columns.len() } else { 1 };
+                    started.push((buffer_rows(rows), width));
+                    continue;
+                }
+                FunctionSource::Value(value) => value.eval_row(cx.eval, &[])?,
+            };
+            started.push((Box::new(std::iter::once(Ok(vec![value]))), 1));
+        }
+        Ok(started)
+    }
+}
+
+/// Returns an iterator over the rows of a buffer.
+fn buffer_rows(rows: RowBuffer) -> Rows {
+    let (mut next, mut batch, mut row_index) = (0, None::<Batch>, 0);
+    Box::new(std::iter::from_fn(move || {
+        loop {
+            if let Some(batch) = batch.as_ref().filter(|batch| row_index < batch.rows) {
+                row_index += 1;
+                return Some(Ok(batch.row(row_index - 1)));
+            }
+            match rows.read(next) {
+                Ok(Some(read)) => (batch, next, row_index) = (Some(read), next + 1, 0),
+                Ok(None) => return None,
+                Err(error) => return Some(Err(error)),
+            }
+        }
+    }))
+}
+
+/// Reads the next row of every source into `row`. Returns false if all sources are exhausted.
+fn next_row(sources: &mut [(Rows, usize)], row: &mut Vec<Datum>) -> Result<bool> {
+    row.clear();
+    let mut found = false;
+    for (rows, width) in sources {
+        match rows.next() {
+            Some(values) => {
+                row.extend(values?);
+                found = true;
+            }
+            None => {
+                *rows = Box::new(std::iter::empty());
+                row.extend(std::iter::repeat_n(Datum::Null, *width));
+            }
+        }
+    }
+    Ok(found)
+}
+
+impl Operator for FunctionScan {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            cx.yield_now().await?;
+            if self.rows.is_none() {
+                self.rows = Some(self.plan.start_sources(cx).await?);
+            }
+            let sources = self.rows.as_mut().expect("the sources were started above");
+            let mut columns: Vec<Column> = self.plan.kinds.iter().map(|k| Column::new(*k, 64)).collect();
+            let (mut rows, mut bytes, mut row) = (0, 0, Vec::new());
+            // Limit the batch by size too: an array can share one large value among many elements,
+            // and each row copies it.
+            while rows < BATCH_ROWS
+                && bytes < BATCH_BYTES
+                && interrupt::catch(|| next_row(sources, &mut row))?
+            {
+                bytes += row.iter().map(Datum::heap_size).sum::<usize>();
+                cairn_sql_types::memory::check_copy(bytes)?;
+                self.count += 1;
+                if self.plan.ordinality {
+                    row.push(Datum::Int8(self.count));
+                }
+                columns.iter_mut().zip(&row).for_each(|(column, value)| column.push(value));
+                rows += 1;
+            }
+            Ok((rows > 0).then(|| Batch::new(columns.into_iter().map(Arc::new).collect(), rows)))
+        })
+    }
+}

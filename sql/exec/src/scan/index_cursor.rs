@@ -1,0 +1,153 @@
+//! A cursor over the entries of an index in a list of key spans.
+//!
+//! Consecutive spans that each identify one key are fetched with a batched point lookup. Other
+//! spans are scanned.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use cairn_kv::encoding;
+use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_expr::EvalContext;
+use cairn_sql_planner::plan::access::{AccessPlan, Span};
+use cairn_sql_types::{Datum, Result, TypeKind};
+use cairn_txn::Scan;
+
+use crate::Context;
+
+/// Maximum number of keys in one batched lookup.
+const MAX_LOOKUP_KEYS: usize = 512;
+
+/// Iterates over the index entries selected by an access path.
+pub struct IndexCursor {
+    spans: VecDeque<Span>,
+    reverse: bool,
+    /// For a unique index, the number of columns that make up a complete key. 0 for a non-unique
+    /// index, whose keys always have a suffix.
+    key_columns: usize,
+}
+
+impl IndexCursor {
+    /// Opens a cursor, evaluating the access path's conditions against `row`.
+    pub fn open(
+        access: &AccessPlan,
+        layout: &TableLayout,
+        eval: &EvalContext,
+        row: &[Datum],
+    ) -> Result<IndexCursor> {
+        let index = &layout.indexes[access.index];
+        Ok(IndexCursor {
+            spans: access.spans(layout, eval, row)?.into(),
+            reverse: access.reverse,
+            key_columns: if index.unique { index.columns.len() } else { 0 },
+        })
+    }
+
+    /// Splits the cursor into one cursor per span.
+    pub fn split(self) -> Vec<IndexCursor> {
+        let IndexCursor { spans, reverse, key_columns } = self;
+        spans.into_iter().map(|span| IndexCursor { spans: [span].into(), reverse, key_columns }).collect()
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// Calls `row` with the key and value of the next entries until it returns false. May return
+    /// earlier; use [`IndexCursor::is_done`] to detect the end. Only the visited entries and the
+    /// gaps between them are recorded as read.
+    pub async fn visit(
+        &mut self,
+        cx: &mut Context<'_>,
+        row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
+    ) -> Result<()> {
+        let mut keep_going = true;
+        while keep_going {
+            cx.check_cancel()?;
+            let keys = self.next_point_keys();
+            if !keys.is_empty() {
+                let read = cx
+                    .txn
+                    .get_many(&keys, &mut |position, value| {
+                        keep_going = value.is_none_or(|value| row(&keys[position], value));
+                        keep_going
+                    })
+                    .await?;
+                for _ in 0..read {
+                    self.pop_span();
+                }
+                continue;
+            }
+            let Some(Span { start, end }) = self.pop_span() else { break };
+            let scan = Scan { start, end, reverse: self.reverse };
+            let next = cx
+                .txn
+                .scan(&scan, &mut |key, value| {
+                    keep_going = row(key, value);
+                    keep_going
+                })
+                .await?;
+            match next {
+                Some(next) if self.reverse => self.spans.push_back(Span { start: scan.start, end: next }),
+                Some(next) => self.spans.push_front(Span { start: next, end: scan.end }),
+                None => continue,
+            }
+            // Return after one scan chunk.
+            break;
+        }
+        Ok(())
+    }
+
+    /// Returns the unread part of the current span, or the next span. Only valid for a forward
+    /// scan.
+    pub fn current_span(&self) -> Option<&Span> {
+        self.spans.front()
+    }
+
+    /// Removes [`IndexCursor::current_span`], because the caller reads it by other means.
+    pub fn skip_current_span(&mut self) {
+        self.spans.pop_front();
+    }
+
+    /// Puts back the unread part of a span removed by [`IndexCursor::skip_current_span`].
+    pub fn restore_span(&mut self, rest: Span) {
+        self.spans.push_front(rest);
+    }
+
+    fn pop_span(&mut self) -> Option<Span> {
+        if self.reverse { self.spans.pop_back() } else { self.spans.pop_front() }
+    }
+
+    /// Returns the keys of the upcoming spans, up to the first span that is not a single key.
+    fn next_point_keys(&self) -> Vec<Bytes> {
+        let key = |span: &Span| is_point_span(span, self.key_columns).then(|| span.start.clone());
+        if self.key_columns == 0 {
+            Vec::new()
+        } else if self.reverse {
+            self.spans.iter().rev().map_while(key).take(MAX_LOOKUP_KEYS).collect()
+        } else {
+            self.spans.iter().map_while(key).take(MAX_LOOKUP_KEYS).collect()
+        }
+    }
+}
+
+/// Returns true if a span of a unique index can contain only its start key: every column has a
+/// non-NULL value.
+fn is_point_span(span: &Span, columns: usize) -> bool {
+    let mut rest = &span.start[PREFIX_LEN..];
+    for _ in 0..columns {
+        if is_null(rest) || encoding::skip(&mut rest).is_err() {
+            return false;
+        }
+    }
+    rest.is_empty() && encoding::prefix_end(&span.start) == span.end
+}
+
+fn is_null(element: &[u8]) -> bool {
+    [false, true].into_iter().any(|first| {
+        let mut null = Vec::with_capacity(1);
+        key::put_datum(&mut null, &Datum::Null, TypeKind::Int8, false, first);
+        element.starts_with(&null)
+    })
+}

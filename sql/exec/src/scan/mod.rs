@@ -1,0 +1,423 @@
+//! The table scan operator.
+//!
+//! It scans the primary index, scans a covering secondary index alone (index-only scan), or scans a
+//! secondary index and fetches each row from the primary index. Once a scan turns out to be large,
+//! it enables the prefilter and may hand the rest of its span to parallel workers.
+
+pub(crate) mod decode;
+pub(crate) mod filter;
+pub(crate) mod function;
+pub(crate) mod index_cursor;
+pub(crate) mod inverted;
+pub(crate) mod parallel;
+pub(crate) mod prefilter;
+pub(crate) mod runtime_filter;
+pub(crate) mod system;
+pub mod whole_table;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_expr::EvalContext;
+use cairn_sql_planner::plan::access::AccessPlan;
+use cairn_sql_types::batch::{BATCH_BYTES, Batch};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+
+use self::decode::{BatchBuilder, BatchDecoder};
+use self::filter::ScanFilter;
+use self::index_cursor::IndexCursor;
+use self::inverted::InvertedIndexScan;
+use self::parallel::{KeySample, ParallelScan, ParallelScanStep, ScanPipeline};
+use self::prefilter::PrefilterPass;
+use self::runtime_filter::RuntimeFilter;
+use crate::{Context, ExecState, Operator, Plan};
+
+/// Maximum rows per chunk. This is several batches, because each chunk opens new storage iterators.
+const SCAN_ROWS: usize = 4096;
+
+/// Bytes of encoded rows to collect before filtering them. Small enough to stay in the CPU cache.
+const LAZY_CHUNK_BYTES: usize = 256 << 10;
+
+/// Number of rows after which a scan counts as large. Wide rows count as 1 row per KiB.
+const LARGE_SCAN_ROWS: usize = 2 * SCAN_ROWS;
+
+/// Number of rows to fetch from the primary index at once.
+pub(crate) const LOOKUP_ROWS: usize = 512;
+
+/// Size of the first fetch under a LIMIT. A SKIP LOCKED query often needs no more.
+const INITIAL_LOOKUP_ROWS: usize = 4;
+
+/// How a scan obtains its columns.
+enum ScanMethod {
+    /// The scanned entries contain all columns.
+    Covering(Arc<BatchDecoder>),
+    /// Each index entry points to a row in the primary index.
+    Lookup(BatchDecoder),
+    /// The entries of several terms in an inverted index are combined to find each row.
+    Inverted(Arc<BatchDecoder>),
+}
+
+/// A compiled table scan.
+pub struct ScanPlan {
+    pub(crate) layout: Arc<TableLayout>,
+    pub(crate) access: AccessPlan,
+    method: ScanMethod,
+    pub(crate) filter: ScanFilter,
+    limit: Option<u64>,
+}
+
+impl ScanPlan {
+    /// Compiles a scan. The output columns listed in `unused_columns` are not decoded.
+    pub fn new(
+        table: &TableDesc,
+        access: AccessPlan,
+        (columns, unused_columns): (&[usize], &[usize]),
+        filter: ScanFilter,
+        limit: Option<u64>,
+    ) -> ScanPlan {
+        let layout = Arc::new(TableLayout::new(table));
+        let row_decoder = || BatchDecoder::for_rows(table, &layout, columns).without_columns(unused_columns);
+        let method = if access.search().is_some() {
+            ScanMethod::Inverted(Arc::new(row_decoder()))
+        } else {
+            match BatchDecoder::for_index(table, &layout, access.index, columns) {
+                Some(decoder) => ScanMethod::Covering(Arc::new(decoder.without_columns(unused_columns))),
+                None => ScanMethod::Lookup(row_decoder()),
+            }
+        };
+        ScanPlan { layout, access, method, filter, limit }
+    }
+}
+
+impl Plan for Arc<ScanPlan> {
+    fn open(&self, _: &ExecState) -> Box<dyn Operator> {
+        if let ScanMethod::Inverted(decoder) = &self.method {
+            return Box::new(InvertedIndexScan::new(self.clone(), decoder.clone()));
+        }
+        Box::new(TableScan {
+            plan: self.clone(),
+            cursor: None,
+            pending: PendingLookups::default(),
+            returned: 0,
+            scanned: 0,
+            parallel: None,
+            filter: self.filter.clone(),
+        })
+    }
+}
+
+struct TableScan {
+    plan: Arc<ScanPlan>,
+    /// `None` until the first call.
+    cursor: Option<IndexCursor>,
+    pending: PendingLookups,
+    returned: u64,
+    /// Rows scanned so far without parallel workers. See [`LARGE_SCAN_ROWS`].
+    scanned: usize,
+    /// Set while parallel workers read the rest of the current span.
+    parallel: Option<ParallelScan>,
+    /// The plan's filter plus any runtime filters.
+    filter: ScanFilter,
+}
+
+/// Row keys that were found in a secondary index and have not been fetched yet.
+#[derive(Default)]
+struct PendingLookups {
+    keys: Vec<Bytes>,
+    /// Number of leading `keys` that have been fetched.
+    fetched: usize,
+    /// Size of the previous fetch under a LIMIT.
+    step: usize,
+}
+
+impl Operator for TableScan {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            if self.cursor.is_none() {
+                self.cursor = Some(IndexCursor::open(&self.plan.access, &self.plan.layout, cx.eval, &[])?);
+            }
+            let cursor = self.cursor.as_mut().expect("the cursor was opened above");
+            loop {
+                cx.check_cancel()?;
+                if let Some(parallel) = &mut self.parallel {
+                    match parallel.next().await? {
+                        ParallelScanStep::Rows(batch) => return Ok(Some(batch)),
+                        ParallelScanStep::Fallback(rest) => cursor.restore_span(rest),
+                        ParallelScanStep::End => {}
+                    }
+                    self.parallel = None;
+                }
+                let plan = &self.plan;
+                // Under a LIMIT, decode only the rows needed, plus a margin if a filter may reject
+                // some.
+                let wanted = match plan.limit {
+                    Some(limit) if self.filter.is_empty() && limit > self.returned => limit - self.returned,
+                    Some(limit) => limit.saturating_sub(self.returned).saturating_mul(4).max(64),
+                    None => u64::MAX,
+                };
+                let mut batch = Batch::default();
+                if self.pending.is_empty() {
+                    if cursor.is_done() {
+                        return Ok(None);
+                    }
+                    match &plan.method {
+                        ScanMethod::Covering(decoder) => {
+                            let from = cursor.current_span().map(|span| span.start.clone());
+                            let mut chunk = ScanChunk::new(decoder, &self.filter, wanted as usize);
+                            cursor.visit(cx, &mut |key, value| chunk.add(key, value)).await?;
+                            let (rows, before) = (chunk.rows(), self.scanned);
+                            self.scanned += rows.max(chunk.bytes() >> 10);
+                            batch = chunk.finish(cx.eval)?;
+                            if before < LARGE_SCAN_ROWS && self.scanned >= LARGE_SCAN_ROWS {
+                                self.filter.enable_prefilter(decoder, cx.eval);
+                            }
+                            if let Some(first) = from
+                                && self.scanned >= LARGE_SCAN_ROWS
+                            {
+                                let pipeline =
+                                    ScanPipeline { decoder: decoder.clone(), filter: self.filter.clone() };
+                                let start = start_parallel_scan(cx, plan, pipeline, cursor, first, rows);
+                                self.parallel = start.await?;
+                            }
+                        }
+                        ScanMethod::Lookup(_) | ScanMethod::Inverted(_) => {
+                            self.pending.scan(cx, cursor, plan, wanted).await?
+                        }
+                    }
+                }
+                if let ScanMethod::Lookup(decoder) = &plan.method {
+                    batch = self.pending.fetch(cx, decoder, plan.limit.is_some()).await?;
+                    self.filter.filter(cx.eval, &mut batch)?;
+                }
+                if !batch.is_empty() {
+                    self.returned += batch.len() as u64;
+                    return Ok(Some(batch));
+                }
+            }
+        })
+    }
+
+    fn push_runtime_filter(&mut self, wanted: &RuntimeFilter) {
+        self.filter.add_runtime_filter(wanted);
+    }
+}
+
+/// Starts a parallel scan of the rest of the cursor's current span, if that is allowed. The scan
+/// has just read `rows` rows starting at key `first`.
+async fn start_parallel_scan(
+    cx: &mut Context<'_>,
+    plan: &ScanPlan,
+    pipeline: ScanPipeline,
+    cursor: &mut IndexCursor,
+    first: Bytes,
+    rows: usize,
+) -> Result<Option<ParallelScan>> {
+    if plan.access.reverse || plan.limit.is_some() || pipeline.filter.is_volatile() {
+        return Ok(None);
+    }
+    let limit =
+        |name| cx.eval.session.setting(name).and_then(|value| value.parse::<usize>().ok()).unwrap_or(0);
+    let workers = limit("max_parallel_workers_per_gather").min(limit("max_parallel_workers"));
+    let Some(rest) = cursor.current_span().filter(|_| workers > 0) else { return Ok(None) };
+    let sample = KeySample { first, last: rest.start.clone(), rows };
+    let parallel = ParallelScan::start((cx.txn, cx.node), cx.eval, pipeline, rest, sample, workers).await?;
+    if parallel.is_some() {
+        cursor.skip_current_span();
+    }
+    Ok(parallel)
+}
+
+/// Collects key-value pairs into one filtered batch.
+pub struct ScanChunk<'a> {
+    prefilter: PrefilterPass<'a>,
+    builder: BatchBuilder<'a>,
+    filter: &'a ScanFilter,
+    max_rows: usize,
+    /// Rows and value bytes read, including those that the prefilter rejected.
+    rows: usize,
+    bytes: usize,
+    /// Value bytes that passed the prefilter.
+    accepted_bytes: usize,
+    failure: Option<SqlError>,
+}
+
+impl<'a> ScanChunk<'a> {
+    /// Starts a chunk of at most `max_rows` rows.
+    pub fn new(decoder: &'a BatchDecoder, filter: &'a ScanFilter, max_rows: usize) -> ScanChunk<'a> {
+        let max_rows = max_rows.min(SCAN_ROWS);
+        let builder = if filter.is_empty() { decoder.start(max_rows) } else { decoder.start_lazy(max_rows) };
+        let prefilter = filter.start_prefilter(decoder);
+        ScanChunk {
+            prefilter,
+            builder,
+            filter,
+            max_rows,
+            rows: 0,
+            bytes: 0,
+            accepted_bytes: 0,
+            failure: None,
+        }
+    }
+
+    /// Adds an entry. Returns false if the chunk is full or an error occurred.
+    #[inline]
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> bool {
+        self.rows += 1;
+        self.bytes += value.len();
+        self.try_add(key, value).unwrap_or_else(|error| {
+            self.failure = Some(error);
+            false
+        })
+    }
+
+    #[inline]
+    fn try_add(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
+        if !self.prefilter.may_match(key, value)? {
+            return Ok(true);
+        }
+        self.builder.add(key, value)?;
+        self.accepted_bytes += value.len();
+        let max = if self.filter.is_empty() { BATCH_BYTES } else { LAZY_CHUNK_BYTES };
+        Ok(self.builder.rows() < self.max_rows && self.accepted_bytes < max)
+    }
+
+    /// Returns the number of rows read, before filtering.
+    pub fn rows(&self) -> usize {
+        self.rows
+    }
+
+    /// Returns the number of value bytes read, before filtering.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Applies the filter and returns the surviving rows.
+    pub fn finish(mut self, eval: &EvalContext) -> Result<Batch> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        if self.filter.is_empty() {
+            return self.builder.into_batch();
+        }
+        let mut rows = self.builder.to_lazy_batch()?;
+        self.filter.filter_lazy(eval, &mut rows)?;
+        rows.into_batch()
+    }
+}
+
+impl PendingLookups {
+    fn is_empty(&self) -> bool {
+        self.fetched == self.keys.len()
+    }
+
+    /// Reads the next secondary index entries and collects their row keys.
+    async fn scan(
+        &mut self,
+        cx: &mut Context<'_>,
+        cursor: &mut IndexCursor,
+        plan: &ScanPlan,
+        wanted: u64,
+    ) -> Result<()> {
+        let wanted = (wanted as usize).min(LOOKUP_ROWS);
+        let index = &plan.layout.indexes[plan.access.index];
+        let prefix = plan.layout.primary().prefix;
+        let keys = &mut self.keys;
+        keys.clear();
+        self.fetched = 0;
+        let mut failure = None;
+        let mut find = |key: &[u8], value: &[u8]| match index.primary_key(&key[PREFIX_LEN..], value) {
+            Ok(primary_key) => {
+                keys.push([&prefix, primary_key].concat().into());
+                keys.len() < wanted
+            }
+            Err(error) => {
+                failure = Some(error);
+                false
+            }
+        };
+        cursor.visit(cx, &mut find).await?;
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Fetches up to one batch of rows. If `has_limit` is true, it starts with a small fetch and
+    /// doubles the size on each call.
+    async fn fetch(
+        &mut self,
+        cx: &mut Context<'_>,
+        decoder: &BatchDecoder,
+        has_limit: bool,
+    ) -> Result<Batch> {
+        self.step = (2 * self.step).clamp(INITIAL_LOOKUP_ROWS, LOOKUP_ROWS);
+        let max = if has_limit { self.step } else { LOOKUP_ROWS };
+        let (batch, fetched) = fetch_rows(cx, &self.keys[self.fetched..], decoder, max).await?;
+        self.fetched += fetched;
+        Ok(batch)
+    }
+}
+
+/// Reads rows by key, in order, up to `max` rows or about [`BATCH_BYTES`]. Returns the batch and
+/// the number of keys consumed. The keys come from index entries, so a missing row is an error,
+/// except in a SKIP LOCKED scan.
+pub(crate) async fn fetch_rows(
+    cx: &mut Context<'_>,
+    keys: &[Bytes],
+    decoder: &BatchDecoder,
+    max: usize,
+) -> Result<(Batch, usize)> {
+    let (mut rows, may_miss) = (decoder.start(keys.len().min(max)), cx.txn.is_skip_locked_scan());
+    let fetched = fetch_keys(cx, keys, |position, value| {
+        let bytes = match value {
+            Some(value) => {
+                rows.add(&keys[position], value)?;
+                value.len()
+            }
+            None if may_miss => 0,
+            None => return Err(dangling_entry_error(&keys[position])),
+        };
+        // Stop through the byte limit instead of truncating `keys`, so that a remote leaseholder
+        // receives all keys and can prefetch.
+        Ok(if position + 1 < max { bytes } else { BATCH_BYTES })
+    })
+    .await?;
+    Ok((rows.into_batch()?, fetched))
+}
+
+/// Reads keys in order. `row` receives the position and value of each key and returns the number of
+/// output bytes it produced. Stops at about [`BATCH_BYTES`] or at an error. Returns the number of
+/// keys read.
+pub async fn fetch_keys(
+    cx: &mut Context<'_>,
+    keys: &[Bytes],
+    mut row: impl FnMut(usize, Option<&[u8]>) -> Result<usize> + Send,
+) -> Result<usize> {
+    let (mut bytes, mut failure) = (0, None);
+    let mut take = |position: usize, value: Option<&[u8]>| match row(position, value) {
+        Ok(more) => {
+            bytes += more;
+            bytes < BATCH_BYTES
+        }
+        Err(error) => {
+            failure = Some(error);
+            false
+        }
+    };
+    let fetched = cx.txn.get_many(keys, &mut take).await?;
+    failure.map_or(Ok(fetched), Err)
+}
+
+/// Returns the error for an index entry whose row does not exist.
+pub fn dangling_entry_error(row_key: &[u8]) -> SqlError {
+    SqlError::new(
+        SqlState::DATA_CORRUPTED,
+        format!("index entry points to missing row {}", key::describe_key(row_key)),
+    )
+}
+
+/// Replaces the contents of `out` with the values of the batch's `i`-th selected row.
+pub fn read_row(batch: &Batch, i: usize, out: &mut Vec<Datum>) {
+    let row_index = batch.physical(i);
+    out.clear();
+    out.extend(batch.columns.iter().map(|c| c.get(row_index)));
+}

@@ -1,0 +1,381 @@
+//! Parallel scan: several workers read the remainder of a large scan.
+//!
+//! The span is kept in a queue of segments in key order. Each worker takes the first unclaimed
+//! segment. The scan's own task (the leader) does the same while the front segment, whose rows come
+//! next, is not ready. The end of a segment is estimated from the keys of rows already read. If a
+//! segment turns out to be too large, the reader stops early and puts the remainder back in the
+//! queue, so a bad estimate costs time but never loses rows.
+//!
+//! If the lease or the replicas being read become invalid, the caller gets back the span whose rows
+//! it has not yet received.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::encoding::prefix_end;
+use cairn_kv::env::Runtime;
+use cairn_sql_expr::EvalContext;
+use cairn_sql_planner::plan::access::Span;
+use cairn_sql_types::batch::Batch;
+use cairn_sql_types::{Result, SqlState, interrupt};
+use cairn_txn::{Scan, SpanReader, Txn};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::ScanChunk;
+use super::decode::BatchDecoder;
+use super::filter::ScanFilter;
+use crate::ExecEnv;
+
+/// Target number of rows per segment.
+const SEGMENT_ROWS: usize = 16_384;
+
+/// Limits on rows and value bytes at which a reader ends its segment early.
+const MAX_SEGMENT_ROWS: usize = 2 * SEGMENT_ROWS;
+const MAX_SEGMENT_BYTES: usize = 4 << 20;
+
+/// Read-ahead per task, in segments. Includes segments that have been read but not yet consumed.
+const SEGMENTS_PER_TASK: usize = 3;
+
+/// Interrupt polls, normally one per [`interrupt::TICK`], after which a worker abandons a chunk.
+const MAX_WORKER_POLLS: u32 = 5;
+
+/// The leader's handle to a parallel scan. Dropping it stops the workers.
+pub struct ParallelScan {
+    shared: Arc<ParallelScanState>,
+    /// The span after the rows that have been returned.
+    remaining: Span,
+}
+
+/// The result of [`ParallelScan::next`].
+pub enum ParallelScanStep {
+    /// The next rows in key order.
+    Rows(Batch),
+    /// The scan is complete.
+    End,
+    /// The parallel scan cannot continue. The caller must read this span through the transaction.
+    Fallback(Span),
+}
+
+/// How to turn key-value pairs into filtered batches.
+pub struct ScanPipeline {
+    pub decoder: Arc<BatchDecoder>,
+    /// The scan's filter. Must not contain volatile expressions.
+    pub filter: ScanFilter,
+}
+
+struct ParallelScanState {
+    pipeline: ScanPipeline,
+    reader: SpanReader,
+    eval: EvalContext,
+    runtime: Arc<dyn Runtime>,
+    queue: Mutex<SegmentQueue>,
+    /// Notified when a segment has been read.
+    segment_done: Notify,
+    /// Notified when a segment may have become available, or when the scan ends.
+    work_available: Notify,
+}
+
+struct SegmentQueue {
+    segments: VecDeque<ScanSegment>,
+    /// Only this many segments at the front of the queue may be read.
+    read_ahead: usize,
+    next_id: u64,
+    /// Set when the leader has dropped the scan.
+    is_closed: bool,
+}
+
+enum ScanSegment {
+    /// Not claimed yet. The sample is used to estimate where to split it.
+    Unclaimed(Span, KeySample),
+    /// Being read, under this claim ID.
+    Claimed(u64),
+    /// Finished. Each batch comes with the key at which the scan resumes after it.
+    Done(VecDeque<Result<(Batch, Bytes)>>),
+}
+
+/// A sample of key density: the bounds and count of rows already read. Used to estimate where the
+/// next rows end.
+#[derive(Clone)]
+pub struct KeySample {
+    /// The first key, or a lower bound.
+    pub first: Bytes,
+    /// The last key, or an upper bound.
+    pub last: Bytes,
+    pub rows: usize,
+}
+
+/// The next action for a worker or the leader.
+enum ScanTask {
+    Read(u64, Span),
+    /// All segments within the read-ahead limit are claimed or not yet consumed.
+    Wait,
+    /// The scan is complete or has been dropped.
+    Stop,
+}
+
+impl ParallelScan {
+    /// Continues a scan over `span` with `workers` parallel workers. `sample` describes the rows
+    /// read so far. Returns `None` if the span cannot be read independently of the transaction.
+    pub async fn start(
+        (txn, node): (&mut Txn, &ExecEnv),
+        eval: &EvalContext,
+        pipeline: ScanPipeline,
+        span: &Span,
+        sample: KeySample,
+        workers: usize,
+    ) -> Result<Option<ParallelScan>> {
+        let scan = Scan { start: span.start.clone(), end: span.end.clone(), reverse: false };
+        let Some(reader) = txn.span_reader(&scan).await? else { return Ok(None) };
+        let queue = SegmentQueue {
+            segments: [ScanSegment::Unclaimed(span.clone(), sample)].into(),
+            read_ahead: (workers + 1) * SEGMENTS_PER_TASK,
+            next_id: 0,
+            is_closed: false,
+        };
+        let shared = Arc::new(ParallelScanState {
+            pipeline,
+            reader,
+            eval: eval.clone(),
+            runtime: node.db().store().env().runtime.clone(),
+            queue: Mutex::new(queue),
+            segment_done: Notify::new(),
+            work_available: Notify::new(),
+        });
+        for _ in 0..workers {
+            shared.runtime.spawn("parallel scan", Box::pin(run_worker(shared.clone())));
+        }
+        Ok(Some(ParallelScan { shared, remaining: span.clone() }))
+    }
+
+    /// Returns the next step. Must not be called again after any result other than rows.
+    pub async fn next(&mut self) -> Result<ParallelScanStep> {
+        let shared = &self.shared;
+        loop {
+            let next = shared.next_batch();
+            if !shared.reader.confirm().await? {
+                let is_complete = self.remaining.start == self.remaining.end;
+                return Ok(if is_complete {
+                    ParallelScanStep::End
+                } else {
+                    ParallelScanStep::Fallback(self.remaining.clone())
+                });
+            }
+            if let Some((batch, resume_key)) = next.transpose()? {
+                self.remaining.start = resume_key;
+                return Ok(ParallelScanStep::Rows(batch));
+            }
+            let segment_done = shared.segment_done.notified();
+            match shared.claim() {
+                ScanTask::Read(number, span) => {
+                    shared.read(number, span, false).await;
+                }
+                ScanTask::Wait => segment_done.await,
+                ScanTask::Stop => return Ok(ParallelScanStep::End),
+            }
+        }
+    }
+}
+
+impl Drop for ParallelScan {
+    fn drop(&mut self) {
+        self.shared.queue.lock().is_closed = true;
+        self.shared.work_available.notify_waiters();
+    }
+}
+
+/// Reads segments until none are left.
+async fn run_worker(shared: Arc<ParallelScanState>) {
+    loop {
+        let work_available = shared.work_available.notified();
+        match shared.claim() {
+            ScanTask::Read(number, span) => {
+                if !shared.read(number, span, true).await {
+                    return;
+                }
+            }
+            ScanTask::Wait => work_available.await,
+            ScanTask::Stop => return,
+        }
+    }
+}
+
+impl ParallelScanState {
+    /// Returns the next batch of the front segment, or `None` if that segment has not been read
+    /// yet.
+    fn next_batch(&self) -> Option<Result<(Batch, Bytes)>> {
+        let mut queue = self.queue.lock();
+        while let Some(ScanSegment::Done(batches)) = queue.segments.front_mut() {
+            if let Some(batch) = batches.pop_front() {
+                return Some(batch);
+            }
+            queue.segments.pop_front();
+            self.work_available.notify_waiters();
+        }
+        None
+    }
+
+    /// Claims the next segment, splitting it at the estimated key.
+    fn claim(&self) -> ScanTask {
+        let mut queue = self.queue.lock();
+        let queue = &mut *queue;
+        if queue.is_closed || queue.segments.is_empty() {
+            return ScanTask::Stop;
+        }
+        let open = queue
+            .segments
+            .iter()
+            .take(queue.read_ahead)
+            .position(|segment| matches!(segment, ScanSegment::Unclaimed(..)));
+        let Some(position) = open else { return ScanTask::Wait };
+        let number = queue.next_id;
+        queue.next_id += 1;
+        let taken = std::mem::replace(&mut queue.segments[position], ScanSegment::Claimed(number));
+        let ScanSegment::Unclaimed(span, sample) = taken else {
+            unreachable!("the segment at this position is unclaimed")
+        };
+        let split_key = match sample.estimate_end(&span.start, SEGMENT_ROWS) {
+            // Ignore an error here. The read of that span will fail with it too.
+            Some(estimate) if estimate < span.end => {
+                self.reader.first_key(&estimate, &span.end).unwrap_or(None)
+            }
+            _ => None,
+        };
+        let end = match split_key {
+            Some(split_key) if split_key > span.start => {
+                let rest = Span { start: split_key.clone(), end: span.end };
+                queue.segments.insert(position + 1, ScanSegment::Unclaimed(rest, sample));
+                self.work_available.notify_waiters();
+                split_key
+            }
+            _ => span.end,
+        };
+        ScanTask::Read(number, Span { start: span.start, end })
+    }
+
+    /// Reads a segment. Returns false if a worker has put the remainder back and must stop.
+    ///
+    /// Workers share their threads with the whole node, so they leave slow filters to the session's
+    /// thread, where cancellation and the statement timeout apply.
+    async fn read(&self, number: u64, span: Span, is_worker: bool) -> bool {
+        let mut continues = true;
+        let mut batches = VecDeque::new();
+        let (mut start, mut rows, mut bytes) = (span.start.clone(), 0, 0);
+        let rest = loop {
+            let next = match self.read_chunk(&start, &span.end, &mut rows, &mut bytes, is_worker) {
+                Ok((next, batch)) => {
+                    if !batch.is_empty() {
+                        batches.push_back(Ok((batch, next.as_ref().unwrap_or(&span.end).clone())));
+                    }
+                    next
+                }
+                Err(error) if is_worker && error.state() == SqlState::QUERY_CANCELED => {
+                    continues = false;
+                    break Some(start);
+                }
+                Err(error) => {
+                    batches.push_back(Err(error));
+                    None
+                }
+            };
+            let Some(next) = next else { break None };
+            start = next;
+            if rows >= MAX_SEGMENT_ROWS || bytes >= MAX_SEGMENT_BYTES || self.queue.lock().is_closed {
+                break Some(start);
+            }
+            self.runtime.yield_now().await;
+        };
+        let mut queue = self.queue.lock();
+        let is_claimed_segment =
+            |segment: &ScanSegment| matches!(segment, ScanSegment::Claimed(taken) if *taken == number);
+        let position = queue
+            .segments
+            .iter()
+            .position(is_claimed_segment)
+            .expect("a claimed segment stays in the queue until it has been read");
+        queue.segments[position] = ScanSegment::Done(batches);
+        let last = rest.as_ref().unwrap_or(&span.end).clone();
+        let read = KeySample { first: span.start, last, rows };
+        if let Some(start) = rest {
+            queue.segments.insert(position + 1, ScanSegment::Unclaimed(Span { start, end: span.end }, read));
+        } else if let Some(ScanSegment::Unclaimed(_, sample)) = queue
+            .segments
+            .iter_mut()
+            .skip(position + 1)
+            .find(|segment| matches!(segment, ScanSegment::Unclaimed(..)))
+        {
+            *sample = read;
+        }
+        self.segment_done.notify_one();
+        self.work_available.notify_waiters();
+        continues
+    }
+
+    fn read_chunk(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        rows: &mut usize,
+        bytes: &mut usize,
+        is_worker: bool,
+    ) -> Result<(Option<Bytes>, Batch)> {
+        let mut chunk = ScanChunk::new(&self.pipeline.decoder, &self.pipeline.filter, usize::MAX);
+        let next = self.reader.scan(start, end, &mut |key, value| chunk.add(key, value))?;
+        *rows += chunk.rows();
+        *bytes += chunk.bytes();
+        if !is_worker {
+            return Ok((next, chunk.finish(&self.eval)?));
+        }
+        let mut polls = 0;
+        let time_limit = Box::new(move || {
+            polls += 1;
+            if polls > MAX_WORKER_POLLS { Err(cairn_txn::TxnError::Canceled.into()) } else { Ok(()) }
+        });
+        Ok((next, interrupt::catch_on_worker(time_limit, || chunk.finish(&self.eval))?))
+    }
+}
+
+impl KeySample {
+    /// Estimates the key that lies `rows` rows after `start`. Returns `None` if there is no
+    /// estimate or it overflows.
+    fn estimate_end(&self, start: &[u8], rows: usize) -> Option<Vec<u8>> {
+        if self.rows == 0 {
+            return None;
+        }
+        let prefix_len = self.first.iter().zip(&self.last).take_while(|(a, b)| a == b).count();
+        let number = |key: &[u8]| {
+            let mut bytes = [0; 8];
+            let rest = key.get(prefix_len..).unwrap_or_default();
+            let len = rest.len().min(bytes.len());
+            bytes[..len].copy_from_slice(&rest[..len]);
+            u64::from_be_bytes(bytes)
+        };
+        let distance = u128::from(number(&self.last).checked_sub(number(&self.first))?);
+        let step = u64::try_from(distance * rows as u128 / self.rows as u128).ok()?;
+        let (end, overflowed) = number(start).overflowing_add(step);
+        let common = start.get(..prefix_len)?;
+        // On overflow, carry into the common prefix, as a big-endian integer key would.
+        let common = if overflowed { prefix_end(common) } else { common.to_vec() };
+        Some([&common, &end.to_be_bytes()[..]].concat())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn end_key_is_estimated_from_sample() {
+        let key = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
+        let sample = KeySample { first: key(b"a\x10\x00"), last: key(b"a\x10\x40\x07"), rows: 64 };
+        let estimate = sample.estimate_end(b"a\x10\x40\x07", 128).expect("the estimate does not overflow");
+        assert!(estimate.starts_with(b"a\x10\xc0"), "{estimate:?}");
+        let estimate =
+            sample.estimate_end(b"a\x10\xc0", 128).expect("the estimate carries into the common prefix");
+        assert!(estimate.starts_with(b"a\x11\x40"), "{estimate:?}");
+        assert_eq!(sample.estimate_end(b"a", 128), None, "the key is shorter than the common prefix");
+        let one = KeySample { first: key(b"a"), last: key(b"a"), rows: 1 };
+        assert!(one.estimate_end(b"b", 10).is_some_and(|estimate| estimate.starts_with(b"b")));
+    }
+}

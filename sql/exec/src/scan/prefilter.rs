@@ -1,0 +1,328 @@
+//! The scan prefilter, which rejects rows before they are copied or decoded.
+//!
+//! In a large scan, most rows often fail a comparison between a column and a constant, or are
+//! rejected by a runtime filter. Such predicates can be tested on the encoded bytes in the storage
+//! buffer. A row is kept whenever the bytes are inconclusive. The surviving rows are checked
+//! against the scan's conditions again, in batches ([`crate::sieve`]).
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use cairn_kv::encoding;
+use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::row::{RowLayout, RowReader};
+use cairn_sql_catalog::rowenc::value::decode_scaled;
+use cairn_sql_expr::func::{Comparison, Kernel};
+use cairn_sql_expr::{EvalContext, Program, Scalar};
+use cairn_sql_types::batch::{compare_scaled, hash_number};
+use cairn_sql_types::neighbors::{Neighbors, is_key_compatible, neighbors};
+use cairn_sql_types::order::{compare_f64, trim_blank_bytes};
+use cairn_sql_types::{Datum, Repr, Result, TypeKind};
+
+use super::decode::{BatchDecoder, EncodedLocation};
+use super::runtime_filter::{FilterStats, KeyBloomFilter, RuntimeFilter, RuntimeFilterKind, TopNBound};
+
+/// A comparison between a scan column and a value that is the same for all rows.
+pub struct ColumnComparison {
+    column: usize,
+    comparison: Comparison,
+    value: Program,
+}
+
+/// The predicates that a scan tests on each encoded row.
+#[derive(Clone, Default)]
+pub struct Prefilter(Arc<[EncodedPredicate]>);
+
+struct EncodedPredicate {
+    location: EncodedLocation,
+    test: EncodedTest,
+    stats: FilterStats,
+}
+
+enum EncodedTest {
+    Compare(Comparison, EncodedOperand),
+    /// A runtime filter from a hash join, on an integer column.
+    JoinKey(Arc<KeyBloomFilter>),
+    /// A runtime filter from a top-N sort.
+    TopN(Arc<TopNBound>, TypeKind),
+}
+
+/// A constant in a form that can be compared with encoded column values.
+enum EncodedOperand {
+    Integer(i64),
+    Float(f64),
+    /// A `numeric` as unscaled digits and scale.
+    Scaled(i64, u32),
+    Text(Box<[u8]>),
+    /// A `char(n)` value without its insignificant trailing spaces.
+    Padded(Box<[u8]>),
+}
+
+impl ColumnComparison {
+    /// Returns the comparison if `condition` has this form.
+    pub fn new(condition: &Scalar) -> Result<Option<ColumnComparison>> {
+        let Scalar::Call { function, args, .. } = condition else { return Ok(None) };
+        let (Some(comparison), [left, right]) = (function.comparison(), args.as_slice()) else {
+            return Ok(None);
+        };
+        let same_repr = left.ty().kind.repr() == right.ty().kind.repr();
+        let is_constant =
+            |side: &Scalar| side.is_row_independent() && !side.is_volatile() && !side.calls_routines();
+        let (column, comparison, value) = match (column_of(left), column_of(right)) {
+            (Some(column), _) if same_repr && is_constant(right) => (column, comparison, right),
+            (_, Some(column)) if same_repr && is_constant(left) => (column, comparison.commuted(), left),
+            _ => return Ok(None),
+        };
+        Ok(Some(ColumnComparison { column, comparison, value: Program::compile(value)? }))
+    }
+
+    /// Builds the predicate, or returns `None` if the comparison cannot be tested on encoded bytes.
+    fn to_predicate(&self, decoder: &BatchDecoder, eval: &EvalContext) -> Option<EncodedPredicate> {
+        let (kind, location) = decoder.locate(self.column)?;
+        // Ignore evaluation errors here. The regular filter reports them.
+        let value = self.value.eval_row(eval, &[]).ok().filter(|value| !value.is_null())?;
+        let value = match self.comparison {
+            Comparison::Eq | Comparison::Ne => Some(value).filter(|value| is_key_compatible(value, kind)),
+            comparison => {
+                let Neighbors { floor, ceil } = neighbors(&value, kind);
+                if matches!(comparison, Comparison::Le | Comparison::Gt) { floor } else { ceil }
+            }
+        };
+        let value = EncodedOperand::new(&value?, kind)?;
+        // Only integer key elements are supported.
+        if matches!(location, EncodedLocation::Key(_)) && !is_integer_type(kind) {
+            return None;
+        }
+        Some(EncodedPredicate {
+            location,
+            test: EncodedTest::Compare(self.comparison, value),
+            stats: FilterStats::default(),
+        })
+    }
+}
+
+/// Returns the column if an operand is a column reference, or a widening cast of one, which
+/// preserves the order.
+fn column_of(side: &Scalar) -> Option<usize> {
+    match side {
+        Scalar::Column { index, .. } => Some(*index),
+        Scalar::Call { function, args, .. } if function.kernel == Kernel::Widen => match args.as_slice() {
+            [Scalar::Column { index, .. }] => Some(*index),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn is_integer_type(kind: TypeKind) -> bool {
+    matches!(kind.repr(), Repr::Int2 | Repr::Int4 | Repr::Int8)
+}
+
+/// Returns true if values of this type are stored and compared as integers.
+fn is_stored_as_integer(kind: TypeKind) -> bool {
+    let is_time = matches!(kind.repr(), Repr::Date | Repr::Time | Repr::Timestamp | Repr::TimestampTz);
+    is_time || is_integer_type(kind)
+}
+
+/// Decodes a stored integer of any width.
+#[inline]
+fn decode_integer(bytes: &[u8]) -> Option<i64> {
+    Some(match bytes.len() {
+        8 => i64::from_le_bytes(bytes.try_into().ok()?),
+        4 => i32::from_le_bytes(bytes.try_into().ok()?).into(),
+        2 => i16::from_le_bytes(bytes.try_into().ok()?).into(),
+        _ => return None,
+    })
+}
+
+impl EncodedOperand {
+    fn new(value: &Datum, kind: TypeKind) -> Option<EncodedOperand> {
+        Some(match (value, kind.repr()) {
+            (Datum::Int2(v), _) if is_stored_as_integer(kind) => EncodedOperand::Integer((*v).into()),
+            (Datum::Int4(v) | Datum::Date(v), _) if is_stored_as_integer(kind) => {
+                EncodedOperand::Integer((*v).into())
+            }
+            (Datum::Int8(v) | Datum::Time(v) | Datum::Timestamp(v), _) if is_stored_as_integer(kind) => {
+                EncodedOperand::Integer(*v)
+            }
+            (Datum::Float8(v), Repr::Float8) => EncodedOperand::Float(*v),
+            (Datum::Numeric(v), Repr::Numeric) => {
+                let (digits, scale) = v.to_scaled()?;
+                EncodedOperand::Scaled(digits, scale)
+            }
+            (Datum::Text(v), Repr::Text) => EncodedOperand::Text(v.as_bytes().into()),
+            (Datum::Text(v), Repr::Bpchar) => EncodedOperand::Padded(trim_blank_bytes(v.as_bytes()).into()),
+            _ => return None,
+        })
+    }
+
+    /// Compares a stored value with this operand. Returns `None` if the bytes are inconclusive.
+    #[inline]
+    fn compare_stored(&self, stored: &[u8]) -> Option<Ordering> {
+        Some(match self {
+            EncodedOperand::Integer(v) => decode_integer(stored)?.cmp(v),
+            EncodedOperand::Float(v) => compare_f64(f64::from_le_bytes(stored.try_into().ok()?), *v),
+            EncodedOperand::Scaled(digits, scale) => {
+                compare_scaled(decode_scaled(stored)?, (*digits, *scale))
+            }
+            EncodedOperand::Text(v) => stored.cmp(v),
+            EncodedOperand::Padded(v) => trim_blank_bytes(stored).cmp(v),
+        })
+    }
+}
+
+impl Prefilter {
+    /// Builds a prefilter from the leading conditions that are simple comparisons. Runtime filters
+    /// are included only if all conditions are, so that the prefilter cannot suppress an error that
+    /// another condition would raise. Filters that the prefilter takes over are removed from
+    /// `filters`.
+    pub fn new<'a>(
+        mut conditions: impl Iterator<Item = Option<&'a ColumnComparison>>,
+        filters: &mut Vec<RuntimeFilter>,
+        top_n_filters: &[RuntimeFilter],
+        decoder: &BatchDecoder,
+        eval: &EvalContext,
+    ) -> Prefilter {
+        let mut predicates = Vec::new();
+        let is_supported = conditions.all(|condition| {
+            let predicate = condition.and_then(|condition| condition.to_predicate(decoder, eval));
+            let is_supported = predicate.is_some();
+            predicates.extend(predicate);
+            is_supported
+        });
+        if is_supported {
+            let predicate = |filters: &RuntimeFilter| {
+                let [column] = filters.columns[..] else { return None };
+                let (kind, location) = decoder.locate(column)?;
+                let test = match &filters.kind {
+                    RuntimeFilterKind::JoinKeys(keys) if is_integer_type(kind) => {
+                        EncodedTest::JoinKey(Arc::clone(keys))
+                    }
+                    RuntimeFilterKind::TopN(bound)
+                        if is_integer_type(kind) || matches!(location, EncodedLocation::Value(_)) =>
+                    {
+                        EncodedTest::TopN(Arc::clone(bound), kind)
+                    }
+                    _ => return None,
+                };
+                Some(EncodedPredicate { location, test, stats: FilterStats::default() })
+            };
+            filters.retain(|filters| {
+                let predicate = predicate(filters);
+                let keep = predicate.is_none();
+                predicates.extend(predicate);
+                keep
+            });
+            predicates.extend(top_n_filters.iter().filter_map(predicate));
+        }
+        Prefilter(predicates.into())
+    }
+
+    /// Starts filtering one batch of rows.
+    pub fn start_batch<'a>(&'a self, layout: &'a RowLayout) -> PrefilterPass<'a> {
+        let predicates = self.0.iter().filter(|predicate| !predicate.stats.is_ineffective());
+        let predicates: Vec<ActivePredicate<'_>> = predicates.filter_map(ActivePredicate::new).collect();
+        let reads_values =
+            predicates.iter().any(|active| matches!(active.predicate.location, EncodedLocation::Value(_)));
+        PrefilterPass { layout, predicates, reads_values }
+    }
+}
+
+/// The prefilter state for one batch.
+pub struct PrefilterPass<'a> {
+    layout: &'a RowLayout,
+    /// The predicates that are currently selective enough to be worth testing.
+    predicates: Vec<ActivePredicate<'a>>,
+    /// Whether any predicate reads the value. Must be false for secondary index entries, whose
+    /// values are not rows.
+    reads_values: bool,
+}
+
+struct ActivePredicate<'a> {
+    predicate: &'a EncodedPredicate,
+    /// The current bound of the top-N sort.
+    bound: Option<EncodedOperand>,
+    /// Number of rows tested and rejected.
+    tested: usize,
+    rejected: usize,
+}
+
+impl ActivePredicate<'_> {
+    /// Returns `None` if a top-N filter has no usable bound yet.
+    fn new(predicate: &EncodedPredicate) -> Option<ActivePredicate<'_>> {
+        let last = match &predicate.test {
+            EncodedTest::TopN(bound, kind) => Some(EncodedOperand::new(&bound.current()?, *kind)?),
+            _ => None,
+        };
+        Some(ActivePredicate { predicate, bound: last, tested: 0, rejected: 0 })
+    }
+}
+
+impl PrefilterPass<'_> {
+    /// Returns false if the row can be rejected.
+    #[inline]
+    pub fn may_match(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
+        if self.predicates.is_empty() {
+            return Ok(true);
+        }
+        let row = if self.reads_values { Some(RowReader::new(self.layout, value)?) } else { None };
+        Ok(self.predicates.iter_mut().all(|active| {
+            let keep = active.predicate.may_match(key, row.as_ref(), active.bound.as_ref());
+            active.tested += 1;
+            active.rejected += usize::from(!keep);
+            keep
+        }))
+    }
+}
+
+impl Drop for PrefilterPass<'_> {
+    fn drop(&mut self) {
+        self.predicates
+            .iter()
+            .for_each(|active| active.predicate.stats.record(active.tested, active.rejected));
+    }
+}
+
+impl EncodedPredicate {
+    #[inline]
+    fn may_match(
+        &self,
+        key: &[u8],
+        row: Option<&RowReader<'_>>,
+        bound_value: Option<&EncodedOperand>,
+    ) -> bool {
+        let key_bytes;
+        let stored: Option<&[u8]> = match (self.location, row) {
+            (EncodedLocation::Value(slot), Some(row)) if row.missing(slot).is_none() => match row.bytes(slot)
+            {
+                Ok(stored) => stored,
+                Err(_) => return true,
+            },
+            (EncodedLocation::Key(n), _) => {
+                let mut rest = &key[PREFIX_LEN..];
+                let is_valid = (0..n).all(|_| encoding::skip(&mut rest).is_ok());
+                match encoding::take_i64(&mut rest) {
+                    Ok(element) if is_valid => {
+                        key_bytes = element.map(i64::to_le_bytes);
+                        key_bytes.as_ref().map(|bytes| &bytes[..])
+                    }
+                    _ => return true,
+                }
+            }
+            _ => return true,
+        };
+        // NULL fails every comparison and matches no join key, but it may sort first.
+        let Some(stored) = stored else { return matches!(self.test, EncodedTest::TopN(..)) };
+        match &self.test {
+            EncodedTest::Compare(comparison, value) => {
+                value.compare_stored(stored).is_none_or(|order| comparison.holds(order))
+            }
+            EncodedTest::JoinKey(keys) => {
+                decode_integer(stored).is_none_or(|key| keys.may_contain(hash_number(0, key)))
+            }
+            EncodedTest::TopN(bound, _) => bound_value
+                .and_then(|bound_value| bound_value.compare_stored(stored))
+                .is_none_or(|order| bound.admits(order)),
+        }
+    }
+}

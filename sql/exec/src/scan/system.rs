@@ -1,0 +1,247 @@
+//! The scan operator for system catalogs and views.
+//!
+//! Rows are generated from the in-memory catalog, from the large object store, or by inspecting the
+//! local store. There are no indexes, so the filter is applied to the generated rows.
+
+use std::sync::Arc;
+
+use cairn_kv::env::{self, BoxFuture};
+use cairn_sql_catalog::session::CatalogSession;
+use cairn_sql_catalog::system::inspect::{ColumnFilters, StoreRows};
+use cairn_sql_catalog::system::{CatalogSource, Row, Rows, SystemView};
+use cairn_sql_expr::{Program, Scalar};
+use cairn_sql_types::batch::{Batch, Column, ColumnValues};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt};
+use cairn_txn::TxnError;
+
+use crate::large_object::LargeObjectScan;
+use crate::{Context, ExecState, Operator, Plan};
+
+pub struct SystemScanPlan {
+    view: &'static SystemView,
+    /// Positions of the output columns in the view.
+    columns: Vec<usize>,
+    /// Evaluated on the output columns.
+    filter: Option<Program>,
+    /// The `column = constant` conditions of the filter. A view may use them to avoid generating
+    /// all rows.
+    equality_hints: Vec<(&'static str, Program)>,
+    /// An output column that the filter compares with one OID, and that OID.
+    oid_key: Option<(usize, Program)>,
+}
+
+impl SystemScanPlan {
+    /// A scan of these columns of a view, with a filter over them.
+    pub fn new(
+        view: &'static SystemView,
+        columns: &[usize],
+        filter: Option<&Scalar>,
+    ) -> Result<SystemScanPlan> {
+        let conjuncts = match filter {
+            Some(Scalar::And(items)) => &items[..],
+            Some(one) => std::slice::from_ref(one),
+            None => &[],
+        };
+        let hints = conjuncts.iter().filter_map(|conjunct| {
+            let Scalar::Call { function, args, .. } = conjunct else { return None };
+            let (column, value) = match args.as_slice() {
+                [Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }] => {
+                    (*index, value)
+                }
+                _ => return None,
+            };
+            let is_constant = matches!(value, Scalar::Const { .. } | Scalar::Param { .. });
+            (function.symbol == "=" && is_constant).then(|| (view.columns[columns[column]].0, value))
+        });
+        let hints = hints.map(|(column, value)| Ok((column, Program::compile(value)?)));
+        let oid_key = conjuncts.iter().find_map(oid_key);
+        Ok(SystemScanPlan {
+            oid_key: match oid_key {
+                Some((column, value)) => Some((column, Program::compile(value)?)),
+                None => None,
+            },
+            view,
+            columns: columns.to_vec(),
+            filter: filter.map(Program::compile).transpose()?,
+            equality_hints: hints.collect::<Result<_>>()?,
+        })
+    }
+}
+
+/// Matches `column = value` over OIDs, where the value is fixed during a scan.
+fn oid_key(condition: &Scalar) -> Option<(usize, &Scalar)> {
+    let Scalar::Call { function, args, .. } = condition else { return None };
+    let ([Scalar::Column { index, .. }, value] | [value, Scalar::Column { index, .. }]) = args.as_slice()
+    else {
+        return None;
+    };
+    let is_fixed = matches!(value, Scalar::Const { .. } | Scalar::Param { .. } | Scalar::Outer { .. });
+    (function.name == "oideq" && is_fixed).then_some((*index, value))
+}
+
+struct SystemScan {
+    plan: Arc<SystemScanPlan>,
+    state: SystemScanState,
+}
+
+enum SystemScanState {
+    New,
+    /// Reading large objects.
+    Objects(LargeObjectScan),
+    /// Reading rows from the store.
+    Reading(Box<dyn StoreRows>),
+    Done,
+}
+
+/// A chunk of store rows, and the reader if there may be more.
+type StoreChunk = (Vec<Row>, Option<Box<dyn StoreRows>>);
+
+impl Plan for Arc<SystemScanPlan> {
+    fn open(&self, _: &ExecState) -> Box<dyn Operator> {
+        Box::new(SystemScan { plan: self.clone(), state: SystemScanState::New })
+    }
+}
+
+impl Operator for SystemScan {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        Box::pin(async move {
+            if matches!(self.state, SystemScanState::New) {
+                self.plan.view.check_access(&*catalog(cx)?)?;
+            }
+            loop {
+                cx.yield_now().await?;
+                let mut batch =
+                    match (std::mem::replace(&mut self.state, SystemScanState::Done), self.plan.view.rows) {
+                        (SystemScanState::Done, _) => return Ok(None),
+                        (SystemScanState::New, Rows::Catalog(rows)) => self.scan_catalog(cx, rows).await?,
+                        (SystemScanState::New, Rows::Objects { has_pages }) => {
+                            self.scan_large_objects(cx, LargeObjectScan::new(has_pages)).await?
+                        }
+                        (SystemScanState::Objects(object_scan), _) => {
+                            self.scan_large_objects(cx, object_scan).await?
+                        }
+                        (SystemScanState::New, Rows::Store(open)) => {
+                            let values = self.plan.equality_hints.iter();
+                            let values =
+                                values.map(|(column, value)| Ok((*column, value.eval_row(cx.eval, &[])?)));
+                            let hints = ColumnFilters(values.collect::<Result<_>>()?);
+                            let inspected = cx.node.inspected().clone();
+                            self.scan_store(cx, move || open(&inspected, &hints)).await?
+                        }
+                        (SystemScanState::Reading(rows), _) => self.scan_store(cx, move || Ok(rows)).await?,
+                    };
+                // Catalogs have no indexes. This cheap OID comparison removes nearly all rows
+                // before the filter runs.
+                if let Some((column, value)) = &self.plan.oid_key
+                    && let Datum::Oid(hints) = value.eval_row(cx.eval, &[])?
+                    && let ColumnValues::U32(oids) = batch.columns[*column].values()
+                {
+                    let rows = (0..oids.len() as u32).filter(|row| oids[*row as usize] == hints).collect();
+                    batch.selection = Some(rows);
+                    batch = batch.compact();
+                }
+                if let Some(filter) = &self.plan.filter
+                    && batch.rows > 0
+                {
+                    filter.filter(cx.eval, &mut batch)?;
+                }
+                if !batch.is_empty() {
+                    return Ok(Some(batch));
+                }
+            }
+        })
+    }
+}
+
+fn catalog(cx: &Context<'_>) -> Result<Arc<dyn CatalogSource>> {
+    let source = cx.eval.session.catalog();
+    source.ok_or_else(|| SqlError::new(SqlState::INTERNAL, "no catalog to scan"))
+}
+
+impl SystemScan {
+    async fn scan_catalog(
+        &mut self,
+        cx: &mut Context<'_>,
+        rows: fn(&dyn CatalogSource) -> Vec<Row>,
+    ) -> Result<Batch> {
+        let (source, view) = (catalog(cx)?, self.plan.view);
+        if let Some(all) = source.cached_view(view.oid) {
+            return Ok(self.project(&all));
+        }
+        if view.name == "pg_sequences" {
+            // Sequence values are stored as data, and the row generator is synchronous, so load
+            // them first.
+            cx.eval.session.read_sequences().await?;
+        }
+        if matches!(view.name, "pg_locks" | "pg_stat_activity") {
+            // Locks are held in the leaseholders' memory.
+            for warning in cx.node.refresh_locks(cx.cancel).await? {
+                cx.eval.session.warn(warning);
+            }
+        }
+        if matches!(view.name, "pg_stat_activity" | "pg_stat_ssl" | "pg_stat_database") {
+            // Include the sessions on other nodes.
+            source.fetch_remote_sessions().await;
+        }
+        let rows = interrupt::catch(|| Ok(rows(&*source)))?;
+        if !source.is_cacheable() {
+            return Ok(rows_to_batch(view, &self.plan.columns, &rows));
+        }
+        let all_columns: Vec<usize> = (0..view.columns.len()).collect();
+        let all = rows_to_batch(view, &all_columns, &rows);
+        let projected = self.project(&all);
+        source.cache_view(view.oid, all);
+        Ok(projected)
+    }
+
+    /// Projects the output columns from a batch that has all of the view's columns.
+    fn project(&self, all: &Batch) -> Batch {
+        let columns = self.plan.columns.iter().map(|position| all.columns[*position].clone());
+        Batch::new(columns.collect(), all.rows)
+    }
+
+    /// Reads the next large object rows.
+    async fn scan_large_objects(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut object_scan: LargeObjectScan,
+    ) -> Result<Batch> {
+        let source = catalog(cx)?;
+        let rows = object_scan.next(cx.txn, &*source).await?;
+        if !rows.is_empty() {
+            self.state = SystemScanState::Objects(object_scan);
+        }
+        Ok(rows_to_batch(self.plan.view, &self.plan.columns, &rows))
+    }
+
+    /// Reads the next store rows on a blocking thread, because this may take a long time.
+    async fn scan_store(
+        &mut self,
+        cx: &mut Context<'_>,
+        rows: impl FnOnce() -> Result<Box<dyn StoreRows>> + Send + 'static,
+    ) -> Result<Batch> {
+        let runtime = Arc::clone(&cx.node.db().store().env().runtime);
+        let read = move || -> Result<StoreChunk> {
+            let mut reader = rows()?;
+            let mut chunk = Vec::new();
+            let has_more = reader.next_batch(&mut chunk)?;
+            Ok((chunk, has_more.then_some(reader)))
+        };
+        let read = env::blocking(&*runtime, "inspection", move || Ok(read())).await;
+        let (rows, reader) = read.map_err(TxnError::from)??;
+        self.state = reader.map_or(SystemScanState::Done, SystemScanState::Reading);
+        Ok(rows_to_batch(self.plan.view, &self.plan.columns, &rows))
+    }
+}
+
+/// Builds a batch from the given columns of a view's rows.
+fn rows_to_batch(view: &SystemView, positions: &[usize], rows: &[Row]) -> Batch {
+    let new = |position: &usize| Column::new(view.columns[*position].1, rows.len());
+    let mut columns: Vec<Column> = positions.iter().map(new).collect();
+    for row in rows {
+        for (column, position) in columns.iter_mut().zip(positions) {
+            column.push(&row[*position]);
+        }
+    }
+    Batch::new(columns.into_iter().map(Arc::new).collect(), rows.len())
+}

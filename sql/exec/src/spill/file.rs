@@ -1,0 +1,88 @@
+//! Temporary files for spilling, and the enforcement of `temp_file_limit`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cairn_kv::env::{Disk, DiskFile};
+use cairn_sql_types::{Result, SqlError, SqlState};
+
+use crate::Context;
+
+/// File name prefix of temporary files.
+const PREFIX: &str = "spill-";
+
+/// The total size in bytes of a session's temporary files.
+#[derive(Debug, Default)]
+pub struct TempSpace(AtomicU64);
+
+/// A temporary file shared by several runs. Each run appends blocks and records their offsets. The
+/// file is removed when the last reference is dropped.
+pub struct TempFile {
+    disk: Arc<dyn Disk>,
+    file: Arc<dyn DiskFile>,
+    name: String,
+    end: AtomicU64,
+    space: Arc<TempSpace>,
+    /// `temp_file_limit` in bytes, which applies to all files of the session together.
+    limit: u64,
+}
+
+/// Removes the temporary files left by a previous process.
+pub fn remove_stale_files(disk: &dyn Disk) -> cairn_kv::Result<()> {
+    for name in disk.list()? {
+        if name.starts_with(PREFIX) {
+            disk.remove(&name)?;
+        }
+    }
+    Ok(())
+}
+
+impl TempFile {
+    /// Creates an empty file.
+    pub fn create(cx: &Context<'_>) -> Result<Arc<TempFile>> {
+        let disk = cx.node.db().store().env().temporary.clone();
+        let name = format!("{PREFIX}{}", cx.node.next_temp_file());
+        let file = disk.open(&name, true).map_err(|error| io_error("create", &error))?;
+        let (space, limit) = cx.memory.temp_space();
+        Ok(Arc::new(TempFile { disk, file, name, end: AtomicU64::new(0), space, limit }))
+    }
+
+    /// Appends bytes and returns their offset.
+    pub fn append(&self, bytes: &[u8]) -> Result<u64> {
+        let len = bytes.len() as u64;
+        let offset = self.end.fetch_add(len, Ordering::Relaxed);
+        if self.space.0.fetch_add(len, Ordering::Relaxed) + len > self.limit {
+            return Err(SqlError::new(
+                SqlState::CONFIGURATION_LIMIT,
+                format!("temporary file size exceeds temp_file_limit ({}kB)", self.limit / 1024),
+            ));
+        }
+        self.file.write_at(offset, bytes).map_err(|error| io_error("write to", &error))?;
+        Ok(offset)
+    }
+
+    /// Fills `bytes` with the data at `offset`.
+    pub fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<()> {
+        match self.file.read_at(offset, bytes).map_err(|error| io_error("read", &error))? {
+            read if read == bytes.len() => Ok(()),
+            _ => Err(SqlError::new(SqlState::DATA_CORRUPTED, "unexpected end of temporary file")),
+        }
+    }
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        self.space.0.fetch_sub(*self.end.get_mut(), Ordering::Relaxed);
+        if let Err(error) = self.disk.remove(&self.name) {
+            tracing::warn!(%error, "failed to remove temporary file; it will be removed at the next startup");
+        }
+    }
+}
+
+fn io_error(action: &str, error: &cairn_kv::Error) -> SqlError {
+    let state = match error {
+        cairn_kv::Error::DiskFull(_) => SqlState::DISK_FULL,
+        _ => SqlState::IO_ERROR,
+    };
+    SqlError::new(state, format!("could not {action} a temporary file: {error}"))
+}

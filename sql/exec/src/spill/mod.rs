@@ -1,0 +1,20 @@
+//! Spilling of rows to temporary files.
+//!
+//! An operator may hold up to `work_mem` of rows ([`Memory::limit`](crate::Memory::limit)). It
+//! writes the excess to a [`TempFile`] as [`SpillRun`]s. A sort writes sorted runs and merges them.
+//! A hash operator splits its input into [`SpillPartitions`] that fit in memory and processes each
+//! as if it were the whole input.
+//!
+//! The file format is private to the process that writes it. At startup, a node removes the files
+//! of its previous process.
+
+mod buffer;
+mod file;
+mod format;
+mod partition;
+mod run;
+
+pub use buffer::{BufferScan, RowBuffer};
+pub use file::{TempFile, TempSpace, remove_stale_files};
+pub use partition::{MAX_SPILL_DEPTH, SpillPartitions};
+pub use run::{RunScan, SpillRun};

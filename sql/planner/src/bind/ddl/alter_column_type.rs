@@ -1,0 +1,240 @@
+//! Binds ALTER COLUMN ... TYPE: builds the new table descriptor and the expressions that convert
+//! the stored values.
+
+use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexKey, TableDesc};
+use cairn_sql_expr::Scalar;
+use cairn_sql_parser::ast::{CastContext, Expr, Ident, TypeName};
+use cairn_sql_types::domain::split_oid;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Category, Oid, Type, modifier};
+
+use super::row_expression::{RowExprKind, visible_name};
+use crate::bind::Binder;
+use crate::bind::expr::coerce::NO_POSITION;
+use crate::bind::statement::{
+    check_identity_type, check_key_type, check_operator_class, default_operator_class,
+};
+use crate::bind::view::without_position;
+
+/// One ALTER COLUMN ... TYPE action.
+pub struct ColumnTypeChange<'a> {
+    /// Position of the column in the table.
+    pub column: usize,
+    /// The new type.
+    pub ty: &'a TypeName,
+    /// The COLLATE clause.
+    pub collation: Option<&'a str>,
+    /// The USING expression.
+    pub using: Option<&'a Expr>,
+}
+
+/// The result of binding column type changes.
+pub struct BoundTypeChanges {
+    /// The new descriptor, with the indexes and expressions that depend on the columns updated.
+    pub table: TableDesc,
+    /// Position and new value of each changed column, over the old row. Empty if the table needs no
+    /// rewrite.
+    pub values: Vec<(usize, Scalar)>,
+}
+
+fn datatype_mismatch(message: String) -> SqlError {
+    SqlError::new(SqlState::DATATYPE_MISMATCH, message)
+}
+
+impl Binder<'_> {
+    /// Binds the column type changes of one ALTER TABLE statement.
+    pub fn bind_type_changes(
+        &mut self,
+        old: &TableDesc,
+        changes: &[ColumnTypeChange<'_>],
+    ) -> Result<BoundTypeChanges> {
+        self.bind_table_expressions(old)?;
+        let mut table = old.clone();
+        let (mut values, mut skip_rewrite) = (Vec::new(), true);
+        for (n, change) in changes.iter().enumerate() {
+            let column = &old.columns[change.column];
+            if changes[..n].iter().any(|other| other.column == change.column) {
+                let message = format!("cannot alter type of column \"{}\" twice", column.name);
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+            }
+            let (ty, domain) = self.resolve_domain(change.ty).map_err(without_position)?;
+            self.check_column_type(&column.name, ty)?;
+            self.check_collation(change.collation, ty)?;
+            if column.identity.is_some() {
+                check_identity_type(ty)?;
+            }
+            let value = self.conversion_expr(old, change, ty)?;
+            let is_same = match &value {
+                Scalar::Column { index, .. } => {
+                    *index == change.column && column.ty.kind.repr() == ty.kind.repr()
+                }
+                _ => change.using.is_none() && modifier::is_widening(column.ty, ty),
+            };
+            skip_rewrite &= is_same && (domain.is_none() || domain == column.domain);
+            values.push((change.column, self.coerce_to_domain(value, domain)?));
+            self.check_default(column, ty)?;
+            let new = &mut table.columns[change.column];
+            (new.ty, new.domain) = (ty, domain);
+            new.storage.collation = self.collation_of(change.collation, domain);
+        }
+        let is_changed = |attnum: &i16| changes.iter().any(|c| old.columns[c.column].attnum == *attnum);
+        self.rebind_dependents(old, &mut table, is_changed).map_err(without_position)?;
+        if skip_rewrite {
+            values.clear();
+        }
+        Ok(BoundTypeChanges { table, values })
+    }
+
+    /// Builds the expression that converts a column's old value to the type `ty`.
+    fn conversion_expr(
+        &mut self,
+        table: &TableDesc,
+        change: &ColumnTypeChange<'_>,
+        ty: Type,
+    ) -> Result<Scalar> {
+        let column = &table.columns[change.column];
+        if change.using.is_some() && column.generated.is_some() {
+            let message = "cannot specify USING when altering type of generated column";
+            return Err(SqlError::new(SqlState(*b"42611"), message)
+                .detail(format!("Column \"{}\" is a generated column.", column.name)));
+        }
+        let value = match change.using {
+            None => Scalar::Column { index: change.column, ty: column.ty },
+            Some(using) => {
+                self.bind_over_row(using, &table.name, &table.columns, visible_name, RowExprKind::Transform)?
+            }
+        };
+        if let Ok(value) = self.try_coerce(value, ty, CastContext::Assignment, NO_POSITION)? {
+            return Ok(value);
+        }
+        let (name, to) = (&column.name, self.format_type(ty.kind));
+        Err(match change.using {
+            None => datatype_mismatch(format!("column \"{name}\" cannot be cast automatically to type {to}"))
+                .hint(format!(
+                    "You might need to specify \"USING {}::{}\".",
+                    quote_identifier(name),
+                    self.format_type(ty)
+                )),
+            Some(_) => datatype_mismatch(format!(
+                "result of USING clause for column \"{name}\" cannot be cast automatically to type {to}"
+            ))
+            .hint("You might need to add an explicit cast."),
+        })
+    }
+
+    /// Checks that the column's default can be cast to the new type. The cast itself is applied
+    /// each time the default is used.
+    fn check_default(&mut self, column: &ColumnDesc, ty: Type) -> Result<()> {
+        let Some(text) = &column.default else { return Ok(()) };
+        let value = self.bind_stored_expr(text, "DEFAULT expressions").map_err(without_position)?;
+        match self.try_coerce(value, ty, CastContext::Assignment, NO_POSITION)? {
+            Ok(_) => Ok(()),
+            Err(_) => Err(datatype_mismatch(format!(
+                "default for column \"{}\" cannot be cast automatically to type {}",
+                column.name,
+                self.format_type(ty.kind)
+            ))),
+        }
+    }
+
+    /// Rebinds the generated columns, indexes and CHECK constraints that use a changed column.
+    fn rebind_dependents(
+        &mut self,
+        old: &TableDesc,
+        new: &mut TableDesc,
+        is_changed: impl Fn(&i16) -> bool,
+    ) -> Result<()> {
+        for position in 0..new.columns.len() {
+            let column = &new.columns[position];
+            let Some(generated) = &column.generated else { continue };
+            if let Some(used) = generated.columns.iter().find(|attnum| is_changed(attnum)) {
+                let used = &old.columns[old.position_of(*used).expect("a referenced column exists")].name;
+                let message = "cannot alter type of a column used by a generated column";
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+                    .detail(format!("Column \"{used}\" is used by generated column \"{}\".", column.name)));
+            }
+            if !is_changed(&column.attnum) {
+                continue;
+            }
+            let (name, ty, text) = (column.name.clone(), column.ty, generated.text.clone());
+            let value = self.bind_stored_over_row(&text, &old.columns, RowExprKind::Generation)?;
+            if self.try_coerce(value, ty, CastContext::Assignment, NO_POSITION)?.is_err() {
+                let to = self.format_type(ty.kind);
+                return Err(datatype_mismatch(format!(
+                    "generation expression for column \"{name}\" cannot be cast automatically to type {to}"
+                )));
+            }
+            new.columns[position].generated =
+                Some(self.generation_from_text(text, &new.columns, position)?);
+        }
+        let TableDesc { columns, indexes, checks, .. } = new;
+        for index in indexes {
+            let (method, is_exclusion) =
+                (index.method, index.deferred_key.is_some_and(|late| late.exclusion));
+            for part in &mut index.columns {
+                let ty = match &mut part.key {
+                    IndexKey::Column(position) if is_changed(&columns[*position].attnum) => {
+                        columns[*position].ty
+                    }
+                    IndexKey::Expression(_, expression) if expression.columns.iter().any(&is_changed) => {
+                        *expression = self.row_expression_from_text(
+                            expression.text.clone(),
+                            columns,
+                            RowExprKind::IndexKey,
+                        )?;
+                        expression.ty
+                    }
+                    _ => continue,
+                };
+                self.check_index_column(part, ty)?;
+                let named = part
+                    .explicit_opclass()
+                    .map(|class| Ident { name: class.to_owned(), position: NO_POSITION });
+                part.opclass = match named {
+                    Some(class) => check_operator_class(&class, ty, method)?,
+                    None => default_operator_class(ty, method, self.has_extension("btree_gin"))?,
+                };
+                if is_exclusion {
+                    self.check_exclusion(part, ty, method)?;
+                }
+            }
+            if let Some(predicate) = &mut index.predicate
+                && predicate.columns.iter().any(&is_changed)
+            {
+                *predicate = self.row_expression_from_text(
+                    predicate.text.clone(),
+                    columns,
+                    RowExprKind::IndexPredicate,
+                )?;
+            }
+        }
+        for check in checks.iter().filter(|check| check.columns.iter().any(&is_changed)) {
+            // The constraint must still bind with the new column types.
+            self.bind_stored_over_row(&check.condition, columns, RowExprKind::Check)?;
+        }
+        Ok(())
+    }
+
+    fn check_index_column(&self, part: &IndexColumn, ty: Type) -> Result<()> {
+        self.check_collation(part.collation.as_deref(), ty)?;
+        check_key_type(ty)
+    }
+
+    /// Returns a column's collation: the specified one, or else that of its domain.
+    pub(crate) fn collation_of(&self, specified: Option<&str>, domain: Option<Oid>) -> Option<String> {
+        specified.map(str::to_owned).or_else(|| self.domain(split_oid(domain?).0)?.collation)
+    }
+
+    /// Fails if a collation is specified for a type that is not collatable.
+    pub(crate) fn check_collation(&self, collation: Option<&str>, ty: Type) -> Result<()> {
+        let element = ty.kind.element().unwrap_or(ty.kind);
+        match collation {
+            Some(_) if element.category() != Category::String => Err(datatype_mismatch(format!(
+                "collations are not supported by type {}",
+                self.format_type(ty.kind)
+            ))),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! Binds CREATE INDEX and exclusion constraints into index descriptors, and infers the arbiter
+//! indexes of ON CONFLICT.
+
+use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
+use cairn_sql_catalog::{
+    ColumnDesc, DeferredKey, INVERTED_GIST_OPS, IndexColumn, IndexDesc, IndexKey, IndexMethod, RowExpression,
+    TableDesc, conflict_operator,
+};
+use cairn_sql_parser::ast::{
+    CreateIndex, ExclusionConstraint, ExclusionOp, Expr, ExprKind, Ident, IndexItem, Literal,
+};
+use cairn_sql_types::Type;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
+use super::row_expression::{INVALID_DEFINITION, RowExprKind, visible_name};
+use crate::bind::Binder;
+use crate::bind::expr::system_column::SYSTEM_COLUMNS;
+use crate::bind::query::figure_name;
+use crate::bind::statement::{check_key_type, check_operator_class, default_operator_class};
+use crate::optimize::implies;
+
+/// Maximum number of columns in an index, including INCLUDE columns.
+pub const MAX_INDEX_COLUMNS: usize = 32;
+
+fn unsupported_by(method: IndexMethod, what: &str) -> SqlError {
+    let message = format!("access method \"{}\" does not support {what}", method.name());
+    SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+}
+
+/// Returns the column name if an index item is a plain column, ignoring parentheses and COLLATE.
+pub(crate) fn as_column_name<'a>(expr: &'a Expr, table: &str) -> Option<&'a Ident> {
+    match &expr.kind {
+        ExprKind::Column(parts) => match parts.as_slice() {
+            [column] => Some(column),
+            [qualifier, column] if qualifier.name == table => Some(column),
+            _ => None,
+        },
+        ExprKind::Collate { operand, .. } => as_column_name(operand, table),
+        _ => None,
+    }
+}
+
+fn index_column_position(table: &TableDesc, name: &Ident) -> Result<usize> {
+    let found = table.columns.iter().position(|column| column.name == name.name && !column.hidden);
+    found.ok_or_else(|| match SYSTEM_COLUMNS.contains(&name.name.as_str()) {
+        true => SqlError::new(
+            SqlState::FEATURE_NOT_SUPPORTED,
+            "index creation on system columns is not supported",
+        ),
+        false => {
+            SqlError::new(SqlState::UNDEFINED_COLUMN, format!("column \"{}\" does not exist", name.name))
+        }
+    })
+}
+
+impl Binder<'_> {
+    /// Builds the descriptor for CREATE INDEX. The caller assigns the OID, and a name if none was
+    /// given.
+    pub fn bind_create_index(&mut self, table: &TableDesc, new: &CreateIndex) -> Result<IndexDesc> {
+        let method = self.resolve_index_method(new)?;
+        self.build_index_desc(method, table, new)
+    }
+
+    /// Builds the index descriptor for an exclusion constraint, like [`Binder::bind_create_index`].
+    pub fn bind_exclusion_constraint(
+        &mut self,
+        table: &TableDesc,
+        new: &ExclusionConstraint,
+    ) -> Result<IndexDesc> {
+        let method = self.resolve_index_method(&new.index)?;
+        if matches!(method, IndexMethod::Gin | IndexMethod::Brin) {
+            return Err(unsupported_by(method, "exclusion constraints"));
+        }
+        let deferral = DeferredKey { exclusion: true, deferrable: new.deferrable, deferred: new.deferred };
+        let mut index = self.build_index_desc(method, table, &new.index)?;
+        for (part, conflict) in index.columns.iter_mut().zip(&new.conflicts) {
+            part.exclusion_op = *conflict;
+            self.check_exclusion(part, part.ty(table), method)?;
+        }
+        Ok(IndexDesc { constraint: true, deferred_key: Some(deferral), ..index })
+    }
+
+    /// Fails if an index column of type `ty` cannot be used with its exclusion operator.
+    pub(crate) fn check_exclusion(&self, part: &IndexColumn, ty: Type, method: IndexMethod) -> Result<()> {
+        // Exclusion checks compare whole values, which an index of extracted terms does not store.
+        if let Some(class) = part.opclass.as_deref().filter(|class| INVERTED_GIST_OPS.contains(class)) {
+            let feature = format!("an exclusion constraint with operator class \"{class}\"");
+            return Err(SqlError::unsupported(feature));
+        }
+        let (symbol, shown) = (part.exclusion_op.symbol(), self.format_type(ty.kind));
+        if conflict_operator(part.exclusion_op, ty.kind).is_none() {
+            let message = format!("operator does not exist: {shown} {symbol} {shown}");
+            let hint = "No operator matches the given name and argument types. You might need to add explicit type casts.";
+            return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message).hint(hint));
+        }
+        if part.exclusion_op != ExclusionOp::Equal
+            && !matches!(method, IndexMethod::Gist | IndexMethod::SpGist)
+        {
+            return Err(unsupported_by(method, &format!("exclusion by operator {symbol}")));
+        }
+        Ok(())
+    }
+
+    fn build_index_desc(
+        &mut self,
+        method: IndexMethod,
+        table: &TableDesc,
+        new: &CreateIndex,
+    ) -> Result<IndexDesc> {
+        // The names in a copied definition were resolved when the original index was created.
+        if new.is_copy && !self.is_stored {
+            return self.in_stored_text(|binder| binder.build_index_desc(method, table, new));
+        }
+        if new.columns.len() + new.included.len() > MAX_INDEX_COLUMNS {
+            let message = format!("cannot use more than {MAX_INDEX_COLUMNS} columns in an index");
+            return Err(SqlError::new(SqlState(*b"54011"), message));
+        }
+        let predicate = match &new.filter {
+            // WHERE TRUE is not a partial index.
+            Some(Expr { kind: ExprKind::Literal(Literal::Bool(true)), .. }) => None,
+            Some(filter) => {
+                let predicate = self.new_row_expression(
+                    filter,
+                    &table.name,
+                    &table.columns,
+                    RowExprKind::IndexPredicate,
+                )?;
+                check_immutable(&predicate, table, RowExprKind::IndexPredicate)?;
+                Some(predicate)
+            }
+            None => None,
+        };
+        let columns = new.columns.iter().map(|item| self.bind_index_column(table, item, method));
+        let columns = columns.collect::<Result<_>>()?;
+        let included = new.included.iter().map(|item| included_column(table, item)).collect::<Result<_>>()?;
+        Ok(IndexDesc {
+            name: new.name.as_ref().map_or_else(String::new, |name| name.name.clone()),
+            unique: new.unique,
+            columns,
+            included,
+            predicate,
+            nulls_not_distinct: new.nulls_not_distinct,
+            method,
+            options: validate(OptionTarget::Index(method.name()), &new.options)?,
+            ..IndexDesc::default()
+        })
+    }
+
+    fn resolve_index_method(&self, new: &CreateIndex) -> Result<IndexMethod> {
+        let Some(name) = &new.method else { return Ok(IndexMethod::default()) };
+        let method = IndexMethod::from_name(&name.name).ok_or_else(|| {
+            let message = format!("access method \"{}\" does not exist", name.name);
+            SqlError::new(SqlState::UNDEFINED_OBJECT, message)
+        })?;
+        if method != IndexMethod::BTree {
+            let supports_include = matches!(method, IndexMethod::Gist | IndexMethod::SpGist);
+            let is_single_column = matches!(method, IndexMethod::Hash | IndexMethod::SpGist);
+            let rejected = [
+                (new.unique, "unique indexes"),
+                (!new.included.is_empty() && !supports_include, "included columns"),
+                (is_single_column && new.columns.len() > 1, "multicolumn indexes"),
+                (new.columns.iter().any(|item| item.order.descending), "ASC/DESC options"),
+                (new.columns.iter().any(|item| item.order.nulls_first.is_some()), "NULLS FIRST/LAST options"),
+            ];
+            if let Some((_, what)) = rejected.into_iter().find(|(is_used, _)| *is_used) {
+                return Err(unsupported_by(method, what));
+            }
+        }
+        Ok(method)
+    }
+
+    fn bind_index_column(
+        &mut self,
+        table: &TableDesc,
+        item: &IndexItem,
+        method: IndexMethod,
+    ) -> Result<IndexColumn> {
+        let expr = &item.order.expr;
+        let key = match as_column_name(expr, &table.name) {
+            Some(name) => IndexKey::Column(index_column_position(table, name)?),
+            None => {
+                let purpose = RowExprKind::IndexKey;
+                let expression = self.new_row_expression(expr, &table.name, &table.columns, purpose)?;
+                check_immutable(&expression, table, purpose)?;
+                let name = figure_name(expr).unwrap_or_else(|| "expr".into());
+                // A copied definition refers to user-defined functions and types by OID.
+                let named =
+                    name.parse().ok().filter(|_| self.is_stored).and_then(|oid| self.catalog.relation(oid));
+                IndexKey::Expression(named.map_or(name, |named| named.name.clone()), expression)
+            }
+        };
+        self.build_index_column(table, key, item, method)
+    }
+
+    /// Returns true if the extension has been created in this database.
+    pub(crate) fn has_extension(&self, name: &str) -> bool {
+        self.catalog
+            .full_catalog()
+            .is_some_and(|catalog| catalog.extensions().any(|found| found.name == name))
+    }
+
+    /// Builds an index column from its key and the item's collation, operator class and sort order.
+    pub(crate) fn build_index_column(
+        &mut self,
+        table: &TableDesc,
+        key: IndexKey,
+        item: &IndexItem,
+        method: IndexMethod,
+    ) -> Result<IndexColumn> {
+        let expr = &item.order.expr;
+        let mut column = IndexColumn { key, ..IndexColumn::new(0) };
+        let ty = column.ty(table);
+        let collation = match (&item.collation, &expr.kind) {
+            (None, ExprKind::Collate { collation, .. }) => Some(collation),
+            (collation, _) => collation.as_ref(),
+        };
+        if let Some(collation) = collation {
+            if cairn_sql_types::collation::by_name(&collation.name).is_none() {
+                let what = format!("collation \"{}\"", collation.name);
+                return Err(SqlError::unsupported(what).at(collation.position));
+            }
+            self.check_collation(Some(&collation.name), ty)?;
+            column.collation = Some(collation.name.clone()).filter(|name| name != "default");
+        }
+        column.opclass = match &item.class {
+            Some(class) => check_operator_class(class, ty, method)?,
+            None => default_operator_class(ty, method, self.has_extension("btree_gin"))?,
+        };
+        if method != IndexMethod::Gin {
+            check_key_type(ty)?;
+        }
+        column.descending = item.order.descending;
+        column.nulls_first = item.order.nulls_first.unwrap_or(column.descending);
+        Ok(column)
+    }
+
+    /// Infers the arbiter indexes of ON CONFLICT: the unique indexes on exactly the listed columns
+    /// and expressions. A partial index qualifies if `filter` implies its predicate.
+    ///
+    /// `named` holds the table's columns under the names that the statement uses.
+    pub(crate) fn infer_arbiter_indexes(
+        &mut self,
+        table: &TableDesc,
+        named: &[ColumnDesc],
+        items: &[IndexItem],
+        filter: Option<&Expr>,
+    ) -> Result<Vec<usize>> {
+        let (mut columns, mut expressions) = (Vec::new(), Vec::new());
+        for item in items {
+            let rejected = match (item.order.descending, item.order.nulls_first) {
+                (true, _) => Some("ASC/DESC"),
+                (_, Some(_)) => Some("NULLS FIRST/LAST"),
+                _ => None,
+            };
+            if let Some(what) = rejected {
+                let message = format!("{what} is not allowed in ON CONFLICT clause");
+                let error = SqlError::new(SqlState::INVALID_COLUMN_REFERENCE, message);
+                return Err(error.at(item.order.expr.position));
+            }
+            let expr = &item.order.expr;
+            if self.annotations.is_some() {
+                // `new_row_expression` keeps its own notes, but a stored statement needs them too.
+                self.bind_over_row(expr, &table.name, named, visible_name, RowExprKind::IndexKey)?;
+            }
+            let bound = self.new_row_expression(expr, &table.name, named, RowExprKind::IndexKey)?;
+            match as_column_name(expr, &table.name) {
+                Some(_) => columns.extend(table.position_of(bound.columns[0])),
+                None => expressions.push(bound),
+            }
+        }
+        let conditions = match filter {
+            Some(filter) => {
+                let purpose = RowExprKind::IndexPredicate;
+                vec![self.bind_over_row(filter, &table.name, named, visible_name, purpose)?]
+            }
+            None => Vec::new(),
+        };
+        let is_arbiter = |index: &IndexDesc| {
+            let own = || index.columns.iter().filter_map(IndexColumn::expression);
+            index.is_declared_unique()
+                && !index.is_incomplete
+                && index.positions().all(|position| columns.contains(&position))
+                && columns.iter().all(|column| index.positions().any(|position| position == *column))
+                && own().all(|expression| expressions.contains(expression))
+                && expressions.iter().all(|expression| own().any(|other| other == expression))
+                && index.predicate.as_ref().is_none_or(|predicate| {
+                    predicate.to_scalar(table).is_some_and(|predicate| implies(&conditions, &predicate))
+                })
+        };
+        let all = (0..table.indexes.len()).filter(|at| is_arbiter(&table.indexes[*at]));
+        Ok(all.collect())
+    }
+}
+
+fn included_column(table: &TableDesc, item: &IndexItem) -> Result<usize> {
+    let rejected = |state, what: &str| Err(SqlError::new(state, what.to_owned()));
+    let ExprKind::Column(parts) = &item.order.expr.kind else {
+        let message = "expressions are not supported in included columns";
+        return rejected(SqlState::FEATURE_NOT_SUPPORTED, message);
+    };
+    if item.collation.is_some() {
+        return rejected(INVALID_DEFINITION, "including column does not support a collation");
+    }
+    if item.class.is_some() {
+        return rejected(INVALID_DEFINITION, "including column does not support an operator class");
+    }
+    if item.order.descending {
+        return rejected(INVALID_DEFINITION, "including column does not support ASC/DESC options");
+    }
+    if item.order.nulls_first.is_some() {
+        return rejected(INVALID_DEFINITION, "including column does not support NULLS FIRST/LAST options");
+    }
+    index_column_position(table, &parts[0])
+}
+
+/// Fails unless the expression is immutable.
+pub(crate) fn check_immutable(
+    expression: &RowExpression,
+    table: &TableDesc,
+    purpose: RowExprKind,
+) -> Result<()> {
+    if expression.to_scalar(table).is_some_and(|value| value.is_immutable()) {
+        return Ok(());
+    }
+    let message = format!("functions in {} must be marked IMMUTABLE", purpose.name());
+    Err(SqlError::new(INVALID_DEFINITION, message))
+}

@@ -1,0 +1,91 @@
+//! Resolves and calls user-defined operators.
+
+use std::sync::Arc;
+
+use cairn_sql_catalog::{OperatorDesc, TableDesc};
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::lookup_operator;
+use cairn_sql_types::TypeKind;
+use cairn_sql_types::error::{Result, SqlError, SqlState};
+
+use super::coerce::{select_candidate, with_position};
+use crate::bind::Binder;
+
+impl Binder<'_> {
+    /// Resolves an operator among both built-in and user-defined candidates. Returns `None` unless
+    /// a user-defined one is the best match.
+    pub(crate) fn resolve_user_operator(
+        &self,
+        schema: Option<&str>,
+        symbol: &str,
+        given: &[TypeKind],
+        position: usize,
+    ) -> Result<Option<Arc<TableDesc>>> {
+        if !self.catalog.full_catalog().is_some_and(|catalog| catalog.has_operators()) {
+            return Ok(None);
+        }
+        // Stored text identifies the operator by putting its OID in place of the schema.
+        let by_oid = schema.and_then(|schema| self.catalog.relation(schema.parse().ok()?));
+        if let Some(found) = by_oid.filter(|found| found.operator.is_some() && found.name == symbol) {
+            self.check_schema_usage(schema, found.schema, position)?;
+            return Ok(Some(found));
+        }
+        if self.ignores_search_path() && schema.is_none() {
+            return Ok(None);
+        }
+        let operands = |desc: &Arc<TableDesc>| desc.operator.as_ref().map(OperatorDesc::operands);
+        let mut user_defined = self.catalog.operators(schema, symbol);
+        user_defined.retain(|desc| operands(desc).is_some_and(|operands| operands.len() == given.len()));
+        if user_defined.is_empty() {
+            return Ok(None);
+        }
+        let is_builtin = schema.is_none_or(|schema| schema == "pg_catalog");
+        let builtins = if is_builtin { lookup_operator(symbol) } else { &[] };
+        let builtins = builtins.iter().map(|b| b.args.to_vec()).filter(|args| args.len() == given.len());
+        let mut candidates: Vec<Vec<TypeKind>> = builtins.collect();
+        let builtin_count = candidates.len();
+        candidates.extend(user_defined.iter().filter_map(operands));
+        // An unknown operand is first assumed to have the other one's type.
+        let same_type = match given {
+            [TypeKind::Unknown, known] | [known, TypeKind::Unknown] => {
+                candidates.iter().position(|candidate| *candidate == [*known, *known])
+            }
+            _ => None,
+        };
+        let chosen = match same_type {
+            Some(same_type) => Ok(Some(same_type)),
+            None => select_candidate(&candidates, given, self.user_casts()),
+        };
+        match chosen {
+            Ok(chosen) => {
+                let index = chosen.and_then(|chosen| chosen.checked_sub(builtin_count));
+                let found = index.map(|index| user_defined.swap_remove(index));
+                found.iter().try_for_each(|found| self.check_schema_usage(schema, found.schema, position))?;
+                Ok(found)
+            }
+            Err(()) => {
+                let types: Vec<String> = given.iter().map(|kind| self.format_type(*kind)).collect();
+                let shown = match types.as_slice() {
+                    [left, right] => format!("{left} {symbol} {right}"),
+                    _ => format!("{symbol} {}", types.join(" ")),
+                };
+                let message = format!("operator is not unique: {shown}");
+                let hint =
+                    "Could not choose a best candidate operator. You might need to add explicit type casts.";
+                Err(with_position(SqlError::new(SqlState::AMBIGUOUS_FUNCTION, message).hint(hint), position))
+            }
+        }
+    }
+
+    pub(crate) fn call_user_operator(
+        &mut self,
+        desc: &TableDesc,
+        operands: Vec<(Scalar, usize)>,
+        position: usize,
+    ) -> Result<Scalar> {
+        let operator = desc.operator.as_ref().expect("the descriptor is an operator");
+        self.annotate(|notes| notes.operators.insert(position, desc.id));
+        self.require_execute(0, &operator.function);
+        self.call_support_function(&operator.function, operands, position)
+    }
+}

@@ -1,0 +1,489 @@
+//! Converts predicates into conditions on the columns of an index (PostgreSQL's index quals).
+//!
+//! A condition may be lossy: it can match more rows than its predicate does. The predicate then
+//! also stays in the scan's filter.
+
+use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind};
+use cairn_sql_catalog::{IndexDesc, JSONB_PATH_OPS, RowExpression};
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::{CastMethod, Comparison, KEY_TO_TID, TID_TO_KEY, TIDS_TO_KEYS, cast, tid_to_key};
+use cairn_sql_types::{Datum, TextContext, Type, TypeKind};
+
+use super::TableColumns;
+use crate::plan::physical::{KeyCondition, Pattern};
+
+/// Limit on the number of keys that combined conditions may generate. IN lists on several columns
+/// multiply.
+const MAX_KEYS: f64 = 100_000.0;
+/// Assumed length of an array that is not known at planning time.
+const DEFAULT_ARRAY_LENGTH: f64 = 1_000.0;
+
+/// A predicate converted to a condition on index columns.
+pub struct IndexQual {
+    pub condition: KeyCondition,
+    /// Whether the condition matches exactly the rows that the predicate does, so that no recheck
+    /// is needed.
+    pub exact: bool,
+}
+
+/// Matches predicates against the columns of one index.
+pub struct IndexQualMatcher<'a> {
+    /// The columns that the predicates refer to.
+    columns: &'a TableColumns<'a>,
+    index: &'a IndexDesc,
+    /// For each index column, its expression in terms of the row. Empty if the index has no
+    /// expressions.
+    expressions: Vec<Option<Scalar>>,
+    /// Returns true if an expression is constant for the duration of the scan.
+    is_bound: &'a dyn Fn(&Scalar) -> bool,
+    /// Resolves composite types.
+    text: &'a TextContext,
+}
+
+impl<'a> IndexQualMatcher<'a> {
+    pub fn new(
+        columns: &'a TableColumns<'a>,
+        index: &'a IndexDesc,
+        is_bound: &'a dyn Fn(&Scalar) -> bool,
+        text: &'a TextContext,
+    ) -> IndexQualMatcher<'a> {
+        let in_row = |expression: &RowExpression| columns.to_row_expr(expression.to_scalar(columns.table)?);
+        let expressions = match index.is_plain() {
+            true => Vec::new(),
+            false => index.columns.iter().map(|part| part.expression().and_then(in_row)).collect(),
+        };
+        IndexQualMatcher { columns, index, expressions, is_bound, text }
+    }
+
+    /// Converts a predicate into an index condition, if possible.
+    pub fn find(&self, predicate: &Scalar) -> Option<IndexQual> {
+        if let Some(condition) = self.find_ctid_condition(predicate) {
+            return Some(IndexQual { condition, exact: false });
+        }
+        let exact_qual = |condition| Some(IndexQual { condition, exact: true });
+        match predicate {
+            Scalar::Call { function, args, .. } => {
+                let [left, right] = args.as_slice() else { return None };
+                if let Some(pattern) = pattern_of(function.symbol)
+                    && let Some((column, ty)) = self.column(left)
+                    // Prefix ranges do not apply to `bytea`, or to `citext`, which ignores case.
+                    && !matches!(ty, TypeKind::Bytea | TypeKind::Citext)
+                    && (self.is_bound)(right)
+                {
+                    let condition = KeyCondition::Matches { column, value: right.clone(), pattern };
+                    return Some(IndexQual { condition, exact: false });
+                }
+                let comparison = match function.symbol {
+                    "=" => Comparison::Eq,
+                    _ => function.comparison().filter(|c| *c != Comparison::Ne)?,
+                };
+                let (column, ty, comparison, value) = match (self.column(left), self.column(right)) {
+                    (Some((column, ty)), _) if (self.is_bound)(right) => (column, ty, comparison, right),
+                    (_, Some((column, ty))) if (self.is_bound)(left) => {
+                        (column, ty, comparison.commuted(), left)
+                    }
+                    _ => return None,
+                };
+                if comparison != Comparison::Eq && !self.text.has_ordered_keys(ty) {
+                    return None;
+                }
+                let condition = KeyCondition::Compare { column, comparison, value: comparable(value, ty)? };
+                Some(IndexQual { condition, exact: !depends_on_time_zone(ty, value.ty().kind) })
+            }
+            // A bare boolean column means `column = true`.
+            Scalar::Column { ty, .. } if ty.kind == TypeKind::Bool => self.boolean_condition(predicate, true),
+            Scalar::Not(inner) => match &**inner {
+                Scalar::IsNull(operand) => {
+                    exact_qual(KeyCondition::Null { column: self.plain_column(operand)?, negated: true })
+                }
+                other => self.boolean_condition(other, false),
+            },
+            Scalar::IsNull(operand) => {
+                exact_qual(KeyCondition::Null { column: self.plain_column(operand)?, negated: false })
+            }
+            Scalar::InList { left, items, .. } => {
+                let (column, ty) = self.column(left)?;
+                let value = |item: &Scalar| comparable(item, ty).filter(self.is_bound);
+                let values = items.iter().map(value).collect::<Option<Vec<_>>>()?;
+                let exact = !items.iter().any(|i| depends_on_time_zone(ty, i.ty().kind));
+                Some(IndexQual { condition: KeyCondition::OneOf { column, values }, exact })
+            }
+            Scalar::AnyArray { left, operator, array, all: false } if operator.symbol == "=" => {
+                let (column, ty) = self.column(left)?;
+                let element = array.ty().kind.element()?;
+                // Check that the element type is comparable with the column's keys.
+                comparable(&Scalar::constant(Datum::Null, element), ty)?;
+                (self.is_bound)(array).then_some(())?;
+                let condition = KeyCondition::OneOfArray { column, array: (**array).clone() };
+                Some(IndexQual { condition, exact: !depends_on_time_zone(ty, element) })
+            }
+            Scalar::And(items) => {
+                let mut quals: Vec<IndexQual> = items.iter().filter_map(|item| self.find(item)).collect();
+                let mut keys = 1.0;
+                quals.retain(|f| {
+                    keys *= f.condition.point_count(&|n| self.kind(n)).unwrap_or(1.0).max(1.0);
+                    keys <= MAX_KEYS
+                });
+                let exact = quals.len() == items.len() && quals.iter().all(|f| f.exact);
+                let mut conditions: Vec<KeyCondition> = quals.into_iter().map(|f| f.condition).collect();
+                match conditions.len() {
+                    0 => None,
+                    1 => Some(IndexQual { condition: conditions.remove(0), exact }),
+                    _ => Some(IndexQual { condition: KeyCondition::All(conditions), exact }),
+                }
+            }
+            Scalar::Or(items) => {
+                let quals = items.iter().map(|item| self.find(item)).collect::<Option<Vec<_>>>()?;
+                let exact = quals.iter().all(|f| f.exact);
+                let conditions = quals.into_iter().map(|f| f.condition).collect();
+                Some(IndexQual { condition: KeyCondition::Any(conditions), exact })
+            }
+            Scalar::Let { .. } => self.find(&predicate.inline_let()?),
+            _ => None,
+        }
+    }
+
+    /// Converts a predicate on `ctid` into a condition on the column that `ctid` is derived from.
+    fn find_ctid_condition(&self, predicate: &Scalar) -> Option<KeyCondition> {
+        let of = |side: &Scalar| self.plain_column(ctid_source_column(side)?);
+        let call = |function, value: &Scalar, kind| {
+            let (args, ty) = (vec![value.clone()], Type::new(kind));
+            Scalar::Call { function, args, ty, position: usize::MAX }
+        };
+        match predicate {
+            Scalar::Call { function, args, .. } => {
+                let [left, right] = args.as_slice() else { return None };
+                let comparison =
+                    if function.symbol == "=" { Comparison::Eq } else { function.comparison()? };
+                let (column, comparison, ctid) = match of(left) {
+                    Some(column) => (column, comparison, right),
+                    None => (of(right)?, comparison.commuted(), left),
+                };
+                let compare = |comparison, value| KeyCondition::Compare { column, comparison, value };
+                let number = |number| Scalar::constant(Datum::Int8(number), TypeKind::Int8);
+                if comparison == Comparison::Eq {
+                    let value = call(&TID_TO_KEY, ctid, TypeKind::Int8);
+                    return (self.is_bound)(ctid).then(|| compare(Comparison::Eq, value));
+                }
+                // Clients split tables into `ctid` ranges with literal bounds, so only constants
+                // are handled.
+                let Scalar::Const { value, .. } = ctid else { return None };
+                let end = tid_to_key(value).filter(|number| *number >= 0)?;
+                match comparison {
+                    Comparison::Lt | Comparison::Le => Some(compare(Comparison::Le, number(end))),
+                    Comparison::Gt | Comparison::Ge => {
+                        let negative = compare(Comparison::Lt, number(0));
+                        Some(KeyCondition::Any(vec![negative, compare(Comparison::Ge, number(end))]))
+                    }
+                    Comparison::Eq | Comparison::Ne => None,
+                }
+            }
+            Scalar::AnyArray { left, operator, array, all: false } if operator.symbol == "=" => {
+                let column = of(left).filter(|_| (self.is_bound)(array))?;
+                let array = call(&TIDS_TO_KEYS, array, TypeKind::Int8Array);
+                Some(KeyCondition::OneOfArray { column, array })
+            }
+            _ => None,
+        }
+    }
+
+    /// Converts a predicate into a condition on an inverted index, if possible. The condition is
+    /// always lossy.
+    pub fn find_terms(&self, predicate: &Scalar) -> Option<KeyCondition> {
+        let is_text = |kind| matches!(kind, TypeKind::Text | TypeKind::Varchar);
+        let are_same = |own, other| own == other || is_text(own) && is_text(other);
+        let terms = |side: &Scalar, search: Option<SearchStrategy>, value: &Scalar| {
+            let column = self.plain_column(side)?;
+            let (class, kind) = (self.index.columns[column].opclass.as_deref(), side.ty().kind);
+            let search = match (TermKind::for_opclass(class, kind), predicate) {
+                (TermKind::Scalar(_), Scalar::Call { function, .. }) => {
+                    let is_equality = function.symbol == "=" && are_same(kind, value.ty().kind);
+                    is_equality.then_some(SearchStrategy::Element)
+                }
+                (TermKind::Scalar(_), _) => None,
+                _ => search,
+            };
+            let (search, has_keys) = (search?, class != Some(JSONB_PATH_OPS));
+            let is_supported = (self.is_bound)(value) && (has_keys || !search.is_for_keys());
+            is_supported.then(|| KeyCondition::Terms { column, value: value.clone(), search })
+        };
+        match predicate {
+            Scalar::Call { function, args, .. } => {
+                let [left, right] = args.as_slice() else { return None };
+                let of = |side: &Scalar, symbol| SearchStrategy::for_operator(symbol, side.ty().kind);
+                let commuted = match function.symbol {
+                    "<@" => "@>",
+                    symbol @ ("&&" | "=" | "@@") => symbol,
+                    _ => "",
+                };
+                terms(left, of(left, function.symbol), right)
+                    .or_else(|| terms(right, of(right, commuted), left))
+            }
+            Scalar::AnyArray { left, operator, array, all: false } if operator.symbol == "=" => {
+                let is_compatible = are_same(left.ty().kind, array.ty().kind.element()?);
+                is_compatible.then(|| terms(array, Some(SearchStrategy::Element), left))?
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the type of an index column.
+    pub fn kind(&self, column: usize) -> TypeKind {
+        self.index.columns[column].ty(self.columns.table).kind
+    }
+
+    fn boolean_condition(&self, column: &Scalar, value: bool) -> Option<IndexQual> {
+        let column = self.plain_column(column).filter(|_| column.ty().kind == TypeKind::Bool)?;
+        let value = Scalar::constant(Datum::Bool(value), TypeKind::Bool);
+        let condition = KeyCondition::Compare { column, comparison: Comparison::Eq, value };
+        Some(IndexQual { condition, exact: true })
+    }
+
+    /// Returns the index column that an expression is identical to.
+    fn plain_column(&self, scalar: &Scalar) -> Option<usize> {
+        let Scalar::Column { index, .. } = scalar else {
+            let is_same_expr = |own: &Option<Scalar>| own.as_ref().is_some_and(|own| own.is_same(scalar));
+            return self.expressions.iter().position(is_same_expr);
+        };
+        let column = self.columns.position(*index)?;
+        self.index.columns.iter().position(|key| key.column() == Some(column))
+    }
+
+    /// Like [`IndexQualMatcher::plain_column`], but also accepts an order-preserving cast of a
+    /// column. Returns the index column and its type.
+    fn column(&self, scalar: &Scalar) -> Option<(usize, TypeKind)> {
+        let position = self.plain_column(scalar).or_else(|| self.plain_column(comparison_column(scalar)?))?;
+        Some((position, self.kind(position)))
+    }
+}
+
+/// Returns the column reference in a comparison operand that is a column or an order-preserving
+/// cast of one.
+pub fn comparison_column(side: &Scalar) -> Option<&Scalar> {
+    let (function, args, to) = match side {
+        Scalar::Column { .. } => return Some(side),
+        Scalar::Call { function, args, ty, .. } => (*function, args, ty.kind),
+        _ => return None,
+    };
+    let [column @ Scalar::Column { ty: from, .. }] = args.as_slice() else { return None };
+    let keeps_order = match from.kind {
+        TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8 => {
+            is_integer(to) || matches!(to, TypeKind::Float8 | TypeKind::Numeric)
+        }
+        TypeKind::Float4 => to == TypeKind::Float8,
+        TypeKind::Bpchar => to == TypeKind::Text,
+        TypeKind::Date => matches!(to, TypeKind::Timestamp | TypeKind::TimestampTz),
+        TypeKind::Timestamp => to == TypeKind::TimestampTz,
+        _ => false,
+    };
+    let CastMethod::Call(method) = cast(from.kind, to)?.method else { return None };
+    (keeps_order && std::ptr::eq(method, function)).then_some(column)
+}
+
+/// If `side` is a `ctid`, returns the column that it is derived from.
+fn ctid_source_column(side: &Scalar) -> Option<&Scalar> {
+    match side {
+        Scalar::Call { function, args, .. } if std::ptr::eq(*function, &KEY_TO_TID) => args.first(),
+        // On the nullable side of an outer join, `ctid` is wrapped in a CASE.
+        Scalar::Case { whens, otherwise: None, .. } if whens.len() == 1 => ctid_source_column(&whens[0].1),
+        _ => None,
+    }
+}
+
+fn pattern_of(symbol: &str) -> Option<Pattern> {
+    match symbol {
+        "~~" => Some(Pattern::Like),
+        "~" => Some(Pattern::Regex),
+        "^@" => Some(Pattern::Prefix),
+        _ => None,
+    }
+}
+
+fn is_integer(kind: TypeKind) -> bool {
+    matches!(kind, TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8)
+}
+
+/// Returns `value` if it can be compared with the keys of a column of type `to` (see
+/// `types::neighbors`).
+fn comparable(value: &Scalar, to: TypeKind) -> Option<Scalar> {
+    use cairn_sql_types::builtin::*;
+    let from = value.ty().kind;
+    let strings = [Text, Varchar, Name, Bpchar];
+    let is_oid = |kind: TypeKind| kind == Oid || kind.is_oid_alias();
+    let same = |kinds: &[TypeKind]| kinds.contains(&from) && kinds.contains(&to);
+    let is_compatible = from == to
+        // A `char(n)` comparison ignores trailing spaces, but the keys of other string types
+        // contain them.
+        || same(&strings) && from != Bpchar
+        || is_oid(from) && is_oid(to)
+        || is_integer(to) && (is_integer(from) || matches!(from, TypeKind::Float4 | TypeKind::Float8 | TypeKind::Numeric))
+        || matches!(
+            (to, from),
+            (TypeKind::Float4, TypeKind::Float8)
+                | (TypeKind::Float8, TypeKind::Float4)
+                | (TypeKind::Date, TypeKind::Timestamp | TypeKind::TimestampTz)
+                | (TypeKind::Timestamp, TypeKind::TimestampTz)
+        );
+    is_compatible.then(|| value.clone())
+}
+
+impl KeyCondition {
+    /// Returns the first and last index column that the condition refers to.
+    pub fn column_range(&self) -> (usize, usize) {
+        match self {
+            KeyCondition::Compare { column, .. }
+            | KeyCondition::OneOf { column, .. }
+            | KeyCondition::OneOfArray { column, .. }
+            | KeyCondition::Null { column, .. }
+            | KeyCondition::Matches { column, .. }
+            | KeyCondition::Terms { column, .. } => (*column, *column),
+            KeyCondition::All(items) | KeyCondition::Any(items) => items
+                .iter()
+                .map(KeyCondition::column_range)
+                .fold((usize::MAX, 0), |(first, last), (a, b)| (first.min(a), last.max(b))),
+        }
+    }
+
+    /// Returns true if `test` holds for all operands of the condition.
+    pub fn all_operands(&self, test: &dyn Fn(&Scalar) -> bool) -> bool {
+        match self {
+            KeyCondition::Compare { value, .. }
+            | KeyCondition::Matches { value, .. }
+            | KeyCondition::Terms { value, .. } => test(value),
+            KeyCondition::OneOf { values, .. } => values.iter().all(test),
+            KeyCondition::OneOfArray { array, .. } => test(array),
+            KeyCondition::Null { .. } => true,
+            KeyCondition::All(items) | KeyCondition::Any(items) => items.iter().all(|i| i.all_operands(test)),
+        }
+    }
+
+    /// Returns the number of value lists whose sizes multiply in this condition.
+    pub fn list_count(&self) -> usize {
+        match self {
+            KeyCondition::OneOf { .. } | KeyCondition::OneOfArray { .. } => 1,
+            KeyCondition::All(items) => items.iter().map(KeyCondition::list_count).sum(),
+            KeyCondition::Any(items) => items.iter().map(KeyCondition::list_count).max().unwrap_or(0).max(1),
+            _ => 0,
+        }
+    }
+
+    /// Returns true if the number of values is known at planning time, so that
+    /// [`usable_conditions`] can limit it.
+    pub fn has_known_size(&self) -> bool {
+        match self {
+            KeyCondition::OneOfArray { array, .. } => {
+                matches!(array, Scalar::Const { .. } | Scalar::Array { .. })
+            }
+            KeyCondition::All(_) | KeyCondition::Any(_) => {
+                let (first, last) = self.column_range();
+                first == last
+            }
+            _ => true,
+        }
+    }
+
+    /// If the condition selects discrete values of one column, returns their estimated number.
+    /// `column_type` returns the type of an index column.
+    pub fn point_count(&self, column_type: &dyn Fn(usize) -> TypeKind) -> Option<f64> {
+        match self {
+            KeyCondition::Compare { column, comparison: Comparison::Eq, value } => {
+                has_unique_match(column_type(*column), value.ty().kind).then_some(1.0)
+            }
+            KeyCondition::OneOf { column, values } => values
+                .iter()
+                .all(|v| has_unique_match(column_type(*column), v.ty().kind))
+                .then_some(values.len() as f64),
+            KeyCondition::OneOfArray { column, array } => {
+                let element = array.ty().kind.element()?;
+                let length = match array {
+                    Scalar::Const { value: Datum::Array(array), .. } => array.items.len() as f64,
+                    Scalar::Array { items, .. } => items.len() as f64,
+                    _ => DEFAULT_ARRAY_LENGTH,
+                };
+                has_unique_match(column_type(*column), element).then_some(length)
+            }
+            KeyCondition::Null { negated: false, .. } => Some(1.0),
+            KeyCondition::Any(items) => {
+                let (first, last) = self.column_range();
+                let values: Option<Vec<f64>> =
+                    items.iter().map(|item| item.point_count(column_type)).collect();
+                (first == last).then_some(values?.iter().sum())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns true if the spans for this condition contain only matching keys, given that each of
+    /// the first `prefix_len` columns has a single value per span. This requires that only the last
+    /// constrained column is a range.
+    pub fn is_exact_for_prefix(
+        &self,
+        mut prefix_len: usize,
+        column_type: &dyn Fn(usize) -> TypeKind,
+    ) -> bool {
+        match self {
+            KeyCondition::Any(items) => {
+                items.iter().all(|item| item.is_exact_for_prefix(prefix_len, column_type))
+            }
+            KeyCondition::All(items) => {
+                let single = |column: usize| {
+                    items
+                        .iter()
+                        .any(|i| i.column_range() == (column, column) && i.point_count(column_type).is_some())
+                };
+                while single(prefix_len) {
+                    prefix_len += 1;
+                }
+                items.iter().all(|item| item.is_exact_for_prefix(prefix_len, column_type))
+            }
+            one => one.column_range().0 <= prefix_len,
+        }
+    }
+}
+
+/// Returns true if at most one value of type `column` can equal a given value of type `value`. For
+/// example, large integers are rounded when they are compared with floats.
+pub fn has_unique_match(column: TypeKind, value: TypeKind) -> bool {
+    !matches!((column, value), (TypeKind::Int8, TypeKind::Float4 | TypeKind::Float8))
+        && !depends_on_time_zone(column, value)
+}
+
+/// Returns true if a `date` or `timestamp` column is compared with a `timestamptz`. The index
+/// condition is then lossy, and the filter must recheck it.
+fn depends_on_time_zone(column: TypeKind, value: TypeKind) -> bool {
+    matches!((column, value), (TypeKind::Date | TypeKind::Timestamp, TypeKind::TimestampTz))
+}
+
+/// Selects the conditions that an index scan can use, starting at column `first`. Returns their
+/// positions and the number of leading columns that are constrained to discrete values. Columns
+/// after the first one that is not so constrained cannot be searched.
+pub fn usable_conditions(
+    quals: &[Option<IndexQual>],
+    first: usize,
+    column_type: &dyn Fn(usize) -> TypeKind,
+) -> (Vec<usize>, usize) {
+    let (mut used, mut prefix_len, mut keys) = (Vec::new(), first, 1.0);
+    loop {
+        let starts_here = |f: &IndexQual| f.condition.column_range().0 == prefix_len;
+        let on_column: Vec<usize> =
+            (0..quals.len()).filter(|i| quals[*i].as_ref().is_some_and(starts_here)).collect();
+        let values = |i: &usize| {
+            let condition = &quals[*i].as_ref()?.condition;
+            condition
+                .point_count(column_type)
+                .filter(|_| condition.column_range() == (prefix_len, prefix_len))
+        };
+        let min_points = on_column.iter().filter_map(values).min_by(f64::total_cmp);
+        if let Some(values) = min_points {
+            keys *= values.max(1.0);
+            if prefix_len > first && keys > MAX_KEYS {
+                return (used, prefix_len);
+            }
+        }
+        used.extend(on_column);
+        if min_points.is_none() {
+            return (used, prefix_len);
+        }
+        prefix_len += 1;
+    }
+}

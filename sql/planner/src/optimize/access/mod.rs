@@ -1,0 +1,419 @@
+//! Access path selection: chooses the index for a table scan and the key conditions to apply to it.
+//!
+//! Each index is matched against the predicates and costed. The cost includes the sort that would
+//! be needed if the index does not provide the required order, and is discounted under a LIMIT.
+
+pub(crate) mod implication;
+pub(crate) mod index_conditions;
+pub(crate) mod index_union;
+
+use std::sync::Arc;
+
+use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::Comparison;
+
+use super::cost::{DEFAULT_ROWS, Estimator, row_width, table_rows, usable_stats};
+use super::rules::simplify;
+use crate::plan::physical::{AccessPath, KeyCondition, Node, Op};
+use crate::plan::{OutputColumn, PlanSettings};
+use implication::implies_with;
+use index_conditions::{IndexQual, IndexQualMatcher, has_unique_match, usable_conditions};
+
+/// Cost of fetching a row through a secondary index entry. Measured on 300,000 rows: a fetch takes
+/// 4 to 5 µs, and a sequential read takes 0.36 µs, which has cost 0.02.
+const ROW_FETCH_COST: f64 = 0.3;
+
+/// A sort order of rows.
+pub type SortOrder = Vec<OrderedColumn>;
+
+/// One key of a sort order.
+#[derive(Clone, Debug)]
+pub struct OrderedColumn {
+    /// An output column, or an expression over the output.
+    pub key: Scalar,
+    pub descending: bool,
+    pub nulls_first: bool,
+    /// Whether the key is never NULL, so that `nulls_first` does not matter.
+    pub not_null: bool,
+}
+
+/// Returns true if two sort keys are the same.
+pub fn is_same_sort_key(a: &Scalar, b: &Scalar) -> bool {
+    match (a, b) {
+        // Ignore the type of a column reference.
+        (Scalar::Column { index: a, .. }, Scalar::Column { index: b, .. }) => a == b,
+        _ => a.is_same(b),
+    }
+}
+
+/// A physical node with the known order of its output.
+#[derive(Clone, Debug)]
+pub struct OrderedNode {
+    pub node: Node,
+    pub order: SortOrder,
+    /// Columns that have the same value in every row.
+    pub constant_columns: Vec<usize>,
+}
+
+/// The properties that the parent operators would like a node's output to have.
+#[derive(Clone, Debug, Default)]
+pub struct RequiredProperties {
+    /// An order that would avoid a sort.
+    pub order: SortOrder,
+    /// The number of rows that the parent needs, if limited.
+    pub limit: Option<f64>,
+}
+
+/// Maps the columns of a row, on which predicates are evaluated, to the columns of a scanned table.
+pub struct TableColumns<'a> {
+    pub table: &'a TableDesc,
+    /// The table position of each output column of the scan.
+    pub columns: &'a [usize],
+    /// The position in the row at which the scan's output starts.
+    pub offset: usize,
+}
+
+impl TableColumns<'_> {
+    /// Returns the table position of a row column, or `None` if it is not a column of this table.
+    pub fn position(&self, column: usize) -> Option<usize> {
+        let position = *self.columns.get(column.checked_sub(self.offset)?)?;
+        (position < self.table.columns.len()).then_some(position)
+    }
+
+    /// Rewrites an expression over table columns into one over the row. Returns `None` if the row
+    /// lacks one of the columns.
+    pub fn to_row_expr(&self, mut scalar: Scalar) -> Option<Scalar> {
+        let mut has_all_columns = true;
+        scalar.map_columns(&mut |position| {
+            let found = self.columns.iter().position(|column| *column == position);
+            has_all_columns &= found.is_some();
+            found.unwrap_or(0) + self.offset
+        });
+        has_all_columns.then_some(scalar)
+    }
+}
+
+/// The result of matching predicates against an index.
+pub struct IndexMatch {
+    pub access: AccessPath,
+    /// Positions of the predicates that the access path enforces exactly, so that no filter is
+    /// needed for them.
+    pub used: Vec<usize>,
+    /// Estimated fraction of the table's rows that the scan reads.
+    pub fraction: f64,
+}
+
+impl IndexMatch {
+    /// Returns whether this match constrains a longer prefix of its index than `other` does, and
+    /// should therefore visit fewer rows. A match without equalities is left to the cost model,
+    /// because it may be useful for its order.
+    fn is_longer_than(&self, other: &IndexMatch) -> bool {
+        if other.access.unique || other.access.prefix.is_empty() {
+            return false;
+        }
+        let length = |m: &IndexMatch| (m.access.prefix.len(), !m.access.conditions.is_empty());
+        let is_narrower = self.fraction < other.fraction || self.fraction == 0.0;
+        self.access.unique || length(self) > length(other) && is_narrower
+    }
+}
+
+/// Removes the matches that a longer match beats, unless statistics can rank them.
+///
+/// Without statistics, or for a value that they lack, a few equalities already give an estimate
+/// below one row. All such indexes then seem equally selective, although the one with the shorter
+/// prefix may cover much of the table.
+pub fn prefer_longest(table: &TableDesc, matches: Vec<IndexMatch>) -> Vec<IndexMatch> {
+    let (has_stats, rows) = (usable_stats(table).is_some(), table_rows(table));
+    let is_beaten = |m: &IndexMatch| {
+        (!has_stats || rows * m.fraction < 1.0) && matches.iter().any(|other| other.is_longer_than(m))
+    };
+    let beaten: Vec<bool> = matches.iter().map(is_beaten).collect();
+    matches.into_iter().zip(beaten).filter(|(_, is_beaten)| !is_beaten).map(|(m, _)| m).collect()
+}
+
+/// Matches predicates against an index. `is_bound` tells whether an expression is constant for the
+/// duration of the scan. Returns `None` if the index may lack rows that satisfy the predicates.
+pub fn match_index(
+    columns: &TableColumns<'_>,
+    index: usize,
+    predicates: &[Scalar],
+    is_bound: &dyn Fn(&Scalar) -> bool,
+    settings: &PlanSettings,
+) -> Option<IndexMatch> {
+    let table = columns.table;
+    let values = settings.values.as_deref();
+    let estimator = Estimator { row: Some(columns), values };
+    let desc = &table.indexes[index];
+    if desc.is_incomplete || table.indexes_after_snapshot.contains(&desc.id) {
+        return None;
+    }
+    let (mut used, mut fraction) = (Vec::new(), 1.0);
+    if let Some(predicate) = &desc.predicate {
+        // Normalize the index predicate in the same way as the query's conditions.
+        let predicate =
+            simplify::normalize_conjuncts(vec![columns.to_row_expr(predicate.to_scalar(table)?)?]);
+        let predicate = [conjunction(predicate.collect())?];
+        if !implies_with(values, predicates, &predicate[0]) {
+            return None;
+        }
+        fraction = estimator.selectivity(&predicate[0]);
+        used.extend((0..predicates.len()).filter(|p| implies_with(values, &predicate, &predicates[*p])));
+    }
+    let finder = IndexQualMatcher::new(columns, desc, is_bound, &settings.text);
+    if desc.is_inverted() {
+        let selectivity = |n: usize| estimator.selectivity(&predicates[n]);
+        let found = (0..predicates.len()).filter_map(|n| Some((n, finder.find_terms(&predicates[n])?)));
+        let (best, condition) = found.min_by(|(a, _), (b, _)| selectivity(*a).total_cmp(&selectivity(*b)))?;
+        let access = AccessPath {
+            index,
+            prefix: Vec::new(),
+            conditions: vec![condition],
+            may_widen: false,
+            reverse: false,
+            unique: false,
+        };
+        return Some(IndexMatch { access, used, fraction: fraction * selectivity(best) });
+    }
+    let kind = |column: usize| finder.kind(column);
+    let mut found: Vec<Option<IndexQual>> = predicates.iter().map(|p| finder.find(p)).collect();
+    let mut access = AccessPath {
+        index,
+        prefix: Vec::new(),
+        conditions: Vec::new(),
+        may_widen: false,
+        reverse: false,
+        unique: false,
+    };
+    for n in 0..desc.columns.len() {
+        let equal = found.iter().position(|f| match f {
+            Some(IndexQual { condition: KeyCondition::Compare { column, comparison, value }, .. }) => {
+                *column == n && *comparison == Comparison::Eq && has_unique_match(kind(n), value.ty().kind)
+            }
+            _ => false,
+        });
+        let Some(predicate) = equal else { break };
+        let Some(IndexQual { condition: KeyCondition::Compare { value, .. }, exact }) =
+            found[predicate].take()
+        else {
+            unreachable!("the condition was matched above")
+        };
+        access.prefix.push(value);
+        if exact {
+            used.push(predicate);
+        }
+        fraction *= estimator.selectivity(&predicates[predicate]);
+    }
+    access.unique = desc.unique && access.prefix.len() == desc.columns.len();
+    if access.unique {
+        return Some(IndexMatch { access, used, fraction: 1.0 / table_rows(table) });
+    }
+    let (usable, known) = usable_conditions(&found, access.prefix.len(), &kind);
+    let ranges = usable
+        .iter()
+        .map(|p| &predicates[*p])
+        .filter(|p| estimator.index_selectivity(p) <= estimator.selectivity(p));
+    fraction *= estimator.conjunction_selectivity(ranges);
+    let conditions = || usable.iter().filter_map(|p| Some(&found[*p].as_ref()?.condition));
+    access.may_widen = conditions().map(KeyCondition::list_count).sum::<usize>() > 1
+        && !conditions().all(KeyCondition::has_known_size);
+    for predicate in usable {
+        let IndexQual { condition, exact } =
+            found[predicate].take().expect("a usable predicate has a key condition");
+        if exact && !access.may_widen && condition.is_exact_for_prefix(known, &kind) {
+            used.push(predicate);
+        }
+        access.conditions.push(condition);
+        let searched = estimator.index_selectivity(&predicates[predicate]);
+        if searched > estimator.selectivity(&predicates[predicate]) {
+            fraction *= searched;
+        }
+    }
+    Some(IndexMatch { access, used, fraction })
+}
+
+/// Returns true if the index entries contain all of `columns`.
+fn covers(table: &TableDesc, index: &IndexDesc, columns: &[usize]) -> bool {
+    let primary = &table.indexes[0];
+    !index.is_inverted()
+        && columns.iter().all(|c| {
+            *c == table.columns.len()
+                || index.positions().chain(primary.positions()).any(|position| position == *c)
+                || index.included_in_key().contains(c)
+        })
+}
+
+/// Returns the cheapest scan of a table. The predicates refer to the scan's output columns.
+pub fn best_scan(
+    table: &Arc<TableDesc>,
+    columns: &[usize],
+    schema: &[OutputColumn],
+    predicates: Vec<Scalar>,
+    required: &RequiredProperties,
+    settings: &PlanSettings,
+) -> OrderedNode {
+    let is_bound = |s: &Scalar| s.is_row_independent() && !s.is_volatile();
+    let rows = table_rows(table);
+    let row = TableColumns { table, columns, offset: 0 };
+    let total = Estimator { row: Some(&row), values: settings.values.as_deref() }
+        .conjunction_selectivity(&predicates);
+    let mut best: Option<(f64, OrderedNode)> = None;
+    // Automatic ANALYZE can catch a table, such as a queue, while it is nearly empty. Switching to
+    // full scans would save little, and would add conflicts between SERIALIZABLE transactions.
+    let is_automatic = usable_stats(table).is_some_and(|stats| stats.is_automatic);
+    let full_scan_factor = if is_automatic { (DEFAULT_ROWS / rows).max(1.0) } else { 1.0 };
+    let matches = (0..table.indexes.len())
+        .filter_map(|index| match_index(&row, index, &predicates, &is_bound, settings));
+    for m in prefer_longest(table, matches.collect()) {
+        let (index, desc) = (m.access.index, &table.indexes[m.access.index]);
+        let is_keyed = m.access.is_keyed();
+        // An inverted index scan returns rows in primary key order.
+        let ordering = if desc.is_inverted() { &table.indexes[0] } else { desc };
+        let mut full = index_order(table, ordering, m.access.prefix.len(), columns);
+        let usable =
+            full.iter().take_while(|part| settings.text.has_ordered_keys(part.key.ty().kind)).count();
+        full.truncate(usable);
+        let fixed = constant_columns(desc, m.access.prefix.len(), columns);
+        let ordered =
+            !required.order.is_empty() && satisfies_order(&full, &fixed, &required.order, m.access.unique);
+        let reversed = !required.order.is_empty()
+            && !ordered
+            && !desc.is_inverted()
+            && satisfies_order(&reverse(&full), &fixed, &required.order, m.access.unique);
+        if index > 0 && !is_keyed && !ordered && !reversed {
+            // A full scan of a partial or covering index may still be the cheapest plan.
+            if desc.predicate.is_none() && !covers(table, desc, columns) {
+                continue;
+            }
+        }
+        let visited = (rows * m.fraction).max(if m.access.unique { 1.0 } else { 1.0_f64.min(rows) });
+        let residual: Vec<Scalar> = predicates
+            .iter()
+            .enumerate()
+            .filter(|(i, _)| !m.used.contains(i))
+            .map(|(_, p)| p.clone())
+            .collect();
+        let covering = index == 0 || covers(table, desc, columns);
+        let pages = visited * (row_width(schema).max(16) + 32) as f64 / 8192.0;
+        let mut cost = visited * (0.01 + 0.0025 * residual.len() as f64) + pages;
+        if is_keyed {
+            cost += 0.3;
+        }
+        if !covering {
+            cost += visited * ROW_FETCH_COST;
+        }
+        let penalty = if is_keyed { !settings.enable_indexscan } else { !settings.enable_seqscan };
+        if penalty {
+            cost += 1e10;
+        }
+        let out = if m.access.unique { 1.0_f64.min(rows) } else { (rows * total).max(1.0) };
+        let mut access = m.access;
+        access.reverse = reversed;
+        let order = if reversed { reverse(&full) } else { full };
+        // The effective cost includes a sort if one is needed, or covers only the rows up to the
+        // limit.
+        let sorted = required.order.is_empty() || ordered || reversed;
+        let effective_cost = if sorted {
+            match required.limit {
+                Some(limit) if out > limit => cost * (limit / out).max(1.0 / visited),
+                _ => cost,
+            }
+        } else {
+            cost + out * (out + 2.0).log2() * 0.005 + 0.01
+        };
+        let effective_cost = if is_keyed { effective_cost } else { effective_cost * full_scan_factor };
+        if best.as_ref().is_some_and(|(known, _)| *known <= effective_cost) {
+            continue;
+        }
+        let filter = conjunction(residual);
+        let op =
+            Op::TableScan { table: table.clone(), access, columns: columns.to_vec(), filter, limit: None };
+        let node = Node { op, schema: schema.to_vec(), rows: out, cost };
+        best = Some((effective_cost, OrderedNode { node, order, constant_columns: fixed }));
+    }
+    best.expect("a table has a primary index").1
+}
+
+/// Returns the order of an index's entries after `prefix` equality columns, in terms of the scan's
+/// output.
+pub fn index_order(table: &TableDesc, index: &IndexDesc, prefix: usize, columns: &[usize]) -> SortOrder {
+    let row = TableColumns { table, columns, offset: 0 };
+    // Entries with equal keys are ordered by the key suffix: the included columns and the primary
+    // key.
+    let suffix = index.included_in_key().iter().copied().map(IndexColumn::new);
+    let suffix = suffix.chain(table.indexes[0].columns.iter().cloned()).filter(|_| !index.unique);
+    let mut order = SortOrder::new();
+    for (n, part) in index.columns.iter().cloned().chain(suffix).enumerate().skip(prefix) {
+        let position = part.column();
+        if n >= index.columns.len() && index.positions().any(|own| Some(own) == position) {
+            continue;
+        }
+        let key = match (position, part.expression()) {
+            (Some(index), _) => Some(Scalar::Column { index, ty: table.columns[index].ty }),
+            (None, expression) => expression.and_then(|expression| expression.to_scalar(table)),
+        };
+        let Some(key) = key.and_then(|key| row.to_row_expr(key)) else { break };
+        let not_null = position.is_some_and(|position| table.columns[position].not_null);
+        let IndexColumn { descending, nulls_first, .. } = part;
+        order.push(OrderedColumn { key, descending, nulls_first, not_null });
+    }
+    order
+}
+
+fn constant_columns(index: &IndexDesc, prefix: usize, columns: &[usize]) -> Vec<usize> {
+    let constant_columns = index.columns[..prefix].iter().filter_map(IndexColumn::column);
+    constant_columns.filter_map(|position| columns.iter().position(|column| *column == position)).collect()
+}
+
+fn reverse(order: &SortOrder) -> SortOrder {
+    order
+        .iter()
+        .cloned()
+        .map(|o| OrderedColumn { descending: !o.descending, nulls_first: !o.nulls_first, ..o })
+        .collect()
+}
+
+/// Returns true if rows sorted by `order` are also sorted by `required_order`. `single` means that
+/// there is at most one row.
+pub fn satisfies_order(
+    order: &SortOrder,
+    constant_columns: &[usize],
+    required_order: &SortOrder,
+    single: bool,
+) -> bool {
+    if single {
+        return true;
+    }
+    let mut provided = order.iter();
+    for required_key in required_order {
+        if matches!(&required_key.key, Scalar::Column { index, .. } if constant_columns.contains(index)) {
+            continue;
+        }
+        match provided.next() {
+            Some(o)
+                if is_same_sort_key(&o.key, &required_key.key)
+                    && o.descending == required_key.descending
+                    && (o.not_null || o.nulls_first == required_key.nulls_first) => {}
+            _ => return false,
+        }
+    }
+    true
+}
+
+/// Flattens nested ANDs into a list of conjuncts.
+pub fn conjuncts(predicates: Vec<Scalar>) -> Vec<Scalar> {
+    let flatten = |predicate| match predicate {
+        Scalar::And(items) => conjuncts(items),
+        one => vec![one],
+    };
+    predicates.into_iter().flat_map(flatten).collect()
+}
+
+/// Combines conjuncts with AND. Returns `None` if there are none.
+pub fn conjunction(mut predicates: Vec<Scalar>) -> Option<Scalar> {
+    match predicates.len() {
+        0 => None,
+        1 => predicates.pop(),
+        _ => Some(Scalar::And(predicates)),
+    }
+}

@@ -1,0 +1,553 @@
+//! SQL cursors: DECLARE, FETCH, MOVE and CLOSE.
+//!
+//! Rows are numbered from 1. A cursor's position is a row number, 0 before the first row, or the
+//! row count plus 1 after the last.
+//!
+//! By default a cursor keeps only the last batch that it read. Moving back beyond that batch runs
+//! the plan again from the start, with the same read view, and keeps all rows from then on. A
+//! SCROLL cursor keeps all rows from the start. A WITH HOLD cursor is materialized when its
+//! transaction commits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_sql_catalog::system::CursorEntry;
+use cairn_sql_exec::ExecState;
+use cairn_sql_exec::copy::Format;
+use cairn_sql_exec::spill::RowBuffer;
+use cairn_sql_parser::ast::{self, CursorDirection, Statement};
+use cairn_sql_planner::plan::{OutputColumn, PlannedStatement, QueryPlan};
+use cairn_sql_types::batch::Batch;
+use cairn_sql_types::{Datum, TypeKind};
+use parking_lot::Mutex;
+
+use super::current_of::CursorRow;
+use crate::session::prepared::plan_cache::Compiled;
+use crate::session::prepared::portal::{PortalState, Prepared, RunningQuery};
+use crate::session::run::FetchOptions;
+use crate::session::{ResultSink, Session, StatementToRun};
+use crate::{Result, SqlError, SqlState};
+
+/// The cursors of a session.
+#[derive(Default)]
+pub struct Cursors {
+    open: BTreeMap<String, Box<Cursor>>,
+    /// The entries of `open`, shared with `pg_cursors`.
+    entries: Arc<Mutex<Vec<CursorEntry>>>,
+    /// The current row of each cursor FOR loop, by cursor name.
+    loops: BTreeMap<String, CursorRow>,
+}
+
+struct Cursor {
+    entry: CursorEntry,
+    /// Sequence number, unique among the session's cursors and portals.
+    number: u64,
+    plan: Arc<QueryPlan>,
+    /// The running query. `None` once the cursor is materialized for the commit of its transaction.
+    running: Option<Box<RunningQuery>>,
+    /// Whether that commit succeeded, so that the cursor outlives the transaction.
+    is_held: bool,
+    /// Whether backward movement is allowed.
+    is_scrollable: bool,
+    rows: CursorRows,
+    position: u64,
+    /// The total number of rows, once known.
+    end: Option<u64>,
+    /// Whether a fetch has failed.
+    is_failed: bool,
+}
+
+/// The rows that a cursor has read and still stores.
+struct CursorRows {
+    /// Number of rows that precede the stored ones.
+    discarded: u64,
+    storage: CursorStorage,
+}
+
+enum CursorStorage {
+    /// Only the last batch.
+    Last(Option<Batch>),
+    /// Every row; may spill to disk.
+    All(RowBuffer),
+}
+
+impl CursorRows {
+    fn all(plan: &QueryPlan) -> CursorRows {
+        let kinds: Vec<TypeKind> = plan.root.schema.iter().map(|column| column.ty.kind).collect();
+        CursorRows { discarded: 0, storage: CursorStorage::All(RowBuffer::new(kinds.into())) }
+    }
+
+    /// Returns the batch that contains row number `row` and the index within it, if the row is
+    /// stored.
+    fn find(&self, row: u64) -> Result<Option<(Batch, usize)>> {
+        let Some(offset) = row.checked_sub(self.discarded + 1) else { return Ok(None) };
+        match &self.storage {
+            CursorStorage::All(buffer) => buffer.find(offset),
+            CursorStorage::Last(Some(batch)) if offset < batch.rows as u64 => {
+                Ok(Some((batch.clone(), offset as usize)))
+            }
+            CursorStorage::Last(_) => Ok(None),
+        }
+    }
+
+    /// Returns the number of rows read so far.
+    fn count(&self) -> u64 {
+        self.discarded
+            + match &self.storage {
+                CursorStorage::Last(batch) => batch.as_ref().map_or(0, |batch| batch.rows as u64),
+                CursorStorage::All(buffer) => buffer.rows(),
+            }
+    }
+}
+
+impl Cursors {
+    /// Returns the shared list behind `pg_cursors`.
+    pub fn entries(&self) -> &Arc<Mutex<Vec<CursorEntry>>> {
+        &self.entries
+    }
+
+    fn publish_entries(&self) {
+        *self.entries.lock() = self.open.values().map(|cursor| cursor.entry.clone()).collect();
+    }
+
+    fn retain(&mut self, keep: impl Fn(&Cursor) -> bool) {
+        if !self.open.is_empty() {
+            self.open.retain(|_, cursor| keep(cursor));
+            self.publish_entries();
+        }
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.open.contains_key(name)
+    }
+
+    /// Returns a cursor's columns and its declared result formats.
+    pub fn columns(&self, name: &str) -> Option<(&[OutputColumn], &'static [Format])> {
+        self.open.get(name).map(|cursor| (&cursor.plan.columns[..], cursor.formats()))
+    }
+
+    /// Marks the materialized cursors as held, after a successful commit.
+    pub fn commit(&mut self) {
+        self.open.values_mut().for_each(|cursor| cursor.is_held = cursor.running.is_none());
+    }
+
+    /// Closes all cursors except held ones, at transaction end.
+    pub fn end_transaction(&mut self) {
+        self.loops.clear();
+        self.retain(|cursor| cursor.is_held);
+    }
+
+    /// Returns a cursor's portal sequence number.
+    pub fn number_of(&self, name: &str) -> Option<u64> {
+        self.open.get(name).map(|cursor| cursor.number)
+    }
+
+    /// Closes the cursors declared after portal `number`, on rollback to a savepoint.
+    pub fn close_after(&mut self, number: u64) {
+        self.retain(|cursor| cursor.is_held || cursor.number <= number);
+    }
+
+    /// Returns whether a running cursor numbered `number` or lower locks rows. It may have locked
+    /// rows that it has not returned yet.
+    pub fn has_row_locker(&self, number: u64) -> bool {
+        let locks = |cursor: &Cursor| cursor.number <= number && cursor.plan.locks_rows;
+        self.open.values().any(|cursor| cursor.running.is_some() && locks(cursor))
+    }
+
+    /// Returns the read points of the running cursors.
+    pub fn read_points(&self) -> impl Iterator<Item = cairn_txn::Savepoint> {
+        let running = self.open.values().filter_map(|cursor| cursor.running.as_ref());
+        running.filter_map(|running| running.view.map(|view| view.point()))
+    }
+
+    /// Returns a cursor's query and the primary keys of its current row, if it is on a row.
+    pub fn current_row(&self, name: &str) -> Result<(Arc<QueryPlan>, Option<Vec<Datum>>)> {
+        if let Some((plan, keys)) = self.loops.get(name) {
+            return Ok((plan.clone(), Some(keys.clone())));
+        }
+        let cursor = self.open.get(name).ok_or_else(|| no_cursor(name))?;
+        if cursor.running.is_none() {
+            let message = format!("cursor \"{name}\" is held from a previous transaction");
+            return Err(SqlError::new(SqlState::INVALID_CURSOR_STATE, message));
+        }
+        let found = if cursor.position == 0 { None } else { cursor.rows.find(cursor.position)? };
+        let keys = found.map(|(batch, index)| {
+            batch.columns[cursor.plan.columns.len()..].iter().map(|column| column.get(index)).collect()
+        });
+        Ok((cursor.plan.clone(), keys))
+    }
+
+    /// Sets the current row of a cursor FOR loop. `None` means that the loop has ended.
+    pub fn set_loop_row(&mut self, name: &str, row: Option<CursorRow>) {
+        match row {
+            Some(row) => self.loops.insert(name.to_owned(), row),
+            None => self.loops.remove(name),
+        };
+    }
+
+    /// Closes all cursors.
+    pub fn clear(&mut self) {
+        self.retain(|_| false);
+    }
+
+    /// Executes CLOSE. `None` means CLOSE ALL.
+    pub fn close(&mut self, name: Option<&str>) -> Result<()> {
+        match name {
+            None => self.clear(),
+            Some(name) => {
+                self.open.remove(name).ok_or_else(|| no_cursor(name))?;
+                self.publish_entries();
+            }
+        }
+        Ok(())
+    }
+}
+
+fn no_cursor(name: &str) -> SqlError {
+    SqlError::new(SqlState::INVALID_CURSOR_NAME, format!("cursor \"{name}\" does not exist"))
+}
+
+/// Destination of the rows of a FETCH. MOVE has none.
+struct FetchOutput<'a> {
+    sink: &'a mut dyn ResultSink,
+    formats: &'a [Format],
+}
+
+impl Session {
+    /// Executes DECLARE.
+    pub(crate) async fn declare_cursor(
+        &mut self,
+        declare: &ast::Declare,
+        plan: &Arc<QueryPlan>,
+        work: &StatementToRun,
+        sink: &mut dyn ResultSink,
+    ) -> Result<()> {
+        let name = &declare.name.name;
+        if !declare.hold && !self.in_block() {
+            let message = "DECLARE CURSOR can only be used in transaction blocks";
+            return Err(SqlError::new(SqlState::NO_ACTIVE_TRANSACTION, message));
+        }
+        if plan.locks_rows && (declare.hold || declare.scroll == Some(true)) {
+            let (what, which) = match declare.hold {
+                true => ("DECLARE CURSOR WITH HOLD", "Holdable"),
+                false => ("DECLARE SCROLL CURSOR", "Scrollable"),
+            };
+            let message = format!("{what} ... FOR UPDATE is not supported");
+            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+                .detail(format!("{which} cursors must be READ ONLY.")));
+        }
+        if self.cursors.contains(name) || self.portals.contains_key(name.as_str()) {
+            let message = format!("cursor \"{name}\" already exists");
+            return Err(SqlError::new(SqlState::DUPLICATE_CURSOR, message));
+        }
+        let version = work.compiled.as_ref().map_or(0, |compiled| compiled.version);
+        let compiled = Arc::new(Compiled::new(PlannedStatement::Query(plan.clone()), version)?);
+        let prepared = Prepared {
+            statement: Some(Arc::new(Statement::Query(declare.query.clone()))),
+            text: work.text.clone(),
+            original_text: None,
+            declared_types: plan.parameter_types.iter().copied().map(Some).collect(),
+            types: plan.parameter_types.clone(),
+            inferred: Default::default(),
+            columns: Some(plan.columns.clone()),
+            compiled: Default::default(),
+            origin: None,
+        };
+        let fetch = FetchOptions { open_only: true, describe: false, ..FetchOptions::ALL };
+        let (_, state) = self.run_query(&compiled, &prepared, work.params.clone(), fetch, sink).await?;
+        let PortalState::Running(running) = state else {
+            return Err(SqlError::new(SqlState::INTERNAL, "cursor query is not running after open"));
+        };
+        let entry = CursorEntry {
+            name: name.clone(),
+            statement: work.text.to_string(),
+            is_holdable: declare.hold,
+            is_binary: declare.binary,
+            is_scrollable: false,
+            created: self.now(),
+        };
+        self.add_cursor(entry, plan, running, declare.scroll);
+        Ok(())
+    }
+
+    /// Registers a cursor over an opened query.
+    pub(crate) fn add_cursor(
+        &mut self,
+        mut entry: CursorEntry,
+        plan: &Arc<QueryPlan>,
+        running: Box<RunningQuery>,
+        scroll: Option<bool>,
+    ) {
+        self.last_portal += 1;
+        let is_scrollable = scroll.unwrap_or(!plan.has_effects);
+        entry.is_scrollable = is_scrollable;
+        let name = entry.name.clone();
+        let cursor = Cursor {
+            entry,
+            number: self.last_portal,
+            plan: plan.clone(),
+            running: Some(running),
+            is_held: false,
+            is_scrollable,
+            rows: match scroll {
+                Some(true) => CursorRows::all(plan),
+                _ => CursorRows { discarded: 0, storage: CursorStorage::Last(None) },
+            },
+            position: 0,
+            end: None,
+            is_failed: false,
+        };
+        self.cursors.open.insert(name, Box::new(cursor));
+        self.cursors.publish_entries();
+    }
+
+    /// Executes FETCH or MOVE and returns the row count.
+    pub(crate) async fn fetch(
+        &mut self,
+        fetch: &ast::Fetch,
+        work: &StatementToRun,
+        described: bool,
+        sink: &mut dyn ResultSink,
+    ) -> Result<u64> {
+        let name = &fetch.cursor.name;
+        if !self.cursors.contains(name) && self.portals.contains_key(name.as_str()) {
+            return Box::pin(self.move_portal(fetch, sink)).await;
+        }
+        let mut cursor = self.cursors.open.remove(name).ok_or_else(|| no_cursor(name))?;
+        if cursor.is_failed {
+            self.cursors.open.insert(name.clone(), cursor);
+            let message = format!("portal \"{name}\" cannot be run");
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
+        }
+        self.ensure_transaction();
+        let formats = if described { cursor.formats() } else { &work.formats[..] };
+        let output = if fetch.is_move {
+            None
+        } else {
+            if described {
+                sink.row_description(&cursor.plan.columns, formats);
+            }
+            sink.set_text_context(&self.derived().text);
+            Some(FetchOutput { sink, formats })
+        };
+        let moved = self.move_cursor(&mut cursor, fetch.direction, output).await;
+        cursor.is_failed = moved.is_err();
+        self.cursors.open.insert(name.clone(), cursor);
+        moved
+    }
+
+    async fn move_cursor(
+        &mut self,
+        cursor: &mut Cursor,
+        movement: CursorDirection,
+        output: Option<FetchOutput<'_>>,
+    ) -> Result<u64> {
+        let position = cursor.position;
+        let target = match movement {
+            CursorDirection::Forward(None) => return self.fetch_forward(cursor, u64::MAX, output).await,
+            CursorDirection::Forward(Some(count)) if count > 0 => {
+                return self.fetch_forward(cursor, count as u64, output).await;
+            }
+            CursorDirection::Forward(Some(count)) if count < 0 => {
+                return self.fetch_backward(cursor, count.unsigned_abs(), output).await;
+            }
+            CursorDirection::BackwardAll => return self.fetch_backward(cursor, u64::MAX, output).await,
+            // Fetch the current row again.
+            CursorDirection::Forward(_) | CursorDirection::Relative(0) => {
+                if position == 0 || cursor.end.is_some_and(|end| position > end) {
+                    return Ok(0);
+                }
+                if output.is_none() {
+                    return Ok(1);
+                }
+                cursor.check_scrollable()?;
+                position
+            }
+            CursorDirection::Absolute(row) if row < 0 => {
+                cursor.check_scrollable()?;
+                self.fetch_forward(cursor, u64::MAX, None).await?;
+                (cursor.position).saturating_sub(row.unsigned_abs())
+            }
+            CursorDirection::Absolute(row) => row as u64,
+            CursorDirection::Relative(rows) => position.saturating_add_signed(rows),
+        };
+        if target <= position && position > 0 && movement != CursorDirection::Absolute(0) || target < position
+        {
+            cursor.check_scrollable()?;
+        }
+        cursor.position = target.saturating_sub(1);
+        match target {
+            0 => Ok(0),
+            _ => self.fetch_forward(cursor, 1, output).await,
+        }
+    }
+
+    /// Moves forward by up to `count` rows and returns the number of rows passed.
+    async fn fetch_forward(
+        &mut self,
+        cursor: &mut Cursor,
+        count: u64,
+        mut output: Option<FetchOutput<'_>>,
+    ) -> Result<u64> {
+        let mut remaining = count;
+        while remaining > 0 {
+            let Some((batch, index)) = self.seek_row(cursor, cursor.position + 1).await? else {
+                cursor.position = cursor.end.expect("the cursor reached its end") + 1;
+                break;
+            };
+            let to = batch.rows.min(index.saturating_add(usize::try_from(remaining).unwrap_or(usize::MAX)));
+            if let Some(output) = &mut output {
+                (index..to).for_each(|i| output.row(&batch, i, &cursor.plan));
+                if output.sink.is_full() {
+                    output.sink.flush().await?;
+                }
+            }
+            cursor.position += (to - index) as u64;
+            remaining -= (to - index) as u64;
+        }
+        Ok(count - remaining)
+    }
+
+    /// Moves backward by up to `count` rows, outputting the nearest first. Returns the number of
+    /// rows passed.
+    async fn fetch_backward(
+        &mut self,
+        cursor: &mut Cursor,
+        count: u64,
+        mut output: Option<FetchOutput<'_>>,
+    ) -> Result<u64> {
+        cursor.check_scrollable()?;
+        let mut remaining = count;
+        while remaining > 0 && cursor.position > 0 {
+            cursor.position -= 1;
+            if cursor.position == 0 {
+                break;
+            }
+            if let Some(output) = &mut output {
+                let found = self.seek_row(cursor, cursor.position).await?;
+                let (batch, index) = found.expect("the row was read before");
+                output.row(&batch, index, &cursor.plan);
+                if output.sink.is_full() {
+                    output.sink.flush().await?;
+                }
+            }
+            remaining -= 1;
+        }
+        Ok(count - remaining)
+    }
+
+    /// Returns the batch that contains row number `row` and the index within it, reading more if
+    /// needed. Returns `None` past the last row.
+    async fn seek_row(&mut self, cursor: &mut Cursor, row: u64) -> Result<Option<(Batch, usize)>> {
+        if row <= cursor.rows.discarded {
+            cursor.rewind();
+        }
+        loop {
+            if let Some(found) = cursor.rows.find(row)? {
+                return Ok(Some(found));
+            }
+            if cursor.end.is_some_and(|end| row > end) || !self.read_cursor_batch(cursor).await? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Reads the cursor's next batch. Returns false at the end.
+    async fn read_cursor_batch(&mut self, cursor: &mut Cursor) -> Result<bool> {
+        let (Some(txn), Some(running)) = (self.txn.as_deref_mut(), &mut cursor.running) else {
+            return Err(SqlError::new(
+                SqlState::INTERNAL,
+                "cannot read from a cursor whose transaction has ended",
+            ));
+        };
+        let remaining = txn.txn.enter_view(running.view.expect("a cursor has a read view"));
+        let batch = self.next_checked_batch(running).await;
+        let txn = self.txn.as_deref_mut().expect("a fetch does not end the transaction");
+        txn.txn.leave_view(remaining);
+        let Some(batch) = batch? else {
+            cursor.end = Some(cursor.rows.count());
+            return Ok(false);
+        };
+        let batch = batch.compact();
+        let read = cursor.rows.count();
+        match &mut cursor.rows.storage {
+            CursorStorage::Last(last) => (*last, cursor.rows.discarded) = (Some(batch), read),
+            CursorStorage::All(buffer) => {
+                let RunningQuery { eval, memory, .. } = &mut **running;
+                buffer.push(batch, &txn.context(&self.node, eval, memory, &self.cancel))?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Materializes WITH HOLD cursors before a commit.
+    pub(crate) async fn hold_cursors(&mut self) -> Result<()> {
+        // Failed cursors are closed with the transaction.
+        let held =
+            |cursor: &Cursor| cursor.entry.is_holdable && cursor.running.is_some() && !cursor.is_failed;
+        let names = self.cursors.open.iter().filter(|(_, cursor)| held(cursor));
+        let names: Vec<String> = names.map(|(name, _)| name.clone()).collect();
+        for name in names {
+            let mut cursor = self.cursors.open.remove(&name).expect("just seen");
+            let result = Box::pin(self.materialize_cursor(&mut cursor)).await;
+            self.cursors.open.insert(name, cursor);
+            result?;
+        }
+        Ok(())
+    }
+
+    /// Reads a cursor to its end and stores every row that can still be fetched.
+    async fn materialize_cursor(&mut self, cursor: &mut Cursor) -> Result<()> {
+        if let CursorStorage::Last(last) = &mut cursor.rows.storage {
+            if cursor.is_scrollable {
+                cursor.rewind();
+            } else {
+                let last = last.take();
+                let discarded = cursor.rows.discarded;
+                cursor.rows = CursorRows { discarded, ..CursorRows::all(&cursor.plan) };
+                if let (Some(last), Some(txn), Some(running)) =
+                    (last, self.txn.as_deref_mut(), &mut cursor.running)
+                    && let CursorStorage::All(buffer) = &mut cursor.rows.storage
+                {
+                    let RunningQuery { eval, memory, .. } = &mut **running;
+                    buffer.push(last, &txn.context(&self.node, eval, memory, &self.cancel))?;
+                }
+            }
+        }
+        while cursor.end.is_none() && self.read_cursor_batch(cursor).await? {}
+        cursor.running = None;
+        self.apply_effects().await
+    }
+}
+
+impl Cursor {
+    fn formats(&self) -> &'static [Format] {
+        if self.entry.is_binary { &[Format::Binary] } else { &[] }
+    }
+
+    /// Fails if the cursor cannot move backward.
+    fn check_scrollable(&self) -> Result<()> {
+        if self.is_scrollable {
+            return Ok(());
+        }
+        Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, "cursor can only scan forward")
+            .hint("Declare it with SCROLL option to enable backward scan."))
+    }
+
+    /// Restarts the plan from the beginning and stores all rows from now on.
+    fn rewind(&mut self) {
+        let running = self.running.as_mut().expect("a held cursor is materialized and never rewinds");
+        let root = &running.compiled.query.as_ref().expect("a query").root;
+        running.operator = root.open(&ExecState::default());
+        self.rows = CursorRows::all(&self.plan);
+        self.end = None;
+    }
+}
+
+impl FetchOutput<'_> {
+    fn row(&mut self, batch: &Batch, i: usize, plan: &QueryPlan) {
+        let output = &batch.columns[..plan.columns.len()];
+        let row: Vec<_> = output.iter().map(|column| column.get(i)).collect();
+        self.sink.row(&row, &plan.columns, self.formats);
+    }
+}

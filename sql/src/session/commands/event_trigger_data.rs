@@ -1,0 +1,243 @@
+//! Builds the rows of `pg_event_trigger_ddl_commands` and `pg_event_trigger_dropped_objects`, by
+//! comparing the catalog before and after a DDL statement.
+
+use std::sync::Arc;
+
+use cairn_sql_catalog::descriptor::event_trigger::is_supported_tag;
+use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, oids};
+use cairn_sql_parser::ast::CommandEvent;
+use cairn_sql_planner::plan::Utility;
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Datum, Oid, TypeKind, format_type};
+
+use super::ddl_command_tag;
+use crate::Result;
+use crate::session::Session;
+
+/// An object as event triggers describe it.
+struct EventObject {
+    class: u32,
+    id: Oid,
+    kind: &'static str,
+    schema: Option<String>,
+    name: Option<String>,
+    identity: String,
+    /// `address_names`. Together with `args` it identifies the object.
+    path: Vec<String>,
+    args: Vec<String>,
+    is_temporary: bool,
+}
+
+impl EventObject {
+    fn new(object: &TableDesc, catalog: &Catalog) -> EventObject {
+        let schema = match object.kind {
+            RelationKind::Schema | RelationKind::Extension | RelationKind::Cast => None,
+            _ if object.is_temporary() && !object.uses_temp_objects => Some("pg_temp".to_owned()),
+            _ => Some(catalog.schema_name(object.schema).to_owned()),
+        };
+        let (class, kind) = match object.kind {
+            RelationKind::Type => (1247, "type"),
+            RelationKind::Routine => match &object.routine {
+                Some(routine) if routine.aggregate.is_some() => (1255, "aggregate"),
+                Some(routine) if routine.is_procedure => (1255, "procedure"),
+                _ => (1255, "function"),
+            },
+            RelationKind::Schema => (2615, "schema"),
+            RelationKind::Extension => (3079, "extension"),
+            RelationKind::Operator => (2617, "operator"),
+            RelationKind::Cast => (2605, "cast"),
+            kind => (1259, kind.noun()),
+        };
+        let types = object.routine.as_ref().map(|routine| routine.signature());
+        let types = types.or_else(|| object.operator.as_ref().map(|operator| operator.operands()));
+        let args: Vec<String> = types.iter().flatten().map(|kind| type_identity(*kind, catalog)).collect();
+        let own = match object.kind {
+            RelationKind::Operator | RelationKind::Cast => object.name.clone(),
+            _ => quote_identifier(&object.name),
+        };
+        let shown = if types.is_some() { format!("{own}({})", args.join(",")) } else { own };
+        let identity = schema.as_ref().map(|schema| format!("{}.{shown}", quote_identifier(schema)));
+        let identity = identity.unwrap_or(shown);
+        let path = match object.kind {
+            RelationKind::Type => vec![identity.clone()],
+            _ => schema.iter().chain([&object.name]).cloned().collect(),
+        };
+        EventObject {
+            class,
+            id: object.id,
+            kind,
+            name: types.is_none().then(|| object.name.clone()),
+            schema,
+            identity,
+            path,
+            args,
+            is_temporary: object.is_temporary(),
+        }
+    }
+
+    fn for_index(table: &TableDesc, (id, name): (Oid, &str), catalog: &Catalog) -> EventObject {
+        let schema = if table.is_temporary() { "pg_temp" } else { catalog.schema_name(table.schema) };
+        EventObject {
+            class: 1259,
+            id,
+            kind: "index",
+            identity: format!("{}.{}", quote_identifier(schema), quote_identifier(name)),
+            path: vec![schema.to_owned(), name.to_owned()],
+            schema: Some(schema.to_owned()),
+            name: Some(name.to_owned()),
+            args: Vec::new(),
+            is_temporary: table.is_temporary(),
+        }
+    }
+
+    fn into_command_row(self, tag: &str) -> Vec<Datum> {
+        vec![
+            Datum::Oid(self.class),
+            Datum::Oid(self.id),
+            Datum::Int4(0),
+            Datum::text(tag),
+            Datum::text(self.kind),
+            self.schema.map_or(Datum::Null, Datum::text),
+            Datum::text(self.identity),
+            Datum::Bool(false),
+            Datum::Null,
+        ]
+    }
+
+    /// Builds a row of `pg_event_trigger_dropped_objects`. `original` means that the statement
+    /// named the object, and `normal` that CASCADE dropped it.
+    fn into_dropped_row(self, original: bool, normal: bool) -> Vec<Datum> {
+        let texts =
+            |texts: Vec<String>| Datum::array(TypeKind::Text, texts.into_iter().map(Datum::text).collect());
+        vec![
+            Datum::Oid(self.class),
+            Datum::Oid(self.id),
+            Datum::Int4(0),
+            Datum::Bool(original),
+            Datum::Bool(normal),
+            Datum::Bool(self.is_temporary),
+            Datum::text(self.kind),
+            self.schema.map_or(Datum::Null, Datum::text),
+            self.name.map_or(Datum::Null, Datum::text),
+            Datum::text(self.identity),
+            texts(self.path),
+            texts(self.args),
+        ]
+    }
+}
+
+/// Formats a type name. It is schema-qualified unless SQL has a keyword for the type.
+fn type_identity(kind: TypeKind, catalog: &Catalog) -> String {
+    let scalar = kind.element().unwrap_or(kind);
+    let brackets = if kind.is_array() { "[]" } else { "" };
+    if let Some(own) = catalog.user_type(scalar.oid()) {
+        let schema = quote_identifier(catalog.schema_name(own.schema));
+        return format!("{schema}.{}{brackets}", quote_identifier(&own.name));
+    }
+    let shown = format_type(scalar.into());
+    let is_keyword = shown != scalar.name()
+        || matches!(scalar, TypeKind::Numeric | TypeKind::Interval | TypeKind::Bit | TypeKind::Bool);
+    if is_keyword { format!("{shown}{brackets}") } else { format!("pg_catalog.{shown}{brackets}") }
+}
+
+fn indexes(table: &TableDesc) -> impl Iterator<Item = (Oid, &str)> {
+    let shown = table.indexes.iter().filter(|index| !index.name.is_empty());
+    shown.map(|index| (index.id, index.name.as_str()))
+}
+
+impl Session {
+    /// Returns the catalog before a DDL statement, for later comparison. Returns `None` if the
+    /// database has no event triggers or the statement does not fire them.
+    pub(crate) fn catalog_for_event_triggers(&mut self, utility: &Utility) -> Option<Arc<Catalog>> {
+        let catalog = self.derived().view.catalog.clone();
+        let database = catalog.get(self.database.id)?;
+        let has_triggers = !database.event_triggers.is_empty() && is_supported_tag(ddl_command_tag(utility));
+        has_triggers.then_some(catalog)
+    }
+
+    /// Fires the `sql_drop` and `ddl_command_end` event triggers.
+    pub(crate) async fn fire_ddl_end_triggers(&mut self, utility: &Utility, before: &Catalog) -> Result<()> {
+        let (tag, now) = (ddl_command_tag(utility), self.derived().view.catalog.clone());
+        let mut touched = now.changed_since(before);
+        touched.retain(|id| match (now.get(*id), before.get(*id)) {
+            (Some(now), Some(before)) => !Arc::ptr_eq(now, before),
+            _ => true,
+        });
+        let dropped = dropped_rows(&touched, before, &now, tag);
+        if !dropped.is_empty() {
+            self.fire_event(CommandEvent::Drop, tag, dropped).await?;
+        }
+        let commands =
+            if tag.starts_with("DROP ") { Vec::new() } else { command_rows(&touched, before, &now, tag) };
+        self.fire_event(CommandEvent::End, tag, commands).await
+    }
+}
+
+/// Returns rows for the created objects or, if there are none, for the altered ones.
+fn command_rows(touched: &[Oid], before: &Catalog, now: &Catalog, tag: &str) -> Vec<Vec<Datum>> {
+    let is_reported =
+        |found: &&Arc<TableDesc>| found.kind != RelationKind::Database && found.id != oids::TEMPORARY;
+    let objects = || touched.iter().filter_map(|id| now.get(*id)).filter(is_reported);
+    let mut created: Vec<&Arc<TableDesc>> =
+        objects().filter(|object| before.get(object.id).is_none()).collect();
+    // Sequences come before the tables that own them.
+    created.sort_by_key(|object| object.kind != RelationKind::Sequence);
+    let mut rows = Vec::new();
+    for object in &created {
+        let is_implicit = object.kind == RelationKind::Sequence && tag != "CREATE SEQUENCE";
+        rows.push(EventObject::new(object, now).into_command_row(if is_implicit {
+            "CREATE SEQUENCE"
+        } else {
+            tag
+        }));
+        rows.extend(
+            indexes(object)
+                .map(|index| EventObject::for_index(object, index, now).into_command_row("CREATE INDEX")),
+        );
+    }
+    if !rows.is_empty() {
+        return rows;
+    }
+    for table in objects() {
+        let old = before.get(table.id);
+        let is_new =
+            |(id, _): &(Oid, &str)| old.is_some_and(|old| indexes(old).all(|(known, _)| known != *id));
+        if tag == "CREATE INDEX" {
+            let new = indexes(table).filter(is_new);
+            rows.extend(new.map(|index| EventObject::for_index(table, index, now).into_command_row(tag)));
+        }
+    }
+    if rows.is_empty() {
+        // A table's ancestors are rewritten along with it; do not report them.
+        let is_ancestor = |id: Oid| objects().any(|other| now.ancestors(other).contains(&id));
+        let changed = objects().filter(|object| !is_ancestor(object.id));
+        rows.extend(changed.map(|object| EventObject::new(object, now).into_command_row(tag)));
+    }
+    rows
+}
+
+/// Returns rows for the dropped objects.
+fn dropped_rows(touched: &[Oid], before: &Catalog, now: &Catalog, tag: &str) -> Vec<Vec<Datum>> {
+    let mut rows = Vec::new();
+    for old in touched.iter().filter_map(|id| before.get(*id)) {
+        let current = now.get(old.id);
+        if current.is_none() {
+            let named = EventObject::new(old, before);
+            let is_original =
+                tag.strip_prefix("DROP ").is_some_and(|kind| kind.eq_ignore_ascii_case(named.kind))
+                    || tag == "DROP DOMAIN" && old.kind == RelationKind::Type;
+            let is_part = old.sequence.as_ref().is_some_and(|sequence| sequence.owned_by.is_some());
+            rows.push((!is_original, named.into_dropped_row(is_original, !is_original && !is_part)));
+        }
+        let is_dropped =
+            |(id, _): &(Oid, &str)| current.is_none_or(|current| indexes(current).all(|(own, _)| own != *id));
+        let is_original = tag == "DROP INDEX";
+        let dropped_indexes = indexes(old).filter(is_dropped);
+        rows.extend(dropped_indexes.map(|index| {
+            (true, EventObject::for_index(old, index, before).into_dropped_row(is_original, false))
+        }));
+    }
+    // Objects that the statement names come first.
+    rows.sort_by_key(|(is_other, _)| *is_other);
+    rows.into_iter().map(|(_, row)| row).collect()
+}

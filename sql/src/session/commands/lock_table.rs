@@ -1,0 +1,158 @@
+//! LOCK TABLE. It uses PostgreSQL's lock modes, which all other statements also use for their table
+//! locks.
+
+use std::time::Duration;
+
+use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::{CatalogReader, RelationKind, TableDesc};
+use cairn_sql_parser::ast::LockTable;
+use cairn_sql_planner::plan::privileges::missing_privilege;
+use cairn_sql_types::Oid;
+use cairn_txn::LockStrength;
+
+use crate::session::Session;
+use crate::session::context::SessionContext;
+use crate::{Result, SqlError, SqlState};
+
+/// Any one of these privileges allows all lock modes above ACCESS SHARE.
+const WRITE_PRIVILEGES: Privileges = Privileges::UPDATE.union(Privileges::DELETE).union(Privileges::TRUNCATE);
+
+/// The options of a LOCK TABLE for one relation.
+#[derive(Clone, Copy)]
+struct TableLockOptions {
+    strength: LockStrength,
+    /// The role needs at least one of these.
+    privileges: Privileges,
+    /// False for NOWAIT.
+    waits: bool,
+    /// ONLY: do not lock descendant tables.
+    only: bool,
+}
+
+/// Returns whether LOCK TABLE accepts this kind of relation.
+fn is_lockable(relation: &TableDesc) -> bool {
+    matches!(relation.kind, RelationKind::Table | RelationKind::View)
+}
+
+impl Session {
+    /// Executes LOCK TABLE. For a view, also locks the relations that its query reads.
+    pub(crate) async fn run_lock_table(&mut self, lock: &LockTable) -> Result<()> {
+        let privileges = match lock.strength {
+            LockStrength::AccessShare => Privileges::SELECT,
+            LockStrength::RowExclusive => WRITE_PRIVILEGES.union(Privileges::INSERT),
+            _ => WRITE_PRIVILEGES,
+        };
+        // LOCK has no plan whose failure would trigger a catalog refresh, so refresh now to see
+        // tables and grants from other nodes.
+        self.node.refresh_catalog(&self.cancel).await?;
+        for name in &lock.tables {
+            let mode = TableLockOptions {
+                strength: lock.strength,
+                privileges,
+                waits: !lock.nowait,
+                only: name.only,
+            };
+            self.derived().text.check_schema(name.schema.as_deref())?;
+            let mut locked = None;
+            loop {
+                let SessionContext { catalog, search_path, .. } = &*self.derived().view;
+                let view = CatalogView { catalog: catalog.clone(), search_path: search_path.clone() };
+                if view.system_view(name.schema.as_deref(), &name.name).is_some() {
+                    return Err(SqlError::unsupported(format!("LOCK of \"{name}\"")));
+                }
+                let found = view.table(name.schema.as_deref(), &name.name).ok_or_else(|| {
+                    SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
+                })?;
+                // Resolve the name again after locking: it may have passed to another relation
+                // during the wait.
+                if locked == Some(found.id) {
+                    break;
+                }
+                let current = self.derived().view.acting.current.id;
+                self.lock_relation(&found, mode, current, 0, &mut Vec::new()).await?;
+                locked = Some(found.id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks a relation on behalf of `role`. For a view, recursively locks the relations it reads,
+    /// as the view's owner or invoker. `done` holds the (relation, role) pairs already visited,
+    /// because views can reference each other.
+    async fn lock_relation(
+        &mut self,
+        relation: &TableDesc,
+        mode: TableLockOptions,
+        role: Oid,
+        depth: usize,
+        done: &mut Vec<(Oid, Oid)>,
+    ) -> Result<()> {
+        if done.contains(&(relation.id, role)) {
+            return Ok(());
+        }
+        done.push((relation.id, role));
+        // CREATE OR REPLACE can grow a chain of views from the bottom, beyond what a query may
+        // read.
+        if depth > cairn_sql_parser::parse::MAX_DEPTH {
+            return Err(cairn_sql_types::json::too_deep());
+        }
+        if !is_lockable(relation) {
+            let message = format!("cannot lock relation \"{}\"", relation.name);
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+                .detail(format!("This operation is not supported for {}s.", relation.kind.noun())));
+        }
+        if self
+            .current_catalog()
+            .privileges(role, relation, Part::Whole)
+            .intersection(mode.privileges)
+            .is_empty()
+        {
+            return Err(missing_privilege(relation.kind_noun(), &relation.name));
+        }
+        // A statement locks the table that it names, but not that table's descendants. To exclude
+        // statements on an ancestor, lock the ancestors too. Modes below SHARE exclude no such
+        // statement.
+        let catalog = self.derived().view.catalog.clone();
+        let mut all =
+            if mode.strength >= LockStrength::Share { catalog.ancestors(relation) } else { Vec::new() };
+        all.push(relation.id);
+        if !mode.only {
+            all.extend(catalog.descendants(relation.id));
+        }
+        let txn = self.txn.as_deref_mut().expect("LOCK TABLE runs in a transaction block");
+        if txn.historical_catalog.is_some() && mode.strength == LockStrength::AccessShare {
+            // A historical read needs no lock, because its data cannot change.
+            all.clear();
+        }
+        let timeout = match mode.waits {
+            true => txn.options.lock_timeout,
+            false => Some(Duration::ZERO),
+        };
+        txn.txn.set_lock_timeout(timeout);
+        txn.has_explicit_locks = true;
+        let mut locked = Ok(());
+        for id in all {
+            if locked.is_ok() {
+                locked = txn.lock_relation(id, mode.strength).await;
+            }
+        }
+        txn.txn.set_lock_timeout(txn.options.lock_timeout);
+        if !mode.waits && matches!(&locked, Err(error) if error.state() == SqlState::LOCK_NOT_AVAILABLE) {
+            let message = format!("could not obtain lock on relation \"{}\"", relation.name);
+            return Err(SqlError::new(SqlState::LOCK_NOT_AVAILABLE, message));
+        }
+        locked?;
+        self.node.refresh_catalog_for(&txn.txn).await?;
+        let Some(view) = relation.view.as_ref().filter(|_| relation.is_view()) else { return Ok(()) };
+        let role = if view.runs_as_invoker() { role } else { relation.owner };
+        for base in &view.relations {
+            let found = self.derived().view.catalog.get(base.id).cloned();
+            if let Some(found) = found.filter(|found| is_lockable(found)) {
+                Box::pin(self.lock_relation(&found, mode, role, depth + 1, done)).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Waits for a set of other transactions to finish without blocking new ones, like PostgreSQL's
+//! `WaitForLockers`.
+//!
+//! A request in a lock queue blocks all later requests. The waits here join no queue and poll
+//! instead. Correctness must not depend on them: new transactions may have arrived by the time the
+//! wait ends.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_txn::{LockEntry, LockStrength, TxnError, unless_canceled};
+
+use crate::Result;
+use crate::session::{Session, SqlNode};
+
+/// The polling interval grows from this value to [`MAX_POLL_INTERVAL`].
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The transactions that a session is waiting for.
+pub enum AwaitedTxns {
+    /// The holders of these locks.
+    Holders(Vec<LockEntry>),
+    /// Local sessions, each with the start time of its transaction that may write.
+    Writers(BTreeMap<u32, i64>),
+}
+
+impl AwaitedTxns {
+    /// Returns the sessions that are still being waited for, given the current `locks`.
+    pub(crate) fn remaining(&self, node: &SqlNode, locks: &[LockEntry]) -> Vec<u64> {
+        match self {
+            AwaitedTxns::Holders(holders) => {
+                let is_active = |held: &&LockEntry| {
+                    locks
+                        .iter()
+                        .any(|lock| lock.granted && lock.requester == held.requester && lock.key == held.key)
+                };
+                holders.iter().filter(is_active).map(|held| held.requester.session).collect()
+            }
+            AwaitedTxns::Writers(writers) => {
+                let is_active = |(id, start): &(&u32, &i64)| {
+                    node.session(**id).is_some_and(|session| session.writes_since == Some(**start))
+                };
+                writers.iter().filter(is_active).map(|(id, _)| u64::from(*id)).collect()
+            }
+        }
+    }
+
+    /// Returns `wait_event_type` and `wait_event` for `pg_stat_activity`.
+    pub(crate) fn wait_event(&self) -> (&'static str, &'static str) {
+        match self {
+            AwaitedTxns::Holders(_) => ("Lock", "virtualxid"),
+            AwaitedTxns::Writers(_) => ("IPC", "SafeSnapshot"),
+        }
+    }
+}
+
+/// Clears the session's wait in the registry when dropped.
+struct WaitStatusGuard<'a> {
+    node: &'a SqlNode,
+    session: u32,
+}
+
+impl Drop for WaitStatusGuard<'_> {
+    fn drop(&mut self) {
+        self.node.update_session(self.session, |entry| entry.waits_for = None);
+    }
+}
+
+impl Session {
+    /// Waits for the current holders of locks on `key` that conflict with `strength`. `deadline` is
+    /// in monotonic nanoseconds.
+    pub(crate) async fn wait_for_lockers(
+        &mut self,
+        (key, strength): (Bytes, LockStrength),
+        deadline: Option<u64>,
+    ) -> Result<()> {
+        // Ignore errors here. If a leaseholder stays unreachable, the next attempt fails.
+        let mut holders = self.node.db().all_locks(&self.cancel).await.unwrap_or_default();
+        holders.retain(|lock| {
+            let is_of_other = lock.requester.session != u64::from(self.id);
+            lock.granted && lock.key == key && is_of_other && strength.conflicts().contains(lock.strength)
+        });
+        self.wait_for_txns(AwaitedTxns::Holders(holders), deadline).await
+    }
+
+    /// Starts a SERIALIZABLE READ ONLY DEFERRABLE transaction.
+    ///
+    /// Its reads could abort transactions that read and wrote before others committed, and that
+    /// commit later. It therefore waits for the local ones that are open now. It also fixes its
+    /// snapshot, because moving the snapshot could make it fail.
+    pub(crate) async fn wait_for_writers(&mut self) -> Result<()> {
+        self.txn.as_deref_mut().expect("statements run in transactions").txn.fix_snapshot().await?;
+        let sessions = self.node.sessions().into_iter().filter(|(id, _)| *id != self.id);
+        let writers: BTreeMap<u32, i64> =
+            sessions.filter_map(|(id, session)| Some((id, session.writes_since?))).collect();
+        if writers.is_empty() {
+            return Ok(());
+        }
+        self.wait_for_txns(AwaitedTxns::Writers(writers), None).await
+    }
+
+    /// Polls until the given transactions have finished. The session holds no locks except advisory
+    /// locks. If it holds any and an awaited session is blocked on a lock, the wait ends early,
+    /// because no lock table could detect that deadlock.
+    async fn wait_for_txns(&mut self, awaited: AwaitedTxns, deadline: Option<u64>) -> Result<()> {
+        let (node, cancel, has_advisory) = (self.node.clone(), self.cancel.clone(), self.has_advisory);
+        let (env, awaited) = (node.db().store().env(), Arc::new(awaited));
+        node.update_session(self.id, |entry| entry.waits_for = Some(awaited.clone()));
+        let _guard = WaitStatusGuard { node: &node, session: self.id };
+        let mut pause = MIN_POLL_INTERVAL;
+        loop {
+            unless_canceled(&cancel, env.runtime.sleep(pause)).await?;
+            let locks = match has_advisory || matches!(*awaited, AwaitedTxns::Holders(_)) {
+                true => node.db().all_locks(&cancel).await.unwrap_or_default(),
+                false => Vec::new(),
+            };
+            let remaining = awaited.remaining(&node, &locks);
+            let waits = |lock: &LockEntry| !lock.granted && remaining.contains(&lock.requester.session);
+            if remaining.is_empty() || has_advisory && locks.iter().any(waits) {
+                return Ok(());
+            }
+            pause = (pause + pause / 2).min(MAX_POLL_INTERVAL);
+            if let Some(deadline) = deadline {
+                let time_left = deadline.saturating_sub(env.clock.monotonic_nanos());
+                if time_left == 0 {
+                    return Err(TxnError::LockTimeout.into());
+                }
+                pause = pause.min(Duration::from_nanos(time_left));
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! SQL metrics that a node exports at `/metrics`.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::{Registry, Unit};
+
+/// A node's SQL metrics. Clones share the same values.
+#[derive(Clone, Debug)]
+pub struct SqlMetrics {
+    /// Latency in seconds of each simple query, Execute, and Sync that commits.
+    pub(crate) execution: Histogram,
+    /// Number of those messages that ended in an error.
+    pub(crate) errors: Counter,
+    /// Number of automatic transaction retries after a conflict.
+    pub txn_retries: Counter,
+    /// Number of automatic single-statement retries.
+    pub statement_retries: Counter,
+}
+
+impl Default for SqlMetrics {
+    fn default() -> SqlMetrics {
+        // Buckets from 16 µs to about 30 s.
+        let execution = Histogram::new(exponential_buckets(16e-6, 2.0, 22));
+        SqlMetrics {
+            execution,
+            errors: Counter::default(),
+            txn_retries: Counter::default(),
+            statement_retries: Counter::default(),
+        }
+    }
+}
+
+impl SqlMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Simple queries, Executes, and Syncs that commit";
+        registry.register_with_unit("sql_execution", help, Unit::Seconds, self.execution.clone());
+        registry.register("sql_errors", "Executions that ended in an error", self.errors.clone());
+        let help = "Automatic transaction retries after a conflict";
+        registry.register("sql_replays", help, self.txn_retries.clone());
+        let help = "Automatic single-statement retries";
+        registry.register("sql_reruns", help, self.statement_retries.clone());
+    }
+}

@@ -1,0 +1,227 @@
+//! What the sessions of a node share.
+
+pub(crate) mod cluster_sessions;
+pub mod listeners;
+pub(crate) mod metrics;
+pub mod statement_stats;
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
+use cairn_sql_catalog::rowenc::{OBJECT_LOCK, ids};
+use cairn_sql_catalog::system::inspect::InspectedStore;
+use cairn_sql_catalog::{Catalog, store};
+use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_exec::ExecEnv;
+use cairn_sql_expr::ConnectionInfo;
+use cairn_txn::{CancelToken, Db, Txn};
+use parking_lot::Mutex;
+
+use super::commands::wait_for_lockers::AwaitedTxns;
+use super::prepared::plan_cache::PlanCache;
+use super::retry::conflict::RecentWrites;
+use crate::{Result, SqlError};
+use cluster_sessions::ClusterSessions;
+use listeners::{Listeners, run_delivery_task};
+use metrics::SqlMetrics;
+use statement_stats::StatementStats;
+
+/// A node's SQL state, shared by its sessions: catalog cache, plan cache, registry of sessions.
+pub struct SqlNode {
+    env: Arc<ExecEnv>,
+    pub plans: PlanCache,
+    sessions: Mutex<BTreeMap<u32, SessionEntry>>,
+    /// Sessions that have executed LISTEN.
+    listeners: Listeners,
+    pub(super) cluster_sessions: ClusterSessions,
+    metrics: SqlMetrics,
+    pub statement_stats: StatementStats,
+    /// Set if the node serves a stopped store read-only: the notice that sessions send at startup.
+    offline_notice: Option<SqlError>,
+    /// Callback that reloads the configuration.
+    reload: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    /// The connection limit, if the server enforces one.
+    pub max_connections: OnceLock<usize>,
+    /// How many of those slots only superusers may take.
+    pub reserved_connections: OnceLock<usize>,
+}
+
+impl Deref for SqlNode {
+    type Target = ExecEnv;
+
+    fn deref(&self) -> &ExecEnv {
+        &self.env
+    }
+}
+
+/// A session in the registry.
+#[derive(Clone)]
+pub struct SessionEntry {
+    pub user: String,
+    pub database: String,
+    pub application: String,
+    pub connection: Option<Arc<ConnectionInfo>>,
+    /// The running or most recent statement.
+    pub query: Arc<str>,
+    /// `active`, `idle`, `idle in transaction`, `idle in transaction (aborted)`.
+    pub state: &'static str,
+    /// For `pg_cancel_backend`.
+    pub cancel: CancelToken,
+    /// Closes the session's connection, if it has one.
+    pub terminate: Option<Arc<dyn Fn() + Send + Sync>>,
+    /// Session start in microseconds since the Unix epoch.
+    pub started: u64,
+    /// The session's most recent data-modifying statements.
+    pub recent_writes: Arc<RecentWrites>,
+    /// Transaction start in the same unit, or 0 outside a transaction.
+    pub xact_start: u64,
+    /// Statement start, or 0 before the first statement.
+    pub query_start: u64,
+    /// Time of the last change of `state`.
+    pub state_change: u64,
+    /// Start of the open transaction, if it is SERIALIZABLE, has read, and may write.
+    pub(super) writes_since: Option<i64>,
+    /// The transactions that the session is waiting for outside the lock tables.
+    pub(super) waits_for: Option<Arc<AwaitedTxns>>,
+}
+
+impl SqlNode {
+    pub(super) async fn open_with(
+        db: Arc<Db>,
+        inspected: InspectedStore,
+        offline_notice: Option<SqlError>,
+    ) -> Result<Arc<SqlNode>> {
+        cairn_sql_system::install();
+        let env = ExecEnv::open(db, inspected).await?;
+        let node = Arc::new(SqlNode {
+            env,
+            plans: PlanCache::default(),
+            sessions: Mutex::default(),
+            listeners: Listeners::default(),
+            cluster_sessions: ClusterSessions::default(),
+            metrics: SqlMetrics::default(),
+            statement_stats: StatementStats::default(),
+            offline_notice,
+            reload: OnceLock::new(),
+            max_connections: OnceLock::new(),
+            reserved_connections: OnceLock::new(),
+        });
+        let collector = Arc::downgrade(&node.env);
+        let runtime = node.db().store().env().runtime.clone();
+        runtime.spawn(
+            "sql garbage",
+            Box::pin(cairn_sql_ddl::garbage::run_collector(collector, node.garbage_notify().clone())),
+        );
+        let follower = run_delivery_task(Arc::downgrade(&node), node.listeners.changed());
+        runtime.spawn("notifications", Box::pin(follower));
+        node.wake_collector();
+        let asked = Arc::downgrade(&node);
+        node.db().set_broadcast_handler(Box::new(move |request| {
+            asked.upgrade().map_or_else(Bytes::new, |node| node.handle_sessions_request(request))
+        }));
+        Ok(node)
+    }
+
+    /// Returns the state that the executor and schema changes use.
+    pub fn env(&self) -> &Arc<ExecEnv> {
+        &self.env
+    }
+
+    /// Commits a transaction that made schema changes, and applies them to the cached catalog.
+    pub async fn commit_changes(&self, txn: &mut Txn, changes: &SchemaChanges) -> Result<Timestamp> {
+        let apply = |catalog: &mut Catalog, ts| changes.apply_to(catalog, Some(ts));
+        self.env.commit_and_publish(txn, &changes.suspended_sequences, apply).await
+    }
+
+    /// Returns the key span whose commits the leaseholder counts for the catalog version check.
+    pub fn catalog_span() -> (Bytes, Bytes) {
+        store::cached_span()
+    }
+
+    /// Returns the first lock table key used for object locks.
+    pub fn object_lock_start() -> Bytes {
+        Bytes::from_static(&[OBJECT_LOCK])
+    }
+
+    /// Returns the span of lock table keys used for catalog objects.
+    pub fn object_lock_span() -> (Bytes, Bytes) {
+        (SqlNode::object_lock_start(), Bytes::from_static(&[OBJECT_LOCK + 1]))
+    }
+
+    /// Returns the key span of the notification queue. Gateways subscribe to commits in it.
+    pub fn notification_span() -> (Bytes, Bytes) {
+        let (start, end) = (index_prefix(ids::NOTIFICATIONS), index_end(ids::NOTIFICATIONS));
+        (Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end))
+    }
+
+    pub fn listeners(&self) -> &Listeners {
+        &self.listeners
+    }
+
+    pub fn metrics(&self) -> &SqlMetrics {
+        &self.metrics
+    }
+
+    /// Returns the startup notice if the node serves a stopped store read-only, and `None` on a
+    /// normal node.
+    pub fn offline_notice(&self) -> Option<&SqlError> {
+        self.offline_notice.as_ref()
+    }
+
+    /// Adds a session to the registry.
+    pub fn register(&self, id: u32, entry: SessionEntry) {
+        self.sessions.lock().insert(id, entry);
+    }
+
+    /// Removes a session from the registry.
+    pub fn unregister(&self, id: u32) {
+        self.sessions.lock().remove(&id);
+    }
+
+    pub fn update_session(&self, id: u32, change: impl FnOnce(&mut SessionEntry)) {
+        if let Some(entry) = self.sessions.lock().get_mut(&id) {
+            change(entry);
+        }
+    }
+
+    /// Registers the callback that reloads the configuration.
+    pub fn on_reload(&self, reload: Box<dyn Fn() + Send + Sync>) {
+        let _ = self.reload.set(reload);
+    }
+
+    /// Implements `pg_reload_conf`.
+    pub fn reload_configuration(&self) {
+        self.reload.get().iter().for_each(|reload| reload());
+    }
+
+    pub fn connection_of(&self, id: u32) -> Option<Arc<ConnectionInfo>> {
+        self.sessions.lock().get(&id)?.connection.clone()
+    }
+
+    /// Returns the local session with this process id.
+    pub fn session(&self, id: u32) -> Option<SessionEntry> {
+        self.sessions.lock().get(&id).cloned()
+    }
+
+    /// Returns all local sessions by process id.
+    pub fn sessions(&self) -> BTreeMap<u32, SessionEntry> {
+        self.sessions.lock().clone()
+    }
+
+    /// Closes a session's connection.
+    pub fn terminate_session(&self, id: u32) {
+        let terminate = self.sessions.lock().get(&id).and_then(|session| session.terminate.clone());
+        if let Some(terminate) = terminate {
+            terminate();
+        }
+    }
+
+    /// Returns the number of local sessions of a role.
+    pub(super) fn count_sessions(&self, user: &str) -> usize {
+        self.sessions.lock().values().filter(|session| session.user == user).count()
+    }
+}

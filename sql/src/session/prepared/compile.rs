@@ -1,0 +1,257 @@
+//! Turns a statement into a compiled plan, using the plan cache.
+//!
+//! A plan depends on the statement text, the catalog version and the session's planning
+//! environment: database, search path, roles and planner settings. This file computes that
+//! environment, plans the statement and checks its privileges.
+
+use std::sync::Arc;
+
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::role::Role;
+use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_parser::ast::Statement;
+use cairn_sql_planner::plan::privileges::RequiredPrivileges;
+use cairn_sql_planner::plan::{self, PlanSettings, PlannedStatement, RowSecurity};
+use cairn_sql_types::memory::thread_balance;
+use cairn_sql_types::{Datum, Type};
+
+use super::plan_cache::{Compiled, PlanCache, PlanKey};
+use crate::Result;
+use crate::session::commands::role::resolve_roles;
+use crate::session::context::SessionContext;
+use crate::session::{DerivedState, Session};
+
+impl Session {
+    /// Returns the session view, text context and cache key for the current settings and catalog.
+    /// Rebuilds them if either has changed.
+    pub(crate) fn derived(&mut self) -> &DerivedState {
+        let base = self.node.catalog_version();
+        let historical = self.txn.as_ref().and_then(|t| t.historical_catalog.clone());
+        let version = historical
+            .as_ref()
+            .map_or_else(|| self.local_changes().version(base), |historical| historical.version);
+        let generation = self.settings.generation();
+        let current = self.derived.as_ref().is_some_and(|d| {
+            let leaving = d.view.catalog.detach_pending();
+            d.generation == generation
+                && d.version == version
+                && d.node_version == base
+                && (leaving.is_empty() || d.detached == self.detached_partitions(leaving))
+        });
+        if !current {
+            let node_version = base;
+            let base = self.node.catalog_of(self.database.id);
+            let catalog = historical.unwrap_or_else(|| self.local_changes().apply(&base));
+            let present = self.current_catalog();
+            let mut acting = resolve_roles(&self.settings, &self.login, &present.roles);
+            if let Some(definer) = self.definer {
+                let dropped_role = || Arc::new(Role::new(definer, ""));
+                acting.current = present.roles.get(definer).cloned().unwrap_or_else(dropped_role);
+            }
+            let mut search_path = self.settings.search_path(&acting.current.name);
+            if !search_path.iter().any(|schema| schema == "pg_temp") {
+                search_path.insert(0, "pg_temp".into());
+            }
+            search_path.retain(|name| {
+                // Keep `pg_temp` even if it does not exist yet. It is created with the first
+                // temporary relation, which may be looked up during its own creation.
+                if name == "pg_temp" {
+                    return true;
+                }
+                let schema = catalog.schema_named(name);
+                let has_usage = |schema: &Arc<TableDesc>| {
+                    let schema = present.get(schema.id).unwrap_or(schema);
+                    !present
+                        .privileges(acting.current.id, schema, Part::Whole)
+                        .intersection(Privileges::USAGE)
+                        .is_empty()
+                };
+                schema.is_some_and(|schema| catalog.get(schema).is_none_or(has_usage))
+            });
+            let search_path: Arc<[String]> = search_path.into();
+            let mut text = self.settings.text_context();
+            let flags =
+                ["enable_seqscan", "enable_indexscan", "enable_hashjoin", "enable_nestloop", "row_security"];
+            let flags = flags.iter().map(|flag| self.settings.flag(flag)).chain([self.settings.is_replica()]);
+            let flags: String = flags.map(|is_on| if is_on { '1' } else { '0' }).collect();
+            let detached = self.detached_partitions(catalog.detach_pending());
+            // The planner parses constants, so the formats and the time zone are part of the key.
+            // So are the role ids: privileges are not checked again on a cache hit, so a new role
+            // that reuses a name must not get the old role's plans.
+            let environment = format!(
+                "{}\0{}\0{flags}{detached:?}\0{} {}\0{} {}\0{text:?}",
+                self.database.id,
+                search_path.join("\0"),
+                acting.current.id,
+                acting.current.name,
+                acting.session.id,
+                acting.session.name
+            );
+            // Reuse the existing `Arc` for an equal string, because prepared statements compare
+            // environments by address. This must also work after a call to a function with its own
+            // SET clause, or every routine would be recompiled.
+            let last = self.derived.as_ref().map(|old| &old.environment);
+            let mut existing = last.into_iter().chain(self.routines.environment());
+            let existing = existing.find(|existing| ***existing == *environment).cloned();
+            let environment = existing.unwrap_or_else(|| environment.into());
+            let view = Arc::new(SessionContext {
+                node: self.node.clone(),
+                catalog: catalog.clone(),
+                settings: self.settings.clone(),
+                search_path: search_path.clone(),
+                login: self.login.clone(),
+                acting: acting.clone(),
+                database: self.database.name.clone(),
+                id: self.id,
+                effects: self.effects.clone(),
+                advisory: self.advisory.clone(),
+                cursors: self.cursors.entries().clone(),
+                statements: self.statements.clone(),
+                environment: environment.clone(),
+                listener: self.listener.clone(),
+                cancel: self.cancel.clone(),
+            });
+            text.names = Some(view.names());
+            self.derived = Some(DerivedState {
+                generation,
+                version: catalog.version,
+                node_version,
+                view,
+                text: Arc::new(text),
+                environment,
+                detached,
+            });
+        }
+        self.derived.as_ref().expect("just made")
+    }
+
+    /// Returns the session-local catalog changes: those of the open transaction, and temporary
+    /// relations.
+    pub(crate) fn local_changes(&self) -> &SchemaChanges {
+        self.txn.as_ref().map_or(&self.session_changes, |txn| &txn.changes)
+    }
+
+    pub(crate) fn plan_settings(&mut self) -> PlanSettings {
+        PlanSettings {
+            text: self.current_text_context(),
+            enable_seqscan: self.settings.flag("enable_seqscan"),
+            enable_indexscan: self.settings.flag("enable_indexscan"),
+            enable_hashjoin: self.settings.flag("enable_hashjoin"),
+            enable_nestloop: self.settings.flag("enable_nestloop"),
+            values: None,
+            variables: None,
+            role: self.derived().view.acting.current.id,
+            row_security: match self.settings.flag("row_security") {
+                true => RowSecurity::Enforced,
+                false => RowSecurity::ErrorIfApplicable,
+            },
+            is_replica: self.settings.is_replica(),
+            detached: self.derived().detached.clone(),
+        }
+    }
+
+    /// Plans and compiles a statement. Uses the plan cache if `key` is given.
+    pub(crate) async fn compile_statement(
+        &mut self,
+        statement: &Statement,
+        types: &[Option<Type>],
+        key: Option<PlanKey>,
+    ) -> Result<Arc<Compiled>> {
+        let version = self.node.catalog_version();
+        let compiled = self.compile_with_cached_catalog(statement, types, key.as_ref());
+        // A missing object may just have been created on another node.
+        if compiled.is_err() {
+            // Compare versions afterwards, because another session may have refreshed the catalog
+            // first.
+            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
+            if self.node.catalog_version() != version {
+                return self.compile_with_cached_catalog(statement, types, key.as_ref());
+            }
+        }
+        compiled
+    }
+
+    /// Like [`Session::compile_statement`], but never refreshes the cached catalog.
+    fn compile_with_cached_catalog(
+        &mut self,
+        statement: &Statement,
+        types: &[Option<Type>],
+        key: Option<&PlanKey>,
+    ) -> Result<Arc<Compiled>> {
+        let version = self.derived().version;
+        if let Some(key) = key
+            && let Some(compiled) = self.cached_plan(key, version)
+        {
+            return Ok(compiled);
+        }
+        let none: Arc<[Datum]> = Arc::new([]);
+        let before = thread_balance();
+        let planned = self.plan_with_params(statement, types, &none)?;
+        if let Some(query) = planned.query() {
+            self.check_privileges(&query.required_privileges)?;
+        }
+        let cacheable = matches!(planned, PlannedStatement::Query(_));
+        let compiled = Arc::new(Compiled::new(planned, version)?);
+        compiled.size_check.confirm(self.monotonic_nanos());
+        if let Some(key) = key
+            && let Some(plans) = self.plan_cache_for(version).filter(|_| cacheable)
+        {
+            plans.put(key.clone(), compiled.clone(), (thread_balance() - before).max(0).cast_unsigned());
+        }
+        Ok(compiled)
+    }
+
+    /// Returns the plan cache for a catalog version. A version that includes this session's
+    /// uncommitted changes or temporary relations uses the session's private cache. Returns `None`
+    /// for a historical catalog, whose plans are not cached.
+    pub(crate) fn plan_cache_for(&self, version: u64) -> Option<&PlanCache> {
+        match version >> 62 {
+            0 => Some(&self.node.plans),
+            2 => Some(&self.private_plans),
+            _ => None,
+        }
+    }
+
+    /// Plans a prepared statement with fixed parameter types, for use when inference would now give
+    /// different ones. The types must stay as reported to the client, which may already have bound
+    /// values of those types.
+    pub(crate) async fn compile_with_types(
+        &mut self,
+        statement: &Statement,
+        types: &[Type],
+    ) -> Result<Arc<Compiled>> {
+        let given: Vec<Option<Type>> = types.iter().copied().map(Some).collect();
+        let compiled = self.compile_statement(statement, &given, None).await?;
+        // Disable custom plans: they are built from the statement alone, without these types.
+        compiled.plan_choice.force_generic();
+        Ok(compiled)
+    }
+
+    /// Fails if the current role lacks a required privilege in the current catalog.
+    pub(crate) fn check_privileges(&mut self, required: &RequiredPrivileges) -> Result<()> {
+        let (view, present) = (self.derived().view.clone(), self.current_catalog());
+        let role = view.acting.current.id;
+        if let Some(txn) = self.txn.as_ref().filter(|txn| txn.historical_catalog.is_some()) {
+            return self.check_historical_read(required, &view.catalog, role, txn.is_recent_history);
+        }
+        required.check_bound(&present, &view.catalog, role)
+    }
+
+    /// Plans a statement against the cached catalog. Uses the given parameter values, if any, for
+    /// estimates.
+    pub(crate) fn plan_with_params(
+        &mut self,
+        statement: &Statement,
+        types: &[Option<Type>],
+        params: &Arc<[Datum]>,
+    ) -> Result<PlannedStatement> {
+        let values = self.eval_context(params.clone(), 0);
+        let settings = PlanSettings { values: Some(Arc::new(values)), ..self.plan_settings() };
+        let view = &self.derived().view;
+        let view = CatalogView { catalog: view.catalog.clone(), search_path: view.search_path.clone() };
+        plan::plan(statement, &view, types, &settings)
+    }
+}

@@ -1,0 +1,309 @@
+//! Compiled plans and the plan cache.
+//!
+//! A node has one cache shared by its sessions. A session with uncommitted schema changes or
+//! temporary relations uses a private one. A cache holds plans for one catalog version and is
+//! emptied when a plan for a newer version arrives.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use cairn_sql_catalog::rowenc::key::index_prefix;
+use cairn_sql_catalog::system::Rows;
+use cairn_sql_catalog::{Catalog, TableDesc};
+use cairn_sql_exec::point::PointPlan;
+use cairn_sql_exec::{PlanRef, compile};
+use cairn_sql_expr::Scalar;
+use cairn_sql_planner::plan::physical::{Assignment, Node, Op, RowSource, WindowCallee};
+use cairn_sql_planner::plan::{PlannedStatement, QueryPlan, Utility};
+use cairn_sql_types::{Oid, Type};
+use cairn_txn::LockStrength;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::plan_choice::{PlanChoice, PlannedSizes};
+use crate::Result;
+use crate::session::node::statement_stats::StatementStatsEntry;
+
+/// Maximum number of cached plans. A full cache is emptied completely, because plans are cheap to
+/// rebuild.
+const CAPACITY: usize = 4096;
+
+/// Everything that a plan depends on, other than the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PlanKey {
+    /// The statement text or its fingerprint.
+    pub text: Arc<str>,
+    /// OIDs of the declared parameter types; 0 means unspecified.
+    pub types: Vec<u32>,
+    /// The search path, roles and planner settings, encoded as one string.
+    pub environment: Arc<str>,
+}
+
+/// A planned and compiled statement.
+pub struct Compiled {
+    pub planned: PlannedStatement,
+    /// The executable form of a query; `None` for a utility statement.
+    pub query: Option<Executable>,
+    /// The catalog version used for planning.
+    pub version: u64,
+    /// State of the choice between this generic plan and custom plans.
+    pub plan_choice: PlanChoice,
+    /// Detects when the tables have outgrown the plan.
+    pub size_check: PlannedSizes,
+    /// The statement statistics entry. Set on first execution.
+    pub stats_entry: OnceLock<Arc<StatementStatsEntry>>,
+}
+
+/// A compiled query or data-modifying statement.
+pub struct Executable {
+    pub plan: Arc<QueryPlan>,
+    /// Root of the operator tree.
+    pub root: PlanRef,
+    /// The point fast path, if the statement qualifies.
+    pub direct: Option<PointPlan>,
+    /// The tables and views that it uses.
+    pub tables: Vec<Arc<TableDesc>>,
+    /// The lock strength for each entry of `tables`.
+    strengths: Vec<LockStrength>,
+    /// Whether it writes or locks rows.
+    pub writes: bool,
+    /// Whether it reads the catalog itself.
+    pub reads_catalog: bool,
+    /// Whether it reads `cairn_internal`.
+    pub reads_store: bool,
+    /// Whether it may depend on the catalog or on roles but reads no table, so that executing it
+    /// would not detect schema changes on other nodes.
+    pub needs_catalog_check: bool,
+    /// Whether it calls user-defined routines.
+    pub calls_routines: bool,
+}
+
+impl Executable {
+    pub fn new(plan: &Arc<QueryPlan>) -> Result<Executable> {
+        let (mut tables, mut reads_catalog) = (RelationLocks::default(), false);
+        collect_tables(&plan.root, &mut tables, &mut reads_catalog);
+        let policy_subqueries = || plan.constraints.policies.iter().flat_map(|check| &check.subqueries);
+        for subquery in policy_subqueries() {
+            collect_tables(&subquery.subplan, &mut tables, &mut reads_catalog);
+        }
+        plan.constraints
+            .tables
+            .values()
+            .for_each(|rules| tables.add(&rules.table, LockStrength::RowExclusive));
+        plan.constraints.used_tables().for_each(|table| tables.add(table, LockStrength::RowShare));
+        plan.views.iter().for_each(|view| tables.add(view, LockStrength::AccessShare));
+        plan.inheritance_trees.iter().for_each(|family| tables.add(&family.table, LockStrength::AccessShare));
+        // DDL on a table also locks its ancestors, so a lock on an ancestor covers the table.
+        let ancestors = |table: &TableDesc| {
+            let (id, families) = (table.id, plan.inheritance_trees.iter());
+            families.filter(move |family| family.table.id != id && family.member_index(id).is_some())
+        };
+        for (table, strength) in tables.0.clone() {
+            ancestors(&table).for_each(|family| tables.add(&family.table, strength));
+        }
+        tables.0.retain(|(table, _)| ancestors(table).next().is_none());
+        let (tables, strengths): (Vec<Arc<TableDesc>>, Vec<LockStrength>) = tables.0.into_iter().unzip();
+        let has_objects =
+            !tables.is_empty() || !plan.sequences.is_empty() || plan.required_privileges.has_routines();
+        let reads_store = reads_local_store(&plan.root);
+        let is_local = !has_objects && (plan.is_catalog_independent || reads_store);
+        let needs_catalog_check = !is_local && tables.iter().all(|table| table.is_view());
+        let calls = plan.constraints.calls_routines()
+            || calls_routines(&plan.root)
+            || policy_subqueries().any(|subquery| calls_routines(&subquery.subplan));
+        Ok(Executable {
+            root: compile(&plan.root, &plan.constraints)?,
+            direct: if calls || policy_subqueries().next().is_some() { None } else { PointPlan::new(plan)? },
+            calls_routines: calls,
+            tables,
+            strengths,
+            reads_catalog,
+            reads_store,
+            needs_catalog_check,
+            writes: plan.changes_rows || plan.locks_rows,
+            plan: plan.clone(),
+        })
+    }
+
+    /// Returns the relation locks to take. If the transaction continues after the statement, the
+    /// sequences used are locked too, so that they cannot be altered.
+    pub fn locks(&self, txn_continues: bool) -> impl Iterator<Item = (Oid, LockStrength)> + '_ {
+        let tables = self.tables.iter().map(|table| table.id).zip(self.strengths.iter().copied());
+        let sequences: &[Oid] = if txn_continues { &self.plan.sequences } else { &[] };
+        tables.chain(sequences.iter().copied().zip(std::iter::repeat(LockStrength::RowExclusive)))
+    }
+
+    /// Returns whether running the plan can reveal data even if its result is discarded.
+    pub fn may_leak(&self) -> bool {
+        self.calls_routines || self.plan.reads_with_side_effects
+    }
+
+    /// Returns whether its first access to a table, if any, is a row lock.
+    pub fn locks_first(&self) -> bool {
+        self.direct.as_ref().is_some_and(|direct| !matches!(direct, PointPlan::Read(_)))
+    }
+
+    /// Returns a key at the end of the first table that stores rows. If any part of the table has
+    /// its own shard, the end does. Rows without a primary key are also inserted there.
+    pub fn last_key(&self) -> Option<Bytes> {
+        let primary = self.tables.iter().find_map(|table| table.indexes.first())?;
+        Some([&index_prefix(primary.id)[..], &[u8::MAX]].concat().into())
+    }
+
+    /// Returns whether the tables, and the roles if the plan depends on them, are unchanged in
+    /// `catalog`.
+    pub fn is_current(&self, catalog: &Catalog) -> bool {
+        let has_roles = self.plan.roles.as_ref().is_none_or(|roles| roles.same_as(&catalog.roles));
+        has_roles && self.tables.iter().all(|t| catalog.get(t.id).is_some_and(|now| now.version == t.version))
+    }
+}
+
+/// Returns whether a plan calls user-defined routines.
+fn calls_routines(node: &Node) -> bool {
+    let calls = |scalars: &[Scalar]| scalars.iter().any(Scalar::calls_routines);
+    let assigns = |assignments: &[Assignment]| assignments.iter().any(|a| a.value.calls_routines());
+    let returns = |returning: &Option<Vec<Scalar>>| returning.as_deref().is_some_and(calls);
+    let own = match &node.op {
+        Op::Conditional { value, .. } => value.calls_routines(),
+        Op::Aggregate { calls, .. } => calls.iter().any(|call| call.function.calls_routines()),
+        Op::Window { calls, .. } => {
+            let is_one = |function: &WindowCallee| matches!(function, WindowCallee::UserAggregate(one) if one.calls_routines());
+            calls.iter().any(|call| is_one(&call.function))
+        }
+        Op::Values { rows } => rows.iter().any(|row| calls(row)),
+        Op::FunctionScan { sources, .. } => {
+            sources.iter().any(|source| matches!(source, RowSource::Routine { .. }))
+        }
+        Op::Insert { values, on_conflict, returning, .. } => {
+            let instead = on_conflict.as_ref().is_some_and(|conflict| {
+                assigns(&conflict.assignments) || conflict.filter.as_ref().is_some_and(Scalar::calls_routines)
+            });
+            calls(values) || instead || returns(returning)
+        }
+        Op::Update { assignments, returning, .. } => assigns(assignments) || returns(returning),
+        Op::Delete { returning, .. } => returns(returning),
+        Op::Merge { clauses, .. } => {
+            clauses.iter().flat_map(|clause| clause.scalars()).any(Scalar::calls_routines)
+        }
+        _ => false,
+    };
+    own || cairn_sql_planner::plan::physical::children(node).into_iter().any(calls_routines)
+}
+
+/// The relations that a plan uses, each with the strongest lock needed on it.
+#[derive(Default)]
+struct RelationLocks(Vec<(Arc<TableDesc>, LockStrength)>);
+
+impl RelationLocks {
+    fn add(&mut self, table: &Arc<TableDesc>, strength: LockStrength) {
+        match self.0.iter_mut().find(|(existing, _)| existing.id == table.id) {
+            Some((_, existing)) => *existing = strength.max(*existing),
+            None => self.0.push((table.clone(), strength)),
+        }
+    }
+}
+
+/// Returns whether a plan reads the local store through `cairn_internal`. Such views do not depend
+/// on the leaseholder and work even if it is unreachable.
+fn reads_local_store(node: &Node) -> bool {
+    matches!(&node.op, Op::SystemScan { view, .. } if matches!(view.rows, Rows::Store(_)))
+        || cairn_sql_planner::plan::physical::children(node).into_iter().any(reads_local_store)
+}
+
+fn collect_tables(node: &Node, out: &mut RelationLocks, reads_catalog: &mut bool) {
+    *reads_catalog |=
+        matches!(&node.op, Op::SystemScan { view, .. } if matches!(view.rows, Rows::Catalog(_)));
+    match &node.op {
+        Op::TableScan { table, .. } | Op::LookupJoin { table, .. } => {
+            out.add(table, LockStrength::AccessShare);
+        }
+        Op::LockRows { table, .. } => out.add(table, LockStrength::RowShare),
+        Op::Insert { table, .. }
+        | Op::Update { table, .. }
+        | Op::Delete { table, .. }
+        | Op::Merge { table, .. } => out.add(table, LockStrength::RowExclusive),
+        _ => {}
+    }
+    cairn_sql_planner::plan::physical::children(node)
+        .into_iter()
+        .for_each(|child| collect_tables(child, out, reads_catalog));
+}
+
+impl Compiled {
+    /// Compiles a statement that was planned at catalog version `version`.
+    pub fn new(planned: PlannedStatement, version: u64) -> Result<Compiled> {
+        let query = match &planned {
+            PlannedStatement::Query(plan) => Some(Executable::new(plan)?),
+            PlannedStatement::Utility(_) => None,
+        };
+        let size_check = query.as_ref().map_or_else(PlannedSizes::default, PlannedSizes::new);
+        Ok(Compiled {
+            planned,
+            query,
+            version,
+            plan_choice: PlanChoice::default(),
+            size_check,
+            stats_entry: OnceLock::new(),
+        })
+    }
+
+    pub fn parameter_types(&self) -> &[Type] {
+        match &self.planned {
+            PlannedStatement::Query(plan) => &plan.parameter_types,
+            PlannedStatement::Utility(utility) => match &**utility {
+                Utility::Explain { .. } | Utility::Declare { .. } | Utility::CreateTable(_) => {
+                    self.planned.query().map_or(&[][..], |plan| &plan.parameter_types[..])
+                }
+                Utility::Call { parameter_types, .. } => parameter_types,
+                _ => &[],
+            },
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct PlanCache {
+    plans: Mutex<CachedPlans>,
+}
+
+/// The cached plans, all for one catalog version.
+#[derive(Default)]
+struct CachedPlans {
+    version: u64,
+    by_key: HashMap<PlanKey, Arc<Compiled>>,
+    /// Memory of the plans that were added since the cache was last emptied.
+    bytes: usize,
+}
+
+impl PlanCache {
+    /// Returns the cached plan for `key` at this catalog version.
+    pub fn get(&self, key: &PlanKey, version: u64) -> Option<Arc<Compiled>> {
+        let plans = self.plans.lock();
+        if plans.version == version { plans.by_key.get(key).cloned() } else { None }
+    }
+
+    /// Keeps a plan that occupies `bytes`. Plans may hold large constants and outlive their
+    /// session, so the cache is limited to an eighth of the memory budget.
+    pub fn put(&self, key: PlanKey, compiled: Arc<Compiled>, bytes: usize) {
+        let (bytes, max_bytes) =
+            (bytes + key.text.len() + key.environment.len(), cairn_sql_types::memory::budget() / 8);
+        let mut plans = self.plans.lock();
+        if compiled.version < plans.version || bytes > max_bytes {
+            return;
+        }
+        let mut evicted = HashMap::new();
+        if compiled.version > plans.version
+            || plans.by_key.len() >= CAPACITY
+            || plans.bytes + bytes > max_bytes
+        {
+            plans.bytes = 0;
+            evicted = std::mem::take(&mut plans.by_key);
+            plans.version = compiled.version;
+        }
+        plans.by_key.insert(key, compiled);
+        plans.bytes += bytes;
+        // Release the lock before dropping the evicted plans.
+        drop(plans);
+        drop(evicted);
+    }
+}

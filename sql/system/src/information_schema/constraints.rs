@@ -1,0 +1,66 @@
+//! A table's constraints as `information_schema` presents them. NOT NULL counts as a CHECK
+//! constraint.
+
+use cairn_sql_catalog::{CheckDesc, DeferredKey, ForeignKeyDesc, TableDesc};
+
+/// A constraint of a table.
+pub struct TableConstraint<'t> {
+    pub name: String,
+    /// Attribute numbers of its columns.
+    pub columns: Vec<i16>,
+    pub kind: TableConstraintKind<'t>,
+}
+
+#[allow(missing_docs)]
+pub enum TableConstraintKind<'t> {
+    PrimaryKey(Option<DeferredKey>),
+    Unique(Option<DeferredKey>),
+    /// `None` means NOT NULL.
+    Check(Option<&'t CheckDesc>),
+    ForeignKey(&'t ForeignKeyDesc),
+}
+
+impl TableConstraint<'_> {
+    /// Returns whether the constraint is DEFERRABLE and whether it is INITIALLY DEFERRED.
+    pub fn timing(&self) -> (bool, bool) {
+        match &self.kind {
+            TableConstraintKind::ForeignKey(key) => (key.deferrable, key.deferred),
+            TableConstraintKind::PrimaryKey(Some(deferred_key))
+            | TableConstraintKind::Unique(Some(deferred_key)) => {
+                (deferred_key.deferrable, deferred_key.deferred)
+            }
+            _ => (false, false),
+        }
+    }
+}
+
+/// Returns all constraints of a table.
+pub fn of_table(table: &TableDesc) -> Vec<TableConstraint<'_>> {
+    // Exclusion constraints are not part of the SQL standard.
+    let keys = table.indexes.iter().filter(|i| (i.primary_key || i.constraint) && i.is_declared_unique());
+    let keys = keys.map(|index| TableConstraint {
+        name: index.name.clone(),
+        columns: index.positions().map(|position| table.columns[position].attnum).collect(),
+        kind: if index.primary_key {
+            TableConstraintKind::PrimaryKey(index.deferred_key)
+        } else {
+            TableConstraintKind::Unique(index.deferred_key)
+        },
+    });
+    let foreign = table.foreign_keys.iter().map(|key| TableConstraint {
+        name: key.name.clone(),
+        columns: key.columns.clone(),
+        kind: TableConstraintKind::ForeignKey(key),
+    });
+    let checks = table.checks.iter().map(|check| TableConstraint {
+        name: check.name.clone(),
+        columns: check.columns.clone(),
+        kind: TableConstraintKind::Check(Some(check)),
+    });
+    let not_null = table.columns.iter().filter(|c| c.not_null && !c.hidden).map(|column| TableConstraint {
+        name: format!("{}_{}_{}_not_null", table.schema, table.id, table.client_attnum(column.attnum)),
+        columns: vec![column.attnum],
+        kind: TableConstraintKind::Check(None),
+    });
+    keys.chain(foreign).chain(checks).chain(not_null).collect()
+}

@@ -1,0 +1,52 @@
+//! The five domains of `information_schema`. Tools that copy PostgreSQL's view definitions cast to
+//! them. Cairn's own views use their base types.
+
+use std::sync::LazyLock;
+
+use cairn_sql_catalog::{RelationKind, TableDesc, TypeDesc, TypeForm, oids};
+use cairn_sql_types::domain::{Domain, DomainCheck};
+use cairn_sql_types::{Oid, Type, TypeKind};
+
+use crate::cell::OWNER;
+
+/// The descriptors of these domains, shared by all databases. Stored definitions refer to their
+/// OIDs, so those must not change.
+pub static STANDARD_DOMAINS: LazyLock<[TableDesc; 5]> = LazyLock::new(|| {
+    let over = |kind, modifier| Domain {
+        base: Type { kind, modifier },
+        parent_domain: None,
+        collation: matches!(kind, TypeKind::Name | TypeKind::Varchar).then(|| "C".into()),
+        not_null: false,
+        default: None,
+        checks: Vec::new(),
+    };
+    let check = |name: &str, condition: &str| {
+        vec![DomainCheck { name: name.into(), condition: condition.into(), validated: true }]
+    };
+    let cardinal_number =
+        Domain { checks: check("cardinal_number_domain_check", "VALUE >= 0"), ..over(TypeKind::Int4, -1) };
+    let time_stamp =
+        Domain { default: Some("CURRENT_TIMESTAMP(2)".into()), ..over(TypeKind::TimestampTz, 2) };
+    // The modifier 7 stands for varchar(3).
+    let yes_or_no =
+        Domain { checks: check("yes_or_no_check", "VALUE IN ('YES', 'NO')"), ..over(TypeKind::Varchar, 7) };
+    [
+        descriptor(13_211, "cardinal_number", cardinal_number),
+        descriptor(13_212, "character_data", over(TypeKind::Varchar, -1)),
+        descriptor(13_213, "sql_identifier", over(TypeKind::Name, -1)),
+        descriptor(13_214, "time_stamp", time_stamp),
+        descriptor(13_215, "yes_or_no", yes_or_no),
+    ]
+});
+
+fn descriptor(id: Oid, name: &str, domain: Domain) -> TableDesc {
+    TableDesc {
+        id,
+        schema: oids::INFORMATION_SCHEMA,
+        name: name.to_owned(),
+        kind: RelationKind::Type,
+        owner: OWNER,
+        definition: Some(TypeDesc { array: 0, form: TypeForm::Domain(domain) }),
+        ..TableDesc::default()
+    }
+}

@@ -1,0 +1,35 @@
+//! `pg_attrdef`: column defaults. `adbin` holds the stored SQL text, which `pg_get_expr` deparses.
+
+use std::sync::Arc;
+
+use crate::cell::*;
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_attrdef" 2604 { "oid" Oid, "adrelid" Oid, "adnum" Int2, "adbin" PgNodeTree }
+}
+
+/// Returns all column defaults as (OID, table, attribute number, stored text).
+pub(crate) fn defaults(source: &dyn CatalogSource) -> Vec<(u32, Arc<TableDesc>, i16, String)> {
+    let mut all = Vec::new();
+    for table in source.relations() {
+        for column in table.columns.iter().filter(|c| !c.hidden) {
+            let Some(default) = column.visible_default() else { continue };
+            let id = DEFAULT_OIDS + all.len() as u32;
+            all.push((id, Arc::clone(&table), column.attnum, default.to_owned()));
+        }
+    }
+    all
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let row = |(id, table, attnum, default): (u32, Arc<TableDesc>, i16, String)| {
+        VIEW.row(&[
+            ("oid", oid(id)),
+            ("adrelid", oid(table.id)),
+            ("adnum", Datum::Int2(table.client_attnum(attnum))),
+            ("adbin", text(&default)),
+        ])
+    };
+    defaults(source).into_iter().map(row).collect()
+}

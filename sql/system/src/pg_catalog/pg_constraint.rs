@@ -1,0 +1,138 @@
+//! `pg_constraint`: keys, CHECK constraints and foreign keys.
+
+use cairn_sql_catalog::ReferentialAction;
+
+use crate::cell::*;
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_constraint" 2606 { "oid" Oid, "conname" Name, "connamespace" Oid, "contype" InternalChar, "condeferrable" Bool, "condeferred" Bool, "convalidated" Bool, "conrelid" Oid, "contypid" Oid, "conindid" Oid, "conparentid" Oid, "confrelid" Oid, "confupdtype" InternalChar, "confdeltype" InternalChar, "confmatchtype" InternalChar, "conislocal" Bool, "coninhcount" Int4, "connoinherit" Bool, "conkey" Int2Array, "confkey" Int2Array, "conpfeqop" OidArray, "conppeqop" OidArray, "conffeqop" OidArray, "confdelsetcols" Int2Array, "conexclop" OidArray, "conbin" PgNodeTree }
+}
+
+/// Builds a row with the columns common to all constraint types. `more` adds or overrides columns.
+fn row(
+    table: &TableDesc,
+    id: u32,
+    constraint_name: &str,
+    kind: u8,
+    columns: &[i16],
+    more: &[(&'static str, Datum)],
+) -> Row {
+    let mut cells = vec![
+        ("oid", oid(id)),
+        ("conname", name(constraint_name)),
+        ("connamespace", oid(table.schema)),
+        ("contype", letter(kind)),
+        ("condeferrable", flag(false)),
+        ("condeferred", flag(false)),
+        ("convalidated", flag(true)),
+        ("conrelid", oid(table.id)),
+        ("contypid", oid(0)),
+        ("conindid", oid(0)),
+        ("conparentid", oid(0)),
+        ("confrelid", oid(0)),
+        ("confupdtype", letter(b' ')),
+        ("confdeltype", letter(b' ')),
+        ("confmatchtype", letter(b' ')),
+        ("conislocal", flag(true)),
+        ("coninhcount", int4(0)),
+        ("connoinherit", flag(true)),
+        ("conkey", attnum_array(table, columns)),
+    ];
+    cells.extend_from_slice(more);
+    VIEW.row(&cells)
+}
+
+fn attnum_array(table: &TableDesc, columns: &[i16]) -> Datum {
+    Datum::array(Int2, columns.iter().map(|attnum| Datum::Int2(table.client_attnum(*attnum))).collect())
+}
+
+fn action(action: ReferentialAction) -> Datum {
+    letter(match action {
+        ReferentialAction::NoAction => b'a',
+        ReferentialAction::Restrict => b'r',
+        ReferentialAction::Cascade => b'c',
+        ReferentialAction::SetNull => b'n',
+        ReferentialAction::SetDefault => b'd',
+    })
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for table in source.relations() {
+        for index in table.indexes.iter().filter(|i| i.primary_key || i.constraint) {
+            let keys: Vec<i16> = index.positions().map(|position| table.columns[position].attnum).collect();
+            let kind = match index.deferred_key {
+                Some(deferred_key) if deferred_key.exclusion => b'x',
+                _ if index.primary_key => b'p',
+                _ => b'u',
+            };
+            let more = [
+                ("conindid", oid(index.id)),
+                (
+                    "condeferrable",
+                    flag(index.deferred_key.is_some_and(|deferred_key| deferred_key.deferrable)),
+                ),
+                ("condeferred", flag(index.deferred_key.is_some_and(|deferred_key| deferred_key.deferred))),
+                ("conparentid", oid(index.parent.map_or(0, constraint_oid))),
+                ("conislocal", flag(index.parent.is_none())),
+                ("coninhcount", int4(index.parent.is_some().into())),
+                ("connoinherit", flag(index.parent.is_none())),
+            ];
+            rows.push(row(&table, constraint_oid(index.id), &index.name, kind, &keys, &more));
+        }
+        for check in &table.checks {
+            let more = [
+                ("convalidated", flag(check.validated)),
+                ("conislocal", flag(!check.inherited.inherited_only)),
+                ("coninhcount", int4(check.inherited.parents.into())),
+                ("connoinherit", flag(check.no_inherit)),
+                ("conbin", text(&check.condition)),
+            ];
+            rows.push(row(&table, check.id, &check.name, b'c', &check.columns, &more));
+        }
+        for key in &table.foreign_keys {
+            let index = source
+                .relation(key.table)
+                .and_then(|parent| key.referenced_index(&parent).map(|position| parent.indexes[position].id));
+            let mut more = vec![
+                ("condeferrable", flag(key.deferrable)),
+                ("condeferred", flag(key.deferred)),
+                ("convalidated", flag(key.validated)),
+                ("conindid", oid(index.unwrap_or(0))),
+                ("conparentid", oid(key.parent.unwrap_or(0))),
+                ("conislocal", flag(key.parent.is_none())),
+                ("coninhcount", int4(key.parent.is_some().into())),
+                ("connoinherit", flag(!table.is_partitioned())),
+                ("confrelid", oid(key.table)),
+                ("confupdtype", action(key.on_update)),
+                ("confdeltype", action(key.on_delete)),
+                ("confmatchtype", letter(if key.full { b'f' } else { b's' })),
+                (
+                    "confkey",
+                    source
+                        .relation(key.table)
+                        .map_or(Datum::Null, |parent| attnum_array(&parent, &key.referenced)),
+                ),
+            ];
+            if !key.set_columns.is_empty() {
+                more.push(("confdelsetcols", attnum_array(&table, &key.set_columns)));
+            }
+            rows.push(row(&table, key.id, &key.name, b'f', &key.columns, &more));
+        }
+    }
+    for ty in source.types() {
+        for (place, check) in ty.domain().into_iter().flat_map(|domain| &domain.checks).enumerate() {
+            let more = [
+                ("conrelid", oid(0)),
+                ("convalidated", flag(check.validated)),
+                ("contypid", oid(ty.id)),
+                ("connoinherit", flag(false)),
+                ("conkey", Datum::Null),
+                ("conbin", text(&check.condition)),
+            ];
+            rows.push(row(&ty, domain_constraint_oid(ty.id, place), &check.name, b'c', &[], &more));
+        }
+    }
+    rows
+}

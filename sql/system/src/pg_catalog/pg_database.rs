@@ -1,0 +1,36 @@
+//! `pg_database`: databases.
+
+use cairn_sql_catalog::dependency::Part;
+
+use crate::cell::*;
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_database" 1262 { "oid" Oid, "datname" Name, "datdba" Oid, "encoding" Int4, "datlocprovider" InternalChar, "datistemplate" Bool, "datallowconn" Bool, "datconnlimit" Int4, "datfrozenxid" Xid, "datminmxid" Xid, "dattablespace" Oid, "datcollate" Text, "datctype" Text, "daticulocale" Text, "datcollversion" Text, "datacl" AclitemArray }
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let (databases, roles) = (source.databases(), source.roles());
+    databases
+        .iter()
+        .map(|database| {
+            let desc = database.database.clone().unwrap_or_default();
+            VIEW.row(&[
+                ("oid", oid(database.id)),
+                ("datname", name(&database.name)),
+                ("datdba", oid(database.owner)),
+                ("encoding", int4(UTF8)),
+                ("datlocprovider", letter(b'c')),
+                ("datistemplate", flag(desc.is_template)),
+                ("datallowconn", flag(desc.allows_connections)),
+                ("datconnlimit", int4(desc.connection_limit)),
+                ("datfrozenxid", oid(0)),
+                ("datminmxid", oid(0)),
+                ("dattablespace", oid(DEFAULT_TABLESPACE)),
+                ("datcollate", text("C")),
+                ("datctype", text("C")),
+                ("datacl", crate::acl_cell(&roles, database, Part::Whole)),
+            ])
+        })
+        .collect()
+}

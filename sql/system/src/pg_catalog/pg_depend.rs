@@ -1,0 +1,320 @@
+//! `pg_depend`: the dependencies that pg_dump and other tools need in order to restore objects in a
+//! valid order. Cairn's own DROP does not read this view. It uses the descriptors
+//! (`catalog/dependency.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_sql_catalog::dependency::{Dependency, DependencyType, Part, objects_in_text};
+use cairn_sql_catalog::{FIRST_USER_OID, RelationKind, TypeForm};
+use cairn_sql_types::builtin::TYPES;
+use cairn_sql_types::domain::array_oid;
+
+use super::pg_attrdef::defaults;
+use crate::cell::*;
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_depend" 2608 { "classid" Oid, "objid" Oid, "objsubid" Int4, "refclassid" Oid, "refobjid" Oid, "refobjsubid" Int4, "deptype" InternalChar }
+}
+
+/// OIDs of the system catalogs, as used in `classid` and `refclassid`.
+const SCHEMAS: u32 = 2615;
+const FUNCTIONS: u32 = 1255;
+const RELATIONS: u32 = 1259;
+const DEFAULTS: u32 = 2604;
+const RULES: u32 = 2618;
+const CONSTRAINTS: u32 = 2606;
+const TYPE_CATALOG: u32 = 1247;
+const EXTENSIONS: u32 = 3079;
+const OPERATORS: u32 = 2617;
+const CASTS: u32 = 2605;
+const TRIGGERS: u32 = 2620;
+const POLICIES: u32 = 3256;
+
+/// Builds a row for a dependency on a relation or, if `column` is not 0, on one of its columns.
+fn relation_dep_row(object: (u32, u32), relation: u32, column: i16, kind: u8) -> Row {
+    dep_row(object, (RELATIONS, relation), column, kind)
+}
+
+fn dep_row((class, id): (u32, u32), (other_class, other): (u32, u32), column: i16, kind: u8) -> Row {
+    VIEW.row(&[
+        ("classid", oid(class)),
+        ("objid", oid(id)),
+        ("objsubid", int4(0)),
+        ("refclassid", oid(other_class)),
+        ("refobjid", oid(other)),
+        ("refobjsubid", int4(column.into())),
+        ("deptype", letter(kind)),
+    ])
+}
+
+/// Builds the row for a column's dependency on its type.
+fn column_type_row(relation: u32, column: i16, ty: (u32, u32)) -> Row {
+    let mut row = dep_row((RELATIONS, relation), ty, 0, b'n');
+    VIEW.set(&mut row, &[("objsubid", int4(column.into()))]);
+    row
+}
+
+/// Returns the address of `domain` if set, otherwise of a user-defined type. Returns `None` for a
+/// built-in type.
+fn user_type_address(kind: TypeKind, domain: Option<u32>) -> Option<(u32, u32)> {
+    let is_built_in = TypeKind::from_oid(kind.element().unwrap_or(kind).oid()).is_some();
+    let id = domain.or_else(|| (!is_built_in).then(|| kind.oid()));
+    id.map(|id| (TYPE_CATALOG, id))
+}
+
+/// Maps the OID of each user-defined object to the OID of its system catalog.
+type ObjectClasses = BTreeMap<u32, u32>;
+
+/// Builds rows for the dependencies of `object` on the objects to which stored SQL text refers.
+fn text_dep_rows<'a>(
+    object: (u32, u32),
+    text: &str,
+    classes: &'a ObjectClasses,
+) -> impl Iterator<Item = Row> + use<'a> {
+    let used: BTreeSet<u32> = objects_in_text(text).into_iter().map(|used| used.object).collect();
+    used.into_iter().filter_map(move |id| Some(dep_row(object, (*classes.get(&id)?, id), 0, b'n')))
+}
+
+/// Adds the dependencies of types and routines, including those on their schemas.
+fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
+    for ty in source.types() {
+        let object = (TYPE_CATALOG, ty.id);
+        rows.push(dep_row(object, (SCHEMAS, ty.schema), 0, b'n'));
+        match ty.definition.as_ref().map(|definition| &definition.form) {
+            Some(TypeForm::Composite(fields)) => {
+                // The fields belong to a relation that is an internal part of the type.
+                rows.push(dep_row((RELATIONS, ty.id), object, 0, b'i'));
+                for (position, field) in (1..).zip(fields) {
+                    let needed = user_type_address(field.ty.kind, field.domain);
+                    rows.extend(needed.map(|needed| column_type_row(ty.id, position, needed)));
+                }
+            }
+            Some(TypeForm::Domain(domain)) => {
+                let array = domain.base.kind.array().map(|_| (TYPE_CATALOG, array_oid(ty.id)));
+                rows.extend(array.map(|array| dep_row(array, object, 0, b'i')));
+                let base = user_type_address(domain.base.kind, domain.parent_domain);
+                rows.extend(base.map(|base| dep_row(object, base, 0, b'n')));
+                rows.extend(domain.default.iter().flat_map(|text| text_dep_rows(object, text, classes)));
+                rows.extend(
+                    domain.checks.iter().flat_map(|check| text_dep_rows(object, &check.condition, classes)),
+                );
+            }
+            Some(TypeForm::Range { subtype, .. }) => {
+                rows.extend(
+                    user_type_address(*subtype, None).map(|subtype| dep_row(object, subtype, 0, b'n')),
+                );
+            }
+            Some(TypeForm::Multirange(range)) => {
+                rows.push(dep_row(object, (TYPE_CATALOG, range.oid()), 0, b'i'))
+            }
+            Some(TypeForm::Enum(_)) | None => {}
+        }
+    }
+    for found in source.routines() {
+        let (object, Some(routine)) = ((FUNCTIONS, found.id), &found.routine) else { continue };
+        rows.push(dep_row(object, (SCHEMAS, found.schema), 0, b'n'));
+        if routine.sql_body.is_some()
+            && let Some(all) = routine_with_body(source, &found, classes)
+        {
+            rows.extend(all);
+            continue;
+        }
+        let arg_types = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
+        let types = arg_types.chain([(routine.result.ty.kind, routine.result.domain)]);
+        let needed: BTreeSet<_> =
+            types.filter_map(|(kind, domain)| user_type_address(kind, domain)).collect();
+        rows.extend(needed.into_iter().map(|needed| dep_row(object, needed, 0, b'n')));
+        let texts = routine.args.iter().filter_map(|arg| arg.default.as_ref());
+        rows.extend(texts.flat_map(|text| text_dep_rows(object, text, classes)));
+    }
+}
+
+/// Returns the dependencies of a routine with a SQL-standard body, other than on its schema.
+///
+/// A body without bindings is bound here, because pg_dump must restore it after what it uses.
+fn routine_with_body(
+    source: &dyn CatalogSource,
+    desc: &Arc<TableDesc>,
+    classes: &ObjectClasses,
+) -> Option<Vec<Row>> {
+    let bound = crate::deparse::with_binder(source, &source.text(), |binder| binder.with_bound_body(desc))?;
+    let all = source.reader()?.catalog.dependencies_of(&bound);
+    let all: BTreeSet<_> = all.into_iter().map(|(_, needed)| needed.referenced).collect();
+    let uses_column = |id: u32| all.iter().any(|on| on.object == id && matches!(on.part, Part::Column(_)));
+    let object = (FUNCTIONS, desc.id);
+    let rows = all.iter().filter_map(|on| match (on.part, *classes.get(&on.object)?) {
+        (Part::Column(attnum), _) => Some(relation_dep_row(object, on.object, attnum, b'n')),
+        (Part::Constraint(index), _) => Some(dep_row(object, (CONSTRAINTS, constraint_oid(index)), 0, b'n')),
+        (_, RELATIONS) if uses_column(on.object) => None,
+        (_, class) => Some(dep_row(object, (class, on.object), 0, b'n')),
+    });
+    Some(rows.collect())
+}
+
+/// Adds the dependencies of a table's constraints and indexes.
+fn add_constraint_rows(
+    source: &dyn CatalogSource,
+    table: &TableDesc,
+    classes: &ObjectClasses,
+    rows: &mut Vec<Row>,
+) {
+    for index in table.indexes.iter().filter(|index| is_index_visible(table, index)) {
+        let plain = index.positions().map(|position| table.columns[position].attnum);
+        let expr_columns = index.expressions().flat_map(|expression| expression.columns.iter().copied());
+        let columns: BTreeSet<i16> = plain.chain(expr_columns).collect();
+        let mut object = (RELATIONS, index.id);
+        if index.primary_key || index.constraint {
+            let constraint = (CONSTRAINTS, constraint_oid(index.id));
+            rows.push(dep_row(object, constraint, 0, b'i'));
+            object = constraint;
+        }
+        rows.extend(columns.iter().map(|column| relation_dep_row(object, table.id, *column, b'a')));
+    }
+    for check in &table.checks {
+        let columns = if check.columns.is_empty() { &[0][..] } else { &check.columns };
+        rows.extend(
+            columns.iter().map(|column| relation_dep_row((CONSTRAINTS, check.id), table.id, *column, b'a')),
+        );
+        rows.extend(text_dep_rows((CONSTRAINTS, check.id), &check.condition, classes));
+    }
+    for key in &table.foreign_keys {
+        let object = (CONSTRAINTS, key.id);
+        rows.extend(key.columns.iter().map(|column| relation_dep_row(object, table.id, *column, b'a')));
+        rows.extend(key.referenced.iter().map(|column| relation_dep_row(object, key.table, *column, b'n')));
+        let parent = source.relation(key.table);
+        let index = parent.and_then(|parent| Some(parent.indexes[key.referenced_index(&parent)?].id));
+        rows.extend(index.map(|index| relation_dep_row(object, index, 0, b'n')));
+    }
+}
+
+/// Adds the dependencies of a relation's triggers, policies and rules.
+fn add_member_rows(relation: &TableDesc, classes: &ObjectClasses, rows: &mut Vec<Row>) {
+    if relation.triggers.is_empty() && relation.policies.is_empty() && relation.rules.is_empty() {
+        return;
+    }
+    let all = relation.dependencies();
+    let mut found = BTreeSet::new();
+    for Dependency { dependent, referenced, kind: strength } in &all {
+        let object = match *dependent {
+            Part::Trigger(id) => (TRIGGERS, id),
+            Part::Policy(id) => (POLICIES, id),
+            Part::Rule(id) => (RULES, id),
+            _ => continue,
+        };
+        let Some(class) = classes.get(&referenced.object) else { continue };
+        // A dependency on a column implies one on its relation, so that row is omitted.
+        let is_column = |other: &Dependency| {
+            (other.dependent, other.referenced.object) == (*dependent, referenced.object)
+                && matches!(other.referenced.part, Part::Column(_))
+        };
+        found.insert(match (referenced.part, strength) {
+            (Part::Column(attnum), _) => (object, (*class, referenced.object), attnum, b'n'),
+            (Part::Trigger(whole), _) => (object, (TRIGGERS, whole), 0, b'P'),
+            (_, DependencyType::Auto) => (object, (*class, referenced.object), 0, b'a'),
+            _ if all.iter().any(is_column) => continue,
+            _ => (object, (*class, referenced.object), 0, b'n'),
+        });
+    }
+    rows.extend(found.into_iter().map(|(object, other, column, kind)| dep_row(object, other, column, kind)));
+}
+
+/// Adds the dependencies of aggregates, operators and casts.
+fn add_define_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
+    let mut all = source.routines();
+    all.retain(|desc| desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some()));
+    all.extend(source.operators().into_iter().chain(source.casts()));
+    for desc in all {
+        let class = match desc.kind {
+            RelationKind::Operator => OPERATORS,
+            RelationKind::Cast => CASTS,
+            _ => FUNCTIONS,
+        };
+        if class == OPERATORS {
+            rows.push(dep_row((class, desc.id), (SCHEMAS, desc.schema), 0, b'n'));
+        }
+        let used: BTreeSet<u32> = desc.dependencies().iter().map(|needed| needed.referenced.object).collect();
+        let used = used.into_iter().filter_map(|id| Some((*classes.get(&id)?, id)));
+        rows.extend(used.map(|used| dep_row((class, desc.id), used, 0, b'n')));
+    }
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let relations = source.relations();
+    let mut classes: ObjectClasses = relations.iter().map(|found| (found.id, RELATIONS)).collect();
+    classes.extend(source.types().iter().map(|found| (found.id, TYPE_CATALOG)));
+    classes.extend(source.routines().iter().map(|found| (found.id, FUNCTIONS)));
+    classes.extend(source.operators().iter().map(|found| (found.id, OPERATORS)));
+    add_type_and_routine_rows(source, &classes, &mut rows);
+    for relation in &relations {
+        add_constraint_rows(source, relation, &classes, &mut rows);
+        add_member_rows(relation, &classes, &mut rows);
+        let object = (RELATIONS, relation.id);
+        rows.push(dep_row(object, (SCHEMAS, relation.schema), 0, b'n'));
+        if relation.kind != RelationKind::Sequence {
+            // The row type, which has the relation's OID, and its array type.
+            let row = (TYPE_CATALOG, relation.id);
+            rows.push(dep_row(row, object, 0, b'i'));
+            let array = relation.row_type().array();
+            rows.extend(array.map(|array| dep_row((TYPE_CATALOG, array.oid()), row, 0, b'i')));
+            for column in &relation.columns {
+                let needed = user_type_address(column.ty.kind, column.domain);
+                rows.extend(needed.map(|needed| column_type_row(relation.id, column.attnum, needed)));
+            }
+        }
+        let kind = if relation.is_partition() { b'a' } else { b'n' };
+        let parents = relation.parents.iter();
+        rows.extend(parents.map(|parent| relation_dep_row((RELATIONS, relation.id), *parent, 0, kind)));
+        if let Some((table, attnum)) = relation.sequence.as_ref().and_then(|sequence| sequence.owned_by) {
+            let owner = relations.iter().find(|owner| owner.id == table);
+            let column = owner.and_then(|owner| owner.columns.iter().find(|column| column.attnum == attnum));
+            let is_identity = column.is_some_and(|column| column.identity.is_some());
+            let kind = if is_identity { b'i' } else { b'a' };
+            rows.push(relation_dep_row((RELATIONS, relation.id), table, attnum, kind));
+        }
+        if let Some(view) = &relation.view {
+            let rule = (RULES, RULE_OIDS + relation.id);
+            rows.push(relation_dep_row(rule, relation.id, 0, b'i'));
+            for used in view.relations.iter().filter(|used| used.id >= FIRST_USER_OID) {
+                // A dependency on a column implies one on its relation, so that row is omitted.
+                let columns = used.columns.iter().filter(|column| column.is_used);
+                let columns: Vec<i16> = columns.map(|column| column.attnum).collect();
+                let columns = if columns.is_empty() { &[0][..] } else { &columns };
+                rows.extend(columns.iter().map(|column| relation_dep_row(rule, used.id, *column, b'n')));
+            }
+            let by_key = view.relations.iter().filter(|used| used.grouped_by_key);
+            let keys = by_key.filter_map(|used| Some(source.relation(used.id)?.indexes.first()?.id));
+            rows.extend(keys.map(|key| dep_row(rule, (CONSTRAINTS, constraint_oid(key)), 0, b'n')));
+            let others = classes.iter().filter(|(_, class)| **class != RELATIONS);
+            let others = others.map(|(id, class)| (*id, *class)).collect();
+            rows.extend(text_dep_rows(rule, &view.query, &others));
+        }
+    }
+    for (id, table, attnum, default) in defaults(source) {
+        rows.push(relation_dep_row((DEFAULTS, id), table.id, attnum, b'a'));
+        rows.extend(text_dep_rows((DEFAULTS, id), &default, &classes));
+    }
+    add_define_rows(source, &classes, &mut rows);
+    // Mark extension members, so that pg_dump does not dump them separately.
+    let types = TYPES.iter().filter(|info| !info.kind.is_array());
+    rows.extend(types.filter_map(|info| {
+        let extension = crate::extension_of(source, info.kind)?;
+        Some(dep_row((TYPE_CATALOG, info.kind.oid()), (EXTENSIONS, extension.id), 0, b'e'))
+    }));
+    rows.iter_mut().for_each(|row| use_client_attnums(source, row));
+    rows
+}
+
+/// Converts the stored attribute numbers in both (class, object, column) triples of a row.
+fn use_client_attnums(source: &dyn CatalogSource, row: &mut Row) {
+    for address in row.chunks_exact_mut(3) {
+        if let [Datum::Oid(RELATIONS), Datum::Oid(id), Datum::Int4(attnum)] = address
+            && *attnum > 0
+            && let Some(table) = source.relation(*id)
+        {
+            *attnum = table.client_attnum(*attnum as i16).into();
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! `pg_description` and `pg_shdescription`: comments set with COMMENT ON.
+
+use std::sync::Arc;
+
+use cairn_sql_catalog::RelationKind;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::descriptor::extension::BUILT_IN;
+use cairn_sql_catalog::system::lookup;
+
+use super::pg_extension::PLPGSQL;
+use crate::cell::*;
+use crate::{CatalogSource, Row, SystemView};
+
+view! {
+    PG_CATALOG "pg_description" 2609 { "objoid" Oid, "classoid" Oid, "objsubid" Int4, "description" Text }
+}
+
+pub(crate) static SHARED: SystemView = SystemView {
+    schema: PG_CATALOG,
+    name: "pg_shdescription",
+    oid: 2396,
+    columns: &[("objoid", Oid), ("classoid", Oid), ("description", Text)],
+    rows: crate::Rows::Catalog(shared_rows),
+};
+
+/// OIDs of the shared catalogs for databases and roles.
+const PG_DATABASE: u32 = 1262;
+pub(crate) const PG_AUTHID: u32 = 1260;
+
+/// A comment as (`objoid`, `classoid`, `objsubid`, text).
+type CommentEntry = (u32, u32, i32, String);
+
+/// Returns all objects in the current database.
+pub(crate) fn objects(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
+    let (relations, types, routines) = (source.relations(), source.types(), source.routines());
+    [
+        relations,
+        types,
+        routines,
+        source.operators(),
+        source.casts(),
+        source.extensions(),
+        crate::schemas(source),
+    ]
+    .concat()
+}
+
+/// Returns the OID of the system catalog for objects of this kind.
+pub(crate) fn class_of(kind: RelationKind) -> u32 {
+    match kind {
+        RelationKind::Type => 1247,
+        RelationKind::Schema => 2615,
+        RelationKind::Routine => 1255,
+        RelationKind::Extension => 3079,
+        RelationKind::Operator => 2617,
+        RelationKind::Cast => 2605,
+        RelationKind::Database => PG_DATABASE,
+        _ => 1259,
+    }
+}
+
+/// Returns the comments on the objects in the current database.
+fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
+    let current = source.database();
+    let database = source.databases().into_iter().find(|database| database.name == current);
+    let plpgsql = database.and_then(|database| database.database.as_ref()?.plpgsql_comment.clone());
+    let plpgsql = plpgsql.unwrap_or_else(|| BUILT_IN.comment.to_owned());
+    let mut all = if plpgsql.is_empty() { Vec::new() } else { vec![(PLPGSQL, 3079, 0, plpgsql)] };
+    for object in objects(source) {
+        let class = class_of(object.kind);
+        for (part, text) in &object.comments {
+            let (id, class, column) = match part {
+                Part::Whole => (object.id, class, 0),
+                Part::Column(attnum) => (object.id, 1259, i32::from(object.client_attnum(*attnum))),
+                Part::Index(id) => (*id, 1259, 0),
+                Part::Constraint(position) if object.domain().is_some() => {
+                    (domain_constraint_oid(object.id, *position as usize - 1), 2606, 0)
+                }
+                Part::Constraint(id) => {
+                    let is_index = object.indexes.iter().any(|index| index.id == *id);
+                    (if is_index { constraint_oid(*id) } else { *id }, 2606, 0)
+                }
+                Part::Trigger(id) => (*id, 2620, 0),
+                Part::Policy(id) => (*id, 3256, 0),
+                Part::Rule(id) => (*id, 2618, 0),
+                Part::Default(_) | Part::Array => continue,
+            };
+            all.push((id, class, column, text.clone()));
+        }
+    }
+    all
+}
+
+/// Returns the comments on shared objects: databases and roles.
+fn shared_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
+    let databases = source.databases();
+    let database_comments = databases.iter().filter_map(|database| {
+        let text = database.comments.get(&Part::Whole)?;
+        Some((database.id, PG_DATABASE, 0, text.clone()))
+    });
+    let roles = source.roles();
+    let role_comments = roles.iter().filter_map(|role| Some((role.id, PG_AUTHID, 0, role.comment.clone()?)));
+    database_comments.chain(role_comments).collect()
+}
+
+/// Finds the comment on an object or column. If `class` is given, the object must be in the system
+/// catalog of that name.
+pub fn comment(source: &dyn CatalogSource, object: u32, class: Option<&str>, column: i32) -> Option<String> {
+    let class = class.map(|name| lookup(None, name).map_or(0, |view| view.oid));
+    let mut all = local_comments(source).into_iter().chain(shared_comments(source));
+    let is_match = |found: &CommentEntry| {
+        (found.0, found.2) == (object, column) && class.is_none_or(|class| class == found.1)
+    };
+    all.find(is_match).map(|(.., text)| text)
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let cells = |(object, class, column, description): CommentEntry| {
+        vec![oid(object), oid(class), int4(column), text(&description)]
+    };
+    local_comments(source).into_iter().map(cells).collect()
+}
+
+fn shared_rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let cells =
+        |(object, class, _, description): CommentEntry| vec![oid(object), oid(class), text(&description)];
+    shared_comments(source).into_iter().map(cells).collect()
+}

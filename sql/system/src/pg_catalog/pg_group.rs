@@ -1,0 +1,25 @@
+//! `pg_group`: roles that cannot log in, with their members.
+
+use crate::cell::*;
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_group" 12010 { "groname" Name, "grosysid" Oid, "grolist" OidArray }
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let roles = source.roles();
+    roles
+        .iter()
+        .filter(|r| !r.can_login)
+        .map(|r| {
+            let members = roles.iter().filter(|member| member.member_of.contains_key(&r.id));
+            let members = members.map(|member| oid(member.id)).collect();
+            VIEW.row(&[
+                ("groname", name(&r.name)),
+                ("grosysid", oid(r.id)),
+                ("grolist", Datum::array(TypeKind::Oid, members)),
+            ])
+        })
+        .collect()
+}

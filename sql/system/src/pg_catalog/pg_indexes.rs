@@ -1,0 +1,24 @@
+//! `pg_indexes`: indexes with their definitions.
+
+use crate::cell::*;
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_indexes" 12043 { "schemaname" Name, "tablename" Name, "indexname" Name, "tablespace" Name, "indexdef" Text }
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for table in source.relations() {
+        let schema = crate::schema_name(source, table.schema);
+        for index in table.indexes.iter().filter(|i| is_index_visible(&table, i)) {
+            rows.push(VIEW.row(&[
+                ("schemaname", name(&schema)),
+                ("tablename", name(&table.name)),
+                ("indexname", name(&index.name)),
+                ("indexdef", text(&crate::deparse::index(source, &table, index, false))),
+            ]));
+        }
+    }
+    rows
+}

@@ -1,0 +1,29 @@
+//! `pg_matviews`: materialized views with their definitions.
+
+use cairn_sql_catalog::RelationKind;
+use cairn_sql_planner::plan::print::Layout;
+
+use crate::cell::*;
+use crate::{CatalogSource, Row, deparse};
+
+view! {
+    PG_CATALOG "pg_matviews" 12038 { "schemaname" Name, "matviewname" Name, "matviewowner" Name, "tablespace" Name, "hasindexes" Bool, "ispopulated" Bool, "definition" Text }
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let (roles, context) = (source.roles(), source.text());
+    let relations = source.relations();
+    let views = relations.iter().filter(|table| table.kind == RelationKind::MaterializedView);
+    let row = |view: &std::sync::Arc<TableDesc>| {
+        let definition = deparse::view(source, view, &context, Layout::default());
+        VIEW.row(&[
+            ("schemaname", name(&crate::schema_name(source, view.schema))),
+            ("matviewname", name(&view.name)),
+            ("matviewowner", name(&crate::owner_name(&roles, view))),
+            ("hasindexes", flag(view.indexes.iter().any(|index| is_index_visible(view, index)))),
+            ("ispopulated", flag(view.view.as_ref().is_some_and(|view| !view.is_unpopulated))),
+            ("definition", definition.map_or(Datum::Null, Datum::text)),
+        ])
+    };
+    views.map(row).collect()
+}

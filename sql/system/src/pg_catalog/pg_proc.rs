@@ -1,0 +1,213 @@
+//! `pg_proc`: built-in functions, aggregates and window functions, and user-defined routines.
+
+use std::sync::OnceLock;
+
+use cairn_sql_catalog::RoutineDesc;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_expr::func::aggregate::all_aggregates;
+use cairn_sql_expr::func::table::all_table_functions;
+use cairn_sql_expr::func::window::all_window_functions;
+use cairn_sql_expr::func::{Volatility, all_functions, cairn_function_oid, support_functions};
+use cairn_sql_parser::ast::ArgMode;
+
+use crate::cell::*;
+use crate::listed::{self, needs_own_row};
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_proc" 1255 { "oid" Oid, "proname" Name, "pronamespace" Oid, "proowner" Oid, "prolang" Oid, "procost" Float4, "prorows" Float4, "provariadic" Oid, "prosupport" Regproc, "prokind" InternalChar, "prosecdef" Bool, "proleakproof" Bool, "proisstrict" Bool, "proretset" Bool, "provolatile" InternalChar, "proparallel" InternalChar, "pronargs" Int2, "pronargdefaults" Int2, "prorettype" Oid, "proargtypes" OidVector, "proallargtypes" OidArray, "proargmodes" CharArray, "proargnames" TextArray, "proargdefaults" PgNodeTree, "protrftypes" OidArray, "prosrc" Text, "probin" Text, "prosqlbody" PgNodeTree, "proconfig" TextArray, "proacl" AclitemArray }
+}
+
+const INTERNAL_LANGUAGE: u32 = 12;
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
+    let (routines, roles) = (source.routines(), source.roles());
+    let routines = routines.iter().filter_map(|desc| {
+        let mut row = routine_row(desc, desc.routine.as_ref()?);
+        VIEW.set(&mut row, &[("proacl", crate::acl_cell(&roles, desc, Part::Whole))]);
+        Some(row)
+    });
+    BUILT_IN
+        .get_or_init(|| bootstrap_rows().chain(cairn_rows()).collect())
+        .iter()
+        .cloned()
+        .chain(routines)
+        .collect()
+}
+
+/// Returns the rows from PostgreSQL's bootstrap data. All of them are shown with the language
+/// `internal`.
+fn bootstrap_rows() -> impl Iterator<Item = Row> {
+    listed::functions().map(|function| {
+        let row = VIEW.row(&[
+            ("pronamespace", oid(PG_CATALOG_OID)),
+            ("proowner", oid(OWNER)),
+            ("prolang", oid(INTERNAL_LANGUAGE)),
+            ("prosecdef", flag(false)),
+            ("pronargs", int2(function.args.len())),
+            ("prosrc", text(function.name)),
+        ]);
+        with_bootstrap_row(&VIEW, row, function.row)
+    })
+}
+
+/// Returns the rows for extension functions and for functions that only Cairn has.
+fn cairn_rows() -> Vec<Row> {
+    let functions = all_functions().filter(|(_, f)| needs_own_row(f.name, f.args)).map(|(id, f)| {
+        let volatility = volatility_letter(f.volatility);
+        let variadic = if f.variadic { f.args.last().map_or(0, |k| k.oid()) } else { 0 };
+        let function = ProcRow {
+            name: f.name,
+            kind: b'f',
+            args: oids(f.args),
+            result: f.result.oid(),
+            strict: f.strict,
+            volatility,
+            variadic,
+        };
+        function.row(id)
+    });
+    let support = support_functions().map(|(id, f)| {
+        let (args, result) = (f.args.clone(), f.result);
+        ProcRow { name: &f.name, kind: b'f', args, result, strict: true, volatility: b's', variadic: 0 }
+            .row(id)
+    });
+    let aggregates = all_aggregates().map(|a| (a.name, b'a', a.args, a.result));
+    let windows = all_window_functions().map(|w| (w.name, b'w', w.args, w.result));
+    let aggregates = aggregates.chain(windows).filter(|(name, _, args, _)| needs_own_row(name, args)).map(
+        |(name, kind, args, result)| {
+            let id = cairn_function_oid(name, args);
+            let (args, result) = (oids(args), result.oid());
+            ProcRow { name, kind, args, result, strict: false, volatility: b'i', variadic: 0 }.row(id)
+        },
+    );
+    let sets = all_table_functions().filter(|f| needs_own_row(f.name, f.args)).map(|f| {
+        let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
+        let function = ProcRow {
+            name: f.name,
+            kind: b'f',
+            args: oids(f.args),
+            result,
+            strict: true,
+            volatility: b's',
+            variadic: 0,
+        };
+        let mut row = function.row(cairn_function_oid(f.name, f.args));
+        VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
+        row
+    });
+    functions.chain(support).chain(aggregates).chain(sets).collect()
+}
+
+/// Builds the row for a user-defined routine.
+fn routine_row(desc: &TableDesc, routine: &RoutineDesc) -> Row {
+    let inputs: Vec<_> = routine.inputs().collect();
+    let variadic = routine.args.iter().find(|arg| arg.mode == ArgMode::Variadic);
+    let variadic = variadic.map_or(0, |arg| arg.ty.kind.element().unwrap_or(TypeKind::AnyElement).oid());
+    let function = ProcRow {
+        name: &desc.name,
+        kind: routine.kind(),
+        args: inputs.iter().map(|arg| arg.domain.unwrap_or(arg.ty.kind.oid())).collect(),
+        result: routine.result.domain.unwrap_or(routine.result.ty.kind.oid()),
+        strict: routine.strict,
+        volatility: volatility_letter(routine.volatility),
+        variadic,
+    };
+    let mut row = function.row(desc.id);
+    VIEW.set(
+        &mut row,
+        &[
+            ("pronamespace", oid(desc.schema)),
+            ("proowner", oid(desc.owner)),
+            ("prolang", oid(routine.language.oid())),
+            ("procost", float4(routine.cost)),
+            ("prorows", float4(routine.rows)),
+            ("prosecdef", flag(routine.is_definer)),
+            ("proleakproof", flag(routine.leakproof)),
+            ("proretset", flag(routine.result.is_set)),
+            ("proparallel", letter(routine.parallel)),
+            ("pronargdefaults", int2(inputs.iter().filter(|arg| arg.default.is_some()).count())),
+            ("prosrc", text(&routine.source)),
+        ],
+    );
+    if let Some(body) = &routine.sql_body {
+        VIEW.set(&mut row, &[("prosqlbody", text(body))]);
+    }
+    if routine.aggregate.is_some() {
+        // An aggregate has no body.
+        VIEW.set(&mut row, &[("prolang", oid(INTERNAL_LANGUAGE)), ("prosrc", text("aggregate_dummy"))]);
+    }
+    if routine.args.iter().any(|arg| arg.mode != ArgMode::In) {
+        let types = routine.args.iter().map(|arg| oid(arg.domain.unwrap_or(arg.ty.kind.oid())));
+        let modes = routine.args.iter().map(|arg| letter(arg.mode.letter()));
+        VIEW.set(
+            &mut row,
+            &[
+                ("proallargtypes", Datum::array(Oid, types.collect())),
+                ("proargmodes", Datum::array(InternalChar, modes.collect())),
+            ],
+        );
+    }
+    if routine.args.iter().any(|arg| !arg.name.is_empty()) {
+        let names = routine.args.iter().map(|arg| text(&arg.name)).collect();
+        VIEW.set(&mut row, &[("proargnames", Datum::array(Text, names))]);
+    }
+    if !routine.settings.is_empty() {
+        let settings =
+            routine.settings.iter().map(|(name, value)| text(&format!("{name}={value}"))).collect();
+        VIEW.set(&mut row, &[("proconfig", Datum::array(Text, settings))]);
+    }
+    row
+}
+
+fn volatility_letter(volatility: Volatility) -> u8 {
+    match volatility {
+        Volatility::Immutable => b'i',
+        Volatility::Stable => b's',
+        Volatility::Volatile => b'v',
+    }
+}
+
+fn oids(kinds: &[TypeKind]) -> Vec<u32> {
+    kinds.iter().map(|kind| kind.oid()).collect()
+}
+
+/// The columns of `pg_proc` that differ between built-in functions.
+struct ProcRow<'a> {
+    name: &'a str,
+    kind: u8,
+    args: Vec<u32>,
+    result: u32,
+    strict: bool,
+    volatility: u8,
+    variadic: u32,
+}
+
+impl ProcRow<'_> {
+    fn row(self, id: u32) -> Row {
+        VIEW.row(&[
+            ("oid", oid(id)),
+            ("proname", name(self.name)),
+            ("pronamespace", oid(PG_CATALOG_OID)),
+            ("proowner", oid(OWNER)),
+            ("prolang", oid(INTERNAL_LANGUAGE)),
+            ("procost", float4(1.0)),
+            ("prorows", float4(0.0)),
+            ("provariadic", oid(self.variadic)),
+            ("prosupport", oid(0)),
+            ("prokind", letter(self.kind)),
+            ("prosecdef", flag(false)),
+            ("proleakproof", flag(false)),
+            ("proisstrict", flag(self.strict)),
+            ("proretset", flag(false)),
+            ("provolatile", letter(self.volatility)),
+            ("proparallel", letter(b's')),
+            ("pronargs", int2(self.args.len())),
+            ("pronargdefaults", int2(0)),
+            ("prorettype", oid(self.result)),
+            ("proargtypes", Datum::array(Oid, self.args.iter().copied().map(oid).collect())),
+            ("prosrc", text(self.name)),
+        ])
+    }
+}

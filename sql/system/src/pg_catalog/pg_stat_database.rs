@@ -1,0 +1,52 @@
+//! `pg_stat_database` and `pg_stat_database_conflicts`. Only the number of sessions is tracked.
+//! Untracked counters are NULL.
+
+use crate::cell::*;
+use crate::{CatalogSource, Row, Rows};
+
+view! {
+    PG_CATALOG "pg_stat_database" 12266 { "datid" Oid, "datname" Name, "numbackends" Int4, "xact_commit" Int8, "xact_rollback" Int8, "blks_read" Int8, "blks_hit" Int8, "tup_returned" Int8, "tup_fetched" Int8, "tup_inserted" Int8, "tup_updated" Int8, "tup_deleted" Int8, "conflicts" Int8, "temp_files" Int8, "temp_bytes" Int8, "deadlocks" Int8, "checksum_failures" Int8, "checksum_last_failure" TimestampTz, "blk_read_time" Float8, "blk_write_time" Float8, "session_time" Float8, "active_time" Float8, "idle_in_transaction_time" Float8, "sessions" Int8, "sessions_abandoned" Int8, "sessions_fatal" Int8, "sessions_killed" Int8, "stats_reset" TimestampTz }
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let (databases, sessions) = (source.databases(), source.sessions());
+    databases
+        .iter()
+        .map(|database| {
+            let present = sessions.iter().filter(|session| session.database == database.name).count();
+            VIEW.row(&[
+                ("datid", oid(database.id)),
+                ("datname", name(&database.name)),
+                ("numbackends", int4(present as i32)),
+                // Conflicts with recovery occur only on a PostgreSQL standby.
+                ("conflicts", Datum::Int8(0)),
+            ])
+        })
+        .collect()
+}
+
+/// `pg_stat_database_conflicts`: queries cancelled by recovery. Always 0.
+pub(crate) static CONFLICTS: SystemView = SystemView {
+    schema: PG_CATALOG,
+    name: "pg_stat_database_conflicts",
+    oid: 12271,
+    columns: &[
+        ("datid", TypeKind::Oid),
+        ("datname", TypeKind::Name),
+        ("confl_tablespace", TypeKind::Int8),
+        ("confl_lock", TypeKind::Int8),
+        ("confl_snapshot", TypeKind::Int8),
+        ("confl_bufferpin", TypeKind::Int8),
+        ("confl_deadlock", TypeKind::Int8),
+    ],
+    rows: Rows::Catalog(conflicts),
+};
+
+fn conflicts(source: &dyn CatalogSource) -> Vec<Row> {
+    let databases = source.databases();
+    let row = |database: &std::sync::Arc<TableDesc>| {
+        let none = std::iter::repeat_n(Datum::Int8(0), CONFLICTS.columns.len() - 2);
+        [oid(database.id), name(&database.name)].into_iter().chain(none).collect()
+    };
+    databases.iter().map(row).collect()
+}

@@ -1,0 +1,27 @@
+//! `pg_tables`: tables with their schemas and owners.
+
+use crate::cell::*;
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_tables" 12033 { "schemaname" Name, "tablename" Name, "tableowner" Name, "tablespace" Name, "hasindexes" Bool, "hasrules" Bool, "hastriggers" Bool, "rowsecurity" Bool }
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let roles = source.roles();
+    let tables = crate::tables(source);
+    tables
+        .iter()
+        .map(|t| {
+            VIEW.row(&[
+                ("schemaname", name(&crate::schema_name(source, t.schema))),
+                ("tablename", name(&t.name)),
+                ("tableowner", name(&crate::owner_name(&roles, t))),
+                ("hasindexes", flag(t.indexes.iter().any(|i| is_index_visible(t, i)))),
+                ("hasrules", flag(false)),
+                ("hastriggers", flag(false)),
+                ("rowsecurity", flag(t.row_security)),
+            ])
+        })
+        .collect()
+}

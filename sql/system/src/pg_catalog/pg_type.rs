@@ -1,0 +1,207 @@
+//! `pg_type`: types.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use cairn_sql_catalog::system::DESCRIPTORS;
+use cairn_sql_catalog::{RelationKind, TypeForm};
+use cairn_sql_expr::func::proc_oid;
+use cairn_sql_expr::func::support::{EXTENSION_PREFIXES, IO_FUNCTIONS};
+use cairn_sql_types::array::delimiter;
+use cairn_sql_types::builtin::TYPES;
+use cairn_sql_types::domain::array_oid;
+use cairn_sql_types::{Category, Repr, bootstrap};
+
+use crate::cell::*;
+use crate::deparse::expression;
+use crate::{CatalogSource, Row};
+
+view! {
+    PG_CATALOG "pg_type" 1247 { "oid" Oid, "typname" Name, "typnamespace" Oid, "typowner" Oid, "typlen" Int2, "typbyval" Bool, "typtype" InternalChar, "typcategory" InternalChar, "typispreferred" Bool, "typisdefined" Bool, "typdelim" InternalChar, "typrelid" Oid, "typsubscript" Regproc, "typelem" Oid, "typarray" Oid, "typinput" Regproc, "typoutput" Regproc, "typreceive" Regproc, "typsend" Regproc, "typmodin" Regproc, "typmodout" Regproc, "typanalyze" Regproc, "typalign" InternalChar, "typstorage" InternalChar, "typnotnull" Bool, "typbasetype" Oid, "typtypmod" Int4, "typndims" Int4, "typcollation" Oid, "typdefaultbin" PgNodeTree, "typdefault" Text, "typacl" AclitemArray }
+}
+
+/// The columns of `pg_type` that cannot be derived from the type kind alone.
+struct TypeRow<'a> {
+    kind: TypeKind,
+    name: &'a str,
+    schema: u32,
+    owner: u32,
+    /// `typtype`
+    class: u8,
+    /// `typrelid`
+    relation: u32,
+}
+
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for info in TYPES {
+        let pseudo = info.category == Category::Pseudo || info.name == "unknown";
+        rows.push(row(&TypeRow {
+            kind: info.kind,
+            name: info.name,
+            schema: crate::schema_of_builtin(source, info.kind),
+            owner: OWNER,
+            class: match info.kind.repr() {
+                _ if pseudo => b'p',
+                Repr::Range => b'r',
+                Repr::Multirange => b'm',
+                _ => b'b',
+            },
+            relation: 0,
+        }));
+    }
+    for ty in source.types().iter().map(|ty| &**ty).chain(crate::STANDARD_DOMAINS.iter()) {
+        let (Some(kind), Some(definition)) = (ty.type_kind(), &ty.definition) else { continue };
+        let entry =
+            TypeRow { kind, name: &ty.name, schema: ty.schema, owner: ty.owner, class: b'b', relation: 0 };
+        match &definition.form {
+            TypeForm::Enum(_) => rows.push(row(&TypeRow { class: b'e', ..entry })),
+            TypeForm::Range { .. } => rows.push(row(&TypeRow { class: b'r', ..entry })),
+            TypeForm::Multirange(_) => {
+                rows.push(row(&TypeRow { class: b'm', ..entry }));
+            }
+            TypeForm::Composite(_) => {
+                rows.push(row(&TypeRow { class: b'c', relation: ty.id, ..entry }));
+            }
+            TypeForm::Domain(domain) => {
+                let mut domain_row = row(&TypeRow { class: b'd', ..entry });
+                let default = domain
+                    .default
+                    .as_ref()
+                    .map_or(Datum::Null, |d| text(&expression(source, d, &[], false).text));
+                VIEW.set(
+                    &mut domain_row,
+                    &[
+                        ("oid", oid(ty.id)),
+                        ("typinput", function("domain_in")),
+                        ("typreceive", function("domain_recv")),
+                        ("typmodin", oid(0)),
+                        ("typmodout", oid(0)),
+                        ("typsubscript", oid(0)),
+                        ("typelem", oid(0)),
+                        ("typarray", oid(kind.array().map_or(0, |_| array_oid(ty.id)))),
+                        ("typcollation", oid(collation_of(domain.collation.as_deref(), kind))),
+                        ("typnotnull", flag(domain.not_null)),
+                        ("typbasetype", oid(domain.parent_domain.unwrap_or(kind.oid()))),
+                        ("typtypmod", int4(domain.base.modifier)),
+                        ("typdefaultbin", domain.default.as_deref().map_or(Datum::Null, text)),
+                        ("typdefault", default),
+                    ],
+                );
+                rows.push(domain_row);
+                if let Some(array) = kind.array() {
+                    let name = format!("_{}", ty.name);
+                    let mut array_row = row(&TypeRow { kind: array, name: &name, ..entry });
+                    let collation = collation_of(domain.collation.as_deref(), kind);
+                    let cells = [
+                        ("oid", oid(array_oid(ty.id))),
+                        ("typelem", oid(ty.id)),
+                        ("typcollation", oid(collation)),
+                    ];
+                    VIEW.set(&mut array_row, &cells);
+                    rows.push(array_row);
+                }
+                continue;
+            }
+        }
+        if let Some(array) = kind.array() {
+            let name = format!("_{}", ty.name);
+            rows.push(row(&TypeRow { kind: array, name: &name, ..entry }));
+        }
+    }
+    let relations = source.relations();
+    let relations = relations.iter().map(|table| &**table).chain(DESCRIPTORS.values());
+    for table in relations.filter(|table| table.kind != RelationKind::Sequence) {
+        let entry = TypeRow {
+            kind: table.row_type(),
+            name: &table.name,
+            schema: table.schema,
+            owner: table.owner,
+            class: b'c',
+            relation: table.id,
+        };
+        rows.push(row(&entry));
+        rows.extend(table.row_type().array().map(|array| {
+            let name = format!("_{}", table.name);
+            row(&TypeRow { kind: array, name: &name, class: b'b', relation: 0, ..entry })
+        }));
+    }
+    rows.sort_by_key(|r| r[0].as_i64());
+    rows
+}
+
+fn row(entry: &TypeRow<'_>) -> Row {
+    let TypeRow { kind, .. } = *entry;
+    let info = kind.info();
+    let mut row = VIEW.row(&[
+        ("oid", oid(kind.oid())),
+        ("typname", name(entry.name)),
+        ("typnamespace", oid(entry.schema)),
+        ("typowner", oid(entry.owner)),
+        ("typlen", Datum::Int2(info.length)),
+        ("typbyval", flag(by_value(kind))),
+        ("typtype", letter(entry.class)),
+        ("typcategory", letter(info.category as u8)),
+        ("typispreferred", flag(info.preferred)),
+        ("typisdefined", flag(true)),
+        ("typdelim", letter(delimiter(kind.element().unwrap_or(kind)))),
+        ("typrelid", oid(entry.relation)),
+        ("typelem", oid(element(kind))),
+        ("typarray", oid(kind.array().map_or(0, TypeKind::oid))),
+        ("typalign", letter(alignment(kind))),
+        ("typstorage", letter(default_storage(kind))),
+        ("typnotnull", flag(false)),
+        ("typbasetype", oid(0)),
+        ("typtypmod", int4(-1)),
+        ("typndims", int4(0)),
+        ("typcollation", oid(collation(kind))),
+    ]);
+    VIEW.set(&mut row, functions(kind));
+    row
+}
+
+/// The map key for the support functions of enums. No built-in enum type exists whose OID could
+/// serve.
+const ENUMS: u32 = 0;
+
+type SupportFunctions = Vec<(&'static str, Datum)>;
+
+/// Returns the columns that name a type's support functions.
+fn functions(kind: TypeKind) -> &'static [(&'static str, Datum)] {
+    static BY_TYPE: LazyLock<BTreeMap<u32, SupportFunctions>> = LazyLock::new(|| {
+        let to_cells = |bootstrap_row: &bootstrap::BootstrapRow| -> SupportFunctions {
+            // Skip the `oid` and `typname` columns.
+            bootstrap_row
+                .cells()
+                .skip(2)
+                .map(|(column, _)| (column, oid(bootstrap_row.oid(column))))
+                .collect()
+        };
+        let mut all: BTreeMap<u32, SupportFunctions> =
+            bootstrap::TYPES.iter().map(|(id, bootstrap_row)| (*id, to_cells(bootstrap_row))).collect();
+        for (kind, stem) in EXTENSION_PREFIXES.into_iter().chain([(TypeKind::AnyEnum, "enum_")]) {
+            let cells = IO_FUNCTIONS.map(|(column, end)| (column, function(&format!("{stem}{end}"))));
+            let none = ["typsubscript", "typanalyze", "typmodin", "typmodout"].map(|column| (column, oid(0)));
+            all.insert(if kind.is_extension() { kind.oid() } else { ENUMS }, [cells, none].concat());
+        }
+        all
+    });
+    let fallback = || match kind.repr() {
+        Repr::Enum => ENUMS,
+        Repr::Range => TypeKind::Int4Range.oid(),
+        Repr::Multirange => TypeKind::Int4Multirange.oid(),
+        Repr::Record => TypeKind::Record.oid(),
+        _ => TypeKind::TextArray.oid(),
+    };
+    BY_TYPE.get(&kind.oid()).unwrap_or_else(|| &BY_TYPE[&fallback()])
+}
+
+fn function(name: &str) -> Datum {
+    oid(proc_oid(name).unwrap_or(0))
+}
+
+/// Returns `typelem`. As in PostgreSQL, `name` has the element type `"char"`.
+fn element(kind: TypeKind) -> u32 {
+    let element = if kind == Name { Some(InternalChar) } else { kind.element() };
+    element.map_or(0, TypeKind::oid)
+}

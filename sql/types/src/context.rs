@@ -1,0 +1,319 @@
+//! Context for type input and output: the session settings that affect formatting, and the catalog
+//! lookups that `regclass`, the other OID alias types and user-defined types need.
+
+use std::fmt;
+use std::sync::Arc;
+
+use jiff::tz::TimeZone;
+
+use crate::{Datum, Domain, EnumLabels, Field, Result, Type, TypeKind, domain, name};
+
+/// Catalog lookups for type input and output. Returned names are schema-qualified unless the object
+/// is visible in the search path.
+pub trait ObjectNames: Send + Sync {
+    /// Returns a relation's name as `regclass` prints it.
+    fn relation_name(&self, oid: u32) -> Option<String>;
+    /// Finds a relation by name, along the search path when `schema` is `None`.
+    fn relation_oid(&self, schema: Option<&str>, name: &str) -> Option<u32>;
+    fn schema_name(&self, oid: u32) -> Option<String>;
+    fn schema_oid(&self, name: &str) -> Option<u32>;
+    fn role_name(&self, oid: u32) -> Option<String>;
+    fn role_oid(&self, name: &str) -> Option<u32>;
+    /// Looks up a user-defined type or array type by OID. For a domain, returns the base type.
+    fn type_of(&self, oid: u32) -> Option<TypeKind> {
+        let _ = oid;
+        None
+    }
+    /// Looks up a user-defined type by name. Does not find domains.
+    fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
+        let _ = (schema, name);
+        None
+    }
+    /// Returns the name of a user-defined type that is not an array type.
+    fn type_name(&self, oid: u32) -> Option<String> {
+        let _ = oid;
+        None
+    }
+    /// Returns the labels of an enum type.
+    fn labels(&self, oid: u32) -> Option<&EnumLabels> {
+        let _ = oid;
+        None
+    }
+    /// Looks up a domain's OID by name.
+    fn domain_by_name(&self, schema: Option<&str>, name: &str) -> Option<u32> {
+        let _ = (schema, name);
+        None
+    }
+    fn domain(&self, oid: u32) -> Option<&Domain> {
+        let _ = oid;
+        None
+    }
+    /// Fails if `value` violates a constraint of the domain.
+    fn check_domain(&self, oid: u32, value: &Datum) -> Result<()> {
+        let _ = (oid, value);
+        Ok(())
+    }
+    /// Returns the name and argument types of a user-defined routine.
+    fn routine(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
+        let _ = oid;
+        None
+    }
+    /// Returns the OID and argument types of each user-defined routine with this name.
+    fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<TypeKind>)> {
+        let _ = (schema, name);
+        Vec::new()
+    }
+    /// Returns the symbol and operand types of a user-defined operator.
+    fn operator(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
+        let _ = oid;
+        None
+    }
+    /// Returns the OID and operand types of each user-defined operator with this symbol.
+    fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<TypeKind>)> {
+        let _ = (schema, symbol);
+        Vec::new()
+    }
+    /// Returns the fields of a composite type.
+    fn fields(&self, oid: u32) -> Option<&[Field]> {
+        let _ = oid;
+        None
+    }
+    /// Fails if the current role lacks USAGE on a schema.
+    fn check_schema(&self, oid: u32) -> Result<()> {
+        let _ = oid;
+        Ok(())
+    }
+    /// Returns the same catalog as `role` sees it through `search_path`; `None` if there is no such
+    /// role.
+    fn for_role(&self, role: u32, search_path: Arc<[String]>) -> Option<Arc<dyn ObjectNames>> {
+        let _ = (role, search_path);
+        None
+    }
+    /// Returns true if the current role may read the column in every row of the table.
+    fn can_read_column(&self, table: u32, attnum: i16) -> bool {
+        let _ = (table, attnum);
+        true
+    }
+}
+
+/// Order of the fields in a date like `02/03/2004`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DateOrder {
+    /// Month first.
+    Mdy,
+    /// Day first.
+    Dmy,
+    /// Year first.
+    Ymd,
+}
+
+/// Output format for dates (the `DateStyle` setting).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DateStyle {
+    /// `2001-12-25 04:05:06-08`
+    Iso,
+    /// `12/25/2001 04:05:06 PST`
+    Sql,
+    /// `Tue Dec 25 04:05:06 2001 PST`
+    Postgres,
+    /// `25.12.2001 04:05:06 PST`
+    German,
+}
+
+/// Output format for intervals (the `IntervalStyle` setting).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IntervalStyle {
+    /// `1 year 2 mons -3 days 04:05:06`
+    Postgres,
+    /// `@ 1 year 2 mons -3 days 4 hours 5 mins 6 secs`
+    Verbose,
+    /// `P1Y2M-3DT4H5M6S`
+    Iso,
+    /// `+1-2 -3 +4:05:06`
+    Sql,
+}
+
+/// Settings and names that text input and output depend on.
+#[derive(Clone)]
+pub struct TextContext {
+    /// `TimeZone`.
+    pub time_zone: TimeZone,
+    /// Field order for ambiguous date input and for some output styles (`DateStyle`).
+    pub date_order: DateOrder,
+    /// Output format for dates (`DateStyle`).
+    pub date_style: DateStyle,
+    /// `extra_float_digits`. A positive value (the default) selects the shortest text that
+    /// round-trips. Otherwise output is rounded to 15 digits (6 for float4) plus this value.
+    pub extra_float_digits: i32,
+    /// `bytea_output` is `escape` rather than `hex`.
+    pub bytea_escape: bool,
+    /// `IntervalStyle`.
+    pub interval_style: IntervalStyle,
+    /// Transaction start time in microseconds since 2000-01-01 UTC. Defines the inputs `now` and
+    /// `today`.
+    pub transaction_time: i64,
+    /// Catalog lookups, if a catalog is available.
+    pub names: Option<Arc<dyn ObjectNames>>,
+    /// Labels of enum types go by their places ([`crate::expr::readable`]).
+    pub is_stored: bool,
+}
+
+impl Default for TextContext {
+    fn default() -> TextContext {
+        TextContext {
+            time_zone: TimeZone::UTC,
+            date_order: DateOrder::Mdy,
+            date_style: DateStyle::Iso,
+            extra_float_digits: 1,
+            bytea_escape: false,
+            interval_style: IntervalStyle::Postgres,
+            transaction_time: 0,
+            names: None,
+            is_stored: false,
+        }
+    }
+}
+
+impl TextContext {
+    /// Returns the type's name as PostgreSQL prints it, including the modifier.
+    pub fn type_name(&self, ty: impl Into<Type>) -> String {
+        name::format_type_with_names(ty.into(), self.names.as_deref())
+    }
+
+    /// Looks up a built-in or user-defined type by OID.
+    pub fn type_of(&self, oid: u32) -> Option<TypeKind> {
+        TypeKind::from_oid(oid).or_else(|| self.names.as_ref()?.type_of(oid))
+    }
+
+    pub fn schema_name(&self, oid: u32) -> Option<String> {
+        self.names.as_ref()?.schema_name(oid)
+    }
+
+    /// Fails if a name is qualified with a schema on which the current role lacks USAGE. Stored
+    /// text is not checked.
+    pub fn check_schema(&self, qualifier: Option<&str>) -> Result<()> {
+        let Some((qualifier, names)) = qualifier.zip(self.names.as_ref()).filter(|_| !self.is_stored) else {
+            return Ok(());
+        };
+        names.schema_oid(qualifier).map_or(Ok(()), |schema| self.check_schema_by_oid(schema))
+    }
+
+    /// Fails if the current role lacks USAGE on the schema.
+    pub fn check_schema_by_oid(&self, schema: u32) -> Result<()> {
+        self.names.as_ref().map_or(Ok(()), |names| names.check_schema(schema))
+    }
+
+    /// Returns true if error messages may reveal the values of this column.
+    pub fn can_read_column(&self, table: u32, attnum: i16) -> bool {
+        self.names.as_ref().is_none_or(|names| names.can_read_column(table, attnum))
+    }
+
+    /// Returns the name of a domain or of a domain's array type.
+    pub fn domain_name(&self, oid: u32) -> Option<String> {
+        let names = self.names.as_ref()?;
+        let (oid, is_array) = domain::split_oid(oid);
+        names
+            .domain(oid)
+            .and_then(|_| names.type_name(oid))
+            .map(|name| if is_array { name + "[]" } else { name })
+    }
+
+    /// Returns a user-defined operator as written in an expression: the symbol, or
+    /// `OPERATOR(schema.symbol)`.
+    pub fn operator_name(&self, oid: u32) -> Option<String> {
+        let (name, _) = self.names.as_ref()?.operator(oid)?;
+        // Operator symbols cannot contain a dot, so a dot means that the name is qualified.
+        Some(if name.contains('.') { format!("OPERATOR({name})") } else { name })
+    }
+
+    /// Returns the labels of an enum type. Returns `None` for stored text, which uses positions.
+    pub fn labels(&self, kind: TypeKind) -> Option<&EnumLabels> {
+        self.names.as_ref().filter(|_| !self.is_stored)?.labels(kind.oid())
+    }
+
+    /// Checks `value` against `domain`, if given, and returns it. For a domain's array type, checks
+    /// each element.
+    pub fn check_domain(&self, value: Datum, domain: Option<u32>) -> Result<Datum> {
+        if let (Some((domain, is_array)), Some(names)) = (domain.map(domain::split_oid), &self.names) {
+            match &value {
+                _ if !is_array => names.check_domain(domain, &value)?,
+                Datum::Array(array) => {
+                    array.items.iter().try_for_each(|item| names.check_domain(domain, item))?
+                }
+                _ => {}
+            }
+        }
+        Ok(value)
+    }
+
+    /// Returns the fields of a composite type.
+    pub fn fields(&self, kind: TypeKind) -> Option<&[Field]> {
+        // Exclude arrays: the catalog would resolve an array OID to its element type.
+        self.names.as_ref().filter(|_| !kind.is_array())?.fields(kind.oid())
+    }
+
+    /// Returns true if index keys of a type sort like its values. Keys hold `tsvector` and
+    /// `tsquery` as text, so indexes on types that contain them can answer only equality.
+    pub fn has_ordered_keys(&self, kind: TypeKind) -> bool {
+        let mut pending = Vec::new();
+        let mut next = Some(kind);
+        while let Some(kind) = next {
+            let kind = kind.element().unwrap_or(kind);
+            if matches!(kind, TypeKind::TsVector | TypeKind::TsQuery) {
+                return false;
+            }
+            if kind.repr() == crate::Repr::Record {
+                pending.extend(self.fields(kind).into_iter().flatten().map(|field| field.ty.kind));
+            }
+            next = pending.pop();
+        }
+        true
+    }
+
+    /// Returns true if these settings may convert values to a type differently than the defaults.
+    pub fn changes_input_of(&self, kind: TypeKind) -> bool {
+        let kind = kind.element().unwrap_or(kind);
+        !matches!(kind, TypeKind::Float4 | TypeKind::Float8 | TypeKind::Bytea) && self.changes_output_of(kind)
+    }
+
+    /// Returns true if these settings may convert values of a type differently than the defaults.
+    pub fn changes_output_of(&self, kind: TypeKind) -> bool {
+        use crate::Repr;
+        let zone = crate::timezone::fixed_offset(&self.time_zone) != Some(0);
+        let dates = (self.date_style, self.date_order) != (DateStyle::Iso, DateOrder::Mdy);
+        let intervals = self.interval_style != IntervalStyle::Postgres;
+        let floats = self.extra_float_digits < 1;
+        match kind.element().unwrap_or(kind).repr() {
+            Repr::TimestampTz | Repr::TimeTz => zone || dates,
+            Repr::Date | Repr::Timestamp => dates,
+            Repr::Interval => intervals,
+            Repr::Float4 | Repr::Float8 | Repr::Geometry => floats,
+            Repr::Bytea => self.bytea_escape,
+            Repr::Record | Repr::Range | Repr::Multirange => {
+                zone || dates || intervals || floats || self.bytea_escape
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the context for text stored in the catalog. It depends neither on session settings
+    /// nor on names that can change.
+    #[must_use]
+    pub fn stored(&self) -> TextContext {
+        TextContext { names: self.names.clone(), is_stored: true, ..TextContext::default() }
+    }
+}
+
+impl fmt::Debug for TextContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TextContext")
+            // Print the whole zone, because a fixed-offset zone has no name.
+            .field("time_zone", &self.time_zone)
+            .field("date_order", &self.date_order)
+            .field("date_style", &self.date_style)
+            .field("extra_float_digits", &self.extra_float_digits)
+            .field("bytea_escape", &self.bytea_escape)
+            .field("interval_style", &self.interval_style)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,33 @@
+//! A test hook between the phases of a multi-shard commit. The simulator uses it to inject targeted
+//! faults.
+
+use cairn_kv::env::BoxFuture;
+use cairn_raft::RangeId;
+
+use crate::Db;
+
+/// A phase that a multi-shard commit has completed, as seen by its gateway
+/// ([`crate::leaseholder::commit::two_phase`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CommitPhase {
+    /// The commit timestamp is chosen. The writes are latched at all shards, except in a one-round
+    /// commit.
+    Prepared,
+    /// All participants have validated at the commit timestamp and written their intents. With a
+    /// staging record, the transaction is now committed.
+    Validated,
+    /// The transaction is committed, but neither the client nor the participants have been
+    /// notified.
+    Committed,
+}
+
+/// Called after each phase with the ids of the shards that have writes, the anchor's first. The
+/// commit continues when the returned future completes.
+pub type CommitHook = Box<dyn Fn(CommitPhase, Vec<RangeId>) -> BoxFuture<'static, ()> + Send + Sync>;
+
+impl Db {
+    /// Sets the hook for this gateway's multi-shard commits. For tests only.
+    pub fn set_commit_hook(&self, hook: CommitHook) {
+        let _ = self.commit_hook.set(hook);
+    }
+}

@@ -1,0 +1,527 @@
+//! The participant for a leaseholder on this node. Requests are plain function calls; nothing is
+//! encoded.
+//!
+//! The methods implement those of [`super::Participant`], which documents them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::env::BoxFuture;
+use cairn_kv::mvcc::SeqNum;
+use cairn_kv::mvcc::block::Row as BlockRow;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::{
+    CommitWrites, IntentConditions, LockedReadResult, PointResult, PrepareInput, RequestContext, ScanResult,
+    ValidateParams, add_released_reads, is_in_batch,
+};
+use crate::gateway::commit::post_commit::PostCommit;
+use crate::leaseholder::commands::lock::SkipLockedParams;
+use crate::leaseholder::commands::read::{IntentView, RowCallback, ScanChunk};
+use crate::leaseholder::commands::write_blocks::WriteBlocksArgs;
+use crate::leaseholder::commands::write_intents::WriteIntentsArgs;
+use crate::leaseholder::commit::record::RecordSpan;
+use crate::leaseholder::commit::two_phase::{PrepareArgs, PrepareMode, PreparedTxn, ValidateArgs};
+use crate::leaseholder::commit::with_intents::CommitIntentsArgs;
+use crate::leaseholder::commit::{CommitArgs, KeyWrite, TxnIdentity, leaseholder_changed};
+use crate::leaseholder::concurrency::lock_table::Requester;
+use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
+use crate::leaseholder::intents::holder::IntentHolder;
+use crate::leaseholder::{Leaseholder, OwnWrites};
+use crate::rpc::NodeId;
+use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
+use crate::state::held_locks::{HeldLocks, LockRelease};
+use crate::state::read_set::ReadSet;
+use crate::{LockStrength, Scan, TxnError, TxnOptions};
+
+/// A transaction's state at a leaseholder on this node.
+pub(crate) struct LocalParticipant {
+    /// The leaseholder of the lease to which the transaction is bound.
+    pub(crate) leaseholder: Arc<Leaseholder>,
+    /// The transaction's identity in the lock table.
+    requester: Requester,
+    /// Set once the transaction has intents.
+    holder: Option<Arc<IntentHolder>>,
+    /// The last admitted span and its read timestamp. Further chunks of that span need no
+    /// admission.
+    admitted: Option<(Bytes, Bytes, Timestamp)>,
+    /// The prepared state of a multi-shard commit in progress.
+    prepared: Option<Arc<PreparedTxn>>,
+    /// Whether the commit may return before it is applied.
+    pub(crate) early_ack: bool,
+    /// The work that such a commit left over. Accessed only through `&mut`; the mutex merely makes
+    /// the transaction `Sync`.
+    post_commit: Mutex<Option<BoxFuture<'static, ()>>>,
+}
+
+impl LocalParticipant {
+    pub(crate) fn new(leaseholder: Arc<Leaseholder>, node: NodeId, options: &TxnOptions) -> LocalParticipant {
+        let requester = Requester { owner: leaseholder.new_owner(), session: options.session, node };
+        LocalParticipant {
+            leaseholder,
+            requester,
+            holder: None,
+            admitted: None,
+            prepared: None,
+            early_ack: false,
+            post_commit: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn requester(&self) -> Requester {
+        self.requester
+    }
+
+    pub(crate) fn holder(&self) -> Option<&Arc<IntentHolder>> {
+        self.holder.as_ref()
+    }
+
+    /// Identifies the transaction's own intents, which must not block its requests.
+    #[inline]
+    fn own(&self) -> OwnWrites<'_> {
+        OwnWrites { holder: self.holder.as_ref(), ..OwnWrites::default() }
+    }
+
+    /// Returns the transaction's intents as a read at `seq` sees them.
+    #[inline]
+    fn own_intents<'a>(&'a self, ctx: &RequestContext<'a>, seq: SeqNum) -> Option<IntentView<'a>> {
+        Some(IntentView { holder: self.holder.as_ref()?, ignored: &ctx.intents?.ignored, seq })
+    }
+
+    /// Copies the value of the transaction's visible intent on `key` into `out`. Returns `None` if
+    /// there is none, and otherwise whether it is a value rather than a deletion.
+    #[inline]
+    fn own_intent(
+        &self,
+        ctx: &RequestContext<'_>,
+        key: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<Option<bool>, TxnError> {
+        let Some(own) = self.own_intents(ctx, ctx.seq) else { return Ok(None) };
+        let Some(written) = self.leaseholder.visible_intent(own, key)? else { return Ok(None) };
+        out.clear();
+        out.extend_from_slice(written.value().map_or(&[], |value| &value[..]));
+        Ok(Some(written.value().is_some()))
+    }
+
+    #[inline]
+    pub(crate) async fn read(
+        &self,
+        ctx: &RequestContext<'_>,
+        key: &[u8],
+        hash: KeyHash,
+        at: Timestamp,
+        out: &mut Vec<u8>,
+    ) -> Result<PointResult, TxnError> {
+        self.leaseholder.check_key(key)?;
+        if let Some(exists) = self.own_intent(ctx, key, out)? {
+            return Ok(PointResult { exists, slot_version: SlotVersion(0), is_own: true, read_ts: at });
+        }
+        if ctx.is_skip_locked_scan && self.leaseholder.is_skipped(key, hash, at) {
+            return Ok(PointResult {
+                exists: false,
+                slot_version: SlotVersion(0),
+                is_own: false,
+                read_ts: at,
+            });
+        }
+        let cancel = &ctx.options.cancel;
+        let found = self.leaseholder.read_point(key, hash, at, self.own(), cancel, out).await?;
+        Ok(PointResult { exists: found.exists, slot_version: found.slot_version, is_own: false, read_ts: at })
+    }
+
+    /// Records the whole span in the timestamp cache, even if the scan stops early, so that further
+    /// chunks need no admission. This may push writers unnecessarily, which costs them a refresh.
+    pub(crate) async fn admit_scan(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        scan: &Scan,
+        read_ts: Timestamp,
+    ) -> Result<(), TxnError> {
+        if let Some((start, end, at)) = &self.admitted
+            && *at == read_ts
+            && *start <= scan.start
+            && (end.is_empty() || (!scan.end.is_empty() && scan.end <= *end))
+        {
+            return Ok(());
+        }
+        self.leaseholder.check_span(&scan.start, &scan.end)?;
+        let cancel = &ctx.options.cancel;
+        self.leaseholder.admit_scan(&scan.start, &scan.end, read_ts, self.own(), cancel).await?;
+        self.admitted = Some((scan.start.clone(), scan.end.clone(), read_ts));
+        Ok(())
+    }
+
+    pub(crate) async fn scan(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        scan: &Scan,
+        read_ts: Timestamp,
+        buffer: &WriteBuffer,
+        row: &mut RowCallback<'_>,
+    ) -> Result<ScanResult, TxnError> {
+        let cancel = &ctx.options.cancel;
+        let ScanChunk { rows, resume } = if ctx.is_skip_locked_scan {
+            self.leaseholder.check_span(&scan.start, &scan.end)?;
+            let (span, own) = ((&scan.start[..], &scan.end[..]), self.holder.as_ref());
+            let skipped =
+                Box::pin(self.leaseholder.admit_skip_locked_scan(span, read_ts, own, cancel)).await?;
+            let mut row = |key: &[u8], value: &[u8]| skipped.contains(key) || row(key, value);
+            self.scan_admitted(ctx, scan, read_ts, buffer, &mut row)?
+        } else {
+            self.admit_scan(ctx, scan, read_ts).await?;
+            self.scan_admitted(ctx, scan, read_ts, buffer, row)?
+        };
+        self.leaseholder.confirm_read(read_ts, cancel).await?;
+        Ok(ScanResult { rows, resume, read_ts })
+    }
+
+    /// Passes rows of an admitted span to `row`.
+    fn scan_admitted(
+        &self,
+        ctx: &RequestContext<'_>,
+        scan: &Scan,
+        read_ts: Timestamp,
+        buffer: &WriteBuffer,
+        row: &mut RowCallback<'_>,
+    ) -> Result<ScanChunk, TxnError> {
+        let (span, own) = ((&scan.start, &scan.end), self.own_intents(ctx, ctx.seq));
+        let buffered = buffer.range(&scan.start, &scan.end, ctx.seq);
+        if scan.reverse {
+            self.leaseholder.scan_chunk(span, true, read_ts, own, buffered.rev(), row)
+        } else {
+            self.leaseholder.scan_chunk(span, false, read_ts, own, buffered, row)
+        }
+    }
+
+    pub(crate) async fn lock(
+        &self,
+        ctx: &RequestContext<'_>,
+        key: &Bytes,
+        hash: KeyHash,
+        strength: LockStrength,
+    ) -> Result<(), TxnError> {
+        self.leaseholder.check_key(key)?;
+        let (own, wait_policy) = (self.holder.as_ref(), ctx.wait_policy());
+        if let Some(taken) =
+            self.leaseholder.lock(self.requester, own, key, hash, strength, wait_policy).await?
+        {
+            taken.keep();
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn lock_skip_locked(
+        &self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        keys: &[Bytes],
+        request: SkipLockedParams,
+    ) -> Result<Vec<u32>, TxnError> {
+        keys.iter().try_for_each(|key| self.leaseholder.check_key(key))?;
+        let (own, cancel) = (self.own_intents(ctx, ctx.seq), &ctx.options.cancel);
+        let locked =
+            self.leaseholder.lock_skip_locked(self.requester, own, locks, keys, request, cancel).await?;
+        Ok(locked.into_iter().map(|(position, _)| position).collect())
+    }
+
+    pub(crate) async fn read_locked(
+        &self,
+        ctx: &RequestContext<'_>,
+        key: &[u8],
+        hash: KeyHash,
+        read_ts: Timestamp,
+        out: &mut Vec<u8>,
+    ) -> Result<LockedReadResult, TxnError> {
+        self.leaseholder.check_key(key)?;
+        if let Some(exists) = self.own_intent(ctx, key, out)? {
+            let (ts, slot_version) = (Timestamp::ZERO, SlotVersion(0));
+            return Ok(LockedReadResult {
+                ts,
+                exists,
+                slot_version,
+                newer: false,
+                writer: None,
+                is_own: true,
+                read_ts,
+                is_recorded: true,
+            });
+        }
+        let found = self.leaseholder.read_locked(key, hash, read_ts, out)?;
+        self.leaseholder.confirm_lease(&ctx.options.cancel).await?;
+        Ok(LockedReadResult {
+            ts: found.ts,
+            exists: found.exists,
+            slot_version: found.slot_version,
+            newer: found.newer,
+            writer: if found.newer { self.leaseholder.committers.find(found.ts) } else { None },
+            is_own: false,
+            read_ts,
+            is_recorded: true,
+        })
+    }
+
+    pub(crate) async fn release_locks(
+        &self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        released: &[LockRelease],
+        read_ts: Timestamp,
+        reads: &mut ReadSet,
+    ) -> Result<(), TxnError> {
+        let (owner, cancel) = (self.requester.owner, &ctx.options.cancel);
+        let slot_versions = self.leaseholder.release_locks(owner, locks, released, read_ts, cancel).await?;
+        if !read_ts.is_zero() {
+            add_released_reads(reads, released, slot_versions);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn refresh<const N: usize>(
+        &self,
+        ctx: &RequestContext<'_>,
+        reads: [&mut ReadSet; N],
+        span: (Timestamp, Timestamp),
+    ) -> Result<(), TxnError> {
+        for reads in reads {
+            self.leaseholder.refresh(reads, span, self.own(), &ctx.options.cancel, |_| false).await?;
+        }
+        self.leaseholder.check_catalog_version(self.requester.node, ctx.expected_catalog)
+    }
+
+    pub(crate) fn register_intents(&mut self, identity: &TxnIdentity) {
+        let enter = || self.leaseholder.intent_holders.register(identity.clone(), self.requester);
+        self.holder.get_or_insert_with(enter);
+    }
+
+    fn intent_holder(&self) -> &Arc<IntentHolder> {
+        self.holder.as_ref().expect("registered before the first intents are written")
+    }
+
+    pub(crate) async fn write_intents(
+        &self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        part: &[(Bytes, BufferEntry)],
+        points: &ReadPoints,
+        conditions: IntentConditions,
+    ) -> Result<(), TxnError> {
+        let writes = part.iter().map(|(key, entry)| {
+            let lock = locks.find(key, entry.hash);
+            KeyWrite {
+                key: key.clone(),
+                hash: entry.hash,
+                values: entry.values.clone(),
+                locked: lock.is_some_and(|lock| lock.allows(&entry.values)),
+                observed: lock.and_then(|lock| lock.observed.clone()),
+            }
+        });
+        let writes = writes.collect();
+        let own = self
+            .own_intents(ctx, conditions.previous_seq())
+            .expect("registered before the first intents are written");
+        let request = WriteIntentsArgs {
+            holder: own.holder,
+            ignored: own.ignored,
+            points,
+            isolation: conditions.isolation,
+            read_ts: conditions.read_ts,
+            writes,
+            absent: conditions.absent.then_some(own),
+            wait_policy: ctx.wait_policy(),
+        };
+        self.leaseholder.write_intents(request).await?;
+        self.leaseholder.release_flushed(self.requester.owner, locks, |key| is_in_batch(part, key));
+        Ok(())
+    }
+
+    pub(crate) async fn write_blocks(
+        &self,
+        ctx: &RequestContext<'_>,
+        rows: &[BlockRow],
+        conditions: IntentConditions,
+    ) -> Result<bool, TxnError> {
+        let request = WriteBlocksArgs {
+            holder: self.intent_holder(),
+            isolation: conditions.isolation,
+            read_ts: conditions.read_ts,
+            rows,
+            seq: conditions.write_seq,
+            absent: conditions.absent,
+            wait_policy: ctx.wait_policy(),
+        };
+        self.leaseholder.write_blocks(request).await
+    }
+
+    pub(crate) async fn commit(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &HeldLocks,
+        reads: &mut ReadSet,
+        writes: CommitWrites,
+    ) -> Result<Timestamp, TxnError> {
+        let CommitWrites { identity, read_ts, floor, keys } = writes;
+        let request = CommitArgs {
+            requester: self.requester,
+            node: self.requester.node,
+            identity: identity.clone(),
+            isolation: ctx.options.isolation,
+            read_ts,
+            floor,
+            writes: keys,
+            locks: locks.iter(),
+            reads,
+            wait_policy: ctx.wait_policy(),
+            early_ack: self.early_ack,
+        };
+        let outcome = self.leaseholder.commit(request).await.map(|committed| {
+            *self.post_commit.get_mut() = committed.post_commit;
+            committed.ts
+        });
+        self.resolve_ambiguity(ctx, &identity, outcome).await
+    }
+
+    pub(crate) async fn commit_intents(
+        &self,
+        ctx: &RequestContext<'_>,
+        locks: &HeldLocks,
+        reads: &mut ReadSet,
+        read_ts: Timestamp,
+    ) -> Result<Timestamp, TxnError> {
+        let intents = ctx.intents.expect("the transaction has intents");
+        let request = CommitIntentsArgs {
+            holder: self.intent_holder(),
+            node: self.requester.node,
+            ignored: &intents.ignored,
+            isolation: ctx.options.isolation,
+            read_ts,
+            locks: locks.iter(),
+            reads,
+            wait_policy: ctx.wait_policy(),
+        };
+        let outcome = self.leaseholder.commit_intents(request).await;
+        self.resolve_ambiguity(ctx, &intents.identity, outcome).await
+    }
+
+    pub(crate) async fn prepare(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        reads: &ReadSet,
+        input: PrepareInput,
+        mode: PrepareMode,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        let PrepareInput::Writes(CommitWrites { identity, read_ts, floor, keys }) = input else {
+            let ignored = ctx.intents.expect("the transaction has intents").ignored.clone();
+            let prepared =
+                self.leaseholder.prepare_intents(self.intent_holder(), self.requester.node, ignored).await?;
+            self.prepared = Some(prepared.0);
+            return Ok(Some(prepared.1));
+        };
+        let request = PrepareArgs {
+            requester: self.requester,
+            node: self.requester.node,
+            identity,
+            isolation: ctx.options.isolation,
+            read_ts,
+            floor,
+            writes: keys,
+            reads,
+            mode,
+            wait_policy: ctx.wait_policy(),
+        };
+        let Some((prepared, ts)) = self.leaseholder.prepare(request).await? else { return Ok(None) };
+        self.prepared = Some(prepared);
+        Ok(Some(ts))
+    }
+
+    pub(crate) async fn validate(
+        &self,
+        ctx: &RequestContext<'_>,
+        locks: &HeldLocks,
+        reads: &mut ReadSet,
+        validation: ValidateParams,
+    ) -> Result<(), TxnError> {
+        let ValidateParams { read_ts, commit_ts, writes_intents, staging } = validation;
+        let request = ValidateArgs {
+            isolation: ctx.options.isolation,
+            read_ts,
+            commit_ts,
+            locks: locks.iter(),
+            reads,
+            writes_intents,
+            staging,
+            wait_policy: ctx.wait_policy(),
+        };
+        self.leaseholder.validate_prepared(self.prepared.as_ref(), request).await
+    }
+
+    pub(crate) async fn commit_prepared(
+        &self,
+        ctx: &RequestContext<'_>,
+        identity: &TxnIdentity,
+        remote_spans: Vec<(Bytes, Bytes)>,
+    ) -> Result<Timestamp, TxnError> {
+        let prepared = self.prepared.as_ref().ok_or_else(leaseholder_changed)?;
+        let remote_spans = remote_spans.into_iter().map(|(start, end)| RecordSpan { start, end }).collect();
+        let outcome = self.leaseholder.commit_prepared(prepared, remote_spans, &ctx.options.cancel).await;
+        self.resolve_ambiguity(ctx, identity, outcome).await
+    }
+
+    pub(crate) fn abandon_prepared(&mut self) {
+        if let Some(prepared) = self.prepared.take() {
+            self.leaseholder.end_prepared(&prepared, Timestamp::ZERO);
+        }
+    }
+
+    pub(crate) async fn notify_committed(&mut self, at: Timestamp) {
+        if let Some(prepared) = self.prepared.take() {
+            self.leaseholder.end_committed_prepared(&prepared, at).await;
+        }
+    }
+
+    /// Returns the outcome of a commit. If it is ambiguous because this store lost the lease before
+    /// seeing the command applied, asks the next leaseholder.
+    async fn resolve_ambiguity(
+        &self,
+        ctx: &RequestContext<'_>,
+        identity: &TxnIdentity,
+        outcome: Result<Timestamp, TxnError>,
+    ) -> Result<Timestamp, TxnError> {
+        match outcome {
+            Err(TxnError::Ambiguous(reason)) if !ctx.db.store().is_closed() => {
+                let under = (self.leaseholder.shard_id, self.leaseholder.lease.sequence);
+                Box::pin(ctx.db.query_commit_status(identity, Some(under), reason, &ctx.options.cancel)).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    pub(crate) async fn abort(&mut self, ctx: &RequestContext<'_>) {
+        if let Some(done) = self.begin_abort() {
+            // A closed channel means that the node is stopping. Recovery will abort the
+            // transaction.
+            let _ = self.leaseholder.with_grace(&ctx.options.cancel, done).await;
+        }
+    }
+
+    fn begin_abort(&mut self) -> Option<oneshot::Receiver<()>> {
+        let holder = self.holder.take()?;
+        self.leaseholder.abort_intents(&holder)
+    }
+
+    /// Aborts whatever no commit has decided, and releases the locks.
+    ///
+    /// The locks are released before the post-commit work, so that a NOWAIT request after the
+    /// acknowledgement does not find them held. The next holder still waits for the latches, which
+    /// that work releases.
+    pub(crate) fn close(&mut self, locks: &HeldLocks) -> Option<PostCommit> {
+        drop(self.begin_abort());
+        self.abandon_prepared();
+        let locks = locks.iter().map(|lock| (&lock.key, lock.hash));
+        self.leaseholder.locks.release_all(self.requester.owner, locks);
+        let post_commit = self.post_commit.get_mut().take()?;
+        Some(PostCommit::new(&self.leaseholder.store.env().runtime, post_commit))
+    }
+}

@@ -1,0 +1,1034 @@
+//! The participant for a leaseholder on another node. It turns each operation of
+//! [`super::Participant`] into RPCs ([`crate::rpc`]). The state needed to resume the
+//! transaction after a lease change is kept separately ([`super::open_txns`]).
+//!
+//! To save round trips, responses include data that is likely to be needed next, which is cached
+//! here: further rows of a scan, further keys of a batch, and the value of a key that was locked
+//! for reading.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::mvcc::block::Row as BlockRow;
+use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
+use cairn_kv::{Timestamp, injected};
+
+use super::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
+use super::{
+    CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, PrepareInput, RequestContext,
+    ScanResult, ValidateParams, add_released_reads, is_in_batch,
+};
+use crate::gateway::follower::LocalScan;
+use crate::gateway::intents::Intents;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::catalog_version::CatalogVersion;
+use crate::leaseholder::commands::lock::SkipLockedParams;
+use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback, merge, overlay_write};
+use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
+use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
+use crate::rpc::convert::{encode_reads, encode_seq_ranges, malformed};
+use crate::rpc::{
+    AddReadsRequest, CommitIntentsRequest, CommitPreparedRequest, CommitRequest, EmptyRequest, GetRequest,
+    GetResult, LockRequest, LockResponse, LockSkipLockedRequest, LockSkipLockedResponse, LockedKey,
+    ObjectLock, ObjectLocks, OwnIntentView, PrepareRequest, ReadLocked, Reads, RefreshRequest,
+    ReleaseRequest, ReleasedLock, RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span,
+    ValidateRequest, WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
+};
+use crate::state::buffer::{BufferEntry, ReadPoints as SeenPoints, WriteBuffer};
+use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
+use crate::state::read_set::ReadSet;
+use crate::{LockStrength, Scan, TxnError, TxnOptions};
+
+/// Maximum number of keys or object locks per request.
+const MAX_KEYS_PER_REQUEST: usize = 256;
+
+/// Each chunk of a scan requests this many times more rows than the previous one.
+const CHUNK_GROWTH: u32 = 4;
+
+/// Maximum bytes of read set or of released locks in one request.
+const MAX_BATCH_BYTES: usize = 512 << 10;
+
+/// Bytes counted per released lock in addition to its key.
+const RELEASED_OVERHEAD: usize = 16;
+
+/// A transaction's state at a leaseholder that is reached by RPC.
+pub(crate) struct RemoteParticipant {
+    handle: RemoteTxnHandle,
+    /// The lease under which the slot versions in the read set were taken. Zero if there are none;
+    /// `None` if they come from several leases.
+    slot_version_lease: Option<u64>,
+    /// The catalog version in the last response.
+    catalog_version: Option<CatalogVersion>,
+    /// Whether a response has arrived since [`crate::Txn::expire_catalog_version`].
+    pub(crate) is_catalog_version_fresh: bool,
+    /// Prefetched rows of a scan.
+    rows: Option<FetchedRows>,
+    /// The start key and row count for the next chunk of the scan.
+    next_chunk: (Bytes, u32),
+    /// Set if the scan can continue on local replicas.
+    local_scan: Option<LocalScan>,
+    /// Prefetched point reads, and the visibility under which they were made.
+    points: (Option<Visibility>, VecDeque<(Bytes, GetResult)>),
+    /// The value that was read together with the last lock, and its snapshot.
+    locked: Option<(Bytes, Timestamp, LockResponse)>,
+    /// Number of intent batches written to this participant.
+    flushes: u64,
+    /// Object locks to send with the next sequenced request.
+    deferred: Option<PendingObjectLocks>,
+    /// Whether a multi-shard commit is in progress, in which case the leaseholder already has the
+    /// read set.
+    has_prepared: bool,
+    /// The local leaseholder that the transaction called directly before it became resumable, if
+    /// any.
+    pub(crate) former_local: Weak<Leaseholder>,
+}
+
+/// Object locks that have not been requested yet.
+struct PendingObjectLocks {
+    locks: Vec<ObjectLock>,
+    expected: CatalogVersion,
+}
+
+/// The part of a scan chunk that has not been consumed yet.
+struct FetchedRows {
+    /// The remainder of the span.
+    remaining: Scan,
+    visibility: Visibility,
+    rows: VecDeque<crate::rpc::KeyValue>,
+    /// The end of the chunk, or `None` if it reaches the end of the span.
+    resume: Option<Bytes>,
+}
+
+/// Everything that determines what a read sees. Prefetched data is valid only while this is
+/// unchanged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Visibility {
+    read_ts: Timestamp,
+    read_seq: SeqNum,
+    /// Number of intent batches written.
+    flushes: u64,
+    /// The most recent range of rolled-back sequence numbers.
+    ignored: Option<(SeqNum, SeqNum)>,
+    /// Whether rows that are being committed may be omitted.
+    is_skip_locked_scan: bool,
+}
+
+impl RemoteParticipant {
+    pub(crate) fn new(client: Arc<LeaseholderClient>, options: &TxnOptions) -> RemoteParticipant {
+        RemoteParticipant::with_handle(RemoteTxnHandle::new(client, options.session, options.lock_timeout))
+    }
+
+    /// Creates the participant for a local transaction that becomes resumable ([`crate::gateway::lasting`]).
+    /// `response` came from `leaseholder`.
+    pub(crate) fn from_local(
+        handle: RemoteTxnHandle,
+        leaseholder: &Arc<Leaseholder>,
+        response: &Reply,
+        has_intents: bool,
+    ) -> RemoteParticipant {
+        let (slot_version_lease, catalog_version) = (Some(response.lease), Some(response.catalog_version));
+        RemoteParticipant {
+            slot_version_lease,
+            catalog_version,
+            flushes: u64::from(has_intents),
+            former_local: Arc::downgrade(leaseholder),
+            ..RemoteParticipant::with_handle(handle)
+        }
+    }
+
+    fn with_handle(handle: RemoteTxnHandle) -> RemoteParticipant {
+        RemoteParticipant {
+            handle,
+            slot_version_lease: Some(0),
+            catalog_version: None,
+            is_catalog_version_fresh: false,
+            rows: None,
+            next_chunk: (Bytes::new(), 0),
+            local_scan: None,
+            points: (None, VecDeque::new()),
+            locked: None,
+            flushes: 0,
+            deferred: None,
+            has_prepared: false,
+            former_local: Weak::new(),
+        }
+    }
+
+    /// Sets `lock_timeout` for subsequent requests.
+    pub(crate) fn set_lock_timeout(&mut self, timeout: Option<Duration>) {
+        self.handle.set_lock_timeout(timeout);
+    }
+
+    pub(crate) fn client(&self) -> &Arc<LeaseholderClient> {
+        &self.handle.client
+    }
+
+    /// Returns whether the leaseholder has, or is about to have, state of this transaction.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.handle.is_open() || self.deferred.is_some()
+    }
+
+    /// Returns whether the leaseholder has lost the transaction's state.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.handle.is_lost()
+    }
+
+    /// Discards all prefetched data for a retry. Returns false if the leaseholder no longer has the
+    /// locks.
+    pub(crate) fn restart(&mut self) -> bool {
+        (self.rows, self.locked, self.deferred, self.slot_version_lease) = (None, None, None, Some(0));
+        self.points.1.clear();
+        // A shard that was merged away has no leaseholder to report the loss.
+        !self.handle.has_ended() && !self.client().is_shard_gone()
+    }
+
+    /// Returns the catalog version in the last response.
+    pub(crate) fn catalog_version(&self) -> CatalogVersion {
+        self.catalog_version.unwrap_or_else(|| self.client().catalog_version())
+    }
+
+    /// Records that slot versions in the read set were taken under `lease`.
+    fn note_slot_version_lease(&mut self, lease: u64) {
+        self.slot_version_lease = match self.slot_version_lease {
+            Some(0) => Some(lease),
+            Some(known) if known == lease => Some(lease),
+            _ => None,
+        };
+    }
+
+    fn read_set_lease(&self) -> u64 {
+        self.slot_version_lease.unwrap_or(0)
+    }
+
+    /// Discards prefetched data and the permission to scan local replicas.
+    pub(crate) fn discard_prefetched(&mut self) {
+        (self.rows, self.local_scan) = (None, None);
+        self.points.1.clear();
+    }
+
+    /// Returns whether the transaction has intents here. Only the leaseholder knows their keys.
+    pub(crate) fn has_intents(&self) -> bool {
+        self.flushes > 0
+    }
+
+    /// Describes which of its own intents a read at `seq` sees. Returns `None` if there are no
+    /// intents here.
+    fn own_view(&self, ctx: &RequestContext<'_>, seq: SeqNum) -> Option<OwnIntentView> {
+        let intents = ctx.intents.filter(|_| self.flushes > 0)?;
+        Some(OwnIntentView { seq, ignored: encode_seq_ranges(&intents.ignored) })
+    }
+
+    fn visibility(&self, ctx: &RequestContext<'_>, read_ts: Timestamp) -> Visibility {
+        let ignored = ctx.intents.and_then(|intents| intents.ignored.last().copied());
+        let (read_seq, is_skip_locked_scan) = (ctx.seq, ctx.is_skip_locked_scan);
+        Visibility { read_ts, read_seq, flushes: self.flushes, ignored, is_skip_locked_scan }
+    }
+
+    /// Sends a sequenced request, together with any deferred object locks.
+    async fn send_sequenced(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        body: RequestBody,
+    ) -> Result<Reply, TxnError> {
+        let planned = self.deferred.as_ref().map(|deferred| deferred.expected);
+        self.send_with_catalog_check(ctx, locks, body, planned).await
+    }
+
+    /// Like [`Self::send_sequenced`]. `planned` is the catalog version that must be current once
+    /// the deferred locks are granted.
+    async fn send_with_catalog_check(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        body: RequestBody,
+        planned: Option<CatalogVersion>,
+    ) -> Result<Reply, TxnError> {
+        self.locked = None;
+        let objects = self.deferred.as_ref().map(|deferred| deferred.locks.clone());
+        let objects = objects
+            .map(|locks| ObjectLocks { locks, expected_catalog: planned.map(WireCatalogVersion::from) });
+        let cancel = &ctx.options.cancel;
+        let response = self.handle.send_sequenced(body, objects, ctx.expected_catalog, cancel).await?;
+        (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
+        for lock in self.deferred.take().into_iter().flat_map(|deferred| deferred.locks) {
+            let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
+            locks.record_lock(lock.key, hash, strength, 0);
+        }
+        Ok(response)
+    }
+
+    /// Sends an idempotent request. `moves_snapshot` indicates that it acquires or advances the
+    /// snapshot.
+    async fn send_idempotent(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        body: RequestBody,
+        moves_snapshot: bool,
+    ) -> Result<Reply, TxnError> {
+        if ctx.options.as_of.is_some()
+            && let Some(outcome) = self.client().try_follower_read(&body)?
+        {
+            let (catalog_version, keys_gained_at) = (CatalogVersion::default(), Timestamp::ZERO);
+            return Ok(Reply {
+                lease: 0,
+                catalog_version,
+                is_multi_shard: false,
+                keys_gained_at,
+                body: outcome,
+            });
+        }
+        let txn = (self.flushes > 0).then(|| self.handle.reference());
+        let expected = ctx.expected_catalog.filter(|_| moves_snapshot);
+        let response = self.client().send_idempotent(txn, body, expected, &ctx.options.cancel).await?;
+        (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
+        Ok(response)
+    }
+
+    /// Requests a snapshot from the leaseholder.
+    pub(crate) async fn acquire_snapshot(&mut self, ctx: &RequestContext<'_>) -> Result<Timestamp, TxnError> {
+        let response = self.send_idempotent(ctx, RequestBody::GetTimestamp(EmptyRequest {}), true).await?;
+        check_snapshot(ctx, Timestamp::ZERO, &response)?;
+        match response.body {
+            ResponseBody::Timestamp(ts) => Ok(Timestamp(ts)),
+            _ => Err(malformed()),
+        }
+    }
+
+    pub(crate) async fn read(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        key: &[u8],
+        at: Timestamp,
+        following: &[Bytes],
+        out: &mut Vec<u8>,
+    ) -> Result<PointResult, TxnError> {
+        let visibility = self.visibility(ctx, at);
+        if self.points.0 != Some(visibility) {
+            self.points.1.clear();
+        }
+        while self.points.1.front().is_some_and(|(found, _)| found != key) {
+            self.points.1.pop_front();
+        }
+        if self.points.1.is_empty() {
+            self.fetch_points(ctx, key, at, following).await?;
+        }
+        let (_, found) = self.points.1.pop_front().ok_or_else(malformed)?;
+        let read_ts = self.points.0.map_or(at, |visibility| visibility.read_ts);
+        out.clear();
+        out.extend_from_slice(found.value.as_deref().unwrap_or_default());
+        let (exists, slot_version) = (found.value.is_some(), SlotVersion(found.slot_version));
+        Ok(PointResult { exists, slot_version, is_own: found.is_own, read_ts })
+    }
+
+    /// Fetches `key` and some of the keys that follow it.
+    async fn fetch_points(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        key: &[u8],
+        at: Timestamp,
+        following: &[Bytes],
+    ) -> Result<(), TxnError> {
+        let following = following.iter().take(MAX_KEYS_PER_REQUEST - 1).cloned();
+        let keys: Vec<Bytes> = std::iter::once(Bytes::copy_from_slice(key)).chain(following).collect();
+        let (own, is_skip_locked_scan) = (self.own_view(ctx, ctx.seq), ctx.is_skip_locked_scan);
+        let points = GetRequest { keys: keys.clone(), read_ts: at.0, own, is_skip_locked_scan };
+        let response = self.send_idempotent(ctx, RequestBody::Get(points), at.is_zero()).await?;
+        check_snapshot(ctx, at, &response)?;
+        self.cache_points(ctx, keys, response, at).map(|_| ())
+    }
+
+    /// Caches the results for a prefix of `keys`, and returns the timestamp at which they were
+    /// read.
+    fn cache_points(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        keys: Vec<Bytes>,
+        response: Reply,
+        at: Timestamp,
+    ) -> Result<Timestamp, TxnError> {
+        let ResponseBody::Get(found) = response.body else { return Err(malformed()) };
+        if found.points.is_empty() || found.points.len() > keys.len() {
+            return Err(malformed());
+        }
+        if found.points.iter().any(|point| !point.is_own) {
+            self.note_slot_version_lease(response.lease);
+        }
+        let read_ts = if at.is_zero() { Timestamp(found.read_ts) } else { at };
+        self.points = (Some(self.visibility(ctx, read_ts)), keys.into_iter().zip(found.points).collect());
+        Ok(read_ts)
+    }
+
+    pub(crate) async fn scan(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        scan: &Scan,
+        at: Timestamp,
+        buffer: &WriteBuffer,
+        row: &mut RowCallback<'_>,
+    ) -> Result<ScanResult, TxnError> {
+        let visibility = self.visibility(ctx, at);
+        let mut fetched = match self.rows.take() {
+            Some(fetched) if fetched.remaining == *scan && fetched.visibility == visibility => fetched,
+            _ => self.fetch(ctx, scan, at).await?,
+        };
+        let read_ts = fetched.visibility.read_ts;
+        let FetchedRows { remaining, rows, resume, .. } = &mut fetched;
+        // Merge buffered writes only up to the end of the chunk.
+        let (start, end) = match (&*resume, scan.reverse) {
+            (None, _) => (scan.start.clone(), scan.end.clone()),
+            (Some(at), false) => (scan.start.clone(), at.clone()),
+            (Some(at), true) => (at.clone(), scan.end.clone()),
+        };
+        let buffered = buffer.range(&start, &end, ctx.seq);
+        let show = |visit: &mut RowVisitor<'_>| {
+            Ok(rows.iter().all(|row| visit(&row.key, &row.value, Timestamp::ZERO)))
+        };
+        let span = (&start, &end);
+        let merged = if scan.reverse {
+            merge(span, true, buffered.rev().map(overlay_write), row, show)?
+        } else {
+            merge(span, false, buffered.map(overlay_write), row, show)?
+        };
+        if let Some(at) = &merged.resume {
+            let is_done =
+                |row: &crate::rpc::KeyValue| if scan.reverse { row.key >= *at } else { row.key < *at };
+            while rows.front().is_some_and(is_done) {
+                rows.pop_front();
+            }
+            if scan.reverse {
+                remaining.end = at.clone();
+            } else {
+                remaining.start = at.clone();
+            }
+            self.rows = Some(fetched);
+        }
+        let resume = match merged.resume {
+            Some(at) => Some(at),
+            None if scan.reverse => (start != scan.start).then_some(start),
+            None => (end != scan.end).then_some(end),
+        };
+        Ok(ScanResult { rows: merged.rows, resume, read_ts })
+    }
+
+    async fn fetch(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        scan: &Scan,
+        at: Timestamp,
+    ) -> Result<FetchedRows, TxnError> {
+        let from = if scan.reverse { &scan.end } else { &scan.start };
+        let (next, rows) = &self.next_chunk;
+        let max_rows = if next == from && *rows > 0 { *rows } else { ctx.db.config.remote_scan_rows };
+        let span = Span { start: scan.start.clone(), end: scan.end.clone() };
+        let own = self.own_view(ctx, ctx.seq);
+        let (reverse, read_ts, is_skip_locked_scan) = (scan.reverse, at.0, ctx.is_skip_locked_scan);
+        let may_scan_locally = own.is_none()
+            && ctx.options.as_of.is_none()
+            // A skipped commit may not have been applied on any replica yet.
+            && !is_skip_locked_scan;
+        let mut chunk = ScanRequest {
+            span,
+            reverse,
+            read_ts,
+            own,
+            max_rows,
+            may_scan_locally: false,
+            is_skip_locked_scan,
+        };
+        let mut local_scan = self.local_scan.take().filter(|_| may_scan_locally);
+        let found = self.client().read_local_chunk(&mut local_scan, &chunk)?;
+        let ScanResponse { rows, resume, read_ts, .. } = match found {
+            Some(rows) => rows,
+            None => {
+                let candidate = if may_scan_locally && local_scan.is_none() {
+                    self.client().prepare_local_scan(&chunk.span)
+                } else {
+                    None
+                };
+                chunk.may_scan_locally = candidate.is_some();
+                let response = self.send_idempotent(ctx, RequestBody::Scan(chunk), at.is_zero()).await?;
+                check_snapshot(ctx, at, &response)?;
+                let ResponseBody::Scan(mut rows) = response.body else { return Err(malformed()) };
+                let required = std::mem::take(&mut rows.applied);
+                if let Some(candidate) = candidate.filter(|_| !required.is_empty()) {
+                    let required =
+                        if injected!(ctx.db.config.faults, read_behind) { Vec::new() } else { required };
+                    local_scan = Some(candidate.admitted(rows.read_ts, required));
+                }
+                rows
+            }
+        };
+        self.local_scan = local_scan;
+        let limit = u32::try_from(CHUNK_ROWS).expect("the chunk size fits in u32");
+        self.next_chunk = (resume.clone().unwrap_or_default(), (max_rows * CHUNK_GROWTH).min(limit));
+        let read_ts = if at.is_zero() { Timestamp(read_ts) } else { at };
+        Ok(FetchedRows {
+            remaining: scan.clone(),
+            visibility: self.visibility(ctx, read_ts),
+            rows: rows.into(),
+            resume,
+        })
+    }
+
+    /// Takes the local scan state if it covers the remainder of the scan at `read_ts` and the
+    /// replicas have caught up.
+    pub(crate) fn take_local_scan(
+        &mut self,
+        rest: &Scan,
+        read_ts: Timestamp,
+    ) -> Result<Option<LocalScan>, TxnError> {
+        let (store, span) = (&self.handle.client.store, (&rest.start, &rest.end));
+        let is_ready = match &self.local_scan {
+            Some(local_scan) => {
+                local_scan.covers(store, span, read_ts.0) && local_scan.is_caught_up(store)?
+            }
+            None => false,
+        };
+        Ok(if is_ready { self.local_scan.take() } else { None })
+    }
+
+    /// Locks a key. If `reads` is set, also reads it and returns the snapshot used.
+    pub(crate) async fn lock(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        key: &Bytes,
+        strength: LockStrength,
+        reads: Option<LockingRead>,
+    ) -> Result<Timestamp, TxnError> {
+        let own = self.own_view(ctx, ctx.seq);
+        let read = reads.map(|LockingRead { at, may_move }| ReadLocked { read_ts: at.0, own, may_move });
+        let body = RequestBody::Lock(LockRequest { key: key.clone(), strength: strength.to_wire(), read });
+        let response = self.send_sequenced(ctx, locks, body).await?;
+        let Some(LockingRead { at, .. }) = reads else { return Ok(Timestamp::ZERO) };
+        // A locking read returns the newest version regardless of the snapshot, so only a new
+        // snapshot needs checking.
+        if at.is_zero() {
+            check_snapshot(ctx, at, &response)?;
+        }
+        let ResponseBody::Locked(locked) = response.body else { return Err(malformed()) };
+        let read_ts = Timestamp(locked.read_ts);
+        self.locked = Some((key.clone(), read_ts, locked));
+        Ok(read_ts)
+    }
+
+    pub(crate) async fn read_locked(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        (key, hash): (&[u8], KeyHash),
+        at: Timestamp,
+        out: &mut Vec<u8>,
+    ) -> Result<LockedReadResult, TxnError> {
+        let is_cached =
+            |(locked, read_ts, _): &(Bytes, Timestamp, LockResponse)| locked == key && *read_ts == at;
+        if !self.locked.as_ref().is_some_and(is_cached) {
+            let held = locks.find(key, hash).and_then(|lock| lock.taken.last());
+            let strength = held.map_or(LockStrength::Share, |(strength, _)| *strength);
+            let key = Bytes::copy_from_slice(key);
+            self.lock(ctx, locks, &key, strength, Some(LockingRead { at, may_move: false })).await?;
+        }
+        let (_, read_ts, locked) = self.locked.take().ok_or_else(malformed)?;
+        let LockResponse { value, ts, newer, is_own, writer, .. } = locked;
+        out.clear();
+        out.extend_from_slice(value.as_deref().unwrap_or_default());
+        // The leaseholder keeps the observed version. The gateway only needs to know that there is
+        // one.
+        let (ts, slot_version) = (Timestamp(ts), SlotVersion(0));
+        let exists = value.is_some();
+        Ok(LockedReadResult { ts, exists, slot_version, newer, writer, is_own, read_ts, is_recorded: !newer })
+    }
+
+    pub(crate) async fn lock_skip_locked(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        keys: &[Bytes],
+        requested: SkipLockedParams,
+    ) -> Result<Vec<u32>, TxnError> {
+        let SkipLockedParams { strength, read_ts, limit, seq } = requested;
+        let body = RequestBody::LockSkipLocked(LockSkipLockedRequest {
+            keys: keys.to_vec(),
+            strength: strength.to_wire(),
+            read_ts: read_ts.0,
+            limit,
+            own: self.own_view(ctx, ctx.seq),
+        });
+        let response = self.send_sequenced(ctx, locks, body).await?;
+        let ResponseBody::LockedKeys(LockSkipLockedResponse { locked }) = response.body else {
+            return Err(malformed());
+        };
+        for LockedKey { position, observed_ts } in &locked {
+            let key = keys.get(*position as usize).ok_or_else(malformed)?;
+            let hash = KeyHash::of(key);
+            locks.record_lock(key.clone(), hash, strength, seq);
+            if let Some(ts) = observed_ts {
+                // The leaseholder keeps the details.
+                let observed_ts = ObservedVersion {
+                    ts: Timestamp(*ts),
+                    upto: read_ts,
+                    slot_version: SlotVersion(0),
+                    version: None,
+                };
+                locks.record_remote_observed(key, hash, observed_ts);
+            }
+        }
+        Ok(locked.into_iter().map(|locked| locked.position).collect())
+    }
+
+    /// Queues object locks for the next sequenced request, which was planned under the catalog
+    /// version `expected`.
+    pub(crate) fn defer_locks(
+        &mut self,
+        objects: impl IntoIterator<Item = (Bytes, LockStrength)>,
+        expected: CatalogVersion,
+    ) {
+        let deferred = self.deferred.get_or_insert(PendingObjectLocks { locks: Vec::new(), expected });
+        deferred.locks.extend(objects.into_iter().map(|(key, strength)| ObjectLock::new(key, strength)));
+        deferred.expected = expected;
+    }
+
+    pub(crate) fn has_deferred_locks(&self) -> bool {
+        self.deferred.is_some()
+    }
+
+    /// Takes the deferred locks with a request of their own. `check_version` indicates that the
+    /// plan has been executed, so its catalog version must still be current.
+    pub(crate) async fn take_deferred_locks(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        check_version: bool,
+    ) -> Result<(), TxnError> {
+        let Some(deferred) = &self.deferred else { return Ok(()) };
+        let planned = check_version.then_some(deferred.expected);
+        self.send_with_catalog_check(ctx, locks, noop_request(), planned).await.map(|_| ())
+    }
+
+    /// Confirms the lease, and sends an empty request if the transaction may have been lost
+    /// ([`RemoteTxnHandle::may_be_lost`]).
+    pub(crate) async fn check_alive(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        is_forced: bool,
+    ) -> Result<(), TxnError> {
+        if self.handle.is_open() {
+            self.handle.client.confirm_lease(is_forced, &ctx.options.cancel).await?;
+        }
+        if self.handle.may_be_lost() {
+            self.send_sequenced(ctx, locks, noop_request()).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn lock_objects(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        objects: Vec<(Bytes, LockStrength)>,
+    ) -> Result<(), TxnError> {
+        for objects in not_held(locks, objects).chunks(MAX_KEYS_PER_REQUEST) {
+            self.send_with_locks(ctx, locks, objects, noop_request()).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends a sequenced request that first locks `objects`.
+    async fn send_with_locks(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        objects: &[(Bytes, LockStrength)],
+        body: RequestBody,
+    ) -> Result<Reply, TxnError> {
+        // These locks need no catalog check, but locks deferred earlier may.
+        let planned = self.deferred.as_ref().map(|deferred| deferred.expected);
+        let catalog_version = planned.unwrap_or_else(|| self.catalog_version());
+        self.defer_locks(objects.iter().cloned(), catalog_version);
+        self.send_with_catalog_check(ctx, locks, body, planned).await
+    }
+
+    pub(crate) async fn lock_to_read(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        objects: Vec<(Bytes, LockStrength)>,
+        keys: &[Bytes],
+    ) -> Result<Timestamp, TxnError> {
+        let objects = not_held(locks, objects);
+        if objects.is_empty() || objects.len() > MAX_KEYS_PER_REQUEST {
+            self.lock_objects(ctx, locks, objects).await?;
+            return ctx.db.now().await;
+        }
+        let keys: Vec<Bytes> = keys.iter().take(MAX_KEYS_PER_REQUEST).cloned().collect();
+        let own = self.own_view(ctx, ctx.seq);
+        let points = GetRequest { keys: keys.clone(), read_ts: 0, own, is_skip_locked_scan: false };
+        let response = self.send_with_locks(ctx, locks, &objects, RequestBody::Get(points)).await?;
+        self.cache_points(ctx, keys, response, Timestamp::ZERO)
+    }
+
+    pub(crate) async fn release_locks(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        released: &[LockRelease],
+        read_ts: Timestamp,
+        reads: &mut ReadSet,
+    ) -> Result<(), TxnError> {
+        let mut rest = released;
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take_while(|lock| {
+                bytes += lock.key.len() + RELEASED_OVERHEAD;
+                bytes <= MAX_BATCH_BYTES
+            });
+            let (part, others) = rest.split_at(fitting.count().max(1));
+            rest = others;
+            let releases = part.iter().map(|lock| ReleasedLock {
+                key: lock.key.clone(),
+                was_observed: lock.was_observed,
+                retained: lock.retained.bits(),
+            });
+            let body = RequestBody::Release(ReleaseRequest { locks: releases.collect(), read_ts: read_ts.0 });
+            // The plan that the deferred locks belong to is no longer relevant, so skip the catalog
+            // check.
+            let response = self.send_with_catalog_check(ctx, locks, body, None).await?;
+            let ResponseBody::SlotVersions(SlotVersions { versions }) = response.body else {
+                return Err(malformed());
+            };
+            if versions.len() != part.len() {
+                return Err(malformed());
+            }
+            locks.record_release(part);
+            if !read_ts.is_zero() && part.iter().any(|lock| lock.was_observed) {
+                self.note_slot_version_lease(response.lease);
+                add_released_reads(reads, part, versions.into_iter().map(SlotVersion));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn refresh<const N: usize>(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        reads: [&mut ReadSet; N],
+        (after, upto): (Timestamp, Timestamp),
+    ) -> Result<(), TxnError> {
+        for reads in reads {
+            let mut index = 0;
+            for piece in encode_reads(reads, self.read_set_lease(), MAX_BATCH_BYTES) {
+                let (points, has_intents) = (piece.points.len(), self.flushes > 0);
+                let body = RefreshRequest { reads: piece, after: after.0, upto: upto.0, has_intents };
+                let response = self.send_idempotent(ctx, RequestBody::Refresh(body), true).await?;
+                let ResponseBody::SlotVersions(found) = response.body else { return Err(malformed()) };
+                if found.versions.len() != points {
+                    return Err(malformed());
+                }
+                if points > 0 {
+                    self.note_slot_version_lease(response.lease);
+                }
+                for slot_version in found.versions {
+                    reads.set_slot_version(index, SlotVersion(slot_version));
+                    index += 1;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the part of the read set that does not fit in the commit request, and returns the part
+    /// that does.
+    async fn send_excess_reads(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        reads: &ReadSet,
+    ) -> Result<Reads, TxnError> {
+        // Any deferred locks belong to a failed statement.
+        self.deferred = None;
+        let mut pieces = encode_reads(reads, self.read_set_lease(), MAX_BATCH_BYTES).into_iter();
+        // Keep a full piece for the commit. The receiver uses the request's size to recognize a
+        // commit that may take long ([`crate::rpc::endpoint`]).
+        let first = pieces.next().unwrap_or_default();
+        for reads in pieces {
+            self.send_sequenced(ctx, locks, RequestBody::AddReads(AddReadsRequest { reads })).await?;
+        }
+        Ok(first)
+    }
+
+    pub(crate) async fn write_intents(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        part: &[(Bytes, BufferEntry)],
+        points: &SeenPoints,
+        conditions: IntentConditions,
+    ) -> Result<(), TxnError> {
+        let writes = part.iter().map(|(key, entry)| Write::new(key, &entry.values, false)).collect();
+        let request = WriteIntentsRequest {
+            points: points.0.to_vec(),
+            ..self.intents_request(ctx, writes, &conditions)
+        };
+        self.send_sequenced(ctx, locks, RequestBody::WriteIntents(request)).await?;
+        // The leaseholder has released the locks on the flushed keys, or keeps them only for their
+        // waiters.
+        locks.retain(|lock| !lock.strengths().allows_writing() || !is_in_batch(part, &lock.key));
+        Ok(())
+    }
+
+    pub(crate) async fn write_blocks(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        rows: &[BlockRow],
+        conditions: IntentConditions,
+    ) -> Result<bool, TxnError> {
+        let write = |(key, value): &BlockRow| Write {
+            key: key.clone(),
+            values: vec![ProvisionalValue { seq: conditions.write_seq, value: value.clone() }],
+        };
+        let writes = rows.iter().map(write).collect();
+        let request =
+            WriteIntentsRequest { in_blocks: true, ..self.intents_request(ctx, writes, &conditions) };
+        match self.send_sequenced(ctx, locks, RequestBody::WriteIntents(request)).await?.body {
+            ResponseBody::Done(_) => Ok(true),
+            ResponseBody::BlocksRejected(_) => Ok(false),
+            _ => Err(malformed()),
+        }
+    }
+
+    /// Builds a request that writes intents, and counts the batch.
+    fn intents_request(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        writes: Vec<Write>,
+        conditions: &IntentConditions,
+    ) -> WriteIntentsRequest {
+        let intents = ctx.intents.expect("registered before the first intents are written");
+        self.flushes += 1;
+        WriteIntentsRequest {
+            identity: (&intents.identity).into(),
+            level: WireIsolation::from(conditions.isolation).into(),
+            read_ts: conditions.read_ts.0,
+            writes,
+            absent: conditions.absent,
+            own: self.own_view(ctx, conditions.previous_seq()),
+            points: Vec::new(),
+            in_blocks: false,
+        }
+    }
+
+    pub(crate) async fn commit(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        reads: &ReadSet,
+        writes: CommitWrites,
+    ) -> Result<Timestamp, TxnError> {
+        let reads = self.send_excess_reads(ctx, locks, reads).await?;
+        let mut commit = commit_request(ctx, &writes, reads);
+        commit.lease = self.client().newest_lease();
+        let cancel = &ctx.options.cancel;
+        let mut status = self.handle.commit(RequestBody::Commit(commit.clone()), cancel).await?;
+        if matches!(status, CommitStatus::NotCommitted) {
+            // The response revealed the current lease.
+            commit.lease = self.client().newest_lease();
+            status = self.handle.commit(RequestBody::Commit(commit), cancel).await?;
+        }
+        self.finish_commit(ctx, &writes.identity, status).await
+    }
+
+    /// Converts a commit status into a result. If the keys have moved, asks their new leaseholder.
+    async fn finish_commit(
+        &self,
+        ctx: &RequestContext<'_>,
+        identity: &TxnIdentity,
+        status: CommitStatus,
+    ) -> Result<Timestamp, TxnError> {
+        match status {
+            CommitStatus::Committed(ts) => Ok(ts),
+            CommitStatus::NotCommitted => Err(leaseholder_changed()),
+            CommitStatus::WrongShard | CommitStatus::Unknown => {
+                let reason = "its keys have moved to another leaseholder";
+                // The lease under which the commit was sent has ended, and every later owner of the
+                // keys has a later lease.
+                ctx.db.query_commit_status(identity, None, reason.into(), &ctx.options.cancel).await
+            }
+        }
+    }
+
+    pub(crate) async fn commit_intents(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        reads: &ReadSet,
+        read_ts: Timestamp,
+    ) -> Result<Timestamp, TxnError> {
+        let reads = self.send_excess_reads(ctx, locks, reads).await?;
+        let intents = ctx.intents.expect("the transaction has intents");
+        let commit = CommitIntentsRequest {
+            identity: (&intents.identity).into(),
+            level: WireIsolation::from(ctx.options.isolation).into(),
+            read_ts: read_ts.0,
+            ignored: encode_seq_ranges(&intents.ignored),
+            reads,
+        };
+        let status = self.handle.commit(RequestBody::CommitIntents(commit), &ctx.options.cancel).await?;
+        self.finish_commit(ctx, &intents.identity, status).await
+    }
+
+    pub(crate) async fn prepare(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        reads: &ReadSet,
+        input: PrepareInput,
+        waits: bool,
+        validation: Option<ValidateParams>,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        let reads = self.send_excess_reads(ctx, locks, reads).await?;
+        // Even if validation fails, the writes are prepared.
+        self.has_prepared |= validation.is_some();
+        let validate =
+            validation.map(|validation| Box::new(validate_request(ctx, validation, Reads::default())));
+        let prepare = match input {
+            PrepareInput::Writes(writes) => {
+                let commit = commit_request(ctx, &writes, reads);
+                PrepareRequest { commit, waits, has_intents: false, ignored: Vec::new(), validate }
+            }
+            PrepareInput::Intents => {
+                let Intents { identity, ignored, .. } = ctx.intents.expect("the transaction has intents");
+                let commit = CommitRequest { identity: identity.into(), reads, ..CommitRequest::default() };
+                PrepareRequest {
+                    commit,
+                    waits,
+                    has_intents: true,
+                    ignored: encode_seq_ranges(ignored),
+                    validate,
+                }
+            }
+        };
+        let response = self.send_sequenced(ctx, locks, RequestBody::Prepare(prepare)).await?;
+        match response.body {
+            ResponseBody::Prepared(0) => Ok(None),
+            ResponseBody::Prepared(ts) => {
+                self.has_prepared = true;
+                Ok(Some(Timestamp(ts)))
+            }
+            _ => Err(malformed()),
+        }
+    }
+
+    pub(crate) async fn validate(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        locks: &mut HeldLocks,
+        reads: &ReadSet,
+        validation: ValidateParams,
+    ) -> Result<(), TxnError> {
+        let reads = if self.has_prepared {
+            Reads::default()
+        } else {
+            self.send_excess_reads(ctx, locks, reads).await?
+        };
+        // A participant that only has locks must also be notified if the commit is abandoned.
+        self.has_prepared = true;
+        let validate = validate_request(ctx, validation, reads);
+        self.send_sequenced(ctx, locks, RequestBody::Validate(validate)).await.map(|_| ())
+    }
+
+    pub(crate) async fn commit_prepared(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        identity: &TxnIdentity,
+        remote_spans: Vec<(Bytes, Bytes)>,
+    ) -> Result<Timestamp, TxnError> {
+        let remote_spans = remote_spans.into_iter().map(|(start, end)| Span { start, end }).collect();
+        let request = CommitPreparedRequest { identity: identity.into(), remote_spans };
+        let status = self.handle.commit(RequestBody::CommitPrepared(request), &ctx.options.cancel).await?;
+        self.finish_commit(ctx, identity, status).await
+    }
+
+    pub(crate) async fn abandon_prepared(&mut self, ctx: &RequestContext<'_>, locks: &mut HeldLocks) {
+        if std::mem::take(&mut self.has_prepared) && self.handle.is_open() {
+            // Any sequenced request outside the commit protocol abandons the prepared state. If
+            // this one fails, so will all later ones.
+            let _ = self.send_with_catalog_check(ctx, locks, noop_request(), None).await;
+        }
+    }
+
+    pub(crate) fn notify_committed(&mut self, at: Timestamp) {
+        self.handle.set_committed(at);
+    }
+
+    /// Ends the remote transaction, if there is one, without a commit.
+    pub(crate) async fn end(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        confirm_at: Timestamp,
+    ) -> Result<(), TxnError> {
+        if !self.handle.is_open() {
+            return Ok(());
+        }
+        self.handle.end(confirm_at, &ctx.options.cancel).await
+    }
+
+    /// Ends the remote transaction in the background.
+    pub(crate) fn close(&mut self) {
+        self.handle.close();
+        (self.rows, self.locked, self.deferred) = (None, None, None);
+        self.points.1.clear();
+    }
+}
+
+/// Fails if the snapshot may miss commits that another shard has acknowledged, possibly a shard
+/// that the gateway does not know of ([`crate::gateway::sides`]). `at` is the read timestamp, or zero if
+/// this request acquired the snapshot.
+fn check_snapshot(ctx: &RequestContext<'_>, at: Timestamp, response: &Reply) -> Result<(), TxnError> {
+    if !ctx.needs_global_snapshot {
+        // The keys may have belonged to another shard when the snapshot was acquired. The statement
+        // is retried with a later one.
+        let may_miss = !at.is_zero() && at <= response.keys_gained_at && ctx.options.as_of.is_none();
+        return if may_miss { Err(leaseholder_changed()) } else { Ok(()) };
+    }
+    if at.is_zero() && response.is_multi_shard {
+        // The gateway assumed that this was the only shard. The next snapshot will be a global one.
+        ctx.db.is_multi_shard.store(true, Ordering::SeqCst);
+        return Err(leaseholder_changed());
+    }
+    Ok(())
+}
+
+/// Filters out the locks that are already held.
+fn not_held(locks: &HeldLocks, mut requested: Vec<(Bytes, LockStrength)>) -> Vec<(Bytes, LockStrength)> {
+    requested.retain(|(key, strength)| !locks.covers(key, KeyHash::of(key), *strength));
+    requested
+}
+
+fn commit_request(ctx: &RequestContext<'_>, writes: &CommitWrites, reads: Reads) -> CommitRequest {
+    CommitRequest {
+        identity: (&writes.identity).into(),
+        level: WireIsolation::from(ctx.options.isolation).into(),
+        read_ts: writes.read_ts.0,
+        floor: writes.floor.0,
+        writes: writes.keys.iter().map(|write| Write::new(&write.key, &write.values, true)).collect(),
+        reads,
+        lease: 0,
+    }
+}
+
+fn validate_request(ctx: &RequestContext<'_>, validation: ValidateParams, reads: Reads) -> ValidateRequest {
+    let ValidateParams { read_ts, commit_ts, writes_intents, staging } = validation;
+    let level = WireIsolation::from(ctx.options.isolation).into();
+    ValidateRequest { level, read_ts: read_ts.0, commit_ts: commit_ts.0, reads, writes_intents, staging }
+}
+
+/// Returns a sequenced request that has no effect of its own.
+fn noop_request() -> RequestBody {
+    RequestBody::AddReads(AddReadsRequest { reads: Reads::default() })
+}

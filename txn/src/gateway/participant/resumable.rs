@@ -1,0 +1,163 @@
+//! Makes a local transaction resumable, so that it survives a lease change like a transaction of
+//! another node (invariant `survive-lease-transfer`).
+//!
+//! A transaction on the leaseholder's node starts with direct function calls ([`crate::gateway::here`]).
+//! That is fastest, but leaves no state from which the next leaseholder could resume it
+//! ([`crate::leaseholder::lease::resume`]). Most such transactions finish within a millisecond. If the
+//! client pauses, the transaction is converted between two operations, while the lease is still
+//! valid. Afterwards, both sides look as if it had always used RPCs, with one request that took all
+//! its locks and wrote its intents:
+//!
+//! 1. The gateway requests a timestamp by RPC. This registers it with the leaseholder, and proves
+//!    that the lease was valid at that time: the locks were held until then, and the snapshot
+//!    misses no earlier acknowledged commit.
+//! 2. The gateway pins the snapshot in its RPC client, and records the locks and whether there are
+//!    intents.
+//! 3. The leaseholder receives a heartbeat with that pin, and creates a remote transaction that
+//!    takes over the lock table identity and the intents. No lock is released in between.
+//!
+//! Steps 2 and 3 do not wait. If either fails, the transaction stays local. If a new leaseholder
+//! collects the transaction between them, the reported state is accurate, because the locks were
+//! held until the old lease ended. That leaseholder later cleans it up like any abandoned
+//! transaction.
+//!
+//! Operations that leave no transaction state at the leaseholder still use function calls while it
+//! is on this node: parallel scans ([`crate::gateway::span_reader`]) and early conflict detection
+//! ([`crate::gateway::commit::early_conflict`]).
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Participant;
+use super::client::RemoteTxnHandle;
+use super::local::LocalParticipant;
+use super::open_txns::can_track_locks;
+use super::remote::RemoteParticipant;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::remote_txn::RemoteTxn;
+use crate::leaseholder::snapshot_registry::SnapshotPin;
+use crate::rpc::{EmptyRequest, RequestBody, WireTxnIdentity};
+use crate::state::held_locks::HeldLocks;
+use crate::{CancelToken, Db, Txn, TxnOptions};
+
+/// How long to wait for the leaseholder's response. The client's next statement waits too, and
+/// without liveness support the response can take seconds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
+
+impl Txn {
+    /// Makes the transaction survive the end of this node's leases. Its requests then cost almost
+    /// as much as from another node.
+    ///
+    /// Does nothing on a single-node cluster, if the lease is in doubt or over, if the transaction
+    /// has not begun, or if it holds too many locks to be resumed. Returns false if a later attempt
+    /// may succeed.
+    pub async fn make_resumable(&mut self) -> bool {
+        if self.finished || self.db.store().is_alone() || !self.has_begun() {
+            return true;
+        }
+        self.options.is_resumable = true;
+        let identity = self.intents.as_ref().map(|intents| WireTxnIdentity::from(&intents.identity));
+        let current = (&mut self.participant, &mut self.pin, &self.locks);
+        let others = self
+            .other_participants
+            .iter_mut()
+            .map(|state| (&mut state.participant, &mut state.pin, &state.locks));
+        let participants: Vec<_> = std::iter::once(current).chain(others).collect();
+        let mut is_done = true;
+        for (participant, pin, locks) in participants {
+            let Some(local) = participant.as_local().filter(|local| !local.leaseholder.has_lost_lease())
+            else {
+                continue;
+            };
+            if !can_track_locks(locks) {
+                continue;
+            }
+            let intent_identity = identity.clone().filter(|_| local.holder().is_some());
+            match convert_to_remote(&self.db, &self.options, local, pin, locks, intent_identity).await {
+                Some(remote) => *participant = Participant::Remote(Box::new(remote)),
+                None => is_done = false,
+            }
+        }
+        is_done
+    }
+
+    /// Returns the current participant's leaseholder if it can be called directly: the transaction
+    /// is local, or was local before it became resumable and that leaseholder still serves.
+    pub(crate) fn direct_leaseholder(&self) -> Option<Cow<'_, Arc<Leaseholder>>> {
+        match &self.participant {
+            Participant::Local(local) => Some(Cow::Borrowed(&local.leaseholder)),
+            Participant::Remote(remote) => remote
+                .former_local
+                .upgrade()
+                .filter(|leaseholder| has_valid_lease(leaseholder))
+                .map(Cow::Owned),
+        }
+    }
+
+    /// Returns whether the transaction can continue by RPC after a direct call to `leaseholder` has
+    /// failed.
+    pub(crate) fn can_continue_without(&self, leaseholder: &Leaseholder) -> bool {
+        self.participant.is_remote() && !has_valid_lease(leaseholder)
+    }
+}
+
+/// Returns whether the lease is currently valid.
+fn has_valid_lease(leaseholder: &Leaseholder) -> bool {
+    let store = &leaseholder.store;
+    store.can_serve(leaseholder.shard_id, leaseholder.lease, store.hlc().reading())
+}
+
+/// Builds the remote participant that replaces `local`. On success, `pin` has moved to the RPC
+/// client's registry. `intent_identity` is set if the transaction has intents at this leaseholder.
+async fn convert_to_remote(
+    db: &Db,
+    options: &TxnOptions,
+    local: &LocalParticipant,
+    pin: &mut Option<SnapshotPin>,
+    locks: &HeldLocks,
+    intent_identity: Option<WireTxnIdentity>,
+) -> Option<RemoteParticipant> {
+    let (store, leaseholder) = (db.store(), &local.leaseholder);
+    if !has_valid_lease(leaseholder) {
+        return None;
+    }
+    let client = Arc::clone(&db.shard(leaseholder.shard_id).client);
+    let no_cancel = CancelToken::default();
+    let response = tokio::select! {
+        biased;
+        response = client.send_idempotent(None, RequestBody::GetTimestamp(EmptyRequest {}), None, &no_cancel) => response.ok()?,
+        () = store.env().runtime.sleep(RESPONSE_TIMEOUT) => return None,
+    };
+    if response.lease != leaseholder.lease.sequence {
+        return None;
+    }
+    let has_intents = intent_identity.is_some();
+    let mut remote_txn = RemoteTxnHandle::new(Arc::clone(&client), options.session, options.lock_timeout);
+    let begun = if has_intents || locks.iter().next().is_some() {
+        Some(remote_txn.adopt(response.lease, locks, intent_identity)?)
+    } else {
+        None
+    };
+    let pinned = pin
+        .as_ref()
+        .map(|pin| client.snapshots.pin_at(leaseholder.snapshots.timestamp_of(pin)))
+        .transpose()
+        .ok()?;
+    let is_accepted = leaseholder.process_heartbeat(&client.heartbeat_request())
+        && begun.is_none_or(|(gateway, txn)| {
+            let remote_txn = RemoteTxn::from_local(
+                local.requester(),
+                txn.request_seq,
+                locks.to_remote_txn_locks(),
+                local.holder().cloned(),
+            );
+            leaseholder.gateways.resume(gateway, txn, Arc::new(remote_txn)).is_ok()
+        });
+    if !is_accepted {
+        pinned.into_iter().for_each(|pin| client.snapshots.unpin(pin));
+        return None;
+    }
+    std::mem::replace(pin, pinned).into_iter().for_each(|pin| leaseholder.snapshots.unpin(pin));
+    Some(RemoteParticipant::from_local(remote_txn, leaseholder, &response, has_intents))
+}

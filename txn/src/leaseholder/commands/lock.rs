@@ -1,0 +1,393 @@
+//! Acquiring a lock: first in the lock table, then against in-flight writes and intents, which the
+//! table does not know of.
+//!
+//! # SKIP LOCKED
+//!
+//! [`Leaseholder::lock_skip_locked`] selects some rows out of many and makes no claim about the
+//! others, so any selection is correct. Below SERIALIZABLE the preceding scan is not validated
+//! ([`crate::Txn::set_skip_locked_scan`]), so workers that share a queue do not abort each other.
+//! [`crate::leaseholder::search`] describes that scan.
+//!
+//! A selected row is treated like any locked row: it is the newest version, it is recorded as
+//! observed under the lock, and the commit validates it (invariant `validate-locks`). If two
+//! workers get the same job because an in-memory lock was lost with its leaseholder, only one
+//! commits. A row that has changed since the scan is skipped too, since it was locked at that time
+//! or shortly after.
+//!
+//! # Waiting despite NOWAIT
+//!
+//! SKIP LOCKED and NOWAIT do wait for a holder that has validated its multi-shard commit. Its
+//! client may already have been acknowledged, and its locks here are released only afterwards. This
+//! cannot deadlock, because such a holder requests no more locks. The wait also ends if its commit
+//! fails and the transaction continues.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::mvcc::{self, SeqNum};
+
+use super::read::{BlockReader, IntentView};
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::concurrency::admit::{ReadBlocker, next_key};
+use crate::leaseholder::concurrency::lock_table::{LockAttempt, LockOwner, LockTable, LockWait, Requester};
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::leaseholder::intents::holder::{IntentHolder, WaitCondition};
+use crate::state::held_locks::{HeldLocks, ObservedVersion};
+use crate::strength::StrengthSet;
+use crate::{CancelToken, LockStrength, TxnError};
+
+/// Limits how long a request may wait.
+#[derive(Clone, Copy)]
+pub struct WaitPolicy<'a> {
+    pub cancel: &'a CancelToken,
+    /// `lock_timeout`. Zero means that the request never waits for a lock.
+    pub timeout: Option<Duration>,
+}
+
+impl WaitPolicy<'_> {
+    fn waits(&self) -> bool {
+        self.timeout != Some(Duration::ZERO)
+    }
+}
+
+/// The parameters of a SKIP LOCKED request.
+#[derive(Clone, Copy)]
+pub struct SkipLockedParams {
+    pub strength: LockStrength,
+    /// The snapshot at which the keys were read.
+    pub read_ts: Timestamp,
+    /// Maximum number of keys to lock.
+    pub limit: u32,
+    /// The transaction's sequence number.
+    pub seq: SeqNum,
+}
+
+/// A newly acquired lock. Dropping it restores the previous strengths, unless [`LockGuard::keep`]
+/// was called.
+#[must_use]
+pub struct LockGuard {
+    table: Arc<LockTable>,
+    owner: LockOwner,
+    key: Bytes,
+    hash: KeyHash,
+    /// The strengths held before.
+    before: StrengthSet,
+    kept: bool,
+}
+
+impl LockGuard {
+    /// Keeps the lock. The caller must release it later.
+    pub fn keep(mut self) {
+        self.kept = true;
+    }
+}
+
+impl Drop for LockGuard {
+    fn drop(&mut self) {
+        if !self.kept {
+            self.table.downgrade(self.owner, &self.key, self.hash, self.before);
+        }
+    }
+}
+
+/// Maximum number of stored lock entries examined for one key. Other transactions' shared locks may
+/// precede an intent.
+const MAX_LOCKS_PER_KEY: usize = 64;
+
+impl Leaseholder {
+    /// Locks `key`, waiting for other transactions. Returns `None` if it was already held strongly
+    /// enough.
+    ///
+    /// On return, no other transaction has an in-flight write or an intent on the key, and neither
+    /// can appear while the lock is held.
+    pub async fn lock(
+        &self,
+        requester: Requester,
+        own: Option<&Arc<IntentHolder>>,
+        key: &Bytes,
+        hash: KeyHash,
+        strength: LockStrength,
+        wait_policy: WaitPolicy<'_>,
+    ) -> Result<Option<LockGuard>, TxnError> {
+        let attempt = match wait_policy.waits() {
+            true => self.locks.lock(requester, key, hash, strength),
+            false => self
+                .try_lock(requester, key, hash, strength, wait_policy.cancel)
+                .await?
+                .ok_or(TxnError::LockTimeout)?,
+        };
+        let before = match &attempt {
+            LockAttempt::AlreadyHeld => {
+                if let Some(own) = own {
+                    Box::pin(self.resolve_below_block(own, key, wait_policy.cancel)).await?;
+                }
+                return Ok(None);
+            }
+            LockAttempt::Granted { before } => *before,
+            LockAttempt::Waiting(waiting) => waiting.before(),
+            LockAttempt::Deadlock(_) => StrengthSet::NONE,
+        };
+        self.wait_for_lock(attempt, wait_policy).await?;
+        let (table, owner) = (Arc::clone(&self.locks), requester.owner);
+        let guard = LockGuard { table, owner, key: key.clone(), hash, before, kept: false };
+        // A writer without a lock checks the lock table after latching, and large transactions
+        // write their intents under those latches. So check latches first, then intents.
+        self.wait_for_writes_and_intents(requester, own, &guard, strength, wait_policy).await?;
+        self.check_lease()?;
+        Ok(Some(guard))
+    }
+
+    /// Requests a lock without queueing. Returns `None` if it is held by a transaction whose commit
+    /// cannot have been acknowledged.
+    async fn try_lock(
+        &self,
+        requester: Requester,
+        key: &Bytes,
+        hash: KeyHash,
+        strength: LockStrength,
+        cancel: &CancelToken,
+    ) -> Result<Option<LockAttempt>, TxnError> {
+        loop {
+            let has_ended = match self.locks.try_lock(requester, key, hash, strength) {
+                Ok(attempt) => return Ok(Some(attempt)),
+                Err(None) => return Ok(None),
+                Err(Some(has_ended)) => has_ended,
+            };
+            // The channel is only ever closed.
+            let _ = Box::pin(self.while_leased(cancel, has_ended)).await?;
+        }
+    }
+
+    /// Waits until no other transaction has an in-flight write or an intent on a newly locked key.
+    async fn wait_for_writes_and_intents(
+        &self,
+        requester: Requester,
+        own: Option<&Arc<IntentHolder>>,
+        guard: &LockGuard,
+        strength: LockStrength,
+        wait_policy: WaitPolicy<'_>,
+    ) -> Result<(), TxnError> {
+        let LockGuard { key, hash, before, .. } = guard;
+        loop {
+            self.wait_for_writer_of(key, *hash, wait_policy.cancel).await?;
+            let Some(holder) = self.intent_of_other(key, own)? else { return Ok(()) };
+            if !wait_policy.waits() && !holder.is_ending() {
+                return Err(TxnError::LockTimeout);
+            }
+            let yielded = holder.if_undecided(|| {
+                self.locks.yield_to(requester, key, *hash, strength, *before, holder.requester)
+            });
+            if let Some(attempt) = yielded {
+                // Even a NOWAIT request waits for a transaction that is already being committed or
+                // aborted.
+                let wait_policy = WaitPolicy {
+                    timeout: wait_policy.timeout.filter(|_| wait_policy.waits()),
+                    ..wait_policy
+                };
+                Box::pin(self.wait_for_lock(attempt, wait_policy)).await?;
+            } else {
+                Box::pin(self.wait_for_resolution(holder, key, wait_policy.cancel)).await?;
+            }
+        }
+    }
+
+    /// Resolves other transactions' intents below the caller's own intent block. The caller may
+    /// have been granted the lock without waiting, because another request met its block
+    /// ([`LockTable::yield_to`]). Any other intent on the key is then older than the block, and
+    /// committed.
+    async fn resolve_below_block(
+        &self,
+        own: &Arc<IntentHolder>,
+        key: &[u8],
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        if BlockReader::new(own).find(self.engine(), key)?.is_none() {
+            return Ok(());
+        }
+        while let Some(below) = self.intent_of_other(key, Some(own))? {
+            self.wait_for_resolution(below, key, cancel).await?;
+        }
+        Ok(())
+    }
+
+    /// Has a committed transaction's intent on `key` resolved ahead of its others, and waits for
+    /// that. This involves no lock wait.
+    async fn wait_for_resolution(
+        &self,
+        holder: Arc<IntentHolder>,
+        key: &[u8],
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        self.wait_for(
+            ReadBlocker::Commit(holder, WaitCondition::resolved(key, &next_key(key))),
+            Timestamp::MAX,
+            cancel,
+        )
+        .await
+    }
+
+    /// Locks keys in order, up to the limit, skipping those that another transaction has locked or
+    /// has changed since they were read. Returns their positions and the timestamps of the observed
+    /// versions.
+    ///
+    /// Never waits for a lock, only for commits that may have been acknowledged before the
+    /// snapshot.
+    pub async fn lock_skip_locked(
+        &self,
+        requester: Requester,
+        own: Option<IntentView<'_>>,
+        locks: &mut HeldLocks,
+        keys: &[Bytes],
+        params: SkipLockedParams,
+        cancel: &CancelToken,
+    ) -> Result<Vec<(u32, Option<Timestamp>)>, TxnError> {
+        let SkipLockedParams { strength, read_ts, limit, seq } = params;
+        let (mut found, mut value) = (Vec::new(), Vec::new());
+        for (position, key) in (0..).zip(keys) {
+            if found.len() >= limit as usize {
+                break;
+            }
+            let hash = KeyHash::of(key);
+            if locks.covers(key, hash, strength) {
+                // A statement with a later snapshot may have locked it, and observed a newer
+                // version.
+                let seen = locks.find(key, hash).and_then(|lock| lock.observed.as_ref());
+                if seen.is_none_or(|seen| seen.ts <= read_ts) {
+                    found.push((position, None));
+                }
+                continue;
+            }
+            let Some(attempt) = self.try_lock(requester, key, hash, strength, cancel).await? else {
+                continue;
+            };
+            let (table, owner) = (Arc::clone(&self.locks), requester.owner);
+            let guard = match attempt {
+                LockAttempt::Granted { before } => {
+                    Some(LockGuard { table, owner, key: key.clone(), hash, before, kept: false })
+                }
+                _ => None,
+            };
+            let is_free = loop {
+                // Latches first, then intents, as in [`Leaseholder::lock`].
+                if let Some(set) = self.writer_of(key, hash) {
+                    if strength != LockStrength::KEY_SHARE && !set.may_be_acknowledged_at(read_ts) {
+                        break false;
+                    }
+                    self.wait_for_writer_of(key, hash, cancel).await?;
+                }
+                match self.intent_of_other(key, own.map(|own| own.holder))? {
+                    None => break true,
+                    // Another shard may have committed it and acknowledged its client.
+                    Some(holder) if holder.is_committing_by(read_ts) => {
+                        self.wait_for(ReadBlocker::Commit(holder, WaitCondition::Decided), read_ts, cancel)
+                            .await?;
+                    }
+                    // It is committed, so it no longer holds the lock and only awaits resolution.
+                    Some(holder) if holder.is_committed() => {
+                        self.wait_for_resolution(holder, key, cancel).await?
+                    }
+                    Some(_) => break false,
+                }
+            };
+            if !is_free {
+                continue;
+            }
+            let is_own = own.map(|own| self.visible_intent(own, key)).transpose()?.flatten().is_some();
+            // Under KEY SHARE the value is irrelevant.
+            let mut seen = None;
+            if !is_own && strength != LockStrength::KEY_SHARE {
+                let newest = self.read_locked(key, hash, read_ts, &mut value)?;
+                if newest.newer {
+                    continue;
+                }
+                seen = Some(newest);
+            }
+            if let Some(guard) = guard {
+                guard.keep();
+            }
+            locks.record_lock(key.clone(), hash, strength, seq);
+            if let Some(newest) = seen {
+                let value = newest.exists.then(|| Bytes::copy_from_slice(&value));
+                let seen = ObservedVersion {
+                    ts: newest.ts,
+                    upto: read_ts,
+                    slot_version: newest.slot_version,
+                    version: None,
+                };
+                locks.record_observed(key, hash, seen, value.as_ref());
+            }
+            found.push((position, seen.map(|newest| newest.ts)));
+        }
+        self.check_lease()?;
+        self.confirm_lease(cancel).await?;
+        Ok(found)
+    }
+
+    /// Returns another transaction that has an intent on `key`. It may have committed.
+    pub fn intent_of_other(
+        &self,
+        key: &[u8],
+        own: Option<&Arc<IntentHolder>>,
+    ) -> Result<Option<Arc<IntentHolder>>, TxnError> {
+        if self.intent_holders.is_empty() {
+            return Ok(None);
+        }
+        let end = next_key(key);
+        if !self.intent_holders.may_overlap(key, &end, own) {
+            return Ok(None);
+        }
+        let locks = mvcc::locks(self.engine(), key, &end, MAX_LOCKS_PER_KEY)?;
+        let mut others = locks.iter().filter(|lock| own.is_none_or(|own| own.identity.txn_id != lock.txn_id));
+        // An unregistered transaction has either finished between the two checks, or has its keys
+        // latched ([`crate::leaseholder::prepared`]).
+        match others.find_map(|lock| self.intent_holders.find(&lock.txn_id)) {
+            Some(holder) => Ok(Some(holder)),
+            None => self.block_of_other(key, own),
+        }
+    }
+
+    /// Returns another transaction that has `key` in an intent block.
+    fn block_of_other(
+        &self,
+        key: &[u8],
+        own: Option<&Arc<IntentHolder>>,
+    ) -> Result<Option<Arc<IntentHolder>>, TxnError> {
+        for holder in self.intent_holders.with_block_containing(key, own) {
+            if BlockReader::new(&holder).find(self.engine(), key)?.is_some() {
+                return Ok(Some(holder));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn wait_for_lock(&self, attempt: LockAttempt, wait_policy: WaitPolicy<'_>) -> Result<(), TxnError> {
+        match attempt {
+            LockAttempt::Granted { .. } | LockAttempt::AlreadyHeld => Ok(()),
+            LockAttempt::Deadlock(cycle) => Err(TxnError::Deadlock { cycle }),
+            LockAttempt::Waiting(waiting) => Box::pin(self.wait_in_queue(waiting, wait_policy)).await,
+        }
+    }
+
+    async fn wait_in_queue(
+        &self,
+        mut waiting: LockWait,
+        wait_policy: WaitPolicy<'_>,
+    ) -> Result<(), TxnError> {
+        let deadlock = |cycle| TxnError::Deadlock { cycle };
+        let Some(timeout) = wait_policy.timeout else {
+            let granted = self.while_leased(wait_policy.cancel, waiting.granted()).await?;
+            return granted.map_err(deadlock);
+        };
+        let mut sleep = self.store.env().runtime.sleep(timeout);
+        let granted = async {
+            tokio::select! {
+                biased;
+                granted = waiting.granted() => granted.map_err(deadlock),
+                () = &mut sleep => Err(TxnError::LockTimeout),
+            }
+        };
+        self.while_leased(wait_policy.cancel, granted).await?
+    }
+}

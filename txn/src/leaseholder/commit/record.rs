@@ -1,0 +1,179 @@
+//! Transaction records, stored in the `local` column family under the transaction's anchor key.
+//!
+//! A large transaction writes a *pending* record with its first intents. The commit replaces it
+//! with a *committed* record that lists the spans of the intents, and it is removed after their
+//! resolution. An abort resolves the intents and removes the record. After a crash, pending means
+//! aborted.
+//!
+//! A small multi-shard commit starts with a *staging* record instead ([`crate::leaseholder::staging`]). A
+//! multi-range commit within one shard has a record but no intents ([`crate::leaseholder::ranges`]).
+
+use bytes::Bytes;
+use cairn_kv::effects::{RawWrite, VersionWrite};
+use cairn_kv::engine::Cf;
+use cairn_kv::{Error, Timestamp, local_keys};
+use prost::Message;
+
+use super::TxnIdentity;
+use crate::leaseholder::Leaseholder;
+
+/// The format of pending and committed records.
+const RECORD_FORMAT: u32 = 1;
+
+/// The format of staging records and of records with secondary writes, which older binaries must
+/// not simply remove. It is the newest format that this binary reads.
+const NEWEST_FORMAT: u32 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RecordStatus {
+    /// Invalid.
+    Unspecified = 0,
+    /// In progress. Counts as aborted if no gateway continues the transaction.
+    Pending = 1,
+    /// Committed. Its intents are read as versions.
+    Committed = 2,
+    /// Committed if and only if each listed key has an intent.
+    Staging = 3,
+}
+
+/// A span that contains intents.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordSpan {
+    /// Inclusive.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: Bytes,
+    /// Exclusive.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: Bytes,
+}
+
+/// A transaction record.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TxnRecord {
+    /// Determines which binaries can read the record.
+    #[prost(uint32, tag = "1")]
+    pub format: u32,
+    #[prost(enumeration = "RecordStatus", tag = "2")]
+    pub status: i32,
+    /// [`TxnIdentity::start_ts`].
+    #[prost(uint64, tag = "3")]
+    pub start_ts: u64,
+    /// The commit timestamp, if staging or committed.
+    #[prost(uint64, tag = "4")]
+    pub commit_ts: u64,
+    /// The spans of its intents, if staging or committed.
+    #[prost(message, repeated, tag = "5")]
+    pub spans: Vec<RecordSpan>,
+    /// Rolled-back sequence numbers, as flattened inclusive pairs.
+    #[prost(uint32, repeated, tag = "6")]
+    pub ignored_seqs: Vec<u32>,
+    /// All keys that it writes, if staging.
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub keys: Vec<Bytes>,
+    /// Versions for the shard's other ranges. They may already be applied.
+    #[prost(message, repeated, tag = "8")]
+    pub secondary_writes: Vec<VersionWrite>,
+}
+
+impl TxnRecord {
+    /// Builds the record that accompanies a transaction's first intents.
+    pub fn pending(identity: &TxnIdentity) -> TxnRecord {
+        TxnRecord {
+            format: RECORD_FORMAT,
+            status: RecordStatus::Pending.into(),
+            start_ts: identity.start_ts.0,
+            ..TxnRecord::default()
+        }
+    }
+
+    /// Builds the record of a committed transaction with intents in `spans`.
+    pub fn committed(
+        identity: &TxnIdentity,
+        commit_ts: Timestamp,
+        spans: Vec<RecordSpan>,
+        ignored_seqs: Vec<u32>,
+    ) -> TxnRecord {
+        TxnRecord {
+            format: RECORD_FORMAT,
+            status: RecordStatus::Committed.into(),
+            start_ts: identity.start_ts.0,
+            commit_ts: commit_ts.0,
+            spans,
+            ignored_seqs,
+            keys: Vec::new(),
+            secondary_writes: Vec::new(),
+        }
+    }
+
+    /// Builds the record of a multi-range commit. `remote_spans` are the spans of its intents at
+    /// other shards, if any.
+    pub fn with_secondary_writes(
+        identity: &TxnIdentity,
+        commit_ts: Timestamp,
+        remote_spans: Vec<RecordSpan>,
+        secondary: &[VersionWrite],
+    ) -> TxnRecord {
+        // Recovery must look up the superseded versions itself.
+        let plain = |write: &VersionWrite| VersionWrite { fresh: false, supersedes: None, ..write.clone() };
+        let committed = TxnRecord::committed(identity, commit_ts, remote_spans, Vec::new());
+        TxnRecord {
+            format: NEWEST_FORMAT,
+            secondary_writes: secondary.iter().map(plain).collect(),
+            ..committed
+        }
+    }
+
+    /// Builds the record of a transaction that is committed once each of `keys`, which lie in
+    /// `spans`, has its intent.
+    pub fn staging(
+        identity: &TxnIdentity,
+        commit_ts: Timestamp,
+        spans: Vec<RecordSpan>,
+        keys: Vec<Bytes>,
+    ) -> TxnRecord {
+        let committed = TxnRecord::committed(identity, commit_ts, spans, Vec::new());
+        TxnRecord { format: NEWEST_FORMAT, status: RecordStatus::Staging.into(), keys, ..committed }
+    }
+
+    /// Removes a transaction's record from a list of writes and returns it, if present.
+    pub fn take(identity: &TxnIdentity, local: &mut Vec<RawWrite>) -> Option<TxnRecord> {
+        let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
+        let at = local.iter().position(|write| write.key == key)?;
+        TxnRecord::read(&local.remove(at).value?).ok()
+    }
+
+    /// Builds the write that stores this record.
+    pub fn to_write(&self, identity: &TxnIdentity) -> RawWrite {
+        let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
+        RawWrite { key, value: Some(self.encode_to_vec().into()) }
+    }
+
+    /// Builds the write that removes a transaction's record.
+    pub fn removal(identity: &TxnIdentity) -> RawWrite {
+        RawWrite { key: local_keys::txn_record(&identity.anchor, &identity.txn_id), value: None }
+    }
+
+    /// Decodes a stored record.
+    pub fn read(value: &[u8]) -> Result<TxnRecord, Error> {
+        let record = TxnRecord::decode(value)
+            .map_err(|error| Error::Corruption(format!("local: bad transaction record: {error}")))?;
+        match (record.format, record.status()) {
+            (found, _) if found > NEWEST_FORMAT => {
+                Err(Error::NewerFormat { found, supported: NEWEST_FORMAT })
+            }
+            (0, _) | (_, RecordStatus::Unspecified) => {
+                Err(Error::Corruption("local: bad transaction record".into()))
+            }
+            _ => Ok(record),
+        }
+    }
+}
+
+impl Leaseholder {
+    /// Reads the record of a transaction anchored in this shard.
+    pub(crate) fn read_record(&self, identity: &TxnIdentity) -> Result<Option<TxnRecord>, Error> {
+        let (key, mut stored) = (local_keys::txn_record(&identity.anchor, &identity.txn_id), Vec::new());
+        self.engine().get(Cf::Local, &key, &mut stored)?.then(|| TxnRecord::read(&stored)).transpose()
+    }
+}

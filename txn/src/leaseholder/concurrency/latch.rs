@@ -1,0 +1,664 @@
+//! Latches: they order a read and an in-flight write of the same key.
+//!
+//! # The problem
+//!
+//! A read at `read_ts` must see every write that commits at or below `read_ts`, and no later write
+//! may commit there. A write is applied some time after its timestamp is chosen, because the log is
+//! synced in between. A reader can therefore arrive while a write below its timestamp is still
+//! invisible.
+//!
+//! # The protocol
+//!
+//! A writer:
+//!
+//! 1. *Latches* all its keys at once. It adds its [`LatchSet`] to the list of active sets, first
+//!    waiting for any set that shares a key, and increments the writer count in each key's slot.
+//! 2. Enters the *choosing* phase, looks up the highest read of each key in the timestamp cache,
+//!    and picks a timestamp above them. This step is short and synchronous.
+//! 3. Publishes the timestamp, at which the set is now *held*. It then validates, replicates and
+//!    applies.
+//! 4. Increments the slot versions and releases the latches.
+//!
+//! A reader of a point or span at `read_ts`:
+//!
+//! 1. Records the read in the timestamp cache.
+//! 2. Looks for active sets that contain the key, or a key of the span. A point read searches the
+//!    list only if its slot has a writer. The reader ignores a set that is *latched*, or *held*
+//!    above `read_ts`. It checks again shortly if the set is *choosing*, and waits for the release
+//!    if it is *held* at or below `read_ts`.
+//! 3. Reads the engine.
+//!
+//! # Correctness
+//!
+//! All operations on the slots, the phase and the cache's floor are sequentially consistent. The
+//! list and the span reads are protected by mutexes. Consider a writer and a reader of one key:
+//!
+//! - If the reader does not find the writer, or finds it *latched*, the read was recorded before
+//!   the writer entered *choosing*, and so before it consulted the cache. The writer commits above
+//!   `read_ts`, and the reader need not see it.
+//! - If the reader finds it *held*, it knows the timestamp and waits if necessary.
+//! - If the writer has already released, its write is in the engine before the reader looks.
+//!
+//! # Freedom from deadlock
+//!
+//! A writer that waits for latches holds none. A *held* writer waits only as a reader, during its
+//! refresh, and only for latch sets and large transactions with lower timestamps. Timestamps from
+//! the clock are distinct, and a timestamp between clock ticks is chosen again if another set is
+//! held at it. A writer that commits at its snapshot may share a timestamp with another writer, but
+//! it refreshes nothing and so never waits. [`crate::leaseholder::commands::release`] explains why it does not wait for
+//! its locked keys either.
+//!
+//! # Special cases
+//!
+//! - A write of intent blocks ([`crate::leaseholder::commands::write_blocks`]) latches the whole *span* from its first to
+//!   its last key, against other writers only. Readers need not see this latch: either the intents
+//!   commit above a timestamp taken after their read, or they push the transaction
+//!   ([`crate::leaseholder::intents::holder`]).
+//! - A multi-shard commit holds latches at several leaseholders, first each at its own timestamp,
+//!   then all at the highest ([`LatchSet::raise`]). Waiters check again when it is raised.
+//!   [`crate::leaseholder::prepared`] explains why this cannot deadlock.
+//! - A multi-range commit applies some keys before others. A new set takes over the remaining keys,
+//!   at the same timestamp, before the first is released ([`LatchGuard::keep_only`]). A request
+//!   that has waited for a set must therefore check again.
+//! - A set whose outcome is unknown is *poisoned* and never released. Reads that depend on it fail
+//!   until the lease changes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::mvcc::TombstoneCache;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::slot::{KeyHash, Slots};
+use crate::leaseholder::catalog_version::CatalogCommit;
+use crate::leaseholder::commands::subscription::SubscribedCommit;
+
+/// A key with its hash.
+pub type HashedKey = (Bytes, KeyHash);
+
+const LATCHED: u64 = 0;
+const CHOOSING: u64 = 1;
+
+/// The keys of one writer, latched together.
+pub struct LatchSet {
+    /// Ascending.
+    keys: Vec<HashedKey>,
+    /// The first and last key, if the set latches a whole span instead of `keys`.
+    span: Option<(Bytes, Bytes)>,
+    /// One bit per key, by hash: sets without a common bit share no key.
+    fingerprint: u64,
+    /// [`LATCHED`], [`CHOOSING`], or the timestamp at which it is held.
+    phase: AtomicU64,
+    poisoned: AtomicBool,
+    /// Whether the commit has certainly not been acknowledged. SKIP LOCKED scans then skip its keys
+    /// ([`crate::leaseholder::search`]).
+    is_unacknowledged: AtomicBool,
+    released: AtomicBool,
+    notify: Notify,
+    /// Notified when a request waits, if the writer is delaying its work until then.
+    on_contention: Option<Arc<Notify>>,
+    /// Whether any request has waited for this set.
+    is_contended: AtomicBool,
+}
+
+/// The state of a latch set from a reader's point of view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LatchState {
+    /// It does not block the reader.
+    Clear,
+    /// It is choosing its timestamp; check again shortly.
+    Choosing,
+    /// The reader must wait for its release.
+    Blocking,
+    /// It blocks the reader, and its outcome is unknown.
+    Poisoned,
+}
+
+impl LatchSet {
+    fn new(keys: Vec<HashedKey>, span: Option<(Bytes, Bytes)>) -> LatchSet {
+        let fingerprint = keys.iter().fold(0, |bits, (_, hash)| bits | 1 << (hash.0 & 63));
+        LatchSet {
+            keys,
+            span,
+            fingerprint,
+            phase: AtomicU64::new(LATCHED),
+            poisoned: AtomicBool::new(false),
+            is_unacknowledged: AtomicBool::new(false),
+            released: AtomicBool::new(false),
+            notify: Notify::new(),
+            on_contention: None,
+            is_contended: AtomicBool::new(false),
+        }
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match &self.span {
+            Some((first, last)) => first.as_ref() <= key && key <= last.as_ref(),
+            None => self.keys.binary_search_by(|(own, _)| own.as_ref().cmp(key)).is_ok(),
+        }
+    }
+
+    fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
+        let first = self.keys.partition_point(|(own, _)| own.as_ref() < start);
+        self.keys.get(first).is_some_and(|(own, _)| end.is_empty() || own.as_ref() < end)
+    }
+
+    fn shares_key(&self, other: &LatchSet) -> bool {
+        match (&self.span, &other.span) {
+            (Some((first, last)), Some((low, high))) => return first <= high && low <= last,
+            (Some((first, last)), None) => return other.has_between(first, last),
+            (None, Some((first, last))) => return self.has_between(first, last),
+            (None, None) => {}
+        }
+        if self.fingerprint & other.fingerprint == 0 {
+            return false;
+        }
+        let (few, many) = if self.keys.len() < other.keys.len() { (self, other) } else { (other, self) };
+        few.keys.iter().any(|(key, _)| many.contains(key))
+    }
+
+    fn has_between(&self, first: &Bytes, last: &Bytes) -> bool {
+        let at = self.keys.partition_point(|(own, _)| own < first);
+        self.keys.get(at).is_some_and(|(own, _)| own <= last)
+    }
+
+    /// Returns how the set affects a reader at `read_ts`.
+    pub fn state_for(&self, read_ts: Timestamp) -> LatchState {
+        if self.released.load(Ordering::SeqCst) {
+            return LatchState::Clear;
+        }
+        match self.phase.load(Ordering::SeqCst) {
+            LATCHED => LatchState::Clear,
+            CHOOSING => LatchState::Choosing,
+            ts if ts > read_ts.0 => LatchState::Clear,
+            _ if self.poisoned.load(Ordering::SeqCst) => LatchState::Poisoned,
+            _ => LatchState::Blocking,
+        }
+    }
+
+    /// Returns the timestamp at which the set is held, or zero if none is chosen yet.
+    pub fn held_at(&self) -> Timestamp {
+        match self.phase.load(Ordering::SeqCst) {
+            LATCHED | CHOOSING => Timestamp::ZERO,
+            ts => Timestamp(ts),
+        }
+    }
+
+    /// Raises the timestamp to `ts`, and wakes the readers that no longer have to wait.
+    pub fn raise(&self, ts: Timestamp) {
+        self.phase.fetch_max(ts.0, Ordering::SeqCst);
+        self.notify.notify_waiters();
+    }
+
+    /// Waits until the set is released or poisoned.
+    pub async fn released(&self) {
+        self.released_or(|| false).await;
+    }
+
+    /// Like [`LatchSet::released`], but also completes when the set is no longer held at `ts`.
+    pub async fn released_or_raised(&self, ts: Timestamp) {
+        self.released_or(|| self.held_at() != ts).await;
+    }
+
+    async fn released_or(&self, is_enough: impl Fn() -> bool) {
+        loop {
+            let notified = self.notify.notified();
+            if self.released.load(Ordering::SeqCst) || self.poisoned.load(Ordering::SeqCst) || is_enough() {
+                return;
+            }
+            self.mark_contended();
+            notified.await;
+        }
+    }
+
+    /// Signals that a request is waiting, so that the writer stops delaying its work.
+    pub fn mark_contended(&self) {
+        self.on_contention.iter().for_each(|on_contention| on_contention.notify_one());
+        if !self.is_contended.swap(true, Ordering::SeqCst) {
+            self.notify.notify_waiters();
+        }
+    }
+
+    /// Waits until [`LatchSet::mark_contended`] has been called.
+    pub async fn contended(&self) {
+        loop {
+            let notified = self.notify.notified();
+            if self.is_contended.load(Ordering::SeqCst) {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// Returns whether a SKIP LOCKED scan at `read_ts` skips these keys, for which other reads
+    /// would wait.
+    pub fn is_skipped_at(&self, read_ts: Timestamp) -> bool {
+        self.is_unacknowledged.load(Ordering::SeqCst) && self.state_for(read_ts) == LatchState::Blocking
+    }
+
+    /// Returns whether this commit may have been acknowledged before the snapshot `read_ts` was
+    /// taken.
+    pub fn may_be_acknowledged_at(&self, read_ts: Timestamp) -> bool {
+        !self.is_unacknowledged.load(Ordering::SeqCst) && self.phase.load(Ordering::SeqCst) <= read_ts.0
+    }
+
+    /// Returns the keys, ascending. Empty for a span latch.
+    pub fn keys(&self) -> &[HashedKey] {
+        &self.keys
+    }
+
+    /// Returns whether the outcome of the write is unknown.
+    pub fn is_poisoned(&self) -> bool {
+        self.poisoned.load(Ordering::SeqCst)
+    }
+}
+
+/// All latches of a shard.
+pub struct Latches {
+    slots: Arc<Slots>,
+    /// Invalidated when a write releases its latches.
+    tombstone_spans: Arc<TombstoneCache>,
+    active: Mutex<Vec<Arc<LatchSet>>>,
+    /// The number of span latches, which the slots do not count.
+    spans: AtomicUsize,
+}
+
+impl Latches {
+    pub fn new(slots: Arc<Slots>, tombstone_spans: Arc<TombstoneCache>) -> Latches {
+        Latches { slots, tombstone_spans, active: Mutex::new(Vec::new()), spans: AtomicUsize::new(0) }
+    }
+
+    /// Latches `keys`, which are ascending and distinct. On conflict, returns them together with a
+    /// set to wait for.
+    pub fn try_acquire(
+        self: &Arc<Latches>,
+        keys: Vec<HashedKey>,
+    ) -> Result<LatchGuard, (Vec<HashedKey>, Arc<LatchSet>)> {
+        debug_assert!(keys.is_sorted_by(|a, b| a.0 < b.0));
+        let set = LatchSet::new(keys, None);
+        let mut active = self.active.lock();
+        if let Some(other) = active.iter().find(|other| other.shares_key(&set)) {
+            let other = Arc::clone(other);
+            drop(active);
+            return Err((set.keys, other));
+        }
+        Ok(self.enter(&mut active, set))
+    }
+
+    fn enter(self: &Arc<Latches>, active: &mut Vec<Arc<LatchSet>>, set: LatchSet) -> LatchGuard {
+        let set = Arc::new(set);
+        active.push(Arc::clone(&set));
+        // Under the mutex, so that a reader that sees the count finds the set.
+        for (_, hash) in &set.keys {
+            self.slots.add_writer(*hash);
+        }
+        LatchGuard {
+            latches: Arc::clone(self),
+            set,
+            wrote: false,
+            catalog_commit: None,
+            subscribed_commit: None,
+        }
+    }
+
+    /// Latches all keys from `first` to `last` against other writers. On conflict, returns a set to
+    /// wait for.
+    pub fn try_acquire_span(
+        self: &Arc<Latches>,
+        first: &Bytes,
+        last: &Bytes,
+    ) -> Result<LatchGuard, Arc<LatchSet>> {
+        let set = Arc::new(LatchSet::new(Vec::new(), Some((first.clone(), last.clone()))));
+        let mut active = self.active.lock();
+        if let Some(other) = active.iter().find(|other| other.shares_key(&set)) {
+            return Err(Arc::clone(other));
+        }
+        active.push(Arc::clone(&set));
+        self.spans.fetch_add(1, Ordering::SeqCst);
+        Ok(LatchGuard {
+            latches: Arc::clone(self),
+            set,
+            wrote: false,
+            catalog_commit: None,
+            subscribed_commit: None,
+        })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.active.lock().is_empty()
+    }
+
+    /// Returns whether any span is latched. If so, a key may have a writer that its slot does not
+    /// count.
+    pub fn has_spans(&self) -> bool {
+        self.spans.load(Ordering::SeqCst) != 0
+    }
+
+    /// Returns an active set other than `own` that blocks a read of `key` at `read_ts`. Called if
+    /// the key's slot has a writer.
+    pub fn blocking_point(
+        &self,
+        key: &[u8],
+        read_ts: Timestamp,
+        own: Option<&Arc<LatchSet>>,
+    ) -> Option<Arc<LatchSet>> {
+        self.find(read_ts, own, |set| set.contains(key))
+    }
+
+    /// Returns an active set other than `own` that blocks a read of `[start, end)` at `read_ts`.
+    pub fn blocking_span(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        read_ts: Timestamp,
+        own: Option<&Arc<LatchSet>>,
+    ) -> Option<Arc<LatchSet>> {
+        self.find(read_ts, own, |set| set.overlaps(start, end))
+    }
+
+    /// Returns an active set that contains `key`, at any timestamp.
+    pub fn holding(&self, key: &[u8]) -> Option<Arc<LatchSet>> {
+        self.active.lock().iter().find(|set| set.contains(key)).map(Arc::clone)
+    }
+
+    /// Returns the active sets in `[start, end)` that a SKIP LOCKED scan at `read_ts` skips, or as
+    /// the error a set that it must wait for.
+    pub fn skipped_by_scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        read_ts: Timestamp,
+    ) -> Result<Vec<Arc<LatchSet>>, Arc<LatchSet>> {
+        let (active, mut skipped) = (self.active.lock(), Vec::new());
+        for set in active.iter().filter(|set| set.overlaps(start, end)) {
+            if set.is_skipped_at(read_ts) {
+                skipped.push(Arc::clone(set));
+            } else if set.state_for(read_ts) != LatchState::Clear {
+                return Err(Arc::clone(set));
+            }
+        }
+        Ok(skipped)
+    }
+
+    fn find(
+        &self,
+        read_ts: Timestamp,
+        own: Option<&Arc<LatchSet>>,
+        matches_keys: impl Fn(&LatchSet) -> bool,
+    ) -> Option<Arc<LatchSet>> {
+        let active = self.active.lock();
+        let found = active.iter().find(|set| {
+            !own.is_some_and(|own| Arc::ptr_eq(own, set))
+                && set.state_for(read_ts) != LatchState::Clear
+                && matches_keys(set)
+        });
+        found.map(Arc::clone)
+    }
+}
+
+/// Held latches; dropping releases them.
+pub struct LatchGuard {
+    latches: Arc<Latches>,
+    set: Arc<LatchSet>,
+    wrote: bool,
+    /// Set if the write changes the catalog.
+    catalog_commit: Option<CatalogCommit>,
+    /// Set if the write is in the subscribed span.
+    subscribed_commit: Option<SubscribedCommit>,
+}
+
+impl LatchGuard {
+    /// Keeps the guard until the latches are released.
+    pub fn set_catalog_commit(&mut self, in_flight: Option<CatalogCommit>) {
+        self.catalog_commit = in_flight;
+    }
+
+    /// Keeps the guard until the latches are released.
+    pub fn set_subscribed_commit(&mut self, guard: Option<SubscribedCommit>) {
+        self.subscribed_commit = guard;
+    }
+
+    pub fn writes_catalog(&self) -> bool {
+        self.catalog_commit.is_some()
+    }
+
+    /// Returns whether releasing the latches increments a commit count that gateways observe.
+    pub fn is_counted(&self) -> bool {
+        self.writes_catalog() || self.subscribed_commit.is_some()
+    }
+
+    /// Releases all keys except those for which `keep` is true. `on_contention` is notified when a
+    /// request waits for them. Only for a commit that may be acknowledged and is not counted.
+    pub fn keep_only(self, keep: impl Fn(&Bytes) -> bool, on_contention: Arc<Notify>) -> LatchGuard {
+        let keys = self.keys().iter().filter(|(key, _)| keep(key)).cloned().collect();
+        let phase = AtomicU64::new(self.set.held_at().0);
+        let set = LatchSet { phase, on_contention: Some(on_contention), ..LatchSet::new(keys, None) };
+        let mut rest = self.latches.enter(&mut self.latches.active.lock(), set);
+        rest.will_write();
+        rest
+    }
+
+    /// Chooses the timestamp. `choose` runs while readers wait, and the timestamp cache must be
+    /// consulted only inside it. It is called again while another set is held at its result. If it
+    /// returns `None`, the set stays latched and can choose again.
+    pub fn choose(&self, mut choose: impl FnMut() -> Option<Timestamp>) -> Option<Timestamp> {
+        self.set.phase.store(CHOOSING, Ordering::SeqCst);
+        loop {
+            let Some(ts) = choose() else {
+                self.set.phase.store(LATCHED, Ordering::SeqCst);
+                return None;
+            };
+            assert!(ts.0 > CHOOSING, "a real timestamp");
+            // The mutex prevents two sets from publishing the same timestamp. Check before
+            // publishing: a reader that has seen a timestamp waits for the release, so it must not
+            // be withdrawn.
+            let active = self.latches.active.lock();
+            let is_taken = active
+                .iter()
+                .any(|set| !Arc::ptr_eq(set, &self.set) && set.phase.load(Ordering::SeqCst) == ts.0);
+            if !is_taken {
+                self.set.phase.store(ts.0, Ordering::SeqCst);
+                return Some(ts);
+            }
+        }
+    }
+
+    pub fn set(&self) -> &Arc<LatchSet> {
+        &self.set
+    }
+
+    pub fn keys(&self) -> &[HashedKey] {
+        &self.set.keys
+    }
+
+    /// Records that the write may take effect from now on.
+    pub fn will_write(&mut self) {
+        self.wrote = true;
+    }
+
+    /// Promises that the commit is not acknowledged before [`LatchGuard::allow_ack`] is called or
+    /// the latches are released.
+    pub fn mark_unacknowledged(&self) {
+        self.set.is_unacknowledged.store(true, Ordering::SeqCst);
+    }
+
+    /// Records that the commit may be acknowledged from now on, although its keys stay latched.
+    pub fn allow_ack(&self) {
+        self.set.is_unacknowledged.store(false, Ordering::SeqCst);
+    }
+
+    /// Records that the write certainly did not take effect.
+    pub fn did_not_write(&mut self) {
+        self.wrote = false;
+    }
+
+    /// Marks the outcome as unknown. The keys stay latched for the rest of the lease.
+    pub fn poison(self) {
+        self.set.poisoned.store(true, Ordering::SeqCst);
+        self.set.notify.notify_waiters();
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for LatchGuard {
+    fn drop(&mut self) {
+        if self.wrote {
+            self.latches.tombstone_spans.invalidate_keys(self.set.keys.iter().map(|(key, _)| &key[..]));
+        }
+        let mut active = self.latches.active.lock();
+        let position = active.iter().position(|set| Arc::ptr_eq(set, &self.set));
+        active.swap_remove(position.expect("held sets are in the list"));
+        for (_, hash) in &self.set.keys {
+            self.latches.slots.remove_writer(*hash, self.wrote);
+        }
+        if self.set.span.is_some() {
+            self.latches.spans.fetch_sub(1, Ordering::SeqCst);
+        }
+        drop(active);
+        self.set.released.store(true, Ordering::SeqCst);
+        self.set.notify.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    fn keys(names: &[&'static str]) -> Vec<HashedKey> {
+        names.iter().map(|name| (Bytes::from_static(name.as_bytes()), KeyHash::of(name.as_bytes()))).collect()
+    }
+
+    fn latches(slots: &Arc<Slots>) -> Arc<Latches> {
+        Arc::new(Latches::new(Arc::clone(slots), Arc::new(TombstoneCache::new(1, 0))))
+    }
+
+    #[test]
+    fn readers_wait_only_for_what_they_must_see() {
+        let slots = Arc::new(Slots::default());
+        let latches = latches(&slots);
+        let guard = latches.try_acquire(keys(&["b", "d"])).ok().expect("free");
+        // Latched: the writer has not consulted the cache yet.
+        assert!(slots.read(KeyHash::of(b"b"), Timestamp(50)));
+        assert!(latches.blocking_point(b"b", Timestamp(50), None).is_none());
+        let chosen = guard.choose(|| {
+            let other = latches.blocking_point(b"b", Timestamp(50), None).expect("choosing");
+            assert_eq!(other.state_for(Timestamp(50)), LatchState::Choosing);
+            Some(slots.read_ts(KeyHash::of(b"b")).next())
+        });
+        assert_eq!(chosen, Some(Timestamp(51)));
+        assert!(latches.blocking_point(b"b", Timestamp(50), None).is_none());
+        let other = latches.blocking_point(b"b", Timestamp(51), None).expect("held below");
+        assert_eq!(other.state_for(Timestamp(51)), LatchState::Blocking);
+        assert!(latches.blocking_point(b"b", Timestamp(51), Some(guard.set())).is_none());
+        assert!(latches.blocking_point(b"c", Timestamp(60), None).is_none());
+        assert!(latches.blocking_span(b"c", b"d", Timestamp(60), None).is_none());
+        assert!(latches.blocking_span(b"c", b"", Timestamp(60), None).is_some());
+        drop(guard);
+        assert_eq!(other.state_for(Timestamp(51)), LatchState::Clear);
+        assert!(!slots.has_writer(KeyHash::of(b"b")));
+    }
+
+    #[test]
+    fn raising_timestamp_unblocks_readers() {
+        let latches = latches(&Arc::default());
+        let guard = latches.try_acquire(keys(&["a"])).ok().expect("free");
+        guard.choose(|| Some(Timestamp(10)));
+        let set = latches.blocking_point(b"a", Timestamp(15), None).expect("held below");
+        let mut context = Context::from_waker(Waker::noop());
+        let mut waits = pin!(set.released_or_raised(Timestamp(10)));
+        assert!(waits.as_mut().poll(&mut context).is_pending());
+        guard.set().raise(Timestamp(20));
+        assert!(waits.poll(&mut context).is_ready());
+        assert_eq!(
+            (set.state_for(Timestamp(15)), set.state_for(Timestamp(20))),
+            (LatchState::Clear, LatchState::Blocking)
+        );
+    }
+
+    #[test]
+    fn kept_keys_block_readers_and_report_contention() {
+        let slots = Arc::new(Slots::default());
+        let (latches, on_contention) = (latches(&slots), Arc::new(Notify::new()));
+        let guard = latches.try_acquire(keys(&["a", "b"])).ok().expect("free");
+        guard.choose(|| Some(Timestamp(10)));
+        let rest = guard.keep_only(|key| key == "b", Arc::clone(&on_contention));
+        assert!(latches.try_acquire(keys(&["a"])).is_ok() && latches.try_acquire(keys(&["b"])).is_err());
+        assert!(latches.blocking_point(b"b", Timestamp(9), None).is_none());
+        let set = latches.blocking_point(b"b", Timestamp(10), None).expect("held there");
+        let mut context = Context::from_waker(Waker::noop());
+        let mut notified = pin!(on_contention.notified());
+        assert!(notified.as_mut().poll(&mut context).is_pending());
+        assert!(pin!(set.released()).poll(&mut context).is_pending());
+        assert!(notified.poll(&mut context).is_ready());
+        let slot_version = slots.version(KeyHash::of(b"b"));
+        drop(rest);
+        assert_ne!(
+            slots.version(KeyHash::of(b"b")),
+            slot_version,
+            "a reader below the commit must see the slot version change"
+        );
+    }
+
+    #[test]
+    fn a_key_is_latched_once() {
+        let latches = latches(&Arc::default());
+        let first = latches.try_acquire(keys(&["a", "c"])).ok().expect("free");
+        let (returned, other) = latches.try_acquire(keys(&["b", "c"])).err().expect("taken");
+        assert_eq!(returned.len(), 2);
+        assert!(latches.try_acquire(keys(&["b", "d"])).is_ok());
+        drop(first);
+        assert_eq!(other.state_for(Timestamp::MAX), LatchState::Clear);
+        assert!(latches.try_acquire(returned).is_ok());
+    }
+
+    #[test]
+    fn span_latch_blocks_writers_but_not_readers() {
+        let latches = latches(&Arc::default());
+        let span =
+            |first, last| latches.try_acquire_span(&Bytes::from_static(first), &Bytes::from_static(last));
+        let held = span(b"c", b"e").ok().expect("free");
+        assert!(latches.has_spans() && latches.holding(b"d").is_some() && latches.holding(b"f").is_none());
+        assert!(latches.try_acquire(keys(&["a", "d"])).is_err() && span(b"a", b"c").is_err());
+        assert!(latches.try_acquire(keys(&["b", "f"])).is_ok() && span(b"f", b"g").is_ok());
+        assert!(latches.blocking_span(b"a", b"", Timestamp::MAX, None).is_none());
+        drop(held);
+        let point = latches.try_acquire(keys(&["d"])).ok().expect("free");
+        assert!(!latches.has_spans() && span(b"c", b"e").is_err() && span(b"da", b"e").is_ok());
+        drop(point);
+    }
+
+    #[test]
+    fn skip_locked_scans_skip_unacknowledged_commits() {
+        let latches = latches(&Arc::default());
+        let guard = latches.try_acquire(keys(&["b", "d"])).ok().expect("free");
+        guard.mark_unacknowledged();
+        let skipped = |ts| latches.skipped_by_scan(b"a", b"c", Timestamp(ts)).map(|skipped| skipped.len());
+        assert_eq!(skipped(9).ok(), Some(0), "it has yet to choose a timestamp, which will be above");
+        guard.choose(|| {
+            assert!(skipped(9).is_err(), "choosing");
+            Some(Timestamp(7))
+        });
+        assert_eq!((skipped(6).ok(), skipped(9).ok()), (Some(0), Some(1)));
+        guard.allow_ack();
+        assert_eq!((skipped(6).ok(), skipped(9).is_err()), (Some(0), true));
+        drop(guard);
+        assert_eq!(skipped(9).ok(), Some(0));
+    }
+
+    #[test]
+    fn poisoned_set_is_never_released() {
+        let latches = latches(&Arc::default());
+        let guard = latches.try_acquire(keys(&["a"])).ok().expect("free");
+        guard.choose(|| Some(Timestamp(7)));
+        guard.poison();
+        let set = latches.blocking_point(b"a", Timestamp(9), None).expect("still there");
+        assert_eq!(set.state_for(Timestamp(9)), LatchState::Poisoned);
+        assert!(latches.blocking_point(b"a", Timestamp(6), None).is_none());
+    }
+}

@@ -1,0 +1,203 @@
+//! Intent resolution. One replicated command per span moves a transaction's values from the `lock`
+//! column family to `data`, without carrying the values again.
+//!
+//! Resolution takes no latches. Writers of these keys wait for the intent holder. Readers above the
+//! commit timestamp see the same values before and after, and readers below it are unaffected.
+//!
+//! Resolution is therefore not urgent until a request waits for it, and then only for that span
+//! ([`super::unresolved`]). While other transactions are active, it leaves them most of the time.
+//! While they are committing, it also keeps its commands small, urgent or not, because their
+//! commits queue behind them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
+use cairn_kv::mvcc::TxnId;
+use cairn_kv::{Timestamp, injected};
+use parking_lot::Mutex;
+
+use super::holder::IntentHolder;
+use super::unresolved::UnresolvedSpans;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::multi_range::has_no_effects;
+use crate::{CancelToken, TxnError};
+
+/// Maximum pause between two commands.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
+
+/// How resolution shares the log and the CPUs with other work.
+struct Pace {
+    /// Pieces per command, each of about 500 keys or 64 KiB.
+    pieces: usize,
+    /// The pause after a command, as a multiple of the command's duration.
+    pause: u32,
+}
+
+impl Pace {
+    /// Large enough for a command with new rows to be ingested as an SST file.
+    const IDLE: Pace = Pace { pieces: 16, pause: 0 };
+    const WITH_READERS: Pace = Pace { pieces: 4, pause: 3 };
+    const WITH_WRITERS: Pace = Pace { pieces: 1, pause: 3 };
+    const URGENT_WITH_WRITERS: Pace = Pace { pieces: 4, pause: 1 };
+}
+
+/// Writers count as active for this long after the last commit.
+const WRITER_ACTIVITY_MICROS: u64 = 1_000_000;
+
+/// Delay between attempts while a quorum is unreachable or another node briefly leads a range.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Leaseholder {
+    /// Resolves the intents of `txn_id` in `spans`, which are ascending: as committed at
+    /// `commit_ts`, or as aborted if that is zero.
+    ///
+    /// `last`, the removal of the record, goes with the last command. If `holder` is given, the
+    /// spans that requests wait for are resolved first.
+    pub async fn resolve(
+        self: &Arc<Leaseholder>,
+        txn_id: TxnId,
+        spans: &[(Bytes, Bytes)],
+        (commit_ts, ignored_seqs): (Timestamp, &[u32]),
+        mut last: Option<RawWrite>,
+        holder: Option<&IntentHolder>,
+    ) -> Result<(), TxnError> {
+        if let Some(holder) = holder {
+            self.while_leased(&CancelToken::default(), holder.wait_for_writes()).await?;
+        }
+        let (env, untracked) = (self.store.env(), Mutex::<UnresolvedSpans>::default());
+        let unresolved = holder.map_or(&untracked, |holder| &holder.unresolved);
+        unresolved.lock().begin(spans);
+        loop {
+            let pace = self.pace(holder, commit_ts);
+            let Some(((start, end), is_last)) = unresolved.lock().next(pace.pieces) else { break };
+            if let Some(holder) = holder
+                && self.wait_for_earlier(holder, &start, &end, commit_ts).await?
+            {
+                continue;
+            }
+            // The span may include keys of other shards.
+            let parts = self.own_parts(&start, &end).into_iter();
+            let parts = parts.map(|(start, end)| ResolveSpan {
+                start,
+                end,
+                txn_id: Bytes::copy_from_slice(&txn_id),
+                commit_ts: commit_ts.0,
+                ignored_seqs: ignored_seqs.to_vec(),
+            });
+            let effects = Effects {
+                format: EFFECTS_FORMAT,
+                resolves: parts.collect(),
+                local: if is_last { last.take().into_iter().collect() } else { Vec::new() },
+                ..Effects::default()
+            };
+            self.wait_for_write_capacity().await?;
+            let began = env.clock.monotonic_nanos();
+            self.propose_until_done(effects).await?;
+            self.record_resolved(&start, &end, commit_ts);
+            match holder {
+                Some(holder) => holder.mark_resolved(&start, &end),
+                None => untracked.lock().remove(&start, &end),
+            }
+            match holder.filter(|_| !is_last && pace.pause > 0) {
+                Some(holder) => {
+                    let took = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(began));
+                    tokio::select! {
+                        biased;
+                        () = holder.resolution_wanted.notified() => {}
+                        () = env.runtime.sleep((took * pace.pause).min(MAX_PAUSE)) => {}
+                    }
+                }
+                // Nothing here necessarily awaits, and a task spawned meanwhile, such as a flush,
+                // may be queued behind this one where no other worker can steal it.
+                None => env.runtime.yield_now().await,
+            }
+        }
+        if let Some(last) = last {
+            let effects = Effects { format: EFFECTS_FORMAT, local: vec![last], ..Effects::default() };
+            self.propose_until_done(effects).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a transaction whose intents in the span must be resolved before those of `holder`,
+    /// or until a request asks for another span. Returns false if there is no such transaction.
+    async fn wait_for_earlier(
+        &self,
+        holder: &IntentHolder,
+        start: &[u8],
+        end: &[u8],
+        commit_ts: Timestamp,
+    ) -> Result<bool, TxnError> {
+        let Some((earlier, condition, at)) = self.intent_holders.find_earlier(start, end, commit_ts) else {
+            return Ok(false);
+        };
+        if holder.is_awaited() {
+            earlier.wait_until_or_raised(condition, at).await;
+        } else {
+            tokio::select! {
+                biased;
+                () = holder.resolution_wanted.notified() => {}
+                () = earlier.wait_passively(condition, at) => {}
+            }
+        }
+        if earlier.is_outcome_unknown() { Err(self.outcome_unknown()) } else { Ok(true) }
+    }
+
+    fn pace(&self, holder: Option<&IntentHolder>, commit_ts: Timestamp) -> Pace {
+        let Some(holder) = holder.filter(|_| !commit_ts.is_zero()) else { return Pace::IDLE };
+        match (self.has_commits_since(commit_ts), holder.is_awaited()) {
+            (true, true) => Pace::URGENT_WITH_WRITERS,
+            (true, false) => Pace::WITH_WRITERS,
+            (false, false) if !self.snapshots.is_idle() => Pace::WITH_READERS,
+            (false, _) => Pace::IDLE,
+        }
+    }
+
+    /// Invalidates everything that could claim that the span is unwritten. Must run before its
+    /// waiters continue.
+    fn record_resolved(&self, start: &[u8], end: &[u8], commit_ts: Timestamp) {
+        self.slots.record_span_write();
+        if !commit_ts.is_zero() {
+            self.tombstone_spans.invalidate_span(start, end);
+            if !injected!(self.faults, forget_writes) {
+                self.last_writes.record_span(start, end, commit_ts);
+            }
+            self.record_commit(commit_ts);
+        }
+    }
+
+    /// Returns whether another transaction has committed recently and after `own`.
+    fn has_commits_since(&self, own: Timestamp) -> bool {
+        let last = self.last_commit();
+        last > own && last.add_micros(WRITER_ACTIVITY_MICROS) > self.store.hlc().reading()
+    }
+
+    /// Proposes effects repeatedly until all are applied or the lease ends. Nothing else would
+    /// apply them before the next lease.
+    ///
+    /// Their versions are secondary writes, which are filtered before each retry
+    /// ([`crate::leaseholder::debts`]). All other effects are idempotent.
+    pub(crate) async fn propose_until_done(
+        self: &Arc<Leaseholder>,
+        mut effects: Effects,
+    ) -> Result<(), TxnError> {
+        while !has_no_effects(&effects) {
+            let lease = self.lease()?;
+            match self.propose(lease, effects.clone(), None, &CancelToken::default()).await {
+                // A rejection for lack of liveness support is a `Retry`, even though the lease may
+                // continue.
+                Err(error @ (TxnError::Retry { .. } | TxnError::Unavailable(_) | TxnError::Ambiguous(_)))
+                    if !self.has_lost_lease() =>
+                {
+                    tracing::debug!(%error, "failed to clean up after a transaction; will retry");
+                    self.store.env().runtime.sleep(RETRY_INTERVAL).await;
+                    effects.writes = self.unapplied_writes(std::mem::take(&mut effects.writes))?;
+                }
+                outcome => return outcome,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,248 @@
+//! Resuming transactions under a new lease (lock recovery).
+//!
+//! A leaseholder's in-memory state is void once its lease ends. For a remote transaction
+//! ([`crate::rpc`]), that state is its locks and the versions observed under them. The gateway has
+//! a copy, built from the responses ([`crate::gateway::participant::open_txns`]). Before a new leaseholder
+//! serves anything, it asks every gateway for its open transactions and recreates them, so no other
+//! transaction can take their locks in between. Requests that were in flight are resent like any
+//! unanswered request, and find their transaction.
+//!
+//! A gateway that does not respond in time is skipped, and its transactions fail with 40001. So do
+//! local transactions of the old leaseholder, unless they are resumable
+//! ([`crate::TxnOptions::is_resumable`], [`crate::Txn::make_resumable`]); those use RPCs even on
+//! their own node.
+//!
+//! # Safety
+//!
+//! A gateway reports a transaction only if it is certain that the transaction held these locks
+//! until the previous lease ended. That requires a response under exactly that lease, recent enough
+//! that the gateway cannot have been expired, unless the log has a fence marker for it
+//! ([`crate::leaseholder::expire`]).
+//!
+//! Once it has reported, the gateway ignores responses under earlier leases. A request that the old
+//! leaseholder answered in the meantime is sent again to the new one.
+//!
+//! The new leaseholder rereads each version observed under a lock. It must be the same version, and
+//! the commit validates it as usual (invariant `validate-locks`). A commit may have taken effect
+//! under the old lease without a response; its marker reveals that (invariant
+//! `apply-at-most-once`).
+//!
+//! # Idle transactions
+//!
+//! A transaction that sends no request gets a response all the same. A gateway that has reported
+//! transactions sends a heartbeat at once, and the response lists those that were *resumed*. This
+//! counts as a response to the transaction's last request under the new lease. The transaction held
+//! its locks when the previous lease ended, and here before anything was served, so by induction no
+//! other transaction has held them. The report alone proves nothing: it may have arrived too late,
+//! or a lock may have been refused.
+//!
+//! Afterwards the transaction can lose its locks only in the usual ways: with its gateway, which
+//! then is uncertain or fenced, or through a request that the gateway sent. One such request is
+//! specific to resumed transactions: a gap in the sequence numbers ends them. A gateway that has
+//! sent more than the next request therefore does not rely on the confirmation. If a lease ends
+//! before the heartbeat response arrives, the transactions with no response under it are lost.
+//!
+//! # Intents
+//!
+//! Recovery leaves the intents of reported transactions in place ([`super::recovery`]). They are
+//! complete: acknowledged writes are in the log, and the others are sent again. The old leaseholder
+//! removed none of them unless it was asked to end the transaction, which then does nothing but
+//! end, or to commit it, in which case the gateway does not report it. A gateway reports a
+//! transaction with intents only once per lease, because a leaseholder that missed the report
+//! removes them.
+//!
+//! A transaction that has sent part of its read set ahead of the commit is not resumed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::mvcc::TxnId;
+use cairn_kv::{Timestamp, injected};
+use futures_util::future::OptionFuture;
+use prost::Message;
+use tokio::sync::mpsc;
+
+use super::recovery::UnfinishedTxn;
+use crate::gateway::participant::client::LeaseholderClient;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::TxnIdentity;
+use crate::leaseholder::concurrency::lock_table::{LockAttempt, Requester};
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::leaseholder::remote_txn::{RemoteTxn, ResumeRejected};
+use crate::rpc::{
+    GatewayId, NodeId, OpenTxn, OpenTxnsResponse, Request, Response, ResponseBody, WIRE_VERSION,
+};
+use crate::state::held_locks::{HeldLocks, ObservedVersion};
+use crate::{LockStrength, TxnError};
+
+/// How long a new leaseholder waits for the gateways' reports.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The timeout for a gateway whose store is unresponsive. Usually it is dead, and waiting prolongs
+/// the outage. But it may be the previous leaseholder, briefly paused or waiting for its disk.
+const UNRESPONSIVE_REPORT_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// An open transaction and the gateway that reported it.
+pub type ReportedTxn = (GatewayId, OpenTxn);
+
+/// Returns the ids of the reported transactions that have intents.
+pub fn with_intents(reported: &[ReportedTxn]) -> BTreeSet<TxnId> {
+    let intent_identity = reported.iter().filter_map(|(_, open)| open.intent_identity.as_ref());
+    intent_identity.filter_map(|identity| TxnId::try_from(&identity.txn_id[..]).ok()).collect()
+}
+
+impl Leaseholder {
+    /// Asks the gateways of `nodes` for their open transactions. Must run before any request is
+    /// served.
+    pub async fn collect_open_txns(
+        &self,
+        client: &Arc<LeaseholderClient>,
+        nodes: BTreeSet<NodeId>,
+    ) -> Vec<ReportedTxn> {
+        let runtime = &self.store.env().runtime;
+        let (sender, mut responses) = mpsc::unbounded_channel();
+        for node in nodes {
+            let (client, sender, lease) = (Arc::clone(client), sender.clone(), self.lease.sequence);
+            let short_timeout =
+                self.store.is_unresponsive(node).then(|| runtime.sleep(UNRESPONSIVE_REPORT_TIMEOUT));
+            let request = async move {
+                let response = tokio::select! {
+                    biased;
+                    response = client.request_open_txns(node, lease) => response,
+                    Some(()) = OptionFuture::from(short_timeout) => None,
+                };
+                // The receiver may have been dropped.
+                let _ = sender.send(response);
+            };
+            runtime.spawn("collect open transactions", Box::pin(request));
+        }
+        drop(sender);
+        let (mut timeout, mut reported) = (runtime.sleep(REPORT_TIMEOUT), Vec::new());
+        loop {
+            tokio::select! {
+                biased;
+                response = responses.recv() => match response {
+                    Some(response) => reported.extend(response.into_iter().flat_map(|response| self.accept_report(response))),
+                    None => return reported,
+                },
+                () = &mut timeout => {
+                    tracing::info!("timed out waiting for a gateway's open transactions");
+                    return reported;
+                }
+            }
+        }
+    }
+
+    fn accept_report(&self, response: Bytes) -> Vec<ReportedTxn> {
+        let response = Response::decode(response).ok().filter(|response| response.version == WIRE_VERSION);
+        let Some(Response { now, body: Some(ResponseBody::OpenTxns(reported)), .. }) = response else {
+            return Vec::new();
+        };
+        if !self.store.observe(Timestamp(now)) {
+            return Vec::new();
+        }
+        let OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns } = reported;
+        let heartbeat = Request { gateway, heartbeat_seq, oldest_read, oldest_txn, ..Request::default() };
+        let nanos = self.store.env().clock.monotonic_nanos();
+        self.gateways.heartbeat(&heartbeat, &self.snapshots, nanos);
+        // If the fence marker cannot be read, assume that the gateway is fenced.
+        if self.is_fenced(gateway).unwrap_or(true) && !injected!(self.faults, resume_unsure) {
+            // The gateway does not know that it is fenced. Force a new incarnation, or it would
+            // lose its transactions with every lease. It has none here yet.
+            drop(self.gateways.expire(gateway));
+            return Vec::new();
+        }
+        txns.into_iter().map(|open| (gateway, open)).collect()
+    }
+
+    /// Resumes the reported transactions, with the intents that they left. Returns how many were
+    /// resumed.
+    pub fn resume_txns(
+        self: &Arc<Leaseholder>,
+        reported: Vec<ReportedTxn>,
+        mut unfinished: BTreeMap<TxnId, UnfinishedTxn>,
+    ) -> Result<u64, TxnError> {
+        let (all, mut taken) = (reported.len() as u64, 0);
+        for (gateway, open) in reported {
+            taken += u64::from(self.resume_txn(gateway, open, &mut unfinished)?);
+        }
+        if all > 0 {
+            tracing::info!(taken, lost = all - taken, "resumed transactions of an earlier lease");
+        }
+        Ok(taken)
+    }
+
+    fn resume_txn(
+        self: &Arc<Leaseholder>,
+        gateway: GatewayId,
+        open: OpenTxn,
+        unfinished: &mut BTreeMap<TxnId, UnfinishedTxn>,
+    ) -> Result<bool, TxnError> {
+        let requester = Requester { owner: self.new_owner(), session: open.txn.session, node: gateway.node };
+        let identity = open
+            .intent_identity
+            .as_ref()
+            .and_then(|intent_identity| TxnIdentity::try_from(intent_identity).ok());
+        let holder = identity.map(|identity| {
+            // Its first intents may not have been written.
+            let recovered = unfinished.remove(&identity.txn_id);
+            let (spans, samples, blocks) = recovered
+                .map(|recovered| (recovered.spans, recovered.samples, recovered.blocks))
+                .unwrap_or_default();
+            self.intent_holders.recover_pending(identity, requester, (&spans, samples), blocks)
+        });
+        let mut locks = HeldLocks::default();
+        let relocked = self.relock(requester, &open, &mut locks);
+        if matches!(relocked, Ok(true)) {
+            let remote_txn =
+                Arc::new(RemoteTxn::resumed(requester, open.txn.request_seq, locks, holder.clone()));
+            match self.gateways.resume(gateway, open.txn, remote_txn) {
+                Ok(()) => return Ok(true),
+                Err(ResumeRejected(returned)) => locks = returned,
+            }
+        }
+        self.locks.release_all(requester.owner, locks.iter().map(|lock| (&lock.key, lock.hash)));
+        if let Some(holder) = holder {
+            // Requests that meet the intents wait for the abort.
+            drop(self.abort_intents(&holder));
+        }
+        relocked.map(|_| false)
+    }
+
+    /// Reacquires a transaction's locks and rereads the versions observed under them. Returns false
+    /// if a lock is unavailable or a version has changed.
+    fn relock(&self, requester: Requester, open: &OpenTxn, locks: &mut HeldLocks) -> Result<bool, TxnError> {
+        let mut value = Vec::new();
+        for lock in &open.locks {
+            let hash = KeyHash::of(&lock.key);
+            let Some(strength) = LockStrength::from_wire(lock.strength) else { return Ok(false) };
+            if !self.owns_key(&lock.key) {
+                return Ok(false);
+            }
+            if !locks.covers(&lock.key, hash, strength) {
+                match self.locks.lock(requester, &lock.key, hash, strength) {
+                    LockAttempt::Granted { .. } | LockAttempt::AlreadyHeld => {}
+                    LockAttempt::Waiting(_) | LockAttempt::Deadlock(_) => return Ok(false),
+                }
+                locks.record_lock(lock.key.clone(), hash, strength, 0);
+            }
+            if let Some(ts) = lock.observed_ts {
+                // No write is in flight, because nothing has been served yet. An intent here
+                // belongs to a resumed transaction: this one, or one whose lock is compatible.
+                // Nothing was committed on top of either.
+                let upto = self.store.hlc().last();
+                let found = self.read_locked(&lock.key, hash, Timestamp::MAX, &mut value)?;
+                if found.ts != Timestamp(ts) {
+                    return Ok(false);
+                }
+                let value = found.exists.then(|| Bytes::copy_from_slice(&value));
+                let seen =
+                    ObservedVersion { ts: found.ts, upto, slot_version: found.slot_version, version: None };
+                locks.record_observed(&lock.key, hash, seen, value.as_ref());
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,474 @@
+//! RPCs between nodes, over frames that may be lost, duplicated, delayed or reordered.
+//!
+//! A request is a numbered frame, and its response another. While there is no response, the caller
+//! periodically sends a *probe*. The peer replies that the call is in progress, or that it does not
+//! know it, in which case the request is sent again. A lost frame thus costs little even if the
+//! call takes long, as when it waits for a lock, and a peer that stops replying is detected. A
+//! request may be executed more than once; the protocol above allows for that ([`crate::rpc`]).
+//!
+//! One frame probes all calls to a node, without waking their callers. Many calls are waiting
+//! precisely when no CPU is to spare.
+//!
+//! A response that no task waits for is *piggybacked* on the next frame to that node, at the latest
+//! on the reply to a probe.
+//!
+//! Call numbers restart with each incarnation of the caller, which every frame names. Responses to
+//! an earlier incarnation are ignored.
+//!
+//! Frames are read on a dedicated thread. It also executes *cheap* requests ([`is_cheap`]), such as
+//! a row lock or a small commit, which take less time than waking another thread, and inline tasks
+//! ([`super::inline_tasks`]). All other requests go to the runtime's workers, as does everything
+//! while frames arrive faster than this thread handles them.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::env::{BoxFuture, Channel, Env};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use super::inline_tasks::{InlineSpawner, InlineTaskQueue};
+use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient};
+use crate::Db;
+
+/// Minimum interval between probes for a call.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How often one task checks for calls that need a probe. A timer per call would wake the runtime
+/// for every call.
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// A call fails if the peer sends nothing about it for this long.
+const PEER_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// Maximum number of calls executing at once. Further requests are dropped, and accepted when they
+/// are resent. A gateway has at most one call per transaction, plus some idempotent requests, so
+/// only extreme load reaches this.
+const MAX_SERVED: usize = 16_384;
+
+/// Maximum total size of their requests.
+const MAX_SERVED_BYTES: usize = 256 << 20;
+
+/// Larger requests never count as cheap.
+const MAX_CHEAP_BYTES: usize = 4 << 10;
+
+/// Maximum number of responses waiting to be piggybacked, per node.
+const MAX_PIGGYBACKED: usize = 64;
+
+/// The receive thread is overloaded after reading this many frames without having to wait.
+const OVERLOAD_THRESHOLD: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+enum FrameKind {
+    Unspecified = 0,
+    Request = 1,
+    Response = 2,
+    /// Asks whether the listed calls are in progress.
+    Probe = 3,
+    /// The listed calls are in progress.
+    InProgress = 4,
+    /// The listed calls never arrived, or were already answered.
+    Unknown = 5,
+}
+
+#[derive(Clone, PartialEq, ::prost::Message)]
+struct Frame {
+    #[prost(enumeration = "FrameKind", tag = "1")]
+    kind: i32,
+    /// The caller's incarnation.
+    #[prost(fixed64, tag = "2")]
+    incarnation: u64,
+    /// The call number of a request or response.
+    #[prost(uint64, tag = "3")]
+    call: u64,
+    /// The encoded request or response.
+    #[prost(bytes = "bytes", tag = "4")]
+    body: Bytes,
+    /// Responses that were waiting for a frame to this node.
+    #[prost(message, repeated, tag = "5")]
+    piggybacked: Vec<Frame>,
+    /// The calls that a probe or its reply refers to.
+    #[prost(uint64, repeated, tag = "6")]
+    probed: Vec<u64>,
+}
+
+impl Frame {
+    fn of_call(kind: FrameKind, (incarnation, call): (u64, u64), body: Bytes) -> Frame {
+        Frame { kind: kind.into(), incarnation, call, body, ..Frame::default() }
+    }
+
+    fn of_probe(kind: FrameKind, incarnation: u64, probed: Vec<u64>) -> Frame {
+        Frame { kind: kind.into(), incarnation, probed, ..Frame::default() }
+    }
+}
+
+/// Where a request is executed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ExecutionMode {
+    /// On a runtime worker.
+    Worker,
+    /// On the receive thread.
+    Inline,
+    /// On the receive thread, with a piggybacked response.
+    InlinePiggybacked,
+}
+
+/// An event for a waiting call.
+enum CallEvent {
+    Response(Bytes),
+    Unknown,
+    /// The peer has sent nothing for too long.
+    TimedOut,
+}
+
+/// A node's RPC endpoint, for both outgoing and incoming calls.
+pub struct RpcEndpoint {
+    env: Env,
+    /// This node.
+    node: NodeId,
+    incarnation: u64,
+    inline_tasks: InlineSpawner,
+    next_call: AtomicU64,
+    /// Outgoing calls that await their response.
+    waiting: Mutex<BTreeMap<u64, PendingCall>>,
+    /// Notified when `waiting` becomes non-empty.
+    first_call: Arc<Notify>,
+    served: Mutex<ServedCalls>,
+    /// Responses waiting to be piggybacked, by destination.
+    piggybacked: Mutex<BTreeMap<NodeId, Vec<Frame>>>,
+    server: OnceLock<Weak<Db>>,
+}
+
+/// An outgoing call that awaits its response.
+struct PendingCall {
+    sender: mpsc::UnboundedSender<CallEvent>,
+    node: NodeId,
+    /// Monotonic time of the first send or the last probe.
+    probed_nanos: u64,
+    /// Monotonic time at which the peer last confirmed the call.
+    confirmed_nanos: u64,
+}
+
+/// Incoming calls that are executing, by node, incarnation and call number.
+#[derive(Default)]
+struct ServedCalls {
+    calls: BTreeMap<(NodeId, u64, u64), usize>,
+    bytes: usize,
+}
+
+impl RpcEndpoint {
+    pub(crate) fn new(env: Env, node: NodeId, inline_tasks: InlineSpawner) -> Arc<RpcEndpoint> {
+        Arc::new(RpcEndpoint {
+            incarnation: env.rng.next_u64(),
+            env,
+            node,
+            inline_tasks,
+            next_call: AtomicU64::new(1),
+            waiting: Mutex::default(),
+            first_call: Arc::default(),
+            served: Mutex::default(),
+            piggybacked: Mutex::default(),
+            server: OnceLock::new(),
+        })
+    }
+
+    /// Starts dispatching incoming calls to `server`, and running inline tasks.
+    pub(crate) fn serve(self: &Arc<RpcEndpoint>, server: Weak<Db>, inline_queue: InlineTaskQueue) {
+        self.server.set(server).expect("it is set once");
+        let (env, calls) = (self.env.clone(), Arc::downgrade(self));
+        self.env.runtime.spawn_dedicated("calls", Box::pin(receive(env, calls, inline_queue)));
+        let (env, first_call, calls) = (self.env.clone(), Arc::clone(&self.first_call), Arc::downgrade(self));
+        let task = async move {
+            while let Some(calls) = calls.upgrade() {
+                let is_waiting = calls.send_probes();
+                drop(calls);
+                if is_waiting {
+                    env.runtime.sleep(CHECK_INTERVAL).await;
+                } else {
+                    first_call.notified().await;
+                }
+            }
+        };
+        self.env.runtime.spawn("RPC probes", Box::pin(task));
+    }
+
+    /// Probes the calls that are due, and fails those that have timed out. Returns whether any call
+    /// is waiting.
+    fn send_probes(&self) -> bool {
+        let now = self.env.clock.monotonic_nanos();
+        let mut due: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
+        let mut all = self.waiting.lock();
+        for (call, waiting) in all.iter_mut() {
+            if now < waiting.probed_nanos + PROBE_INTERVAL.as_nanos() as u64 {
+                continue;
+            }
+            waiting.probed_nanos = now;
+            if now > waiting.confirmed_nanos + PEER_TIMEOUT.as_nanos() as u64 {
+                // The receiver may have been dropped.
+                let _ = waiting.sender.send(CallEvent::TimedOut);
+            } else {
+                due.entry(waiting.node).or_default().push(*call);
+            }
+        }
+        let is_waiting = !all.is_empty();
+        drop(all);
+        for (node, calls) in due {
+            self.send(node, Frame::of_probe(FrameKind::Probe, self.incarnation, calls));
+        }
+        is_waiting
+    }
+
+    fn send(&self, to: NodeId, mut frame: Frame) {
+        frame.piggybacked = self.piggybacked.lock().remove(&to).unwrap_or_default();
+        self.env.transport.send(to, Channel::Request, frame.encode_to_vec().into());
+    }
+
+    /// Queues a response for the next frame to that node.
+    fn piggyback(&self, to: NodeId, response: Frame) {
+        let mut all = self.piggybacked.lock();
+        let piggybacked = all.entry(to).or_default();
+        if piggybacked.len() < MAX_PIGGYBACKED {
+            return piggybacked.push(response);
+        }
+        drop(all);
+        self.send(to, response);
+    }
+
+    fn server(&self) -> Option<Arc<Db>> {
+        self.server.get().and_then(Weak::upgrade)
+    }
+
+    /// Handles a frame other than a request.
+    fn handle_frame(&self, from: NodeId, frame: Frame) {
+        // Sending fails if the caller is gone, which is harmless.
+        match frame.kind() {
+            FrameKind::Probe => self.handle_probe(from, frame.incarnation, frame.probed),
+            FrameKind::Response if frame.incarnation == self.incarnation => {
+                if let Some(waiting) = self.waiting.lock().get(&frame.call) {
+                    let _ = waiting.sender.send(CallEvent::Response(frame.body));
+                }
+            }
+            kind @ (FrameKind::InProgress | FrameKind::Unknown) if frame.incarnation == self.incarnation => {
+                let (now, mut all) = (self.env.clock.monotonic_nanos(), self.waiting.lock());
+                for call in frame.probed {
+                    let Some(waiting) = all.get_mut(&call) else { continue };
+                    waiting.confirmed_nanos = now;
+                    if kind == FrameKind::Unknown {
+                        let _ = waiting.sender.send(CallEvent::Unknown);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn handle_probe(&self, from: NodeId, incarnation: u64, probed: Vec<u64>) {
+        if let Some(server) = self.server() {
+            server.record_gateway_activity(from);
+        }
+        let served = self.served.lock();
+        let (in_progress, unknown): (Vec<u64>, Vec<u64>) =
+            probed.into_iter().partition(|call| served.calls.contains_key(&(from, incarnation, *call)));
+        drop(served);
+        for (kind, calls) in [(FrameKind::InProgress, in_progress), (FrameKind::Unknown, unknown)] {
+            if !calls.is_empty() {
+                self.send(from, Frame::of_probe(kind, incarnation, calls));
+            }
+        }
+    }
+
+    /// Returns a task that executes a request and responds, and whether it is cheap. Returns `None`
+    /// if the request is already executing or cannot be accepted now.
+    fn accept_request(
+        self: &Arc<RpcEndpoint>,
+        from: NodeId,
+        frame: Frame,
+    ) -> Option<(BoxFuture<'static, ()>, bool)> {
+        let (server, call_id, request) = (self.server()?, (frame.incarnation, frame.call), frame.body);
+        let call = (from, call_id.0, call_id.1);
+        {
+            let mut served = self.served.lock();
+            if served.calls.contains_key(&call) {
+                return None;
+            }
+            if served.calls.len() >= MAX_SERVED || served.bytes + request.len() > MAX_SERVED_BYTES {
+                tracing::warn!(from, "dropped a request: too many are executing");
+                return None;
+            }
+            served.bytes += request.len();
+            served.calls.insert(call, request.len());
+        }
+        let in_progress = ServedCallGuard { calls: Arc::clone(self), call };
+        let (response, mode) = prepare_request(server, request);
+        let task = async move {
+            let response = Frame::of_call(FrameKind::Response, call_id, response.await);
+            let calls = Arc::clone(&in_progress.calls);
+            drop(in_progress);
+            if mode == ExecutionMode::InlinePiggybacked {
+                calls.piggyback(from, response);
+            } else {
+                calls.send(from, response);
+            }
+        };
+        Some((Box::pin(task), mode != ExecutionMode::Worker))
+    }
+
+    /// Calls this node itself. The gateway expected the leaseholder to be remote, but it is here.
+    async fn call_local(&self, request: Bytes) -> Result<Bytes, CallError> {
+        let server = self.server().ok_or_else(|| CallError::NotSent("the node is stopping".into()))?;
+        let ((sender, response), (served, mode)) = (oneshot::channel(), prepare_request(server, request));
+        let task = Box::pin(async move {
+            // The caller may be gone.
+            let _ = sender.send(served.await);
+        });
+        if mode == ExecutionMode::Worker {
+            self.env.runtime.spawn("request", task);
+        } else {
+            self.inline_tasks.spawn("request", task);
+        }
+        response.await.map_err(|_| CallError::Unknown("the node is stopping".into()))
+    }
+
+    async fn call_remote(&self, node: NodeId, request: Bytes) -> Result<Bytes, CallError> {
+        let call_id = (self.incarnation, self.next_call.fetch_add(1, Ordering::Relaxed));
+        let (sender, mut events) = mpsc::unbounded_channel();
+        let now = self.env.clock.monotonic_nanos();
+        {
+            let mut waiting = self.waiting.lock();
+            waiting.insert(call_id.1, PendingCall { sender, node, probed_nanos: now, confirmed_nanos: now });
+            if waiting.len() == 1 {
+                self.first_call.notify_one();
+            }
+        }
+        let _guard = PendingCallGuard { calls: self, call: call_id.1 };
+        loop {
+            self.send(node, Frame::of_call(FrameKind::Request, call_id, request.clone()));
+            match events.recv().await.expect("the sender stays registered during the call") {
+                CallEvent::Response(response) => return Ok(response),
+                CallEvent::Unknown => {}
+                CallEvent::TimedOut => {
+                    return Err(CallError::Unknown(format!("node {node} is not responding")));
+                }
+            }
+        }
+    }
+}
+
+/// The receive loop. Runs until the endpoint is dropped.
+async fn receive(env: Env, calls: Weak<RpcEndpoint>, mut inline_queue: InlineTaskQueue) {
+    let (mut in_progress, mut consecutive) = (FuturesUnordered::<BoxFuture<'static, ()>>::new(), 0);
+    loop {
+        let mut next = env.transport.receive(Channel::Request);
+        let (from, frame) = poll_fn(|context| {
+            loop {
+                while let Poll::Ready(Some(())) = in_progress.poll_next_unpin(context) {}
+                let Some(inline_task) = inline_queue.next(context) else { break };
+                in_progress.push(inline_task);
+            }
+            let next = next.as_mut().poll(context);
+            consecutive = if next.is_ready() { consecutive + 1 } else { 0 };
+            inline_queue.set_overloaded(consecutive >= OVERLOAD_THRESHOLD);
+            next
+        })
+        .await;
+        let Some(calls) = calls.upgrade() else { return };
+        let mut frame = Frame::decode(frame);
+        for piggybacked in frame.iter_mut().flat_map(|frame| std::mem::take(&mut frame.piggybacked)) {
+            calls.handle_frame(from, piggybacked);
+        }
+        match frame {
+            Ok(frame) if frame.kind() == FrameKind::Request => match calls.accept_request(from, frame) {
+                Some((task, true)) if consecutive < OVERLOAD_THRESHOLD => in_progress.push(task),
+                Some((task, _)) => env.runtime.spawn("request", task),
+                None => {}
+            },
+            Ok(frame) => calls.handle_frame(from, frame),
+            Err(error) => tracing::warn!(from, %error, "failed to decode an RPC frame"),
+        }
+    }
+}
+
+/// Returns the future that computes the response, and where to run it. A large request is decoded
+/// only inside that future.
+fn prepare_request(server: Arc<Db>, request: Bytes) -> (BoxFuture<'static, Bytes>, ExecutionMode) {
+    let small = (request.len() <= MAX_CHEAP_BYTES).then(|| Request::decode(request.clone()).ok()).flatten();
+    let mode = match &small {
+        Some(Request { body: Some(RequestBody::End(end)), .. }) if end.is_unawaited => {
+            ExecutionMode::InlinePiggybacked
+        }
+        Some(request) if is_cheap(request) => ExecutionMode::Inline,
+        _ => ExecutionMode::Worker,
+    };
+    let response = async move { server.serve_decoded(small.or_else(|| Request::decode(request).ok())).await };
+    (Box::pin(response), mode)
+}
+
+/// Returns whether a small request needs CPU time for only a few keys, however long it waits. A
+/// span may contain any number of keys.
+fn is_cheap(request: &Request) -> bool {
+    let are_points = |reads: &Reads| reads.spans.is_empty() && reads.checked_spans.is_empty();
+    match &request.body {
+        Some(RequestBody::Commit(commit)) => are_points(&commit.reads),
+        Some(RequestBody::Prepare(prepare)) => are_points(&prepare.commit.reads),
+        Some(RequestBody::AddReads(stage)) => are_points(&stage.reads),
+        Some(
+            RequestBody::Lock(_)
+            | RequestBody::Get(_)
+            | RequestBody::GetTimestamp(_)
+            | RequestBody::GetTimestampForSpans(_),
+        ) => true,
+        Some(
+            RequestBody::CommitPrepared(_)
+            | RequestBody::End(_)
+            | RequestBody::Heartbeat(_)
+            | RequestBody::Sequences(_),
+        ) => true,
+        Some(RequestBody::Resolve(_) | RequestBody::QueryOutcome(_) | RequestBody::ListOpenTxns(_)) => true,
+        _ => false,
+    }
+}
+
+impl RpcClient for RpcEndpoint {
+    fn call(&self, node: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        if node == self.node {
+            Box::pin(self.call_local(request))
+        } else {
+            Box::pin(self.call_remote(node, request))
+        }
+    }
+}
+
+/// Unregisters an outgoing call when dropped.
+struct PendingCallGuard<'a> {
+    calls: &'a RpcEndpoint,
+    call: u64,
+}
+
+impl Drop for PendingCallGuard<'_> {
+    fn drop(&mut self) {
+        self.calls.waiting.lock().remove(&self.call);
+    }
+}
+
+/// Unregisters an incoming call when dropped.
+struct ServedCallGuard {
+    calls: Arc<RpcEndpoint>,
+    call: (NodeId, u64, u64),
+}
+
+impl Drop for ServedCallGuard {
+    fn drop(&mut self) {
+        let mut served = self.calls.served.lock();
+        let bytes = served.calls.remove(&self.call).unwrap_or(0);
+        served.bytes -= bytes;
+    }
+}

@@ -1,0 +1,434 @@
+//! Creating and merging shards, and transferring their leases (see [`crate::shards`]).
+//!
+//! Each of these operations ends the lease of the leaseholder that executes it, so its response is
+//! not a reliable result. The caller instead retries until this node's range cache shows the
+//! desired state and the affected shards serve requests again.
+//!
+//! # Moving ranges into a shard
+//!
+//! Moving a range between shards ends the leases of both ([`cairn_raft::Store::reassign_ranges`]).
+//! The next leaseholder recovers the range's intents and transaction records like any others left
+//! by a predecessor, even if they belonged to two participants of one multi-shard commit. Its
+//! timestamps are above every read that was served for those keys. In addition:
+//!
+//! - **No transaction is resumed** under a lease that has gained keys. A strong catalog lock is
+//!   taken at all shards that exist at the time, and a shard may have been created and merged away
+//!   since ([`crate::gateway::catalog`]). Also, a commit that was rejected because its keys had
+//!   moved must stay rejected when they return.
+//! - A snapshot that was valid at this shard may be below commits that the other shard had
+//!   acknowledged, so the gateway acquires it again ([`crate::gateway::multi_shard`]).
+//! - A request for a shard that no longer exists fails at the gateway, with the same error as a
+//!   request for keys that have moved. The outcome of a commit is then queried at the shard that
+//!   now owns its anchor key.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::version::in_span;
+use cairn_raft::RangeId;
+use cairn_raft::command::SplitReason;
+
+use crate::db::Target;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::leaseholder_changed;
+use crate::leaseholder::commit::propose::store_unavailable;
+use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::rpc::{MoveRangesRequest, NodeId, RequestBody, Span, SplitAt};
+use crate::{CancelToken, Db, TxnError};
+
+/// Limits the number of shards, because some snapshots need a timestamp from every shard.
+pub(crate) const MAX_SHARDS: usize = 64;
+
+/// How long to retry transient failures: a lease transfer in progress, a lagging replica, or a
+/// large transaction.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long to wait for a range change to reach this node's range cache.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A transaction that has held locks for this long postpones optional lease transfers, which could
+/// abort it.
+const LONG_LOCK_DURATION: Duration = Duration::from_millis(100);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Db {
+    /// Creates a shard that starts at `at`. It ends at `end`, or at an earlier manual split point
+    /// or shard boundary. Keys after that stay in their current shard.
+    pub async fn create_shard(&self, at: &Bytes, end: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
+        self.refresh_range_cache().await;
+        let ranges = self.store().cached_ranges();
+        let found = ranges.find(at).cloned().expect("the range cache covers all keys");
+        if found.start == *at && found.is_lease_range() {
+            // The shard exists already. It may have been created automatically, so mark the split
+            // as manual.
+            self.retry_transient(cancel, || self.split(at)).await?;
+            // An interrupted attempt may have created it without moving all of its ranges.
+            let following = ranges.iter().filter(|range| range.start > *at).take_while(|range| {
+                let is_within = !range.end.is_empty() && range.end <= *end;
+                is_within && !range.is_lease_range() && range.split_reason() != SplitReason::Manual
+            });
+            let Some(last) = following.last().filter(|last| last.lease_range() != found.range) else {
+                return Ok(());
+            };
+            return self
+                .populate_shard(
+                    last.lease_range(),
+                    &Span { start: at.clone(), end: last.end.clone() },
+                    cancel,
+                )
+                .await;
+        }
+        self.check_shard_split(at)?;
+        if ranges.lease_ranges().len() >= MAX_SHARDS {
+            return Err(TxnError::TooLarge(format!("a cluster can have at most {MAX_SHARDS} shards")));
+        }
+        // The range cache must show the end boundary, because it determines the new shard's span
+        // below.
+        let has_end = || {
+            let ranges = self.store().cached_ranges();
+            ranges
+                .find(end)
+                .is_some_and(|range| range.start == *end && range.split_reason() == SplitReason::Manual)
+        };
+        let close = || async {
+            self.split(end).await?;
+            if has_end() { Ok(()) } else { Err(leaseholder_changed()) }
+        };
+        self.retry_transient(cancel, close).await?;
+        let from = found.lease_range();
+        let ranges = self.store().cached_ranges();
+        let mut following = ranges.iter().filter(|range| range.start > *at);
+        let next = following
+            .find(|range| range.lease_range() != from || range.split_reason() == SplitReason::Manual);
+        let span = Span { start: at.clone(), end: next.map_or(end, |next| &next.start).clone() };
+        let split = || async {
+            if self.shard_starting_at(at).is_none() {
+                self.split_with_new_shard(at).await?;
+            }
+            self.shard_starting_at(at).map(|_| ()).ok_or_else(leaseholder_changed)
+        };
+        self.retry_transient(cancel, split).await?;
+        self.populate_shard(from, &span, cancel).await
+    }
+
+    /// Waits until the range cache shows a range boundary at all of `keys` (if `are_bounds`) or at
+    /// none of them. A leaseholder responds to a split or merge before other replicas have applied
+    /// it.
+    ///
+    /// The wait is short, because another session may have reverted the change. Cancellation only
+    /// ends the wait.
+    pub async fn wait_for_boundaries(&self, keys: &[Bytes], are_bounds: bool, cancel: &CancelToken) {
+        let is_known = || {
+            let ranges = self.store().cached_ranges();
+            keys.iter().all(|at| ranges.find(at).is_some_and(|range| range.start == *at) == are_bounds)
+        };
+        let env = self.store().env();
+        let deadline = env.clock.monotonic_nanos() + PROPAGATION_TIMEOUT.as_nanos() as u64;
+        while !is_known() && !cancel.is_canceled() && env.clock.monotonic_nanos() < deadline {
+            env.runtime.sleep(RETRY_INTERVAL).await;
+            self.refresh_range_cache().await;
+        }
+    }
+
+    /// Returns the shard whose lease range starts at `at`, if any.
+    fn shard_starting_at(&self, at: &Bytes) -> Option<RangeId> {
+        let ranges = self.store().cached_ranges();
+        ranges.find(at).filter(|range| range.start == *at && range.is_lease_range()).map(|range| range.range)
+    }
+
+    /// Moves all ranges of shard `from` within `span` into the new shard whose lease range starts
+    /// at `span.start`.
+    pub(crate) async fn populate_shard(
+        &self,
+        from: RangeId,
+        span: &Span,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        let fill = || async {
+            let Some(shard_id) = self.shard_starting_at(&span.start) else {
+                // The new shard has been merged away in the meantime.
+                return Ok(());
+            };
+            self.check_serving(shard_id).await?;
+            self.try_move_ranges(from, MoveRangesRequest { span: span.clone(), shard_id }).await?;
+            if self.store().cached_ranges().is_shard_dissolved(from) {
+                Ok(())
+            } else {
+                self.check_serving(from).await
+            }
+        };
+        self.retry_transient(cancel, fill).await
+    }
+
+    /// Merges the shards on either side of `at`. The shard whose lease range comes first survives.
+    ///
+    /// The other shard may first have to be replicated to the survivor's nodes. The wait continues
+    /// while any node is sending Raft snapshots: a store sends one at a time, so ours may be queued
+    /// behind another.
+    pub(crate) async fn merge_shards_at(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
+        let adjacent_shards = || {
+            let ranges = self.store().cached_ranges();
+            let sides = [
+                ranges.ending_at(at).filter(|_| !at.is_empty())?.lease_range(),
+                ranges.find(at)?.lease_range(),
+            ];
+            let mut lease_ranges =
+                ranges.iter().map(|range| range.range).filter(|range| sides.contains(range));
+            (sides[0] != sides[1]).then(|| lease_ranges.next().zip(lease_ranges.next()))
+        };
+        if adjacent_shards().is_none() {
+            return Ok(());
+        }
+        let join = || async {
+            if let Some(lease_ranges) = adjacent_shards() {
+                let (shard_id, source) = lease_ranges.ok_or_else(leaseholder_changed)?;
+                self.try_move_ranges(source, MoveRangesRequest { span: Span::default(), shard_id }).await?;
+            }
+            self.check_serving(self.shard_id_of(at)).await
+        };
+        let mut shipped = 0;
+        loop {
+            let error = match self.retry_transient(cancel, join).await {
+                Err(error @ (TxnError::Retry { .. } | TxnError::Unavailable(_))) => error,
+                outcome => return outcome,
+            };
+            let now = self.snapshot_bytes_sent().await;
+            if now == shipped || self.store().is_closed() {
+                return Err(error);
+            }
+            shipped = now;
+        }
+    }
+
+    /// Makes one attempt to move ranges out of shard `from`, and checks that the destination serves
+    /// requests.
+    async fn try_move_ranges(&self, from: RangeId, regroup: MoveRangesRequest) -> Result<(), TxnError> {
+        let (Span { start, end }, shard_id) = (regroup.span.clone(), regroup.shard_id);
+        let is_done = || {
+            let ranges = self.store().cached_ranges();
+            !ranges.iter().any(|range| range.lease_range() == from && in_span(&range.start, &start, &end))
+        };
+        if is_done() {
+            return Ok(());
+        }
+        match self.shard(from).target() {
+            Target::Local(leaseholder) => leaseholder.move_ranges(&regroup).await?,
+            Target::Remote(link) => {
+                link.send_idempotent(None, RequestBody::MoveRanges(regroup), None, &CancelToken::default())
+                    .await?;
+            }
+        }
+        if is_done() { self.check_serving(shard_id).await } else { Err(leaseholder_changed()) }
+    }
+
+    /// Makes one attempt to split at `at` and make the right-hand range the lease range of a new
+    /// shard. Ranges later split from it belong to that shard.
+    pub async fn split_with_new_shard(&self, at: &Bytes) -> Result<(), TxnError> {
+        self.check_shard_split(at)?;
+        match self.shard(self.shard_id_of(at)).target() {
+            Target::Local(leaseholder) => leaseholder.split_with_new_shard(at, SplitReason::Manual).await,
+            Target::Remote(link) => {
+                let body = RequestBody::SplitWithNewShard(SplitAt { key: at.clone() });
+                link.send_idempotent(None, body, None, &CancelToken::default()).await.map(|_| ())
+            }
+        }
+    }
+
+    /// Fails if a shard cannot start at `at`.
+    fn check_shard_split(&self, at: &Bytes) -> Result<(), TxnError> {
+        if self.store().is_alone() {
+            return Err(TxnError::Unsupported("creating a shard on a single-node cluster".into()));
+        }
+        // Only the first shard's leaseholder reports commits to these spans, so they must stay in
+        // it.
+        let spans = [&self.config.catalog_span, &self.config.subscribed_span];
+        if spans.into_iter().flatten().any(|(_, end)| end.is_empty() || at < end) {
+            return Err(TxnError::Unsupported("splitting the catalog".into()));
+        }
+        Ok(())
+    }
+
+    /// Transfers a shard's lease to node `to`, which must have a voting replica.
+    pub async fn relocate_lease(
+        &self,
+        shard_id: RangeId,
+        to: NodeId,
+        cancel: &CancelToken,
+    ) -> Result<(), TxnError> {
+        let is_relocated = || self.store().leaseholder_hint(shard_id) == Some(to);
+        let relocate = || async {
+            if !is_relocated() {
+                match self.shard(shard_id).target() {
+                    Target::Local(leaseholder) => leaseholder.transfer_lease(to).await?,
+                    Target::Remote(link) => {
+                        link.send_idempotent(
+                            None,
+                            RequestBody::TransferLease(to),
+                            None,
+                            &CancelToken::default(),
+                        )
+                        .await?;
+                    }
+                }
+            }
+            self.check_serving(shard_id).await?;
+            if is_relocated() { Ok(()) } else { Err(leaseholder_changed()) }
+        };
+        self.retry_transient(cancel, relocate).await
+    }
+
+    /// Returns whether an optional transfer of this node's lease should be postponed. Takes 100 ms.
+    ///
+    /// A transfer can abort transactions of this node's gateway, even resumable ones if they are
+    /// scanning or hold many locks. It therefore waits for local transactions that hold locks for
+    /// long, and for any transaction with intents.
+    pub async fn should_keep_lease(&self, shard_id: RangeId) -> bool {
+        let Some(leaseholder) = self.shard(shard_id).leaseholder() else { return false };
+        leaseholder.has_long_held_locks(LONG_LOCK_DURATION, Some(self.node)).await
+    }
+
+    /// For a shard led by this node, returns the shard that it will be merged into once both have
+    /// their replicas on the same nodes. Returns the shard itself while it is the destination of
+    /// such a merge.
+    pub fn pending_merge_target(&self, shard_id: RangeId) -> Option<RangeId> {
+        let (merge_target, requested_at) = (*self.find_shard(shard_id)?.leaseholder()?.merge_target.lock())?;
+        let is_current =
+            self.store().env().clock.monotonic_nanos() < requested_at + RETRY_TIMEOUT.as_nanos() as u64;
+        (is_current && self.store().cached_ranges().lease_ranges().contains(&merge_target))
+            .then_some(merge_target)
+    }
+
+    /// Fails unless the shard has a leaseholder that serves requests.
+    async fn check_serving(&self, shard_id: RangeId) -> Result<(), TxnError> {
+        self.shard(shard_id)
+            .get_timestamp(self.node, Vec::new(), None, &CancelToken::default())
+            .await
+            .map(|_| ())
+    }
+
+    /// Repeats `attempt` while it fails with a transient error, for at most [`RETRY_TIMEOUT`].
+    async fn retry_transient<F: Future<Output = Result<(), TxnError>>>(
+        &self,
+        cancel: &CancelToken,
+        attempt: impl Fn() -> F,
+    ) -> Result<(), TxnError> {
+        let env = self.store().env();
+        let deadline = env.clock.monotonic_nanos() + RETRY_TIMEOUT.as_nanos() as u64;
+        loop {
+            // Do not cancel an attempt midway: a leaseholder that is about to split blocks large
+            // transactions.
+            match attempt().await {
+                Err(TxnError::Retry { .. } | TxnError::Unavailable(_))
+                    if env.clock.monotonic_nanos() < deadline && !self.store().is_closed() => {}
+                outcome => return outcome,
+            }
+            unless_canceled(cancel, env.runtime.sleep(RETRY_INTERVAL)).await?;
+            self.refresh_range_cache().await;
+        }
+    }
+}
+
+impl Leaseholder {
+    /// Takes the next step in moving this shard's ranges within `span` to another shard. Each step
+    /// ends the current lease, so the caller must retry. The steps are:
+    ///
+    /// 1. Transfer the lease to the node that leads the destination shard.
+    /// 2. Move the ranges other than the lease range.
+    /// 3. Move the lease range, if it is within `span`.
+    pub(crate) async fn move_ranges(
+        &self,
+        MoveRangesRequest { span, shard_id }: &MoveRangesRequest,
+    ) -> Result<(), TxnError> {
+        let (lease, ranges) = (self.lease()?, self.store.ranges());
+        if *shard_id == self.shard_id {
+            self.pin_for_merge();
+            return Ok(());
+        }
+        let own = ranges.iter().filter(|range| range.lease_range() == self.shard_id);
+        let own = own.filter(|range| in_span(&range.start, &span.start, &span.end));
+        let mut moving: Vec<RangeId> = own.map(|range| range.range).collect();
+        if moving.is_empty() {
+            return Ok(());
+        }
+        let known = self.store.cached_ranges();
+        let members = |shard_id: RangeId| known.get(shard_id).map(|range| range.members());
+        if members(self.shard_id) != members(*shard_id) {
+            if *span == Span::default() {
+                self.request_colocation(*shard_id).await?;
+            }
+            return Err(TxnError::Unavailable(
+                "cannot merge the shards yet: their replicas are on different nodes".into(),
+            ));
+        }
+        let node = self.store.leaseholder_hint(*shard_id).ok_or_else(leaseholder_changed)?;
+        if node != self.store.identity().store {
+            return self.transfer_lease(node).await;
+        }
+        if moving == [self.shard_id] {
+            self.db.upgrade().ok_or_else(leaseholder_changed)?.confirm_shard_spans().await?;
+        } else {
+            moving.retain(|range| *range != self.shard_id);
+        }
+        self.move_keys_out(self.store.reassign_ranges(moving, lease, *shard_id)).await
+    }
+
+    /// Asks the replica allocator, for a limited time, to keep this shard on the same nodes as the
+    /// given one ([`Db::pending_merge_target`]).
+    pub(crate) async fn request_colocation(&self, shard_id: RangeId) -> Result<(), TxnError> {
+        *self.merge_target.lock() = Some((shard_id, self.store.env().clock.monotonic_nanos()));
+        // Pin the destination as well. Otherwise the arriving replicas would make the allocator
+        // move it to other nodes, and this shard would chase it forever.
+        let destination = self.db.upgrade().ok_or_else(leaseholder_changed)?.shard(shard_id);
+        match destination.target() {
+            Target::Local(leaseholder) => leaseholder.pin_for_merge(),
+            Target::Remote(link) => {
+                let body = RequestBody::MoveRanges(MoveRangesRequest { span: Span::default(), shard_id });
+                link.send_idempotent(None, body, None, &CancelToken::default()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Pins this shard's replicas while another shard moves to the same nodes, unless this shard is
+    /// itself moving for a merge.
+    fn pin_for_merge(&self) {
+        let now = self.store.env().clock.monotonic_nanos();
+        let mut merge_target = self.merge_target.lock();
+        let pending: Option<(RangeId, u64)> = *merge_target;
+        if pending.is_none_or(|(other, requested_at)| {
+            other == self.shard_id || now >= requested_at + RETRY_TIMEOUT.as_nanos() as u64
+        }) {
+            *merge_target = Some((self.shard_id, now));
+        }
+    }
+
+    /// Returns whether any transaction has intents, or holds locks both now and after `interval`.
+    /// If `node` is given, only the locks of that node's local, non-resumable transactions count.
+    pub(crate) async fn has_long_held_locks(&self, interval: Duration, node: Option<NodeId>) -> bool {
+        let owners = || -> BTreeSet<_> {
+            let sessions = node.map(|node| self.gateways.owners(node)).unwrap_or_default();
+            let all = self.locks.list().into_iter().map(|lock| lock.requester);
+            let owners = all.filter(|who| node.is_none_or(|node| who.node == node)).map(|who| who.owner);
+            owners.filter(|owner| !sessions.contains(owner)).collect()
+        };
+        let before = owners();
+        self.store.env().runtime.sleep(interval).await;
+        !before.is_disjoint(&owners()) || !self.intent_holders.is_empty()
+    }
+
+    /// Transfers this shard's lease to node `to`.
+    pub(crate) async fn transfer_lease(&self, to: NodeId) -> Result<(), TxnError> {
+        if to == self.store.identity().store {
+            return Ok(());
+        }
+        // The shard would be unavailable until the transfer timed out.
+        if self.store.is_unresponsive(to) {
+            return Err(TxnError::Unavailable(format!(
+                "cannot transfer the lease: node {to} is unresponsive"
+            )));
+        }
+        self.store.transfer_leadership(self.shard_id, to).await.map_err(store_unavailable)
+    }
+}

@@ -1,0 +1,56 @@
+//! Manual range merges (`MERGE AT`).
+//!
+//! A leaseholder's in-memory state is organized by key, not by range, so a merge within a shard
+//! does not affect it. The store does the work ([`cairn_raft::Store::merge`]).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::db::Target;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::propose::store_unavailable;
+use crate::rpc::{RequestBody, SplitAt};
+use crate::{CancelToken, Db, TxnError};
+
+/// How long to retry while a range has writes in flight or a lagging replica.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+impl Db {
+    /// Merges the range that starts at `at`, if any, into its left neighbor. If they belong to
+    /// different shards, merges the shards first.
+    pub async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
+        self.merge_cancelable(at, &CancelToken::default()).await
+    }
+
+    /// Like [`Db::merge`], but `cancel` interrupts the wait for the shards to merge.
+    pub async fn merge_cancelable(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
+        self.refresh_range_cache().await;
+        self.merge_shards_at(at, cancel).await?;
+        match &self.shard(self.shard_id_of(at)).target() {
+            Target::Local(leaseholder) => leaseholder.merge(at).await,
+            Target::Remote(client) => {
+                let body = RequestBody::Merge(SplitAt { key: at.clone() });
+                client.send_idempotent(None, body, None, &CancelToken::default()).await.map(|_| ())
+            }
+        }
+    }
+}
+
+impl Leaseholder {
+    /// The leaseholder's part of [`Db::merge`].
+    pub(crate) async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
+        let mut timeout = self.store.env().runtime.sleep(RETRY_TIMEOUT);
+        loop {
+            let lease = self.lease()?;
+            let Err(error) = self.store.merge(at, lease).await else { return Ok(()) };
+            tokio::select! {
+                biased;
+                () = &mut timeout => return Err(store_unavailable(error)),
+                () = self.store.env().runtime.sleep(RETRY_INTERVAL) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! Shards as seen by a node's gateway, and routing of requests to their leaseholders.
+//!
+//! A **shard** is a set of ranges served under one lease, that of its *lease range*
+//! ([`cairn_raft::Store::split_into_new_shard`]). The lease range's id is also the shard's id. Each
+//! shard has one leaseholder, which tracks locks, latches and reads for the shard's keys only.
+//!
+//! A cluster starts with one shard that covers all keys and whose lease range is the first range.
+//! Once there are more, a transaction may involve several leaseholders
+//! ([`crate::gateway::multi_shard`]). Lock keys outside any range belong to the first shard, except
+//! for locks on catalog objects ([`crate::gateway::catalog`]).
+//!
+//! A node maps keys to shards using its own replicas and range gossip ([`crate::survey`]). This
+//! information can be stale. A leaseholder knows its own keys exactly
+//! ([`crate::leaseholder::lease::keys`]), so it rejects a misrouted request and the transaction is
+//! retried.
+
+pub(crate) mod admin;
+pub(crate) mod merge;
+pub(crate) mod range_gossip;
+pub(crate) mod sizing;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::{RangeId, Ranges};
+use parking_lot::RwLock;
+use tokio::sync::Notify;
+
+use crate::db::Target;
+use crate::gateway::participant::client::{CommitStatus, LeaseholderClient};
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::catalog_version::CatalogVersion;
+use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
+use crate::rpc::convert::malformed;
+use crate::rpc::{NodeId, RequestBody, ResponseBody, Span, Spans};
+use crate::{CancelToken, Db, Scan, TxnError};
+
+/// Delay before asking again for the outcome of a commit whose anchor key is moving to another
+/// shard.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// How long a request waits at a node that has won the election but is not serving yet.
+const LEASE_STARTUP_WAIT: Duration = Duration::from_millis(200);
+
+/// A shard and the route to its leaseholder.
+pub(crate) struct Shard {
+    pub(crate) id: RangeId,
+    target: RwLock<Target>,
+    /// Notified when `target` changes.
+    target_changed: Notify,
+    /// The RPC client for its leaseholder.
+    pub(crate) client: Arc<LeaseholderClient>,
+    /// Held by the task that tracks the shard's lease ([`crate::leaseholder::lease::lifecycle`]).
+    pub(crate) lease_task: TaskSlot,
+}
+
+/// Ensures that exactly one task does a per-shard job. The task exits when the shard is merged
+/// away; a new one starts if the same range becomes a lease range again.
+#[derive(Default)]
+pub(crate) struct TaskSlot(AtomicBool);
+
+impl TaskSlot {
+    /// Claims the slot. Returns false if another task holds it.
+    pub(crate) fn try_claim(&self) -> bool {
+        !self.0.swap(true, Ordering::SeqCst)
+    }
+
+    /// Releases the slot if the shard `has_ended`. Returns whether the calling task should exit.
+    pub(crate) fn release_if_ended(&self, has_ended: impl Fn() -> bool) -> bool {
+        if !has_ended() {
+            return false;
+        }
+        self.0.store(false, Ordering::SeqCst);
+        // The shard may have been recreated just now by a caller that still found the slot taken.
+        has_ended() || !self.try_claim()
+    }
+}
+
+impl Shard {
+    pub(crate) fn new(client: Arc<LeaseholderClient>) -> Arc<Shard> {
+        let target = RwLock::new(Target::Remote(Arc::clone(&client)));
+        let (target_changed, lease_task) = (Notify::new(), TaskSlot::default());
+        Arc::new(Shard { id: client.shard_id(), target, target_changed, client, lease_task })
+    }
+
+    /// Returns where requests are currently routed.
+    #[inline]
+    pub(crate) fn target(&self) -> Target {
+        self.target.read().clone()
+    }
+
+    /// Like [`Self::target`], but borrows the target instead of cloning it.
+    #[inline]
+    pub(crate) fn with_target<T>(&self, f: impl FnOnce(&Target) -> T) -> T {
+        f(&self.target.read())
+    }
+
+    /// Returns the shard's leaseholder if it is on this node.
+    pub(crate) fn leaseholder(&self) -> Option<Arc<Leaseholder>> {
+        match self.target() {
+            Target::Local(leaseholder) => Some(leaseholder),
+            Target::Remote(_) => None,
+        }
+    }
+
+    /// Returns the newest catalog version that the gateway of `node` has seen from this shard.
+    pub(crate) fn catalog_version(&self, node: NodeId) -> CatalogVersion {
+        let local = self.leaseholder().map(|leaseholder| leaseholder.catalog_commits.version(node));
+        self.client.catalog_version().max(local.unwrap_or_default())
+    }
+
+    pub(crate) fn set_target(&self, target: Target) {
+        *self.target.write() = target;
+        self.target_changed.notify_waiters();
+    }
+
+    /// Returns the local leaseholder, waiting briefly if this node has been elected but is not
+    /// serving yet. The wait only delays the request.
+    pub(crate) async fn wait_for_leaseholder(&self) -> Option<Arc<Leaseholder>> {
+        let store = &self.client.store;
+        let (mut changes, mut timeout) = (store.lease_changes(), None);
+        loop {
+            let target_changed = self.target_changed.notified();
+            let leaseholder = self.leaseholder();
+            if leaseholder.is_some() || !self.client.is_local_leader() {
+                return leaseholder;
+            }
+            tokio::select! {
+                biased;
+                () = target_changed => {}
+                true = changes.changed() => {}
+                () = timeout.get_or_insert_with(|| store.env().runtime.sleep(LEASE_STARTUP_WAIT)) => return None,
+            }
+        }
+    }
+
+    /// Shuts down `leaseholder`, whose lease has ended, and routes requests over RPC.
+    pub(crate) fn retire_leaseholder(&self, leaseholder: &Leaseholder) {
+        self.set_target(Target::Remote(Arc::clone(&self.client)));
+        leaseholder.end();
+    }
+
+    /// Returns a timestamp from the leaseholder's clock, which is above every commit that it has
+    /// acknowledged.
+    ///
+    /// Fails unless the leaseholder owns all keys in `spans` and, if `expected` is given, has that
+    /// catalog version with no catalog commit in flight.
+    pub(crate) async fn get_timestamp(
+        &self,
+        node: NodeId,
+        spans: Vec<(Bytes, Bytes)>,
+        expected: Option<CatalogVersion>,
+        cancel: &CancelToken,
+    ) -> Result<Timestamp, TxnError> {
+        match self.target() {
+            Target::Local(leaseholder) => {
+                spans.iter().try_for_each(|(start, end)| leaseholder.check_span(start, end))?;
+                let ts = leaseholder.get_timestamp().await?;
+                leaseholder.confirm_read(ts, cancel).await?;
+                leaseholder.check_catalog_version(node, expected)?;
+                Ok(ts)
+            }
+            Target::Remote(client) => {
+                let spans = spans.into_iter().map(|(start, end)| Span { start, end }).collect();
+                match client
+                    .send_idempotent(
+                        None,
+                        RequestBody::GetTimestampForSpans(Spans { spans }),
+                        expected,
+                        cancel,
+                    )
+                    .await?
+                    .body
+                {
+                    ResponseBody::Timestamp(ts) => Ok(Timestamp(ts)),
+                    _ => Err(malformed()),
+                }
+            }
+        }
+    }
+}
+
+/// Splits `[start, end)` at shard boundaries, in key order. Returns `None` if `ranges` does not
+/// cover the whole span.
+pub(crate) fn split_by_shard(
+    ranges: &Ranges,
+    start: &Bytes,
+    end: &Bytes,
+) -> Option<Vec<(RangeId, Bytes, Bytes)>> {
+    let over = ranges.covering(start, end)?;
+    let mut parts: Vec<(RangeId, Bytes, Bytes)> = Vec::new();
+    for range in over {
+        match parts.last_mut() {
+            Some((shard_id, _, part_end)) if *shard_id == range.lease_range() => {
+                *part_end = range.end.clone()
+            }
+            _ => parts.push((range.lease_range(), range.start.clone(), range.end.clone())),
+        }
+    }
+    parts.first_mut()?.1 = start.clone();
+    parts.last_mut()?.2 = end.clone();
+    Some(parts)
+}
+
+impl Db {
+    /// Returns whether this node has known of more than one shard since it started.
+    #[inline]
+    pub(crate) fn is_multi_shard(&self) -> bool {
+        self.is_multi_shard.load(Ordering::SeqCst)
+    }
+
+    /// Returns the id of the shard that owns `key`.
+    pub(crate) fn shard_id_of(&self, key: &[u8]) -> RangeId {
+        let objects = &self.config.object_keys_start;
+        if !objects.is_empty() && key >= &objects[..] {
+            return FIRST_RANGE;
+        }
+        self.store().cached_ranges().find(key).map_or(FIRST_RANGE, |range| range.lease_range())
+    }
+
+    /// Returns the shard in which `scan` starts, and the leading part of the scan within that
+    /// shard.
+    pub(crate) fn first_scan_part(&self, scan: &Scan) -> (RangeId, Scan) {
+        let Some(mut parts) = split_by_shard(&self.store().cached_ranges(), &scan.start, &scan.end) else {
+            return (FIRST_RANGE, scan.clone());
+        };
+        let (shard_id, start, end) = if scan.reverse {
+            parts.pop().expect("a span has at least one part")
+        } else {
+            parts.swap_remove(0)
+        };
+        (shard_id, Scan { start, end, reverse: scan.reverse })
+    }
+
+    /// Returns the shard with the given id, creating its routing state on first use.
+    pub(crate) fn shard(&self, shard_id: RangeId) -> Arc<Shard> {
+        if shard_id == FIRST_RANGE {
+            return Arc::clone(&self.first_shard);
+        }
+        if let Some(shard) = self.other_shards.read().get(&shard_id) {
+            return Arc::clone(shard);
+        }
+        let mut others = self.other_shards.write();
+        let shard =
+            others.entry(shard_id).or_insert_with(|| Shard::new(self.first_shard.client.for_shard(shard_id)));
+        self.is_multi_shard.store(true, Ordering::SeqCst);
+        Arc::clone(shard)
+    }
+
+    /// Looks up a shard id received from another node. Returns `None` if the range cache has no
+    /// such shard.
+    pub(crate) fn find_shard(&self, shard_id: RangeId) -> Option<Arc<Shard>> {
+        let is_lease_range = || self.store().cached_ranges().lease_ranges().contains(&shard_id);
+        (shard_id == FIRST_RANGE || is_lease_range()).then(|| self.shard(shard_id))
+    }
+
+    /// Determines the outcome of an ambiguous commit by asking the current leaseholder of its
+    /// anchor key. If that fails too, returns [`TxnError::Ambiguous`] with `reason`.
+    ///
+    /// `under` is the shard and lease sequence under which the commit was proposed, if that lease
+    /// may still be in force. If the anchor now belongs to another shard, that shard's lease is
+    /// necessarily later.
+    pub(crate) async fn query_commit_status(
+        &self,
+        identity: &TxnIdentity,
+        under: Option<(RangeId, u64)>,
+        reason: String,
+        cancel: &CancelToken,
+    ) -> Result<Timestamp, TxnError> {
+        loop {
+            let shard = self.shard(self.shard_id_of(&identity.anchor));
+            let lease = under.filter(|(shard_id, _)| *shard_id == shard.id).map_or(0, |(_, lease)| lease);
+            match shard.client.query_commit_status(identity, lease, cancel).await {
+                CommitStatus::Committed(ts) => return Ok(ts),
+                CommitStatus::NotCommitted => return Err(leaseholder_changed()),
+                CommitStatus::Unknown => return Err(TxnError::Ambiguous(reason)),
+                // The anchor has moved. The range cache will show its new shard shortly.
+                CommitStatus::WrongShard => self.store().env().runtime.sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Returns all existing shards, starting with the first shard.
+    pub(crate) fn shards(&self) -> Vec<Arc<Shard>> {
+        let ranges = self.store().cached_ranges();
+        for shard_id in ranges.lease_ranges() {
+            self.shard(*shard_id);
+        }
+        // Shards that were merged away stay in the map. The same range may become a lease range
+        // again, and this gateway must not reuse transaction numbers with it.
+        let others = self.other_shards.read();
+        let others = others.values().filter(|shard| !ranges.is_shard_dissolved(shard.id));
+        std::iter::once(&self.first_shard).chain(others).map(Arc::clone).collect()
+    }
+
+    /// Returns the leaseholders on this node.
+    pub(crate) fn local_leaseholders(&self) -> Vec<Arc<Leaseholder>> {
+        let first = self.first_shard.leaseholder();
+        first.into_iter().chain(self.other_leaseholders.read().values().map(Arc::clone)).collect()
+    }
+}

@@ -1,0 +1,170 @@
+//! Range gossip: how a node learns the key spans and leaseholders of shards that have no replica on
+//! it (invariant `descriptors-are-hints`). The results go into the range cache
+//! ([`cairn_raft::Store::cached_ranges`]).
+//!
+//! - Before it serves, a new leaseholder contacts all gateways ([`crate::leaseholder::lease::resume`]) and
+//!   sends its shard's range descriptors. A shard's keys change only between leases, so gateways
+//!   are normally up to date.
+//! - A leaseholder that receives a request for keys it does not own rejects it and returns its
+//!   range cache.
+//! - A node that lacks replicas of some ranges polls the other nodes at startup and every second.
+//!   This delivers missed updates, and details that do not affect correctness: splits within a
+//!   shard, replica placement and range sizes. No descriptors are sent if both caches have the same
+//!   digest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairn_kv::engine::Cf;
+use cairn_raft::command::RangeDescriptor;
+use cairn_raft::{RangeId, Ranges};
+use futures_util::future::join_all;
+
+use crate::Db;
+use crate::rpc::{Descriptors, GossipResponse, LedShard, NodeId, RequestBody, ResponseBody};
+
+/// How often a node that lacks replicas polls the others.
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval while the range cache has keys with no known descriptor.
+const FAST_GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sizes in bytes of the ranges without a local replica, as reported by their leaseholders.
+pub(crate) type RangeSizes = BTreeMap<RangeId, u64>;
+
+impl Db {
+    /// Updates the range cache from all nodes that respond. Does nothing if this node has replicas
+    /// of all ranges.
+    pub async fn refresh_range_cache(&self) {
+        let (store, client) = (self.store(), &self.first_shard.client);
+        if store.ranges().cover_all_keys() {
+            return;
+        }
+        let digest = digest(&store.cached_ranges());
+        let others = client.peers().into_iter().filter(|node| !store.is_unresponsive(*node));
+        let requests = others.map(|node| async move {
+            let Some(ResponseBody::Gossip(response)) =
+                client.call_node(node, RequestBody::Gossip(digest)).await
+            else {
+                return;
+            };
+            store.update_range_cache(response.ranges);
+            for LedShard { shard_id, lease, sizes } in response.led_shards {
+                store.update_cached_lease(shard_id, lease, node);
+                self.remote_range_sizes.lock().extend(sizes);
+            }
+        });
+        let responses = join_all(requests.collect::<Vec<_>>());
+        // A hung node is not detected immediately, and never by a node that has no replicas.
+        tokio::select! {
+            biased;
+            _ = responses => {}
+            () = store.env().runtime.sleep(RESPONSE_TIMEOUT) => {}
+        }
+        let known: BTreeSet<RangeId> = store.cached_ranges().iter().map(|range| range.range).collect();
+        self.remote_range_sizes.lock().retain(|range, _| known.contains(range));
+        // Registers new shards, so that transactions start routing by key.
+        drop(self.shards());
+    }
+
+    /// Returns the approximate size on disk of the ranges that overlap `[start, end)` and have no
+    /// local replica. Each range counts in full, with its last reported size.
+    pub fn remote_bytes(&self, start: &[u8], end: &[u8]) -> u64 {
+        let (known, sizes) = (self.store().cached_ranges(), self.remote_range_sizes.lock());
+        let ranges = known.covering(start, end).unwrap_or_default().iter();
+        let remote = ranges.filter(|range| self.store().descriptor(range.range).is_none());
+        remote.filter_map(|range| sizes.get(&range.range)).sum()
+    }
+
+    /// Marks this node as drained: it transfers away every lease that it acquires, and reports this
+    /// in gossip.
+    pub fn set_drained(&self) {
+        self.is_drained.store(true, Ordering::Relaxed);
+    }
+
+    /// Asks `node` whether it is drained.
+    pub async fn is_drained(&self, node: NodeId) -> bool {
+        self.fetch_gossip(node).await.is_some_and(|response| response.is_drained)
+    }
+
+    /// Returns the total bytes of Raft snapshots sent by all responding nodes. The value changes
+    /// while any replica is being copied.
+    pub(crate) async fn snapshot_bytes_sent(&self) -> u64 {
+        let mut requests = vec![self.fetch_gossip(self.node)];
+        for node in self.first_shard.client.peers() {
+            requests.push(self.fetch_gossip(node));
+        }
+        join_all(requests).await.into_iter().flatten().map(|response| response.snapshot_bytes_sent).sum()
+    }
+
+    /// Fetches the gossip state of `node`, which may be this node. Returns `None` if it does not
+    /// respond in time.
+    async fn fetch_gossip(&self, node: NodeId) -> Option<GossipResponse> {
+        let digest = digest(&self.store().cached_ranges());
+        if node == self.node {
+            return Some(self.gossip_response(node, digest));
+        }
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.first_shard.client.call_node(node, RequestBody::Gossip(digest)) => outcome,
+            () = self.store().env().runtime.sleep(RESPONSE_TIMEOUT) => None,
+        };
+        let Some(ResponseBody::Gossip(response)) = outcome else { return None };
+        Some(response)
+    }
+
+    /// Builds the response to a gossip request from `node`, whose range cache has the digest
+    /// `peer_digest`.
+    pub(crate) fn gossip_response(&self, node: NodeId, peer_digest: u64) -> GossipResponse {
+        let store = self.store();
+        let (known, local) = (store.cached_ranges(), store.ranges());
+        let size = |range: &Arc<RangeDescriptor>| {
+            let bytes = store.engine().approximate_size(Cf::Data, &range.start, &range.end);
+            Some((range.range, bytes.ok()?))
+        };
+        let led = local.lease_ranges().iter().filter_map(|&shard_id| {
+            let lease = store.lease(shard_id)?.sequence;
+            let shard = local.iter().filter(|range| range.lease_range() == shard_id);
+            let missing_at_peer =
+                shard.filter(|range| range.replicas.iter().all(|replica| replica.store != node));
+            Some(LedShard { shard_id, lease, sizes: missing_at_peer.filter_map(size).collect() })
+        });
+        let ranges = if digest(&known) == peer_digest { Vec::new() } else { Descriptors::of(&known).ranges };
+        let is_drained = self.is_drained.load(Ordering::Relaxed);
+        GossipResponse {
+            ranges,
+            led_shards: led.collect(),
+            is_drained,
+            snapshot_bytes_sent: store.stats().snapshot_bytes_sent,
+        }
+    }
+}
+
+impl Descriptors {
+    pub(crate) fn of(ranges: &Ranges) -> Descriptors {
+        Descriptors { ranges: ranges.iter().map(|range| (**range).clone()).collect() }
+    }
+}
+
+/// Background task that polls for range gossip. Started once a node lacks a replica of some range.
+pub(crate) async fn run_range_gossip(db: Weak<Db>) {
+    while let Some(db) = db.upgrade() {
+        db.refresh_range_cache().await;
+        let knows_all = db.store().cached_ranges().iter().all(|range| range.generation > 0);
+        let runtime = Arc::clone(&db.store().env().runtime);
+        drop(db);
+        runtime.sleep(if knows_all { GOSSIP_INTERVAL } else { FAST_GOSSIP_INTERVAL }).await;
+    }
+}
+
+/// Hashes the range ids and generations, so that two nodes can compare their caches.
+fn digest(known: &Ranges) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    known.iter().for_each(|range| (range.range, range.generation).hash(&mut hasher));
+    hasher.finish()
+}
