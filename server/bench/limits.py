@@ -269,9 +269,9 @@ def changing_ranges(args, cairn, root, script):
         return bounded_result(f"{name}: p99 relative to baseline", p99 / baseline, detail, most=2)
 
     split, merge = f"ALTER TABLE others SPLIT {half}", f"ALTER TABLE others MERGE {half}"
-    rows = [row("splits and merges", cycle([split, merge])), row("shard splits and merges", cycle([f"{split} APART", merge]))]
-    cairn.psql(f"{split} APART")
-    shard = cairn.ranges("others")[-1]["crew"]
+    rows = [row("splits and merges", cycle([split, merge])), row("shard splits and merges", cycle([f"{split} WITH NEW SHARD", merge]))]
+    cairn.psql(f"{split} WITH NEW SHARD")
+    shard = cairn.ranges("others")[-1]["shard_id"]
     moves = [f"ALTER RANGE {shard} RELOCATE LEASE TO {node.number}" for node in reversed(cairn.leader_first())]
     rows.append(row("lease transfers", cycle(moves)))
     cairn.psql(CREATE_LARGE, f"INSERT INTO large SELECT i, 0, repeat(md5(i::text), 16) FROM generate_series(1, {args.large_rows // 10}) i")

@@ -117,7 +117,7 @@ class CairnNode(Cairn):
         self.rpc = f"127.0.0.1:{free_port()}"
         self.number = None
         self.cache_mib //= NODES
-        self.options += ["--keep-leases"]
+        self.options += ["--lease-rebalancing=off"]
 
     def launch(self, nodes):
         command = [self.binary, "start", "--store", str(self.store), "--http-addr", self.http, "--log-level", "warn"]
@@ -192,7 +192,7 @@ class CairnCluster(Peer):
         Returns the number of shards.
         """
         nodes = self.leader_first()
-        shards = list(dict.fromkeys(row["crew"] for row in self.ranges(table)))
+        shards = list(dict.fromkeys(row["shard_id"] for row in self.ranges(table)))
         for index, shard in enumerate(shards):
             self.psql(f"ALTER RANGE {shard} RELOCATE LEASE TO {nodes[index % NODES].number}")
         return len(shards)
@@ -251,7 +251,7 @@ def load(endpoint, scale):
 
 def split_accounts(cairn, scale):
     split_keys = ", ".join(f"({part * scale * 100_000 // SHARDS})" for part in range(1, SHARDS))
-    cairn.psql(f"ALTER TABLE pgbench_accounts SPLIT AT VALUES {split_keys} APART")
+    cairn.psql(f"ALTER TABLE pgbench_accounts SPLIT AT VALUES {split_keys} WITH NEW SHARD")
     if cairn.distribute_leases("pgbench_accounts") != SHARDS:
         sys.exit(f"expected {SHARDS} shards: {cairn.ranges('pgbench_accounts')}")
 
@@ -265,7 +265,7 @@ def latency(args, cairn, root):
         "CREATE TABLE paired (id int PRIMARY KEY, n int)",
         f"INSERT INTO paired SELECT generate_series(0, {3 * PAIRED_ROWS - 1}), 0",
         f"ALTER TABLE paired SPLIT AT VALUES ({PAIRED_ROWS})",
-        f"ALTER TABLE paired SPLIT AT VALUES ({2 * PAIRED_ROWS}) APART",
+        f"ALTER TABLE paired SPLIT AT VALUES ({2 * PAIRED_ROWS}) WITH NEW SHARD",
     )
     cairn.distribute_leases("paired")
     times = {}

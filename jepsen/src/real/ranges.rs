@@ -115,7 +115,7 @@ impl RangeChanges {
             return Ok(sql);
         }
         let (shards, _) =
-            connection.run("SELECT DISTINCT shard FROM cairn_internal.ranges ORDER BY 1").await?;
+            connection.run("SELECT DISTINCT shard_id FROM cairn_internal.ranges ORDER BY 1").await?;
         let shards: Vec<String> = shards.into_iter().flatten().flatten().collect();
         if shards.is_empty() {
             return Err(OpError::Unexpected("a node knows of no range".into()));
@@ -148,7 +148,7 @@ pub async fn split_into_shard(
     table: &str,
     voter_index: usize,
 ) -> Result<(), OpError> {
-    connection.run(&format!("ALTER TABLE {table} SPLIT AT VALUES (0) APART")).await?;
+    connection.run(&format!("ALTER TABLE {table} SPLIT AT VALUES (0) WITH NEW SHARD")).await?;
     let (ranges, _) = connection.run(&format!("SHOW RANGES FROM TABLE {table}")).await?;
     let Some([_, _, Some(range), ..]) = ranges.last().map(Vec::as_slice) else {
         return Err(OpError::Unexpected(format!("the ranges of {table} are {ranges:?}")));

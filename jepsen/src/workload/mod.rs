@@ -78,7 +78,10 @@ impl SplitPoint {
             SplitPoint::Rows(table, at) => ("TABLE", table, at),
             SplitPoint::Index(index, at) => ("INDEX", index, at),
         };
-        format!("ALTER {kind} {name} SPLIT AT VALUES ({at}){}", if new_shard { " APART" } else { "" })
+        format!(
+            "ALTER {kind} {name} SPLIT AT VALUES ({at}){}",
+            if new_shard { " WITH NEW SHARD" } else { "" }
+        )
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_sql_catalog::settings::Settings;
 use serde::Deserialize;
 
-use crate::cli::LogLevel;
+use crate::cli::{LogLevel, Switch};
 use crate::error::{Error, Result, describe_io_error};
 
 /// Options of `cairn start` read from a file. The keys are the flag names.
@@ -42,12 +42,12 @@ pub struct ConfigFile {
     pub max_connections: Option<usize>,
     /// `--superuser-reserved-connections`
     pub superuser_reserved_connections: Option<usize>,
-    /// `--replace-after`
-    pub replace_after: Option<ConfigDuration>,
+    /// `--dead-node-timeout`
+    pub dead_node_timeout: Option<ConfigDuration>,
     /// `--history-retention`
     pub history_retention: Option<ConfigDuration>,
     /// `--keep-leases`
-    pub keep_leases: Option<bool>,
+    pub lease_rebalancing: Option<Switch>,
     /// `--range-max-size`
     pub range_max_size: Option<ByteSize>,
     /// `--shard-max-size`

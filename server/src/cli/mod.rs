@@ -227,8 +227,8 @@ struct StartArgs {
     /// Replace the replicas of a node that has been down for this long [default: 5min]
     ///
     /// The leaseholder's value applies, so use the same value on all nodes.
-    #[arg(long, value_name = "TIME", env = "CAIRN_REPLACE_AFTER", hide_env_values = true, value_parser = parse_duration)]
-    replace_after: Option<Duration>,
+    #[arg(long, value_name = "TIME", env = "CAIRN_DEAD_NODE_TIMEOUT", hide_env_values = true, value_parser = parse_duration)]
+    dead_node_timeout: Option<Duration>,
 
     /// How long old row versions stay readable with AS OF SYSTEM TIME, at most 365d [default:
     /// 10min]
@@ -237,16 +237,9 @@ struct StartArgs {
     #[arg(long, value_name = "TIME", env = "CAIRN_HISTORY_RETENTION", hide_env_values = true, value_parser = parse_duration)]
     history_retention: Option<Duration>,
 
-    /// Disable load-based lease transfers from this node
-    #[arg(
-        long,
-        env = "CAIRN_KEEP_LEASES",
-        hide_env_values = true,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true"
-    )]
-    keep_leases: Option<bool>,
+    /// Transfer leases away from this node when it is busier than others [default: on]
+    #[arg(long, value_name = "on|off", env = "CAIRN_LEASE_REBALANCING", hide_env_values = true)]
+    lease_rebalancing: Option<Switch>,
 
     /// Split ranges larger than this, at least 64KiB [default: 128MiB; no splits in a single-node
     /// cluster]
@@ -266,6 +259,14 @@ struct StartArgs {
     /// Configuration file in TOML format
     #[arg(long, value_name = "FILE", env = "CAIRN_CONFIG", hide_env_values = true)]
     config: Option<PathBuf>,
+}
+
+/// The value of an option that is either on or off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Switch {
+    On,
+    Off,
 }
 
 /// Log verbosity.
@@ -397,9 +398,10 @@ fn start(args: StartArgs) -> Result<()> {
         superuser_reserved_connections: args
             .superuser_reserved_connections
             .or(file.superuser_reserved_connections),
-        replace_after: (args.replace_after.or(file.replace_after.map(|time| time.0)))
-            .unwrap_or(defaults.replace_after),
-        keep_leases: args.keep_leases.or(file.keep_leases).unwrap_or(defaults.keep_leases),
+        dead_node_timeout: (args.dead_node_timeout.or(file.dead_node_timeout.map(|time| time.0)))
+            .unwrap_or(defaults.dead_node_timeout),
+        lease_rebalancing: (args.lease_rebalancing.or(file.lease_rebalancing))
+            .map_or(defaults.lease_rebalancing, |switch| switch == Switch::On),
         history_retention: (args.history_retention.or(file.history_retention.map(|time| time.0)))
             .unwrap_or(defaults.history_retention),
         range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),

@@ -64,8 +64,8 @@ pub struct NodeState {
     pub sessions: Arc<SessionRegistry>,
     /// Downtime after which another node's replicas are replaced.
     pub dead_node_timeout: Duration,
-    /// Disables load-based lease transfers from this node.
-    pub lease_rebalancing_off: bool,
+    /// Whether the node transfers leases and splits shards to balance load.
+    pub lease_rebalancing: bool,
     /// Load of each shard whose lease this node holds, in log entries per second.
     pub loads: Mutex<BTreeMap<RangeId, u64>>,
     /// Latest known weight of each shard.
@@ -142,8 +142,8 @@ impl NodeState {
             started: Instant::now(),
             sessions,
             locality: config.locality.clone(),
-            dead_node_timeout: config.replace_after,
-            lease_rebalancing_off: config.keep_leases,
+            dead_node_timeout: config.dead_node_timeout,
+            lease_rebalancing: config.lease_rebalancing,
             loads: Mutex::default(),
             weights: Mutex::default(),
             wake_reconciler: Notify::new(),

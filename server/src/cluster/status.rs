@@ -224,7 +224,7 @@ pub fn format_table(nodes: &[NodeStatus]) -> String {
         "membership",
         "lease",
         "replica",
-        "behind",
+        "lag",
         "uptime",
         "version",
         "locality",

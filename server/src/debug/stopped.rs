@@ -255,7 +255,7 @@ fn build_notice(replica: &ReplicaInfo, ranges: usize, covers_all_keys: bool) -> 
         // does not prove that the replica has missed nothing.
         return with_detail(format!(
             "It has {ranges} ranges. {until} A later transaction may be present in some ranges only. This bound comes from the \
-             least up-to-date range, often an idle one: cairn_internal.ranges has complete_until for each."
+             least up-to-date range, often an idle one: cairn_internal.ranges has closed_timestamp for each."
         ));
     }
     let unknown = match replica.log.last.saturating_sub(index) {

@@ -77,9 +77,9 @@ pub struct NodeConfig {
     pub superuser_reserved_connections: Option<usize>,
     /// Downtime after which another node's replicas are replaced, in shards whose lease this node
     /// holds.
-    pub replace_after: Duration,
-    /// Disables load-based lease transfers; see [`crate::cluster::allocator::lease_rebalancer`].
-    pub keep_leases: bool,
+    pub dead_node_timeout: Duration,
+    /// Whether the node transfers leases and splits shards to balance load.
+    pub lease_rebalancing: bool,
     /// Split threshold for the ranges that this node leads. `None` uses the default of
     /// [`cairn_txn::SplitPolicy`] and disables splits in a single-node cluster.
     pub range_max_bytes: Option<usize>,
@@ -106,8 +106,8 @@ impl Default for NodeConfig {
             cache_bytes: 256 << 20,
             max_connections: 1000,
             superuser_reserved_connections: None,
-            replace_after: Duration::from_secs(300),
-            keep_leases: false,
+            dead_node_timeout: Duration::from_secs(300),
+            lease_rebalancing: true,
             range_max_bytes: None,
             shard_max_bytes: None,
             history_retention: Duration::from_micros(cairn_txn::DbConfig::default().gc_ttl_micros),

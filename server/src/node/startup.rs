@@ -124,7 +124,7 @@ impl NodeStartup {
         };
         let shard_bytes = self.config.shard_max_bytes.map_or(sizing.shard_bytes, |bytes| bytes as u64);
         // Splitting a busy shard only helps if one of the leases can then move to another node.
-        let sizing = SplitPolicy { shard_bytes, split_busy_shards: !self.config.keep_leases, ..sizing };
+        let sizing = SplitPolicy { shard_bytes, split_busy_shards: self.config.lease_rebalancing, ..sizing };
         let config = DbConfig {
             gc_ttl_micros: self.config.history_retention.as_micros() as u64,
             sizing: Some(sizing),

@@ -13,7 +13,7 @@ async fn wait_for_split_reasons(client: &Client, condition: impl Fn(&[String]) -
     loop {
         let rows = client.query("SHOW RANGES FROM TABLE t", &[]).await.unwrap();
         let found: Vec<String> =
-            rows.iter().filter_map(|row| row.get::<_, Option<String>>("boundary")).collect();
+            rows.iter().filter_map(|row| row.get::<_, Option<String>>("split_reason")).collect();
         if condition(&found) {
             return found;
         }
@@ -66,7 +66,7 @@ async fn table_splits_and_merges_by_size_under_concurrent_writes() {
         assert_eq!(client.execute("UPDATE t SET n = 1 WHERE id > 0", &[]).await.unwrap(), 6000);
         client.batch_execute("ALTER TABLE t SPLIT AT VALUES (3000)").await.unwrap();
         assert_eq!(client.execute("DELETE FROM t WHERE id > 0 AND n = 1", &[]).await.unwrap(), 6000);
-        wait_for_split_reasons(&client, |found| found == ["asked"]).await;
+        wait_for_split_reasons(&client, |found| found == ["manual"]).await;
         // Merge through a node that must forward the request to the leaseholder.
         let remote = cluster.nodes[2].connect().await;
         remote.batch_execute("ALTER TABLE t MERGE AT VALUES (3000)").await.unwrap();
@@ -102,7 +102,7 @@ async fn ranges_move_to_the_new_shard_when_a_large_shard_splits() {
     let start = Instant::now();
     loop {
         let rows = client.query("SHOW RANGES FROM TABLE t", &[]).await.unwrap();
-        let shards: Vec<i64> = rows.iter().map(|row| row.get("shard")).collect();
+        let shards: Vec<i64> = rows.iter().map(|row| row.get("shard_id")).collect();
         if shards.windows(2).any(|pair| pair[0] != 1 && pair[0] == pair[1]) {
             return;
         }

@@ -593,7 +593,7 @@ async fn dead_followers_store_reports_possibly_missing_commits() {
     let written: Vec<(&str, &str)> = written.iter().map(|row| (row.get(0), row.get(1))).collect();
     let second = if rows.len() == 2 { "committed" } else { "unknown" };
     assert_eq!(written, [("1", "committed"), ("2", second)]);
-    let complete = "SELECT complete_until < now() FROM cairn_internal.ranges";
+    let complete = "SELECT closed_timestamp < now() FROM cairn_internal.ranges";
     assert!(debug_client.query_one(complete, &[]).await.unwrap().get::<_, bool>(0));
     child.kill().unwrap();
     child.wait().unwrap();

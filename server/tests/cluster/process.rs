@@ -100,7 +100,7 @@ impl Node {
             free_port(),
             free_port(),
             join,
-            &["--locality", locality, "--keep-leases"],
+            &["--locality", locality, "--lease-rebalancing=off"],
         )
     }
 
@@ -125,7 +125,7 @@ impl Node {
         command.arg(&self.store);
         command.args(["--sql-addr", &format!("127.0.0.1:{}", self.sql_port)]);
         command.args(["--rpc-addr", &self.rpc_address()]);
-        command.args(["--replace-after", "2s"]);
+        command.args(["--dead-node-timeout", "2s"]);
         if let Some(certs) = &self.certs {
             // The tests' SQL clients have no credentials. Nodes still verify each other.
             command.arg("--insecure").arg("--certs-dir").arg(certs);

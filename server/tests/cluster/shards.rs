@@ -21,7 +21,7 @@ async fn create_bank(node: &Node) -> Client {
         "CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL)",
         "CREATE INDEX by_balance ON accounts (balance)",
         "INSERT INTO accounts SELECT g, 100 FROM generate_series(0, 29) g",
-        "ALTER TABLE accounts SPLIT AT VALUES (10), (20) APART",
+        "ALTER TABLE accounts SPLIT AT VALUES (10), (20) WITH NEW SHARD",
         "CREATE TABLE transfers (id int PRIMARY KEY, account int REFERENCES accounts)",
     ] {
         client.batch_execute(sql).await.unwrap();
@@ -41,7 +41,7 @@ async fn create_bank(node: &Node) -> Client {
 async fn ranges(client: &Client, table: &str) -> Vec<(i64, i64, i64)> {
     let rows = client.query(&format!("SHOW RANGES FROM TABLE {table}"), &[]).await.unwrap();
     let holder = |row: &tokio_postgres::Row| row.get::<_, Option<i64>>("lease_holder").unwrap_or(0);
-    rows.iter().map(|row| (row.get("range_id"), row.get("shard"), holder(row))).collect()
+    rows.iter().map(|row| (row.get("range_id"), row.get("shard_id"), holder(row))).collect()
 }
 
 async fn leaseholders(client: &Client) -> Vec<i64> {
@@ -182,17 +182,17 @@ async fn leases_can_be_relocated_and_leave_stopping_nodes() {
     cluster.wait_for_status(|rows| rows.iter().all(|row| row.lease == "1" && row.replica == "voter"));
     let accounts = ranges(&client, "accounts").await;
     assert!(accounts.iter().all(|(range, shard, _)| range == shard), "{accounts:?}");
-    assert_eq!(query_i64(&client, "SELECT count(DISTINCT shard) FROM cairn_internal.ranges").await, 3);
+    assert_eq!(query_i64(&client, "SELECT count(DISTINCT shard_id) FROM cairn_internal.ranges").await, 3);
     let (_, shard, holder) = ranges(&client, "transfers").await[0];
     assert_eq!((shard, holder), (1, 1), "a new table is in the catalog's shard");
-    client.batch_execute("ALTER TABLE accounts SPLIT AT VALUES (20) APART").await.unwrap();
+    client.batch_execute("ALTER TABLE accounts SPLIT AT VALUES (20) WITH NEW SHARD").await.unwrap();
     assert_eq!(ranges(&client, "accounts").await, accounts, "repeating the split changes nothing");
 
     let relocate =
         |index: usize, node: i64| format!("ALTER RANGE {} RELOCATE LEASE TO {node}", accounts[index].0);
     assert_eq!(sqlstate(&client, &relocate(1, 4)).await, "55000");
     client.batch_execute("CREATE ROLE ann; SET ROLE ann").await.unwrap();
-    assert_eq!(sqlstate(&client, "ALTER TABLE accounts SPLIT AT VALUES (5) APART").await, "42501");
+    assert_eq!(sqlstate(&client, "ALTER TABLE accounts SPLIT AT VALUES (5) WITH NEW SHARD").await, "42501");
     assert_eq!(sqlstate(&client, &relocate(1, 3)).await, "42501");
     client.batch_execute("RESET ROLE; ALTER TABLE accounts OWNER TO ann; SET ROLE ann").await.unwrap();
     assert_eq!(sqlstate(&client, &relocate(0, 3)).await, "42501", "the role does not own the catalog");
@@ -320,7 +320,7 @@ async fn existing_ranges_can_become_separate_shards() {
     for sql in [
         "CREATE TABLE t AS SELECT generate_series(0, 39) AS id; ALTER TABLE t ADD PRIMARY KEY (id)",
         "ALTER TABLE t SPLIT AT VALUES (10), (20), (30)",
-        "ALTER TABLE t SPLIT AT VALUES (10), (20) APART",
+        "ALTER TABLE t SPLIT AT VALUES (10), (20) WITH NEW SHARD",
     ] {
         client.batch_execute(sql).await.unwrap();
     }
@@ -328,7 +328,7 @@ async fn existing_ranges_can_become_separate_shards() {
         ranges(&client, "t").await.into_iter().map(|(range, shard, _)| range == shard && shard != 1);
     assert_eq!(has_own_shard.collect::<Vec<_>>(), [false, true, true, false]);
     for (sql, expected) in [
-        ("ALTER TABLE t SPLIT AT VALUES (30) APART", vec![false, true, true, true]),
+        ("ALTER TABLE t SPLIT AT VALUES (30) WITH NEW SHARD", vec![false, true, true, true]),
         ("ALTER TABLE t MERGE AT VALUES (20)", vec![false, true, true]),
         ("ALTER TABLE t MERGE AT VALUES (10)", vec![false, true]),
     ] {
@@ -371,7 +371,7 @@ async fn bank_over_three_shards_survives_killed_nodes() {
     let counts_result = async {
         let debug_client = connect(sql).await?;
         let counts =
-            "SELECT count(*), (SELECT count(DISTINCT shard) FROM cairn_internal.ranges) FROM accounts";
+            "SELECT count(*), (SELECT count(DISTINCT shard_id) FROM cairn_internal.ranges) FROM accounts";
         debug_client.query_one(counts, &[]).await.map(|row| (row.get::<_, i64>(0), row.get::<_, i64>(1)))
     };
     let counts_result = counts_result.await;
@@ -514,7 +514,7 @@ async fn five_nodes_share_the_shards_and_each_serves_all_rows() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     // A node learns of its replica's removal later than the others do.
-    let (shards, started_at) = ("SELECT count(DISTINCT shard) FROM cairn_internal.ranges", Instant::now());
+    let (shards, started_at) = ("SELECT count(DISTINCT shard_id) FROM cairn_internal.ranges", Instant::now());
     loop {
         let mut lacking = 0;
         for client in &clients {

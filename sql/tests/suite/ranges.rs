@@ -19,6 +19,6 @@ fn boundary_names_the_containing_or_preceding_index() {
         }
         let mut starts = client.sql("SELECT start_key FROM cairn_internal.ranges").await;
         starts.sort();
-        assert_eq!(starts, ["NULL", "behind t@i", "t/4", "t@i/", "t@i/\"x y\""]);
+        assert_eq!(starts, ["NULL", "after t@i", "t/4", "t@i/", "t@i/\"x y\""]);
     });
 }

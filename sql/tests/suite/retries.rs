@@ -265,7 +265,7 @@ impl TestSession {
         self.output.line(&error.to_string());
         let ended_in_conflict = [SqlState::SERIALIZATION_FAILURE, SqlState::DEADLOCK]
             .contains(&error.state())
-            || error.message().ends_with("changed meanwhile; try again");
+            || error.message().ends_with("was changed concurrently; retry the statement");
         (self.output.send(), ended_in_conflict)
     }
 

@@ -36,7 +36,7 @@ async fn start_with_table_shard(cluster: &Cluster) -> [usize; NODES] {
     let mut client = Client::new(&SqlNode::open(Arc::clone(&db)).await.expect("opens"), 1);
     client.sql("CREATE TABLE t (id int PRIMARY KEY, width int, v int)").await;
     client.sql(&format!("INSERT INTO t SELECT g, 3, 0 FROM generate_series(1, {ROWS}) g")).await;
-    client.sql("ALTER TABLE t SPLIT AT VALUES (0) APART").await;
+    client.sql("ALTER TABLE t SPLIT AT VALUES (0) WITH NEW SHARD").await;
     let shard_id =
         db.store().ranges().lease_ranges().iter().copied().find(|shard_id| *shard_id != FIRST_RANGE);
     db.relocate_lease(shard_id.expect("a second shard exists"), id(nodes[1]), &Default::default())
@@ -372,7 +372,9 @@ fn splitting_and_merging_shards_waits_for_lock_table() {
         let (mut admin, mut holder) =
             (connect(&cluster, catalog_node).await, connect(&cluster, third_node).await);
         admin.sql("CREATE TABLE u (v int); INSERT INTO u VALUES (0); SET lock_timeout = 500").await;
-        for change in ["ALTER TABLE t SPLIT AT VALUES (6) APART", "ALTER TABLE t MERGE AT VALUES (6)"] {
+        for change in
+            ["ALTER TABLE t SPLIT AT VALUES (6) WITH NEW SHARD", "ALTER TABLE t MERGE AT VALUES (6)"]
+        {
             for table in ["t", "u"] {
                 holder.sql(&format!("BEGIN; LOCK TABLE {table} IN EXCLUSIVE MODE")).await;
                 let waited = admin.run(change).await.map_err(|error| error.state());
@@ -674,7 +676,7 @@ fn lost_table_lock_gives_serialization_failure_not_corruption() {
         let [catalog_node, _, third_node] = start_with_table_shard(&cluster).await;
         let (mut client, mut changes) =
             (connect(&cluster, third_node).await, connect(&cluster, catalog_node).await);
-        changes.sql("ALTER TABLE t SPLIT AT VALUES (6) APART").await;
+        changes.sql("ALTER TABLE t SPLIT AT VALUES (6) WITH NEW SHARD").await;
         cluster.sleep_ms(500).await;
         client.sql("BEGIN ISOLATION LEVEL READ COMMITTED; UPDATE t SET v = 1 WHERE id = 1").await;
         cluster.isolate(third_node);
@@ -810,7 +812,8 @@ fn run_with_faults(seed: u64, faults: TestingKnobs) -> RunStats {
                 3 | 4 => cluster.network.heal(),
                 5 => cluster.set_clock_offset(one, rng.below(MAX_CLOCK_SKEW_MICROS)),
                 6 | 7 => {
-                    let split = format!("ALTER TABLE t SPLIT AT VALUES ({}) APART", 3 * rng.below(4) + 2);
+                    let split =
+                        format!("ALTER TABLE t SPLIT AT VALUES ({}) WITH NEW SHARD", 3 * rng.below(4) + 2);
                     // Splits and lease transfers are allowed to fail.
                     cluster.spawn(one, async move {
                         if let Ok(sql) = SqlNode::open(db).await {
@@ -885,7 +888,7 @@ fn dropped_data_is_removed_while_another_shard_is_vacuumed() {
         let mut client = connect(&cluster, catalog_node).await;
         client.sql("CREATE TABLE gone (v text); INSERT INTO gone VALUES ('to be removed')").await;
         client.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0)").await;
-        client.sql("ALTER TABLE t SPLIT AT VALUES (0) APART").await;
+        client.sql("ALTER TABLE t SPLIT AT VALUES (0) WITH NEW SHARD").await;
         client.sql("DROP TABLE gone").await;
         let is_stored = || {
             let mut iter = cluster.machines[catalog_node].engine.iter(Cf::Data, b"", b"").expect("readable");

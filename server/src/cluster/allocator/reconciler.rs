@@ -85,14 +85,14 @@ pub struct ReplicaReconciler {
 }
 
 impl ReplicaReconciler {
-    /// Creates a reconciler that replaces nodes after `replace_after` of downtime.
-    pub fn new(db: Arc<Db>, replace_after: Duration) -> ReplicaReconciler {
-        let (store, move_delay) = (Arc::clone(db.store()), REPLICA_MOVE_DELAY.min(replace_after));
+    /// Creates a reconciler that replaces nodes after `dead_node_timeout` of downtime.
+    pub fn new(db: Arc<Db>, dead_node_timeout: Duration) -> ReplicaReconciler {
+        let (store, move_delay) = (Arc::clone(db.store()), REPLICA_MOVE_DELAY.min(dead_node_timeout));
         ReplicaReconciler {
             db,
             store,
             move_delay,
-            downtime: DowntimeTracker::new(replace_after),
+            downtime: DowntimeTracker::new(dead_node_timeout),
             loads: LoadTracker::default(),
             weights: ShardWeights::default(),
             last_transfer_nanos: None,
@@ -528,7 +528,7 @@ pub async fn run(state: Arc<NodeState>) {
         let should_rebalance = is_due
             && has_lease
             && state.sessions.phase() == ShutdownPhase::Serving
-            && !state.lease_rebalancing_off;
+            && state.lease_rebalancing;
         // Collect weights even without a lease, because this node may be the next leaseholder.
         let needs_weights =
             is_due && ClusterView { members: &members, downtime: &reconciler.downtime }.has_spare_nodes();

@@ -39,7 +39,7 @@ SELECT name, kind, valid_until IS NULL AS valid, dropped, complete_until, defini
 SELECT key, row FROM cairn_internal.versions WHERE table_name = 'orchard' AND index_name = 'orchard_pkey' AND NOT deleted ORDER BY committed_at;
 
 --! cairn: PostgreSQL has no such table
-SELECT range_id, start_key, end_key, node_id, replica_id, lease_replica_id, complete_until, applied_index <= last_log_index AS ok FROM cairn_internal.ranges;
+SELECT range_id, start_key, end_key, node_id, replica_id, lease_replica_id, closed_timestamp, applied_index <= last_log_index AS ok FROM cairn_internal.ranges;
 --! cairn: PostgreSQL has no such table
 SELECT * FROM cairn_internal.replicas;
 --! cairn: PostgreSQL has no such table

@@ -58,7 +58,7 @@ BEGIN;
 ALTER TABLE accounts MERGE AT VALUES (1);
 ROLLBACK;
 --! cairn: PostgreSQL has no ranges
-ALTER TABLE accounts SPLIT AT VALUES (1) APART;
+ALTER TABLE accounts SPLIT AT VALUES (1) WITH NEW SHARD;
 --! cairn: PostgreSQL has no ranges
 ALTER RANGE 1 RELOCATE LEASE TO 1;
 --! cairn: PostgreSQL has no ranges

@@ -331,7 +331,7 @@ impl Ddl<'_> {
 
 /// Returns the error for a table that has changed since the statement was bound.
 pub(crate) fn concurrently_altered(table: &TableDesc) -> SqlError {
-    let message = format!("table \"{}\" was changed meanwhile; try again", table.name);
+    let message = format!("table \"{}\" was changed concurrently; retry the statement", table.name);
     let mut error = SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message);
     error.fields_mut().stale = true;
     error

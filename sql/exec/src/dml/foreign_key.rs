@@ -1022,7 +1022,7 @@ impl RemovedKey<'_> {
         let child = &self.foreign_key.child;
         if self.event() == TriggerOp::Update && child.rules.iter().any(|rule| rule.event == RuleEvent::Update)
         {
-            let what = format!("a foreign key's update of \"{}\", which has rules for that,", child.name);
+            let what = format!("a foreign key's update of \"{}\", which has UPDATE rules,", child.name);
             return Err(SqlError::unsupported(what));
         }
         Ok(())

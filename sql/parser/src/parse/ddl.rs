@@ -879,7 +879,7 @@ impl Parser<'_> {
             }
         }
         let rows = self.comma_separated(|p| p.parenthesized(Parser::expr))?;
-        let new_shard = !is_merge && self.eat_word("apart")?;
+        let new_shard = !is_merge && self.eat_words(&["with", "new", "shard"])?;
         Ok(Statement::SplitAt(SplitAt { target, rows, is_merge, new_shard }))
     }
 

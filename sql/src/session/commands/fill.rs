@@ -39,7 +39,7 @@ impl Session {
         if !self.lock_tables(&executable, version, true).await? {
             return Err(SqlError::new(
                 SqlState::OBJECT_NOT_IN_STATE,
-                "a table was changed meanwhile; try again",
+                "a table was changed concurrently; retry the statement",
             ));
         }
         let mut eval = self.eval_context(inputs.params.clone(), query.slots);

@@ -595,7 +595,7 @@ impl Session {
         if !self.lock_tables(&executable, version, true).await? {
             return Err(SqlError::new(
                 SqlState::OBJECT_NOT_IN_STATE,
-                "a table was changed meanwhile; try again",
+                "a table was changed concurrently; retry the statement",
             ));
         }
         let mut eval = self.eval_context(params, plan.slots);
@@ -1028,7 +1028,7 @@ impl Session {
         if catalog.get(table.id).is_none_or(|now| now.version != table.version) {
             return Err(SqlError::new(
                 SqlState::OBJECT_NOT_IN_STATE,
-                format!("table \"{}\" was changed meanwhile; try again", table.name),
+                format!("table \"{}\" was changed concurrently; retry the statement", table.name),
             ));
         }
         if table.layout_changed_at > txn.txn.read_ts().await? {
@@ -1050,7 +1050,7 @@ impl Session {
         if !self.lock_tables(&executable, version, true).await? {
             return Err(SqlError::new(
                 SqlState::OBJECT_NOT_IN_STATE,
-                "a table was changed meanwhile; try again",
+                "a table was changed concurrently; retry the statement",
             ));
         }
         let mut eval = self.eval_context(Arc::new([]), plan.slots);

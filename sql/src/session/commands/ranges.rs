@@ -38,18 +38,18 @@ pub(crate) fn columns() -> Vec<OutputColumn> {
         start,
         end,
         number("range_id"),
-        number("shard"),
+        number("shard_id"),
         number("lease_holder"),
         text_column("replicas"),
         number("size_mb"),
-        text_column("boundary"),
+        text_column("split_reason"),
     ]
 }
 
 /// Returns the `split_reason` shown for a range's start key.
 fn split_reason(boundary: SplitReason) -> &'static str {
     match boundary {
-        SplitReason::Manual => "asked",
+        SplitReason::Manual => "manual",
         SplitReason::Size => "size",
         SplitReason::Load => "load",
         SplitReason::Dropped => "dropped",
@@ -144,7 +144,7 @@ impl Session {
         if table.is_partitioned() {
             let what = if of.is_index { "index" } else { "table" };
             let message = format!("\"{}\" is a partitioned {what}", of.name.name);
-            let hint = "Ranges are those of its partitions: name one of these.";
+            let hint = "Name one of its partitions instead.";
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint));
         }
         Ok((table, position))

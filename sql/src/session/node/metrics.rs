@@ -36,8 +36,8 @@ impl SqlMetrics {
         registry.register_with_unit("sql_execution", help, Unit::Seconds, self.execution.clone());
         registry.register("sql_errors", "Executions that ended in an error", self.errors.clone());
         let help = "Automatic transaction retries after a conflict";
-        registry.register("sql_replays", help, self.txn_retries.clone());
+        registry.register("sql_txn_retries", help, self.txn_retries.clone());
         let help = "Automatic single-statement retries";
-        registry.register("sql_reruns", help, self.statement_retries.clone());
+        registry.register("sql_statement_retries", help, self.statement_retries.clone());
     }
 }

@@ -48,7 +48,7 @@ fn row(entry: &LogEntry) -> Result<Row> {
         Some(Body::Descriptor(_)) => ("replicas", CommandTxn::default(), 0),
         Some(Body::Split(_)) => ("split", CommandTxn::default(), 0),
         Some(Body::Merge(_)) => ("merge", CommandTxn::default(), 0),
-        Some(Body::DescriptorUpdate(_)) => ("boundary", CommandTxn::default(), 0),
+        Some(Body::DescriptorUpdate(_)) => ("descriptor", CommandTxn::default(), 0),
         Some(Body::Command(effects)) => {
             let writes = effects.writes.len() + effects.locks.len();
             (kind_of(effects), CommandTxn::from_effects(effects)?, writes)

@@ -212,7 +212,7 @@ impl StoreObjects {
             match (*found == id, rest.is_empty()) {
                 (true, true) => return format!("{prefix}/"),
                 (true, false) => return format!("{prefix}/{}", self.describe_key(key).key),
-                (false, true) => return format!("behind {prefix}"),
+                (false, true) => return format!("after {prefix}"),
                 (false, false) => {}
             }
         }

@@ -11,7 +11,7 @@ use super::objects::{StoreObjects, storage_error};
 use super::{InMemoryRows, number, time};
 
 table! {
-    "ranges" 13906 { "range_id" Int8, "start_key" Text, "end_key" Text, "node_id" Int8, "replica_id" Int8, "lease_replica_id" Int8, "lease_started_at" TimestampTz, "term" Int8, "applied_index" Int8, "first_log_index" Int8, "last_log_index" Int8, "complete_until" TimestampTz, "kept_since" TimestampTz, "shard" Int8 }
+    "ranges" 13906 { "range_id" Int8, "start_key" Text, "end_key" Text, "node_id" Int8, "replica_id" Int8, "lease_replica_id" Int8, "lease_started_at" TimestampTz, "term" Int8, "applied_index" Int8, "first_log_index" Int8, "last_log_index" Int8, "closed_timestamp" TimestampTz, "kept_since" TimestampTz, "shard_id" Int8 }
 }
 
 /// Returns the time up to which a replica has every commit. A live store knows more than its log
