@@ -67,16 +67,16 @@ def schema(peers, root, tables, runs, compare):
                 f"amount numeric(10,2) CHECK (amount >= 0), parent int REFERENCES {names[n // 2]}, UNIQUE (name, made));\n"
                 f"CREATE INDEX ON {name} (parent);\n"
             )
-    steps = ["made", "emptied", "dropped", "made again"]
+    steps = ["created", "truncated", "dropped", "created again"]
     times = {step: {peer.name: [] for peer in peers} for step in steps}
     for _ in range(runs):
         for peer in peers:
-            times["made"][peer.name].append(peer.run_file(path))
+            times["created"][peer.name].append(peer.run_file(path))
             rows = "; ".join(f"INSERT INTO {name} (name) VALUES ('x')" for name in names[::10])
             peer.psql(rows)
-            times["emptied"][peer.name].append(peer.timed(f"TRUNCATE {', '.join(names)}"))
+            times["truncated"][peer.name].append(peer.timed(f"TRUNCATE {', '.join(names)}"))
             times["dropped"][peer.name].append(peer.timed("DROP SCHEMA suite CASCADE"))
-            times["made again"][peer.name].append(peer.run_file(path))
+            times["created again"][peer.name].append(peer.run_file(path))
             peer.psql("DROP SCHEMA suite CASCADE")
     results = [
         compare(f"schema of {tables} tables {step}, seconds", found, less_is_better=True) for step, found in times.items()

@@ -49,7 +49,7 @@ BOUNDS = {
     r"sysbench .*, read committed": 0.9,
     r"TPC-C": 1.2,
     r"INSERT into a child table": 0.8,
-    r"schema of \d+ tables made": 1 / 1.5,
+    r"schema of \d+ tables created": 1 / 1.5,
     r"PL/pgSQL loop": 1.0,
     r"COPY of [\d,]+ rows,": 0.9,
     r"CREATE INDEX": 0.7,
@@ -62,7 +62,7 @@ BOUNDS = {
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--cairn", required=True, help="path of a release build of cairn")
-    parser.add_argument("--out", default="docs/bench", help="directory for the results")
+    parser.add_argument("--out", default="docs/benchmarks", help="directory for the results")
     parser.add_argument("--dir", help="directory for the databases (default: a temporary directory)")
     parser.add_argument("--seconds", type=int, default=20, help="duration of one pgbench run")
     parser.add_argument("--runs", type=int, default=3, help="runs per database; the median is reported")
@@ -262,4 +262,5 @@ def report(args, results):
     return "\n".join(lines)
 
 
-main()
+if __name__ == "__main__":
+    main()
