@@ -46,7 +46,7 @@ pub struct ConfigFile {
     pub dead_node_timeout: Option<ConfigDuration>,
     /// `--history-retention`
     pub history_retention: Option<ConfigDuration>,
-    /// `--keep-leases`
+    /// `--lease-rebalancing`
     pub lease_rebalancing: Option<Switch>,
     /// `--range-max-size`
     pub range_max_size: Option<ByteSize>,

@@ -502,7 +502,7 @@ impl ShutdownSignals {
     }
 }
 
-/// Prints the node's identity, its addresses and a `psql_command` command that connects to it.
+/// Prints the node's identity, its addresses and a `psql` command that connects to it.
 fn print_banner(node: &Node, config: &NodeConfig) {
     let store = std::path::absolute(node.directory()).unwrap_or_else(|_| node.directory().to_owned());
     let mut text = format!("Cairn {}\n  store    {}\n", crate::VERSION, store.display());
@@ -528,7 +528,7 @@ fn print_banner(node: &Node, config: &NodeConfig) {
     print_stdout(&(text + &format!("  connect  {connect}\n")));
 }
 
-/// Returns a `psql_command` command line that connects to `sql` from this machine.
+/// Returns a `psql` command line that connects to `sql` from this machine.
 fn psql_command(sql: SocketAddr) -> String {
     let host = match sql.ip() {
         ip if ip.is_unspecified() => "127.0.0.1".to_owned(),

@@ -123,59 +123,13 @@ fn insert(port: u16, first: u32, busy: &AtomicUsize) -> Vec<u32> {
     })
 }
 
-/// Parses the transcript of a psql session into statements and their output.
-fn parse_transcript(text: &str) -> Vec<(String, String)> {
-    let mut session: Vec<(String, String)> = Vec::new();
-    for line in text.lines() {
-        let prompt = ["postgres=# ", "postgres=*# "].iter().find_map(|prompt| line.strip_prefix(prompt));
-        let more = line.strip_prefix("postgres-# ");
-        match (prompt, more, session.last_mut()) {
-            (Some(sql), _, _) => session.push((sql.to_owned(), String::new())),
-            (_, Some(sql), Some((statement, _))) => *statement += &format!("\n{sql}"),
-            (_, _, Some((_, output))) => *output += &format!("{line}\n"),
-            _ => {}
-        }
-    }
-    session
-}
-
-/// Masks the parts of psql output that differ between runs: UUIDs, timestamps, and the column
-/// widths that depend on them.
-fn normalize_output(text: &str) -> String {
-    let mut lines = Vec::new();
-    for line in text.lines().filter(|line| !line.starts_with("--") && !line.contains("-+-")) {
-        let words = line.split(|c: char| c.is_whitespace() || c == '|').filter(|word| !word.is_empty());
-        let normalized = words.map(|word| {
-            let digits = word.chars().filter(char::is_ascii_digit).count();
-            let is_uuid = word.len() == 36 && word.matches('-').count() == 4;
-            let is_time = digits >= 6 && word.contains([':', '-']) && !word.contains('"');
-            if is_uuid || is_time { "…" } else { word }
-        });
-        lines.push(normalized.collect::<Vec<_>>().join(" "));
-    }
-    lines.join("\n").trim_end().to_owned()
-}
-
-/// Follows the README literally: the tour, `kill -9` under load, and the queries against the
-/// stopped store.
 #[test]
-fn readme_debugging_walkthrough_works() {
-    let readme = fs::read_to_string("../README.md").unwrap();
-    // Use fewer rows to keep the test fast.
-    let readme = readme.replace("100000", "1000");
-    let part = |from: &str, to: &str| {
-        let start = readme.find(from).unwrap_or_else(|| panic!("the README has {from}"));
-        let length = readme[start..].find(to).unwrap_or_else(|| panic!("the README has {to} after {from}"));
-        readme[start..start + length].to_owned()
-    };
+fn store_killed_under_load_has_every_acknowledged_row() {
     let root = tempfile::tempdir().unwrap();
     let store = root.path().join("cairn-data");
     let node = Node::start(&store, &[]);
-    let tour = parse_transcript(&part("$ psql -h 127.0.0.1 -p 26432 -U postgres\n", "```"));
-    let changes = tour.iter().map(|(sql, _)| &**sql).take_while(|sql| !sql.starts_with("SELECT"));
-    let flags = changes.clone().flat_map(|sql| ["-c", sql]).collect::<Vec<_>>();
-    let created = psql(node.port, &flags, "CREATE TABLE load (n int PRIMARY KEY, padding text)");
-    assert!(created.contains("COMMIT") && !created.contains("ERROR"), "{created}");
+    let created = psql(node.port, &[], "CREATE TABLE load (n int PRIMARY KEY, padding text)");
+    assert_eq!(created, "CREATE TABLE\n");
     let busy = AtomicUsize::new(0);
     let port = node.port;
     let acknowledged: Vec<u32> = thread::scope(|scope| {
@@ -197,13 +151,6 @@ fn readme_debugging_walkthrough_works() {
 
     let opened = DebugServer::start(&store);
     assert!(opened.banner.contains("It has all that was ever committed"), "{}", opened.banner);
-    let queries = parse_transcript(&part("$ psql -h 127.0.0.1 -p 26435 -U postgres\n", "```"));
-    assert!(queries.len() > 3, "{queries:?}");
-    for (sql, expected) in &queries {
-        let output = psql(opened.port, &[], sql);
-        let output: Vec<&str> = output.lines().filter(|line| !is_notice(line)).collect();
-        assert_eq!(normalize_output(&output.join("\n")), normalize_output(expected), "{sql}");
-    }
 
     // Every acknowledged row is present, along with the log entry that made it durable. Any other
     // row was in flight when the node died.

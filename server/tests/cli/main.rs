@@ -1,8 +1,9 @@
-//! Tests of the command line: the error messages that a user sees, certificate management, and
-//! `cairn debug`.
+//! Tests of the command line: the error messages that a user sees, certificate management,
+//! `cairn debug`, and the documentation.
 
 mod cairn;
 mod debug_open;
+mod docs;
 #[path = "../node/process.rs"]
 #[allow(dead_code, reason = "shared with tests that need more of it")]
 mod process;
@@ -117,7 +118,7 @@ fn unsafe_or_invalid_addresses_are_rejected() {
         "--http-addr",
         "0.0.0.0:0",
     ]);
-    assert!(line.contains("--http-addr 0.0.0.0:0 would show") && line.contains("--insecure"), "{line}");
+    assert!(line.contains("--http-addr 0.0.0.0:0 would expose") && line.contains("--insecure"), "{line}");
     let line = start_error(&["--store", store.to_str().unwrap(), "--sql-addr", "nonsense"]);
     assert_eq!(line, "cairn: --sql-addr nonsense is not an address: HOST:PORT is expected");
     let address = format!("127.0.0.1:{}", free_port());

@@ -47,18 +47,15 @@ const BATCH_ROWS: usize = 1024;
 
 /// All views, with their descriptions.
 static TABLES: &[(&SystemView, &str)] = &[
-    (&versions::VIEW, "Versions of rows and index entries, those of the past too, as long as they are kept."),
-    (&log_writes::VIEW, "Rows and index entries that entries of the log write: who wrote them."),
-    (&log_entries::VIEW, "Entries of the log: commits, and what else changes the store."),
-    (&commit_markers::VIEW, "Transactions that have committed in the last minute or so."),
-    (&locks::VIEW, "Locks in memory, with those who wait, and intents and locks in the store."),
-    (
-        &descriptors::VIEW,
-        "Tables and sequences with their earlier definitions, and until when this store has all of each.",
-    ),
-    (&ranges::VIEW, "Ranges of which this store has a replica, and how far that has come."),
-    (&replicas::VIEW, "The replicas of those ranges, wherever they are."),
-    (&tables::VIEW, "These tables."),
+    (&versions::VIEW, "Current and retained past versions of rows and index entries."),
+    (&log_writes::VIEW, "Rows and index entries written by the Raft log, with their transactions."),
+    (&log_entries::VIEW, "Entries of the Raft log: commits and other changes to the store."),
+    (&commit_markers::VIEW, "Transactions that committed in about the last minute."),
+    (&locks::VIEW, "Held and awaited locks in memory, and intents and locks in the store."),
+    (&descriptors::VIEW, "Current and past definitions of tables and sequences."),
+    (&ranges::VIEW, "Ranges with a replica in this store, and the progress of that replica."),
+    (&replicas::VIEW, "Replicas, on any node, of the ranges in this store."),
+    (&tables::VIEW, "The views in this schema."),
 ];
 
 /// Returns the descriptors of the tables.

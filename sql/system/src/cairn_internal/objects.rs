@@ -200,7 +200,7 @@ impl StoreObjects {
 
     /// Formats a range bound: `accounts/7` in a primary index, and `accounts@by_owner/smith` in a
     /// secondary one. The start of an index has no column values. A bound between two indexes is
-    /// `behind accounts@by_owner`.
+    /// `after accounts@by_owner`.
     pub fn format_bound(&self, key: &[u8]) -> String {
         if let Some((DATA, id, rest)) = split(key)
             && let Some((found, index)) = self.indexes.range(..=id).next_back()
