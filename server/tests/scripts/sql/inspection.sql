@@ -33,7 +33,7 @@ ROLLBACK;
 ALTER TABLE sack ADD COLUMN n int NOT NULL DEFAULT 3;
 DROP TABLE orchard;
 --! cairn: PostgreSQL has no such table
-SELECT name, kind, valid_until IS NULL AS valid, dropped, complete_until, definition FROM cairn_internal.descriptors
+SELECT name, kind, valid_until IS NULL AS valid, dropped, closed_timestamp, definition FROM cairn_internal.descriptors
   WHERE name IN ('sack', 'orchard') ORDER BY name, valid_from;
 --! cairn: PostgreSQL has no such table
 SELECT key, row FROM cairn_internal.versions WHERE table_name = 'orchard' AND index_name = 'orchard_pkey' AND NOT deleted ORDER BY committed_at;

@@ -37,7 +37,8 @@ const NAMES: &str = "
     2200F zero_length_character_string 22P01 floating_point_exception 22P02 invalid_text_representation
     22P03 invalid_binary_representation 22P04 bad_copy_file_format 22P05 untranslatable_character
     2200L not_an_xml_document 2200M invalid_xml_document 2200N invalid_xml_content 2200S invalid_xml_comment
-    2200T invalid_xml_processing_instruction 22030 duplicate_json_object_key_value 22032 invalid_json_text
+    2200T invalid_xml_processing_instruction 22030 duplicate_json_object_key_value
+    22031 invalid_argument_for_sql_json_datetime_function 22032 invalid_json_text
     22033 invalid_sql_json_subscript 22034 more_than_one_sql_json_item 22035 no_sql_json_item
     22036 non_numeric_sql_json_item 22037 non_unique_keys_in_a_json_object 22038 singleton_sql_json_item_required
     22039 sql_json_array_not_found 2203A sql_json_member_not_found 2203B sql_json_number_not_found

@@ -21,7 +21,7 @@ use super::ranges::closed_timestamp;
 use super::{BATCH_ROWS, number, text, time};
 
 table! {
-    "descriptors" 13909 { "object_id" Oid, "name" Text, "kind" Text, "version" Int8, "valid_from" TimestampTz, "valid_until" TimestampTz, "dropped" Bool, "complete_until" TimestampTz, "definition" Text }
+    "descriptors" 13909 { "object_id" Oid, "name" Text, "kind" Text, "version" Int8, "valid_from" TimestampTz, "valid_until" TimestampTz, "dropped" Bool, "closed_timestamp" TimestampTz, "definition" Text }
 }
 
 struct Descriptors {
