@@ -109,7 +109,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::func::lookup_operator;
+    use crate::func::{lookup_operator, register};
     use crate::{EvalContext, Program, Scalar};
     use cairn_sql_types::Result;
 
@@ -122,6 +122,7 @@ mod tests {
             values in prop::array::uniform2(prop_oneof![Just(i64::MIN), Just(-1), Just(0), Just(i64::MAX), any::<i64>()]),
             null in 0_usize..12,
         ) {
+            register(&[]);
             let mut found = lookup_operator(symbol).iter().filter(|function| IntegerOp::from_builtin(function).is_some());
             let count = found.clone().count();
             let function = *found.nth(choice % count).expect("the operator exists for integers");

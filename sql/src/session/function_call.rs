@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use cairn_sql_exec::copy::Format;
-use cairn_sql_expr::func::all_functions;
+use cairn_sql_expr::func::function_by_oid;
 use cairn_sql_types::encoding::ConversionDirection;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{interrupt, write_binary, write_text};
@@ -83,7 +83,7 @@ impl Session {
 
     /// Returns a function's quoted, schema-qualified name and the OIDs of its argument types.
     fn lookup_function(&mut self, oid: u32) -> Result<(String, Vec<u32>)> {
-        if let Some((_, function)) = all_functions().find(|(known, _)| *known == oid) {
+        if let Some(function) = function_by_oid(oid) {
             let types = function.args.iter().map(|kind| kind.oid()).collect();
             return Ok((format!("pg_catalog.{}", quote_identifier(function.name)), types));
         }

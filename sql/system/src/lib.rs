@@ -203,10 +203,11 @@ static VIEWS: &[&SystemView] = &[
     &information_schema::referential_constraints::VIEW,
 ];
 
-/// Registers the system views and the functions that read the catalog. Must be called before a
-/// statement is planned; later calls have no effect.
+/// Registers the system views and the functions that read the catalog. Opening a `SqlNode` calls
+/// this. Until then, looking up any built-in routine or system view panics. Later calls have no
+/// effect.
 pub fn install() {
-    cairn_sql_expr::func::register(func::FUNCTIONS);
+    cairn_sql_expr::func::register(func::ROUTINES);
     register(VIEWS.iter().chain(empty::VIEWS).copied(), cairn_internal::views());
 }
 

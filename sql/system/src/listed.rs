@@ -8,10 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use cairn_sql_catalog::unsupported;
-use cairn_sql_expr::func::aggregate::all_aggregates;
-use cairn_sql_expr::func::table::all_table_functions;
-use cairn_sql_expr::func::window::all_window_functions;
-use cairn_sql_expr::func::{all_functions, cast, length_coercion, lookup_operator, support};
+use cairn_sql_expr::func::{
+    BuiltinRoutine, all_aggregates, all_routines, cast, length_coercion, lookup_operator, support,
+};
 use cairn_sql_types::bootstrap::{
     BootstrapEntry, BootstrapRow, FUNCTIONS, OPERATORS, aggregate_facts, cast_facts,
 };
@@ -43,12 +42,13 @@ const UNLISTED: [&str; 18] = [
 /// Returns whether a Cairn built-in needs a `pg_proc` row of its own. If PostgreSQL has a function
 /// with the same name, its rows are used instead, since they may accept the arguments through
 /// defaults or casts.
-pub fn needs_own_row(name: &str, args: &[TypeKind]) -> bool {
+pub fn needs_own_row(routine: BuiltinRoutine) -> bool {
+    let name = routine.name();
     // These belong to `information_schema`, not to `pg_catalog`.
     if name.starts_with("_pg_") {
         return false;
     }
-    args.iter().any(|kind| kind.is_extension())
+    routine.arg_oids().into_iter().filter_map(TypeKind::from_oid).any(TypeKind::is_extension)
         || FUNCTIONS.named(name).next().is_none() && !UNLISTED.contains(&name)
 }
 
@@ -72,18 +72,13 @@ pub fn casts() -> impl Iterator<Item = BootstrapRow> {
 
 /// Rows of `pg_aggregate`.
 pub fn aggregates() -> impl Iterator<Item = BootstrapRow> {
-    let builtin: BTreeSet<Oid> =
-        all_aggregates().filter_map(|builtin| FUNCTIONS.find(builtin.name, builtin.args)).collect();
+    let builtin: BTreeSet<Oid> = all_aggregates().map(|(oid, _)| oid).collect();
     aggregate_facts().filter(move |row| builtin.contains(&row.oid("aggfnoid")))
 }
 
 /// Rows of `pg_proc`.
 pub fn functions() -> impl Iterator<Item = &'static BootstrapEntry> {
-    let mut listed: BTreeSet<Oid> = all_functions().map(|(oid, _)| oid).collect();
-    let others = all_aggregates().map(|builtin| (builtin.name, builtin.args));
-    let others = others.chain(all_window_functions().map(|builtin| (builtin.name, builtin.args)));
-    let others = others.chain(all_table_functions().map(|builtin| (builtin.name, builtin.args)));
-    listed.extend(others.filter_map(|(name, args)| FUNCTIONS.find(name, args)));
+    let mut listed: BTreeSet<Oid> = all_routines().map(|(oid, _)| oid).collect();
     let unsupported_cast_funcs: BTreeSet<Oid> =
         all_casts().filter(|row| !has_cast(*row)).map(|row| row.oid("castfunc")).collect();
     let is_callable = |function: &&BootstrapEntry| {

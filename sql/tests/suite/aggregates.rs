@@ -36,10 +36,11 @@ proptest! {
 
     #[test]
     fn sums_of_numerics_are_exact(values in values(), groups in 1..4usize, batch in 1..12usize) {
+        cairn_sql_system::install();
         let context = EvalContext::constant();
         for name in ["sum", "avg"] {
             let types = [Type::new(TypeKind::Numeric)];
-            let aggregate = lookup_aggregate(name).into_iter().find(|a| a.args == [TypeKind::Numeric]).unwrap();
+            let aggregate = lookup_aggregate(name).iter().find(|a| a.args == [TypeKind::Numeric]).unwrap();
             let (mut ungrouped, mut grouped) = (aggregate.accumulator(&types, &[]), aggregate.accumulator(&types, &[]));
             ungrouped.resize(1);
             grouped.resize(groups);

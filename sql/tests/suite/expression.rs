@@ -26,7 +26,6 @@ fn operator(symbol: &str, left: Scalar, right: Scalar) -> Scalar {
 }
 
 fn call(name: &str, args: Vec<Scalar>) -> Scalar {
-    cairn_sql_system::install();
     let kinds: Vec<TypeKind> = args.iter().map(|a| a.ty().kind).collect();
     let function = *func::lookup_function(name)
         .iter()
@@ -133,6 +132,7 @@ fn deepest_expression_evaluates_on_a_small_stack() {
 
 /// Random expressions over two int4, a float8, a text and a bool column.
 fn expression(depth: u32) -> BoxedStrategy<Scalar> {
+    cairn_sql_system::install();
     let ints = int_expression(depth);
     let bools = bool_expression(depth);
     prop_oneof![ints, bools, numeric_expression(depth)].boxed()

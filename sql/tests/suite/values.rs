@@ -4,7 +4,8 @@ use cairn_kv::encoding::Direction;
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind, extract_query_terms, extract_terms};
 use cairn_sql_catalog::rowenc::value::{decode_datum, encode_datum};
 use cairn_sql_expr::EvalContext;
-use cairn_sql_expr::func::aggregate::{Aggregate, AggregateKind, all_aggregates};
+use cairn_sql_expr::func::aggregate::{Aggregate, AggregateKind};
+use cairn_sql_expr::func::all_aggregates;
 use cairn_sql_types::batch::Column;
 use cairn_sql_types::jsonb::contains;
 use cairn_sql_types::key::{key_is_exact, put_key, take_key};
@@ -218,6 +219,7 @@ proptest! {
     /// all rows at once.
     #[test]
     fn aggregates_merge(rows in proptest::collection::vec(-20..20i64, 0..20), cut in 0..20usize, null in 0..5i64) {
+        cairn_sql_system::install();
         let context = EvalContext::constant();
         // Skip enum aggregates, which are the same as those of numbers; `json_object_agg`, which
         // rejects NULL keys; and ordered-set aggregates, which are never merged.
@@ -226,7 +228,7 @@ proptest! {
                 && !aggregate.args.contains(&TypeKind::AnyEnum)
                 && aggregate.kind != AggregateKind::JsonObjectAgg
         };
-        for aggregate in all_aggregates().filter(taken) {
+        for aggregate in all_aggregates().map(|(_, aggregate)| aggregate).filter(taken) {
             let datum = |v: i64, kind: TypeKind| -> Datum {
                 // `array_agg` rejects NULL arrays.
                 if v % 5 == null && kind != TypeKind::AnyArray { return Datum::Null; }

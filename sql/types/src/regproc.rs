@@ -141,7 +141,8 @@ impl Signatures {
     }
 }
 
-/// Functions that core PostgreSQL lacks have OIDs from here on; see `cairn_function_oid`.
+/// Functions that core PostgreSQL lacks have OIDs from here on; see `func/oids.txt` in
+/// `cairn-sql-expr`.
 pub const FIRST_CAIRN_OID: u32 = 8_000;
 
 /// The built-in functions and operators.
@@ -159,11 +160,7 @@ pub fn register(signatures: BuiltinSignatures) {
     REGISTERED.get_or_init(|| signatures);
 }
 
-/// Returns the registered signatures, or only those of core PostgreSQL before [`register`].
+/// Returns the registered signatures. Panics before [`register`].
 pub(crate) fn builtins() -> BuiltinSignatures {
-    static FUNCTIONS: LazyLock<Signatures> =
-        LazyLock::new(|| Signatures::new(&bootstrap::FUNCTIONS, Vec::new()));
-    static OPERATORS: LazyLock<Signatures> =
-        LazyLock::new(|| Signatures::new(&bootstrap::OPERATORS, Vec::new()));
-    REGISTERED.get().copied().unwrap_or(BuiltinSignatures { functions: &FUNCTIONS, operators: &OPERATORS })
+    *REGISTERED.get().expect("call cairn_sql_system::install() before reading or writing a routine name")
 }

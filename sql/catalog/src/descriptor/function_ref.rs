@@ -1,6 +1,6 @@
 //! References to the functions that implement user-defined aggregates, operators and casts.
 
-use cairn_sql_expr::func::{Builtin, function_oid, lookup_function};
+use cairn_sql_expr::func::{Builtin, BuiltinRoutine, lookup_function};
 use cairn_sql_types::{Oid, TypeKind};
 
 use crate::dependency::{Dependency, ObjectRef, Part};
@@ -33,7 +33,9 @@ impl FunctionRef {
     pub fn oid(&self) -> Oid {
         match self {
             FunctionRef::Defined(oid) => *oid,
-            FunctionRef::BuiltIn(..) => self.builtin().and_then(function_oid).unwrap_or(0),
+            FunctionRef::BuiltIn(..) => {
+                self.builtin().map_or(0, |function| BuiltinRoutine::Scalar(function).oid())
+            }
         }
     }
 

@@ -81,7 +81,7 @@ pub fn register(
 }
 
 fn registry() -> &'static Registry {
-    REGISTRY.get().expect("system views are registered at startup")
+    REGISTRY.get().expect("call cairn_sql_system::install() before looking up a system view")
 }
 
 /// Returns all system views that appear in the system catalogs.

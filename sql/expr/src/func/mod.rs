@@ -1,4 +1,5 @@
-//! Static registry of built-in functions, operators, casts, aggregates and table functions.
+//! Built-in functions, operators, casts, aggregates, window functions and set-returning functions.
+//! `registry.rs` finds them by name or OID, and explains how to add one.
 //!
 //! An operator is a [`Builtin`] with a symbol, and a cast is a builtin found through [`cast`]. The
 //! binder resolves each call to one builtin, and the compiled expression calls its body. Names and
@@ -23,6 +24,7 @@ mod math;
 mod misc_types;
 mod network;
 mod number;
+mod oids;
 mod parameters;
 mod range;
 mod record;
@@ -45,7 +47,7 @@ use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, interrupt};
 
 use crate::EvalContext;
 
-pub use aggregate::{Aggregate, lookup_aggregate};
+pub use aggregate::Aggregate;
 pub use cast::{
     Cast, CastMethod, FROM_TEXT, TO_TEXT, cast, depends_on_result_type, is_immutable_io_cast, length_coercion,
 };
@@ -59,9 +61,10 @@ pub use parameters::{CALL_VARIADIC, parameters};
 pub use range::{MAKE_MULTIRANGE, MAKE_RANGE};
 pub use record::{FIELD_SELECT, NAMED_ROW, ROW, ROW_IS_NOT_NULL, ROW_IS_NULL, ROWS_EQUAL};
 pub use registry::{
-    FUNCTION_SIGNATURES, OPERATOR_SIGNATURES, SystemFunctions, all_functions, cairn_function_oid,
-    cairn_operators, function_oid, lookup_function, lookup_operator, operator_between, operator_oid,
-    proc_oid, register, support_functions,
+    BuiltinRoutine, FUNCTION_SIGNATURES, OPERATOR_SIGNATURES, RoutineList, all_aggregates, all_functions,
+    all_routines, cairn_operators, function_by_oid, lookup_aggregate, lookup_function, lookup_operator,
+    lookup_table_function, lookup_window_function, operator_between, operator_oid, proc_oid, register,
+    routine_by_oid,
 };
 pub use sample::TABLESAMPLE;
 pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, tsvector_update_trigger};
@@ -69,9 +72,9 @@ pub use sequence::IDENTITY_NEXTVAL;
 pub use string::{like_prefix, quote_literal};
 pub use subscript::{ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_GEOMETRY, ASSIGN_SLICE, GEOMETRY_SUBSCRIPT};
 pub use system_columns::{CURRENT_XID, KEY_TO_TID, TID_TO_KEY, TIDS_TO_KEYS, tid_to_key};
-pub use table::{TableFunction, lookup_table_function};
+pub use table::TableFunction;
 pub use waiting::AsyncOp;
-pub use window::{WindowFunction, WindowKind, lookup_window_function};
+pub use window::{WindowFunction, WindowKind};
 
 /// Volatility category of a function, as in `pg_proc.provolatile`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

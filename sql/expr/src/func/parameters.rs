@@ -4,7 +4,7 @@
 use cairn_sql_types::builtin::{Any, Oid};
 use cairn_sql_types::{Datum, SqlError, SqlState, Type};
 
-use super::{Body, Builtin, all_functions};
+use super::{Body, Builtin, function_by_oid};
 
 /// The name of a parameter, and its default value in text form.
 pub type Parameter = (&'static str, Option<&'static str>);
@@ -112,10 +112,8 @@ pub static CALL_VARIADIC: Builtin = Builtin::new(
     &[Oid, Any],
     Any,
     Body::Typed(|context, types, args| {
-        let callee = args[0]
-            .as_i64()
-            .and_then(|oid| all_functions().find(|(candidate, _)| i64::from(*candidate) == oid));
-        let Some((_, function)) = callee else {
+        let callee = args[0].as_i64().and_then(|oid| function_by_oid(oid.try_into().ok()?));
+        let Some(function) = callee else {
             return Err(SqlError::new(SqlState::INTERNAL, "unknown function OID in VARIADIC call"));
         };
         let last = args.len() - 1;

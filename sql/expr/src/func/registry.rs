@@ -1,108 +1,170 @@
-//! Lookup of builtins by name, operator symbol and OID.
+//! The registry of built-in routines: scalar functions and operators, aggregates, window functions
+//! and set-returning functions. The binder looks them up by name, and the catalogs by OID.
 //!
-//! A builtin that exists in core PostgreSQL has the same OID as there. For all others, see
-//! [`cairn_function_oid`].
+//! To add a routine, add an entry to a list that [`LISTS`] includes. If core PostgreSQL has a
+//! routine with the same signature, the new one takes its OID. Otherwise, also add a line to
+//! `oids.txt`; the test `every_routine_has_its_own_oid` prints that line.
+//!
+//! Builtins that only the binder generates, such as [`super::ROW`] and most casts, have no name in
+//! SQL and no OID, and are not registered.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, OnceLock};
 
 use cairn_sql_types::bootstrap::{FUNCTIONS, OPERATORS};
 use cairn_sql_types::regproc::{self, BuiltinSignatures, FIRST_CAIRN_OID, Signatures};
-use cairn_sql_types::{Repr, TypeKind};
+use cairn_sql_types::{Oid, Repr, TypeKind};
 
-use super::contrib::{fuzzystrmatch, hstore, pg_trgm, pgcrypto, unaccent, uuid_ossp};
+use super::contrib::{citext, fuzzystrmatch, hstore, pg_trgm, pgcrypto, unaccent, uuid_ossp};
 use super::support::{EXTENSION_SUPPORT, TypeIoFunction};
 use super::{
-    Builtin, TableFunction, array, bits, buckets, comparison, datetime, enums, hash, json, large_object,
-    math, misc_types, network, number, range, search, send, sequence, string, transition, trigonometry,
-    waiting,
+    Aggregate, Builtin, TableFunction, WindowFunction, aggregate, array, bits, buckets, comparison, datetime,
+    enums, event, hash, json, large_object, math, misc_types, network, number, oids, range, search, send,
+    sequence, string, table, transition, trigonometry, waiting, window,
 };
 
-/// All builtins that can be called by name, grouped by module.
-static LISTS: &[&[&[Builtin]]] =
-    &[comparison::LISTS, math::LISTS, string::LISTS, array::LISTS, datetime::LISTS, sequence::LISTS];
-
-/// The lists that follow the [`SystemFunctions`]. The order decides between overloads.
-static LATER_LISTS: &[&[&[Builtin]]] = &[
-    waiting::LISTS,
-    large_object::LISTS,
-    enums::LISTS,
-    json::LISTS,
-    network::LISTS,
-    bits::LISTS,
-    range::LISTS,
-    search::LISTS,
-    pg_trgm::LISTS,
-    unaccent::LISTS,
-    fuzzystrmatch::LISTS,
-    pgcrypto::LISTS,
-    uuid_ossp::LISTS,
-    hstore::LISTS,
-    misc_types::LISTS,
-    hash::LISTS,
-    number::LISTS,
-    buckets::LISTS,
-    trigonometry::LISTS,
-    send::LISTS,
-    transition::LISTS,
+/// The routines of this crate. The overloads of a name are registered in this order.
+static LISTS: &[RoutineList] = &[
+    RoutineList::Scalar(comparison::LISTS),
+    RoutineList::Scalar(math::LISTS),
+    RoutineList::Scalar(string::LISTS),
+    RoutineList::Scalar(array::LISTS),
+    RoutineList::Scalar(datetime::LISTS),
+    RoutineList::Scalar(sequence::LISTS),
+    RoutineList::Scalar(waiting::LISTS),
+    RoutineList::Scalar(large_object::LISTS),
+    RoutineList::Scalar(enums::LISTS),
+    RoutineList::Scalar(json::LISTS),
+    RoutineList::Scalar(network::LISTS),
+    RoutineList::Scalar(bits::LISTS),
+    RoutineList::Scalar(range::LISTS),
+    RoutineList::Scalar(search::LISTS),
+    RoutineList::Scalar(pg_trgm::LISTS),
+    RoutineList::Scalar(unaccent::LISTS),
+    RoutineList::Scalar(fuzzystrmatch::LISTS),
+    RoutineList::Scalar(pgcrypto::LISTS),
+    RoutineList::Scalar(uuid_ossp::LISTS),
+    RoutineList::Scalar(hstore::LISTS),
+    RoutineList::Scalar(misc_types::LISTS),
+    RoutineList::Scalar(hash::LISTS),
+    RoutineList::Scalar(number::LISTS),
+    RoutineList::Scalar(buckets::LISTS),
+    RoutineList::Scalar(trigonometry::LISTS),
+    RoutineList::Scalar(send::LISTS),
+    RoutineList::Scalar(transition::LISTS),
+    RoutineList::Aggregate(aggregate::AGGREGATES),
+    RoutineList::Window(window::FUNCTIONS),
+    RoutineList::Table(&[table::FUNCTIONS]),
+    RoutineList::Table(json::SETS),
+    RoutineList::Table(&[range::SETS, misc_types::SETS, hstore::SETS, search::SETS, event::SETS]),
+    RoutineList::Table(&[string::SETS, citext::SETS]),
 ];
-
-/// OIDs of the functions that `oids.txt` does not list.
-const HASHED_OIDS: std::ops::Range<u32> = 9_700..11_000;
-
-/// The built-in functions that need the catalog, and are therefore defined in a higher crate.
-#[derive(Clone, Copy, Default)]
-pub struct SystemFunctions {
-    pub scalar: &'static [&'static [&'static [Builtin]]],
-    pub table: &'static [&'static [TableFunction]],
-}
-
-struct Registry {
-    system: SystemFunctions,
-    ordered: Vec<&'static Builtin>,
-    by_name: BTreeMap<&'static str, Vec<&'static Builtin>>,
-    by_symbol: BTreeMap<&'static str, Vec<&'static Builtin>>,
-    /// The OIDs of `ordered`. Computed on first use, because that parses the `pg_proc` data.
-    oids: OnceLock<Vec<u32>>,
-}
-
-impl Registry {
-    fn new(system: SystemFunctions) -> Registry {
-        let lists = LISTS.iter().chain(system.scalar).chain(LATER_LISTS);
-        let ordered: Vec<_> = lists.flat_map(|lists| lists.iter()).flat_map(|list| list.iter()).collect();
-        let (mut by_name, mut by_symbol) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
-        for builtin in ordered.iter().copied() {
-            by_name.entry(builtin.name).or_default().push(builtin);
-            if !builtin.symbol.is_empty() {
-                by_symbol.entry(builtin.symbol).or_default().push(builtin);
-            }
-        }
-        Registry { system, ordered, by_name, by_symbol, oids: OnceLock::new() }
-    }
-}
 
 static REGISTRY: OnceLock<Registry> = OnceLock::new();
 
-/// Completes the registry at startup. Only the first call has an effect.
-pub fn register(system: SystemFunctions) {
-    REGISTRY.get_or_init(|| Registry::new(system));
+/// One overload of a built-in routine of any kind.
+#[derive(Clone, Copy, Debug)]
+pub enum BuiltinRoutine {
+    /// A scalar function, which may also implement an operator.
+    Scalar(&'static Builtin),
+    Aggregate(&'static Aggregate),
+    Window(&'static WindowFunction),
+    /// A set-returning function.
+    Table(&'static TableFunction),
+    /// An I/O function of an extension type. It has an OID, but SQL cannot call it.
+    TypeIo(&'static TypeIoFunction),
+}
+
+/// The routines of one kind that a module defines.
+#[derive(Clone, Copy)]
+pub enum RoutineList {
+    Scalar(&'static [&'static [Builtin]]),
+    Aggregate(&'static [Aggregate]),
+    Window(&'static [WindowFunction]),
+    Table(&'static [&'static [TableFunction]]),
+}
+
+#[derive(Default)]
+struct Registry {
+    /// The routines that SQL can call, in the order of registration.
+    callable: Vec<BuiltinRoutine>,
+    by_name: BTreeMap<&'static str, Overloads>,
+    by_symbol: BTreeMap<&'static str, Vec<&'static Builtin>>,
+    /// Built on first use, because that parses PostgreSQL's `pg_proc` data.
+    by_oid: OnceLock<BTreeMap<Oid, BuiltinRoutine>>,
+}
+
+/// The routines that share a name. They can be of different kinds: `rank` is both an aggregate and
+/// a window function.
+#[derive(Default)]
+struct Overloads {
+    scalar: Vec<&'static Builtin>,
+    aggregate: Vec<&'static Aggregate>,
+    window: Vec<&'static WindowFunction>,
+    table: Vec<&'static TableFunction>,
+}
+
+impl BuiltinRoutine {
+    pub fn name(self) -> &'static str {
+        match self {
+            BuiltinRoutine::Scalar(function) => function.name,
+            BuiltinRoutine::Aggregate(function) => function.name,
+            BuiltinRoutine::Window(function) => function.name,
+            BuiltinRoutine::Table(function) => function.name,
+            BuiltinRoutine::TypeIo(function) => &function.name,
+        }
+    }
+
+    /// Returns the OIDs of the argument types.
+    pub fn arg_oids(self) -> Vec<Oid> {
+        match self {
+            BuiltinRoutine::Scalar(function) => type_oids(function.args),
+            BuiltinRoutine::Aggregate(function) => type_oids(function.args),
+            BuiltinRoutine::Window(function) => type_oids(function.args),
+            BuiltinRoutine::Table(function) => type_oids(function.args),
+            BuiltinRoutine::TypeIo(function) => function.args.clone(),
+        }
+    }
+
+    /// Returns the OID in `pg_proc`. Panics if the routine is not registered.
+    pub fn oid(self) -> Oid {
+        oids::lookup(self.name(), &self.arg_oids()).expect("every registered routine has an OID")
+    }
+}
+
+/// Builds the registry from the routines of this crate and `system`, those that read the catalog.
+/// `cairn_sql_system::install` calls this. Unit tests of the crates below it pass an empty list.
+///
+/// Repeating a call has no effect. Panics if an earlier call left out the routines in `system`.
+pub fn register(system: &'static [RoutineList]) {
+    static SYSTEM_LISTS: OnceLock<usize> = OnceLock::new();
+    assert_eq!(
+        *SYSTEM_LISTS.get_or_init(|| system.len()),
+        system.len(),
+        "the routine registry was already built with other routines; only cairn_sql_system::install() may build it"
+    );
     regproc::register(BuiltinSignatures { functions: &FUNCTION_SIGNATURES, operators: &OPERATOR_SIGNATURES });
+    REGISTRY.get_or_init(|| Registry::new(LISTS.iter().chain(system).copied()));
 }
 
-/// Returns the registry. Before [`register`], as in the unit tests of the lower crates, it has only
-/// the functions of this crate.
-fn registry() -> &'static Registry {
-    static CORE: LazyLock<Registry> = LazyLock::new(|| Registry::new(SystemFunctions::default()));
-    REGISTRY.get().unwrap_or_else(|| &CORE)
-}
-
-pub(super) fn registered_table_functions() -> impl Iterator<Item = &'static TableFunction> {
-    REGISTRY.get().into_iter().flat_map(|registry| registry.system.table).copied().flatten()
-}
-
-/// Returns all overloads of a function, in a fixed order.
+/// Returns all overloads of the scalar function `name`.
 pub fn lookup_function(name: &str) -> &'static [&'static Builtin] {
-    registry().by_name.get(name).map_or(&[], Vec::as_slice)
+    registry().by_name.get(name).map_or(&[], |overloads| &overloads.scalar)
+}
+
+/// Returns all overloads of the aggregate `name`.
+pub fn lookup_aggregate(name: &str) -> &'static [&'static Aggregate] {
+    registry().by_name.get(name).map_or(&[], |overloads| &overloads.aggregate)
+}
+
+/// Returns all overloads of the window function `name`.
+pub fn lookup_window_function(name: &str) -> &'static [&'static WindowFunction] {
+    registry().by_name.get(name).map_or(&[], |overloads| &overloads.window)
+}
+
+/// Returns all overloads of the set-returning function `name`.
+pub fn lookup_table_function(name: &str) -> &'static [&'static TableFunction] {
+    registry().by_name.get(name).map_or(&[], |overloads| &overloads.table)
 }
 
 /// Returns all operators with this symbol, both binary and prefix.
@@ -121,52 +183,53 @@ pub fn operator_between(symbol: &str, kind: TypeKind) -> Option<&'static Builtin
     lookup_operator(symbol).iter().copied().find(|operator| operator.args == [kind, kind])
 }
 
-/// Returns all builtins with their `pg_proc` OIDs.
-pub fn all_functions() -> impl Iterator<Item = (u32, &'static Builtin)> {
-    let Registry { ordered, oids, .. } = registry();
-    let oids = oids.get_or_init(|| {
-        let postgres = |function: &Builtin| {
-            let to_polymorphic =
-                |kind: &TypeKind| if *kind == TypeKind::Any { TypeKind::AnyElement } else { *kind };
-            let find_polymorphic = || {
-                FUNCTIONS.find(function.name, &function.args.iter().map(to_polymorphic).collect::<Vec<_>>())
-            };
-            FUNCTIONS.find(function.name, function.args).or_else(find_polymorphic)
-        };
-        ordered.iter().map(|f| postgres(f).unwrap_or_else(|| cairn_function_oid(f.name, f.args))).collect()
-    });
-    oids.iter().copied().zip(ordered.iter().copied())
+/// Returns all routines with their OIDs, in OID order.
+pub fn all_routines() -> impl Iterator<Item = (Oid, BuiltinRoutine)> {
+    registry().by_oid().iter().map(|(oid, routine)| (*oid, *routine))
 }
 
-/// Returns the OID of a built-in function that core PostgreSQL lacks, such as an extension's.
-///
-/// Rows store these OIDs as `regproc`, so they must be equal in all builds. They come from
-/// `oids.txt`, or else from a hash of the signature. If a new function's hash collides with
-/// another, give it a free number in that file.
-pub fn cairn_function_oid(name: &str, args: &[TypeKind]) -> u32 {
-    oid_of_signature(name, &oids(args))
+/// Returns all scalar functions with their OIDs, in OID order.
+pub fn all_functions() -> impl Iterator<Item = (Oid, &'static Builtin)> {
+    all_routines().filter_map(|(oid, routine)| match routine {
+        BuiltinRoutine::Scalar(function) => Some((oid, function)),
+        _ => None,
+    })
 }
 
-fn oid_of_signature(name: &str, args: &[u32]) -> u32 {
-    static LISTED: LazyLock<BTreeMap<&str, u32>> = LazyLock::new(|| {
-        let lines = include_str!("oids.txt").lines().filter(|line| !line.starts_with('#'));
-        let entries = lines.filter_map(|line| line.split_once(' '));
-        entries
-            .map(|(oid, signature)| (signature, oid.parse().expect("each line starts with an OID")))
-            .collect()
-    });
-    let signature = args.iter().fold(name.to_owned(), |text, arg| format!("{text} {arg}"));
-    let hash = signature.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
-    let hashed = HASHED_OIDS.start + hash % (HASHED_OIDS.end - HASHED_OIDS.start);
-    LISTED.get(signature.as_str()).copied().unwrap_or(hashed)
+/// Returns all aggregates with their OIDs, in OID order.
+pub fn all_aggregates() -> impl Iterator<Item = (Oid, &'static Aggregate)> {
+    all_routines().filter_map(|(oid, routine)| match routine {
+        BuiltinRoutine::Aggregate(aggregate) => Some((oid, aggregate)),
+        _ => None,
+    })
 }
 
-pub fn function_oid(function: &'static Builtin) -> Option<u32> {
-    all_functions().find(|(_, known)| std::ptr::eq(*known, function)).map(|(oid, _)| oid)
+/// Returns the routine with this OID.
+pub fn routine_by_oid(oid: Oid) -> Option<BuiltinRoutine> {
+    registry().by_oid().get(&oid).copied()
+}
+
+/// Returns the scalar function with this OID.
+pub fn function_by_oid(oid: Oid) -> Option<&'static Builtin> {
+    match routine_by_oid(oid)? {
+        BuiltinRoutine::Scalar(function) => Some(function),
+        _ => None,
+    }
+}
+
+/// Returns the OID of the first overload of the function `name`.
+pub fn proc_oid(name: &str) -> Option<Oid> {
+    FUNCTION_SIGNATURES.oids_by_name(name).first().copied()
+}
+
+/// Returns the `pg_operator` OID of a built-in operator.
+pub fn operator_oid(symbol: &str, operands: &[TypeKind]) -> Option<Oid> {
+    let cairn = || cairn_operators().find(|(_, cairn)| cairn.symbol == symbol && cairn.args == operands);
+    OPERATORS.find(symbol, operands).or_else(|| cairn().map(|(oid, _)| oid))
 }
 
 /// Returns the operators that core PostgreSQL lacks. Each uses the OID of its function.
-pub fn cairn_operators() -> impl Iterator<Item = (u32, &'static Builtin)> {
+pub fn cairn_operators() -> impl Iterator<Item = (Oid, &'static Builtin)> {
     all_functions().filter(|(_, function)| {
         let symbol = function.symbol;
         let is_syntax = symbol.starts_with(char::is_alphabetic) || symbol == "[]";
@@ -174,38 +237,79 @@ pub fn cairn_operators() -> impl Iterator<Item = (u32, &'static Builtin)> {
     })
 }
 
-/// Returns the `pg_operator` OID of a built-in operator.
-pub fn operator_oid(symbol: &str, operands: &[TypeKind]) -> Option<u32> {
-    let cairn = || cairn_operators().find(|(_, cairn)| cairn.symbol == symbol && cairn.args == operands);
-    OPERATORS.find(symbol, operands).or_else(|| cairn().map(|(oid, _)| oid))
-}
-
-/// Returns the support functions of extension types, with their OIDs. They appear in the catalog
-/// but cannot be called from SQL.
-pub fn support_functions() -> impl Iterator<Item = (u32, &'static TypeIoFunction)> {
-    EXTENSION_SUPPORT.iter().map(|support| (oid_of_signature(&support.name, &support.args), support))
-}
-
+/// The signatures that `regproc` and `regprocedure` know: all routines of core PostgreSQL, and
+/// Cairn's additional scalar and I/O functions.
 pub static FUNCTION_SIGNATURES: LazyLock<Signatures> = LazyLock::new(|| {
-    let cairn = all_functions()
-        .filter(|(oid, _)| *oid >= FIRST_CAIRN_OID)
-        .map(|(oid, cairn)| (oid, cairn.name, oids(cairn.args)));
-    let support = support_functions().map(|(oid, cairn)| (oid, cairn.name.as_str(), cairn.args.clone()));
-    Signatures::new(&FUNCTIONS, cairn.chain(support).collect())
-});
-
-pub static OPERATOR_SIGNATURES: LazyLock<Signatures> = LazyLock::new(|| {
+    let cairn = all_routines().filter(|(oid, routine)| {
+        *oid >= FIRST_CAIRN_OID && matches!(routine, BuiltinRoutine::Scalar(_) | BuiltinRoutine::TypeIo(_))
+    });
     Signatures::new(
-        &OPERATORS,
-        cairn_operators().map(|(oid, cairn)| (oid, cairn.symbol, oids(cairn.args))).collect(),
+        &FUNCTIONS,
+        cairn.map(|(oid, routine)| (oid, routine.name(), routine.arg_oids())).collect(),
     )
 });
 
-fn oids(kinds: &[TypeKind]) -> Vec<u32> {
-    kinds.iter().map(|kind| kind.oid()).collect()
+/// The signatures that `regoper` and `regoperator` know.
+pub static OPERATOR_SIGNATURES: LazyLock<Signatures> = LazyLock::new(|| {
+    Signatures::new(
+        &OPERATORS,
+        cairn_operators().map(|(oid, cairn)| (oid, cairn.symbol, type_oids(cairn.args))).collect(),
+    )
+});
+
+fn registry() -> &'static Registry {
+    REGISTRY.get().expect("call cairn_sql_system::install() before looking up a built-in routine")
 }
 
-/// Returns the OID of the first overload of the function `name`.
-pub fn proc_oid(name: &str) -> Option<u32> {
-    FUNCTION_SIGNATURES.oids_by_name(name).first().copied()
+impl Registry {
+    fn new(lists: impl Iterator<Item = RoutineList>) -> Registry {
+        let mut registry = Registry::default();
+        for list in lists {
+            match list {
+                RoutineList::Scalar(lists) => {
+                    for function in lists.iter().copied().flatten() {
+                        registry.add(BuiltinRoutine::Scalar(function)).scalar.push(function);
+                        if !function.symbol.is_empty() {
+                            registry.by_symbol.entry(function.symbol).or_default().push(function);
+                        }
+                    }
+                }
+                RoutineList::Aggregate(list) => {
+                    for function in list {
+                        registry.add(BuiltinRoutine::Aggregate(function)).aggregate.push(function);
+                    }
+                }
+                RoutineList::Window(list) => {
+                    for function in list {
+                        registry.add(BuiltinRoutine::Window(function)).window.push(function);
+                    }
+                }
+                RoutineList::Table(lists) => {
+                    for function in lists.iter().copied().flatten() {
+                        registry.add(BuiltinRoutine::Table(function)).table.push(function);
+                    }
+                }
+            }
+        }
+        registry
+    }
+
+    /// Records a routine, and returns the overloads of its name for the caller to extend.
+    fn add(&mut self, routine: BuiltinRoutine) -> &mut Overloads {
+        self.callable.push(routine);
+        self.by_name.entry(routine.name()).or_default()
+    }
+
+    /// Panics if a routine has no OID, or if two have the same.
+    fn by_oid(&self) -> &BTreeMap<Oid, BuiltinRoutine> {
+        self.by_oid.get_or_init(|| {
+            let type_io = EXTENSION_SUPPORT.iter().map(BuiltinRoutine::TypeIo);
+            oids::index(self.callable.iter().copied().chain(type_io))
+                .unwrap_or_else(|problems| panic!("{}", problems.join("\n")))
+        })
+    }
+}
+
+fn type_oids(kinds: &[TypeKind]) -> Vec<Oid> {
+    kinds.iter().map(|kind| kind.oid()).collect()
 }

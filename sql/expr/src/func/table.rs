@@ -1,6 +1,6 @@
-//! Set-returning functions: the [`TableFunction`] type, lookup by name, and the general-purpose
-//! functions such as `generate_series` and `unnest`. Type-specific ones are defined next to the
-//! other functions of their type.
+//! Set-returning functions: the [`TableFunction`] type and the general-purpose functions such as
+//! `generate_series` and `unnest`. Type-specific ones are defined next to the other functions of
+//! their type.
 
 use cairn_sql_types::builtin::{AnyArray, AnyElement, Bool, Int4, Int8, Text, Timestamp, TimestampTz};
 use cairn_sql_types::numeric::Numeric as Num;
@@ -51,24 +51,6 @@ impl TableFunction {
     }
 }
 
-/// Returns all overloads of the set-returning function `name`.
-pub fn lookup_table_function(name: &str) -> Vec<&'static TableFunction> {
-    all_table_functions().filter(|f| f.name == name).collect()
-}
-
-pub fn all_table_functions() -> impl Iterator<Item = &'static TableFunction> {
-    FUNCTIONS
-        .iter()
-        .chain(super::json::SETS.iter().copied().flatten())
-        .chain(super::range::SETS)
-        .chain(super::misc_types::SETS)
-        .chain(super::contrib::hstore::SETS)
-        .chain(super::search::SETS)
-        .chain(super::registry::registered_table_functions())
-        .chain(super::event::SETS)
-        .chain(super::string::SETS.into_iter().flatten())
-}
-
 const INTERVAL: TypeKind = TypeKind::Interval;
 const NUMERIC: TypeKind = TypeKind::Numeric;
 
@@ -78,7 +60,7 @@ macro_rules! function {
     };
 }
 
-static FUNCTIONS: &[TableFunction] = &[
+pub(super) static FUNCTIONS: &[TableFunction] = &[
     function!("generate_series", [Int4, Int4], ["generate_series" Int4], |_, a| {
         integer_series(int4(&a[0]).into(), int4(&a[1]).into(), 1, |v| Datum::Int4(v as i32))
     }),

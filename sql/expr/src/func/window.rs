@@ -42,7 +42,7 @@ pub struct WindowFunction {
 
 macro_rules! functions {
     ($($name:literal ($($arg:ident),*) -> $result:ident $kind:ident;)*) => {
-        static FUNCTIONS: &[WindowFunction] = &[$(WindowFunction {
+        pub(super) static FUNCTIONS: &[WindowFunction] = &[$(WindowFunction {
             name: $name, args: &[$($arg),*], result: $result, kind: WindowKind::$kind,
         }),*];
     };
@@ -64,13 +64,4 @@ functions! {
     "first_value"(AnyElement) -> AnyElement FirstValue;
     "last_value"(AnyElement) -> AnyElement LastValue;
     "nth_value"(AnyElement, Int4) -> AnyElement NthValue;
-}
-
-/// Returns all overloads of the window function `name`.
-pub fn lookup_window_function(name: &str) -> Vec<&'static WindowFunction> {
-    FUNCTIONS.iter().filter(|function| function.name == name).collect()
-}
-
-pub fn all_window_functions() -> impl Iterator<Item = &'static WindowFunction> {
-    FUNCTIONS.iter()
 }

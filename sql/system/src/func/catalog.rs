@@ -8,7 +8,7 @@ use cairn_sql_catalog::system::CatalogSource;
 use cairn_sql_catalog::{PartitionStrategy, TableDesc, oids};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_expr::func::args::*;
-use cairn_sql_expr::func::{Body, Builtin, TableFunction, all_functions};
+use cairn_sql_expr::func::{Body, Builtin, TableFunction, function_by_oid};
 use cairn_sql_expr::readable::readable;
 use cairn_sql_planner::plan::print::Layout;
 use cairn_sql_types::builtin::{Bool, Int2, Int4, Int8, Name, PgNodeTree, Regclass, Text};
@@ -218,7 +218,7 @@ fn builtin_arguments(function: u32) -> Option<String> {
     if let Some(builtin_desc) = bootstrap::FUNCTIONS.get(function) {
         return Some(builtin_desc.format_arguments());
     }
-    let (_, builtin) = all_functions().find(|(id, _)| *id == function)?;
+    let builtin = function_by_oid(function)?;
     let last = builtin.args.len().saturating_sub(1);
     let formatted = builtin.args.iter().enumerate().map(|(i, kind)| {
         let prefix = if builtin.variadic && i == last { "VARIADIC " } else { "" };
@@ -228,10 +228,9 @@ fn builtin_arguments(function: u32) -> Option<String> {
 }
 
 fn result_type(c: &EvalContext, function: u32) -> Result<Datum> {
-    let builtin = || all_functions().find(|(id, _)| *id == function);
     let builtin_result = || match bootstrap::FUNCTIONS.get(function) {
         Some(builtin_desc) => Some(builtin_desc.format_result()),
-        None => Some(bare_name(builtin()?.1.result)),
+        None => Some(bare_name(function_by_oid(function)?.result)),
     };
     text_or_null(routine::result(&*catalog_source(c)?, function).or_else(builtin_result))
 }

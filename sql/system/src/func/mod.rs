@@ -7,33 +7,36 @@ mod privileges;
 mod session;
 mod table_activity;
 
-use cairn_sql_expr::func::SystemFunctions;
+use cairn_sql_expr::func::RoutineList;
 
-pub(crate) static FUNCTIONS: SystemFunctions = SystemFunctions {
-    scalar: &[
-        session::LISTS,
-        catalog::LISTS,
-        privileges::LISTS,
-        index_property::LISTS,
-        table_activity::LISTS,
-        information_schema::LISTS,
-    ],
-    table: &[catalog::SETS, privileges::SETS],
-};
+pub(crate) static ROUTINES: &[RoutineList] = &[
+    RoutineList::Scalar(session::LISTS),
+    RoutineList::Scalar(catalog::LISTS),
+    RoutineList::Scalar(privileges::LISTS),
+    RoutineList::Scalar(index_property::LISTS),
+    RoutineList::Scalar(table_activity::LISTS),
+    RoutineList::Scalar(information_schema::LISTS),
+    RoutineList::Table(&[catalog::SETS, privileges::SETS]),
+];
 
 #[cfg(test)]
 mod tests {
-    use cairn_sql_expr::func::all_functions;
-    use cairn_sql_types::regproc::FIRST_CAIRN_OID;
+    use cairn_sql_expr::func::{all_routines, register, routine_by_oid};
+
+    /// `all_routines` panics with instructions if a routine has no OID, or if two share one.
+    #[test]
+    fn every_routine_has_its_own_oid() {
+        crate::install();
+        for (oid, routine) in all_routines() {
+            assert_eq!(routine.oid(), oid);
+            assert_eq!(routine_by_oid(oid).map(|found| found.name()), Some(routine.name()));
+        }
+    }
 
     #[test]
-    fn signatures_are_unique() {
+    #[should_panic(expected = "already built with other routines")]
+    fn registry_cannot_be_built_with_different_routines() {
         crate::install();
-        let mut known = std::collections::BTreeSet::new();
-        let mut oids = std::collections::BTreeSet::new();
-        for (oid, function) in all_functions() {
-            assert!(oid < FIRST_CAIRN_OID || oids.insert(oid), "list {} in oids.txt", function.name);
-            assert!(known.insert((function.name, function.args)), "{}{:?}", function.name, function.args);
-        }
+        register(&[]);
     }
 }

@@ -3,8 +3,7 @@
 
 use cairn_sql_catalog::descriptor::aggregate::Transition;
 use cairn_sql_catalog::{AggregateDesc, FunctionRef};
-use cairn_sql_expr::func::aggregate::all_aggregates;
-use cairn_sql_expr::func::operator_oid;
+use cairn_sql_expr::func::{BuiltinRoutine, all_aggregates, operator_oid};
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, listed};
@@ -87,9 +86,9 @@ fn user_aggregate_row(id: u32, aggregate: &AggregateDesc) -> Row {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let bootstrap =
         listed::aggregates().map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));
-    let builtin = all_aggregates().filter(|function| listed::needs_own_row(function.name, function.args));
-    let built_in = bootstrap
-        .chain(builtin.map(|f| base_row(cairn_sql_expr::func::cairn_function_oid(f.name, f.args), b'n', 0)));
+    let builtin =
+        all_aggregates().filter(|(_, function)| listed::needs_own_row(BuiltinRoutine::Aggregate(function)));
+    let built_in = bootstrap.chain(builtin.map(|(id, _)| base_row(id, b'n', 0)));
     let routines = source.routines();
     let user_rows = routines
         .iter()

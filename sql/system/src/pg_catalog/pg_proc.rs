@@ -4,10 +4,7 @@ use std::sync::OnceLock;
 
 use cairn_sql_catalog::RoutineDesc;
 use cairn_sql_catalog::dependency::Part;
-use cairn_sql_expr::func::aggregate::all_aggregates;
-use cairn_sql_expr::func::table::all_table_functions;
-use cairn_sql_expr::func::window::all_window_functions;
-use cairn_sql_expr::func::{Volatility, all_functions, cairn_function_oid, support_functions};
+use cairn_sql_expr::func::{BuiltinRoutine, Volatility, all_routines};
 use cairn_sql_parser::ast::ArgMode;
 
 use crate::cell::*;
@@ -53,51 +50,34 @@ fn bootstrap_rows() -> impl Iterator<Item = Row> {
 }
 
 /// Returns the rows for extension functions and for functions that only Cairn has.
-fn cairn_rows() -> Vec<Row> {
-    let functions = all_functions().filter(|(_, f)| needs_own_row(f.name, f.args)).map(|(id, f)| {
-        let volatility = volatility_letter(f.volatility);
-        let variadic = if f.variadic { f.args.last().map_or(0, |k| k.oid()) } else { 0 };
-        let function = ProcRow {
-            name: f.name,
-            kind: b'f',
-            args: oids(f.args),
-            result: f.result.oid(),
-            strict: f.strict,
-            volatility,
-            variadic,
-        };
-        function.row(id)
-    });
-    let support = support_functions().map(|(id, f)| {
-        let (args, result) = (f.args.clone(), f.result);
-        ProcRow { name: &f.name, kind: b'f', args, result, strict: true, volatility: b's', variadic: 0 }
-            .row(id)
-    });
-    let aggregates = all_aggregates().map(|a| (a.name, b'a', a.args, a.result));
-    let windows = all_window_functions().map(|w| (w.name, b'w', w.args, w.result));
-    let aggregates = aggregates.chain(windows).filter(|(name, _, args, _)| needs_own_row(name, args)).map(
-        |(name, kind, args, result)| {
-            let id = cairn_function_oid(name, args);
-            let (args, result) = (oids(args), result.oid());
-            ProcRow { name, kind, args, result, strict: false, volatility: b'i', variadic: 0 }.row(id)
-        },
-    );
-    let sets = all_table_functions().filter(|f| needs_own_row(f.name, f.args)).map(|f| {
-        let result = if let [(_, only)] = f.columns { only.oid() } else { TypeKind::Record.oid() };
-        let function = ProcRow {
-            name: f.name,
-            kind: b'f',
-            args: oids(f.args),
-            result,
-            strict: true,
-            volatility: b's',
-            variadic: 0,
-        };
-        let mut row = function.row(cairn_function_oid(f.name, f.args));
+fn cairn_rows() -> impl Iterator<Item = Row> {
+    all_routines()
+        .filter(|(_, routine)| needs_own_row(*routine))
+        .map(|(id, routine)| builtin_row(id, routine))
+}
+
+/// Builds the row for a built-in routine that PostgreSQL's bootstrap data lacks.
+fn builtin_row(id: u32, routine: BuiltinRoutine) -> Row {
+    let (kind, result, strict, volatility) = match routine {
+        BuiltinRoutine::Scalar(f) => (b'f', f.result.oid(), f.strict, f.volatility),
+        BuiltinRoutine::Aggregate(f) => (b'a', f.result.oid(), false, Volatility::Immutable),
+        BuiltinRoutine::Window(f) => (b'w', f.result.oid(), false, Volatility::Immutable),
+        BuiltinRoutine::Table(f) => {
+            let result = if let [(_, only)] = f.columns { *only } else { TypeKind::Record };
+            (b'f', result.oid(), true, Volatility::Stable)
+        }
+        BuiltinRoutine::TypeIo(f) => (b'f', f.result, true, Volatility::Stable),
+    };
+    let variadic = match routine {
+        BuiltinRoutine::Scalar(f) if f.variadic => f.args.last().map_or(0, |last| last.oid()),
+        _ => 0,
+    };
+    let (args, volatility) = (routine.arg_oids(), volatility_letter(volatility));
+    let mut row = ProcRow { name: routine.name(), kind, args, result, strict, volatility, variadic }.row(id);
+    if matches!(routine, BuiltinRoutine::Table(_)) {
         VIEW.set(&mut row, &[("proretset", flag(true)), ("prorows", float4(1000.0))]);
-        row
-    });
-    functions.chain(support).chain(aggregates).chain(sets).collect()
+    }
+    row
 }
 
 /// Builds the row for a user-defined routine.
@@ -167,10 +147,6 @@ fn volatility_letter(volatility: Volatility) -> u8 {
         Volatility::Stable => b's',
         Volatility::Volatile => b'v',
     }
-}
-
-fn oids(kinds: &[TypeKind]) -> Vec<u32> {
-    kinds.iter().map(|kind| kind.oid()).collect()
 }
 
 /// The columns of `pg_proc` that differ between built-in functions.

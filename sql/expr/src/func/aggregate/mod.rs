@@ -162,7 +162,7 @@ pub trait Accumulator: Send {
 
 macro_rules! aggregates {
     ($($name:literal ($($arg:ident),*) $(within $direct:literal)? -> $result:ident $kind:ident;)*) => {
-        static AGGREGATES: &[Aggregate] = &[$(Aggregate {
+        pub(super) static AGGREGATES: &[Aggregate] = &[$(Aggregate {
             name: $name, args: &[$($arg),*], result: $result, kind: AggregateKind::$kind,
             direct: aggregates!(@direct $($direct)?),
         }),*];
@@ -321,15 +321,6 @@ aggregates! {
     "dense_rank"(Any) within 1 -> Int8 DenseRank;
     "percent_rank"(Any) within 1 -> Float8 PercentRank;
     "cume_dist"(Any) within 1 -> Float8 CumeDist;
-}
-
-/// Returns all overloads of the aggregate `name`.
-pub fn lookup_aggregate(name: &str) -> Vec<&'static Aggregate> {
-    AGGREGATES.iter().filter(|a| a.name == name).collect()
-}
-
-pub fn all_aggregates() -> impl Iterator<Item = &'static Aggregate> {
-    AGGREGATES.iter()
 }
 
 impl Aggregate {

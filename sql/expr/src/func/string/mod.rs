@@ -22,7 +22,6 @@ use cairn_sql_types::{
 };
 
 use super::args::*;
-use super::table::TableFunction;
 use super::{Body, Builtin};
 use crate::EvalContext;
 
@@ -798,7 +797,7 @@ pub(super) static LISTS: &[&[Builtin]] = &[
     regexp::FUNCTIONS[7],
 ];
 
-pub(super) static SETS: [&[TableFunction]; 2] = [regexp::SETS, super::contrib::citext::SETS];
+pub(super) use regexp::SETS;
 
 pub use pattern::like_prefix;
 

@@ -6,7 +6,7 @@ use cairn_sql_catalog::descriptor::extension::has_function;
 use cairn_sql_catalog::unsupported;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{
-    Aggregate, Builtin, CALL_VARIADIC, TableFunction, all_functions, lookup_aggregate, lookup_function,
+    Aggregate, Builtin, BuiltinRoutine, CALL_VARIADIC, TableFunction, lookup_aggregate, lookup_function,
     lookup_table_function, lookup_window_function, parameters,
 };
 use cairn_sql_parser::ast::{CastContext, FunctionCall};
@@ -53,7 +53,7 @@ impl Binder<'_> {
             Some(_) if has_function(name) => true,
             Some(schema) => schema == "information_schema" && name.starts_with("_pg_"),
         };
-        let aggregates = if builtin_schema { lookup_aggregate(name) } else { Vec::new() };
+        let aggregates = if builtin_schema { lookup_aggregate(name) } else { &[] };
         let has_aggregate_name = !aggregates.is_empty() || !self.aggregates_named(call).is_empty();
         let takes = |count: usize| aggregates.iter().any(|function| function.args.len() == count);
         let is_aggregate = has_aggregate_name && !self.is_plain_call(call, takes);
@@ -179,8 +179,9 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(*at));
         }
         let fits = |function: &&Builtin| function.variadic && function.args.len() == args.len();
-        let known = all_functions().find(|(_, function)| function.name == name && fits(function));
-        let Some((oid, function)) = known else { return Err(self.undefined_function(name, &args, position)) };
+        let known = lookup_function(name).iter().copied().find(fits);
+        let Some(function) = known else { return Err(self.undefined_function(name, &args, position)) };
+        let oid = BuiltinRoutine::Scalar(function).oid();
         let mut coerced = vec![Scalar::constant(Datum::Oid(oid), TypeKind::Oid)];
         let last = args.len() - 1;
         for (n, ((arg, at), to)) in args.into_iter().zip(function.args).enumerate() {
@@ -457,7 +458,7 @@ impl Binder<'_> {
         let is_builtin = call.name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog")
             && call.names.is_empty()
             && !call.variadic;
-        let candidates = if is_builtin { lookup_aggregate(name) } else { Vec::new() };
+        let candidates = if is_builtin { lookup_aggregate(name) } else { &[] };
         if call.star != args.is_empty() {
             let takes_none = candidates.iter().any(|function| function.args.is_empty()) || !fits.is_empty();
             if args.is_empty() && takes_none {
@@ -471,7 +472,7 @@ impl Binder<'_> {
             }
             return self.resolve_hypothetical(function, call, args, position);
         }
-        let candidates: Vec<_> = candidates.into_iter().filter(|a| a.args.len() == given.len()).collect();
+        let candidates: Vec<_> = candidates.iter().copied().filter(|a| a.args.len() == given.len()).collect();
         let user_signatures = fits.iter().map(|fit| fit.param_types.clone());
         let signatures: Vec<Vec<TypeKind>> =
             candidates.iter().map(|a| a.args.to_vec()).chain(user_signatures).collect();

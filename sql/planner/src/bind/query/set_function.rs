@@ -35,7 +35,7 @@ impl Binder<'_> {
     ) -> Result<(RowSource, Vec<OutputColumn>)> {
         let given: Vec<TypeKind> = args.iter().map(|(a, _)| a.ty().kind).collect();
         let candidates: Vec<_> =
-            lookup_table_function(name).into_iter().filter(|f| f.args.len() == given.len()).collect();
+            lookup_table_function(name).iter().copied().filter(|f| f.args.len() == given.len()).collect();
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|f| f.args.to_vec()).collect();
         let Ok(Some(i)) = select_candidate(&signatures, &given, self.user_casts()) else {
             return Err(self.undefined_function(name, &args, position));

@@ -205,7 +205,7 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<(WindowCallee, Vec<Scalar>, Type)> {
         let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
-        let mut candidates = lookup_window_function(name);
+        let mut candidates = lookup_window_function(name).to_vec();
         candidates.retain(|function| function.args.len() == given.len());
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|f| f.args.to_vec()).collect();
         let Ok(Some(chosen)) = select_candidate(&signatures, &given, self.user_casts()) else {

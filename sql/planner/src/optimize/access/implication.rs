@@ -191,15 +191,20 @@ fn is_strict_in(scalar: &Scalar, value: &Scalar) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_sql_expr::func::comparison_operator;
+    use cairn_sql_expr::func::{self, Builtin};
     use cairn_sql_types::Type;
+
+    fn operator(comparison: Comparison, kind: TypeKind) -> &'static Builtin {
+        func::register(&[]);
+        func::comparison_operator(comparison, kind).unwrap()
+    }
 
     fn column(kind: TypeKind) -> Scalar {
         Scalar::Column { index: 0, ty: Type::new(kind) }
     }
 
     fn compared(comparison: Comparison, value: i32) -> Scalar {
-        let function = comparison_operator(comparison, TypeKind::Int4).unwrap();
+        let function = operator(comparison, TypeKind::Int4);
         let args = vec![column(TypeKind::Int4), Scalar::constant(Datum::Int4(value), TypeKind::Int4)];
         Scalar::Call { function, args, ty: TypeKind::Bool.into(), position: 0 }
     }
@@ -225,7 +230,7 @@ mod tests {
 
     #[test]
     fn in_lists_and_boolean_tests_imply() {
-        let equals = comparison_operator(Comparison::Eq, TypeKind::Int4).unwrap();
+        let equals = operator(Comparison::Eq, TypeKind::Int4);
         let items = [2, 3].map(|v| Scalar::constant(Datum::Int4(v), TypeKind::Int4)).to_vec();
         let list = Scalar::InList { left: Box::new(column(TypeKind::Int4)), items, equals };
         assert!(implies(std::slice::from_ref(&list), &compared(Comparison::Gt, 1)));
@@ -235,7 +240,7 @@ mod tests {
         assert!(implies(&[compared(Comparison::Ne, 1)], &not_null));
         assert!(!implies(&[], &not_null));
         let flag = column(TypeKind::Bool);
-        let equals = comparison_operator(Comparison::Eq, TypeKind::Bool).unwrap();
+        let equals = operator(Comparison::Eq, TypeKind::Bool);
         let is = |value: bool| Scalar::Call {
             function: equals,
             args: vec![flag.clone(), Scalar::constant(Datum::Bool(value), TypeKind::Bool)],
