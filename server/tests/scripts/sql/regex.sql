@@ -44,3 +44,8 @@ SELECT regexp_matches('foobarbequebaz', 'ba.', 'g'), regexp_replace('A PostgreSQ
 SELECT regexp_instr('ABCDEFGHI', '(b)(c)', 1, 1, 0, 'i', 2), regexp_substr('ABCDEFGHI', 'd.*?(e)', 1, 1, 'i', 1), 'a b' ~ '(?x) a \s b # blanks do not count';
 SELECT 'x' ~ '(a';
 SELECT 'x' ~ 'a\1';
+-- The longest match also wins with word boundaries in non-ASCII text.
+SELECT substring('éa éab' FROM '\y(?:é|éa)'), regexp_replace('été étés', '\m(é|ét|été)', '<\1>', 'g'), regexp_split_to_array('aé,b', '\y(?:a|aé)');
+-- Assertions at the end of a match see the text that follows it.
+SELECT regexp_match('ab', '(a)\Y'), regexp_match('foo bar', '(foo) \m'), regexp_match('é é', '(é) \y');
+SELECT regexp_match('ab', '(a)\y|(a)'), regexp_match('ab', '(a)$|(a)'), regexp_match('a', '(a)$|(a)'), regexp_match(E'a\nb', '(a)$', 'n');

@@ -15,7 +15,7 @@ use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::hybrid::regex;
 use regex_automata::nfa::thompson::{NFA, State};
 use regex_automata::util::primitives::StateID;
-use regex_automata::{Anchored, Input};
+use regex_automata::{Anchored, Input, MatchKind};
 
 use super::regex_engine::CaptureGroups;
 use crate::interrupt::checkpoint;
@@ -62,6 +62,19 @@ impl InterruptibleRegex {
 
     /// Like [`InterruptibleRegex::find`], but returns the groups too.
     pub fn captures(&self, text: &str, from: usize) -> Option<CaptureGroups> {
+        self.simulate(text, from, MatchKind::LeftmostFirst)
+    }
+
+    /// Returns the end of the longest match that starts at byte offset `start`.
+    pub fn longest_end(&self, text: &str, start: usize) -> Option<usize> {
+        Some(self.simulate(text, start, MatchKind::All)?.swap_remove(0)?.end)
+    }
+
+    /// Runs the NFA. With `MatchKind::LeftmostFirst`, a match ends all threads of lower priority.
+    /// With `MatchKind::All`, the search is anchored at `from` and all threads continue, so the
+    /// last match is the longest.
+    fn simulate(&self, text: &str, from: usize, kind: MatchKind) -> Option<CaptureGroups> {
+        let is_longest = kind == MatchKind::All;
         let (nfa, bytes) = (&self.nfa, text.as_bytes());
         let unset: Slots = Rc::new(vec![None; nfa.group_info().slot_len()]);
         let mut visited_at = vec![usize::MAX; nfa.states().len()];
@@ -69,10 +82,11 @@ impl InterruptibleRegex {
         let (mut stack, mut next) = (Vec::<(StateID, Slots)>::new(), Vec::new());
         let mut found = None;
         for at in from..=bytes.len() {
-            if found.is_some() && next.is_empty() {
+            let may_start = if is_longest { at == from } else { found.is_none() };
+            if !may_start && next.is_empty() {
                 break;
             }
-            if found.is_none() && text.is_char_boundary(at) {
+            if may_start && text.is_char_boundary(at) {
                 stack.push((nfa.start_anchored(), unset.clone()));
             }
             stack.extend(next.drain(..).rev());
@@ -103,7 +117,9 @@ impl InterruptibleRegex {
                     State::Fail => {}
                     State::Match { .. } => {
                         found = Some(slots);
-                        stack.clear();
+                        if !is_longest {
+                            stack.clear();
+                        }
                     }
                 }
             }

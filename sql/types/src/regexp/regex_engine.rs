@@ -21,7 +21,7 @@ use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::{Anchored, Input, MatchKind};
 
 use super::backtrack::BacktrackMatcher;
-use super::interruptible::{InterruptibleRegex, match_end};
+use super::interruptible::{GaveUp, InterruptibleRegex, match_end};
 use super::regex_parser::{RegexNode, RegexParser};
 use crate::interrupt::{self, CancelCheck};
 use crate::text::check_length;
@@ -74,6 +74,10 @@ impl Matcher {
         if text_bytes <= self.max_text {
             return None;
         }
+        self.interruptible()
+    }
+
+    fn interruptible(&self) -> Option<&InterruptibleRegex> {
         self.interruptible.get_or_init(|| InterruptibleRegex::new(self.regex.as_str())).as_ref()
     }
 
@@ -115,6 +119,9 @@ pub struct CompiledRegex {
     /// The pattern anchored at the end of the text. It extracts the groups of a match whose end is
     /// known.
     end_anchored: Option<Matcher>,
+    /// Like `end_anchored`, but anchored one character before the end of the text, so that
+    /// assertions see the character after the match. `None` if no assertion needs it.
+    before_last_char: Option<Matcher>,
     /// Finds matches and groups for patterns on which the crate's semantics differ from
     /// PostgreSQL's.
     backtracker: Option<BacktrackMatcher>,
@@ -211,6 +218,7 @@ impl CompiledRegex {
                 regex: Some(Matcher::new(&translation.out, pattern.len(), 0)?),
                 longest: None,
                 end_anchored: None,
+                before_last_char: None,
                 backtracker: None,
             });
         }
@@ -230,6 +238,7 @@ impl CompiledRegex {
                 regex,
                 longest: None,
                 end_anchored: None,
+                before_last_char: None,
                 backtracker: Some(backtracker),
             });
         }
@@ -240,7 +249,18 @@ impl CompiledRegex {
         let dfa = DFA::builder().configure(config).build(&out).map_err(|_| too_complex())?;
         let cache = RefCell::new(dfa.create_cache());
         let end_anchored = if reader.groups > 0 { Some(build(&format!("(?:{out})\\z"))?) } else { None };
-        Ok(CompiledRegex { regex, longest: Some((dfa, cache)), end_anchored, backtracker: None })
+        let before_last_char = if reader.groups > 0 && tree.any(&RegexNode::tests_next_char) {
+            Some(build(&format!("(?:{out})(?s:.)\\z"))?)
+        } else {
+            None
+        };
+        Ok(CompiledRegex {
+            regex,
+            longest: Some((dfa, cache)),
+            end_anchored,
+            before_last_char,
+            backtracker: None,
+        })
     }
 }
 
@@ -259,14 +279,14 @@ impl RegexSearch<'_> {
         if self.pattern.backtracker.is_some() {
             return Ok(self.captures(text, at)?.and_then(|mut groups| groups.swap_remove(0)));
         }
-        let Some(first) = self.pattern.regex.as_ref().and_then(|regex| regex.find_at(text, at)) else {
-            return Ok(None);
-        };
+        let Some(regex) = &self.pattern.regex else { return Ok(None) };
+        let Some(first) = regex.find_at(text, at) else { return Ok(None) };
         let Some((dfa, cache)) = &self.pattern.longest else { return Ok(Some(first)) };
         let input = Input::new(text).span(first.start..text.len()).anchored(Anchored::Yes);
         // The DFA gives up only if the pattern has word boundaries and the text has non-ASCII
         // characters.
-        let longest = match_end(dfa, &mut cache.borrow_mut(), &input).ok().flatten();
+        let longest = match_end(dfa, &mut cache.borrow_mut(), &input)
+            .unwrap_or_else(|GaveUp| regex.interruptible()?.longest_end(text, first.start));
         Ok(Some(first.start..longest.unwrap_or(first.end)))
     }
 
@@ -285,13 +305,14 @@ impl RegexSearch<'_> {
         }
         let Some(whole) = self.find(text, at)? else { return Ok(None) };
         let Some(end_anchored) = &self.pattern.end_anchored else { return Ok(Some(vec![Some(whole)])) };
-        let groups = end_anchored.captures_at(&text[..whole.end], whole.start);
-        // The truncated text may not match if the pattern depends on what follows the match. In
-        // that case only group 0 is set.
-        let unknown = || {
-            std::iter::once(Some(whole.clone())).chain((1..end_anchored.regex.captures_len()).map(|_| None))
+        let (matcher, end) = match (&self.pattern.before_last_char, text[whole.end..].chars().next()) {
+            (Some(matcher), Some(next)) => (matcher, whole.end + next.len_utf8()),
+            _ => (end_anchored, whole.end),
         };
-        Ok(Some(groups.unwrap_or_else(|| unknown().collect())))
+        Ok(matcher.captures_at(&text[..end], whole.start).map(|mut groups| {
+            groups[0] = Some(whole);
+            groups
+        }))
     }
 
     /// Returns the non-overlapping matches from `at` on. The iteration ends after an error.

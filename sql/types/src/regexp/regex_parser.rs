@@ -61,6 +61,11 @@ impl RegexNode {
             }
     }
 
+    /// Returns whether this node is an assertion that depends on the character after its position.
+    pub fn tests_next_char(&self) -> bool {
+        matches!(self, RegexNode::Assertion(text) if !matches!(text.as_str(), "\\A" | "(?m:^)"))
+    }
+
     /// Returns the number of nodes with counted repetitions written out. A search takes about that
     /// many steps per byte in the worst case.
     pub fn expanded_size(&self) -> usize {
