@@ -301,3 +301,25 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn binary_timetz_rejects_the_minimum_displacement() {
+    let input = [&0_i64.to_be_bytes()[..], &i32::MIN.to_be_bytes()[..]].concat();
+    let error = read_binary(&input, Type::new(TypeKind::TimeTz), &TextContext::default()).unwrap_err();
+    assert!(error.to_string().contains("time zone displacement out of range"), "{error}");
+}
+
+#[test]
+fn binary_snapshot_follows_the_rules_of_the_text_form() {
+    let read = |ids: &[u64]| {
+        let mut input = (ids.len() as i32 - 2).to_be_bytes().to_vec();
+        input.extend(ids.iter().flat_map(|id| id.to_be_bytes()));
+        read_binary(&input, Type::new(TypeKind::PgSnapshot), &TextContext::default())
+    };
+    assert_eq!(read(&[10, 20, 12, 12, 15]).unwrap().as_str(), Some("10:20:12,15"));
+    let invalid: [&[u64]; 5] = [&[20, 10], &[0, 10], &[10, 20, 15, 12], &[10, 20, 5], &[10, 20, 21]];
+    for ids in invalid {
+        let error = read(ids).unwrap_err();
+        assert!(error.to_string().contains("invalid external pg_snapshot data"), "{ids:?}: {error}");
+    }
+}

@@ -133,7 +133,7 @@ fn write_array(array: &Array, kind: TypeKind, context: &TextContext, out: &mut V
     }
 }
 
-fn wrong_format() -> SqlError {
+pub(crate) fn wrong_format() -> SqlError {
     SqlError::new(SqlState::INVALID_BINARY, "incorrect binary data format")
 }
 
@@ -200,9 +200,7 @@ pub fn read_binary(input: &[u8], ty: Type, context: &TextContext) -> Result<Datu
         Repr::CanonicalText if ty.kind == TypeKind::Hstore => {
             Datum::text(Hstore::read_binary(input).ok_or_else(wrong_format)?.to_string())
         }
-        Repr::CanonicalText => {
-            Datum::text(XidSnapshot::read_binary(input).ok_or_else(wrong_format)?.to_string())
-        }
+        Repr::CanonicalText => Datum::text(XidSnapshot::read_binary(input)?.to_string()),
         Repr::Jsonb => Datum::Jsonb(Jsonb::parse(strip_version(input, "jsonb")?)?),
         Repr::JsonPath => Datum::text(jsonpath::parse(strip_version(input, "jsonpath")?)?.to_string()),
         Repr::Name => {
@@ -237,7 +235,7 @@ pub fn read_binary(input: &[u8], ty: Type, context: &TextContext) -> Result<Datu
                 return Err(SqlError::new(SqlState::DATETIME_OVERFLOW, "time out of range"));
             }
             let west = i32::from_be_bytes(fixed_bytes(&b[8..])?);
-            if west.abs() >= 16 * 3600 {
+            if west.unsigned_abs() >= 16 * 3600 {
                 let message = "time zone displacement out of range";
                 return Err(SqlError::new(SqlState::INVALID_TIME_ZONE_DISPLACEMENT, message));
             }

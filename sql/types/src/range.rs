@@ -141,11 +141,16 @@ impl Range {
     /// Creates a range in canonical form. Fails if the lower bound is greater than the upper bound.
     pub fn new(subtype: TypeKind, lower: Bound, upper: Bound) -> Result<Range> {
         let (mut lower, mut upper) = (lower, upper);
-        if let (Some(from), Some(to)) = (&lower.value, &upper.value)
-            && compare(from, to, subtype).is_gt()
-        {
-            let message = "range lower bound must be less than or equal to range upper bound";
-            return Err(SqlError::new(DATA_EXCEPTION, message));
+        if let (Some(from), Some(to)) = (&lower.value, &upper.value) {
+            let order = compare(from, to, subtype);
+            if order.is_gt() {
+                let message = "range lower bound must be less than or equal to range upper bound";
+                return Err(SqlError::new(DATA_EXCEPTION, message));
+            }
+            // Check this first, because canonicalizing the bounds could overflow.
+            if order.is_eq() && !(lower.is_inclusive && upper.is_inclusive) {
+                return Ok(Range::empty(subtype));
+            }
         }
         // Discrete ranges are canonicalized to `[lower, upper)`.
         if let Some(from) = lower.value.as_ref().filter(|_| !lower.is_inclusive)

@@ -3,8 +3,9 @@
 
 use std::fmt;
 
+use crate::binary::wrong_format;
 use crate::text::invalid_syntax;
-use crate::{Result, TypeKind};
+use crate::{Result, SqlError, SqlState, TypeKind};
 
 const MAX_XID: u64 = i64::MAX as u64;
 
@@ -27,14 +28,21 @@ impl XidSnapshot {
 
     fn read(input: &str) -> Option<XidSnapshot> {
         let mut parts = input.splitn(3, ':');
-        let mut number = || parts.next()?.parse::<u64>().ok().filter(|id| (1..=MAX_XID).contains(id));
+        let mut number = || parts.next()?.parse::<u64>().ok();
         let (xmin, xmax) = (number()?, number()?);
-        let mut in_progress: Vec<u64> = match parts.next()? {
+        let in_progress: Vec<u64> = match parts.next()? {
             "" => Vec::new(),
             list => list.split(',').map(|id| id.parse().ok()).collect::<Option<_>>()?,
         };
-        let is_valid =
-            xmin <= xmax && in_progress.is_sorted() && in_progress.iter().all(|id| (xmin..xmax).contains(id));
+        XidSnapshot::new(xmin, xmax, in_progress)
+    }
+
+    /// Returns `None` if an ID is out of range or out of order. Removes duplicates.
+    fn new(xmin: u64, xmax: u64, mut in_progress: Vec<u64>) -> Option<XidSnapshot> {
+        let is_valid = (1..=xmax).contains(&xmin)
+            && xmax <= MAX_XID
+            && in_progress.is_sorted()
+            && in_progress.iter().all(|id| (xmin..xmax).contains(id));
         in_progress.dedup();
         is_valid.then_some(XidSnapshot { xmin, xmax, in_progress })
     }
@@ -47,17 +55,18 @@ impl XidSnapshot {
         }
     }
 
-    /// Parses the binary form. Returns `None` if it is malformed.
-    pub fn read_binary(input: &[u8]) -> Option<XidSnapshot> {
-        let (count, rest) = input.split_first_chunk()?;
-        let count = usize::try_from(i32::from_be_bytes(*count)).ok()?;
-        let ids: Vec<u64> = rest
-            .chunks_exact(8)
-            .map(|id| u64::from_be_bytes(id.try_into().expect("chunk has 8 bytes")))
-            .collect();
-        let [xmin, xmax, in_progress @ ..] = ids.as_slice() else { return None };
-        let is_complete = rest.len() == ids.len() * 8 && in_progress.len() == count;
-        is_complete.then(|| XidSnapshot { xmin: *xmin, xmax: *xmax, in_progress: in_progress.to_vec() })
+    /// Parses the binary form. It must satisfy the same rules as the text form, because values are
+    /// held as text.
+    pub fn read_binary(input: &[u8]) -> Result<XidSnapshot> {
+        let (count, rest) = input.split_first_chunk().ok_or_else(wrong_format)?;
+        let (ids, remainder) = rest.as_chunks::<8>();
+        let ids: Vec<u64> = ids.iter().copied().map(u64::from_be_bytes).collect();
+        let [xmin, xmax, in_progress @ ..] = ids.as_slice() else { return Err(wrong_format()) };
+        if !remainder.is_empty() || usize::try_from(i32::from_be_bytes(*count)) != Ok(in_progress.len()) {
+            return Err(wrong_format());
+        }
+        XidSnapshot::new(*xmin, *xmax, in_progress.to_vec())
+            .ok_or_else(|| SqlError::new(SqlState::INVALID_BINARY, "invalid external pg_snapshot data"))
     }
 
     /// Returns true if the transaction is visible in this snapshot.

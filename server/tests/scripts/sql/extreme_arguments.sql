@@ -10,3 +10,6 @@ SELECT (1 + 1e-30) ^ 1e300;
 SELECT (1 + 1e-30) ^ 1e31, 1 ^ 1e400, 2e150 ^ 0.1;
 SELECT array_fill(1, '{100000}') @> array_fill(1, '{100000}');
 SELECT md5(repeat('ab', 600000)), sha256(repeat('ab', 600000)::bytea);
+-- An empty range at the maximum of its subtype does not overflow.
+SELECT '(2147483647,2147483647)'::int4range, '(2147483647,2147483647]'::int4range, int8range(9223372036854775807, 9223372036854775807, '()');
+SELECT '[2147483647,2147483647]'::int4range;
