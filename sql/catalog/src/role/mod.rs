@@ -319,6 +319,15 @@ impl Roles {
         self.reaches(member, role, |through| through.inherits)
     }
 
+    /// Returns whether `member`, or a role that it is a member of, was granted `role` WITH ADMIN
+    /// OPTION.
+    pub fn is_admin(&self, member: Oid, role: Oid) -> bool {
+        self.iter().any(|holder| {
+            holder.member_of.get(&role).is_some_and(|grant| grant.is_admin)
+                && self.is_member(member, holder.id)
+        })
+    }
+
     fn reaches(&self, member: Oid, role: Oid, through: impl Fn(&Role) -> bool) -> bool {
         if member == role {
             return true;

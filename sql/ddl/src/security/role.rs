@@ -429,11 +429,7 @@ impl Ddl<'_> {
         if role.is_superuser {
             return self.acting.require_superuser("must be superuser to alter superusers");
         }
-        let roles = &self.catalog().roles;
-        let is_admin = |of: &Arc<Role>| {
-            of.member_of.get(&role.id).is_some_and(|m| m.is_admin) && roles.is_member(current.id, of.id)
-        };
-        if may_change_roles(current) || roles.iter().any(is_admin) {
+        if may_change_roles(current) || self.catalog().roles.is_admin(current.id, role.id) {
             return Ok(());
         }
         Err(permission_denied(format!("must have admin option on role \"{}\"", role.name)))

@@ -43,9 +43,9 @@ fn acldefault(c: &EvalContext, kind: &Datum, owner: u32) -> Result<Datum> {
     Ok(crate::acl_to_datum(&catalog_source(c)?.roles(), &list))
 }
 
-/// `pg_has_role`: returns whether `member` is a superuser or a member of `role`. `None` stands for
-/// the current role.
-fn has_role(c: &EvalContext, member: Option<&Datum>, role: &Datum) -> Result<Datum> {
+/// `pg_has_role`: returns whether `member` holds any of the privileges in the list `requested` on
+/// `role`. `None` stands for the current role.
+fn has_role(c: &EvalContext, member: Option<&Datum>, role: &Datum, requested: &str) -> Result<Datum> {
     let roles = catalog_source(c)?.current_roles();
     let find = |role: &Datum| match role {
         Datum::Oid(id) => Ok(*id),
@@ -57,7 +57,24 @@ fn has_role(c: &EvalContext, member: Option<&Datum>, role: &Datum) -> Result<Dat
     let current = Datum::text(c.session.current_user());
     let (member, role) = (find(member.unwrap_or(&current))?, find(role)?);
     let is_superuser = roles.get(member).is_some_and(|member| member.is_superuser);
-    Ok(Datum::Bool(is_superuser || roles.is_member(member, role)))
+    let mut is_granted = is_superuser;
+    for privilege in requested.split(',').map(str::trim) {
+        interrupt::checkpoint();
+        is_granted |= match privilege.to_ascii_uppercase().as_str() {
+            "MEMBER" => roles.is_member(member, role),
+            "USAGE" => roles.inherits(member, role),
+            "MEMBER WITH ADMIN OPTION"
+            | "MEMBER WITH GRANT OPTION"
+            | "USAGE WITH ADMIN OPTION"
+            | "USAGE WITH GRANT OPTION" => roles.is_admin(member, role),
+            _ => return Err(unrecognized_privilege(privilege)),
+        };
+    }
+    Ok(Datum::Bool(is_granted))
+}
+
+fn unrecognized_privilege(privilege: &str) -> SqlError {
+    SqlError::new(SqlState::INVALID_PARAMETER_VALUE, format!("unrecognized privilege type: \"{privilege}\""))
 }
 
 /// Implements `has_parameter_privilege` for `role`, or for the current role.
@@ -68,8 +85,7 @@ fn has_parameter_privilege(c: &EvalContext, role: Option<&Datum>, requested: &Da
     for privilege in text(requested).split(',').map(str::trim) {
         let upper = privilege.to_uppercase();
         if !matches!(upper.strip_suffix(" WITH GRANT OPTION").unwrap_or(&upper), "SET" | "ALTER SYSTEM") {
-            let message = format!("unrecognized privilege type: \"{privilege}\"");
-            return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
+            return Err(unrecognized_privilege(privilege));
         }
     }
     if role.and_then(Datum::as_str) == Some("public") {
@@ -141,10 +157,7 @@ fn has_any_privilege(
         };
         let privilege = Privileges::from_name(name)
             .filter(|privilege| valid.intersection(*privilege) == *privilege)
-            .ok_or_else(|| {
-                let message = format!("unrecognized privilege type: \"{}\"", requested.trim());
-                SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
-            })?;
+            .ok_or_else(|| unrecognized_privilege(requested.trim()))?;
         is_granted |= !held.intersection(privilege).is_empty();
     }
     Ok(Datum::Bool(is_granted))
@@ -289,8 +302,8 @@ macro_rules! of_roles {
             &[$($arg),*],
             Bool,
             Body::Context(|c, $a| {
-                let (member, role): (Option<&Datum>, &Datum) = $given;
-                has_role(c, member, role)
+                let (member, role, requested): (Option<&Datum>, &Datum, &Datum) = $given;
+                has_role(c, member, role, text(requested))
             }),
         )
         .stable()
@@ -330,12 +343,12 @@ static OTHERS: &[Builtin] = &[
     yes!("has_tablespace_privilege"(Text, Text)),
     yes!("has_language_privilege"(OID, Text)),
     yes!("has_language_privilege"(Text, Text)),
-    of_roles!([Name, Text] | a | (None, &a[0])),
-    of_roles!([OID, Text] | a | (None, &a[0])),
-    of_roles!([Name, Name, Text] | a | (Some(&a[0]), &a[1])),
-    of_roles!([Name, OID, Text] | a | (Some(&a[0]), &a[1])),
-    of_roles!([OID, Name, Text] | a | (Some(&a[0]), &a[1])),
-    of_roles!([OID, OID, Text] | a | (Some(&a[0]), &a[1])),
+    of_roles!([Name, Text] | a | (None, &a[0], &a[1])),
+    of_roles!([OID, Text] | a | (None, &a[0], &a[1])),
+    of_roles!([Name, Name, Text] | a | (Some(&a[0]), &a[1], &a[2])),
+    of_roles!([Name, OID, Text] | a | (Some(&a[0]), &a[1], &a[2])),
+    of_roles!([OID, Name, Text] | a | (Some(&a[0]), &a[1], &a[2])),
+    of_roles!([OID, OID, Text] | a | (Some(&a[0]), &a[1], &a[2])),
 ];
 
 pub(super) static LISTS: &[&[Builtin]] = &[
