@@ -1,7 +1,7 @@
 //! A table's constraints as `information_schema` presents them. NOT NULL counts as a CHECK
 //! constraint.
 
-use cairn_sql_catalog::{CheckDesc, DeferredKey, ForeignKeyDesc, TableDesc};
+use cairn_sql_catalog::{CheckDesc, ForeignKeyDesc, IndexDesc, TableDesc};
 
 /// A constraint of a table.
 pub struct TableConstraint<'t> {
@@ -13,8 +13,8 @@ pub struct TableConstraint<'t> {
 
 #[allow(missing_docs)]
 pub enum TableConstraintKind<'t> {
-    PrimaryKey(Option<DeferredKey>),
-    Unique(Option<DeferredKey>),
+    PrimaryKey(&'t IndexDesc),
+    Unique(&'t IndexDesc),
     /// `None` means NOT NULL.
     Check(Option<&'t CheckDesc>),
     ForeignKey(&'t ForeignKeyDesc),
@@ -25,9 +25,8 @@ impl TableConstraint<'_> {
     pub fn timing(&self) -> (bool, bool) {
         match &self.kind {
             TableConstraintKind::ForeignKey(key) => (key.deferrable, key.deferred),
-            TableConstraintKind::PrimaryKey(Some(deferred_key))
-            | TableConstraintKind::Unique(Some(deferred_key)) => {
-                (deferred_key.deferrable, deferred_key.deferred)
+            TableConstraintKind::PrimaryKey(index) | TableConstraintKind::Unique(index) => {
+                index.deferred_key.map_or((false, false), |key| (key.deferrable, key.deferred))
             }
             _ => (false, false),
         }
@@ -42,9 +41,9 @@ pub fn of_table(table: &TableDesc) -> Vec<TableConstraint<'_>> {
         name: index.name.clone(),
         columns: index.positions().map(|position| table.columns[position].attnum).collect(),
         kind: if index.primary_key {
-            TableConstraintKind::PrimaryKey(index.deferred_key)
+            TableConstraintKind::PrimaryKey(index)
         } else {
-            TableConstraintKind::Unique(index.deferred_key)
+            TableConstraintKind::Unique(index)
         },
     });
     let foreign = table.foreign_keys.iter().map(|key| TableConstraint {

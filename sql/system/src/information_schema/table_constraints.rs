@@ -21,6 +21,10 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 TableConstraintKind::Check(_) => "CHECK",
                 TableConstraintKind::ForeignKey(_) => "FOREIGN KEY",
             };
+            let nulls_distinct = match &constraint.kind {
+                TableConstraintKind::Unique(index) => yes_or_no(!index.nulls_not_distinct),
+                _ => Datum::Null,
+            };
             rows.push(VIEW.row(&[
                 ("constraint_catalog", name(&database)),
                 ("constraint_schema", name(&schema)),
@@ -32,7 +36,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("is_deferrable", yes_or_no(deferrable)),
                 ("initially_deferred", yes_or_no(deferred)),
                 ("enforced", text("YES")),
-                ("nulls_distinct", if kind == "UNIQUE" { text("YES") } else { Datum::Null }),
+                ("nulls_distinct", nulls_distinct),
             ]));
         }
     }

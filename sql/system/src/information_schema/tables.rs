@@ -9,7 +9,7 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let database = source.database();
+    let (database, types) = (source.database(), source.types());
     let mut rows = Vec::new();
     for relation in relations(source) {
         let kind = match relation {
@@ -27,14 +27,29 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             Relation::UserView(view) => deparse::is_updatable(source, view),
             relation => matches!(relation, Relation::Table(_)),
         };
-        rows.push(VIEW.row(&[
+        let of_type = match &relation {
+            Relation::Table(table) => table.of_type.and_then(|id| types.iter().find(|ty| ty.id == id)),
+            _ => None,
+        };
+        let mut row = VIEW.row(&[
             ("table_catalog", name(&database)),
             ("table_schema", name(&crate::schema_name(source, relation.schema()))),
             ("table_name", name(relation.name())),
             ("table_type", text(kind)),
             ("is_insertable_into", yes_or_no(is_insertable)),
-            ("is_typed", text("NO")),
-        ]));
+            ("is_typed", yes_or_no(of_type.is_some())),
+        ]);
+        if let Some(ty) = of_type {
+            VIEW.set(
+                &mut row,
+                &[
+                    ("user_defined_type_catalog", name(&database)),
+                    ("user_defined_type_schema", name(&crate::schema_name(source, ty.schema))),
+                    ("user_defined_type_name", name(&ty.name)),
+                ],
+            );
+        }
+        rows.push(row);
     }
     rows
 }

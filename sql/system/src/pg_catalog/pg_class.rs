@@ -24,16 +24,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         tables.iter().flat_map(|table| table.indexes.iter().filter_map(|index| index.parent));
     let parents =
         tables.iter().flat_map(|table| table.parents.iter().copied()).chain(parent_indexes).collect();
-    let parent_of = |table: &Arc<TableDesc>| source.relation(table.partition_of()?);
     let row = |relation: &Relation| {
         let mut row = row(source, relation, &roles, &parents);
-        // A foreign key that references a partitioned table also references its partitions.
-        if let Relation::Table(table) = relation
-            && std::iter::successors(parent_of(table), parent_of)
-                .any(|parent| !parent.referenced_by.is_empty())
-        {
-            VIEW.set(&mut row, &[("relhastriggers", flag(true))]);
-        }
         if let Relation::Table(table) = relation
             && !table.rules.is_empty()
         {
@@ -47,6 +39,17 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         row
     };
     relations(source).iter().map(row).collect()
+}
+
+/// Returns a table's `relhastriggers`. PostgreSQL enforces foreign keys with triggers, so clients
+/// look for foreign keys only if it is set.
+pub(super) fn has_triggers(source: &dyn CatalogSource, table: &Arc<TableDesc>) -> bool {
+    // A foreign key that references a partitioned table also references its partitions.
+    let parent_of = |table: &Arc<TableDesc>| source.relation(table.partition_of()?);
+    !table.triggers.is_empty()
+        || !table.foreign_keys.is_empty()
+        || std::iter::successors(Some(Arc::clone(table)), parent_of)
+            .any(|table| !table.referenced_by.is_empty())
 }
 
 /// Estimates `relpages`: the number of 8 kB pages that `tuples` rows would fill in PostgreSQL.
@@ -92,12 +95,7 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
         Relation::Composite(_) => (b'c', 0, 0.0, 0),
     };
     let (checks, has_triggers) = match relation {
-        // PostgreSQL enforces foreign keys with triggers, so clients look for foreign keys only if
-        // `relhastriggers` is set.
-        Relation::Table(t) => {
-            let has_foreign_keys = !t.foreign_keys.is_empty() || !t.referenced_by.is_empty();
-            (t.checks.len(), has_foreign_keys || !t.triggers.is_empty())
-        }
+        Relation::Table(t) => (t.checks.len(), has_triggers(source, t)),
         Relation::UserView(t) => (0, !t.triggers.is_empty()),
         _ => (0, false),
     };

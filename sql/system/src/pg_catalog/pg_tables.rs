@@ -1,5 +1,6 @@
 //! `pg_tables`: tables with their schemas and owners.
 
+use super::pg_class::has_triggers;
 use crate::cell::*;
 use crate::{CatalogSource, Row};
 
@@ -18,8 +19,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("tablename", name(&t.name)),
                 ("tableowner", name(&crate::owner_name(&roles, t))),
                 ("hasindexes", flag(t.indexes.iter().any(|i| is_index_visible(t, i)))),
-                ("hasrules", flag(false)),
-                ("hastriggers", flag(false)),
+                ("hasrules", flag(!t.rules.is_empty())),
+                ("hastriggers", flag(has_triggers(source, t))),
                 ("rowsecurity", flag(t.row_security)),
             ])
         })
