@@ -167,3 +167,11 @@ SET ROLE;
 SELECT DISTINCT FROM t;
 SELECT 1 FROM LEFT JOIN t ON true;
 SELECT LIMIT 1;
+SELECT 1 OFFSET 1 OFFSET 0;
+SELECT 1 OFFSET 1 LIMIT 1 OFFSET 0;
+-- A stored expression cannot have parameters. The error names the first one.
+CREATE TABLE with_parameter (a int DEFAULT 1 + $2);
+CREATE TABLE with_parameter (a int CHECK (a > $3::int + $1));
+CREATE TABLE with_parameter (a int, b int GENERATED ALWAYS AS (a + $2) STORED);
+CREATE DOMAIN with_parameter AS int CHECK (VALUE > $4);
+CREATE DOMAIN with_parameter AS int DEFAULT $4;

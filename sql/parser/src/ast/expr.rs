@@ -171,6 +171,12 @@ pub enum ExprKind {
 }
 
 impl Expr {
+    /// Returns the first node in preorder that satisfies `test`, without descending into
+    /// subqueries.
+    pub fn find(&self, test: &impl Fn(&Expr) -> bool) -> Option<&Expr> {
+        if test(self) { Some(self) } else { self.children().into_iter().find_map(|child| child.find(test)) }
+    }
+
     /// Returns the direct subexpressions, without descending into subqueries.
     pub fn children(&self) -> Vec<&Expr> {
         use ExprKind as K;

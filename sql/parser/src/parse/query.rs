@@ -128,7 +128,11 @@ impl Parser<'_> {
                         .hint("Use separate LIMIT and OFFSET clauses.")
                         .at(at));
                 }
-            } else if self.eat_word("offset")? {
+            } else if self.is_word("offset") {
+                if query.offset.is_some() {
+                    return Err(self.unexpected());
+                }
+                self.advance()?;
                 query.offset = Some(self.expr()?);
                 if !self.eat_word("rows")? {
                     self.eat_word("row")?;

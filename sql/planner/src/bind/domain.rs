@@ -21,6 +21,7 @@ use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 use super::Binder;
 use super::expr::coerce::NO_POSITION;
 use super::expr::let_builder::LetBuilder;
+use super::expr::reject_parameters;
 use super::scope::{Clause, QueryLevel, Relation, Scope, ScopeColumn};
 use crate::plan::{PlanSettings, print, with_stack};
 
@@ -143,10 +144,7 @@ impl Binder<'_> {
     /// Binds a domain constraint and returns the text to store in the catalog.
     fn domain_check_text(&mut self, expr: &Expr, base: Type) -> Result<String> {
         let (bound, notes) = self.with_annotations(|binder| binder.bind_domain_condition(expr, base))?;
-        if bound.any(&mut |s| matches!(s, Scalar::Param { .. })) {
-            let message = "there is no parameter $1";
-            return Err(SqlError::new(SqlState::UNDEFINED_PARAMETER, message).at(expr.position));
-        }
+        reject_parameters(expr, &bound)?;
         Ok(print::stored_expression(expr, &notes, &|_| VALUE.into()))
     }
 

@@ -26,6 +26,7 @@ use super::ddl::row_expression::{RowExprKind, visible_name};
 use super::dml::column_position;
 use super::dml::foreign_key::TableChanges;
 use super::expr::coerce::NO_POSITION;
+use super::expr::reject_parameters;
 use super::view::without_position;
 use super::{Binder, serial_type};
 use crate::plan::logical::Plan;
@@ -513,11 +514,7 @@ impl Binder<'_> {
             let to = if is_unknown { Type::new(ty.kind) } else { value.ty() };
             binder.coerce(value, to, CastContext::Assignment, expr.position)
         })?;
-        if value.any(&mut |s| matches!(s, Scalar::Param { .. })) {
-            return Err(
-                SqlError::new(SqlState::UNDEFINED_PARAMETER, "there is no parameter $1").at(expr.position)
-            );
-        }
+        reject_parameters(expr, &value)?;
         Ok((value, print::stored_expression(expr, &notes, &|column| quote_identifier(&column.name))))
     }
 

@@ -14,6 +14,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::keyword::quote_identifier;
 
 use crate::bind::expr::coerce::NO_POSITION;
+use crate::bind::expr::reject_parameters;
 use crate::bind::scope::{Clause, QueryLevel, Relation, Scope, ScopeColumn};
 use crate::bind::view::without_position;
 use crate::bind::{Annotations, Binder, ColumnAnnotation};
@@ -137,10 +138,7 @@ impl Binder<'_> {
                 format!("a user-defined function that is not a pure computation in {}", purpose.clause());
             return Err(SqlError::unsupported(message).at(expr.position));
         }
-        if value.any(&mut |s| matches!(s, Scalar::Param { .. })) {
-            let message = "there is no parameter $1";
-            return Err(SqlError::new(SqlState::UNDEFINED_PARAMETER, message).at(expr.position));
-        }
+        reject_parameters(expr, &value)?;
         Ok(value)
     }
 
@@ -214,10 +212,14 @@ impl Binder<'_> {
         });
         if let Some(other) = other {
             let name = &columns[other].name;
+            let is_reference = |node: &Expr| match &node.kind {
+                ExprKind::Column(parts) => parts.last().is_some_and(|last| last.name == *name),
+                _ => false,
+            };
             let message = format!("cannot use generated column \"{name}\" in column generation expression");
             return Err(SqlError::new(INVALID_DEFINITION, message)
                 .detail("A generated column cannot reference another generated column.")
-                .at(expr.position));
+                .at(expr.find(&is_reference).unwrap_or(expr).position));
         }
         if !value.is_immutable() {
             return Err(SqlError::new(INVALID_DEFINITION, "generation expression is not immutable"));

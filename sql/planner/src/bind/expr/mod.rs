@@ -31,6 +31,23 @@ use let_builder::LetBuilder;
 use polymorphic::array_of;
 use subquery::check_width;
 
+/// Fails if `bound`, the result of binding `expr`, uses a parameter. An expression that is stored
+/// in the catalog cannot have any.
+pub(super) fn reject_parameters(expr: &Expr, bound: &Scalar) -> Result<()> {
+    let mut first = None;
+    bound.any(&mut |scalar| {
+        if let Scalar::Param { index, .. } = scalar {
+            first = Some(*index);
+        }
+        first.is_some()
+    });
+    let Some(index) = first else { return Ok(()) };
+    // A variable of the enclosing routine is bound as a parameter too, but has no `$n` in the text.
+    let reference = expr.find(&|node| node.kind == ExprKind::Param(index)).unwrap_or(expr);
+    let message = format!("there is no parameter ${}", index + 1);
+    Err(SqlError::new(SqlState::UNDEFINED_PARAMETER, message).at(reference.position))
+}
+
 impl Binder<'_> {
     /// Binds an expression at the current level.
     pub(super) fn bind_expr(&mut self, expr: &Expr) -> Result<Scalar> {
