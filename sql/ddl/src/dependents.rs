@@ -74,10 +74,13 @@ fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<DropTarget> 
                     .map(|dependent| (dependent, DependencyType::Normal)),
             );
         }
+        // A column can depend on a column or a routine only through its generation expression.
+        let is_used_in_expression = matches!(object.part, Part::Column(_))
+            || catalog.get(object.object).is_some_and(|found| found.routine.is_some());
         // The object's own parts count as the oldest, even though TRUNCATE gives its indexes new
         // OIDs.
         found.sort_by_key(|(dependent, _)| {
-            (dependent.object == object.object, Reverse(creation_order(*dependent)))
+            (dependent.object == object.object, Reverse(creation_order(*dependent, is_used_in_expression)))
         });
         found.reverse();
         found
@@ -129,14 +132,22 @@ fn covers(whole: ObjectRef, column: ObjectRef) -> bool {
 }
 
 /// Returns a key that sorts objects by creation time. A default sorts directly after its table.
-fn creation_order(object: ObjectRef) -> (Oid, bool, Reverse<Part>) {
+///
+/// PostgreSQL lists a table's columns in descending order, but generation expressions, which are
+/// objects of their own there, in ascending order. `is_expression` says that a column stands for
+/// its generation expression.
+fn creation_order(object: ObjectRef, is_expression: bool) -> (Oid, bool, Option<i16>, Reverse<Part>) {
     let id = match object.part {
         Part::Constraint(id) | Part::Index(id) | Part::Trigger(id) | Part::Policy(id) | Part::Rule(id) => {
             id.max(object.object)
         }
         Part::Whole | Part::Column(_) | Part::Default(_) | Part::Array => object.object,
     };
-    (id, matches!(object.part, Part::Default(_)), Reverse(object.part))
+    let generated = match object.part {
+        Part::Column(attnum) if is_expression => Some(attnum),
+        _ => None,
+    };
+    (id, matches!(object.part, Part::Default(_)), generated, Reverse(object.part))
 }
 
 impl Ddl<'_> {

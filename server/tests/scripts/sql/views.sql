@@ -187,7 +187,6 @@ SELECT pg_get_viewdef('w2');
 
 ALTER VIEW tea RENAME TO x;
 
----! differs: the error has a position
 ALTER VIEW nowhere RENAME TO x;
 
 ALTER VIEW IF EXISTS nowhere RENAME TO x;
