@@ -4,7 +4,8 @@ use cairn_kv::encoding::Direction;
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind, extract_query_terms, extract_terms};
 use cairn_sql_catalog::rowenc::value::{decode_datum, encode_datum};
 use cairn_sql_expr::EvalContext;
-use cairn_sql_expr::func::aggregate::{Aggregate, AggregateKind, all_aggregates};
+use cairn_sql_expr::func::aggregate::{Aggregate, AggregateKind};
+use cairn_sql_expr::func::all_aggregates;
 use cairn_sql_types::batch::Column;
 use cairn_sql_types::jsonb::contains;
 use cairn_sql_types::key::{key_is_exact, put_key, take_key};
@@ -218,6 +219,7 @@ proptest! {
     /// all rows at once.
     #[test]
     fn aggregates_merge(rows in proptest::collection::vec(-20..20i64, 0..20), cut in 0..20usize, null in 0..5i64) {
+        cairn_sql_system::install();
         let context = EvalContext::constant();
         // Skip enum aggregates, which are the same as those of numbers; `json_object_agg`, which
         // rejects NULL keys; and ordered-set aggregates, which are never merged.
@@ -226,7 +228,7 @@ proptest! {
                 && !aggregate.args.contains(&TypeKind::AnyEnum)
                 && aggregate.kind != AggregateKind::JsonObjectAgg
         };
-        for aggregate in all_aggregates().filter(taken) {
+        for aggregate in all_aggregates().map(|(_, aggregate)| aggregate).filter(taken) {
             let datum = |v: i64, kind: TypeKind| -> Datum {
                 // `array_agg` rejects NULL arrays.
                 if v % 5 == null && kind != TypeKind::AnyArray { return Datum::Null; }
@@ -297,5 +299,27 @@ proptest! {
             };
             prop_assert!(close, "{}({:?}): {whole:?}, merged {merged:?}", aggregate.name, aggregate.args);
         }
+    }
+}
+
+#[test]
+fn binary_timetz_rejects_the_minimum_displacement() {
+    let input = [&0_i64.to_be_bytes()[..], &i32::MIN.to_be_bytes()[..]].concat();
+    let error = read_binary(&input, Type::new(TypeKind::TimeTz), &TextContext::default()).unwrap_err();
+    assert!(error.to_string().contains("time zone displacement out of range"), "{error}");
+}
+
+#[test]
+fn binary_snapshot_follows_the_rules_of_the_text_form() {
+    let read = |ids: &[u64]| {
+        let mut input = (ids.len() as i32 - 2).to_be_bytes().to_vec();
+        input.extend(ids.iter().flat_map(|id| id.to_be_bytes()));
+        read_binary(&input, Type::new(TypeKind::PgSnapshot), &TextContext::default())
+    };
+    assert_eq!(read(&[10, 20, 12, 12, 15]).unwrap().as_str(), Some("10:20:12,15"));
+    let invalid: [&[u64]; 5] = [&[20, 10], &[0, 10], &[10, 20, 15, 12], &[10, 20, 5], &[10, 20, 21]];
+    for ids in invalid {
+        let error = read(ids).unwrap_err();
+        assert!(error.to_string().contains("invalid external pg_snapshot data"), "{ids:?}: {error}");
     }
 }
