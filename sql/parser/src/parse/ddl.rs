@@ -10,8 +10,8 @@ use super::lex::TokenKind;
 use crate::ast::{
     ABSENT, AlterAction, AlterObjectKind, AlterSequence, AlterTable, ColumnDef, ColumnStorage, CreateIndex,
     CreateSequence, CreateTable, Drop, DropUnsupported, Expr, ExprKind, Ident, IdentityDef, IndexItem,
-    ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget, RelocateLease, ReplicaIdentity, SequenceChange,
-    SequenceOptions, SplitAt, Statement, StorageOptions, TableLikeClause, TableOrIndex, Truncate, TypeName,
+    ObjectName, OnCommit, OrderItem, Reindex, ReindexTarget, ReplicaIdentity, SequenceChange,
+    SequenceOptions, Statement, StorageOptions, TableLikeClause, Truncate, TypeName,
 };
 
 impl Parser<'_> {
@@ -774,7 +774,7 @@ impl Parser<'_> {
 
     /// Parses any ALTER statement.
     pub(super) fn alter(&mut self) -> Result<Statement> {
-        self.advance()?;
+        let first = self.advance()?;
         if self.is_word("sequence") {
             return self.alter_sequence();
         }
@@ -807,10 +807,8 @@ impl Parser<'_> {
             self.advance()?;
             return self.rename_trigger_or_rule(is_rule);
         }
-        if self.eat_word("range")? {
-            let range = self.signed_integer()?;
-            self.expect_words(&["relocate", "lease", "to"])?;
-            return Ok(Statement::RelocateLease(RelocateLease { range, node: self.signed_integer()? }));
+        if self.is_word("range") {
+            return self.admin_statement(first);
         }
         if self.eat_word("policy")? {
             return self.alter_policy();
@@ -842,7 +840,7 @@ impl Parser<'_> {
         let if_exists = self.eat_words(&["if", "exists"])?;
         let name = self.relation_name()?;
         if self.is_any(&["split", "merge"]) && !if_exists {
-            return self.split_at(TableOrIndex { name, is_index });
+            return self.admin_statement(first);
         }
         let actions = if self.is_word("rename") {
             vec![self.rename(is_index)?]
@@ -868,19 +866,6 @@ impl Parser<'_> {
         let actions = vec![AlterAction::Cluster(index)];
         let alter = AlterTable { name, if_exists: false, object_kind: AlterObjectKind::Cluster, actions };
         Ok(Statement::AlterTable(Box::new(alter)))
-    }
-
-    fn split_at(&mut self, target: TableOrIndex) -> Result<Statement> {
-        let is_merge = self.is_word("merge");
-        self.advance()?;
-        for word in ["at", "values"] {
-            if !self.eat_word(word)? {
-                return Err(self.unexpected());
-            }
-        }
-        let rows = self.comma_separated(|p| p.parenthesized(Parser::expr))?;
-        let new_shard = !is_merge && self.eat_words(&["with", "new", "shard"])?;
-        Ok(Statement::SplitAt(SplitAt { target, rows, is_merge, new_shard }))
     }
 
     fn rename(&mut self, index: bool) -> Result<AlterAction> {

@@ -5,7 +5,8 @@
 //! Cairn lacks, the error is `0A000` with the feature's name instead of a syntax error (see
 //! [`unsupported`]).
 //!
-//! The `sqlparser` crate is not suitable as the main parser:
+//! The `sqlparser` crate parses the cluster administration statements (see [`admin`]). It is not
+//! suitable as the main parser:
 //! - Its tree has no positions for operators, and incomplete positions elsewhere.
 //! - Its operator chains are left-deep, so parsing, walking or dropping 100,000 additions overflows
 //!   the stack.
@@ -16,6 +17,7 @@
 //! [`MAX_DEPTH`] bounds the recursion, and operator chains are parsed iteratively into flat nodes.
 //! [`MAX_NODES`] bounds the number of expressions. Exceeding either limit gives error 54001.
 
+mod admin;
 mod constraint;
 mod copy;
 mod ddl;

@@ -10,8 +10,7 @@ use super::Parser;
 use super::lex::TokenKind;
 use crate::ast::{
     Analyze, CursorDirection, Declare, DiscardTarget, Execute, Explain, ExplainFormat, Fetch, Isolation,
-    LockTable, Prepare, Set, SetConstraints, Statement, TableOrIndex, TransactionModes, Vacuum,
-    VacuumRelation,
+    LockTable, Prepare, Set, SetConstraints, Statement, TransactionModes, Vacuum, VacuumRelation,
 };
 
 impl Parser<'_> {
@@ -222,13 +221,9 @@ impl Parser<'_> {
 
     /// Parses SHOW of a setting, or SHOW RANGES.
     pub(super) fn show(&mut self) -> Result<Statement> {
-        self.advance()?;
-        if self.eat_words(&["ranges", "from"])? {
-            let is_index = self.eat_word("index")?;
-            if !is_index && !self.eat_word("table")? {
-                return Err(self.unexpected());
-            }
-            return Ok(Statement::ShowRanges(TableOrIndex { name: self.object_name()?, is_index }));
+        let first = self.advance()?;
+        if self.is_word("ranges") && self.peek_is_word(1, "from")? {
+            return self.admin_statement(first);
         }
         Ok(Statement::Show(self.setting_or_all()?))
     }
