@@ -35,9 +35,8 @@ use parking_lot::Mutex;
 use super::advisory::AdvisoryLocks;
 use super::catalog_source::SessionCatalogSource;
 use super::commands::constraints::ConstraintTiming;
-use super::commands::role::check_identity;
-use super::commands::wait_for_lockers::AwaitedTxns;
 use super::historical_read::catalog_for_privileges;
+use super::identity::check_identity;
 use super::node::SqlNode;
 use super::node::listeners::Listener;
 use super::prepared::statements::PreparedStatements;
@@ -45,6 +44,7 @@ use super::retry::volatile_log::{VolatileLog, VolatileSource};
 use super::run::read_only_error;
 use super::seeded_rng::SeededRng;
 use super::sequences::{SessionSequences, release};
+use super::wait_for_lockers::AwaitedTxns;
 use crate::{Result, SqlError, SqlState};
 
 /// The session state that functions modify while a statement runs.

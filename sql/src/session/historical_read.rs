@@ -22,7 +22,7 @@ use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind, parse_text};
 use cairn_txn::Isolation;
 
-use super::commands::role::resolve_roles;
+use super::identity::resolve_roles;
 use super::prepared::plan_cache::Compiled;
 use super::prepared::portal::Prepared;
 use super::{Session, SqlNode};
@@ -122,8 +122,7 @@ impl Session {
         Ok(())
     }
 
-    /// Executes SET TRANSACTION SNAPSHOT. The transaction becomes a historical read, and so
-    /// read-only.
+    /// Adopts an exported snapshot. The transaction becomes a historical read, and so read-only.
     pub(super) async fn import_snapshot(&mut self, name: &str) -> Result<()> {
         self.ensure_transaction();
         let txn = self.txn.as_deref().expect("the transaction was just opened");

@@ -5,8 +5,9 @@
 //! connection's write buffer. The closest counterpart in PostgreSQL is `tcop/postgres.c`.
 //!
 //! This file defines the session and its message handlers. The submodules add further
-//! `impl Session` blocks. Start with `portal` (extended protocol), `batch` (simple protocol),
-//! `compile` (planning), `run` (execution), `transaction` and `utility`.
+//! `impl Session` blocks. Start with `prepared::portal` (extended protocol), `query_string` (simple
+//! protocol), `prepared::compile` (planning), `run` (execution) and `transaction`. The handlers of
+//! utility statements are in `commands`.
 
 mod advisory;
 mod api;
@@ -15,11 +16,13 @@ pub(crate) mod commands;
 mod context;
 mod function_call;
 mod historical_read;
+mod identity;
 mod invoker;
 mod node;
 mod notice_queue;
 pub(crate) mod prepared;
 mod query_string;
+mod reported_settings;
 mod retry;
 mod routine;
 mod run;
@@ -27,6 +30,7 @@ mod seeded_rng;
 mod sequences;
 mod temporary;
 mod transaction;
+mod wait_for_lockers;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -53,22 +57,24 @@ use parking_lot::Mutex;
 
 use crate::{Result, SqlError, SqlState};
 use advisory::AdvisoryLocks;
+use commands::copy::{copy_chunk, copy_finish};
 use commands::cursor::Cursors;
-use commands::notify::{NotifyCommit, QueuedNotifications};
-use commands::role::{SavedIdentity, apply_default_settings, check_identity, resolve_roles};
+use commands::notify::{Notifications, NotifyQueue};
 use context::{SessionContext, SessionEffects};
-use node::listeners::Listener;
+use identity::{SavedIdentity, apply_default_settings, check_identity, resolve_roles};
+use node::listeners::Notification;
 use prepared::plan_cache::{Compiled, PlanCache};
 use prepared::portal::Portal;
 use prepared::statements::PreparedStatements;
 use query_string::QueryString;
+use reported_settings::ReportedSettings;
 use retry::RetryJournal;
 use retry::conflict::RecentWrites;
 use routine::RoutineState;
 use temporary::TempGuard;
 use transaction::Transaction;
 
-pub use commands::role::Credentials;
+pub use identity::Credentials;
 pub use node::cluster_sessions::SessionSignal;
 pub use node::metrics::SqlMetrics;
 pub use node::{SessionEntry, SqlNode};
@@ -215,10 +221,7 @@ pub struct Session {
     copy: Option<Box<CopyIn>>,
     /// The simple-protocol query string in progress.
     batch: QueryString,
-    /// The values of reported settings last sent to the client. `reported_generation` is the
-    /// settings generation at that time.
-    reported: Vec<(String, String)>,
-    reported_generation: u64,
+    reported: ReportedSettings,
     /// Cached state that depends on the settings and the catalog.
     derived: Option<DerivedState>,
     /// Plans made against a catalog version that only this session sees.
@@ -240,11 +243,7 @@ pub struct Session {
     saved_roles: Vec<SavedIdentity>,
     /// Protects the rows of temporary tables from garbage collection.
     temp_guard: Option<TempGuard>,
-    /// The session's LISTEN state.
-    listener: Arc<Listener>,
-    sent_notifications: QueuedNotifications,
-    /// LISTEN and NOTIFY actions of the commit in progress.
-    notify_commit: Option<Box<NotifyCommit>>,
+    notifications: Notifications,
     /// Whether the connection calls [`Session::run_post_commit`] after each response.
     defers_post_commit: bool,
     /// Remaining work of the last commit.
@@ -317,9 +316,8 @@ impl Session {
                 waits_for: None,
             },
         );
-        let reported = settings.reported().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
-        let reported_generation = settings.generation();
-        let listener = Arc::new(Listener::new(database.id));
+        let reported = ReportedSettings::new(&settings);
+        let notifications = Notifications::new(database.id);
         Ok(Session {
             node: node.clone(),
             id,
@@ -338,7 +336,6 @@ impl Session {
             copy: None,
             batch: QueryString::default(),
             reported,
-            reported_generation,
             derived: None,
             private_plans: PlanCache::default(),
             effects: Arc::default(),
@@ -351,9 +348,7 @@ impl Session {
             definer: None,
             saved_roles: Vec::new(),
             temp_guard: None,
-            listener,
-            sent_notifications: QueuedNotifications::default(),
-            notify_commit: None,
+            notifications,
             defers_post_commit: false,
             post_commit: None,
         })
@@ -378,6 +373,20 @@ impl Session {
     /// Registers the callback that closes the connection, for `pg_terminate_backend`.
     pub fn on_terminate(&self, terminate: Arc<dyn Fn() + Send + Sync>) {
         self.node.update_session(self.id, |entry| entry.terminate = Some(terminate));
+    }
+
+    /// Registers the callback that wakes the connection when notifications are pending. See
+    /// [`Session::send_notifications`].
+    pub fn on_notification(&self, wake: Arc<dyn Fn() + Send + Sync>) {
+        self.notifications.listener().on_notification(wake);
+    }
+
+    /// Sends the pending notifications to the client. Call it only between transactions.
+    pub fn send_notifications(&mut self, sink: &mut dyn ResultSink) {
+        for notification in self.notifications.listener().take() {
+            let Notification { message, from } = &*notification;
+            sink.notification(from.session as i32, &message.channel, &message.payload);
+        }
     }
 
     /// Declares that the caller will call [`Session::run_post_commit`] right after sending each
@@ -448,7 +457,7 @@ impl Session {
             self.report_idle();
         }
         self.journal.mark_sent();
-        self.report_settings(sink);
+        self.reported.report(&self.settings, &self.node, self.id, sink);
         outcome
     }
 
@@ -540,7 +549,7 @@ impl Session {
             txn.shared = true;
         }
         let outcome = self.after_message(outcome).await;
-        self.sync_client_encoding(sink);
+        self.reported.sync_client_encoding(&self.settings, sink);
         outcome
     }
 
@@ -611,12 +620,12 @@ impl Session {
         self.report_idle();
         self.flush_notices(sink);
         self.journal.mark_sent();
-        self.report_settings(sink);
+        self.reported.report(&self.settings, &self.node, self.id, sink);
         outcome
     }
 
     async fn on_copy_data(&mut self, data: &[u8]) -> Result<()> {
-        let outcome = self.copy_chunk(data).await;
+        let outcome = copy_chunk(self, data).await;
         if outcome.is_err() {
             self.copy = None;
             self.batch = QueryString::default();
@@ -625,13 +634,13 @@ impl Session {
     }
 
     async fn on_copy_done(&mut self, sink: &mut dyn ResultSink) -> Result<Outcome> {
-        let outcome = self.copy_finish(sink).await;
+        let outcome = copy_finish(self, sink).await;
         self.copy = None;
         if outcome.is_err() {
             self.batch = QueryString::default();
         }
         self.flush_notices(sink);
-        self.report_settings(sink);
+        self.reported.report(&self.settings, &self.node, self.id, sink);
         let outcome = self.after_message(outcome).await;
         if !matches!(outcome, Ok(Outcome::CopyIn)) {
             self.report_idle();
@@ -661,6 +670,13 @@ impl Session {
         *self.advisory.lock().await = AdvisoryLocks::default();
         self.node.listeners().unregister(self.id);
         self.node.unregister(self.id);
+    }
+
+    /// Returns the queue for LISTEN and NOTIFY actions. Begins a transaction unless one is open.
+    fn notify_queue(&mut self) -> NotifyQueue<'_> {
+        self.ensure_transaction();
+        let txn = self.txn.as_deref_mut().expect("just opened");
+        NotifyQueue { node: &self.node, txn, notifications: &mut self.notifications }
     }
 
     /// Returns whether `client_min_messages` lets notices of this severity through.

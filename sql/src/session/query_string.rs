@@ -9,6 +9,7 @@ use cairn_sql_parser::ast::Statement;
 use cairn_sql_parser::parse::ParsedStatement;
 use cairn_sql_planner::plan::PlannedStatement;
 
+use super::commands::run_utility;
 use super::prepared::portal::Prepared;
 use super::retry::{RetryAction, SimpleStatement};
 use super::run::FetchOptions;
@@ -70,14 +71,14 @@ impl Session {
         sink: &mut dyn ResultSink,
     ) -> Result<Outcome> {
         let SimpleStatement { statement, text } = item.clone();
-        self.sync_client_encoding(sink);
+        self.reported.sync_client_encoding(&self.settings, sink);
         self.check_not_failed(&statement)?;
         self.apply_statement_as_of(&statement).await?;
         let compiled = self.compile_statement(&statement, &[], None).await?;
         if matches!(compiled.planned, PlannedStatement::Utility(_)) {
             let (compiled, params, formats) = (Some(compiled), Arc::new([]), Arc::new([]));
             let work = StatementToRun { is_simple: true, statement, text, compiled, params, formats };
-            return self.run_utility(work, sink, last).await;
+            return run_utility(self, work, sink, last).await;
         }
         let prepared = Prepared {
             statement: Some(statement),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_sql_catalog::descriptor::sequence::set_position;
+use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_exec::{Context, ExecState, MemoryAccount, Operator};
 use cairn_sql_expr::{EvalContext, SessionView};
@@ -18,10 +19,13 @@ use cairn_sql_types::{Datum, TextContext, Type, TypeKind, interrupt, parse_text}
 use cairn_txn::{Savepoint, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
+use super::commands::context::CommandContext;
+use super::commands::current_of::bind_current_of;
+use super::commands::set::change_setting;
 use super::prepared::plan_cache::{Compiled, Executable, PlanKey};
 use super::prepared::portal::{PortalState, Prepared, RunningQuery};
 use super::retry::{RecordedQuery, RetryAction};
-use super::{Outcome, ResultSink, Session, Severity};
+use super::{Outcome, ResultSink, Session, Severity, SqlNode};
 use crate::{Result, SqlError, SqlState};
 
 /// Maximum number of retries of a statement or transaction.
@@ -69,6 +73,14 @@ pub fn read_only_error(what: &str) -> SqlError {
     SqlError::new(SqlState::READ_ONLY_TRANSACTION, message)
 }
 
+/// Fails if the node serves a stopped store, which clients see as a server in recovery.
+pub fn check_not_in_recovery(node: &SqlNode, what: &str) -> Result<()> {
+    if node.offline_notice().is_none() {
+        return Ok(());
+    }
+    Err(SqlError::new(SqlState::READ_ONLY_TRANSACTION, format!("cannot execute {what} during recovery")))
+}
+
 pub fn command_tag(kind: QueryKind, rows: u64) -> String {
     match kind {
         QueryKind::Select => format!("SELECT {rows}"),
@@ -93,6 +105,21 @@ impl Session {
             session: self.derived.as_ref().expect("just derived").view.clone(),
             memo: None,
         }
+    }
+
+    /// Returns the memory and temporary file limits for a statement.
+    pub(super) fn memory(&self) -> MemoryAccount {
+        let limit = u64::try_from(self.settings.number("temp_file_limit")).map_or(u64::MAX, |kb| kb * 1024);
+        MemoryAccount::new((self.settings.number("work_mem") as usize).saturating_mul(1024))
+            .with_temp_files(self.temp_space.clone(), limit)
+    }
+
+    /// Returns whether a statement is top-level and not a historical read. A historical read does
+    /// not contact the leaseholder.
+    pub(super) fn is_top_level_current(&self, compiled: &Compiled) -> bool {
+        !self.routines.is_nested()
+            && self.txn.as_ref().is_none_or(|txn| txn.historical_catalog.is_none())
+            && compiled.planned.query().is_none_or(|plan| plan.as_of.is_none())
     }
 
     /// Returns the text context for the open transaction, or for one that would start now.
@@ -479,7 +506,7 @@ impl Session {
     ) -> Result<(Option<String>, PortalState)> {
         let (plan, started) = (executable.plan.clone(), self.monotonic_nanos());
         let mut eval = self.eval_context(params.clone(), plan.slots);
-        self.bind_current_of(&plan, &mut eval)?;
+        bind_current_of(&self.cursors, &plan, &mut eval)?;
         sink.set_text_context(&eval.text);
         self.prune_read_points(fetch.read_point);
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
@@ -766,9 +793,15 @@ impl Session {
         };
         self.queue_notifications(notifications)?;
         for change in settings {
-            Box::pin(self.set(&change.name, change.value.as_deref(), change.local)).await?;
+            let cx = &mut CommandContext::new(self);
+            Box::pin(change_setting(cx, &change.name, change.value.as_deref(), change.local)).await?;
         }
         self.apply_setvals().await
+    }
+
+    /// Queues the notifications that functions have sent.
+    pub(crate) fn queue_notifications(&mut self, messages: Vec<NotifyMessage>) -> Result<()> {
+        messages.into_iter().try_for_each(|message| self.notify_queue().notify(message))
     }
 
     async fn apply_setvals(&mut self) -> Result<()> {

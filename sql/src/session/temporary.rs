@@ -16,6 +16,7 @@ use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_types::Oid;
 use cairn_txn::{LockStrength, Txn, TxnOptions};
 
+use super::commands::ddl::DdlEnvironment;
 use super::prepared::plan_cache::Executable;
 use super::{Session, SqlNode};
 use crate::{Result, SqlError, SqlState};
@@ -151,7 +152,7 @@ impl Session {
         if tables.is_empty() {
             return Ok(());
         }
-        let ddl_env = self.ddl_environment();
+        let ddl_env = DdlEnvironment::new(self);
         let txn = self.txn.as_deref_mut().expect("a transaction is committing");
         txn.txn.begin_statement().await?;
         ddl_env.ddl(&self.node, txn, "COMMIT").run_on_commit_actions(&tables).await
@@ -163,7 +164,7 @@ impl Session {
             return Ok(());
         }
         self.ensure_transaction();
-        let ddl_env = self.ddl_environment();
+        let ddl_env = DdlEnvironment::new(self);
         let txn = self.txn.as_deref_mut().expect("just opened");
         txn.txn.begin_statement().await?;
         txn.statements += 1;

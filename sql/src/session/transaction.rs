@@ -26,8 +26,10 @@ use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{CancelToken, Isolation, LockStrength, Savepoint, Txn, TxnError, TxnOptions};
 
-use super::commands::constraints::ConstraintTiming;
-use super::commands::notify::QueuedNotifications;
+use super::commands::analyze::report_row_changes;
+use super::commands::constraints::{ConstraintTiming, check_all_deferred};
+use super::commands::cursor::hold_cursors;
+use super::commands::ddl::DdlEnvironment;
 use super::context::SessionContext;
 use super::prepared::plan_cache::Executable;
 use super::prepared::portal::PortalState;
@@ -112,6 +114,14 @@ impl Transaction {
 
     pub(super) fn savepoint_count(&self) -> usize {
         self.savepoints.len()
+    }
+
+    /// Returns the position of the latest savepoint with this name, or error 3B001.
+    pub(super) fn find_savepoint(&self, name: &str) -> Result<usize> {
+        self.savepoints
+            .iter()
+            .rposition(|s| s.name == name)
+            .ok_or_else(|| SqlError::new(SqlState(*b"3B001"), format!("savepoint \"{name}\" does not exist")))
     }
 
     /// Returns whether the transaction is SERIALIZABLE, has a snapshot and may still write. A
@@ -223,7 +233,7 @@ impl Session {
         }));
     }
 
-    /// Executes BEGIN.
+    /// Begins an explicit transaction, or makes the open one explicit.
     pub(super) async fn begin(&mut self, modes: &TransactionModes, sink: &mut dyn ResultSink) -> Result<()> {
         if self.txn.as_ref().is_some_and(|t| t.explicit) {
             let warning =
@@ -378,7 +388,7 @@ impl Session {
         self.check_advisory().await?;
         let Some(mut txn) = self.txn.take() else { return Ok(()) };
         txn.txn.commit_no_earlier_than(allocated_at);
-        let is_quiet = !self.has_advisory && self.notify_commit.is_none();
+        let is_quiet = !self.has_advisory && !self.notifications.is_committing();
         let outcome = if !txn.changes.has_shared_changes() && early_ack && is_quiet {
             let committed = txn.txn.commit_with_early_ack().await;
             committed.map(|post_commit| self.post_commit = post_commit).map_err(SqlError::from)
@@ -401,7 +411,7 @@ impl Session {
                 if !txn.changes.is_empty() {
                     self.commit_temporary(&txn.changes);
                 }
-                self.report_row_changes(&txn.txn);
+                report_row_changes(&self.node, &self.effects, &self.session_changes.temporary, &txn.txn);
                 self.settings.commit();
                 self.journal.disable();
             }
@@ -411,8 +421,8 @@ impl Session {
             Box::pin(self.release_temporary_roles()).await;
         }
         self.release_xact_advisory(0).await;
-        if self.notify_commit.is_some() {
-            Box::pin(self.post_commit_notify(outcome.is_ok())).await;
+        if self.notifications.is_committing() {
+            Box::pin(self.notifications.post_commit(&self.node, self.id, outcome.is_ok())).await;
         }
         outcome
     }
@@ -423,20 +433,21 @@ impl Session {
         if self.txn.as_ref().is_some_and(|txn| !txn.changes.has_no_overlay()) {
             Box::pin(self.run_on_commit_actions()).await?;
         }
-        self.hold_cursors().await?;
+        hold_cursors(self).await?;
         // Functions called by the cursors' queries may have queued more deferred checks.
         self.run_deferred_checks().await?;
         if self.local_changes().has_pending_writes() {
             Box::pin(self.write_pending_changes()).await?;
         }
         if self.has_queued_events() {
-            Box::pin(self.pre_commit_notify()).await?;
+            let txn = &mut self.txn.as_deref_mut().expect("a transaction is committing").txn;
+            Box::pin(self.notifications.pre_commit(&self.node, self.id, self.database.id, txn)).await?;
         }
         Ok(())
     }
 
     async fn write_pending_changes(&mut self) -> Result<()> {
-        let ddl_env = self.ddl_environment();
+        let ddl_env = DdlEnvironment::new(self);
         let txn = self.txn.as_deref_mut().expect("a transaction is committing");
         // The transaction may have become READ ONLY after it made the change.
         txn.txn.set_read_only(false);
@@ -453,7 +464,7 @@ impl Session {
 
     async fn run_deferred_checks(&mut self) -> Result<()> {
         if self.has_queued_events() {
-            Box::pin(self.check_all_deferred()).await?;
+            Box::pin(check_all_deferred(self)).await?;
         }
         Ok(())
     }
@@ -477,14 +488,14 @@ impl Session {
         }
         self.settings.restore(&txn.saved);
         self.release_xact_advisory(0).await;
-        if self.notify_commit.is_some() {
-            Box::pin(self.post_commit_notify(false)).await;
+        if self.notifications.is_committing() {
+            Box::pin(self.notifications.post_commit(&self.node, self.id, false)).await;
         }
     }
 
     fn finish_changes(&mut self, txn: &Transaction) {
         self.routines.clear_statement_start();
-        self.sent_notifications = QueuedNotifications::default();
+        self.notifications.end_transaction();
         if txn.changes.count != self.session_changes.count {
             // Ensure that no later catalog of this session reuses a version number of this
             // transaction.
@@ -531,13 +542,6 @@ impl Session {
         self.release_xact_advisory(0).await;
     }
 
-    /// Executes SAVEPOINT.
-    pub(super) fn savepoint(&mut self, name: &str) -> Result<()> {
-        self.explicit_transaction("SAVEPOINT")?;
-        self.push_savepoint(name);
-        Ok(())
-    }
-
     /// Adds a savepoint and returns its position in the stack.
     pub(super) fn push_savepoint(&mut self, name: &str) -> usize {
         let settings = self.settings.save();
@@ -561,14 +565,6 @@ impl Session {
         txn.savepoints.len() - 1
     }
 
-    /// Executes RELEASE SAVEPOINT.
-    pub(super) fn release_savepoint(&mut self, name: &str) -> Result<()> {
-        let txn = self.explicit_transaction("RELEASE SAVEPOINT")?;
-        let position = find_savepoint(&txn.savepoints, name)?;
-        self.release_savepoints_from(position);
-        Ok(())
-    }
-
     /// Releases the savepoint at `position` and all later ones.
     pub(super) fn release_savepoints_from(&mut self, position: usize) {
         let Some(txn) = self.txn.as_deref_mut() else { return };
@@ -576,16 +572,6 @@ impl Session {
         txn.savepoints.truncate(position);
         // Modes, unlike settings, do not outlive the subtransaction that set them.
         self.apply_modes(modes);
-    }
-
-    /// Executes ROLLBACK TO SAVEPOINT.
-    pub(super) async fn rollback_to(&mut self, name: &str) -> Result<()> {
-        let txn = self.explicit_transaction("ROLLBACK TO SAVEPOINT")?;
-        let position = find_savepoint(&txn.savepoints, name)?;
-        // The saved statement state may reference schema changes that are being rolled back, and
-        // that other sessions wait for.
-        self.routines.clear_statement_start();
-        self.rollback_to_position(position).await
     }
 
     /// Rolls back to the savepoint at `position`, which remains defined.
@@ -626,7 +612,9 @@ impl Session {
         Ok(())
     }
 
-    fn explicit_transaction(&mut self, what: &str) -> Result<&mut Transaction> {
+    /// Returns the explicit transaction that the statement `what` requires. Fails if there is none,
+    /// or if it cannot recover from a conflict.
+    pub(super) fn explicit_transaction(&mut self, what: &str) -> Result<&mut Transaction> {
         let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.explicit) else {
             let message = format!("{what} can only be used in transaction blocks");
             return Err(SqlError::new(SqlState::NO_ACTIVE_TRANSACTION, message));
@@ -898,13 +886,6 @@ impl Transaction {
 /// Returns the initial value of [`Transaction::pending_detach`].
 fn pending_detach_for(node: &SqlNode, isolation: Isolation) -> Vec<Oid> {
     if isolation == Isolation::RepeatableRead { node.catalog().detach_pending().to_vec() } else { Vec::new() }
-}
-
-fn find_savepoint(savepoints: &[NamedSavepoint], name: &str) -> Result<usize> {
-    savepoints
-        .iter()
-        .rposition(|s| s.name == name)
-        .ok_or_else(|| SqlError::new(SqlState(*b"3B001"), format!("savepoint \"{name}\" does not exist")))
 }
 
 /// Maps a SQL isolation level to Cairn's. READ UNCOMMITTED behaves as READ COMMITTED.

@@ -7,176 +7,180 @@ use bytes::Bytes;
 use cairn_sql_catalog::activity::{Activity, TableKey};
 use cairn_sql_catalog::rowenc::{key, object_lock};
 use cairn_sql_catalog::{TableDesc, TableStats, store};
-use cairn_sql_ddl::column_position;
+use cairn_sql_ddl::{TempRelations, column_position};
 use cairn_sql_exec::statistics::sample::Sample;
 use cairn_sql_parser::ast::Ident;
 use cairn_sql_types::Oid;
 use cairn_txn::{Isolation, LockStrength, Scan, Txn, TxnOptions};
+use parking_lot::Mutex;
 
-use crate::session::Session;
+use super::context::CommandContext;
+use crate::session::SqlNode;
+use crate::session::context::SessionEffects;
 use crate::{Result, SqlError, SqlState};
 
-impl Session {
-    /// Analyzes one table. If `only` is not empty, only the statistics of those columns are
-    /// replaced.
-    pub(crate) async fn analyze_table(&mut self, table: &Arc<TableDesc>, only: &[Ident]) -> Result<()> {
-        let mut chosen = Vec::with_capacity(only.len());
-        for column in only {
-            let position = column_position(table, &column.name)?;
-            if chosen.contains(&position) {
-                let message = format!(
-                    "column \"{}\" of relation \"{}\" appears more than once",
-                    column.name, table.name
-                );
-                return Err(SqlError::new(SqlState::DUPLICATE_COLUMN, message));
-            }
-            chosen.push(position);
+/// Analyzes one table. If `only` is not empty, only the statistics of those columns are
+/// replaced.
+pub(crate) async fn analyze_table(
+    cx: &mut CommandContext<'_>,
+    table: &Arc<TableDesc>,
+    only: &[Ident],
+) -> Result<()> {
+    let mut chosen = Vec::with_capacity(only.len());
+    for column in only {
+        let position = column_position(table, &column.name)?;
+        if chosen.contains(&position) {
+            let message =
+                format!("column \"{}\" of relation \"{}\" appears more than once", column.name, table.name);
+            return Err(SqlError::new(SqlState::DUPLICATE_COLUMN, message));
         }
-        self.ensure_transaction();
-        let sample = self.sample_table(table).await?;
-        let (now, key) = (self.node.db().store().env().clock.wall_micros(), TableKey::of(table));
-        // The transaction's own changes are added when it commits.
-        let own = Activity::of_transaction(&self.txn.as_deref().expect("just opened").txn, now);
-        let own: i64 = own.filter(|(changed, _)| *changed == key).map(|(_, delta)| delta.live).sum();
-        let live = if table.is_partitioned() { 0 } else { sample.rows_seen() as i64 - own };
-        let mut stats = sample.into_stats(table, now);
-        let cached = self.node.statistics.newest(table);
-        for (position, column) in stats.columns.iter_mut().enumerate() {
-            if !chosen.is_empty() && !chosen.contains(&position) && !table.columns[position].hidden {
-                *column = cached
-                    .as_ref()
-                    .and_then(|cached| cached.columns.get(position))
-                    .cloned()
-                    .unwrap_or_default();
-            }
-        }
-        self.store_stats(table, stats).await?;
-        let delta =
-            Activity { live, counted_at: now, analyze_count: 1, last_analyze: now, ..Activity::default() };
-        self.report_activity(table, &delta);
-        Ok(())
+        chosen.push(position);
     }
+    cx.ensure_transaction();
+    let sample = sample_table(cx, table).await?;
+    let (now, key) = (cx.node().db().store().env().clock.wall_micros(), TableKey::of(table));
+    // The transaction's own changes are added when it commits.
+    let own = Activity::of_transaction(&cx.txn().txn, now);
+    let own: i64 = own.filter(|(changed, _)| *changed == key).map(|(_, delta)| delta.live).sum();
+    let live = if table.is_partitioned() { 0 } else { sample.rows_seen() as i64 - own };
+    let mut stats = sample.into_stats(table, now);
+    let cached = cx.node().statistics.newest(table);
+    for (position, column) in stats.columns.iter_mut().enumerate() {
+        if !chosen.is_empty() && !chosen.contains(&position) && !table.columns[position].hidden {
+            *column =
+                cached.as_ref().and_then(|cached| cached.columns.get(position)).cloned().unwrap_or_default();
+        }
+    }
+    store_stats(cx, table, stats).await?;
+    let delta =
+        Activity { live, counted_at: now, analyze_count: 1, last_analyze: now, ..Activity::default() };
+    report_activity(cx, table, &delta);
+    Ok(())
+}
 
-    /// Adds to a table's activity counters, whether or not the open transaction commits.
-    pub(crate) fn report_activity(&self, table: &TableDesc, delta: &Activity) {
-        match table.is_temporary() {
-            true => self.effects.lock().temporary_activity.add(TableKey::of(table), delta),
-            false => self.node.statistics.pending.lock().add(TableKey::of(table), delta),
-        }
+/// Adds to a table's activity counters, whether or not the open transaction commits.
+pub(crate) fn report_activity(cx: &CommandContext<'_>, table: &TableDesc, delta: &Activity) {
+    match table.is_temporary() {
+        true => cx.effects().temporary_activity.add(TableKey::of(table), delta),
+        false => cx.node().statistics.pending.lock().add(TableKey::of(table), delta),
     }
+}
 
-    /// Adds the row changes of a committed transaction to the activity counters.
-    pub(crate) fn report_row_changes(&self, txn: &Txn) {
-        if txn.increments().len() == 0 {
-            return;
-        }
-        let now = self.node.db().store().env().clock.wall_micros();
-        let temporary = &self.session_changes.temporary.relations;
-        if !temporary.is_empty() {
-            let own = &mut self.effects.lock().temporary_activity;
-            Activity::of_transaction(txn, now).for_each(|(key, delta)| own.add(key, &delta));
-            own.retain(|key| temporary.get(&key.table).is_some_and(|table| TableKey::of(table) == key));
-        }
-        let mut pending = self.node.statistics.pending.lock();
-        for (key, delta) in Activity::of_transaction(txn, now) {
-            if !temporary.contains_key(&key.table) {
-                pending.add(key, &delta);
-            }
+/// Adds the row changes of a committed transaction to the activity counters.
+pub(crate) fn report_row_changes(
+    node: &SqlNode,
+    effects: &Mutex<SessionEffects>,
+    temporary: &TempRelations,
+    txn: &Txn,
+) {
+    if txn.increments().len() == 0 {
+        return;
+    }
+    let now = node.db().store().env().clock.wall_micros();
+    let temporary = &temporary.relations;
+    if !temporary.is_empty() {
+        let own = &mut effects.lock().temporary_activity;
+        Activity::of_transaction(txn, now).for_each(|(key, delta)| own.add(key, &delta));
+        own.retain(|key| temporary.get(&key.table).is_some_and(|table| TableKey::of(table) == key));
+    }
+    let mut pending = node.statistics.pending.lock();
+    for (key, delta) in Activity::of_transaction(txn, now) {
+        if !temporary.contains_key(&key.table) {
+            pending.add(key, &delta);
         }
     }
+}
 
-    /// Refreshes the row count in a table's statistics. Does nothing if the table has no statistics
-    /// or its lock is not immediately available.
-    pub(crate) async fn refresh_row_count(&mut self, table: Oid) -> Result<()> {
-        let table = self.current_catalog().get(table).filter(|table| !table.is_partitioned()).cloned();
-        let Some(table) = table else { return Ok(()) };
-        let Some(cached) = self.node.statistics.newest(&table) else { return Ok(()) };
-        let options = TxnOptions { isolation: Isolation::ReadCommitted, ..self.derived().view.beside() };
-        let mut counting = self.node.db().begin(options);
-        let rows = count_rows(&mut counting, &table).await;
-        counting.rollback().await;
-        let rows = rows? as f64;
-        if rows == cached.rows {
-            return Ok(());
-        }
-        self.ensure_transaction();
-        let txn = self.txn.as_deref_mut().expect("just opened");
-        let key = object_lock(table.id);
-        if !txn.options.read_only && txn.txn.try_lock(&key, LockStrength::ShareUpdateExclusive).await? {
-            self.node.refresh_catalog_for(&txn.txn).await?;
-            if self.current_catalog().get(table.id).is_some_and(|now| now.version == table.version) {
-                self.store_stats(&table, TableStats { rows, ..(*cached).clone() }).await?;
-            }
-        }
-        self.commit().await
+/// Refreshes the row count in a table's statistics. Does nothing if the table has no statistics
+/// or its lock is not immediately available.
+pub(crate) async fn refresh_row_count(cx: &mut CommandContext<'_>, table: Oid) -> Result<()> {
+    let table = cx.current_catalog().get(table).filter(|table| !table.is_partitioned()).cloned();
+    let Some(table) = table else { return Ok(()) };
+    let Some(cached) = cx.node().statistics.newest(&table) else { return Ok(()) };
+    let options = TxnOptions { isolation: Isolation::ReadCommitted, ..cx.view().beside() };
+    let mut counting = cx.node().db().begin(options);
+    let rows = count_rows(&mut counting, &table).await;
+    counting.rollback().await;
+    let rows = rows? as f64;
+    if rows == cached.rows {
+        return Ok(());
     }
+    cx.ensure_transaction();
+    let node = cx.node().clone();
+    let txn = cx.txn();
+    let key = object_lock(table.id);
+    if !txn.options.read_only && txn.txn.try_lock(&key, LockStrength::ShareUpdateExclusive).await? {
+        node.refresh_catalog_for(&txn.txn).await?;
+        if cx.current_catalog().get(table.id).is_some_and(|now| now.version == table.version) {
+            store_stats(cx, &table, TableStats { rows, ..(*cached).clone() }).await?;
+        }
+    }
+    cx.commit().await
+}
 
-    /// Stores statistics in the descriptor of a table, which the open transaction has locked.
-    async fn store_stats(&mut self, table: &Arc<TableDesc>, stats: TableStats) -> Result<()> {
-        let txn = self.txn.as_deref_mut().expect("just opened");
-        txn.txn.begin_statement().await?;
-        let mut newest = if table.is_temporary() {
-            // No other session can change a temporary table.
-            (**table).clone()
-        } else {
-            // Read the latest descriptor under its key lock, so that a concurrent change is not
-            // lost.
-            let key = store::system_key(cairn_sql_catalog::rowenc::ids::DESCRIPTORS, table.id as u64);
-            let Some(stored) = txn.txn.get_for_update(&key).await? else { return Ok(()) };
-            cairn_sql_catalog::codec::decode(&stored)?
-        };
-        // Descriptors written by older versions contain texts in an older form. The cached copy was
-        // upgraded when it was loaded, so prefer it.
-        if let Some(cached) =
-            self.current_catalog().get(table.id).filter(|cached| cached.version == newest.version)
-        {
-            newest = (**cached).clone();
-        }
-        let txn = self.txn.as_deref_mut().expect("just opened");
-        if newest.columns.len() == table.columns.len() {
-            newest.stats = Some(Arc::new(stats));
-            newest.version += 1;
-            if !newest.is_temporary() {
-                store::write(&mut txn.txn, &newest).await?;
-            }
-            txn.changes.descriptors.insert(newest.id, Some(Arc::new(newest)));
-            txn.changes.count += 1;
-        }
-        txn.statements += 1;
-        if !txn.shared {
-            self.commit().await?;
-        }
-        Ok(())
+/// Stores statistics in the descriptor of a table, which the open transaction has locked.
+async fn store_stats(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>, stats: TableStats) -> Result<()> {
+    let txn = cx.txn();
+    txn.txn.begin_statement().await?;
+    let mut newest = if table.is_temporary() {
+        // No other session can change a temporary table.
+        (**table).clone()
+    } else {
+        // Read the latest descriptor under its key lock, so that a concurrent change is not
+        // lost.
+        let key = store::system_key(cairn_sql_catalog::rowenc::ids::DESCRIPTORS, table.id as u64);
+        let Some(stored) = txn.txn.get_for_update(&key).await? else { return Ok(()) };
+        cairn_sql_catalog::codec::decode(&stored)?
+    };
+    // Descriptors written by older versions contain texts in an older form. The cached copy was
+    // upgraded when it was loaded, so prefer it.
+    if let Some(cached) = cx.current_catalog().get(table.id).filter(|cached| cached.version == newest.version)
+    {
+        newest = (**cached).clone();
     }
+    let txn = cx.txn();
+    if newest.columns.len() == table.columns.len() {
+        newest.stats = Some(Arc::new(stats));
+        newest.version += 1;
+        if !newest.is_temporary() {
+            store::write(&mut txn.txn, &newest).await?;
+        }
+        txn.changes.descriptors.insert(newest.id, Some(Arc::new(newest)));
+        txn.changes.count += 1;
+    }
+    txn.statements += 1;
+    if !txn.shared {
+        cx.commit().await?;
+    }
+    Ok(())
+}
 
-    /// Scans a table, or all its partitions, once and samples the rows. Only sampled rows are
-    /// decoded.
-    async fn sample_table(&mut self, table: &Arc<TableDesc>) -> Result<Sample> {
-        let catalog = self.derived().view.catalog.clone();
-        let parts = match table.is_partitioned() {
-            true => {
-                catalog.descendants(table.id).into_iter().filter_map(|id| catalog.get(id).cloned()).collect()
-            }
-            false => vec![table.clone()],
-        };
-        let rng = self.node.db().store().env().rng.clone();
-        let options = TxnOptions { isolation: Isolation::ReadCommitted, ..self.derived().view.beside() };
-        let mut side_txn = self.node.db().begin(options);
-        let txn = self.txn.as_deref_mut().expect("the caller opened one");
-        for part in &parts {
-            txn.lock_relation(part.id, LockStrength::AccessShare).await?;
-        }
-        // Scan in a separate transaction if possible. The sample need not be valid at commit, and
-        // validating it would fail if any row changed. A transaction that has written must do the
-        // scan itself, because no other transaction sees its writes.
-        let reader = if txn.txn.has_writes() { &mut txn.txn } else { &mut side_txn };
-        reader.begin_statement().await?;
-        let mut sample = Sample::new(self.settings.number("default_statistics_target") as usize);
-        for part in parts.iter().filter(|part| !part.is_partitioned()) {
-            sample.scan(reader, &*rng, table, part).await?;
-        }
-        Ok(sample)
+/// Scans a table, or all its partitions, once and samples the rows. Only sampled rows are
+/// decoded.
+async fn sample_table(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>) -> Result<Sample> {
+    let catalog = cx.view().catalog.clone();
+    let parts = match table.is_partitioned() {
+        true => catalog.descendants(table.id).into_iter().filter_map(|id| catalog.get(id).cloned()).collect(),
+        false => vec![table.clone()],
+    };
+    let target = cx.settings().number("default_statistics_target") as usize;
+    let rng = cx.node().db().store().env().rng.clone();
+    let options = TxnOptions { isolation: Isolation::ReadCommitted, ..cx.view().beside() };
+    let mut side_txn = cx.node().db().begin(options);
+    let txn = cx.txn();
+    for part in &parts {
+        txn.lock_relation(part.id, LockStrength::AccessShare).await?;
     }
+    // Scan in a separate transaction if possible. The sample need not be valid at commit, and
+    // validating it would fail if any row changed. A transaction that has written must do the
+    // scan itself, because no other transaction sees its writes.
+    let reader = if txn.txn.has_writes() { &mut txn.txn } else { &mut side_txn };
+    reader.begin_statement().await?;
+    let mut sample = Sample::new(target);
+    for part in parts.iter().filter(|part| !part.is_partitioned()) {
+        sample.scan(reader, &*rng, table, part).await?;
+    }
+    Ok(sample)
 }
 
 async fn count_rows(txn: &mut Txn, table: &TableDesc) -> Result<u64> {

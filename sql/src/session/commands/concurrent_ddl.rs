@@ -2,8 +2,8 @@
 //!
 //! A request that waits in a table's lock queue blocks all later requests, however short they are.
 //! Concurrent DDL therefore avoids the queue. If a lock is not available, it releases all its
-//! locks, waits for the conflicting holders to finish (see [`crate::session::outlast`]) and tries again. A
-//! forgotten open transaction then delays only the DDL statement.
+//! locks, waits for the conflicting holders to finish (see [`crate::session::wait_for_lockers`])
+//! and tries again. A forgotten open transaction then delays only the DDL statement.
 //!
 //! If new holders keep arriving, the statement does join the queue, with a growing timeout, so that
 //! it is not starved. It blocks other sessions for at most a tenth of the time, and for at most 5 s
@@ -19,6 +19,7 @@ use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::Oid;
 use cairn_txn::{LockStrength, TxnError, unless_canceled};
 
+use super::ddl::{DdlEnvironment, run_blocking_ddl};
 use super::fill::QueryInputs;
 use crate::session::{ResultSink, Session};
 use crate::{Result, SqlError, SqlState};
@@ -74,97 +75,96 @@ fn referencing_tables(catalog: &Catalog, partition: Oid) -> Vec<Oid> {
         .collect()
 }
 
-impl Session {
-    /// Executes a concurrent DDL statement as a series of transactions. Returns the command tag.
-    pub(crate) async fn run_concurrent_ddl(
-        &mut self,
-        utility: &Utility,
-        sink: &mut dyn ResultSink,
-    ) -> Result<String> {
-        let tag = self.run_concurrent_step(ConcurrentStep::Change(utility), sink).await?;
-        if let Some(partition) = self.txn.as_deref().and_then(|txn| txn.changes.detaching) {
-            self.commit().await?;
-            // A transaction that uses a table referencing the parent would see that table change
-            // after its snapshot. Wait for such transactions first, while holding no other lock
-            // that they might need next.
-            for table in referencing_tables(&self.current_catalog(), partition) {
-                self.run_concurrent_step(ConcurrentStep::WaitForLockers(table), sink).await?;
-                self.rollback().await;
-            }
-            self.run_concurrent_step(ConcurrentStep::Detach(partition), sink).await?;
+/// Executes a concurrent DDL statement as a series of transactions. Returns the command tag.
+pub(crate) async fn run_concurrent_ddl(
+    session: &mut Session,
+    utility: &Utility,
+    sink: &mut dyn ResultSink,
+) -> Result<String> {
+    let tag = run_concurrent_step(session, ConcurrentStep::Change(utility), sink).await?;
+    if let Some(partition) = session.txn.as_deref().and_then(|txn| txn.changes.detaching) {
+        session.commit().await?;
+        // A transaction that uses a table referencing the parent would see that table change
+        // after its snapshot. Wait for such transactions first, while holding no other lock
+        // that they might need next.
+        for table in referencing_tables(&session.current_catalog(), partition) {
+            run_concurrent_step(session, ConcurrentStep::WaitForLockers(table), sink).await?;
+            session.rollback().await;
         }
-        let unfilled = self.txn.as_deref().map_or_else(Vec::new, |txn| txn.changes.pending_backfills.clone());
-        for index in &unfilled {
-            self.commit().await?;
-            let text = self.derived().text.clone();
-            concurrent::backfill((self.node.env(), self.database.id), index, &self.cancel, &text).await?;
-            self.run_concurrent_step(ConcurrentStep::CompleteIndex(index), sink).await?;
+        run_concurrent_step(session, ConcurrentStep::Detach(partition), sink).await?;
+    }
+    let unfilled = session.txn.as_deref().map_or_else(Vec::new, |txn| txn.changes.pending_backfills.clone());
+    for index in &unfilled {
+        session.commit().await?;
+        let text = session.derived().text.clone();
+        concurrent::backfill((session.node.env(), session.database.id), index, &session.cancel, &text)
+            .await?;
+        run_concurrent_step(session, ConcurrentStep::CompleteIndex(index), sink).await?;
+    }
+    Ok(tag)
+}
+
+/// Runs one step, and retries it until it gets its locks or `lock_timeout` expires.
+async fn run_concurrent_step(
+    session: &mut Session,
+    step: ConcurrentStep<'_>,
+    sink: &mut dyn ResultSink,
+) -> Result<String> {
+    let (node, timeout) = (session.node.clone(), session.settings.timeout("lock_timeout"));
+    let env = node.db().store().env();
+    let start = env.clock.monotonic_nanos();
+    let deadline = timeout.map(|timeout| start.saturating_add(timeout.as_nanos() as u64));
+    let mut wait = Duration::ZERO;
+    for attempt in 1.. {
+        session.ensure_transaction();
+        let txn = session.txn.as_deref_mut().expect("just opened");
+        txn.options.lock_timeout = Some(wait);
+        txn.txn.set_lock_timeout(Some(wait));
+        let outcome = match step {
+            ConcurrentStep::Change(utility) => {
+                run_blocking_ddl(session, utility, &QueryInputs::default(), sink).await
+            }
+            ConcurrentStep::CompleteIndex(filled) => complete_index(session, filled).await,
+            ConcurrentStep::WaitForLockers(table) => {
+                txn.lock_relation(table, LockStrength::SchemaChange).await.map(|()| String::new())
+            }
+            ConcurrentStep::Detach(partition) => complete_detach(session, partition).await,
+        };
+        let waited = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(start));
+        let is_locked = |error: &SqlError| error.state() == SqlState::LOCK_NOT_AVAILABLE;
+        if !outcome.as_ref().is_err_and(is_locked) || timeout.is_some_and(|timeout| waited >= timeout) {
+            session.sync_txn_settings();
+            return outcome;
         }
-        Ok(tag)
-    }
-
-    /// Runs one step, and retries it until it gets its locks or `lock_timeout` expires.
-    async fn run_concurrent_step(
-        &mut self,
-        step: ConcurrentStep<'_>,
-        sink: &mut dyn ResultSink,
-    ) -> Result<String> {
-        let (node, timeout) = (self.node.clone(), self.settings.timeout("lock_timeout"));
-        let env = node.db().store().env();
-        let start = env.clock.monotonic_nanos();
-        let deadline = timeout.map(|timeout| start.saturating_add(timeout.as_nanos() as u64));
-        let mut wait = Duration::ZERO;
-        for attempt in 1.. {
-            self.ensure_transaction();
-            let txn = self.txn.as_deref_mut().expect("just opened");
-            txn.options.lock_timeout = Some(wait);
-            txn.txn.set_lock_timeout(Some(wait));
-            let outcome = match step {
-                ConcurrentStep::Change(utility) => {
-                    self.run_blocking_ddl(utility, &QueryInputs::default(), sink).await
-                }
-                ConcurrentStep::CompleteIndex(filled) => self.complete_index(filled).await,
-                ConcurrentStep::WaitForLockers(table) => {
-                    txn.lock_relation(table, LockStrength::SchemaChange).await.map(|()| String::new())
-                }
-                ConcurrentStep::Detach(partition) => self.complete_detach(partition).await,
-            };
-            let waited = Duration::from_nanos(env.clock.monotonic_nanos().saturating_sub(start));
-            let is_locked = |error: &SqlError| error.state() == SqlState::LOCK_NOT_AVAILABLE;
-            if !outcome.as_ref().is_err_and(is_locked) || timeout.is_some_and(|timeout| waited >= timeout) {
-                self.sync_txn_settings();
-                return outcome;
-            }
-            let refused = self.txn.as_deref().and_then(|txn| txn.txn.timed_out_lock());
-            self.rollback().await;
-            if unless_canceled(&self.cancel, env.runtime.sleep(wait * PAUSE_FACTOR)).await.is_err() {
-                break;
-            }
-            if let Some(refused) = refused {
-                self.wait_for_lockers(refused, deadline).await?;
-            }
-            if attempt % ATTEMPTS_PER_LEVEL == 0 {
-                wait = (wait * 2).clamp(MIN_QUEUE_WAIT, MAX_QUEUE_WAIT);
-            }
+        let refused = session.txn.as_deref().and_then(|txn| txn.txn.timed_out_lock());
+        session.rollback().await;
+        if unless_canceled(&session.cancel, env.runtime.sleep(wait * PAUSE_FACTOR)).await.is_err() {
+            break;
         }
-        Err(TxnError::Canceled.into())
+        if let Some(refused) = refused {
+            session.wait_for_lockers(refused, deadline).await?;
+        }
+        if attempt % ATTEMPTS_PER_LEVEL == 0 {
+            wait = (wait * 2).clamp(MIN_QUEUE_WAIT, MAX_QUEUE_WAIT);
+        }
     }
+    Err(TxnError::Canceled.into())
+}
 
-    async fn complete_detach(&mut self, partition: Oid) -> Result<String> {
-        let (node, ddl_env) = (self.node.clone(), self.ddl_environment());
-        let txn = self.txn.as_deref_mut().expect("the caller opened one");
-        txn.txn.begin_statement().await?;
-        ddl_env.ddl(&node, txn, "ALTER TABLE").complete_detach(partition).await?;
-        txn.statements += 1;
-        Ok(String::new())
-    }
+async fn complete_detach(session: &mut Session, partition: Oid) -> Result<String> {
+    let (node, ddl_env) = (session.node.clone(), DdlEnvironment::new(session));
+    let txn = session.txn.as_deref_mut().expect("the caller opened one");
+    txn.txn.begin_statement().await?;
+    ddl_env.ddl(&node, txn, "ALTER TABLE").complete_detach(partition).await?;
+    txn.statements += 1;
+    Ok(String::new())
+}
 
-    async fn complete_index(&mut self, filled: &PendingBackfill) -> Result<String> {
-        let (node, ddl_env) = (self.node.clone(), self.ddl_environment());
-        let txn = self.txn.as_deref_mut().expect("the caller opened one");
-        txn.txn.begin_statement().await?;
-        ddl_env.ddl(&node, txn, "CREATE INDEX").finish_backfill(filled).await?;
-        txn.statements += 1;
-        Ok(String::new())
-    }
+async fn complete_index(session: &mut Session, filled: &PendingBackfill) -> Result<String> {
+    let (node, ddl_env) = (session.node.clone(), DdlEnvironment::new(session));
+    let txn = session.txn.as_deref_mut().expect("the caller opened one");
+    txn.txn.begin_statement().await?;
+    ddl_env.ddl(&node, txn, "CREATE INDEX").finish_backfill(filled).await?;
+    txn.statements += 1;
+    Ok(String::new())
 }

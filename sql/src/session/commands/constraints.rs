@@ -15,7 +15,9 @@ use cairn_sql_planner::bind::{Binder, TableChanges};
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_types::Oid;
 
-use crate::session::Session;
+use super::context::CommandContext;
+use crate::session::context::SessionContext;
+use crate::session::{ResultSink, Session};
 use crate::{Result, SqlError, SqlState};
 
 /// The SET CONSTRAINTS state of a transaction.
@@ -55,143 +57,149 @@ fn find_trigger<'c>(
     Some((table, table.triggers.iter().find(|trigger| trigger.id == pending.trigger)?))
 }
 
-impl Session {
-    /// Executes SET CONSTRAINTS.
-    pub(crate) async fn set_constraints(&mut self, set: &SetConstraints) -> Result<()> {
-        if !set.names.is_empty() {
-            // Another node may just have created the constraints.
-            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
+/// Executes SET CONSTRAINTS.
+pub(crate) async fn set_constraints(
+    session: &mut Session,
+    set: &SetConstraints,
+    sink: &mut dyn ResultSink,
+) -> Result<String> {
+    CommandContext::new(session).warn_outside_block("SET CONSTRAINTS", sink);
+    session.ensure_transaction();
+    if !set.names.is_empty() {
+        // Another node may just have created the constraints.
+        Box::pin(session.node.refresh_catalog(&session.cancel)).await?;
+    }
+    let named = resolve_constraints(&session.derived().view, set)?;
+    {
+        let timing = &mut session.effects.lock().timing;
+        if set.names.is_empty() {
+            *timing = ConstraintTiming { all: Some(set.deferred), named: BTreeMap::new() };
         }
-        let named = self.resolve_constraints(set)?;
-        {
-            let timing = &mut self.effects.lock().timing;
-            if set.names.is_empty() {
-                *timing = ConstraintTiming { all: Some(set.deferred), named: BTreeMap::new() };
-            }
-            timing.named.extend(named.into_iter().map(|constraint| (constraint, set.deferred)));
-        }
-        if set.deferred { Ok(()) } else { self.run_due_events().await }
+        timing.named.extend(named.into_iter().map(|constraint| (constraint, set.deferred)));
     }
-
-    fn resolve_constraints(&mut self, set: &SetConstraints) -> Result<Vec<Oid>> {
-        let (catalog, path) = (self.derived().view.catalog.clone(), self.derived().view.search_path.clone());
-        let mut found = Vec::new();
-        for name in &set.names {
-            let schemas: Vec<Oid> = match &name.schema {
-                Some(schema) => catalog.schema_named(schema).into_iter().collect(),
-                None => path.iter().filter_map(|schema| catalog.schema_named(schema)).collect(),
-            };
-            let tables = catalog.tables().filter(|table| schemas.contains(&table.schema));
-            let (mut exists, before) = (false, found.len());
-            for table in tables {
-                let is_named = |trigger: &TriggerDesc| trigger.is_constraint && trigger.name == name.name;
-                exists |= table.has_constraint(&name.name) || table.triggers.iter().any(is_named);
-                let named = deferrable_constraints(table).filter(|(_, other, _)| *other == name.name);
-                found.extend(named.map(|(id, ..)| id));
-            }
-            // A non-deferrable constraint is always immediate, so setting it to IMMEDIATE is
-            // allowed.
-            if found.len() == before && (set.deferred || !exists) {
-                let (state, is) = match exists {
-                    true => (SqlState::WRONG_OBJECT_TYPE, "is not deferrable"),
-                    false => (SqlState::UNDEFINED_OBJECT, "does not exist"),
-                };
-                return Err(SqlError::new(state, format!("constraint \"{name}\" {is}")));
-            }
-        }
-        Ok(found)
+    if !set.deferred {
+        run_due_events(session).await?;
     }
+    Ok("SET CONSTRAINTS".into())
+}
 
-    /// Makes all constraints immediate and runs all pending checks.
-    pub(crate) async fn check_all_deferred(&mut self) -> Result<()> {
-        self.effects.lock().timing = ConstraintTiming { all: Some(false), named: BTreeMap::new() };
-        self.run_due_events().await
-    }
-
-    /// Runs the pending events whose constraints are no longer deferred, including events that
-    /// triggers queue meanwhile.
-    async fn run_due_events(&mut self) -> Result<()> {
-        while self.run_due_events_once().await? {}
-        Box::pin(self.apply_effects()).await
-    }
-
-    /// Runs the events that are due now. Returns false if there were none.
-    async fn run_due_events_once(&mut self) -> Result<bool> {
-        let catalog = self.derived().view.catalog.clone();
-        let timing = self.effects.lock().timing.clone();
-        let is_due = |event: &DeferredEvent| {
-            let mut all = catalog
-                .get(event.table())
-                .into_iter()
-                .chain(catalog.tables())
-                .flat_map(|t| deferrable_constraints(t));
-            let found = all.find(|(id, ..)| *id == event.constraint());
-            !found.is_some_and(|(id, _, deferred)| timing.is_deferred(id, deferred))
+fn resolve_constraints(view: &SessionContext, set: &SetConstraints) -> Result<Vec<Oid>> {
+    let (catalog, path) = (&view.catalog, &view.search_path);
+    let mut found = Vec::new();
+    for name in &set.names {
+        let schemas: Vec<Oid> = match &name.schema {
+            Some(schema) => catalog.schema_named(schema).into_iter().collect(),
+            None => path.iter().filter_map(|schema| catalog.schema_named(schema)).collect(),
         };
-        let Some(txn) = self.txn.as_deref_mut() else { return Ok(false) };
-        let queued = txn.txn.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
-        let due: Vec<DeferredEvent> = queued.filter(|event| is_due(event)).cloned().collect();
-        if due.is_empty() {
-            return Ok(false);
+        let tables = catalog.tables().filter(|table| schemas.contains(&table.schema));
+        let (mut exists, before) = (false, found.len());
+        for table in tables {
+            let is_named = |trigger: &TriggerDesc| trigger.is_constraint && trigger.name == name.name;
+            exists |= table.has_constraint(&name.name) || table.triggers.iter().any(is_named);
+            let named = deferrable_constraints(table).filter(|(_, other, _)| *other == name.name);
+            found.extend(named.map(|(id, ..)| id));
         }
-        txn.txn.mark_deferred_done(|note| note.downcast_ref::<DeferredEvent>().is_some_and(is_due));
-        let fk_checks = self.build_foreign_key_checks(&catalog, due.iter().map(DeferredEvent::table))?;
-        let (mut eval, memory) = (self.eval_context(Arc::new([]), 0), self.memory());
-        // Keep the queue order, and process consecutive events of the same kind together.
-        for events in due.chunk_by(|a, b| std::mem::discriminant(a) == std::mem::discriminant(b)) {
-            let txn = self.txn.as_deref_mut().expect("deferred events imply an open transaction");
-            txn.txn.begin_statement().await?;
-            if let DeferredEvent::Trigger(_) = events[0] {
-                self.fire_deferred(&catalog, events).await?;
-            } else if let Some(fk_checks) = &fk_checks {
-                let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
-                fk_checks
-                    .run_checks(&mut cx, &mut StatementEvents::from_deferred(events.iter().cloned()))
-                    .await?;
-            }
-        }
-        Ok(true)
-    }
-
-    /// Fires deferred constraint triggers.
-    async fn fire_deferred(&mut self, catalog: &Catalog, events: &[DeferredEvent]) -> Result<()> {
-        for event in events {
-            let DeferredEvent::Trigger(pending) = event else {
-                unreachable!("all events in the chunk are triggers")
+        // A non-deferrable constraint is always immediate, so setting it to IMMEDIATE is
+        // allowed.
+        if found.len() == before && (set.deferred || !exists) {
+            let (state, is) = match exists {
+                true => (SqlState::WRONG_OBJECT_TYPE, "is not deferrable"),
+                false => (SqlState::UNDEFINED_OBJECT, "does not exist"),
             };
-            if let Some((table, trigger)) = find_trigger(catalog, pending) {
-                let (old, new) = (pending.old.clone(), pending.new.clone());
-                let firing =
-                    TriggerCall { table, trigger, event: pending.event, old, new, tables: Vec::new() };
-                let caller = (self.current_role() != pending.role).then(|| self.switch_role(pending.role));
-                let fired = self.fire_trigger(firing).await;
-                if let Some(caller) = caller {
-                    self.restore_role(caller);
-                }
-                fired?;
-            }
+            return Err(SqlError::new(state, format!("constraint \"{name}\" {is}")));
         }
-        Ok(())
     }
+    Ok(found)
+}
 
-    /// Builds the foreign key checks for keys from and to the given tables.
-    fn build_foreign_key_checks(
-        &mut self,
-        catalog: &Arc<Catalog>,
-        tables: impl Iterator<Item = Oid>,
-    ) -> Result<Option<Arc<ForeignKeyChecks>>> {
-        let settings = self.plan_settings();
-        let search_path = self.derived().view.search_path.clone();
-        let view = CatalogView { catalog: catalog.clone(), search_path };
-        let mut rules = WriteConstraints::default();
-        for id in tables {
-            if let Some(table) = catalog.get(id).filter(|_| !rules.tables.contains_key(&id)) {
-                let own = Binder::new(&view, &settings, &[])
-                    .bind_write_constraints([(table.clone(), TableChanges::all(table))])?;
-                rules.tables.extend(own.tables);
-                rules.inheritance_trees.extend(own.inheritance_trees);
-            }
-        }
-        ForeignKeyChecks::new(&Arc::new(rules))
+/// Makes all constraints immediate and runs all pending checks.
+pub(crate) async fn check_all_deferred(session: &mut Session) -> Result<()> {
+    session.effects.lock().timing = ConstraintTiming { all: Some(false), named: BTreeMap::new() };
+    run_due_events(session).await
+}
+
+/// Runs the pending events whose constraints are no longer deferred, including events that
+/// triggers queue meanwhile.
+async fn run_due_events(session: &mut Session) -> Result<()> {
+    while run_due_events_once(session).await? {}
+    Box::pin(session.apply_effects()).await
+}
+
+/// Runs the events that are due now. Returns false if there were none.
+async fn run_due_events_once(session: &mut Session) -> Result<bool> {
+    let catalog = session.derived().view.catalog.clone();
+    let timing = session.effects.lock().timing.clone();
+    let is_due = |event: &DeferredEvent| {
+        let mut all = catalog
+            .get(event.table())
+            .into_iter()
+            .chain(catalog.tables())
+            .flat_map(|t| deferrable_constraints(t));
+        let found = all.find(|(id, ..)| *id == event.constraint());
+        !found.is_some_and(|(id, _, deferred)| timing.is_deferred(id, deferred))
+    };
+    let Some(txn) = session.txn.as_deref_mut() else { return Ok(false) };
+    let queued = txn.txn.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
+    let due: Vec<DeferredEvent> = queued.filter(|event| is_due(event)).cloned().collect();
+    if due.is_empty() {
+        return Ok(false);
     }
+    txn.txn.mark_deferred_done(|note| note.downcast_ref::<DeferredEvent>().is_some_and(is_due));
+    let fk_checks = build_foreign_key_checks(session, &catalog, due.iter().map(DeferredEvent::table))?;
+    let (mut eval, memory) = (session.eval_context(Arc::new([]), 0), session.memory());
+    // Keep the queue order, and process consecutive events of the same kind together.
+    for events in due.chunk_by(|a, b| std::mem::discriminant(a) == std::mem::discriminant(b)) {
+        let txn = session.txn.as_deref_mut().expect("deferred events imply an open transaction");
+        txn.txn.begin_statement().await?;
+        if let DeferredEvent::Trigger(_) = events[0] {
+            fire_deferred(session, &catalog, events).await?;
+        } else if let Some(fk_checks) = &fk_checks {
+            let mut cx = txn.context(&session.node, &mut eval, &memory, &session.cancel);
+            fk_checks
+                .run_checks(&mut cx, &mut StatementEvents::from_deferred(events.iter().cloned()))
+                .await?;
+        }
+    }
+    Ok(true)
+}
+
+/// Fires deferred constraint triggers.
+async fn fire_deferred(session: &mut Session, catalog: &Catalog, events: &[DeferredEvent]) -> Result<()> {
+    for event in events {
+        let DeferredEvent::Trigger(pending) = event else {
+            unreachable!("all events in the chunk are triggers")
+        };
+        if let Some((table, trigger)) = find_trigger(catalog, pending) {
+            let (old, new) = (pending.old.clone(), pending.new.clone());
+            let firing = TriggerCall { table, trigger, event: pending.event, old, new, tables: Vec::new() };
+            let caller = (session.current_role() != pending.role).then(|| session.switch_role(pending.role));
+            let fired = session.fire_trigger(firing).await;
+            if let Some(caller) = caller {
+                session.restore_role(caller);
+            }
+            fired?;
+        }
+    }
+    Ok(())
+}
+
+/// Builds the foreign key checks for keys from and to the given tables.
+fn build_foreign_key_checks(
+    session: &mut Session,
+    catalog: &Arc<Catalog>,
+    tables: impl Iterator<Item = Oid>,
+) -> Result<Option<Arc<ForeignKeyChecks>>> {
+    let settings = session.plan_settings();
+    let search_path = session.derived().view.search_path.clone();
+    let view = CatalogView { catalog: catalog.clone(), search_path };
+    let mut rules = WriteConstraints::default();
+    for id in tables {
+        if let Some(table) = catalog.get(id).filter(|_| !rules.tables.contains_key(&id)) {
+            let own = Binder::new(&view, &settings, &[])
+                .bind_write_constraints([(table.clone(), TableChanges::all(table))])?;
+            rules.tables.extend(own.tables);
+            rules.inheritance_trees.extend(own.inheritance_trees);
+        }
+    }
+    ForeignKeyChecks::new(&Arc::new(rules))
 }

@@ -190,7 +190,7 @@ impl Cursors {
         self.retain(|_| false);
     }
 
-    /// Executes CLOSE. `None` means CLOSE ALL.
+    /// Closes a cursor, or all cursors if `name` is `None`.
     pub fn close(&mut self, name: Option<&str>) -> Result<()> {
         match name {
             None => self.clear(),
@@ -213,311 +213,326 @@ struct FetchOutput<'a> {
     formats: &'a [Format],
 }
 
-impl Session {
-    /// Executes DECLARE.
-    pub(crate) async fn declare_cursor(
-        &mut self,
-        declare: &ast::Declare,
-        plan: &Arc<QueryPlan>,
-        work: &StatementToRun,
-        sink: &mut dyn ResultSink,
-    ) -> Result<()> {
-        let name = &declare.name.name;
-        if !declare.hold && !self.in_block() {
-            let message = "DECLARE CURSOR can only be used in transaction blocks";
-            return Err(SqlError::new(SqlState::NO_ACTIVE_TRANSACTION, message));
-        }
-        if plan.locks_rows && (declare.hold || declare.scroll == Some(true)) {
-            let (what, which) = match declare.hold {
-                true => ("DECLARE CURSOR WITH HOLD", "Holdable"),
-                false => ("DECLARE SCROLL CURSOR", "Scrollable"),
-            };
-            let message = format!("{what} ... FOR UPDATE is not supported");
-            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-                .detail(format!("{which} cursors must be READ ONLY.")));
-        }
-        if self.cursors.contains(name) || self.portals.contains_key(name.as_str()) {
-            let message = format!("cursor \"{name}\" already exists");
-            return Err(SqlError::new(SqlState::DUPLICATE_CURSOR, message));
-        }
-        let version = work.compiled.as_ref().map_or(0, |compiled| compiled.version);
-        let compiled = Arc::new(Compiled::new(PlannedStatement::Query(plan.clone()), version)?);
-        let prepared = Prepared {
-            statement: Some(Arc::new(Statement::Query(declare.query.clone()))),
-            text: work.text.clone(),
-            original_text: None,
-            declared_types: plan.parameter_types.iter().copied().map(Some).collect(),
-            types: plan.parameter_types.clone(),
-            inferred: Default::default(),
-            columns: Some(plan.columns.clone()),
-            compiled: Default::default(),
-            origin: None,
-        };
-        let fetch = FetchOptions { open_only: true, describe: false, ..FetchOptions::ALL };
-        let (_, state) = self.run_query(&compiled, &prepared, work.params.clone(), fetch, sink).await?;
-        let PortalState::Running(running) = state else {
-            return Err(SqlError::new(SqlState::INTERNAL, "cursor query is not running after open"));
-        };
-        let entry = CursorEntry {
-            name: name.clone(),
-            statement: work.text.to_string(),
-            is_holdable: declare.hold,
-            is_binary: declare.binary,
-            is_scrollable: false,
-            created: self.now(),
-        };
-        self.add_cursor(entry, plan, running, declare.scroll);
-        Ok(())
+/// Executes DECLARE. `version` is the catalog version that `plan` was made for.
+pub(crate) async fn declare(
+    session: &mut Session,
+    declare: &ast::Declare,
+    plan: &Arc<QueryPlan>,
+    version: u64,
+    work: &StatementToRun,
+    sink: &mut dyn ResultSink,
+) -> Result<String> {
+    let name = &declare.name.name;
+    if !declare.hold && !session.in_block() {
+        let message = "DECLARE CURSOR can only be used in transaction blocks";
+        return Err(SqlError::new(SqlState::NO_ACTIVE_TRANSACTION, message));
     }
-
-    /// Registers a cursor over an opened query.
-    pub(crate) fn add_cursor(
-        &mut self,
-        mut entry: CursorEntry,
-        plan: &Arc<QueryPlan>,
-        running: Box<RunningQuery>,
-        scroll: Option<bool>,
-    ) {
-        self.last_portal += 1;
-        let is_scrollable = scroll.unwrap_or(!plan.has_effects);
-        entry.is_scrollable = is_scrollable;
-        let name = entry.name.clone();
-        let cursor = Cursor {
-            entry,
-            number: self.last_portal,
-            plan: plan.clone(),
-            running: Some(running),
-            is_held: false,
-            is_scrollable,
-            rows: match scroll {
-                Some(true) => CursorRows::all(plan),
-                _ => CursorRows { discarded: 0, storage: CursorStorage::Last(None) },
-            },
-            position: 0,
-            end: None,
-            is_failed: false,
+    if plan.locks_rows && (declare.hold || declare.scroll == Some(true)) {
+        let (what, which) = match declare.hold {
+            true => ("DECLARE CURSOR WITH HOLD", "Holdable"),
+            false => ("DECLARE SCROLL CURSOR", "Scrollable"),
         };
-        self.cursors.open.insert(name, Box::new(cursor));
-        self.cursors.publish_entries();
+        let message = format!("{what} ... FOR UPDATE is not supported");
+        return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+            .detail(format!("{which} cursors must be READ ONLY.")));
     }
-
-    /// Executes FETCH or MOVE and returns the row count.
-    pub(crate) async fn fetch(
-        &mut self,
-        fetch: &ast::Fetch,
-        work: &StatementToRun,
-        described: bool,
-        sink: &mut dyn ResultSink,
-    ) -> Result<u64> {
-        let name = &fetch.cursor.name;
-        if !self.cursors.contains(name) && self.portals.contains_key(name.as_str()) {
-            return Box::pin(self.move_portal(fetch, sink)).await;
-        }
-        let mut cursor = self.cursors.open.remove(name).ok_or_else(|| no_cursor(name))?;
-        if cursor.is_failed {
-            self.cursors.open.insert(name.clone(), cursor);
-            let message = format!("portal \"{name}\" cannot be run");
-            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
-        }
-        self.ensure_transaction();
-        let formats = if described { cursor.formats() } else { &work.formats[..] };
-        let output = if fetch.is_move {
-            None
-        } else {
-            if described {
-                sink.row_description(&cursor.plan.columns, formats);
-            }
-            sink.set_text_context(&self.derived().text);
-            Some(FetchOutput { sink, formats })
-        };
-        let moved = self.move_cursor(&mut cursor, fetch.direction, output).await;
-        cursor.is_failed = moved.is_err();
-        self.cursors.open.insert(name.clone(), cursor);
-        moved
+    if session.cursors.contains(name) || session.portals.contains_key(name.as_str()) {
+        let message = format!("cursor \"{name}\" already exists");
+        return Err(SqlError::new(SqlState::DUPLICATE_CURSOR, message));
     }
+    let compiled = Arc::new(Compiled::new(PlannedStatement::Query(plan.clone()), version)?);
+    let prepared = Prepared {
+        statement: Some(Arc::new(Statement::Query(declare.query.clone()))),
+        text: work.text.clone(),
+        original_text: None,
+        declared_types: plan.parameter_types.iter().copied().map(Some).collect(),
+        types: plan.parameter_types.clone(),
+        inferred: Default::default(),
+        columns: Some(plan.columns.clone()),
+        compiled: Default::default(),
+        origin: None,
+    };
+    let fetch = FetchOptions { open_only: true, describe: false, ..FetchOptions::ALL };
+    let (_, state) = session.run_query(&compiled, &prepared, work.params.clone(), fetch, sink).await?;
+    let PortalState::Running(running) = state else {
+        return Err(SqlError::new(SqlState::INTERNAL, "cursor query is not running after open"));
+    };
+    let entry = CursorEntry {
+        name: name.clone(),
+        statement: work.text.to_string(),
+        is_holdable: declare.hold,
+        is_binary: declare.binary,
+        is_scrollable: false,
+        created: session.now(),
+    };
+    add_cursor(session, entry, plan, running, declare.scroll);
+    Ok("DECLARE CURSOR".into())
+}
 
-    async fn move_cursor(
-        &mut self,
-        cursor: &mut Cursor,
-        movement: CursorDirection,
-        output: Option<FetchOutput<'_>>,
-    ) -> Result<u64> {
-        let position = cursor.position;
-        let target = match movement {
-            CursorDirection::Forward(None) => return self.fetch_forward(cursor, u64::MAX, output).await,
-            CursorDirection::Forward(Some(count)) if count > 0 => {
-                return self.fetch_forward(cursor, count as u64, output).await;
+/// Registers a cursor over an opened query.
+pub(crate) fn add_cursor(
+    session: &mut Session,
+    mut entry: CursorEntry,
+    plan: &Arc<QueryPlan>,
+    running: Box<RunningQuery>,
+    scroll: Option<bool>,
+) {
+    session.last_portal += 1;
+    let is_scrollable = scroll.unwrap_or(!plan.has_effects);
+    entry.is_scrollable = is_scrollable;
+    let name = entry.name.clone();
+    let cursor = Cursor {
+        entry,
+        number: session.last_portal,
+        plan: plan.clone(),
+        running: Some(running),
+        is_held: false,
+        is_scrollable,
+        rows: match scroll {
+            Some(true) => CursorRows::all(plan),
+            _ => CursorRows { discarded: 0, storage: CursorStorage::Last(None) },
+        },
+        position: 0,
+        end: None,
+        is_failed: false,
+    };
+    session.cursors.open.insert(name, Box::new(cursor));
+    session.cursors.publish_entries();
+}
+
+/// Executes FETCH or MOVE.
+pub(super) async fn fetch(
+    session: &mut Session,
+    fetch: &ast::Fetch,
+    work: &StatementToRun,
+    sink: &mut dyn ResultSink,
+) -> Result<String> {
+    let rows = fetch_rows(session, fetch, &work.formats, work.is_simple, sink).await?;
+    Box::pin(session.apply_effects()).await?;
+    Ok(format!("{} {rows}", if fetch.is_move { "MOVE" } else { "FETCH" }))
+}
+
+/// Executes CLOSE, or CLOSE ALL if `name` is `None`.
+pub(super) fn close(cursors: &mut Cursors, name: Option<&ast::Ident>) -> Result<String> {
+    cursors.close(name.map(|name| name.name.as_str()))?;
+    Ok(if name.is_none() { "CLOSE CURSOR ALL".into() } else { "CLOSE CURSOR".into() })
+}
+
+/// Moves a cursor and returns the row count. FETCH also sends the rows: in `formats`, or if
+/// `described` is set, in the cursor's own formats after a RowDescription.
+pub(crate) async fn fetch_rows(
+    session: &mut Session,
+    fetch: &ast::Fetch,
+    formats: &[Format],
+    described: bool,
+    sink: &mut dyn ResultSink,
+) -> Result<u64> {
+    let name = &fetch.cursor.name;
+    if !session.cursors.contains(name) && session.portals.contains_key(name.as_str()) {
+        return Box::pin(session.move_portal(fetch, sink)).await;
+    }
+    let mut cursor = session.cursors.open.remove(name).ok_or_else(|| no_cursor(name))?;
+    if cursor.is_failed {
+        session.cursors.open.insert(name.clone(), cursor);
+        let message = format!("portal \"{name}\" cannot be run");
+        return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
+    }
+    session.ensure_transaction();
+    let formats = if described { cursor.formats() } else { formats };
+    let output = if fetch.is_move {
+        None
+    } else {
+        if described {
+            sink.row_description(&cursor.plan.columns, formats);
+        }
+        sink.set_text_context(&session.derived().text);
+        Some(FetchOutput { sink, formats })
+    };
+    let moved = move_cursor(session, &mut cursor, fetch.direction, output).await;
+    cursor.is_failed = moved.is_err();
+    session.cursors.open.insert(name.clone(), cursor);
+    moved
+}
+
+async fn move_cursor(
+    session: &mut Session,
+    cursor: &mut Cursor,
+    movement: CursorDirection,
+    output: Option<FetchOutput<'_>>,
+) -> Result<u64> {
+    let position = cursor.position;
+    let target = match movement {
+        CursorDirection::Forward(None) => return fetch_forward(session, cursor, u64::MAX, output).await,
+        CursorDirection::Forward(Some(count)) if count > 0 => {
+            return fetch_forward(session, cursor, count as u64, output).await;
+        }
+        CursorDirection::Forward(Some(count)) if count < 0 => {
+            return fetch_backward(session, cursor, count.unsigned_abs(), output).await;
+        }
+        CursorDirection::BackwardAll => return fetch_backward(session, cursor, u64::MAX, output).await,
+        // Fetch the current row again.
+        CursorDirection::Forward(_) | CursorDirection::Relative(0) => {
+            if position == 0 || cursor.end.is_some_and(|end| position > end) {
+                return Ok(0);
             }
-            CursorDirection::Forward(Some(count)) if count < 0 => {
-                return self.fetch_backward(cursor, count.unsigned_abs(), output).await;
+            if output.is_none() {
+                return Ok(1);
             }
-            CursorDirection::BackwardAll => return self.fetch_backward(cursor, u64::MAX, output).await,
-            // Fetch the current row again.
-            CursorDirection::Forward(_) | CursorDirection::Relative(0) => {
-                if position == 0 || cursor.end.is_some_and(|end| position > end) {
-                    return Ok(0);
-                }
-                if output.is_none() {
-                    return Ok(1);
-                }
-                cursor.check_scrollable()?;
-                position
-            }
-            CursorDirection::Absolute(row) if row < 0 => {
-                cursor.check_scrollable()?;
-                self.fetch_forward(cursor, u64::MAX, None).await?;
-                (cursor.position).saturating_sub(row.unsigned_abs())
-            }
-            CursorDirection::Absolute(row) => row as u64,
-            CursorDirection::Relative(rows) => position.saturating_add_signed(rows),
-        };
-        if target <= position && position > 0 && movement != CursorDirection::Absolute(0) || target < position
-        {
             cursor.check_scrollable()?;
+            position
         }
-        cursor.position = target.saturating_sub(1);
-        match target {
-            0 => Ok(0),
-            _ => self.fetch_forward(cursor, 1, output).await,
+        CursorDirection::Absolute(row) if row < 0 => {
+            cursor.check_scrollable()?;
+            fetch_forward(session, cursor, u64::MAX, None).await?;
+            (cursor.position).saturating_sub(row.unsigned_abs())
         }
-    }
-
-    /// Moves forward by up to `count` rows and returns the number of rows passed.
-    async fn fetch_forward(
-        &mut self,
-        cursor: &mut Cursor,
-        count: u64,
-        mut output: Option<FetchOutput<'_>>,
-    ) -> Result<u64> {
-        let mut remaining = count;
-        while remaining > 0 {
-            let Some((batch, index)) = self.seek_row(cursor, cursor.position + 1).await? else {
-                cursor.position = cursor.end.expect("the cursor reached its end") + 1;
-                break;
-            };
-            let to = batch.rows.min(index.saturating_add(usize::try_from(remaining).unwrap_or(usize::MAX)));
-            if let Some(output) = &mut output {
-                (index..to).for_each(|i| output.row(&batch, i, &cursor.plan));
-                if output.sink.is_full() {
-                    output.sink.flush().await?;
-                }
-            }
-            cursor.position += (to - index) as u64;
-            remaining -= (to - index) as u64;
-        }
-        Ok(count - remaining)
-    }
-
-    /// Moves backward by up to `count` rows, outputting the nearest first. Returns the number of
-    /// rows passed.
-    async fn fetch_backward(
-        &mut self,
-        cursor: &mut Cursor,
-        count: u64,
-        mut output: Option<FetchOutput<'_>>,
-    ) -> Result<u64> {
+        CursorDirection::Absolute(row) => row as u64,
+        CursorDirection::Relative(rows) => position.saturating_add_signed(rows),
+    };
+    if target <= position && position > 0 && movement != CursorDirection::Absolute(0) || target < position {
         cursor.check_scrollable()?;
-        let mut remaining = count;
-        while remaining > 0 && cursor.position > 0 {
-            cursor.position -= 1;
-            if cursor.position == 0 {
-                break;
-            }
-            if let Some(output) = &mut output {
-                let found = self.seek_row(cursor, cursor.position).await?;
-                let (batch, index) = found.expect("the row was read before");
-                output.row(&batch, index, &cursor.plan);
-                if output.sink.is_full() {
-                    output.sink.flush().await?;
-                }
-            }
-            remaining -= 1;
-        }
-        Ok(count - remaining)
     }
+    cursor.position = target.saturating_sub(1);
+    match target {
+        0 => Ok(0),
+        _ => fetch_forward(session, cursor, 1, output).await,
+    }
+}
 
-    /// Returns the batch that contains row number `row` and the index within it, reading more if
-    /// needed. Returns `None` past the last row.
-    async fn seek_row(&mut self, cursor: &mut Cursor, row: u64) -> Result<Option<(Batch, usize)>> {
-        if row <= cursor.rows.discarded {
+/// Moves forward by up to `count` rows and returns the number of rows passed.
+async fn fetch_forward(
+    session: &mut Session,
+    cursor: &mut Cursor,
+    count: u64,
+    mut output: Option<FetchOutput<'_>>,
+) -> Result<u64> {
+    let mut remaining = count;
+    while remaining > 0 {
+        let Some((batch, index)) = seek_row(session, cursor, cursor.position + 1).await? else {
+            cursor.position = cursor.end.expect("the cursor reached its end") + 1;
+            break;
+        };
+        let to = batch.rows.min(index.saturating_add(usize::try_from(remaining).unwrap_or(usize::MAX)));
+        if let Some(output) = &mut output {
+            (index..to).for_each(|i| output.row(&batch, i, &cursor.plan));
+            if output.sink.is_full() {
+                output.sink.flush().await?;
+            }
+        }
+        cursor.position += (to - index) as u64;
+        remaining -= (to - index) as u64;
+    }
+    Ok(count - remaining)
+}
+
+/// Moves backward by up to `count` rows, outputting the nearest first. Returns the number of
+/// rows passed.
+async fn fetch_backward(
+    session: &mut Session,
+    cursor: &mut Cursor,
+    count: u64,
+    mut output: Option<FetchOutput<'_>>,
+) -> Result<u64> {
+    cursor.check_scrollable()?;
+    let mut remaining = count;
+    while remaining > 0 && cursor.position > 0 {
+        cursor.position -= 1;
+        if cursor.position == 0 {
+            break;
+        }
+        if let Some(output) = &mut output {
+            let found = seek_row(session, cursor, cursor.position).await?;
+            let (batch, index) = found.expect("the row was read before");
+            output.row(&batch, index, &cursor.plan);
+            if output.sink.is_full() {
+                output.sink.flush().await?;
+            }
+        }
+        remaining -= 1;
+    }
+    Ok(count - remaining)
+}
+
+/// Returns the batch that contains row number `row` and the index within it, reading more if
+/// needed. Returns `None` past the last row.
+async fn seek_row(session: &mut Session, cursor: &mut Cursor, row: u64) -> Result<Option<(Batch, usize)>> {
+    if row <= cursor.rows.discarded {
+        cursor.rewind();
+    }
+    loop {
+        if let Some(found) = cursor.rows.find(row)? {
+            return Ok(Some(found));
+        }
+        if cursor.end.is_some_and(|end| row > end) || !read_cursor_batch(session, cursor).await? {
+            return Ok(None);
+        }
+    }
+}
+
+/// Reads the cursor's next batch. Returns false at the end.
+async fn read_cursor_batch(session: &mut Session, cursor: &mut Cursor) -> Result<bool> {
+    let (Some(txn), Some(running)) = (session.txn.as_deref_mut(), &mut cursor.running) else {
+        return Err(SqlError::new(
+            SqlState::INTERNAL,
+            "cannot read from a cursor whose transaction has ended",
+        ));
+    };
+    let remaining = txn.txn.enter_view(running.view.expect("a cursor has a read view"));
+    let batch = session.next_checked_batch(running).await;
+    let txn = session.txn.as_deref_mut().expect("a fetch does not end the transaction");
+    txn.txn.leave_view(remaining);
+    let Some(batch) = batch? else {
+        cursor.end = Some(cursor.rows.count());
+        return Ok(false);
+    };
+    let batch = batch.compact();
+    let read = cursor.rows.count();
+    match &mut cursor.rows.storage {
+        CursorStorage::Last(last) => (*last, cursor.rows.discarded) = (Some(batch), read),
+        CursorStorage::All(buffer) => {
+            let RunningQuery { eval, memory, .. } = &mut **running;
+            buffer.push(batch, &txn.context(&session.node, eval, memory, &session.cancel))?;
+        }
+    }
+    Ok(true)
+}
+
+/// Materializes WITH HOLD cursors before a commit.
+pub(crate) async fn hold_cursors(session: &mut Session) -> Result<()> {
+    // Failed cursors are closed with the transaction.
+    let held = |cursor: &Cursor| cursor.entry.is_holdable && cursor.running.is_some() && !cursor.is_failed;
+    let names = session.cursors.open.iter().filter(|(_, cursor)| held(cursor));
+    let names: Vec<String> = names.map(|(name, _)| name.clone()).collect();
+    for name in names {
+        let mut cursor = session.cursors.open.remove(&name).expect("just seen");
+        let result = Box::pin(materialize_cursor(session, &mut cursor)).await;
+        session.cursors.open.insert(name, cursor);
+        result?;
+    }
+    Ok(())
+}
+
+/// Reads a cursor to its end and stores every row that can still be fetched.
+async fn materialize_cursor(session: &mut Session, cursor: &mut Cursor) -> Result<()> {
+    if let CursorStorage::Last(last) = &mut cursor.rows.storage {
+        if cursor.is_scrollable {
             cursor.rewind();
-        }
-        loop {
-            if let Some(found) = cursor.rows.find(row)? {
-                return Ok(Some(found));
-            }
-            if cursor.end.is_some_and(|end| row > end) || !self.read_cursor_batch(cursor).await? {
-                return Ok(None);
-            }
-        }
-    }
-
-    /// Reads the cursor's next batch. Returns false at the end.
-    async fn read_cursor_batch(&mut self, cursor: &mut Cursor) -> Result<bool> {
-        let (Some(txn), Some(running)) = (self.txn.as_deref_mut(), &mut cursor.running) else {
-            return Err(SqlError::new(
-                SqlState::INTERNAL,
-                "cannot read from a cursor whose transaction has ended",
-            ));
-        };
-        let remaining = txn.txn.enter_view(running.view.expect("a cursor has a read view"));
-        let batch = self.next_checked_batch(running).await;
-        let txn = self.txn.as_deref_mut().expect("a fetch does not end the transaction");
-        txn.txn.leave_view(remaining);
-        let Some(batch) = batch? else {
-            cursor.end = Some(cursor.rows.count());
-            return Ok(false);
-        };
-        let batch = batch.compact();
-        let read = cursor.rows.count();
-        match &mut cursor.rows.storage {
-            CursorStorage::Last(last) => (*last, cursor.rows.discarded) = (Some(batch), read),
-            CursorStorage::All(buffer) => {
+        } else {
+            let last = last.take();
+            let discarded = cursor.rows.discarded;
+            cursor.rows = CursorRows { discarded, ..CursorRows::all(&cursor.plan) };
+            if let (Some(last), Some(txn), Some(running)) =
+                (last, session.txn.as_deref_mut(), &mut cursor.running)
+                && let CursorStorage::All(buffer) = &mut cursor.rows.storage
+            {
                 let RunningQuery { eval, memory, .. } = &mut **running;
-                buffer.push(batch, &txn.context(&self.node, eval, memory, &self.cancel))?;
+                buffer.push(last, &txn.context(&session.node, eval, memory, &session.cancel))?;
             }
         }
-        Ok(true)
     }
-
-    /// Materializes WITH HOLD cursors before a commit.
-    pub(crate) async fn hold_cursors(&mut self) -> Result<()> {
-        // Failed cursors are closed with the transaction.
-        let held =
-            |cursor: &Cursor| cursor.entry.is_holdable && cursor.running.is_some() && !cursor.is_failed;
-        let names = self.cursors.open.iter().filter(|(_, cursor)| held(cursor));
-        let names: Vec<String> = names.map(|(name, _)| name.clone()).collect();
-        for name in names {
-            let mut cursor = self.cursors.open.remove(&name).expect("just seen");
-            let result = Box::pin(self.materialize_cursor(&mut cursor)).await;
-            self.cursors.open.insert(name, cursor);
-            result?;
-        }
-        Ok(())
-    }
-
-    /// Reads a cursor to its end and stores every row that can still be fetched.
-    async fn materialize_cursor(&mut self, cursor: &mut Cursor) -> Result<()> {
-        if let CursorStorage::Last(last) = &mut cursor.rows.storage {
-            if cursor.is_scrollable {
-                cursor.rewind();
-            } else {
-                let last = last.take();
-                let discarded = cursor.rows.discarded;
-                cursor.rows = CursorRows { discarded, ..CursorRows::all(&cursor.plan) };
-                if let (Some(last), Some(txn), Some(running)) =
-                    (last, self.txn.as_deref_mut(), &mut cursor.running)
-                    && let CursorStorage::All(buffer) = &mut cursor.rows.storage
-                {
-                    let RunningQuery { eval, memory, .. } = &mut **running;
-                    buffer.push(last, &txn.context(&self.node, eval, memory, &self.cancel))?;
-                }
-            }
-        }
-        while cursor.end.is_none() && self.read_cursor_batch(cursor).await? {}
-        cursor.running = None;
-        self.apply_effects().await
-    }
+    while cursor.end.is_none() && read_cursor_batch(session, cursor).await? {}
+    cursor.running = None;
+    session.apply_effects().await
 }
 
 impl Cursor {

@@ -10,7 +10,7 @@ use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Datum, Oid, TypeKind, format_type};
 
-use super::ddl_command_tag;
+use super::ddl::ddl_command_tag;
 use crate::Result;
 use crate::session::Session;
 
@@ -145,32 +145,34 @@ fn indexes(table: &TableDesc) -> impl Iterator<Item = (Oid, &str)> {
     shown.map(|index| (index.id, index.name.as_str()))
 }
 
-impl Session {
-    /// Returns the catalog before a DDL statement, for later comparison. Returns `None` if the
-    /// database has no event triggers or the statement does not fire them.
-    pub(crate) fn catalog_for_event_triggers(&mut self, utility: &Utility) -> Option<Arc<Catalog>> {
-        let catalog = self.derived().view.catalog.clone();
-        let database = catalog.get(self.database.id)?;
-        let has_triggers = !database.event_triggers.is_empty() && is_supported_tag(ddl_command_tag(utility));
-        has_triggers.then_some(catalog)
-    }
+/// Returns the catalog before a DDL statement, for later comparison. Returns `None` if the
+/// database has no event triggers or the statement does not fire them.
+pub(crate) fn catalog_for_event_triggers(session: &mut Session, utility: &Utility) -> Option<Arc<Catalog>> {
+    let catalog = session.derived().view.catalog.clone();
+    let database = catalog.get(session.database.id)?;
+    let has_triggers = !database.event_triggers.is_empty() && is_supported_tag(ddl_command_tag(utility));
+    has_triggers.then_some(catalog)
+}
 
-    /// Fires the `sql_drop` and `ddl_command_end` event triggers.
-    pub(crate) async fn fire_ddl_end_triggers(&mut self, utility: &Utility, before: &Catalog) -> Result<()> {
-        let (tag, now) = (ddl_command_tag(utility), self.derived().view.catalog.clone());
-        let mut touched = now.changed_since(before);
-        touched.retain(|id| match (now.get(*id), before.get(*id)) {
-            (Some(now), Some(before)) => !Arc::ptr_eq(now, before),
-            _ => true,
-        });
-        let dropped = dropped_rows(&touched, before, &now, tag);
-        if !dropped.is_empty() {
-            self.fire_event(CommandEvent::Drop, tag, dropped).await?;
-        }
-        let commands =
-            if tag.starts_with("DROP ") { Vec::new() } else { command_rows(&touched, before, &now, tag) };
-        self.fire_event(CommandEvent::End, tag, commands).await
+/// Fires the `sql_drop` and `ddl_command_end` event triggers.
+pub(crate) async fn fire_ddl_end_triggers(
+    session: &mut Session,
+    utility: &Utility,
+    before: &Catalog,
+) -> Result<()> {
+    let (tag, now) = (ddl_command_tag(utility), session.derived().view.catalog.clone());
+    let mut touched = now.changed_since(before);
+    touched.retain(|id| match (now.get(*id), before.get(*id)) {
+        (Some(now), Some(before)) => !Arc::ptr_eq(now, before),
+        _ => true,
+    });
+    let dropped = dropped_rows(&touched, before, &now, tag);
+    if !dropped.is_empty() {
+        session.fire_event(CommandEvent::Drop, tag, dropped).await?;
     }
+    let commands =
+        if tag.starts_with("DROP ") { Vec::new() } else { command_rows(&touched, before, &now, tag) };
+    session.fire_event(CommandEvent::End, tag, commands).await
 }
 
 /// Returns rows for the created objects or, if there are none, for the altered ones.

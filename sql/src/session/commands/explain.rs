@@ -1,13 +1,114 @@
-//! Formats EXPLAIN output, adding run-time measurements for EXPLAIN ANALYZE.
+//! EXPLAIN. For EXPLAIN ANALYZE, also runs the plan and adds its measurements to the output.
 
-use cairn_sql_exec::NodeStats;
+use std::sync::Arc;
+
+use cairn_sql_exec::{ExecState, NodeStats};
+use cairn_sql_expr::readable::readable;
 use cairn_sql_parser::ast::ExplainFormat;
 use cairn_sql_planner::optimize::{self, Measurements};
-use cairn_sql_planner::plan::{ExplainOptions, QueryPlan};
+use cairn_sql_planner::plan::{ExplainOptions, PlannedStatement, QueryPlan, Utility};
+use cairn_sql_types::{Datum, interrupt};
+
+use super::execute::{execute_arguments, resolve_execute};
+use crate::session::prepared::describe::plan_column;
+use crate::session::prepared::plan_cache::Executable;
+use crate::session::{ResultSink, Session, StatementToRun};
+use crate::{Result, SqlError, SqlState};
+
+/// Executes EXPLAIN.
+pub(super) async fn explain(
+    session: &mut Session,
+    planned: &PlannedStatement,
+    options: ExplainOptions,
+    work: &StatementToRun,
+    sink: &mut dyn ResultSink,
+) -> Result<String> {
+    let lines = explain_lines(session, planned, options, &work.params).await?;
+    Box::pin(session.apply_effects()).await?;
+    let context = session.derived().text.clone();
+    let columns = [plan_column(options)];
+    if work.is_simple {
+        sink.row_description(&columns, &[]);
+    }
+    for line in lines {
+        sink.row(&[Datum::text(readable(&line, &context))], &columns, &[]);
+    }
+    Ok("EXPLAIN".into())
+}
+
+/// Returns the output lines of EXPLAIN. With ANALYZE, runs the plan first.
+async fn explain_lines(
+    session: &mut Session,
+    planned: &PlannedStatement,
+    options: ExplainOptions,
+    params: &Arc<[Datum]>,
+) -> Result<Vec<String>> {
+    let executed;
+    let (plan, params) = match planned {
+        PlannedStatement::Query(plan) => (plan, params.clone()),
+        PlannedStatement::Utility(utility) => {
+            let Utility::Execute(execute) = &**utility else {
+                // PostgreSQL would run the statement.
+                if options.analyze
+                    && (planned.query().is_some() || matches!(**utility, Utility::CreateTableAsExecute(..)))
+                {
+                    return Err(SqlError::unsupported("EXPLAIN ANALYZE of a utility statement"));
+                }
+                return Ok(vec!["Utility statements have no plan structure".into()]);
+            };
+            let (prepared, compiled) = resolve_execute(session, execute).await?;
+            let params = execute_arguments(session, execute, &compiled, &prepared.types).await?;
+            executed = session.choose_plan(&compiled, &prepared, &params);
+            let PlannedStatement::Query(plan) = &executed.planned else {
+                unreachable!("only queries are executed")
+            };
+            (plan, params)
+        }
+    };
+    if !options.analyze {
+        return Ok(match options.document {
+            Some(format) => {
+                vec![interrupt::catch(|| Ok(explain_document(plan, format, options, None, None)))?]
+            }
+            None => interrupt::catch(|| Ok(explain_text(plan, options, None)))?,
+        });
+    }
+    let clock = session.node.db().store().env().clock.clone();
+    let start = clock.monotonic_nanos();
+    let meters = ExecState::instrumented(count_nodes(&plan.root));
+    let executable = Executable::new(plan)?;
+    session.ensure_transaction();
+    let version = session.derived().version;
+    if !session.lock_tables(&executable, version, true).await? {
+        return Err(SqlError::new(
+            SqlState::OBJECT_NOT_IN_STATE,
+            "a table was changed concurrently; retry the statement",
+        ));
+    }
+    let mut eval = session.eval_context(params, plan.slots);
+    let memory = session.memory();
+    let mut operator = executable.root.open(&meters);
+    let txn = session.txn.as_deref_mut().expect("just opened");
+    txn.txn.begin_statement().await?;
+    while session.next_batch(&executable, &mut *operator, &mut eval, &memory).await?.is_some() {}
+    session.txn.as_deref_mut().expect("the statement ran in a transaction").statements += 1;
+    let millis = (clock.monotonic_nanos() - start) as f64 / 1e6;
+    if let Some(format) = options.document {
+        let millis = options.summary.then_some(millis);
+        return Ok(vec![interrupt::catch(|| {
+            Ok(explain_document(plan, format, options, Some(&meters.node_stats()), millis))
+        })?]);
+    }
+    let mut lines = interrupt::catch(|| Ok(explain_text(plan, options, Some(&meters.node_stats()))))?;
+    if options.summary {
+        lines.push(format!("Execution Time: {millis:.3} ms"));
+    }
+    Ok(lines)
+}
 
 /// Formats a plan as text lines. `meters` is indexed in the order in which [`optimize::explain`]
 /// visits the operators.
-pub fn explain(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[NodeStats]>) -> Vec<String> {
+fn explain_text(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[NodeStats]>) -> Vec<String> {
     optimize::explain(&plan.root, options.costs, options.verbose, &|number| match meters {
         None => String::new(),
         Some(meters) => format_meter(meters.get(number).copied(), options.timing),
@@ -15,7 +116,7 @@ pub fn explain(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[NodeS
 }
 
 /// Formats a plan as a structured document. `millis` is the total execution time.
-pub fn explain_document(
+fn explain_document(
     plan: &QueryPlan,
     format: ExplainFormat,
     options: ExplainOptions,
@@ -51,4 +152,8 @@ fn format_meter(meter: Option<NodeStats>, timing: bool) -> String {
     } else {
         format!(" (actual rows={rows} loops={})", m.loops)
     }
+}
+
+fn count_nodes(node: &cairn_sql_planner::plan::physical::Node) -> usize {
+    1 + cairn_sql_planner::plan::physical::children(node).into_iter().map(count_nodes).sum::<usize>()
 }

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_ddl::index::builder::begin_filling;
 use cairn_sql_exec::ExecState;
 use cairn_sql_exec::dml::bulk::InsertBuffer;
 use cairn_sql_exec::dml::writer::{TableWriter, WriteState};
-use cairn_sql_planner::plan::{QueryPlan, WriteConstraints};
+use cairn_sql_planner::plan::{QueryPlan, WriteConstraints, plan_view};
 use cairn_sql_types::Datum;
 use cairn_txn::Isolation;
 
+use super::ranges::can_bulk_load;
 use crate::session::Session;
 use crate::session::prepared::plan_cache::Executable;
 use crate::{Result, SqlError, SqlState};
@@ -24,60 +26,95 @@ pub(crate) struct QueryInputs {
     pub meters: ExecState,
 }
 
-impl Session {
-    /// Writes the rows of a query into a table that this transaction created or truncated, and
-    /// returns the row count. The table has the query's columns, optionally followed by a hidden
-    /// row id.
-    pub(crate) async fn fill_table(
-        &mut self,
-        table: &Arc<TableDesc>,
-        query: &Arc<QueryPlan>,
-        inputs: &QueryInputs,
-    ) -> Result<u64> {
-        let executable = Executable::new(query)?;
-        let version = self.derived().version;
-        if !self.lock_tables(&executable, version, true).await? {
-            return Err(SqlError::new(
-                SqlState::OBJECT_NOT_IN_STATE,
-                "a table was changed concurrently; retry the statement",
-            ));
+/// Writes the rows of a query into a table that this transaction created or truncated, and
+/// returns the row count. The table has the query's columns, optionally followed by a hidden
+/// row id.
+pub(crate) async fn fill_table(
+    session: &mut Session,
+    table: &Arc<TableDesc>,
+    query: &Arc<QueryPlan>,
+    inputs: &QueryInputs,
+) -> Result<u64> {
+    let executable = Executable::new(query)?;
+    let version = session.derived().version;
+    if !session.lock_tables(&executable, version, true).await? {
+        return Err(SqlError::new(
+            SqlState::OBJECT_NOT_IN_STATE,
+            "a table was changed concurrently; retry the statement",
+        ));
+    }
+    let mut eval = session.eval_context(inputs.params.clone(), query.slots);
+    let memory = session.memory();
+    let writer = TableWriter::new(table.clone(), &WriteConstraints::default())?;
+    let (mut bulk, mut state) = (InsertBuffer::default(), WriteState::new(false));
+    // As for COPY, bulk loading requires that no portal or cursor is open.
+    let no_open_portals = session.portals.is_empty() && session.cursors.read_points().next().is_none();
+    let txn = session.txn.as_deref_mut().expect("the caller opened one");
+    txn.txn.begin_substatement();
+    if no_open_portals
+        && txn.options.isolation != Isolation::RepeatableRead
+        && can_bulk_load(session.node.db(), table, writer.has_unique_keys())
+        && txn.has_created_storage(table, &session.node.catalog())
+    {
+        bulk.set_loader(begin_filling(session.node.env(), &mut txn.txn, &mut txn.changes, table).await?);
+    }
+    let mut operator = executable.root.open(&inputs.meters);
+    let mut count = 0;
+    while let Some(batch) = session.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
+        let mut row_id = session.node.new_row_ids(batch.len() as u64).await?;
+        for i in 0..batch.len() {
+            let mut row = batch.row(i);
+            row.extend(writer.row_id_column.map(|_| Datum::Int8(row_id as i64)));
+            row_id += 1;
+            count += 1;
+            bulk.add(&writer, &mut state, &row, &eval, count)?;
         }
-        let mut eval = self.eval_context(inputs.params.clone(), query.slots);
-        let memory = self.memory();
-        let writer = TableWriter::new(table.clone(), &WriteConstraints::default())?;
-        let (mut bulk, mut state) = (InsertBuffer::default(), WriteState::new(false));
-        // As for COPY, bulk loading requires that no portal or cursor is open.
-        let no_open_portals = self.portals.is_empty() && self.cursors.read_points().next().is_none();
-        let txn = self.txn.as_deref_mut().expect("the caller opened one");
-        txn.txn.begin_substatement();
-        if no_open_portals
-            && txn.options.isolation != Isolation::RepeatableRead
-            && super::ranges::can_bulk_load(self.node.db(), table, writer.has_unique_keys())
-            && txn.has_created_storage(table, &self.node.catalog())
-        {
-            bulk.set_loader(begin_filling(self.node.env(), &mut txn.txn, &mut txn.changes, table).await?);
-        }
-        let mut operator = executable.root.open(&inputs.meters);
-        let mut count = 0;
-        while let Some(batch) = self.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
-            let mut row_id = self.node.new_row_ids(batch.len() as u64).await?;
-            for i in 0..batch.len() {
-                let mut row = batch.row(i);
-                row.extend(writer.row_id_column.map(|_| Datum::Int8(row_id as i64)));
-                row_id += 1;
-                count += 1;
-                bulk.add(&writer, &mut state, &row, &eval, count)?;
-            }
-            if bulk.is_full() {
-                let txn = self.txn.as_deref_mut().expect("the caller opened one");
-                bulk.flush(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;
-            }
-        }
-        if !bulk.is_empty() {
-            let txn = self.txn.as_deref_mut().expect("the caller opened one");
+        if bulk.is_full() {
+            let txn = session.txn.as_deref_mut().expect("the caller opened one");
             bulk.flush(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;
         }
-        bulk.wait_for_writes().await?;
-        Ok(count)
     }
+    if !bulk.is_empty() {
+        let txn = session.txn.as_deref_mut().expect("the caller opened one");
+        bulk.flush(&mut txn.txn, &writer, &eval.text).await.map_err(|(_, error)| error)?;
+    }
+    bulk.wait_for_writes().await?;
+    Ok(count)
+}
+
+/// Fills a materialized view from `query`, if it was just created, or else from its stored
+/// query. Functions in the query run as the view's owner, and their changes to settings are
+/// undone afterwards.
+pub(super) async fn fill_view(
+    session: &mut Session,
+    view: &Arc<TableDesc>,
+    query: Option<Arc<QueryPlan>>,
+) -> Result<u64> {
+    let (saved, caller) = (session.settings.save(), session.switch_role(view.owner));
+    let was_restricted = std::mem::replace(&mut session.effects.lock().is_restricted, true);
+    let filled = match query {
+        Some(query) => fill_table(session, view, &query, &QueryInputs::default()).await,
+        None => refill_view(session, view).await,
+    };
+    let filled = match filled {
+        Ok(rows) => session.apply_effects().await.map(|()| rows),
+        Err(error) => {
+            session.discard_effects().await;
+            Err(error)
+        }
+    };
+    session.effects.lock().is_restricted = was_restricted;
+    session.restore_role(caller);
+    session.settings.restore(&saved);
+    session.sync_txn_settings();
+    filled
+}
+
+async fn refill_view(session: &mut Session, view: &Arc<TableDesc>) -> Result<u64> {
+    let settings = session.plan_settings();
+    let reader = session.derived().view.catalog.clone();
+    let reader = CatalogView { catalog: reader, search_path: Arc::new([]) };
+    let query = plan_view(view, &reader, &settings)?;
+    session.check_privileges(&query.required_privileges)?;
+    fill_table(session, view, &query, &QueryInputs::default()).await
 }

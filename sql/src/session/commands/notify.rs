@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_catalog::notify::queue::{self, NotifySender};
+use cairn_sql_parser::ast::Ident;
+use cairn_sql_types::Oid;
+use cairn_txn::Txn;
 
-use crate::session::node::listeners::{ListenAction, Notification};
-use crate::session::run::read_only_error;
-use crate::session::{ResultSink, Session};
-use crate::{Result, SqlError, SqlState};
+use crate::Result;
+use crate::session::SqlNode;
+use crate::session::node::listeners::{ListenAction, Listener};
+use crate::session::run::{check_not_in_recovery, read_only_error};
+use crate::session::transaction::Transaction;
 
 /// How long a notifying session waits for delivery to this node's listeners, which is usually
 /// immediate. It does not wait for other nodes.
@@ -24,117 +28,149 @@ enum NotifyAction {
     Listen(ListenAction),
 }
 
-/// The notifications queued by the open transaction, used to drop duplicates as PostgreSQL does.
-/// The references are weak, so an entry expires when a rollback to a savepoint removes its action
-/// from the transaction.
-#[derive(Default)]
-pub struct QueuedNotifications(BTreeMap<Arc<NotifyMessage>, Weak<NotifyAction>>);
+/// The LISTEN and NOTIFY state of a session.
+pub(crate) struct Notifications {
+    listener: Arc<Listener>,
+    /// The notifications queued by the open transaction, used to drop duplicates as PostgreSQL
+    /// does. The references are weak, so an entry expires when a rollback to a savepoint removes
+    /// its action from the transaction.
+    queued: BTreeMap<Arc<NotifyMessage>, Weak<NotifyAction>>,
+    commit: Option<Box<NotifyCommit>>,
+}
 
 /// The LISTEN and NOTIFY state of the commit in progress.
-pub struct NotifyCommit {
+struct NotifyCommit {
     changes: Vec<ListenAction>,
     has_notifications: bool,
 }
 
-impl Session {
-    /// Registers the callback that wakes the connection when notifications are pending. See
-    /// [`Session::send_notifications`].
-    pub fn on_notification(&self, wake: Arc<dyn Fn() + Send + Sync>) {
-        self.listener.on_notification(wake);
-    }
+/// Queues actions in the open transaction.
+pub(crate) struct NotifyQueue<'a> {
+    pub node: &'a SqlNode,
+    pub txn: &'a mut Transaction,
+    pub notifications: &'a mut Notifications,
+}
 
-    /// Sends the pending notifications to the client. Call it only between transactions.
-    pub fn send_notifications(&mut self, sink: &mut dyn ResultSink) {
-        for notification in self.listener.take() {
-            let Notification { message, from } = &*notification;
-            sink.notification(from.session as i32, &message.channel, &message.payload);
-        }
-    }
+/// Executes LISTEN.
+pub(super) fn listen(mut queue: NotifyQueue<'_>, channel: &Ident) -> Result<String> {
+    queue.listen(ListenAction::Listen(channel.name.clone()))?;
+    Ok("LISTEN".into())
+}
 
+/// Executes UNLISTEN, for all channels if `channel` is `None`.
+pub(super) fn unlisten(mut queue: NotifyQueue<'_>, channel: Option<&Ident>) -> Result<String> {
+    queue.listen(
+        channel.map_or(ListenAction::UnlistenAll, |name| ListenAction::Unlisten(name.name.clone())),
+    )?;
+    Ok("UNLISTEN".into())
+}
+
+/// Executes NOTIFY.
+pub(super) fn notify(mut queue: NotifyQueue<'_>, message: &NotifyMessage) -> Result<String> {
+    queue.notify(message.clone())?;
+    Ok("NOTIFY".into())
+}
+
+impl NotifyQueue<'_> {
     /// Queues a LISTEN or UNLISTEN.
-    pub(crate) fn queue_listen(&mut self, change: ListenAction) -> Result<()> {
-        self.ensure_transaction();
-        if self.node.offline_notice().is_some() && matches!(change, ListenAction::Listen(_)) {
-            return Err(in_recovery("LISTEN"));
+    pub fn listen(&mut self, change: ListenAction) -> Result<()> {
+        if matches!(change, ListenAction::Listen(_)) {
+            check_not_in_recovery(self.node, "LISTEN")?;
         }
-        self.queue_notify_action(Arc::new(NotifyAction::Listen(change)));
+        self.push(Arc::new(NotifyAction::Listen(change)));
         Ok(())
     }
 
-    /// Queues a NOTIFY.
-    pub(crate) fn queue_notify(&mut self, message: NotifyMessage) -> Result<()> {
-        self.ensure_transaction();
-        if self.node.offline_notice().is_some() {
-            return Err(in_recovery("NOTIFY"));
-        }
-        if self.txn.as_ref().is_some_and(|txn| txn.historical_catalog.is_some()) {
+    /// Queues a NOTIFY, unless the transaction has already queued the same one.
+    pub fn notify(&mut self, message: NotifyMessage) -> Result<()> {
+        check_not_in_recovery(self.node, "NOTIFY")?;
+        if self.txn.historical_catalog.is_some() {
             return Err(read_only_error("NOTIFY"));
         }
-        if self.sent_notifications.0.get(&message).is_some_and(|action| action.strong_count() > 0) {
+        if self.notifications.queued.get(&message).is_some_and(|action| action.strong_count() > 0) {
             return Ok(());
         }
         let message = Arc::new(message);
         let action = Arc::new(NotifyAction::Notify(message.clone()));
-        self.sent_notifications.0.insert(message, Arc::downgrade(&action));
-        self.queue_notify_action(action);
+        self.notifications.queued.insert(message, Arc::downgrade(&action));
+        self.push(action);
         Ok(())
     }
 
-    fn queue_notify_action(&mut self, action: Arc<NotifyAction>) {
-        let txn = self.txn.as_deref_mut().expect("statements run in transactions");
-        txn.txn.defer(action);
+    fn push(&mut self, action: Arc<NotifyAction>) {
+        self.txn.txn.defer(action);
         // Count this as a statement. Otherwise a later statement could restart the transaction and
         // lose the action.
-        txn.statements += 1;
+        self.txn.statements += 1;
+    }
+}
+
+impl Notifications {
+    pub fn new(database: Oid) -> Notifications {
+        Notifications { listener: Arc::new(Listener::new(database)), queued: BTreeMap::new(), commit: None }
     }
 
-    /// Queues the notifications that functions have sent.
-    pub(crate) fn queue_notifications(&mut self, messages: Vec<NotifyMessage>) -> Result<()> {
-        messages.into_iter().try_for_each(|message| self.queue_notify(message))
+    /// Returns the session's channels and pending notifications.
+    pub fn listener(&self) -> &Arc<Listener> {
+        &self.listener
+    }
+
+    /// Returns whether [`Notifications::post_commit`] has work to do.
+    pub fn is_committing(&self) -> bool {
+        self.commit.is_some()
+    }
+
+    /// Forgets the notifications that the finished transaction queued.
+    pub fn end_transaction(&mut self) {
+        self.queued = BTreeMap::new();
     }
 
     /// Registers new listeners and writes the notifications to the queue. Must be the last step
     /// before the commit.
-    pub(crate) async fn pre_commit_notify(&mut self) -> Result<()> {
-        let txn = self.txn.as_deref_mut().expect("a transaction is committing");
+    pub async fn pre_commit(
+        &mut self,
+        node: &Arc<SqlNode>,
+        session: u32,
+        database: Oid,
+        txn: &mut Txn,
+    ) -> Result<()> {
         let (mut messages, mut changes) = (Vec::new(), Vec::new());
-        for action in txn.txn.deferred_items().filter_map(|note| note.downcast_ref::<NotifyAction>()) {
+        for action in txn.deferred_items().filter_map(|note| note.downcast_ref::<NotifyAction>()) {
             match action {
                 NotifyAction::Notify(message) => messages.push(message.clone()),
                 NotifyAction::Listen(change) => changes.push(change.clone()),
             }
         }
         let begins = changes.iter().any(|change| matches!(change, ListenAction::Listen(_)));
-        self.notify_commit =
-            Some(Box::new(NotifyCommit { changes, has_notifications: !messages.is_empty() }));
+        self.commit = Some(Box::new(NotifyCommit { changes, has_notifications: !messages.is_empty() }));
         if begins {
-            let changes = &self.notify_commit.as_ref().expect("just put there").changes;
-            self.node.listeners().register(&self.node, self.id, &self.listener, changes).await?;
+            let changes = &self.commit.as_ref().expect("just put there").changes;
+            node.listeners().register(node, session, &self.listener, changes).await?;
         }
         if !messages.is_empty() {
-            let from = NotifySender { session: self.id, database: self.database.id };
+            let from = NotifySender { session, database };
             // NOTIFY is allowed in a read-only transaction: it does not change user data.
-            txn.txn.set_read_only(false);
-            queue::write(&mut txn.txn, self.node.db(), from, &messages).await?;
+            txn.set_read_only(false);
+            queue::write(txn, node.db(), from, &messages).await?;
         }
         Ok(())
     }
 
     /// Applies or discards the LISTEN changes after the commit attempt, and delivers notifications
     /// locally.
-    pub(crate) async fn post_commit_notify(&mut self, has_committed: bool) {
-        let Some(settling) = self.notify_commit.take() else { return };
-        self.listener.apply_actions(if has_committed { &settling.changes[..] } else { &[] });
+    pub async fn post_commit(&mut self, node: &Arc<SqlNode>, session: u32, has_committed: bool) {
+        let Some(commit) = self.commit.take() else { return };
+        self.listener.apply_actions(if has_committed { &commit.changes[..] } else { &[] });
         if !self.listener.is_listening() {
-            self.node.listeners().unregister(self.id);
+            node.listeners().unregister(session);
         }
-        if has_committed && settling.has_notifications {
+        if has_committed && commit.has_notifications {
             // Deliver before responding, so that the client receives its own notifications with the
             // response.
-            let runtime = self.node.db().store().env().runtime.clone();
+            let runtime = node.db().store().env().runtime.clone();
             tokio::select! {
                 biased;
-                delivered = self.node.listeners().deliver(&self.node) => {
+                delivered = node.listeners().deliver(node) => {
                     if let Err(error) = delivered {
                         tracing::debug!(%error, "deferred local delivery of notifications");
                     }
@@ -143,8 +179,4 @@ impl Session {
             }
         }
     }
-}
-
-fn in_recovery(what: &str) -> SqlError {
-    SqlError::new(SqlState::READ_ONLY_TRANSACTION, format!("cannot execute {what} during recovery"))
 }

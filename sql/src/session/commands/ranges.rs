@@ -24,10 +24,11 @@ use cairn_sql_system::cairn_internal::objects::StoreObjects;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 use cairn_txn::{Db, LockStrength, Txn, TxnError, TxnOptions};
 
+use super::context::CommandContext;
 use crate::session::context::SessionContext;
 use crate::session::prepared::describe::text_column;
 use crate::session::prepared::plan_cache::Executable;
-use crate::session::{ResultSink, Session, SqlNode};
+use crate::session::{ResultSink, SqlNode, StatementToRun};
 use crate::{Result, SqlError, SqlState};
 
 /// Returns the columns of SHOW RANGES. A bound outside the requested table or index is NULL.
@@ -116,254 +117,263 @@ async fn lock_for_shard_change(view: &SessionContext, table: Oid) -> Result<Txn>
     }
 }
 
-impl Session {
-    /// Resolves the target table or index. Returns the table and the position of the index in its
-    /// descriptor.
-    pub(crate) fn resolve_target_index(&mut self, of: &TableOrIndex) -> Result<(Arc<TableDesc>, usize)> {
-        let derived = self.derived();
-        let (catalog, names) = (derived.view.catalog.clone(), derived.text.names.clone());
-        let oid = names.and_then(|names| names.relation_oid(of.name.schema.as_deref(), &of.name.name));
-        let missing =
-            || SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{}\" does not exist", of.name));
-        let oid = oid.ok_or_else(missing)?;
-        let found = if of.is_index {
-            let with = |table: &Arc<TableDesc>| {
-                let position = table.indexes.iter().position(|index| index.id == oid)?;
-                Some((table.clone(), position))
-            };
-            catalog.tables().find_map(with)
+/// Resolves the target table or index. Returns the table and the position of the index in its
+/// descriptor.
+fn resolve_target_index(cx: &mut CommandContext<'_>, of: &TableOrIndex) -> Result<(Arc<TableDesc>, usize)> {
+    let (catalog, names) = (cx.view().catalog.clone(), cx.text().names.clone());
+    let oid = names.and_then(|names| names.relation_oid(of.name.schema.as_deref(), &of.name.name));
+    let missing =
+        || SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{}\" does not exist", of.name));
+    let oid = oid.ok_or_else(missing)?;
+    let found = if of.is_index {
+        let with = |table: &Arc<TableDesc>| {
+            let position = table.indexes.iter().position(|index| index.id == oid)?;
+            Some((table.clone(), position))
+        };
+        catalog.tables().find_map(with)
+    } else {
+        catalog.get(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
+    };
+    let (table, position) = found.ok_or_else(|| {
+        let what = if of.is_index { "an index" } else { "a table" };
+        let message = format!("\"{}\" is not {what}", of.name.name);
+        SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+    })?;
+    // A partitioned table stores no keys in its own indexes.
+    if table.is_partitioned() {
+        let what = if of.is_index { "index" } else { "table" };
+        let message = format!("\"{}\" is a partitioned {what}", of.name.name);
+        let hint = "Name one of its partitions instead.";
+        return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint));
+    }
+    Ok((table, position))
+}
+
+/// Executes SPLIT AT or MERGE AT.
+pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Result<String> {
+    let tag = if split.target.is_index { "ALTER INDEX" } else { "ALTER TABLE" };
+    let clause = if split.is_merge { "MERGE AT" } else { "SPLIT AT" };
+    cx.check_not_in_block(&format!("{tag} {clause}"))?;
+    cx.refresh_catalog().await?;
+    let (table, position) = resolve_target_index(cx, &split.target)?;
+    check_manages_ranges(cx, clause)?;
+    let view = cx.view().clone();
+    if table.indexes[position].is_inverted() {
+        let method = table.indexes[position].method.name();
+        return Err(SqlError::unsupported(format!("{clause} of an index of type {method}")));
+    }
+    let layout = TableLayout::new(&table);
+    let index = &layout.indexes[position];
+    let elements = &table.indexes[position].columns;
+    let mut keys = Vec::with_capacity(split.rows.len());
+    for row in &split.rows {
+        if row.len() > elements.len() {
+            let (given, most) = (row.len(), elements.len());
+            let message = format!("{clause} has {given} values, but the key has {most} columns");
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(row[most].position));
+        }
+        let columns = &index.columns[..row.len()];
+        let types: Vec<Type> = elements.iter().take(row.len()).map(|column| column.ty(&table)).collect();
+        let name = Ident { name: split.target.name.name.clone(), position: 0 };
+        let values = cx.evaluate_arguments(&Execute { name, args: row.clone() }, &types).await?;
+        let mut key = index.prefix.to_vec();
+        for (value, column) in values.iter().zip(columns) {
+            key::put_datum(&mut key, value, column.kind, column.descending, column.nulls_first);
+        }
+        keys.push(Bytes::from(key));
+    }
+    // A new shard holds keys of one index only. Everything after the index, including all
+    // future tables, stays in the catalog's shard.
+    let end = Bytes::copy_from_slice(&key::index_end(table.indexes[position].id));
+    if split.new_shard {
+        // Split in descending key order, so that each range changes its shard only once.
+        keys.sort_unstable_by(|a, b| b.cmp(a));
+    }
+    // Commit first. What follows cannot be rolled back, and a later commit could report a
+    // completed split as canceled.
+    cx.commit().await?;
+    let range_cache = cx.node().db().store().cached_ranges();
+    let is_shard_bound = |key: &Bytes| {
+        range_cache.ending_at(key).map(|range| range.lease_range())
+            != range_cache.find(key).map(|range| range.lease_range())
+    };
+    let changes_shards = split.new_shard || split.is_merge && keys.iter().any(is_shard_bound);
+    for key in &keys {
+        let _table_lock = match changes_shards {
+            true => Some(Box::pin(lock_for_shard_change(&view, table.id)).await?),
+            false => None,
+        };
+        if cx.cancel().is_canceled() {
+            return Err(TxnError::Canceled.into());
+        }
+        if split.is_merge {
+            cx.node().db().merge_cancelable(key, cx.cancel()).await?;
+        } else if split.new_shard {
+            cx.node().db().create_shard(key, &end, cx.cancel()).await?;
         } else {
-            catalog.get(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
-        };
-        let (table, position) = found.ok_or_else(|| {
-            let what = if of.is_index { "an index" } else { "a table" };
-            let message = format!("\"{}\" is not {what}", of.name.name);
-            SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
-        })?;
-        // A partitioned table stores no keys in its own indexes.
-        if table.is_partitioned() {
-            let what = if of.is_index { "index" } else { "table" };
-            let message = format!("\"{}\" is a partitioned {what}", of.name.name);
-            let hint = "Name one of its partitions instead.";
-            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint));
+            cx.node().db().split(key).await?;
         }
-        Ok((table, position))
     }
+    // Wait for the local range cache to learn the new bounds. The next statement, such as SHOW
+    // RANGES or another split into a new shard, relies on it.
+    Box::pin(cx.node().db().wait_for_boundaries(&keys, !split.is_merge, cx.cancel())).await;
+    Ok(tag.into())
+}
 
-    pub(crate) async fn split_at(&mut self, split: &SplitAt) -> Result<String> {
-        let tag = if split.target.is_index { "ALTER INDEX" } else { "ALTER TABLE" };
-        let clause = if split.is_merge { "MERGE AT" } else { "SPLIT AT" };
-        self.check_not_in_block(&format!("{tag} {clause}"))?;
-        self.node.refresh_catalog(&self.cancel).await?;
-        let (table, position) = self.resolve_target_index(&split.target)?;
-        self.check_manages_ranges(clause)?;
-        let view = Arc::clone(&self.derived().view);
-        if table.indexes[position].is_inverted() {
-            let method = table.indexes[position].method.name();
-            return Err(SqlError::unsupported(format!("{clause} of an index of type {method}")));
+/// Executes ALTER RANGE … RELOCATE LEASE.
+pub(crate) async fn relocate_lease(cx: &mut CommandContext<'_>, relocate: RelocateLease) -> Result<String> {
+    const TAG: &str = "ALTER RANGE";
+    cx.check_not_in_block(TAG)?;
+    cx.refresh_catalog().await?;
+    check_manages_ranges(cx, "RELOCATE LEASE")?;
+    Box::pin(cx.node().db().refresh_range_cache()).await;
+    let (lease_range, to) = check_relocation(cx.node().db(), relocate)?;
+    if Box::pin(cx.node().db().is_drained(to)).await {
+        let hint = "The node accepts leases again after a restart.";
+        return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("node {to} is drained")).hint(hint));
+    }
+    cx.node().db().relocate_lease(lease_range, to, cx.cancel()).await?;
+    Ok(TAG.into())
+}
+
+/// Returns the lease range of `range` and the target node. Fails unless the node is a voter of
+/// the range.
+fn check_relocation(db: &Db, RelocateLease { range, node }: RelocateLease) -> Result<(RangeId, NodeId)> {
+    let range_cache = db.store().cached_ranges();
+    let found = u64::try_from(range).ok().and_then(|range| range_cache.get(range));
+    let found = found
+        .ok_or_else(|| SqlError::new(SqlState::UNDEFINED_OBJECT, format!("range {range} does not exist")))?;
+    let mut voters = found.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
+    let Some(to) = voters.find(|replica| u64::try_from(node) == Ok(replica.store)).map(|to| to.store) else {
+        let message = format!("node {node} has no vote in range {range}");
+        let hint = "cairn_internal.replicas shows the voters.";
+        return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
+    };
+    Ok((found.lease_range(), to))
+}
+
+/// Fails unless the current role may change placement. Owning the table is not enough: these
+/// statements end leases, which can abort other roles' transactions and sessions.
+fn check_manages_ranges(cx: &mut CommandContext<'_>, clause: &str) -> Result<()> {
+    if cx.current_catalog().has_privs_of_role(cx.current_role(), oids::MANAGE_RANGES) {
+        return Ok(());
+    }
+    Err(permission_denied(format!(
+        "must be superuser or have privileges of pg_manage_ranges to use {clause}"
+    )))
+}
+
+/// Fails unless the current role may list the ranges of an index. Returns whether it may also
+/// see their boundary keys, which contain column values.
+fn check_show_ranges(cx: &mut CommandContext<'_>, table: &TableDesc, position: usize) -> Result<bool> {
+    let (role, catalog) = (cx.current_role(), cx.current_catalog());
+    // A historical transaction passes an old descriptor.
+    let index_id = table.indexes[position].id;
+    let Some(table) = catalog.get(table.id) else { return Ok(false) };
+    let has_policies = catalog.rls_status(role, table) == RlsStatus::Enforced;
+    let mut required = RequiredPrivileges::default();
+    required.add_schema(0, table.schema, None);
+    required.add(0, table.id, Privileges::SELECT);
+    let access = required.check(&catalog, role);
+    if (access.is_err() || has_policies) && catalog.has_privs_of_role(role, oids::MANAGE_RANGES) {
+        return Ok(false);
+    }
+    access?;
+    if has_policies {
+        let message = format!("permission denied for ranges of table {}", table.name);
+        return Err(permission_denied(message)
+            .detail("They begin with keys of rows that row-level security may hide."));
+    }
+    let Some(index) = table.indexes.iter().find(|index| index.id == index_id) else { return Ok(false) };
+    let may_select =
+        |part| !catalog.privileges(role, table, part).intersection(Privileges::SELECT).is_empty();
+    let may_select_column = |key: &IndexColumn| {
+        let column = key.column().map(|pos| &table.columns[pos]);
+        column.is_some_and(|column| column.hidden || may_select(Part::Column(column.attnum)))
+    };
+    // Keys of a secondary index end with the primary key.
+    let mut key_columns = index.columns.iter().chain(&table.indexes[0].columns);
+    Ok(may_select(Part::Whole) || index.predicate.is_none() && key_columns.all(may_select_column))
+}
+
+/// Executes SHOW RANGES.
+pub(crate) async fn show_ranges(
+    cx: &mut CommandContext<'_>,
+    of: &TableOrIndex,
+    work: &StatementToRun,
+    sink: &mut dyn ResultSink,
+) -> Result<String> {
+    Box::pin(cx.refresh_privileges()).await?;
+    // The bootstrap superuser contacts the leaseholder only for an unknown relation.
+    if resolve_target_index(cx, of).is_err() {
+        Box::pin(cx.refresh_catalog()).await?;
+    }
+    Box::pin(cx.node().db().refresh_range_cache()).await;
+    send_ranges(cx, of, sink, work.is_simple, &work.formats)?;
+    Ok("SHOW".into())
+}
+
+/// Sends one row for each cached range of a table or index.
+fn send_ranges(
+    cx: &mut CommandContext<'_>,
+    of: &TableOrIndex,
+    sink: &mut dyn ResultSink,
+    describe: bool,
+    formats: &[Format],
+) -> Result<()> {
+    let (table, position) = resolve_target_index(cx, of)?;
+    let shows_keys = check_show_ranges(cx, &table, position)?;
+    // A stopped store is served through a newly bootstrapped store with a single range.
+    if cx.node().offline_notice().is_some() {
+        let hint = "Query cairn_internal.ranges to list the ranges of the store.";
+        return Err(SqlError::unsupported("SHOW RANGES on a stopped node").hint(hint));
+    }
+    let id = table.indexes[position].id;
+    let (first, index_end) = (key::index_prefix(id), key::index_end(id));
+    let store = cx.node().db().store();
+    let (ranges, objects) = (store.cached_ranges(), StoreObjects::read(&**store.engine())?);
+    // Formatting the keys requires a local replica of the catalog.
+    if store.descriptor(FIRST_RANGE).is_none() {
+        return Err(SqlError::unsupported("SHOW RANGES on a node that has no replica of the catalog"));
+    }
+    let columns = columns();
+    if describe {
+        sink.row_description(&columns, &[]);
+    }
+    let bound = |key: &[u8]| {
+        if key <= &first[..] || key >= &index_end[..] {
+            Datum::Null
+        } else if shows_keys {
+            Datum::text(objects.describe_key(key).key)
+        } else {
+            Datum::text("<insufficient privilege>")
         }
-        let layout = TableLayout::new(&table);
-        let index = &layout.indexes[position];
-        let elements = &table.indexes[position].columns;
-        let mut keys = Vec::with_capacity(split.rows.len());
-        for row in &split.rows {
-            if row.len() > elements.len() {
-                let (given, most) = (row.len(), elements.len());
-                let message = format!("{clause} has {given} values, but the key has {most} columns");
-                return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(row[most].position));
-            }
-            let columns = &index.columns[..row.len()];
-            let types: Vec<Type> = elements.iter().take(row.len()).map(|column| column.ty(&table)).collect();
-            let name = Ident { name: split.target.name.name.clone(), position: 0 };
-            let values = self.evaluate_arguments(&Execute { name, args: row.clone() }, &types).await?;
-            let mut key = index.prefix.to_vec();
-            for (value, column) in values.iter().zip(columns) {
-                key::put_datum(&mut key, value, column.kind, column.descending, column.nulls_first);
-            }
-            keys.push(Bytes::from(key));
+    };
+    for range in ranges.iter() {
+        if range.start[..] >= index_end[..] || !range.end.is_empty() && range.end[..] <= first[..] {
+            continue;
         }
-        // A new shard holds keys of one index only. Everything after the index, including all
-        // future tables, stays in the catalog's shard.
-        let end = Bytes::copy_from_slice(&key::index_end(table.indexes[position].id));
-        if split.new_shard {
-            // Split in descending key order, so that each range changes its shard only once.
-            keys.sort_unstable_by(|a, b| b.cmp(a));
-        }
-        // Commit first. What follows cannot be rolled back, and a later commit could report a
-        // completed split as canceled.
-        self.commit().await?;
-        let range_cache = self.node.db().store().cached_ranges();
-        let is_shard_bound = |key: &Bytes| {
-            range_cache.ending_at(key).map(|range| range.lease_range())
-                != range_cache.find(key).map(|range| range.lease_range())
-        };
-        let changes_shards = split.new_shard || split.is_merge && keys.iter().any(is_shard_bound);
-        for key in &keys {
-            let _table_lock = match changes_shards {
-                true => Some(Box::pin(lock_for_shard_change(&view, table.id)).await?),
-                false => None,
-            };
-            if self.cancel.is_canceled() {
-                return Err(TxnError::Canceled.into());
-            }
-            if split.is_merge {
-                self.node.db().merge_cancelable(key, &self.cancel).await?;
-            } else if split.new_shard {
-                self.node.db().create_shard(key, &end, &self.cancel).await?;
+        let holder = store.leaseholder_hint(range.lease_range());
+        // Like the bounds, the size covers only the requested table or index.
+        let end = if range.end.is_empty() { &index_end[..] } else { (&range.end[..]).min(&index_end[..]) };
+        let bytes = size::span_size(cx.node().db(), (&range.start[..]).max(&first[..]), end);
+        let bytes = bytes.map_err(cairn_txn::TxnError::from)?;
+        let stores: Vec<String> = range.members().keys().map(NodeId::to_string).collect();
+        let row = [
+            bound(&range.start),
+            bound(&range.end),
+            Datum::Int8(range.range as i64),
+            Datum::Int8(range.lease_range() as i64),
+            holder.map_or(Datum::Null, |node| Datum::Int8(node as i64)),
+            Datum::text(format!("{{{}}}", stores.join(","))),
+            Datum::Int8((bytes >> 20) as i64),
+            if range.start[..] > first[..] {
+                Datum::text(split_reason(range.split_reason()))
             } else {
-                self.node.db().split(key).await?;
-            }
-        }
-        // Wait for the local range cache to learn the new bounds. The next statement, such as SHOW
-        // RANGES or another split into a new shard, relies on it.
-        Box::pin(self.node.db().wait_for_boundaries(&keys, !split.is_merge, &self.cancel)).await;
-        Ok(tag.into())
-    }
-
-    pub(crate) async fn relocate_lease(&mut self, relocate: RelocateLease) -> Result<String> {
-        const TAG: &str = "ALTER RANGE";
-        self.check_not_in_block(TAG)?;
-        self.node.refresh_catalog(&self.cancel).await?;
-        self.check_manages_ranges("RELOCATE LEASE")?;
-        Box::pin(self.node.db().refresh_range_cache()).await;
-        let (lease_range, to) = self.check_relocation(relocate)?;
-        if Box::pin(self.node.db().is_drained(to)).await {
-            let hint = "The node accepts leases again after a restart.";
-            return Err(
-                SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("node {to} is drained")).hint(hint)
-            );
-        }
-        self.node.db().relocate_lease(lease_range, to, &self.cancel).await?;
-        Ok(TAG.into())
-    }
-
-    /// Returns the lease range of `range` and the target node. Fails unless the node is a voter of
-    /// the range.
-    fn check_relocation(
-        &mut self,
-        RelocateLease { range, node }: RelocateLease,
-    ) -> Result<(RangeId, NodeId)> {
-        let range_cache = self.node.db().store().cached_ranges();
-        let found = u64::try_from(range).ok().and_then(|range| range_cache.get(range));
-        let found = found.ok_or_else(|| {
-            SqlError::new(SqlState::UNDEFINED_OBJECT, format!("range {range} does not exist"))
-        })?;
-        let mut voters = found.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
-        let Some(to) = voters.find(|replica| u64::try_from(node) == Ok(replica.store)).map(|to| to.store)
-        else {
-            let message = format!("node {node} has no vote in range {range}");
-            let hint = "cairn_internal.replicas shows the voters.";
-            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
-        };
-        Ok((found.lease_range(), to))
-    }
-
-    /// Fails unless the current role may change placement. Owning the table is not enough: these
-    /// statements end leases, which can abort other roles' transactions and sessions.
-    fn check_manages_ranges(&mut self, clause: &str) -> Result<()> {
-        if self.current_catalog().has_privs_of_role(self.current_role(), oids::MANAGE_RANGES) {
-            return Ok(());
-        }
-        Err(permission_denied(format!(
-            "must be superuser or have privileges of pg_manage_ranges to use {clause}"
-        )))
-    }
-
-    /// Fails unless the current role may list the ranges of an index. Returns whether it may also
-    /// see their boundary keys, which contain column values.
-    fn check_show_ranges(&mut self, table: &TableDesc, position: usize) -> Result<bool> {
-        let (role, catalog) = (self.current_role(), self.current_catalog());
-        // A historical transaction passes an old descriptor.
-        let index_id = table.indexes[position].id;
-        let Some(table) = catalog.get(table.id) else { return Ok(false) };
-        let has_policies = catalog.rls_status(role, table) == RlsStatus::Enforced;
-        let mut required = RequiredPrivileges::default();
-        required.add_schema(0, table.schema, None);
-        required.add(0, table.id, Privileges::SELECT);
-        let access = required.check(&catalog, role);
-        if (access.is_err() || has_policies) && catalog.has_privs_of_role(role, oids::MANAGE_RANGES) {
-            return Ok(false);
-        }
-        access?;
-        if has_policies {
-            let message = format!("permission denied for ranges of table {}", table.name);
-            return Err(permission_denied(message)
-                .detail("They begin with keys of rows that row-level security may hide."));
-        }
-        let Some(index) = table.indexes.iter().find(|index| index.id == index_id) else { return Ok(false) };
-        let may_select =
-            |part| !catalog.privileges(role, table, part).intersection(Privileges::SELECT).is_empty();
-        let may_select_column = |key: &IndexColumn| {
-            let column = key.column().map(|pos| &table.columns[pos]);
-            column.is_some_and(|column| column.hidden || may_select(Part::Column(column.attnum)))
-        };
-        // Keys of a secondary index end with the primary key.
-        let mut key_columns = index.columns.iter().chain(&table.indexes[0].columns);
-        Ok(may_select(Part::Whole) || index.predicate.is_none() && key_columns.all(may_select_column))
-    }
-
-    pub(crate) fn show_ranges(
-        &mut self,
-        of: &TableOrIndex,
-        sink: &mut dyn ResultSink,
-        describe: bool,
-        formats: &[Format],
-    ) -> Result<()> {
-        let (table, position) = self.resolve_target_index(of)?;
-        let shows_keys = self.check_show_ranges(&table, position)?;
-        // A stopped store is served through a newly bootstrapped store with a single range.
-        if self.node.offline_notice().is_some() {
-            let hint = "Query cairn_internal.ranges to list the ranges of the store.";
-            return Err(SqlError::unsupported("SHOW RANGES on a stopped node").hint(hint));
-        }
-        let id = table.indexes[position].id;
-        let (first, index_end) = (key::index_prefix(id), key::index_end(id));
-        let store = self.node.db().store();
-        let (ranges, objects) = (store.cached_ranges(), StoreObjects::read(&**store.engine())?);
-        // Formatting the keys requires a local replica of the catalog.
-        if store.descriptor(FIRST_RANGE).is_none() {
-            return Err(SqlError::unsupported("SHOW RANGES on a node that has no replica of the catalog"));
-        }
-        let columns = columns();
-        if describe {
-            sink.row_description(&columns, &[]);
-        }
-        let bound = |key: &[u8]| {
-            if key <= &first[..] || key >= &index_end[..] {
                 Datum::Null
-            } else if shows_keys {
-                Datum::text(objects.describe_key(key).key)
-            } else {
-                Datum::text("<insufficient privilege>")
-            }
-        };
-        for range in ranges.iter() {
-            if range.start[..] >= index_end[..] || !range.end.is_empty() && range.end[..] <= first[..] {
-                continue;
-            }
-            let holder = store.leaseholder_hint(range.lease_range());
-            // Like the bounds, the size covers only the requested table or index.
-            let end =
-                if range.end.is_empty() { &index_end[..] } else { (&range.end[..]).min(&index_end[..]) };
-            let bytes = size::span_size(self.node.db(), (&range.start[..]).max(&first[..]), end);
-            let bytes = bytes.map_err(cairn_txn::TxnError::from)?;
-            let stores: Vec<String> = range.members().keys().map(NodeId::to_string).collect();
-            let row = [
-                bound(&range.start),
-                bound(&range.end),
-                Datum::Int8(range.range as i64),
-                Datum::Int8(range.lease_range() as i64),
-                holder.map_or(Datum::Null, |node| Datum::Int8(node as i64)),
-                Datum::text(format!("{{{}}}", stores.join(","))),
-                Datum::Int8((bytes >> 20) as i64),
-                if range.start[..] > first[..] {
-                    Datum::text(split_reason(range.split_reason()))
-                } else {
-                    Datum::Null
-                },
-            ];
-            sink.row(&row, &columns, formats);
-        }
-        Ok(())
+            },
+        ];
+        sink.row(&row, &columns, formats);
     }
+    Ok(())
 }

@@ -4,59 +4,58 @@ use cairn_sql_parser::ast::{CreateSchema, RoleName, Statement};
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::keyword::quote_identifier;
 
+use super::ddl::run_ddl;
 use crate::session::prepared::portal::utility_of;
 use crate::session::{ResultSink, Session};
 use crate::{Result, SqlError, SqlState};
 
-impl Session {
-    /// Creates a schema and then its elements. The elements are created as the schema's owner, with
-    /// the new schema first in the search path.
-    pub(crate) async fn create_schema(
-        &mut self,
-        utility: &Utility,
-        new: &CreateSchema,
-        sink: &mut dyn ResultSink,
-    ) -> Result<String> {
-        let tag = self.run_ddl(utility, sink).await?;
-        if new.elements.is_empty() {
-            return Ok(tag);
-        }
-        let view = self.derived().view.clone();
-        let name = match (&new.name, &new.owner) {
-            (Some(name), _) | (None, Some(RoleName::Named(name))) => name.name.clone(),
-            (None, Some(RoleName::SessionUser)) => view.acting.session.name.clone(),
-            (None, Some(RoleName::CurrentUser) | None) => view.acting.current.name.clone(),
-        };
-        let schema = view.catalog.schema_named(&name).and_then(|schema| view.catalog.get(schema));
-        let owner = schema.expect("the schema was just created").owner;
-        let saved = self.settings.save();
-        let before = self.settings.text("search_path");
-        let separator = if before.is_empty() { "" } else { ", " };
-        let path = format!("{}{separator}{before}", quote_identifier(&name));
-        self.settings.set("search_path", Some(&path), true)?;
-        let caller = self.switch_role(owner);
-        let created = self.create_elements(&name, &new.elements, sink).await;
-        self.restore_role(caller);
-        self.settings.restore(&saved);
-        created.map(|()| tag)
+/// Creates a schema and then its elements. The elements are created as the schema's owner, with
+/// the new schema first in the search path.
+pub(crate) async fn create_schema(
+    session: &mut Session,
+    utility: &Utility,
+    new: &CreateSchema,
+    sink: &mut dyn ResultSink,
+) -> Result<String> {
+    let tag = run_ddl(session, utility, sink).await?;
+    if new.elements.is_empty() {
+        return Ok(tag);
     }
+    let view = session.derived().view.clone();
+    let name = match (&new.name, &new.owner) {
+        (Some(name), _) | (None, Some(RoleName::Named(name))) => name.name.clone(),
+        (None, Some(RoleName::SessionUser)) => view.acting.session.name.clone(),
+        (None, Some(RoleName::CurrentUser) | None) => view.acting.current.name.clone(),
+    };
+    let schema = view.catalog.schema_named(&name).and_then(|schema| view.catalog.get(schema));
+    let owner = schema.expect("the schema was just created").owner;
+    let saved = session.settings.save();
+    let before = session.settings.text("search_path");
+    let separator = if before.is_empty() { "" } else { ", " };
+    let path = format!("{}{separator}{before}", quote_identifier(&name));
+    session.settings.set("search_path", Some(&path), true)?;
+    let caller = session.switch_role(owner);
+    let created = create_elements(session, &name, &new.elements, sink).await;
+    session.restore_role(caller);
+    session.settings.restore(&saved);
+    created.map(|()| tag)
+}
 
-    async fn create_elements(
-        &mut self,
-        schema: &str,
-        elements: &[Statement],
-        sink: &mut dyn ResultSink,
-    ) -> Result<()> {
-        let mut elements = elements.to_vec();
-        elements.iter_mut().try_for_each(|element| qualify_element(element, schema))?;
-        elements.sort_by_key(creation_order);
-        for element in &elements {
-            let compiled = self.compile_statement(element, &[], None).await?;
-            let utility = utility_of(&compiled).expect("no element is a query");
-            self.run_ddl(utility, sink).await?;
-        }
-        Ok(())
+async fn create_elements(
+    session: &mut Session,
+    schema: &str,
+    elements: &[Statement],
+    sink: &mut dyn ResultSink,
+) -> Result<()> {
+    let mut elements = elements.to_vec();
+    elements.iter_mut().try_for_each(|element| qualify_element(element, schema))?;
+    elements.sort_by_key(creation_order);
+    for element in &elements {
+        let compiled = session.compile_statement(element, &[], None).await?;
+        let utility = utility_of(&compiled).expect("no element is a query");
+        run_ddl(session, utility, sink).await?;
     }
+    Ok(())
 }
 
 /// Returns the sort key for creating elements, which may depend on one another.

@@ -21,9 +21,9 @@ use cairn_sql_expr::ConnectionInfo;
 use cairn_txn::{CancelToken, Db, Txn};
 use parking_lot::Mutex;
 
-use super::commands::wait_for_lockers::AwaitedTxns;
 use super::prepared::plan_cache::PlanCache;
 use super::retry::conflict::RecentWrites;
+use super::wait_for_lockers::AwaitedTxns;
 use crate::{Result, SqlError};
 use cluster_sessions::ClusterSessions;
 use listeners::{Listeners, run_delivery_task};

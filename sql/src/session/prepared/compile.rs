@@ -20,8 +20,8 @@ use cairn_sql_types::{Datum, Type};
 
 use super::plan_cache::{Compiled, PlanCache, PlanKey};
 use crate::Result;
-use crate::session::commands::role::resolve_roles;
 use crate::session::context::SessionContext;
+use crate::session::identity::resolve_roles;
 use crate::session::{DerivedState, Session};
 
 impl Session {
@@ -111,7 +111,7 @@ impl Session {
                 cursors: self.cursors.entries().clone(),
                 statements: self.statements.clone(),
                 environment: environment.clone(),
-                listener: self.listener.clone(),
+                listener: self.notifications.listener().clone(),
                 cancel: self.cancel.clone(),
             });
             text.names = Some(view.names());

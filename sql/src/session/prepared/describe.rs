@@ -9,6 +9,7 @@ use cairn_sql_types::{Type, TypeKind};
 
 use super::plan_cache::Compiled;
 use crate::Result;
+use crate::session::commands::execute::resolve_execute;
 use crate::session::{ResultSink, Session};
 
 /// Builds a text column for the output of a utility statement.
@@ -42,7 +43,7 @@ impl Session {
             // An unknown statement is described as returning no rows; executing it reports the
             // error.
             Utility::Execute(execute) if self.statements.contains(&execute.name.name) => {
-                let (_, compiled) = Box::pin(self.resolve_execute(execute)).await?;
+                let (_, compiled) = Box::pin(resolve_execute(self, execute)).await?;
                 match &compiled.planned {
                     PlannedStatement::Query(plan) if plan.returns_rows => Some(plan.columns.clone()),
                     _ => None,

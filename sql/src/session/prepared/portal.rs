@@ -20,6 +20,8 @@ use cairn_txn::{ReadView, Savepoint};
 use super::inferred_types::InferredTypes;
 use super::plan_cache::{Compiled, PlanKey};
 use super::statements::PreparedInfo;
+use crate::session::commands::execute::{execute_arguments, resolve_execute};
+use crate::session::commands::run_utility;
 use crate::session::run::FetchOptions;
 use crate::session::{ResultSink, Session, StatementToRun};
 use crate::{Result, SqlError, SqlState};
@@ -458,9 +460,9 @@ impl Session {
             }
             Some(PlannedStatement::Utility(utility)) => match &**utility {
                 Utility::Execute(execute) => {
-                    let (prepared, compiled) = Box::pin(self.resolve_execute(execute)).await?;
+                    let (prepared, compiled) = Box::pin(resolve_execute(self, execute)).await?;
                     let params =
-                        Box::pin(self.execute_arguments(execute, &compiled, &prepared.types)).await?;
+                        Box::pin(execute_arguments(self, execute, &compiled, &prepared.types)).await?;
                     Some((prepared, compiled, params, None))
                 }
                 _ => None,
@@ -492,7 +494,7 @@ impl Session {
         let (params, formats) = (portal.params.clone(), portal.formats.clone());
         let text = portal.prepared.text.clone();
         let work = StatementToRun { is_simple: false, statement, text, compiled, params, formats };
-        self.run_utility(work, sink, false).await
+        run_utility(self, work, sink, false).await
     }
 
     /// Executes MOVE on a protocol-level portal, which drivers use to skip rows. Returns the row

@@ -21,6 +21,8 @@ use cairn_txn::Txn;
 
 use super::frame::{Frame, RuntimeType};
 use super::{CompiledRoutine, MAX_DEPTH, StatementStartState};
+use crate::session::commands::context::CommandContext;
+use crate::session::commands::set::change_setting;
 use crate::session::context::SettingChange;
 use crate::session::{ResultSink, Session};
 use crate::{Result, SqlError, SqlState};
@@ -204,7 +206,8 @@ impl Session {
         settings: &[(String, String)],
     ) -> Result<Vec<SettingChange>> {
         for (name, value) in settings {
-            Box::pin(self.set(name, Some(value.as_str()), true)).await?;
+            let cx = &mut CommandContext::new(self);
+            Box::pin(change_setting(cx, name, Some(value.as_str()), true)).await?;
         }
         self.refresh_frame(frame);
         if let Err(error) = self.run_frame(frame).await {
@@ -219,7 +222,8 @@ impl Session {
         let queued = std::mem::take(&mut self.effects.lock().settings);
         let mut applied: Vec<SettingChange> = Vec::new();
         for change in queued {
-            Box::pin(self.set(&change.name, change.value.as_deref(), change.local)).await?;
+            let cx = &mut CommandContext::new(self);
+            Box::pin(change_setting(cx, &change.name, change.value.as_deref(), change.local)).await?;
             applied.retain(|earlier| earlier.name != change.name || earlier.local != change.local);
             applied.push(change);
         }

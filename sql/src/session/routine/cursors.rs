@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::system::CursorEntry;
-use cairn_sql_parser::ast::{self, Ident, Statement};
+use cairn_sql_parser::ast::{self, Ident};
 use cairn_sql_planner::plan::variables::TransitionTableRef;
 use cairn_sql_planner::plan::{OutputColumn, PlannedStatement};
 use cairn_sql_planner::plpgsql::{FetchDirection, QuerySource, RowTarget};
@@ -12,7 +12,8 @@ use cairn_sql_types::{Datum, Field};
 
 use super::frame::Frame;
 use super::rows::{NestedRows, ResultBuffer};
-use crate::session::{Session, StatementToRun};
+use crate::session::Session;
+use crate::session::commands::cursor::{add_cursor, fetch_rows};
 use crate::{Result, SqlError, SqlState};
 
 /// Returns the cursor name for a bound cursor variable: its value, or else the variable's own name.
@@ -70,7 +71,7 @@ impl Session {
             created: self.now(),
         };
         let plan = plan.clone();
-        self.add_cursor(entry, &plan, running, scroll);
+        add_cursor(self, entry, &plan, running, scroll);
         frame.put(slot, Datum::text(name));
         Ok(())
     }
@@ -151,16 +152,8 @@ impl Session {
         let cursor = Ident { name: self.cursor_name(frame, slot)?, position: 0 };
         self.record_cursor_change(&cursor.name);
         let fetch = ast::Fetch { cursor, direction, is_move: into.is_none() };
-        let work = StatementToRun {
-            is_simple: false,
-            statement: Arc::new(Statement::Fetch(fetch.clone())),
-            text: "".into(),
-            compiled: None,
-            params: Arc::new([]),
-            formats: Arc::new([]),
-        };
         let mut sink = super::statement::CollectingSink::default();
-        let moved = self.fetch(&fetch, &work, true, &mut sink).await?;
+        let moved = fetch_rows(self, &fetch, &[], true, &mut sink).await?;
         frame.row_count = moved;
         if let Some(into) = into {
             let columns = sink.columns.unwrap_or_else(|| Arc::new([]));

@@ -44,7 +44,7 @@ pub struct PreparedFragment {
 }
 
 impl Session {
-    pub(super) fn catalog_view(&mut self) -> CatalogView {
+    pub(crate) fn catalog_view(&mut self) -> CatalogView {
         let view = &self.derived().view;
         CatalogView { catalog: view.catalog.clone(), search_path: view.search_path.clone() }
     }

@@ -17,7 +17,11 @@ use super::frame::Frame;
 use super::prepare::PreparedFragment;
 use super::rows::{NestedRows, ResultBuffer, fields};
 use super::run::add_statement_context;
+use crate::session::commands::current_of::bind_current_of;
+use crate::session::commands::ddl::{ddl_command_tag, run_blocking_ddl};
+use crate::session::commands::execute::{execute_arguments, resolve_execute};
 use crate::session::commands::fill::QueryInputs;
+use crate::session::commands::run_utility;
 use crate::session::prepared::plan_cache::Compiled;
 use crate::session::prepared::portal::{RunningQuery, utility_of};
 use crate::session::run::read_only_error;
@@ -112,7 +116,7 @@ impl Session {
             return Err(SqlError::unsupported("AS OF SYSTEM TIME in a function"));
         }
         let mut eval = self.eval_context(params, plan.slots);
-        self.bind_current_of(&plan, &mut eval)?;
+        bind_current_of(&self.cursors, &plan, &mut eval)?;
         eval.statement_time = frame.eval.statement_time;
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
         txn.txn.begin_statement().await?;
@@ -165,8 +169,8 @@ impl Session {
         execute: &'a Execute,
     ) -> BoxFuture<'a, Result<(NestedRows, u64)>> {
         Box::pin(async move {
-            let (prepared, compiled) = self.resolve_execute(execute).await?;
-            let params = self.execute_arguments(execute, &compiled, &prepared.types).await?;
+            let (prepared, compiled) = resolve_execute(self, execute).await?;
+            let params = execute_arguments(self, execute, &compiled, &prepared.types).await?;
             let statement = prepared.statement.as_deref().expect("a planned statement is not empty").clone();
             let types: Vec<_> = prepared.types.iter().copied().map(Some).collect();
             let prepared_fragment = self.prepare_dynamic(statement, &types)?;
@@ -191,7 +195,7 @@ impl Session {
             )?;
             let utility = utility_of(&compiled).expect("CREATE TABLE AS is a utility statement");
             let inputs = QueryInputs { params, meters: transition_tables(frame) };
-            let tag = self.run_blocking_ddl(utility, &inputs, &mut CollectingSink::default()).await?;
+            let tag = run_blocking_ddl(self, utility, &inputs, &mut CollectingSink::default()).await?;
             let count = tag.strip_prefix("SELECT ").and_then(|count| count.parse().ok());
             self.refresh_frame(frame);
             Ok(count.unwrap_or(0))
@@ -285,7 +289,7 @@ impl Session {
             columns(now) == columns(before) && indexes(now) == indexes(before)
         };
         let Some(table) = self.routines.in_use.iter().find(|table| !is_same(table)) else { return Ok(()) };
-        let verb = match crate::session::commands::ddl_command_tag(utility) {
+        let verb = match ddl_command_tag(utility) {
             "TRUNCATE TABLE" => "TRUNCATE",
             verb => verb,
         };
@@ -342,7 +346,7 @@ impl Session {
             formats: Arc::new([]),
         };
         let mut sink = CollectingSink::default();
-        self.run_utility(work, &mut sink, false).await?;
+        run_utility(self, work, &mut sink, false).await?;
         self.check_in_use(utility)?;
         let count = sink.tag.rsplit(' ').next().and_then(|count| count.parse().ok());
         Ok(UtilityResult {

@@ -1,4 +1,4 @@
-//! Session identity: login checks, SET ROLE and SET SESSION AUTHORIZATION.
+//! Session identity: login checks, and the rules for SET ROLE and SET SESSION AUTHORIZATION.
 //!
 //! As in PostgreSQL, a session has three roles: the authenticated (login) role, the session user,
 //! and the current user, whose privileges apply. The last two are stored by name in the settings
@@ -206,25 +206,6 @@ impl Session {
     /// Restores the role that [`Session::switch_role`] replaced.
     pub(crate) fn restore_role(&mut self, SavedIdentity(definer, derived): SavedIdentity) {
         (self.definer, self.derived) = (definer, derived);
-    }
-
-    /// Executes SET ROLE or SET SESSION AUTHORIZATION.
-    pub(crate) async fn set_identity(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
-        if self.definer.is_some() {
-            let what = format!("set parameter \"{}\"", Settings::canonical_name(name));
-            self.effects.lock().check_unrestricted(&what)?;
-            return Err(permission_denied(format!("cannot {what} within security-definer function")));
-        }
-        self.node.refresh_catalog(&self.cancel).await?;
-        let catalog = self.current_catalog();
-        check_identity(&self.settings, &self.login, &catalog.roles, name, value)?;
-        self.settings.set(name, value, local)?;
-        if Settings::canonical_name(name) == "session_authorization" {
-            self.settings.set("role", Some("none"), local)?;
-        }
-        let acting = resolve_roles(&self.settings, &self.login, &catalog.roles);
-        self.settings.set_is_superuser(acting.current.is_superuser, local);
-        Ok(())
     }
 
     /// Returns the latest cached catalog with the session's local changes applied. It is never
