@@ -1,18 +1,28 @@
-//! A minimal HTTP/1.1 server for `/health` and `/metrics`. Each connection serves one request.
+//! The HTTP/1.1 server for `/health` and `/metrics`.
+//!
+//! Its clients are not authenticated, so each connection serves one request of limited size and
+//! duration, and a [`SocketPool`] bounds the number of connections. `axum::serve` offers none of
+//! these limits, so we accept the connections ourselves.
 
 pub(crate) mod metrics;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use axum::Router;
+use axum::extract::State;
+use axum::http::{Method, StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::connection::unauthenticated::SocketPool;
 
-/// Maximum size of the request line and headers.
+/// Maximum size of the request line and headers. hyper does not allow a lower limit.
 const MAX_REQUEST_BYTES: usize = 8 << 10;
 
 /// Time limit for reading a request and writing its response.
@@ -28,12 +38,13 @@ pub trait StatusProvider: Send + Sync + 'static {
 
 /// Accepts and serves connections. Never returns.
 pub async fn serve(listener: TcpListener, status: Arc<dyn StatusProvider>) {
+    let router = router(status);
     let mut pool = SocketPool::for_http();
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let slot = pool.admit(peer.ip()).await;
-                tokio::spawn(slot.run(serve_connection(stream, Arc::clone(&status))));
+                tokio::spawn(slot.run(serve_connection(stream, router.clone())));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection");
@@ -43,42 +54,86 @@ pub async fn serve(listener: TcpListener, status: Arc<dyn StatusProvider>) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, status: Arc<dyn StatusProvider>) {
-    let _ = timeout(REQUEST_TIMEOUT, handle_request(stream, &*status)).await;
+async fn serve_connection(stream: TcpStream, router: Router) {
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        // Respond to a client that closes its sending side after the request, as `nc` does.
+        .half_close(true)
+        .max_buf_size(MAX_REQUEST_BYTES)
+        .title_case_headers(true)
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+    let _ = timeout(REQUEST_TIMEOUT, connection).await;
 }
 
-async fn handle_request(mut stream: TcpStream, status: &dyn StatusProvider) -> io::Result<()> {
-    let mut request = Vec::new();
-    while !request.windows(4).any(|window| window == b"\r\n\r\n") {
-        if request.len() > MAX_REQUEST_BYTES || stream.read_buf(&mut request).await? == 0 {
-            return Ok(());
+fn router(status: Arc<dyn StatusProvider>) -> Router {
+    // A `get` route also serves HEAD.
+    Router::new()
+        .route("/health", get(get_health))
+        .route("/metrics", get(get_metrics))
+        .fallback(reject)
+        .method_not_allowed_fallback(reject)
+        .with_state(status)
+}
+
+async fn get_health(State(status): State<Arc<dyn StatusProvider>>) -> (StatusCode, String) {
+    match status.unavailable_reason() {
+        None => (StatusCode::OK, "ok\n".to_owned()),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    }
+}
+
+async fn get_metrics(State(status): State<Arc<dyn StatusProvider>>) -> impl IntoResponse {
+    let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    ([(header::CONTENT_TYPE, content_type)], status.metrics())
+}
+
+/// Responds to a request that matches no route.
+async fn reject(method: Method) -> (StatusCode, &'static str) {
+    match method {
+        Method::GET | Method::HEAD => (StatusCode::NOT_FOUND, "try /health or /metrics\n"),
+        _ => (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    struct Draining;
+
+    impl StatusProvider for Draining {
+        fn unavailable_reason(&self) -> Option<&'static str> {
+            Some("draining")
+        }
+
+        fn metrics(&self) -> String {
+            "# EOF\n".to_owned()
         }
     }
-    let line = request.split(|&byte| byte == b'\r').next().unwrap_or_default();
-    let mut words = line.split(|&byte| byte == b' ');
-    let (method, target) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let path = target.split(|&byte| byte == b'?').next().unwrap_or_default();
-    let (code, body) = match (method, path) {
-        (b"GET" | b"HEAD", b"/health") => match status.unavailable_reason() {
-            None => ("200 OK", "ok\n".to_owned()),
-            Some(reason) => ("503 Service Unavailable", format!("{reason}\n")),
-        },
-        (b"GET" | b"HEAD", b"/metrics") => ("200 OK", status.metrics()),
-        (b"GET" | b"HEAD", _) => ("404 Not Found", "try /health or /metrics\n".to_owned()),
-        _ => ("405 Method Not Allowed", "only GET and HEAD are supported\n".to_owned()),
-    };
-    let content_type = if path == b"/metrics" {
-        "application/openmetrics-text; version=1.0.0; charset=utf-8"
-    } else {
-        "text/plain; charset=utf-8"
-    };
-    let mut response = format!(
-        "HTTP/1.1 {code}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-        body.len()
-    );
-    if method != b"HEAD" {
-        response.push_str(&body);
+
+    #[tokio::test]
+    async fn each_connection_gets_one_response() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(serve(listener, Arc::new(Draining)));
+        for (request, status, header, body) in [
+            ("GET /health?verbose", 503, "Content-Type: text/plain", "draining\n"),
+            ("HEAD /health", 503, "Content-Length: 9", ""),
+            ("GET /metrics", 200, "Content-Type: application/openmetrics-text", "# EOF\n"),
+            ("GET /", 404, "Content-Type: text/plain", "try /health or /metrics\n"),
+            ("POST /health", 405, "Content-Type: text/plain", "only GET and HEAD are supported\n"),
+            ("POST /", 405, "Content-Type: text/plain", "only GET and HEAD are supported\n"),
+        ] {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(format!("{request} HTTP/1.1\r\n\r\n").as_bytes()).await.unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            let (head, actual_body) = response.split_once("\r\n\r\n").unwrap();
+            assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{request}: {head}");
+            assert!(head.contains(header), "{request}: {head}");
+            assert_eq!(actual_body, body, "{request}");
+        }
     }
-    stream.write_all(response.as_bytes()).await?;
-    stream.shutdown().await
 }
