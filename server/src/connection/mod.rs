@@ -9,10 +9,11 @@
 //!
 //! [`listener`] accepts connections and [`registry`] tracks them. Before a session starts,
 //! [`handshake`] negotiates TLS, reads the startup message ([`startup`]) and authenticates the
-//! client ([`authentication`]). [`readiness`] rejects clients until the database is open.
+//! client ([`auth`]). [`readiness`] rejects clients until the database is open.
 //!
 //! We use our own message loop because pgwire's does not read while its handler runs, and flushes
-//! after every message. pgwire only encodes and decodes the startup messages.
+//! after every message. pgwire decodes the startup packets and encodes the infrequent backend
+//! messages; see `frontend` and `output`.
 
 pub(crate) mod auth;
 pub mod backend;

@@ -1,5 +1,8 @@
 //! The write half of a connection. Backend messages are encoded into one buffer, which is flushed
 //! when a pipeline ends or fails, or when the buffer is full. [`NoticeRelay`] sends notices sooner.
+//!
+//! The messages that every statement produces are written straight into the buffer. pgwire encodes
+//! the others; its message types own their fields, which costs allocations.
 
 use std::borrow::Cow;
 use std::future::{poll_fn, ready};
@@ -8,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::BufMut;
+use bytes::{BufMut, BytesMut};
 use cairn_kv::env::BoxFuture;
 use cairn_sql::session::{ResultSink, Severity, TransactionStatus};
 use cairn_sql::{Result, SqlError, SqlState};
@@ -16,6 +19,11 @@ use cairn_sql_exec::copy::Format;
 use cairn_sql_planner::plan::OutputColumn;
 use cairn_sql_types::encoding::{ConversionDirection, Encoding};
 use cairn_sql_types::{Datum, TextContext, Type, TypeKind, write_binary, write_text};
+use pgwire::messages::Message;
+use pgwire::messages::copy::{CopyDone, CopyInResponse, CopyOutResponse};
+use pgwire::messages::data::ParameterDescription;
+use pgwire::messages::response::{ErrorResponse, NoticeResponse, NotificationResponse};
+use pgwire::messages::startup::ParameterStatus;
 use tokio::io::AsyncWrite;
 
 use super::notice_relay::NoticeRelay;
@@ -99,11 +107,9 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         (self.encode_error, self.is_held) = (None, false);
     }
 
-    /// Appends a message encoded by pgwire.
-    pub fn put_pgwire_message<M: pgwire::messages::Message>(&mut self, message: &M) {
-        let mut encoded = bytes::BytesMut::new();
-        message.encode(&mut encoded).expect("startup messages are small");
-        self.buffer.put_slice(&encoded);
+    /// Appends a message without converting its text to the client encoding.
+    pub fn put_message(&mut self, message: &impl Message) {
+        encode_message(&mut self.buffer, message);
     }
 
     /// Appends ParseComplete.
@@ -121,7 +127,7 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         self.buffer.put_slice(b"3\0\0\0\x04");
     }
 
-    /// Appends FunctionCallResponse.
+    /// Appends FunctionCallResponse, which pgwire does not implement.
     pub fn function_result(&mut self, value: Option<&[u8]>) {
         let start = self.begin_message(b'V');
         match value {
@@ -147,7 +153,8 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
 
     /// Appends an ErrorResponse. `statement` is the text that the error's position refers to.
     pub fn error(&mut self, severity: &str, error: &SqlError, statement: &str) {
-        encode_report(&mut self.buffer, b'E', severity, error, statement, self.encoding);
+        let message = ErrorResponse::new(report_fields(severity, error, statement));
+        encode_text_message(&mut self.buffer, &message, 0, self.encoding);
     }
 
     /// Writes the buffer to the stream.
@@ -250,22 +257,12 @@ impl<W: AsyncWrite + Unpin + Send> Output<W> {
         }
         Ok(())
     }
-
-    fn copy_response(&mut self, kind: u8, columns: usize, format: Format) {
-        let start = self.begin_message(kind);
-        self.buffer.put_u8(format as u8);
-        self.buffer.put_u16(columns as u16);
-        for _ in 0..columns {
-            self.buffer.put_u16(format as u16);
-        }
-        self.end_message(start);
-    }
 }
 
 /// Encodes a FATAL ErrorResponse for a client that has no session.
 pub fn encode_fatal(error: &SqlError) -> Vec<u8> {
     let mut buffer = Vec::new();
-    encode_report(&mut buffer, b'E', "FATAL", error, "", Encoding::default());
+    encode_message(&mut buffer, &ErrorResponse::new(report_fields("FATAL", error, "")));
     buffer
 }
 
@@ -276,26 +273,40 @@ pub fn encode_notice(buffer: &mut Vec<u8>, severity: Severity, notice: &SqlError
         Severity::Warning => "WARNING",
         Severity::Info => "INFO",
     };
-    encode_report(buffer, b'N', severity, notice, "", encoding);
+    encode_text_message(buffer, &NoticeResponse::new(report_fields(severity, notice, "")), 0, encoding);
 }
 
-/// Appends an ErrorResponse or a NoticeResponse.
-fn encode_report(
-    buffer: &mut Vec<u8>,
-    kind: u8,
-    severity: &str,
-    error: &SqlError,
-    statement: &str,
-    encoding: Encoding,
-) {
+/// Appends a message to `buffer`, with any text in UTF-8.
+pub fn encode_message(buffer: &mut Vec<u8>, message: &impl Message) {
+    encode_text_message(buffer, message, 0, Encoding::Utf8);
+}
+
+/// Appends a message whose body is text from the byte offset `text_start` on, and converts that
+/// text to `encoding`.
+///
+/// pgwire encodes only the body. Its own framing would count the length in UTF-8, and would reject
+/// some valid messages, such as a ParameterStatus of more than 30,000 bytes.
+fn encode_text_message<M: Message>(buffer: &mut Vec<u8>, message: &M, text_start: usize, encoding: Encoding) {
+    let mut body = BytesMut::with_capacity(message.message_length());
+    message.encode_body(&mut body).expect("encoding a backend message cannot fail");
+    let (binary, text) = body.split_at(text_start);
+    let text = match encoding.needs_conversion() {
+        true => encoding.encode_lossy(str::from_utf8(text).expect("the fields are strings")),
+        false => Cow::Borrowed(text),
+    };
+    buffer.put_u8(M::message_type().expect("backend messages have a type byte"));
+    buffer.put_u32((4 + binary.len() + text.len()) as u32);
+    buffer.put_slice(binary);
+    buffer.put_slice(&text);
+}
+
+/// Returns the fields of an ErrorResponse or a NoticeResponse.
+fn report_fields(severity: &str, error: &SqlError, statement: &str) -> Vec<(u8, String)> {
     let fields = error.fields();
     let position = fields.position.map(|byte| character_position(statement, byte).to_string());
     let inner =
         fields.internal_query.as_ref().map(|(byte, text)| character_position(text, *byte).to_string());
-    buffer.put_u8(kind);
-    let start = buffer.len();
-    buffer.put_u32(0);
-    for (code, value) in [
+    [
         (b'S', Some(severity)),
         (b'V', Some(severity)),
         (b'C', Some(fields.state.as_str())),
@@ -312,23 +323,22 @@ fn encode_report(
         (b'd', fields.datatype.as_deref()),
         (b'n', fields.constraint.as_deref()),
         (b'R', fields.routine),
-    ] {
-        if let Some(value) = value {
-            buffer.put_u8(code);
-            put_text(buffer, value, encoding);
-        }
-    }
-    buffer.put_u8(0);
-    let length = (buffer.len() - start) as u32;
-    buffer[start..start + 4].copy_from_slice(&length.to_be_bytes());
+    ]
+    .into_iter()
+    .filter_map(|(code, value)| Some((code, until_nul(value?).to_owned())))
+    .collect()
 }
 
 /// Appends a NUL-terminated string.
 fn put_text(buffer: &mut Vec<u8>, text: &str, encoding: Encoding) {
-    // An embedded NUL would end the field early, and the client would misparse the rest.
-    let text = text.split('\0').next().unwrap_or_default();
-    buffer.put_slice(&encoding.encode_lossy(text));
+    buffer.put_slice(&encoding.encode_lossy(until_nul(text)));
     buffer.put_u8(0);
+}
+
+/// Truncates `text` at its first NUL. An embedded NUL would end the field early, and the client
+/// would misparse the rest of the message.
+fn until_nul(text: &str) -> &str {
+    text.split('\0').next().unwrap_or_default()
 }
 
 /// Converts a byte offset to PostgreSQL's error position, which counts characters from 1.
@@ -371,12 +381,7 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn parameter_description(&mut self, types: &[Type]) {
-        let start = self.begin_message(b't');
-        self.buffer.put_u16(types.len() as u16);
-        for ty in types {
-            self.buffer.put_u32(ty.oid());
-        }
-        self.end_message(start);
+        self.put_message(&ParameterDescription::new(types.iter().map(|ty| ty.oid()).collect()));
     }
 
     fn row(&mut self, row: &[Datum], columns: &[OutputColumn], formats: &[Format]) {
@@ -432,22 +437,18 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn parameter_status(&mut self, name: &str, value: &str) {
-        let start = self.begin_message(b'S');
-        put_text(&mut self.buffer, name, self.encoding);
-        put_text(&mut self.buffer, value, self.encoding);
-        self.end_message(start);
+        let message = ParameterStatus::new(until_nul(name).to_owned(), until_nul(value).to_owned());
+        encode_text_message(&mut self.buffer, &message, 0, self.encoding);
     }
 
     fn notification(&mut self, pid: i32, channel: &str, payload: &str) {
-        let start = self.begin_message(b'A');
-        self.buffer.put_i32(pid);
-        put_text(&mut self.buffer, channel, self.encoding);
-        put_text(&mut self.buffer, payload, self.encoding);
-        self.end_message(start);
+        let message =
+            NotificationResponse::new(pid, until_nul(channel).to_owned(), until_nul(payload).to_owned());
+        encode_text_message(&mut self.buffer, &message, size_of_val(&pid), self.encoding);
     }
 
     fn copy_out(&mut self, columns: usize, format: Format) {
-        self.copy_response(b'H', columns, format);
+        self.put_message(&CopyOutResponse::new(format as i8, columns as i16, vec![format as i16; columns]));
     }
 
     fn copy_data(&mut self, data: &[u8]) {
@@ -458,11 +459,11 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
     }
 
     fn copy_done(&mut self) {
-        self.buffer.put_slice(b"c\0\0\0\x04");
+        self.put_message(&CopyDone::new());
     }
 
     fn copy_in(&mut self, columns: usize, format: Format) {
-        self.copy_response(b'G', columns, format);
+        self.put_message(&CopyInResponse::new(format as i8, columns as i16, vec![format as i16; columns]));
     }
 
     fn mark(&self) -> usize {
@@ -541,5 +542,20 @@ mod tests {
         let error =
             SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, "changed").routine("RevalidateCachedQuery");
         assert!(encode_fatal(&error).ends_with(b"Mchanged\0RRevalidateCachedQuery\0\0"));
+    }
+
+    #[test]
+    fn only_the_text_of_a_message_is_converted() {
+        let mut buffer = Vec::new();
+        let message = NotificationResponse::new(0xc3a9, "é".to_owned(), "€".to_owned());
+        encode_text_message(&mut buffer, &message, 4, Encoding::Latin1);
+        assert_eq!(buffer, b"A\0\0\0\x0c\0\0\xc3\xa9\xe9\0?\0");
+    }
+
+    #[test]
+    fn parameter_status_may_exceed_the_limit_of_pgwire() {
+        let mut buffer = Vec::new();
+        encode_message(&mut buffer, &ParameterStatus::new("a".to_owned(), "b".repeat(40_000)));
+        assert_eq!(buffer.len(), 40_008);
     }
 }

@@ -9,8 +9,10 @@ use cairn_sql::session::{ClientInfo, ResultSink as _, Severity};
 use cairn_sql::{Result, SqlError, SqlState};
 use cairn_sql_types::encoding::Encoding;
 use pgwire::messages::cancel::CancelRequest;
+use pgwire::messages::response::SslResponse;
 use pgwire::messages::startup::{
-    Authentication, BackendKeyData, NegotiateProtocolVersion, ParameterStatus, SecretKey, Startup,
+    Authentication, BackendKeyData, GssEncRequest, NegotiateProtocolVersion, ParameterStatus, SecretKey,
+    SslRequest, Startup,
 };
 use pgwire::messages::{DecodeContext, Message, ProtocolVersion};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -22,10 +24,6 @@ use super::registry::{ConnectionHandle, SECRET_BYTES};
 
 /// The same limit as in PostgreSQL.
 const MAX_STARTUP_BYTES: usize = 10_000;
-
-const SSL_REQUEST: u32 = 80_877_103;
-const GSS_REQUEST: u32 = 80_877_104;
-const CANCEL_REQUEST: u32 = 80_877_102;
 
 /// Newest supported minor version of protocol 3.
 const NEWEST_MINOR: u16 = 2;
@@ -70,22 +68,26 @@ pub async fn read_request<S: AsyncRead + AsyncWrite + Unpin>(
     let mut declined = 0;
     loop {
         let Some(packet) = read_packet(stream).await? else { return Ok(StartupRequest::Disconnected) };
-        let code = u32::from_be_bytes(packet[4..8].try_into().expect("four bytes"));
+        let code = i32::from_be_bytes(packet[4..8].try_into().expect("four bytes"));
         match code {
             // Nothing beyond this packet has been read, so a man in the middle cannot inject
             // plaintext ahead of the TLS handshake.
-            SSL_REQUEST if packet.len() == 8 && allow_tls => {
-                let is_sent = stream.write_all(b"S").await.is_ok();
+            SslRequest::BODY_MAGIC_NUMBER if packet.len() == 8 && allow_tls => {
+                let is_sent = stream.write_all(&[SslResponse::BYTE_ACCEPT]).await.is_ok();
                 return Ok(if is_sent { StartupRequest::StartTls } else { StartupRequest::Disconnected });
             }
             // A legitimate client sends each of the two at most once.
-            SSL_REQUEST | GSS_REQUEST if packet.len() == 8 && declined < 2 => {
+            SslRequest::BODY_MAGIC_NUMBER | GssEncRequest::BODY_MAGIC_NUMBER
+                if packet.len() == 8 && declined < 2 =>
+            {
                 declined += 1;
-                if stream.write_all(b"N").await.is_err() || stream.flush().await.is_err() {
+                if stream.write_all(&[SslResponse::BYTE_REFUSE]).await.is_err()
+                    || stream.flush().await.is_err()
+                {
                     return Ok(StartupRequest::Disconnected);
                 }
             }
-            CANCEL_REQUEST => return decode_cancel(packet),
+            _ if CancelRequest::is_cancel_request_packet(&packet) => return decode_cancel(packet),
             _ => return decode_startup(packet).map(StartupRequest::Session),
         }
     }
@@ -100,14 +102,14 @@ pub fn write_response<W: AsyncWrite + Unpin + Send>(
 ) {
     if params.negotiate {
         let newest = (3 << 16) | i32::from(params.minor);
-        output.put_pgwire_message(&NegotiateProtocolVersion::new(newest, params.unsupported.clone()));
+        output.put_message(&NegotiateProtocolVersion::new(newest, params.unsupported.clone()));
     }
-    output.put_pgwire_message(&Authentication::Ok);
+    output.put_message(&Authentication::Ok);
     for (name, value) in session.reported_settings() {
         if name == "client_encoding" {
             output.set_client_encoding(Encoding::from_name(&value).unwrap_or_default());
         }
-        output.put_pgwire_message(&ParameterStatus::new(name, value));
+        output.put_message(&ParameterStatus::new(name, value));
     }
     let secret = match params.minor {
         0 => {
@@ -116,7 +118,7 @@ pub fn write_response<W: AsyncWrite + Unpin + Send>(
         }
         _ => SecretKey::Bytes(Bytes::copy_from_slice(handle.secret(SECRET_BYTES))),
     };
-    output.put_pgwire_message(&BackendKeyData::new(handle.id() as i32, secret));
+    output.put_message(&BackendKeyData::new(handle.id() as i32, secret));
     if let Some(notice) = session.notice() {
         output.notice(Severity::Notice, &notice);
     }

@@ -14,11 +14,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_kv::env::Rng;
 use cairn_sql::session::Credentials;
 use cairn_sql::{Result, SqlError, SqlState};
+use pgwire::messages::startup::Authentication;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::sleep;
 
 use self::scram::{SCRAM, SCRAM_PLUS, ScramExchange};
 use super::frontend::protocol_violation;
+use super::output::encode_message;
 
 /// Maximum size of a SASL message. PostgreSQL's clients send about 200 bytes.
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -57,15 +59,7 @@ pub async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
         let message = format!("password authentication failed for user \"{user}\"");
         return Err(SqlError::new(SqlState::INVALID_PASSWORD, message));
     };
-    Ok(send(stream, SaslRequest::Final, server_message.as_bytes()).await)
-}
-
-/// Request codes of AuthenticationSASL, AuthenticationSASLContinue and AuthenticationSASLFinal.
-#[derive(Clone, Copy)]
-enum SaslRequest {
-    Mechanisms = 10,
-    Continue = 11,
-    Final = 12,
+    Ok(send(stream, &Authentication::SASLFinal(server_message.into())).await)
 }
 
 /// Runs the SCRAM exchange. Returns `None` if the client disconnected, `Some(None)` if its proof is
@@ -77,10 +71,10 @@ async fn run_scram<S: AsyncRead + AsyncWrite + Unpin>(
     rng: &dyn Rng,
 ) -> Result<Option<Option<String>>> {
     let mechanisms = match security.channel_binding {
-        Some(_) => format!("{SCRAM_PLUS}\0{SCRAM}\0\0"),
-        None => format!("{SCRAM}\0\0"),
+        Some(_) => vec![SCRAM_PLUS.to_owned(), SCRAM.to_owned()],
+        None => vec![SCRAM.to_owned()],
     };
-    if !send(stream, SaslRequest::Mechanisms, mechanisms.as_bytes()).await {
+    if !send(stream, &Authentication::SASL(mechanisms)).await {
         return Ok(None);
     }
     let Some(initial) = receive(stream).await? else { return Ok(None) };
@@ -89,7 +83,7 @@ async fn run_scram<S: AsyncRead + AsyncWrite + Unpin>(
     let channel_binding = security.channel_binding.as_deref();
     let (exchange, server_message) =
         ScramExchange::begin(mechanism, first, channel_binding, credentials.verifier, &BASE64.encode(nonce))?;
-    if !send(stream, SaslRequest::Continue, server_message.as_bytes()).await {
+    if !send(stream, &Authentication::SASLContinue(server_message.into())).await {
         return Ok(None);
     }
     let Some(last) = receive(stream).await? else { return Ok(None) };
@@ -97,6 +91,7 @@ async fn run_scram<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Decodes a SASLInitialResponse into the chosen mechanism and the client-first-message.
+/// pgwire's decoder is not used, because it panics if the message is shorter than it claims.
 fn decode_initial(initial: &[u8]) -> Result<(&str, &[u8])> {
     let parts = || {
         let end = initial.iter().position(|&byte| byte == 0)?;
@@ -113,11 +108,9 @@ fn decode_initial(initial: &[u8]) -> Result<(&str, &[u8])> {
 }
 
 /// Sends an authentication request. Returns false if the client disconnected.
-async fn send<S: AsyncWrite + Unpin>(stream: &mut S, request: SaslRequest, body: &[u8]) -> bool {
-    let mut message = vec![b'R'];
-    message.extend((body.len() as u32 + 8).to_be_bytes());
-    message.extend((request as u32).to_be_bytes());
-    message.extend(body);
+async fn send<S: AsyncWrite + Unpin>(stream: &mut S, request: &Authentication) -> bool {
+    let mut message = Vec::new();
+    encode_message(&mut message, request);
     let sent = async {
         stream.write_all(&message).await?;
         stream.flush().await
