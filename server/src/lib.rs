@@ -16,7 +16,6 @@ pub mod env;
 pub mod error;
 pub mod http;
 pub mod node;
-mod temp_dir;
 pub mod tls;
 pub mod transport;
 

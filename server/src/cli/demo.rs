@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use tempfile::TempDir;
+
+use crate::env::create_temp_dir;
 use crate::error::Result;
 use crate::node::{Node, NodeConfig, TestHooks};
-use crate::temp_dir::TempDir;
 
 /// A running demo cluster. `nodes` is in start order.
 pub struct Demo {
@@ -15,7 +17,7 @@ pub struct Demo {
 impl Demo {
     /// Starts `count` nodes on free ports and waits until all of them serve clients.
     pub async fn start(count: usize) -> Result<Demo> {
-        let temp_dir = TempDir::create("demo")?;
+        let temp_dir = create_temp_dir("demo")?;
         let mut demo = Demo { nodes: Vec::new(), temp_dir };
         for number in 1..=count {
             let config = NodeConfig {

@@ -28,6 +28,7 @@ use cairn_sql_catalog::system::inspect::InspectedStore;
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::{Datum, TextContext, Type, TypeKind, text_of};
 use cairn_txn::{Db, DbConfig};
+use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -38,12 +39,11 @@ use crate::connection::readiness::Readiness;
 use crate::connection::registry::SessionRegistry;
 use crate::connection::thread::ConnectionThreads;
 use crate::env::disk::DirectoryDisk;
-use crate::env::{SystemClock, SystemRng, TokioRuntime};
+use crate::env::{SystemClock, SystemRng, TokioRuntime, create_temp_dir};
 use crate::error::{Error, Result, describe_io_error};
 use crate::node::layers::db_config;
 use crate::node::store_directory::StoreDirectory;
 use crate::node::{BindPolicy, bind, local_addr_of, store_error};
-use crate::temp_dir::TempDir;
 
 /// Memory budget for protocol messages larger than 1 MiB, shared by all connections.
 const MESSAGE_BUDGET: usize = 64 << 20;
@@ -141,7 +141,7 @@ impl StoppedNode {
             )));
         };
         let notice = build_notice(&replica, ranges, covers_all_keys);
-        let temp_dir = TempDir::create("debug")?;
+        let temp_dir = create_temp_dir("debug")?;
         let runtime = TokioRuntime::current();
         let sql = open_sql(&store, &temp_dir, &runtime, notice.clone()).await;
         let sql = sql

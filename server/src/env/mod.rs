@@ -3,6 +3,8 @@
 
 pub mod disk;
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -10,11 +12,30 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use cairn_kv::env::{BoxFuture, Clock, Rng, Runtime};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
+use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::connection::thread;
+use crate::error::{Error, describe_io_error};
+
+/// Creates a private directory in the system's temporary directory, named after `purpose` and this
+/// process. It is removed with its contents on drop.
+pub(crate) fn create_temp_dir(purpose: &str) -> Result<TempDir, Error> {
+    let (parent, prefix) = (std::env::temp_dir(), format!("cairn-{purpose}-{}-", std::process::id()));
+    tempfile::Builder::new()
+        .prefix(&prefix)
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(&parent)
+        .map_err(|error| {
+            Error::new(format!(
+                "cannot create a directory in {}: {}",
+                parent.display(),
+                describe_io_error(&error)
+            ))
+        })
+}
 
 /// The operating system's clocks.
 pub struct SystemClock {
