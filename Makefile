@@ -17,7 +17,7 @@ GAP_MS ?= 1000
 # A workload whose clients catch errors. No seed selects it by default.
 CATCH := --workload catch,catch,catch,catch,catch,catch
 
-.PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy
+.PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy deny
 
 setup: ## install missing build and test dependencies
 	@.ci/setup
@@ -42,6 +42,10 @@ fmt:
 
 clippy: setup
 	.ci/cargo clippy --workspace --all-targets -- -D warnings
+
+# Skips the advisories check, which needs network access to the advisory database.
+deny: setup ## check the licenses and sources of all dependencies
+	.ci/cargo deny --locked --workspace check licenses sources
 
 test: suite simulation bench-smoke jepsen-smoke ## run all tests
 
@@ -95,7 +99,7 @@ bench-smoke: suite
 clients: setup build ## run the client compatibility tests, or those in CLIENTS
 	python3 server/clients/run.py $(CARGO_TARGET_DIR)/quick/cairn $(CLIENTS)
 
-check: fmt clippy test
+check: fmt deny clippy test
 
 crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'
