@@ -1,4 +1,5 @@
-//! Contract tests for the `Engine` trait, run against both the in-memory engine and RocksDB.
+//! Contract tests for the `Engine` trait, run against the in-memory engine and against RocksDB with
+//! each of its iterators.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,8 +8,8 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{self, EFFECTS_FORMAT, Effects, ThresholdUpdate};
 use cairn_kv::engine::{
-    AscendingReader, BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EntrySink, MemEngine, RocksEngine,
-    RocksOptions, SharedEngine, WriteBatch,
+    AscendingReader, BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EntrySink, IteratorKind, MemEngine,
+    RocksEngine, RocksOptions, SharedEngine, WriteBatch,
 };
 use cairn_kv::sim::SimRng;
 use cairn_kv::thresholds::{FilterThresholds, Thresholds};
@@ -17,15 +18,24 @@ use cairn_kv::{local_keys, version};
 /// An engine under test that supports simulated crashes.
 enum TestEngine {
     Mem(Arc<MemEngine>),
-    Rocks { engine: Option<Arc<RocksEngine>>, dir: tempfile::TempDir, lives: u32 },
+    Rocks { engine: Option<Arc<RocksEngine>>, options: RocksOptions, dir: tempfile::TempDir, lives: u32 },
 }
 
 impl TestEngine {
-    fn both() -> [TestEngine; 2] {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::open(&dir.path().join("0"), &RocksOptions::default()).unwrap();
-        let rocks = TestEngine::Rocks { engine: Some(Arc::new(engine)), dir, lives: 0 };
-        [TestEngine::Mem(Arc::new(MemEngine::new())), rocks]
+    fn all() -> impl Iterator<Item = TestEngine> {
+        std::iter::once(TestEngine::mem())
+            .chain(IteratorKind::AVAILABLE.iter().copied().map(TestEngine::rocks))
+    }
+
+    fn mem() -> TestEngine {
+        TestEngine::Mem(Arc::new(MemEngine::new()))
+    }
+
+    fn rocks(iterator: IteratorKind) -> TestEngine {
+        let (dir, options) =
+            (tempfile::tempdir().unwrap(), RocksOptions { iterator, ..RocksOptions::default() });
+        let engine = RocksEngine::open(&dir.path().join("0"), &options).unwrap();
+        TestEngine::Rocks { engine: Some(Arc::new(engine)), options, dir, lives: 0 }
     }
 
     fn shared(&self) -> SharedEngine {
@@ -46,11 +56,11 @@ impl TestEngine {
     fn crash(&mut self) {
         match self {
             TestEngine::Mem(engine) => engine.crash(0),
-            TestEngine::Rocks { engine, dir, lives } => {
+            TestEngine::Rocks { engine, options, dir, lives } => {
                 let path = |life: u32| -> PathBuf { dir.path().join(life.to_string()) };
                 copy_dir(&path(*lives), &path(*lives + 1));
                 *lives += 1;
-                *engine = Some(Arc::new(RocksEngine::open(&path(*lives), &RocksOptions::default()).unwrap()));
+                *engine = Some(Arc::new(RocksEngine::open(&path(*lives), options).unwrap()));
             }
         }
     }
@@ -114,7 +124,7 @@ fn keys(engine: &dyn Engine, cf: Cf, lower: &str, upper: &str) -> String {
 
 #[test]
 fn column_families_are_separate_and_batches_apply_in_order() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let engine = subject.engine();
         for (n, cf) in Cf::ALL.into_iter().enumerate() {
             put(engine, cf, &[("k", &n.to_string())]);
@@ -139,7 +149,7 @@ fn column_families_are_separate_and_batches_apply_in_order() {
 
 #[test]
 fn iterators_respect_their_bounds() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let engine = subject.engine();
         put(engine, Cf::Lock, &[("a", "1"), ("c", "2"), ("e", "3"), ("g", "4")]);
         assert_eq!(keys(engine, Cf::Lock, "c", "g"), "c e");
@@ -170,7 +180,7 @@ fn iterators_respect_their_bounds() {
 
 #[test]
 fn ascending_reader_matches_point_lookups() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let engine = subject.engine();
         // Keys are dense from 8,000 to 12,000, sparse elsewhere, and absent from 20,000.
         let stored: Vec<String> = (0..20_000)
@@ -194,7 +204,7 @@ fn ascending_reader_matches_point_lookups() {
 
 #[test]
 fn iterator_sees_the_state_at_its_creation() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let engine = subject.engine();
         put(engine, Cf::Lock, &[("a", "1"), ("b", "1")]);
         let mut before = engine.iter(Cf::Lock, b"", b"").unwrap();
@@ -217,7 +227,7 @@ fn iterator_sees_the_state_at_its_creation() {
 
 #[test]
 fn snapshot_is_consistent_across_column_families() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let engine = subject.engine();
         let ts = Timestamp;
         let one = version::encode(ts(20), Some(b"1"));
@@ -269,13 +279,17 @@ fn snapshot_is_consistent_across_column_families() {
 type IteratorPair<'a> = [Box<dyn EngineIter + Send + 'a>; 2];
 
 #[test]
-fn rocksdb_iterator_matches_memory_iterator() {
+fn rocksdb_iterators_match_memory_iterator() {
+    IteratorKind::AVAILABLE.iter().copied().for_each(compare_with_memory_iterator);
+}
+
+fn compare_with_memory_iterator(kind: IteratorKind) {
     const KEYS: u64 = 1_500;
     let key = |n: u64| format!("{n:04}").into_bytes();
     for seed in 0..8 {
         let random = SimRng::new(seed);
         let below = |bound: u64| random.below(bound);
-        let subjects = TestEngine::both();
+        let subjects = [TestEngine::mem(), TestEngine::rocks(kind)];
         let engines = [subjects[0].engine(), subjects[1].engine()];
         let mut pairs: Vec<IteratorPair<'_>> = Vec::new();
         for step in 0..200_u64 {
@@ -336,7 +350,11 @@ fn rocksdb_iterator_matches_memory_iterator() {
                     }
                     let [mem, rocks] = pair;
                     rocks.status().unwrap();
-                    assert_eq!(rocks.entry(), mem.entry(), "seed {seed}, step {step}, way {action}");
+                    assert_eq!(
+                        rocks.entry(),
+                        mem.entry(),
+                        "{kind:?}: seed {seed}, step {step}, action {action}"
+                    );
                     if action < 4 {
                         break;
                     }
@@ -354,7 +372,7 @@ fn bulk_load_survives_a_crash_and_can_be_repeated() {
         };
         engine.load(Cf::Data, &mut entries).unwrap();
     };
-    for mut subject in TestEngine::both() {
+    for mut subject in TestEngine::all() {
         let engine = subject.engine();
         put(engine, Cf::Data, &[("a", "unflushed")]);
         load(engine);
@@ -376,7 +394,7 @@ fn bulk_load_survives_a_crash_and_can_be_repeated() {
 
 #[test]
 fn prepared_load_is_visible_only_after_ingestion() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let engine = subject.engine();
         let mut entries =
             |put: &mut EntrySink<'_>| ["m", "n"].iter().try_for_each(|key| put(key.as_bytes(), b"loaded"));
@@ -407,7 +425,7 @@ fn stage(engine: &dyn Engine, name: &str, cf: Cf, clear: (&str, &str), entries: 
 
 #[test]
 fn ingestion_replaces_existing_data_every_time() {
-    for mut subject in TestEngine::both() {
+    for mut subject in TestEngine::all() {
         let engine = subject.engine();
         put(engine, Cf::Data, &[("a", "old"), ("b", "old"), ("c", "old"), ("d", "old"), ("z", "old")]);
         engine.flush().unwrap();
@@ -453,7 +471,7 @@ fn ingestion_replaces_existing_data_every_time() {
 
 #[test]
 fn large_and_small_ssts_are_ingested_together() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let (engine, large) = (subject.engine(), "v".repeat(1 << 20));
         put(engine, Cf::Data, &[("aa", "old"), ("d", "old")]);
         stage(engine, "1", Cf::Data, ("a", "d"), &[("a", "in its place")]);
@@ -466,7 +484,7 @@ fn large_and_small_ssts_are_ingested_together() {
 
 #[test]
 fn only_finished_ssts_survive_a_crash() {
-    for mut subject in TestEngine::both() {
+    for mut subject in TestEngine::all() {
         let engine = subject.engine();
         put(engine, Cf::Lock, &[("k", "1"), ("kk", "1")]);
         engine.flush().unwrap();
@@ -487,7 +505,7 @@ fn only_finished_ssts_survive_a_crash() {
 
 #[test]
 fn a_crash_loses_exactly_what_was_not_flushed() {
-    for mut subject in TestEngine::both() {
+    for mut subject in TestEngine::all() {
         let engine = subject.engine();
         put(engine, Cf::Lock, &[("a", "1")]);
         put(engine, Cf::Data, &[("a", "1")]);
@@ -511,7 +529,7 @@ fn a_crash_loses_exactly_what_was_not_flushed() {
 
 #[test]
 fn filters_drop_what_their_thresholds_allow() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let engine = subject.engine();
         let ts = Timestamp;
         let mut batch = WriteBatch::default();
@@ -560,7 +578,7 @@ fn filters_drop_what_their_thresholds_allow() {
 
 #[test]
 fn reopened_engine_loads_its_thresholds() {
-    for mut subject in TestEngine::both() {
+    for mut subject in TestEngine::all() {
         let engine = subject.engine();
         for gc in [7, 9] {
             let thresholds = Some(ThresholdUpdate { gc, tombstone: 8, ..ThresholdUpdate::default() });
@@ -594,7 +612,7 @@ fn stats_count_l0_files() {
 
 #[test]
 fn stats_report_sizes() {
-    for subject in TestEngine::both() {
+    for subject in TestEngine::all() {
         let engine = subject.engine();
         let before = engine.stats();
         let value = "x".repeat(1000);
@@ -614,15 +632,16 @@ fn stats_report_sizes() {
 
 #[test]
 fn engines_have_equal_digests() {
-    let [mem, rocks] = TestEngine::both();
-    for subject in [&mem, &rocks] {
+    let subjects: Vec<TestEngine> = TestEngine::all().collect();
+    for subject in &subjects {
         put(subject.engine(), Cf::Lock, &[("a", "1"), ("b", "2")]);
     }
+    let mem = &subjects[0];
     for cf in Cf::ALL {
         let digest = |subject: &TestEngine| cairn_kv::engine::digest(subject.engine(), cf).unwrap();
-        assert_eq!(digest(&mem), digest(&rocks), "{cf:?}");
-        let before = digest(&mem);
+        let before = digest(mem);
+        assert!(subjects.iter().all(|subject| digest(subject) == before), "{cf:?}");
         put(mem.engine(), cf, &[("c", "3")]);
-        assert_ne!(digest(&mem), before, "{cf:?}");
+        assert_ne!(digest(mem), before, "{cf:?}");
     }
 }

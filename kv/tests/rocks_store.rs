@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cairn_kv::Error;
-use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions, WriteBatch};
+use cairn_kv::engine::{Cf, Engine, IteratorKind, RocksEngine, RocksOptions, WriteBatch};
 use cairn_kv::local_keys::{STORE_FORMAT, STORE_FORMAT_KEY};
 
 fn open(path: &Path) -> Result<RocksEngine, Error> {
@@ -166,6 +166,7 @@ fn every_flipped_bit_of_a_table_is_found_and_named() {
 }
 
 #[test]
+#[cfg(batched_iterator)]
 fn key_only_iteration_skips_blob_values() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
@@ -230,15 +231,21 @@ fn read_corruption_error_names_family_and_key() {
     let text = errors.first().expect("a block is damaged").to_string();
     assert!(matches!(errors[0], Error::Corruption(_)));
     assert!(text.contains("family data at key \"key0") && text.contains(".sst"), "{text}");
-    let mut iter = engine.iter(Cf::Data, b"", b"").unwrap();
-    iter.seek_to_first();
-    while iter.valid() {
-        iter.next();
+    drop(engine);
+    for &iterator in IteratorKind::AVAILABLE {
+        let engine =
+            RocksEngine::open(dir.path(), &RocksOptions { iterator, ..RocksOptions::default() }).unwrap();
+        let mut iter = engine.iter(Cf::Data, b"", b"").unwrap();
+        iter.seek_to_first();
+        while iter.valid() {
+            iter.next();
+        }
+        assert!(matches!(iter.status(), Err(Error::Corruption(_))), "{iterator:?} reports the corruption");
     }
-    assert!(matches!(iter.status(), Err(Error::Corruption(_))), "a scan reports the corruption");
 }
 
 #[test]
+#[cfg(batched_iterator)]
 fn overwritten_entries_skipped_are_counted_until_a_flush() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();

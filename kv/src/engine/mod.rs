@@ -15,12 +15,14 @@ mod ascending;
 pub mod mem;
 pub mod overlay;
 pub mod rocks;
+#[cfg(batched_iterator)]
 mod rocks_iter;
+mod rocks_public_iter;
 
 pub use ascending::AscendingReader;
 pub use mem::MemEngine;
 pub use overlay::OverlayEngine;
-pub use rocks::{RocksEngine, RocksOptions};
+pub use rocks::{IteratorKind, RocksEngine, RocksOptions};
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

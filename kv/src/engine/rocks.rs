@@ -21,7 +21,9 @@ use rocksdb::{
     IngestExternalFileOptions, LogLevel, Options, ReadOptions, ReadTier, SstFileWriter, WriteOptions,
 };
 
-use super::rocks_iter::RocksIter;
+#[cfg(batched_iterator)]
+use super::rocks_iter::BatchedIter;
+use super::rocks_public_iter::PublicIter;
 use super::{
     BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, SstWriter, WriteBatch,
     WriteOp,
@@ -37,12 +39,45 @@ pub struct RocksOptions {
     pub cache_bytes: usize,
     /// Background threads for flushes and compactions.
     pub background_jobs: i32,
+    /// The iterator implementation. Defaults to the fastest one in this build.
+    pub iterator: IteratorKind,
 }
 
 impl Default for RocksOptions {
     fn default() -> RocksOptions {
-        RocksOptions { cache_bytes: 256 << 20, background_jobs: 2 }
+        RocksOptions { cache_bytes: 256 << 20, background_jobs: 2, iterator: IteratorKind::AVAILABLE[0] }
     }
+}
+
+/// An implementation of [`EngineIter`] for RocksDB. All of them return the same entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IteratorKind {
+    /// Cairn's C++ iterator, which reads memtables and SST files through RocksDB's private headers.
+    /// `build.rs` decides whether it is available.
+    #[cfg(batched_iterator)]
+    Batched,
+    /// RocksDB's public iterator. It takes about twice as long per entry, reads blob values even in
+    /// [`EngineIter::next_key`], and does not count [`Engine::overwritten_entries_skipped`].
+    Public,
+}
+
+impl IteratorKind {
+    /// The implementations in this build, fastest first.
+    pub const AVAILABLE: &[IteratorKind] = &[
+        #[cfg(batched_iterator)]
+        IteratorKind::Batched,
+        IteratorKind::Public,
+    ];
+}
+
+type BoxedIter<'a> = Box<dyn EngineIter + Send + 'a>;
+
+/// What an iterator is opened for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IteratorPurpose {
+    Read,
+    /// A snapshot is read once, so it neither fills the block cache nor counts skipped entries.
+    Snapshot,
 }
 
 /// Memtable size that triggers an automatic flush. The store flushes long before this.
@@ -66,6 +101,7 @@ pub struct RocksEngine {
     read_flushed: ReadOptions,
     write: WriteOptions,
     read_only: bool,
+    iterator: IteratorKind,
     /// Counter for naming unfinished SST files.
     next_sst_number: AtomicU64,
     /// See [`Engine::overwritten_entries_skipped`].
@@ -244,6 +280,7 @@ impl RocksEngine {
             read_flushed,
             write,
             read_only,
+            iterator: options.iterator,
             next_sst_number: AtomicU64::new(0),
             overwritten_skipped: AtomicU64::new(0),
             loaded: Mutex::default(),
@@ -438,6 +475,24 @@ impl RocksEngine {
         self.db.property_int_value_cf(self.handle(cf), name).ok().flatten().unwrap_or(0)
     }
 
+    fn open_iter<'a>(
+        &'a self,
+        cf: Cf,
+        lower: &[u8],
+        upper: &[u8],
+        purpose: IteratorPurpose,
+    ) -> BoxedIter<'a> {
+        let (family, is_read) = ((cf, self.handle(cf)), purpose == IteratorPurpose::Read);
+        match self.iterator {
+            #[cfg(batched_iterator)]
+            IteratorKind::Batched => {
+                let skip_counter = is_read.then_some(&self.overwritten_skipped);
+                Box::new(BatchedIter::open(&self.db, family, lower, upper, is_read, skip_counter))
+            }
+            IteratorKind::Public => Box::new(PublicIter::open(&self.db, family, lower, upper, is_read)),
+        }
+    }
+
     fn get_with(&self, cf: Cf, key: &[u8], options: &ReadOptions, out: &mut Vec<u8>) -> Result<bool> {
         match self.db.get_pinned_cf_opt(self.handle(cf), key, options) {
             Ok(Some(value)) => {
@@ -461,8 +516,7 @@ impl Engine for RocksEngine {
     }
 
     fn iter<'a>(&'a self, cf: Cf, lower: &[u8], upper: &[u8]) -> Result<Box<dyn EngineIter + Send + 'a>> {
-        let iter = RocksIter::open(&self.db, (cf, self.handle(cf)), lower, upper, true);
-        Ok(Box::new(iter.with_skip_counter(&self.overwritten_skipped)))
+        Ok(self.open_iter(cf, lower, upper, IteratorPurpose::Read))
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<()> {
@@ -524,10 +578,10 @@ impl Engine for RocksEngine {
 
     fn snapshot(self: Arc<Self>) -> Result<Box<dyn EngineSnapshot>> {
         let iters = Cf::ALL.map(|cf| {
-            let iter = RocksIter::open(&self.db, (cf, self.handle(cf)), &[], &[], false);
+            let iter = self.open_iter(cf, &[], &[], IteratorPurpose::Snapshot);
             // SAFETY: the iterator borrows the database, which is boxed in the engine. The snapshot
             // holds an `Arc` of the engine and drops it after the iterators.
-            (cf, unsafe { std::mem::transmute::<RocksIter<'_>, RocksIter<'static>>(iter) })
+            (cf, unsafe { std::mem::transmute::<BoxedIter<'_>, BoxedIter<'static>>(iter) })
         });
         Ok(Box::new(RocksSnapshot { iters, _engine: self }))
     }
@@ -655,14 +709,14 @@ impl Engine for RocksEngine {
 /// Iterators over all column families, with a reference that keeps their engine alive.
 struct RocksSnapshot {
     /// In the order of [`Cf::ALL`]. Dropped before the engine.
-    iters: [(Cf, RocksIter<'static>); 4],
+    iters: [(Cf, BoxedIter<'static>); 4],
     _engine: Arc<RocksEngine>,
 }
 
 impl EngineSnapshot for RocksSnapshot {
     fn iter(&mut self, cf: Cf) -> &mut (dyn EngineIter + Send) {
         let found = self.iters.iter_mut().find(|(of, _)| *of == cf);
-        &mut found.expect("every column family has an iterator").1
+        &mut *found.expect("every column family has an iterator").1
     }
 }
 

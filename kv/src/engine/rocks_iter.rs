@@ -1,4 +1,5 @@
-//! The iterator over a RocksDB column family.
+//! The batched iterator over a RocksDB column family. It is compiled only if the build script finds
+//! the private headers of the expected RocksDB version.
 //!
 //! The C++ side (`rocks_iter.cc`) returns entries in pages, so advancing usually just increments a
 //! pointer.
@@ -58,7 +59,7 @@ unsafe extern "C" {
 }
 
 /// An iterator over `[lower, upper)` that sees the state at its creation.
-pub(super) struct RocksIter<'a> {
+pub(super) struct BatchedIter<'a> {
     cf: Cf,
     raw: NonNull<Raw>,
     /// The remainder of the current page, starting with the current entry.
@@ -69,18 +70,20 @@ pub(super) struct RocksIter<'a> {
 }
 
 // SAFETY: the iterator has no thread-local state, and shared references only read it.
-unsafe impl Send for RocksIter<'_> {}
+unsafe impl Send for BatchedIter<'_> {}
 
-impl<'a> RocksIter<'a> {
+impl<'a> BatchedIter<'a> {
     /// Opens an iterator. An empty `upper` means unbounded. If `fill_cache` is set, blocks read
-    /// from disk are added to the block cache.
+    /// from disk are added to the block cache. When the iterator is dropped, it adds the number of
+    /// overwritten memtable entries that it skipped to `skip_counter`.
     pub(super) fn open(
         db: &'a DB,
         (cf, family): (Cf, &'a ColumnFamily),
         lower: &[u8],
         upper: &[u8],
         fill_cache: bool,
-    ) -> RocksIter<'a> {
+        skip_counter: Option<&'a AtomicU64>,
+    ) -> BatchedIter<'a> {
         // SAFETY: both handles are valid for `'a`, and the bounds are copied.
         let raw = unsafe {
             cairn_iterator_open(
@@ -93,20 +96,7 @@ impl<'a> RocksIter<'a> {
                 fill_cache,
             )
         };
-        RocksIter {
-            cf,
-            raw,
-            page: Page { entries: ptr::null(), count: 0 },
-            skip_counter: None,
-            db: PhantomData,
-        }
-    }
-
-    /// Makes the iterator add the number of overwritten memtable entries it skipped to `count` when
-    /// it is dropped.
-    pub(super) fn with_skip_counter(mut self, count: &'a AtomicU64) -> RocksIter<'a> {
-        self.skip_counter = Some(count);
-        self
+        BatchedIter { cf, raw, page: Page { entries: ptr::null(), count: 0 }, skip_counter, db: PhantomData }
     }
 
     /// Advances to the next entry. Values in blob files appear empty unless `read_blobs` is set.
@@ -125,7 +115,7 @@ impl<'a> RocksIter<'a> {
     }
 }
 
-impl Drop for RocksIter<'_> {
+impl Drop for BatchedIter<'_> {
     fn drop(&mut self) {
         // SAFETY: the iterator was created by `open` and is exclusively owned.
         let skipped = unsafe { cairn_iterator_close(self.raw.as_ptr()) };
@@ -136,7 +126,7 @@ impl Drop for RocksIter<'_> {
 }
 
 // SAFETY (all calls): the iterator is open, and a page is not used after the next one is requested.
-impl EngineIter for RocksIter<'_> {
+impl EngineIter for BatchedIter<'_> {
     fn seek(&mut self, key: &[u8]) {
         self.page = unsafe { cairn_iterator_seek(self.raw.as_ptr(), key.as_ptr(), key.len()) };
     }
