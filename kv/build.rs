@@ -1,4 +1,5 @@
-//! Compiles Cairn's C++ RocksDB iterator, if this build can use it.
+//! Generates the crate's protobuf types, and compiles Cairn's C++ RocksDB iterator if this build can
+//! use it.
 //!
 //! The iterator uses RocksDB's private headers, so it needs the exact version that it was written
 //! for, and the linked library must be built from the same sources. Otherwise the engine falls back
@@ -7,6 +8,9 @@
 //! - `CAIRN_ROCKSDB_PUBLIC_ITERATOR=1` forces the fallback.
 //! - `CAIRN_ROCKSDB_BUNDLED=1` declares that the library in `ROCKSDB_LIB_DIR` was built by
 //!   `.ci/rocksdb`, from the sources bundled in `librocksdb-sys`. `.ci/cargo` sets it.
+
+#[path = "proto/codegen.rs"]
+mod codegen;
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -17,6 +21,11 @@ const ITERATOR_SOURCE: &str = "src/engine/rocks_iter.cc";
 const ROCKSDB_VERSION: &str = "11.8.1";
 
 fn main() {
+    codegen::generate("kv", prost_build::Config::new().bytes(["."]));
+    build_iterator();
+}
+
+fn build_iterator() {
     println!("cargo::rerun-if-changed={ITERATOR_SOURCE}");
     println!("cargo::rustc-check-cfg=cfg(batched_iterator)");
     if is_enabled("CAIRN_ROCKSDB_PUBLIC_ITERATOR") {

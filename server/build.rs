@@ -1,28 +1,16 @@
-//! Generates the gRPC client and server of the Admin service. Its messages are handwritten `prost`
-//! types, so the build does not need `protoc`.
+//! Generates the crate's protobuf types, and the gRPC client and server of the Admin service.
 
-use tonic_build::manual::{Builder, Method, Service};
-
-const CODEC: &str = "tonic_prost::ProstCodec";
+#[path = "../kv/proto/codegen.rs"]
+mod codegen;
 
 fn main() {
-    let mut admin = Service::builder().name("Admin").package("cairn.v1");
-    let methods = [
-        ("init", "Init"),
-        ("join", "Join"),
-        ("status", "Status"),
-        ("decommission", "Decommission"),
-        ("drain", "Drain"),
-    ];
-    for (name, route) in methods {
-        let method = Method::builder()
-            .name(name)
-            .route_name(route)
-            .input_type(format!("crate::cluster::message::{route}Request"))
-            .output_type(format!("crate::cluster::message::{route}Answer"))
-            .codec_path(CODEC)
-            .build();
-        admin = admin.method(method);
-    }
-    Builder::new().compile(&[admin.build()]);
+    let mut config = prost_build::Config::new();
+    config
+        .bytes(["."])
+        .service_generator(tonic_prost_build::configure().service_generator())
+        // The node file stores peers as TOML.
+        .message_attribute(".cairn.v1.Peer", "#[derive(serde::Serialize, serde::Deserialize)]")
+        .field_attribute(".cairn.v1.Peer.is_leaving", "#[serde(default)]")
+        .field_attribute(".cairn.v1.Peer.locality", "#[serde(default)]");
+    codegen::generate("server", &mut config);
 }

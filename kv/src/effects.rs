@@ -16,6 +16,9 @@ use prost::Message;
 
 use crate::engine::{AscendingReader, Cf, Engine, EntrySink, WriteBatch, WriteOp};
 use crate::mvcc::{self, SeqNum, Strength, TxnId, block};
+pub use crate::proto::{
+    BulkLoad, ClearSpan, Effects, RawWrite, ResolveSpan, SupersededVersion, ThresholdUpdate, VersionWrite,
+};
 use crate::stats::StatsDelta;
 use crate::thresholds::{self, Thresholds};
 use crate::version::{self, escape, in_span};
@@ -30,103 +33,6 @@ pub const LOAD_FORMAT: u32 = 2;
 /// Format of effects that write intent blocks ([`mvcc::block`]). This is the newest format that
 /// this binary can apply.
 pub const BLOCKS_FORMAT: u32 = 3;
-
-/// A committed version of a key.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct VersionWrite {
-    /// User key.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: Bytes,
-    /// Commit timestamp.
-    #[prost(uint64, tag = "2")]
-    pub ts: u64,
-    /// The value; absent for a tombstone.
-    #[prost(bytes = "bytes", optional, tag = "3")]
-    pub value: Option<Bytes>,
-    /// True if `data` holds no version of this key, apart from a tombstone that is already garbage.
-    /// Apply then skips the lookup.
-    #[prost(bool, tag = "4")]
-    pub fresh: bool,
-    /// The key's current version in `data`, if the proposer supplies it. Apply then skips the
-    /// lookup.
-    #[prost(message, optional, tag = "5")]
-    pub supersedes: Option<SupersededVersion>,
-}
-
-/// The version that a write replaces.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SupersededVersion {
-    /// Commit timestamp.
-    #[prost(uint64, tag = "1")]
-    pub ts: u64,
-    /// The value, or `None` for a tombstone.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub value: Option<Bytes>,
-}
-
-/// A put or delete of a raw key in the `lock` or `local` column family.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RawWrite {
-    /// Key within the family.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: Bytes,
-    /// The new value, or `None` to delete the key.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub value: Option<Bytes>,
-}
-
-/// Resolves all intents and locks of one transaction in a span. On commit, the provisional values
-/// move to `data` and the versions they replace move to `history`. On abort, they are discarded.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ResolveSpan {
-    /// Inclusive start key.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub start: Bytes,
-    /// Exclusive end key.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub end: Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub txn_id: Bytes,
-    /// Commit timestamp; zero when aborted.
-    #[prost(uint64, tag = "4")]
-    pub commit_ts: u64,
-    /// Rolled-back sequence numbers, as flattened inclusive `(first, last)` pairs.
-    #[prost(uint32, repeated, tag = "5")]
-    pub ignored_seqs: Vec<u32>,
-}
-
-/// Removes every version of every key in a span, leaving neither tombstones nor history.
-///
-/// The proposer must guarantee that:
-/// - no read at any timestamp needs the data (the span belonged to an object that was dropped below
-///   the GC threshold);
-/// - the span has no intents;
-/// - the span will never be written again.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ClearSpan {
-    /// Inclusive start key.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub start: Bytes,
-    /// Exclusive end key. Must not be empty.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub end: Bytes,
-}
-
-/// A bulk load of new keys into a span that is not yet readable and is written only by bulk loads
-/// (invariant `write-above-latest`), such as an index under construction.
-///
-/// The keys bypass the write batch and are durable as soon as they are applied. If a crash loses
-/// the accompanying batch, log replay applies the load again.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BulkLoad {
-    /// Timestamp of the versions.
-    #[prost(uint64, tag = "1")]
-    pub ts: u64,
-    /// Concatenated entries in ascending key order. Each has a 4-byte key length, a 4-byte value
-    /// length, the key and the value.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub entries: Bytes,
-}
 
 impl BulkLoad {
     /// Appends an entry to a buffer in the format of [`BulkLoad::entries`].
@@ -186,57 +92,11 @@ impl BulkLoad {
     }
 }
 
-/// Raises a range's garbage collection thresholds (invariant `tombstone-threshold`); see
-/// [`crate::thresholds`]. Thresholds never decrease, so zero leaves one unchanged.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ThresholdUpdate {
-    /// Reads below this timestamp fail.
-    #[prost(uint64, tag = "1")]
-    pub gc: u64,
-    /// Reads below this timestamp must also consult `history`, because tombstones may have been
-    /// dropped.
-    #[prost(uint64, tag = "2")]
-    pub tombstone: u64,
-    /// Commit markers at or below this timestamp may be dropped.
-    #[prost(uint64, tag = "3")]
-    pub marker: u64,
-    /// Start key of the range.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub start: Bytes,
-}
-
 impl ThresholdUpdate {
     pub fn thresholds(&self) -> Thresholds {
         let ThresholdUpdate { gc, tombstone, marker, .. } = *self;
         Thresholds { gc: Timestamp(gc), tombstone: Timestamp(tombstone), marker: Timestamp(marker) }
     }
-}
-
-/// All writes of one command, applied in field order.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Effects {
-    /// The format version: [`EFFECTS_FORMAT`], [`LOAD_FORMAT`] or [`BLOCKS_FORMAT`].
-    #[prost(uint32, tag = "1")]
-    pub format: u32,
-    /// Committed versions. Each key appears at most once.
-    #[prost(message, repeated, tag = "2")]
-    pub writes: Vec<VersionWrite>,
-    /// Raw writes to `lock`.
-    #[prost(message, repeated, tag = "3")]
-    pub locks: Vec<RawWrite>,
-    /// Spans to resolve.
-    #[prost(message, repeated, tag = "4")]
-    pub resolves: Vec<ResolveSpan>,
-    /// Raw writes to `local` (records, markers).
-    #[prost(message, repeated, tag = "5")]
-    pub local: Vec<RawWrite>,
-    #[prost(message, optional, tag = "6")]
-    pub thresholds: Option<ThresholdUpdate>,
-    /// Spans to clear.
-    #[prost(message, repeated, tag = "7")]
-    pub clears: Vec<ClearSpan>,
-    #[prost(message, repeated, tag = "8")]
-    pub loads: Vec<BulkLoad>,
 }
 
 impl Effects {

@@ -24,6 +24,7 @@ mod injected_bugs;
 pub mod local_keys;
 pub mod mvcc;
 mod partition;
+mod proto;
 pub mod sim;
 pub mod stats;
 pub mod thresholds;

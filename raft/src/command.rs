@@ -22,6 +22,12 @@ use cairn_kv::{Error, Result};
 use prost::Message;
 
 use crate::RangeId;
+pub(crate) use crate::proto::ReplicaTombstone;
+use crate::proto::StoredIdentity;
+pub use crate::proto::{
+    DescriptorUpdate, LeaseGrant, LeaseSpan, LeaseSpans, Merge, RangeDescriptor, RangeState,
+    ReplicaDescriptor, ReplicaRole, Split, SplitReason,
+};
 use crate::store::FIRST_RANGE;
 use crate::wal::record::le64;
 use crate::wal::segment::Identity;
@@ -87,114 +93,6 @@ pub enum Body {
     Split(Split),
     Merge(Merge),
     DescriptorUpdate(DescriptorUpdate),
-}
-
-/// Splits a range in two.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Split {
-    /// The existing range, which keeps the keys below the split key.
-    #[prost(message, required, tag = "1")]
-    pub left: RangeDescriptor,
-    /// The new range.
-    #[prost(message, required, tag = "2")]
-    pub right: RangeDescriptor,
-    /// The new range's first lease, held by the proposer of the split. Older binaries did not set
-    /// it.
-    #[prost(message, optional, tag = "3")]
-    pub lease: Option<LeaseGrant>,
-    /// Every intent block that crosses the split key starts at or after this key. Empty if unknown.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub blocks_from: Bytes,
-}
-
-/// Merges a range into its left neighbour.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Merge {
-    /// The left range after the merge.
-    #[prost(message, required, tag = "1")]
-    pub merged: RangeDescriptor,
-    /// The right range's final descriptor.
-    #[prost(message, required, tag = "2")]
-    pub right: RangeDescriptor,
-    /// Index of the last entry in the right range's log that has any effect. All of its replicas
-    /// have this entry.
-    #[prost(uint64, tag = "3")]
-    pub index: u64,
-    /// Term of that entry.
-    #[prost(uint64, tag = "4")]
-    pub term: u64,
-}
-
-/// A descriptor change that affects neither bounds nor replicas.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DescriptorUpdate {
-    /// The new split reason.
-    #[prost(enumeration = "SplitReason", tag = "1")]
-    pub split_reason: i32,
-    /// The range's new lease range, or zero to keep its shard.
-    #[prost(uint64, tag = "2")]
-    pub shard: RangeId,
-    /// The new [`RangeDescriptor::reassigned_at`], if the shard changes.
-    #[prost(uint64, tag = "3")]
-    pub reassigned_at: u64,
-    /// New lease spans, if they change.
-    #[prost(message, optional, tag = "4")]
-    pub lease_spans: Option<LeaseSpans>,
-}
-
-/// The key spans covered by a lease range's most recent lease.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LeaseSpans {
-    /// Spans in key order. Empty if the shard has all keys and none of its ranges was ever
-    /// reassigned. Older binaries checked only the second condition.
-    #[prost(message, repeated, tag = "1")]
-    pub spans: Vec<LeaseSpan>,
-    /// Sequence number of the last lease that covered keys which its predecessor did not.
-    #[prost(uint64, tag = "2")]
-    pub last_expanded_sequence: u64,
-}
-
-/// One span of [`LeaseSpans`].
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LeaseSpan {
-    /// Inclusive start key.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub start: Bytes,
-    /// Exclusive end key. Empty means unbounded.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub end: Bytes,
-    /// The [`RangeDescriptor::reassigned_at`] of the ranges in this span.
-    #[prost(uint64, tag = "3")]
-    pub reassigned_at: u64,
-}
-
-/// Why a range starts at its start key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum SplitReason {
-    /// A manual split, which remains until a manual merge. The other kinds are merged away when no
-    /// longer useful.
-    Manual = 0,
-    /// The range had grown too large.
-    Size = 1,
-    /// The range had too much load.
-    Load = 2,
-    /// A manual split in a span that has since been dropped.
-    Dropped = 3,
-}
-
-/// A new lease.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct LeaseGrant {
-    /// Sequence number of the lease.
-    #[prost(uint64, tag = "1")]
-    pub sequence: u64,
-    /// Id of the replica that holds the lease.
-    #[prost(uint64, tag = "2")]
-    pub holder: u64,
-    /// Start timestamp. Earlier leases served only below it.
-    #[prost(uint64, tag = "3")]
-    pub start: u64,
 }
 
 /// Encodes a command. The caller fills in its lease index later with [`set_lease_position`].
@@ -308,39 +206,6 @@ fn undecodable(error: prost::DecodeError) -> Error {
     Error::Corruption(format!("log entry does not decode: {error}"))
 }
 
-/// A range's applied state. It is written to `local` in the same batch as the applied entries.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct RangeState {
-    /// [`LOCAL_FORMAT`] of the writer.
-    #[prost(uint32, tag = "1")]
-    pub format: u32,
-    /// Index of the last entry applied.
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
-    /// Term of that entry.
-    #[prost(uint64, tag = "3")]
-    pub term: u64,
-    /// Sequence number of the current lease, or zero if there has been none.
-    #[prost(uint64, tag = "4")]
-    pub lease_sequence: u64,
-    /// Lease index of the last command applied under that lease.
-    #[prost(uint64, tag = "5")]
-    pub lease_index: u64,
-    /// Id of the replica that holds the lease.
-    #[prost(uint64, tag = "6")]
-    pub lease_holder: u64,
-    /// Start timestamp of the lease.
-    #[prost(uint64, tag = "7")]
-    pub lease_start: u64,
-    /// The range that this one was merged into, or zero. The state of a merged range is kept so
-    /// that late messages cannot re-create it.
-    #[prost(uint64, tag = "8")]
-    pub merged_into: RangeId,
-    /// Generation of `merged_into` after the merge.
-    #[prost(uint64, tag = "9")]
-    pub merge_generation: u64,
-}
-
 impl RangeState {
     /// Returns the initial state of a range created by a split.
     pub fn after_split(lease: Option<LeaseGrant>) -> RangeState {
@@ -360,45 +225,6 @@ impl RangeState {
     pub fn first_leader(&self) -> Option<u64> {
         (self.index == 0 && self.lease_sequence > 0).then_some(self.lease_holder)
     }
-}
-
-/// A range's bounds and replicas. Stored in `local` under the range's start key.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RangeDescriptor {
-    /// [`LOCAL_FORMAT`] of the writer.
-    #[prost(uint32, tag = "1")]
-    pub format: u32,
-    #[prost(uint64, tag = "2")]
-    pub range: RangeId,
-    /// Inclusive start key.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub start: Bytes,
-    /// Exclusive end key. Empty means unbounded.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub end: Bytes,
-    /// Incremented by every change to the descriptor.
-    #[prost(uint64, tag = "5")]
-    pub generation: u64,
-    #[prost(message, repeated, tag = "6")]
-    pub replicas: Vec<ReplicaDescriptor>,
-    /// Lowest replica id that has never been used. If zero, it is derived from the highest current
-    /// id.
-    #[prost(uint64, tag = "7")]
-    pub next_replica: u64,
-    /// The shard's lease range, or zero for the first range. See [`RangeDescriptor::lease_range`].
-    #[prost(uint64, tag = "8")]
-    pub shard: RangeId,
-    /// Why the range starts at `start`.
-    #[prost(enumeration = "SplitReason", tag = "9")]
-    pub split_reason: i32,
-    /// When this range, or a predecessor with some of its keys, last moved to another shard. The
-    /// previous shard served nothing above this timestamp. Zero if it never moved. For any given
-    /// key, the value never decreases.
-    #[prost(uint64, tag = "12")]
-    pub reassigned_at: u64,
-    /// For a lease range, the keys of its shard.
-    #[prost(message, optional, tag = "13")]
-    pub lease_spans: Option<LeaseSpans>,
 }
 
 impl RangeDescriptor {
@@ -435,56 +261,6 @@ impl RangeDescriptor {
             |a: &RangeDescriptor, b: &RangeDescriptor| b.end.is_empty() || a.start < b.end;
         begins_before_end(self, other) && begins_before_end(other, self)
     }
-}
-
-/// Records that a replica was removed from this store. It stays in `local` until the tombstone of a
-/// later replica of the same range replaces it.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct ReplicaTombstone {
-    /// Id of the removed replica.
-    #[prost(uint64, tag = "1")]
-    pub(crate) replica: u64,
-    /// The last descriptor that the replica applied.
-    #[prost(message, required, tag = "2")]
-    pub(crate) descriptor: RangeDescriptor,
-}
-
-/// One replica of a range.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct ReplicaDescriptor {
-    /// The replica id, which is also its Raft node id. Never reused within the range.
-    #[prost(uint64, tag = "1")]
-    pub replica: u64,
-    #[prost(uint64, tag = "2")]
-    pub store: u64,
-    #[prost(enumeration = "ReplicaRole", tag = "3")]
-    pub role: i32,
-}
-
-/// A replica's role in the Raft configuration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum ReplicaRole {
-    Voter = 0,
-    /// Receives the log but does not vote.
-    Learner = 1,
-    /// In a joint configuration, votes only in the old configuration.
-    VoterOutgoing = 2,
-    /// Votes in the old configuration and becomes a learner when the joint configuration ends.
-    LearnerNext = 3,
-    /// In a joint configuration, votes only in the new configuration.
-    VoterIncoming = 4,
-}
-
-/// The store identity in the engine, which must match the log's [`Identity`].
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct StoredIdentity {
-    #[prost(uint32, tag = "1")]
-    format: u32,
-    #[prost(bytes = "bytes", tag = "2")]
-    cluster: Bytes,
-    #[prost(uint64, tag = "3")]
-    store: u64,
 }
 
 /// Encodes the engine's identity.

@@ -35,6 +35,7 @@ pub mod debug;
 mod lease;
 pub mod liveness;
 pub mod message;
+mod proto;
 mod replica;
 mod snapshot;
 pub mod store;

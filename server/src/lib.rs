@@ -16,6 +16,7 @@ pub mod env;
 pub mod error;
 pub mod http;
 pub mod node;
+mod proto;
 pub mod tls;
 pub mod transport;
 

@@ -11,6 +11,7 @@
 //! [`session`] holds the state of a connection and is independent of the network. [`inspect`]
 //! displays the contents of a store.
 
+mod proto;
 pub mod session;
 
 pub use cairn_sql_types::{Result, SqlError, SqlState};

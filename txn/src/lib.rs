@@ -19,6 +19,7 @@ pub mod db;
 pub mod gateway;
 pub mod gc;
 pub mod leaseholder;
+mod proto;
 pub mod rpc;
 pub mod sequence;
 mod shards;

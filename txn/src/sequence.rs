@@ -13,6 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::db::Target;
+pub use crate::proto::sequence_request::Operation;
+pub use crate::proto::{
+    Block, Sequence, SequenceRequest, SequenceRequests, SequenceResponse, SequenceResponses, SequenceState,
+    Version,
+};
 use crate::rpc::convert::malformed;
 use crate::rpc::{RequestBody, ResponseBody};
 use crate::{CancelToken, Db, LockStrength, TxnError, TxnOptions};
@@ -27,133 +32,6 @@ pub const CACHE_LEASE: Duration = Duration::from_millis(200);
 
 /// Attempts at a request that fails because the lease is moving.
 const MAX_ATTEMPTS: u64 = 30;
-
-/// The definition of a sequence. It never changes for a given `id`.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Sequence {
-    /// Identifies the counter in memory.
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    /// The key of the stored [`SequenceState`], in the first shard.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub key: Bytes,
-    /// The first value if no state is stored.
-    #[prost(sint64, tag = "3")]
-    pub start: i64,
-    /// Never zero.
-    #[prost(sint64, tag = "4")]
-    pub increment: i64,
-    /// The least value.
-    #[prost(sint64, tag = "5")]
-    pub min: i64,
-    /// The greatest value; above `min`.
-    #[prost(sint64, tag = "6")]
-    pub max: i64,
-    /// Whether it wraps around at its limit.
-    #[prost(bool, tag = "7")]
-    pub cycle: bool,
-    /// Whether gateways keep values between statements, under [`CACHE_LEASE`].
-    #[prost(bool, tag = "8")]
-    pub is_cached: bool,
-}
-
-/// A position in a sequence: PostgreSQL's `last_value` and `is_called`.
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-pub struct SequenceState {
-    /// The last value handed out if `called`, else the next one.
-    #[prost(sint64, tag = "1")]
-    pub value: i64,
-    /// Whether `value` has been handed out.
-    #[prost(bool, tag = "2")]
-    pub called: bool,
-}
-
-/// Consecutive values of a sequence.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct Block {
-    /// The position before the first value.
-    #[prost(message, required, tag = "1")]
-    pub position: SequenceState,
-    /// The number of values; may be zero.
-    #[prost(uint64, tag = "2")]
-    pub count: u64,
-    /// The counter's version when the block was taken.
-    #[prost(message, required, tag = "3")]
-    pub version: Version,
-}
-
-/// Identifies a moment in the life of an in-memory counter. Never repeats for a sequence.
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-pub struct Version {
-    /// Commit timestamp of the transaction that loaded the counter; `setval` causes a new one.
-    #[prost(fixed64, tag = "1")]
-    pub epoch: u64,
-    /// Changes since then.
-    #[prost(uint64, tag = "2")]
-    pub changes: u64,
-}
-
-/// A request about one sequence.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SequenceRequest {
-    #[prost(message, required, tag = "1")]
-    pub sequence: Sequence,
-    #[prost(oneof = "Operation", tags = "2, 3, 4, 5, 6, 7, 8")]
-    pub operation: Option<Operation>,
-}
-
-/// What a [`SequenceRequest`] does.
-#[derive(Clone, Copy, PartialEq, ::prost::Oneof)]
-pub enum Operation {
-    /// Hands out this many values, or fewer at the sequence's limit.
-    #[prost(uint64, tag = "2")]
-    Take(u64),
-    /// Like `Take`, but leaves the values in the counter for [`Db::try_next_value`].
-    #[prost(uint64, tag = "3")]
-    LogAhead(u64),
-    /// Takes back the unused end of a block, unless the counter has changed since.
-    #[prost(message, tag = "4")]
-    Return(Block),
-    /// Reports the position.
-    #[prost(message, tag = "5")]
-    Read(()),
-    /// Reports the position and stops the counter while the sender has the key locked exclusively.
-    #[prost(message, tag = "6")]
-    Suspend(()),
-    /// Undoes the `Suspend` that returned this version, although the key may still be locked.
-    #[prost(message, tag = "7")]
-    Resume(Version),
-    /// Drops the counter and all cached values. The sender has the key locked exclusively.
-    #[prost(message, tag = "8")]
-    Discard(()),
-}
-
-/// The result of an [`Operation`].
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct SequenceResponse {
-    /// The values, or an empty block at the current position. `None` if the counter is not in
-    /// memory; for `Take` and `LogAhead`, if a transaction has locked the key.
-    #[prost(message, optional, tag = "1")]
-    pub block: Option<Block>,
-    /// When `block` was logged. Users of the values must not commit below this timestamp (invariant
-    /// `commit-after-allocation`).
-    #[prost(fixed64, tag = "2")]
-    pub logged_at: u64,
-}
-
-/// Requests that are executed in order.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SequenceRequests {
-    #[prost(message, repeated, tag = "1")]
-    pub requests: Vec<SequenceRequest>,
-}
-
-/// One response per request, in the same order.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SequenceResponses {
-    #[prost(message, repeated, tag = "1")]
-    pub responses: Vec<SequenceResponse>,
-}
 
 impl Db {
     /// Whether [`Db::try_next_value`] can currently supply `count` values of the sequence `id`.

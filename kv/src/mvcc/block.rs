@@ -25,6 +25,7 @@ use super::{
 };
 use crate::effects::RawWrite;
 use crate::engine::Engine;
+pub use crate::proto::Block;
 use crate::{Error, Result};
 
 /// Length of the prefix that all keys of a block share.
@@ -44,21 +45,6 @@ const ROW_OVERHEAD_BYTES: usize = 10;
 
 /// A key and its new value. `None` is a deletion.
 pub type Row = (Bytes, Option<Bytes>);
-
-/// The rows of an intent block.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Block {
-    /// Sequence number of all writes in the block.
-    #[prost(uint32, tag = "1")]
-    pub seq: u32,
-    /// The block's last key.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub last: Bytes,
-    /// Concatenated rows. Each has the key length (varint), the value length plus one (varint, zero
-    /// for a deletion), the key and the value.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub entries: Bytes,
-}
 
 impl Block {
     /// Iterates over the rows without copying them.

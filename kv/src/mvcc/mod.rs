@@ -31,6 +31,8 @@ pub use scan::{RowVisitor, Scanner};
 pub use tombstone_cache::{TombstoneCache, TombstoneRun};
 pub use versions::{Version, versions};
 
+pub use crate::proto::{LockValue, ProvisionalValue};
+
 /// A random 16-byte transaction id.
 pub type TxnId = [u8; 16];
 
@@ -49,48 +51,6 @@ pub enum Strength {
     Intent = 3,
     /// An intent block: intents on many keys, starting with this one. See [`block`].
     Block = 4,
-}
-
-/// One provisional value of an intent.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProvisionalValue {
-    /// Sequence number of the write.
-    #[prost(uint32, tag = "1")]
-    pub seq: u32,
-    /// The value; absent for a deletion.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub value: Option<Bytes>,
-}
-
-/// The value of an entry in the `lock` column family.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LockValue {
-    /// Format version.
-    #[prost(uint32, tag = "1")]
-    pub format: u32,
-    /// Anchor key of the transaction record.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub anchor: Bytes,
-    /// The transaction's start timestamp.
-    #[prost(uint64, tag = "3")]
-    pub start_ts: u64,
-    /// Timestamp at which the intent was written. The transaction commits at or above it.
-    #[prost(uint64, tag = "4")]
-    pub write_ts: u64,
-    /// Timestamp of the version that was current when the lock was taken, or zero if the key was
-    /// absent.
-    #[prost(uint64, tag = "5")]
-    pub seen_ts: u64,
-    /// Provisional values in sequence number order. Empty for a lock without an intent.
-    #[prost(message, repeated, tag = "6")]
-    pub values: Vec<ProvisionalValue>,
-    /// True if `data` held neither a value nor a tombstone for the key when the intent was written.
-    /// The intent blocks other writers, so resolution can skip the lookup.
-    #[prost(bool, tag = "7")]
-    pub fresh: bool,
-    /// Set if the entry is an intent block. The other fields then apply to each of its keys.
-    #[prost(message, optional, tag = "8")]
-    pub block: Option<block::Block>,
 }
 
 /// A decoded entry of the `lock` column family.

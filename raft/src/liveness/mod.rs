@@ -31,6 +31,9 @@ use cairn_kv::hlc::Hlc;
 use cairn_kv::{Error, Result, Timestamp};
 use prost::Message as _;
 
+pub use crate::proto::{LivenessMessage, Support};
+use crate::proto::{PersistedLiveness, PersistedSupport};
+
 /// Newest format of liveness messages and of the support file's content.
 const FORMAT: u32 = 1;
 
@@ -48,47 +51,6 @@ const MAX_UNACKED_HEARTBEATS: u32 = 3;
 
 /// How long a clock offset measurement remains valid.
 const OFFSET_TTL: Duration = Duration::from_secs(5);
-
-/// A liveness request, response, or both.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct LivenessMessage {
-    /// [`FORMAT`] of the sender.
-    #[prost(uint32, tag = "1")]
-    pub format: u32,
-    /// Incarnation of the sender's store.
-    #[prost(uint64, tag = "2")]
-    pub incarnation: u64,
-    /// The support that the sender requests.
-    #[prost(message, optional, tag = "3")]
-    pub request: Option<Support>,
-    /// The support that the sender grants.
-    #[prost(message, optional, tag = "4")]
-    pub grant: Option<Support>,
-    /// The sender's wall clock time.
-    #[prost(uint64, tag = "5")]
-    pub wall_micros: u64,
-    /// The sender's monotonic time when it made the request.
-    #[prost(uint64, tag = "6")]
-    pub request_nanos: u64,
-    /// The latest expiration that the requester has received for the requested epoch. Zero if it
-    /// has none or may be unable to receive messages.
-    #[prost(uint64, tag = "7")]
-    pub acked_until: u64,
-    /// The `request_nanos` of the request that this message responds to.
-    #[prost(uint64, tag = "8")]
-    pub echo_nanos: u64,
-}
-
-/// Support of a store for an epoch.
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-pub struct Support {
-    /// The supported store's epoch.
-    #[prost(uint64, tag = "1")]
-    pub epoch: u64,
-    /// The expiration. Zero means that this epoch and all lower ones are no longer supported.
-    #[prost(uint64, tag = "2")]
-    pub until: u64,
-}
 
 /// Timing parameters of store liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,32 +146,6 @@ pub struct StoreLiveness {
     /// The latest expiration that earlier incarnations may have granted.
     promised_before: Timestamp,
     has_all_tombstones: bool,
-}
-
-/// The persisted part of [`StoreLiveness`].
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct PersistedLiveness {
-    #[prost(uint32, tag = "1")]
-    format: u32,
-    #[prost(uint64, tag = "2")]
-    incarnation: u64,
-    #[prost(uint64, tag = "3")]
-    epoch: u64,
-    #[prost(message, repeated, tag = "4")]
-    granted: Vec<PersistedSupport>,
-    /// A binary without replica tombstones drops this field when it rewrites the file.
-    #[prost(bool, tag = "5")]
-    has_all_tombstones: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-struct PersistedSupport {
-    #[prost(uint64, tag = "1")]
-    store: NodeId,
-    #[prost(uint64, tag = "2")]
-    epoch: u64,
-    #[prost(uint64, tag = "3")]
-    until: u64,
 }
 
 impl StoreLiveness {

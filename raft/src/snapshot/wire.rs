@@ -6,6 +6,7 @@ use cairn_kv::{Error, Result};
 use prost::Message as _;
 
 use crate::RangeId;
+pub(super) use crate::proto::{Ack, Chunk, ClearedSpan, SnapshotFrame};
 use crate::wal::record::SnapshotId;
 
 /// Newest format of frames.
@@ -14,80 +15,6 @@ const FORMAT: u32 = 1;
 /// Maximum number of unacknowledged chunks. The receiver buffers this many, starting at the next
 /// expected one, so it can accept all chunks in flight in any order.
 pub(super) const WINDOW_CHUNKS: usize = 64;
-
-/// A chunk or position query from the sender, or an acknowledgement from the receiver. A query has
-/// neither `chunk` nor `ack`.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub(super) struct SnapshotFrame {
-    #[prost(uint32, tag = "1")]
-    pub format: u32,
-    #[prost(uint64, tag = "2")]
-    pub range: RangeId,
-    #[prost(uint64, tag = "3")]
-    pub term: u64,
-    #[prost(uint64, tag = "4")]
-    pub number: u64,
-    #[prost(message, optional, tag = "5")]
-    pub chunk: Option<Chunk>,
-    #[prost(message, optional, tag = "6")]
-    pub ack: Option<Ack>,
-}
-
-/// Part of a snapshot, within one column family.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub(super) struct Chunk {
-    /// Sequence number, starting at zero.
-    #[prost(uint64, tag = "1")]
-    pub sequence: u64,
-    /// Index into [`Cf::ALL`].
-    #[prost(uint32, tag = "2")]
-    pub family: u32,
-    /// The spans that this chunk replaces.
-    #[prost(message, repeated, tag = "3")]
-    pub clears: Vec<ClearedSpan>,
-    /// Alternating keys and values, each prefixed with its length.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub entries: Bytes,
-    /// CRC-32C of the entries.
-    #[prost(uint32, tag = "5")]
-    pub checksum: u32,
-    /// True for the last chunk of an SST file.
-    #[prost(bool, tag = "6")]
-    pub ends_table: bool,
-    /// True for the last chunk of the snapshot.
-    #[prost(bool, tag = "7")]
-    pub is_last: bool,
-}
-
-/// A span whose existing data is replaced by the chunk's entries.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub(super) struct ClearedSpan {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub start: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub end: Bytes,
-}
-
-/// The receiver's progress.
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub(super) struct Ack {
-    /// Sequence number of the next expected chunk.
-    #[prost(uint64, tag = "1")]
-    pub next: u64,
-    /// True if the whole snapshot is staged.
-    #[prost(bool, tag = "2")]
-    pub staged: bool,
-    /// True if the receiver rejects the snapshot, because it knows of a newer one or a chunk was
-    /// invalid.
-    #[prost(bool, tag = "3")]
-    pub refused: bool,
-    /// The chunk from which the receiver would resume after a restart.
-    #[prost(uint64, tag = "4")]
-    pub durable: u64,
-    /// Incarnation of the receiver's store.
-    #[prost(uint64, tag = "5")]
-    pub incarnation: u64,
-}
 
 impl SnapshotFrame {
     pub(super) fn new(range: RangeId, id: SnapshotId) -> SnapshotFrame {

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::link::{FrameWriter, NodeConnector};
 use super::{MAX_FRAME_BYTES, NodeIdentity};
+pub use crate::proto::Hello;
 use crate::tls::{NodeProtocol, Stream};
 
 /// First bytes of a stream. They cannot be confused with HTTP, which starts with a letter.
@@ -38,24 +39,6 @@ const READ_BYTES: usize = 16 << 10;
 /// Frames of at least this size share the read buffer's memory. Smaller ones are copied, so that
 /// they do not keep the whole buffer alive.
 const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
-
-/// The first message on a stream, which identifies the sender and the intended receiver.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Hello {
-    /// The sender's cluster id.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub cluster: Bytes,
-    #[prost(uint64, tag = "2")]
-    pub from: NodeId,
-    #[prost(uint64, tag = "3")]
-    pub to: NodeId,
-    /// The sender's advertised address.
-    #[prost(string, tag = "4")]
-    pub address: String,
-    /// The number of the stream's [`Channel`], or [`PROBE_CHANNEL`].
-    #[prost(uint32, tag = "5")]
-    pub channel: u32,
-}
 
 impl Hello {
     /// Creates a hello from this node, advertised at `address`, to the node `to`.

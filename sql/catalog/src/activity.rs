@@ -7,6 +7,7 @@ use cairn_sql_types::{Datum, Oid};
 use cairn_txn::Txn;
 
 use crate::TableDesc;
+pub use crate::proto::Activity;
 
 /// A table and its current storage. TRUNCATE and table rewrites replace the storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,54 +39,6 @@ impl RowChange {
     pub fn count(self, txn: &mut Txn, key: TableKey, rows: u64) {
         txn.increment((self as u128) << 64 | u128::from(key.table) << 32 | u128::from(key.storage), rows);
     }
-}
-
-/// The counters of one table, or an addition to them. Times are microseconds since the Unix epoch;
-/// zero means never.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Activity {
-    /// The primary index whose rows `live` counts.
-    #[prost(uint32, tag = "1")]
-    pub storage: u32,
-    /// Rows inserted by committed transactions.
-    #[prost(int64, tag = "2")]
-    pub inserted: i64,
-    /// Rows updated by committed transactions.
-    #[prost(int64, tag = "3")]
-    pub updated: i64,
-    /// Rows deleted by committed transactions.
-    #[prost(int64, tag = "4")]
-    pub deleted: i64,
-    /// Rows at `counted_at`, plus insertions and minus deletions since. May be negative.
-    #[prost(sint64, tag = "5")]
-    pub live: i64,
-    /// Rows changed since the last ANALYZE.
-    #[prost(int64, tag = "6")]
-    pub modified: i64,
-    /// When a scan last counted the rows.
-    #[prost(uint64, tag = "7")]
-    pub counted_at: u64,
-    /// When the last change committed.
-    #[prost(uint64, tag = "8")]
-    pub changed_at: u64,
-    /// Number of manual ANALYZE runs.
-    #[prost(int64, tag = "9")]
-    pub analyze_count: i64,
-    /// Time of the last manual ANALYZE.
-    #[prost(uint64, tag = "10")]
-    pub last_analyze: u64,
-    /// Number of automatic ANALYZE runs.
-    #[prost(int64, tag = "11")]
-    pub autoanalyze_count: i64,
-    /// Time of the last automatic ANALYZE.
-    #[prost(uint64, tag = "12")]
-    pub last_autoanalyze: u64,
-    /// Number of VACUUM runs.
-    #[prost(int64, tag = "13")]
-    pub vacuum_count: i64,
-    /// Time of the last VACUUM.
-    #[prost(uint64, tag = "14")]
-    pub last_vacuum: u64,
 }
 
 impl Activity {

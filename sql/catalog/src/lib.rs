@@ -24,6 +24,7 @@ pub mod key_text;
 pub mod notify;
 pub mod operator_class;
 pub mod privilege;
+mod proto;
 pub mod role;
 mod row_type;
 pub mod rowenc;

@@ -22,6 +22,7 @@ pub mod node;
 mod operator;
 mod partitions;
 pub mod point;
+mod proto;
 mod row_hash;
 pub mod scan;
 pub mod snapshot;

@@ -38,6 +38,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::inline_tasks::{InlineSpawner, InlineTaskQueue};
 use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient};
 use crate::Db;
+use crate::proto::{Frame, FrameKind};
 
 /// Minimum interval between probes for a call.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -65,41 +66,6 @@ const MAX_PIGGYBACKED: usize = 64;
 
 /// The receive thread is overloaded after reading this many frames without having to wait.
 const OVERLOAD_THRESHOLD: usize = 16;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-enum FrameKind {
-    Unspecified = 0,
-    Request = 1,
-    Response = 2,
-    /// Asks whether the listed calls are in progress.
-    Probe = 3,
-    /// The listed calls are in progress.
-    InProgress = 4,
-    /// The listed calls never arrived, or were already answered.
-    Unknown = 5,
-}
-
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct Frame {
-    #[prost(enumeration = "FrameKind", tag = "1")]
-    kind: i32,
-    /// The caller's incarnation.
-    #[prost(fixed64, tag = "2")]
-    incarnation: u64,
-    /// The call number of a request or response.
-    #[prost(uint64, tag = "3")]
-    call: u64,
-    /// The encoded request or response.
-    #[prost(bytes = "bytes", tag = "4")]
-    body: Bytes,
-    /// Responses that were waiting for a frame to this node.
-    #[prost(message, repeated, tag = "5")]
-    piggybacked: Vec<Frame>,
-    /// The calls that a probe or its reply refers to.
-    #[prost(uint64, repeated, tag = "6")]
-    probed: Vec<u64>,
-}
 
 impl Frame {
     fn of_call(kind: FrameKind, (incarnation, call): (u64, u64), body: Bytes) -> Frame {

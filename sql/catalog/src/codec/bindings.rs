@@ -1,27 +1,8 @@
 //! Encoding of [`Bindings`].
 
-use prost::Message;
-
-use super::{Renumbering, StoredViewRelation};
+use super::Renumbering;
+use crate::proto::{StoredBindings, StoredMember};
 use crate::{Bindings, NamedMember};
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredBindings {
-    #[prost(message, repeated, tag = "1")]
-    relations: Vec<StoredViewRelation>,
-    #[prost(message, repeated, tag = "2")]
-    members: Vec<StoredMember>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredMember {
-    #[prost(uint32, tag = "1")]
-    object: u32,
-    #[prost(string, tag = "2")]
-    name: String,
-    #[prost(bool, tag = "3")]
-    is_constraint: bool,
-}
 
 impl From<&Bindings> for StoredBindings {
     fn from(bindings: &Bindings) -> StoredBindings {

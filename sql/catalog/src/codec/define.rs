@@ -2,112 +2,16 @@
 
 use cairn_sql_parser::ast::CastContext;
 use cairn_sql_types::{Result, SqlError, TypeKind};
-use prost::Message;
 
-use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
+use super::{Renumbering, corrupt, decode_type, encode_type};
 use crate::descriptor::aggregate::{AggregateDesc, Transition};
 use crate::descriptor::cast::{CastDesc, UserCastMethod};
 use crate::descriptor::function_ref::FunctionRef;
 use crate::descriptor::operator::OperatorDesc;
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredFunction {
-    /// OID of a user-defined function. For a built-in function it is 0, and `name` and `args` (type
-    /// OIDs) are set instead.
-    #[prost(uint32, tag = "1")]
-    oid: u32,
-    #[prost(string, tag = "2")]
-    name: String,
-    #[prost(uint32, repeated, tag = "3")]
-    args: Vec<u32>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredTransition {
-    #[prost(message, required, tag = "1")]
-    function: StoredFunction,
-    #[prost(message, required, tag = "2")]
-    state: StoredColumn,
-    #[prost(string, optional, tag = "3")]
-    initial_value: Option<String>,
-    #[prost(message, optional, tag = "4")]
-    final_function: Option<StoredFunction>,
-    #[prost(bool, tag = "5")]
-    final_extra: bool,
-    /// Letter of `pg_aggregate.aggfinalmodify`.
-    #[prost(uint32, tag = "6")]
-    final_modify: u32,
-    #[prost(int32, tag = "7")]
-    space: i32,
-    /// The inverse transition function of a moving aggregate.
-    #[prost(message, optional, tag = "8")]
-    inverse: Option<StoredFunction>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredAggregate {
-    #[prost(uint32, optional, tag = "1")]
-    direct_arg_count: Option<u32>,
-    #[prost(bool, tag = "2")]
-    is_hypothetical: bool,
-    #[prost(message, required, tag = "3")]
-    transition: StoredTransition,
-    #[prost(message, optional, tag = "4")]
-    moving: Option<StoredTransition>,
-    #[prost(message, optional, tag = "5")]
-    combine: Option<StoredFunction>,
-    #[prost(message, optional, tag = "6")]
-    sort_operator: Option<StoredFunction>,
-}
-
-/// A reference to an operator by schema and symbol.
-#[derive(Clone, PartialEq, Message)]
-struct StoredOperatorName {
-    #[prost(uint32, tag = "1")]
-    schema: u32,
-    #[prost(string, tag = "2")]
-    symbol: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredOperator {
-    #[prost(message, optional, tag = "1")]
-    left: Option<StoredColumn>,
-    #[prost(message, required, tag = "2")]
-    right: StoredColumn,
-    #[prost(message, required, tag = "3")]
-    result: StoredColumn,
-    #[prost(message, required, tag = "4")]
-    function: StoredFunction,
-    #[prost(message, optional, tag = "5")]
-    commutator: Option<StoredOperatorName>,
-    #[prost(message, optional, tag = "6")]
-    negator: Option<StoredOperatorName>,
-    #[prost(string, optional, tag = "7")]
-    restrict: Option<String>,
-    #[prost(string, optional, tag = "8")]
-    join: Option<String>,
-    #[prost(bool, tag = "9")]
-    hashes: bool,
-    #[prost(bool, tag = "10")]
-    merges: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredCast {
-    #[prost(message, required, tag = "1")]
-    from: StoredColumn,
-    #[prost(message, required, tag = "2")]
-    to: StoredColumn,
-    /// 0: implicit, 1: assignment, 2: explicit.
-    #[prost(uint32, tag = "3")]
-    context: u32,
-    #[prost(message, optional, tag = "4")]
-    function: Option<StoredFunction>,
-    /// True for WITH INOUT. Applies only if `function` is not set.
-    #[prost(bool, tag = "5")]
-    is_inout: bool,
-}
+use crate::proto::{
+    StoredAggregate, StoredCast, StoredColumn, StoredFunction, StoredOperator, StoredOperatorName,
+    StoredTransition,
+};
 
 const CONTEXTS: [CastContext; 3] = [CastContext::Implicit, CastContext::Assignment, CastContext::Explicit];
 

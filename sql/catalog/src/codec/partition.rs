@@ -1,50 +1,11 @@
 //! Encoding of partition keys and partition bounds.
 
 use cairn_sql_types::{Datum, Result, SqlError};
-use prost::Message;
 
-use super::{
-    Renumbering, StoredColumn, StoredIndexColumn, corrupt, decode_index_column, decode_type,
-    encode_index_column, encode_type,
-};
+use super::{Renumbering, corrupt, decode_index_column, decode_type, encode_index_column, encode_type};
+use crate::proto::{StoredBound, StoredBoundValue, StoredColumn, StoredPartitionKey};
 use crate::rowenc::value;
 use crate::{BoundValue, PartitionBound, PartitionKey, PartitionStrategy, RangeBoundDatum, TableDesc};
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredPartitionKey {
-    /// Letter of `pg_partitioned_table.partstrat`.
-    #[prost(uint32, tag = "1")]
-    strategy: u32,
-    #[prost(message, repeated, tag = "2")]
-    columns: Vec<StoredIndexColumn>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredBound {
-    /// 0: default, 1: list, 2: range, 3: hash.
-    #[prost(uint32, tag = "1")]
-    kind: u32,
-    /// The values of a list bound, or the lower bound of a range.
-    #[prost(message, repeated, tag = "2")]
-    values: Vec<StoredBoundValue>,
-    /// The upper bound of a range.
-    #[prost(message, repeated, tag = "3")]
-    to: Vec<StoredBoundValue>,
-    #[prost(uint32, tag = "4")]
-    modulus: u32,
-    #[prost(uint32, tag = "5")]
-    remainder: u32,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredBoundValue {
-    /// 0: a value, 1: MINVALUE, 2: MAXVALUE.
-    #[prost(uint32, tag = "1")]
-    kind: u32,
-    /// Reuses the column message: only the type fields are set, and `missing` holds the value.
-    #[prost(message, optional, tag = "2")]
-    value: Option<StoredColumn>,
-}
 
 pub(super) fn encode_key(key: &PartitionKey, table: &TableDesc) -> StoredPartitionKey {
     StoredPartitionKey {

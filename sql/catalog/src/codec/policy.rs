@@ -2,29 +2,10 @@
 
 use cairn_sql_parser::ast::PolicyCommand;
 use cairn_sql_types::{Result, SqlError};
-use prost::Message;
 
-use super::{Renumbering, StoredView, corrupt};
+use super::{Renumbering, corrupt};
+use crate::proto::{StoredPolicy, StoredView};
 use crate::{PolicyDesc, ViewDesc};
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredPolicy {
-    #[prost(uint32, tag = "1")]
-    id: u32,
-    #[prost(string, tag = "2")]
-    name: String,
-    #[prost(bool, tag = "3")]
-    is_permissive: bool,
-    /// Letter of `pg_policy.polcmd`.
-    #[prost(uint32, tag = "4")]
-    command: u32,
-    #[prost(uint32, repeated, tag = "5")]
-    roles: Vec<u32>,
-    #[prost(message, optional, tag = "6")]
-    using: Option<StoredView>,
-    #[prost(message, optional, tag = "7")]
-    check: Option<StoredView>,
-}
 
 impl From<&PolicyDesc> for StoredPolicy {
     fn from(policy: &PolicyDesc) -> StoredPolicy {

@@ -9,11 +9,9 @@ use std::sync::Arc;
 use cairn_sql_types::{Datum, Oid, Record, Result, TypeKind};
 use prost::Message;
 
-use super::{
-    StoredColumn, StoredExpression, StoredIndexColumn, StoredPart, StoredTable, StoredView, corrupt, decode,
-    decode_part, encode, encode_part,
-};
+use super::{corrupt, decode, decode_part, encode, encode_part};
 use crate::dependency::{self, Part};
+use crate::proto::{StoredColumn, StoredExpression, StoredIndexColumn, StoredPart, StoredTable, StoredView};
 use crate::{FIRST_USER_OID, TableDesc};
 
 /// Maps old OIDs to new ones.

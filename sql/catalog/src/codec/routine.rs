@@ -5,100 +5,14 @@ use std::sync::Arc;
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::{ArgMode, CommandEvent, TriggerState, TriggerTiming};
 use cairn_sql_types::{Result, SqlError};
-use prost::Message;
 
-use super::bindings::StoredBindings;
-use super::define::StoredAggregate;
-use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
+use super::{Renumbering, corrupt, decode_type, encode_type};
 use crate::descriptor::event_trigger::EventTriggerDesc;
 use crate::descriptor::routine::{ArgDesc, Language, ResultDesc, RoutineDesc};
 use crate::descriptor::trigger::TriggerDesc;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredRoutine {
-    #[prost(bool, tag = "1")]
-    is_procedure: bool,
-    /// The argument modes are stored separately, in `modes`.
-    #[prost(message, repeated, tag = "2")]
-    args: Vec<StoredColumn>,
-    /// Letters of `pg_proc.proargmodes`.
-    #[prost(string, tag = "3")]
-    modes: String,
-    #[prost(message, optional, tag = "4")]
-    result: Option<StoredColumn>,
-    #[prost(bool, tag = "5")]
-    is_set: bool,
-    /// 0: sql, 1: plpgsql.
-    #[prost(uint32, tag = "6")]
-    language: u32,
-    /// 0: immutable, 1: stable, 2: volatile.
-    #[prost(uint32, tag = "7")]
-    volatility: u32,
-    #[prost(bool, tag = "8")]
-    strict: bool,
-    #[prost(bool, tag = "9")]
-    leakproof: bool,
-    #[prost(bool, tag = "10")]
-    is_definer: bool,
-    #[prost(uint32, tag = "11")]
-    parallel: u32,
-    #[prost(float, tag = "12")]
-    cost: f32,
-    #[prost(float, tag = "13")]
-    rows: f32,
-    /// Alternating names and values.
-    #[prost(string, repeated, tag = "14")]
-    settings: Vec<String>,
-    #[prost(string, tag = "15")]
-    source: String,
-    #[prost(string, optional, tag = "16")]
-    sql_body: Option<String>,
-    #[prost(message, optional, tag = "17")]
-    aggregate: Option<StoredAggregate>,
-    #[prost(message, optional, tag = "18")]
-    bindings: Option<StoredBindings>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredTrigger {
-    #[prost(uint32, tag = "1")]
-    id: u32,
-    #[prost(string, tag = "2")]
-    name: String,
-    #[prost(uint32, tag = "3")]
-    function: u32,
-    /// 0: before, 1: after, 2: instead of.
-    #[prost(uint32, tag = "4")]
-    timing: u32,
-    #[prost(bool, tag = "5")]
-    for_each_row: bool,
-    /// Bits: 1 insert, 2 update, 4 delete, 8 truncate.
-    #[prost(uint32, tag = "6")]
-    events: u32,
-    #[prost(int32, repeated, tag = "7")]
-    columns: Vec<i32>,
-    #[prost(string, optional, tag = "8")]
-    condition: Option<String>,
-    #[prost(string, repeated, tag = "9")]
-    arguments: Vec<String>,
-    #[prost(string, optional, tag = "10")]
-    old_table: Option<String>,
-    #[prost(string, optional, tag = "11")]
-    new_table: Option<String>,
-    #[prost(bool, tag = "12")]
-    is_constraint: bool,
-    #[prost(bool, tag = "13")]
-    deferrable: bool,
-    #[prost(bool, tag = "14")]
-    deferred: bool,
-    #[prost(uint32, tag = "15")]
-    referenced: u32,
-    /// Letter of `pg_trigger.tgenabled`.
-    #[prost(uint32, tag = "16")]
-    enabled: u32,
-    #[prost(uint32, tag = "17")]
-    parent: u32,
-}
+use crate::proto::{
+    StoredAggregate, StoredBindings, StoredColumn, StoredEventTrigger, StoredRoutine, StoredTrigger,
+};
 
 const LANGUAGES: [Language; 2] = [Language::Sql, Language::PlPgSql];
 const VOLATILITIES: [Volatility; 3] = [Volatility::Immutable, Volatility::Stable, Volatility::Volatile];
@@ -247,26 +161,6 @@ impl TryFrom<StoredTrigger> for TriggerDesc {
             parent: (stored.parent != 0).then_some(stored.parent),
         })
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredEventTrigger {
-    #[prost(uint32, tag = "1")]
-    id: u32,
-    #[prost(string, tag = "2")]
-    name: String,
-    /// Index into [`CommandEvent::ALL`].
-    #[prost(uint32, tag = "3")]
-    event: u32,
-    #[prost(string, repeated, tag = "4")]
-    tags: Vec<String>,
-    #[prost(uint32, tag = "5")]
-    function: u32,
-    #[prost(uint32, tag = "6")]
-    owner: u32,
-    /// Letter of `pg_event_trigger.evtenabled`.
-    #[prost(uint32, tag = "7")]
-    enabled: u32,
 }
 
 impl From<&EventTriggerDesc> for StoredEventTrigger {

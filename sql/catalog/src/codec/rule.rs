@@ -4,42 +4,11 @@ use std::sync::Arc;
 
 use cairn_sql_parser::ast::RuleEvent;
 use cairn_sql_types::SqlError;
-use prost::Message;
 
-use super::bindings::StoredBindings;
 use super::{Renumbering, corrupt};
 use crate::RuleDesc;
 use crate::dependency::{ObjectRef, Part};
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredRule {
-    #[prost(uint32, tag = "1")]
-    id: u32,
-    #[prost(string, tag = "2")]
-    name: String,
-    /// Letter of `pg_rewrite.ev_type`.
-    #[prost(uint32, tag = "3")]
-    event: u32,
-    #[prost(bool, tag = "4")]
-    is_instead: bool,
-    #[prost(string, optional, tag = "5")]
-    condition: Option<String>,
-    #[prost(string, repeated, tag = "6")]
-    actions: Vec<String>,
-    #[prost(message, repeated, tag = "7")]
-    uses: Vec<StoredRuleDependency>,
-    #[prost(message, optional, tag = "8")]
-    bindings: Option<StoredBindings>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredRuleDependency {
-    #[prost(uint32, tag = "1")]
-    object: u32,
-    /// Attribute number, or 0 for the whole object.
-    #[prost(int32, tag = "2")]
-    column: i32,
-}
+use crate::proto::{StoredBindings, StoredRule, StoredRuleDependency};
 
 impl From<&RuleDesc> for StoredRule {
     fn from(rule: &RuleDesc) -> StoredRule {

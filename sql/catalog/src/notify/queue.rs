@@ -12,6 +12,7 @@ use cairn_txn::{Db, Isolation, LockStrength, Scan, Txn, TxnOptions};
 use prost::Message as _;
 
 use super::NotifyMessage;
+use crate::proto::{StoredMessage, StoredNotifications};
 use crate::rowenc::{NOTIFY_LOCK, ids, key};
 
 /// How long rows are retained.
@@ -27,25 +28,6 @@ pub struct NotifySender {
     pub session: u32,
     /// Only listeners in the same database receive the notification.
     pub database: Oid,
-}
-
-/// One stored row, with some or all of a transaction's notifications.
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct StoredNotifications {
-    #[prost(uint32, tag = "2")]
-    session: u32,
-    #[prost(uint32, tag = "3")]
-    database: u32,
-    #[prost(message, repeated, tag = "4")]
-    messages: Vec<StoredMessage>,
-}
-
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct StoredMessage {
-    #[prost(string, tag = "1")]
-    channel: String,
-    #[prost(string, tag = "2")]
-    payload: String,
 }
 
 /// A decoded row: its position, sender and messages.

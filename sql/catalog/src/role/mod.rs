@@ -17,6 +17,8 @@ use crate::oids;
 
 pub use verifier::{InvalidVerifier, SALT_BYTES, Verifier};
 
+use crate::proto::{StoredMembership, StoredRole};
+
 /// Newest format of a stored role that this binary reads.
 const FORMAT: u32 = 1;
 
@@ -177,53 +179,6 @@ impl Role {
             comment: stored.comment,
         })
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredRole {
-    #[prost(uint32, tag = "1")]
-    format: u32,
-    #[prost(uint32, tag = "2")]
-    id: u32,
-    #[prost(string, tag = "3")]
-    name: String,
-    #[prost(bool, tag = "4")]
-    is_superuser: bool,
-    #[prost(bool, tag = "5")]
-    inherits: bool,
-    #[prost(bool, tag = "6")]
-    creates_roles: bool,
-    #[prost(bool, tag = "7")]
-    creates_databases: bool,
-    #[prost(bool, tag = "8")]
-    can_login: bool,
-    #[prost(bool, tag = "9")]
-    replicates: bool,
-    #[prost(bool, tag = "10")]
-    bypasses_rls: bool,
-    #[prost(int32, optional, tag = "11")]
-    connection_limit: Option<i32>,
-    #[prost(string, optional, tag = "12")]
-    password: Option<String>,
-    #[prost(int64, optional, tag = "13")]
-    valid_until: Option<i64>,
-    #[prost(message, repeated, tag = "14")]
-    member_of: Vec<StoredMembership>,
-    /// Alternating names and values.
-    #[prost(string, repeated, tag = "15")]
-    settings: Vec<String>,
-    #[prost(string, optional, tag = "16")]
-    comment: Option<String>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredMembership {
-    #[prost(uint32, tag = "1")]
-    role: u32,
-    #[prost(uint32, tag = "2")]
-    grantor: u32,
-    #[prost(bool, tag = "3")]
-    is_admin: bool,
 }
 
 /// PostgreSQL's predefined roles. The three for server files and programs grant nothing in Cairn.

@@ -12,19 +12,13 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::Txn;
 use prost::Message;
 
+use crate::proto::StoredAutoStats;
+
 /// The result of an automatic ANALYZE.
 pub(super) struct AutoStats {
     /// See [`layout`].
     layout: Vec<u32>,
     pub stats: Arc<TableStats>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredAutoStats {
-    #[prost(uint32, repeated, tag = "1")]
-    layout: Vec<u32>,
-    #[prost(message, required, tag = "2")]
-    stats: StoredStats,
 }
 
 impl AutoStats {

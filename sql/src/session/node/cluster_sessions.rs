@@ -20,6 +20,10 @@ use cairn_txn::TxnError;
 use parking_lot::Mutex;
 use prost::Message;
 
+use crate::proto::{
+    AddressProto, LastWriteRequest, SessionProto, SessionsRequest, SessionsResponse, TlsInfoProto,
+};
+pub use crate::proto::{LastWriteResponse, SessionSignal};
 use crate::session::context::SessionContext;
 use crate::session::historical_read::catalog_for_privileges;
 use crate::session::{SessionEntry, SqlNode};
@@ -47,114 +51,6 @@ pub struct ClusterSessions {
     cached: Mutex<Arc<BTreeMap<u32, SessionEntry>>>,
     /// Handles a client's CancelRequest that another node received and forwarded.
     cancel_handler: OnceLock<CancelHandler>,
-}
-
-/// A request to cancel the statements of sessions, or to terminate the sessions.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SessionSignal {
-    /// Process id of the target session, or 0 for none.
-    #[prost(uint32, tag = "1")]
-    pub session: u32,
-    /// If not empty, targets all sessions of this database.
-    #[prost(string, tag = "2")]
-    pub database: String,
-    /// Terminate the session instead of only canceling its statement.
-    #[prost(bool, tag = "3")]
-    pub terminates: bool,
-    /// The cancel key from a client's CancelRequest. Empty if the signal has another origin.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub key: Bytes,
-}
-
-/// Asks a node to apply `signal` and list its sessions. If `last_write` is set, asks only for that
-/// statement.
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct SessionsRequest {
-    #[prost(message, optional, tag = "1")]
-    signal: Option<SessionSignal>,
-    #[prost(message, optional, tag = "2")]
-    last_write: Option<LastWriteRequest>,
-}
-
-/// Asks for a session's latest statement that may have modified a table.
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct LastWriteRequest {
-    #[prost(uint32, tag = "1")]
-    session: u32,
-    #[prost(uint32, tag = "2")]
-    table: u32,
-}
-
-/// The statement found for a [`LastWriteRequest`].
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LastWriteResponse {
-    /// The role of the statement's session.
-    #[prost(string, tag = "1")]
-    pub user: String,
-    /// The statement text, truncated for display.
-    #[prost(string, tag = "2")]
-    pub statement: String,
-}
-
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct SessionsResponse {
-    #[prost(message, repeated, tag = "1")]
-    sessions: Vec<SessionProto>,
-    #[prost(message, optional, tag = "2")]
-    last_write: Option<LastWriteResponse>,
-}
-
-/// Wire form of a [`SessionEntry`].
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct SessionProto {
-    #[prost(uint32, tag = "1")]
-    id: u32,
-    #[prost(string, tag = "2")]
-    user: String,
-    #[prost(string, tag = "3")]
-    database: String,
-    #[prost(string, tag = "4")]
-    application: String,
-    #[prost(string, tag = "5")]
-    query: String,
-    #[prost(string, tag = "6")]
-    state: String,
-    #[prost(uint64, tag = "7")]
-    started: u64,
-    #[prost(uint64, tag = "8")]
-    xact_start: u64,
-    #[prost(uint64, tag = "9")]
-    query_start: u64,
-    #[prost(uint64, tag = "10")]
-    state_change: u64,
-    #[prost(message, optional, tag = "11")]
-    client: Option<AddressProto>,
-    #[prost(message, optional, tag = "12")]
-    server: Option<AddressProto>,
-    #[prost(message, optional, tag = "13")]
-    encryption: Option<TlsInfoProto>,
-}
-
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct AddressProto {
-    #[prost(bool, tag = "1")]
-    is_v6: bool,
-    #[prost(fixed64, tag = "2")]
-    high: u64,
-    #[prost(fixed64, tag = "3")]
-    low: u64,
-    #[prost(uint32, tag = "4")]
-    port: u32,
-}
-
-#[derive(Clone, PartialEq, ::prost::Message)]
-struct TlsInfoProto {
-    #[prost(string, tag = "1")]
-    version: String,
-    #[prost(string, tag = "2")]
-    cipher: String,
-    #[prost(string, optional, tag = "3")]
-    client: Option<String>,
 }
 
 impl From<(Inet, u16)> for AddressProto {

@@ -16,6 +16,7 @@ use prost::Message;
 
 use super::TxnIdentity;
 use crate::leaseholder::Leaseholder;
+pub use crate::proto::{RecordSpan, RecordStatus, TxnRecord};
 
 /// The format of pending and committed records.
 const RECORD_FORMAT: u32 = 1;
@@ -23,58 +24,6 @@ const RECORD_FORMAT: u32 = 1;
 /// The format of staging records and of records with secondary writes, which older binaries must
 /// not simply remove. It is the newest format that this binary reads.
 const NEWEST_FORMAT: u32 = 2;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum RecordStatus {
-    /// Invalid.
-    Unspecified = 0,
-    /// In progress. Counts as aborted if no gateway continues the transaction.
-    Pending = 1,
-    /// Committed. Its intents are read as versions.
-    Committed = 2,
-    /// Committed if and only if each listed key has an intent.
-    Staging = 3,
-}
-
-/// A span that contains intents.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RecordSpan {
-    /// Inclusive.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub start: Bytes,
-    /// Exclusive.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub end: Bytes,
-}
-
-/// A transaction record.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TxnRecord {
-    /// Determines which binaries can read the record.
-    #[prost(uint32, tag = "1")]
-    pub format: u32,
-    #[prost(enumeration = "RecordStatus", tag = "2")]
-    pub status: i32,
-    /// [`TxnIdentity::start_ts`].
-    #[prost(uint64, tag = "3")]
-    pub start_ts: u64,
-    /// The commit timestamp, if staging or committed.
-    #[prost(uint64, tag = "4")]
-    pub commit_ts: u64,
-    /// The spans of its intents, if staging or committed.
-    #[prost(message, repeated, tag = "5")]
-    pub spans: Vec<RecordSpan>,
-    /// Rolled-back sequence numbers, as flattened inclusive pairs.
-    #[prost(uint32, repeated, tag = "6")]
-    pub ignored_seqs: Vec<u32>,
-    /// All keys that it writes, if staging.
-    #[prost(bytes = "bytes", repeated, tag = "7")]
-    pub keys: Vec<Bytes>,
-    /// Versions for the shard's other ranges. They may already be applied.
-    #[prost(message, repeated, tag = "8")]
-    pub secondary_writes: Vec<VersionWrite>,
-}
 
 impl TxnRecord {
     /// Builds the record that accompanies a transaction's first intents.
