@@ -16,7 +16,7 @@ pub mod env;
 pub mod error;
 pub mod http;
 pub mod node;
-mod temp_dir;
+mod proto;
 pub mod tls;
 pub mod transport;
 
