@@ -76,6 +76,7 @@ use crate::rpc::{NotifyCatalogRequest, RequestBody, ResponseBody, Span};
 use crate::shards::split_by_shard;
 use crate::state::held_locks::LockRelease;
 use crate::strength::StrengthSet;
+use crate::txn::ParticipantState;
 use crate::{CancelToken, Db, Isolation, LockStrength, Txn, TxnError};
 
 /// A version that matches no leaseholder and no cached catalog.
@@ -190,7 +191,8 @@ impl Txn {
     /// key's shard. Ignored if the transaction already has state at its current participant.
     #[inline]
     pub fn prefer_shard_of(&mut self, key: impl FnOnce() -> Option<Bytes>) -> Result<(), TxnError> {
-        if !self.db.is_multi_shard() || self.locks.iter().next().is_some() || self.participant.has_begun() {
+        let current = self.participants.current();
+        if !self.db.is_multi_shard() || current.has_locks() || current.participant.has_begun() {
             return Ok(());
         }
         key().map_or(Ok(()), |key| self.route_to_key(&key))
@@ -203,7 +205,7 @@ impl Txn {
             // not be replaced.
             return self.options.isolation != Isolation::RepeatableRead || self.current_snapshot().is_some();
         }
-        self.participant.is_remote()
+        self.participants.current().participant.is_remote()
     }
 
     /// Takes weak locks on `objects` together with the next row lock, at that row's leaseholder,
@@ -217,7 +219,7 @@ impl Txn {
         objects: impl IntoIterator<Item = (Bytes, LockStrength)>,
         planned: CatalogVersion,
     ) {
-        match self.participant.as_remote().filter(|_| !self.db.is_multi_shard()) {
+        match self.participants.current_mut().participant.as_remote().filter(|_| !self.db.is_multi_shard()) {
             Some(remote) => remote.defer_locks(objects, planned),
             None => {
                 let deferred =
@@ -232,8 +234,7 @@ impl Txn {
     /// that the plan has been executed, so its catalog version must still be current.
     pub async fn take_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
         let is_due = self.deferred_locks.is_some()
-            || self.participant.has_deferred_locks()
-            || self.other_participants.iter().any(|state| state.participant.has_deferred_locks());
+            || self.participants.iter().any(|state| state.participant.has_deferred_locks());
         if is_due { Box::pin(self.take_all_deferred_locks(check_version)).await } else { Ok(()) }
     }
 
@@ -242,7 +243,7 @@ impl Txn {
         let (ctx, participants) = self.all_participants();
         for state in participants {
             if let Some(remote) = state.participant.as_remote() {
-                let locked = remote.take_deferred_locks(&ctx, state.locks, check_version);
+                let locked = remote.take_deferred_locks(&ctx, &mut state.locks, check_version);
                 with_deadlock_detection(ctx.db, ctx.options, locked).await?;
             }
         }
@@ -252,17 +253,17 @@ impl Txn {
     /// Assigns the deferred locks to the current participant. A local participant takes them now; a
     /// remote one takes them with its next sequenced request.
     pub(crate) async fn assign_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
-        let current = self.shard_id;
+        let current = self.participants.current().shard_id;
         while let Some(DeferredLocks { locks, planned }) = &self.deferred_locks {
             let Some((key, strength)) = locks.first().cloned() else { break };
             let (hash, planned) = (KeyHash::of(&key), *planned);
             self.route_to_shard(self.shard_for_weak_lock(&key, hash))?;
-            let expected = self.db.expected_version_at(self.shard_id, planned);
-            match self.participant.as_remote() {
+            let expected = self.db.expected_version_at(self.participants.current().shard_id, planned);
+            match self.participants.current_mut().participant.as_remote() {
                 Some(remote) => remote.defer_locks([(key, strength)], expected),
                 None => self.lock_at_participant(&key, hash, strength, 0, false).await?,
             }
-            if let Some(local) = self.participant.as_local() {
+            if let Some(local) = self.participants.current().participant.as_local() {
                 local.leaseholder.check_catalog_version(self.db.node, check_version.then_some(expected))?;
             }
             self.deferred_locks.as_mut().expect("deferred locks were present above").locks.remove(0);
@@ -275,8 +276,8 @@ impl Txn {
     /// Chooses the shard for a weak lock. If the transaction already holds a lock on the object, it
     /// uses the same shard; elsewhere it might queue behind a request that is waiting for it.
     fn shard_for_weak_lock(&self, key: &[u8], hash: KeyHash) -> RangeId {
-        let holder = self.other_participants.iter().find(|state| state.locks.find(key, hash).is_some());
-        holder.filter(|_| self.locks.find(key, hash).is_none()).map_or(self.shard_id, |state| state.shard_id)
+        let holder = self.participants.find_first(|state| state.locks.find(key, hash).is_some());
+        holder.unwrap_or(self.participants.current()).shard_id
     }
 
     /// Locks a catalog object at the shards that its strength requires.
@@ -286,7 +287,7 @@ impl Txn {
         strength: LockStrength,
     ) -> Result<(), TxnError> {
         self.check_may_lock(strength, 0)?;
-        let (hash, current) = (KeyHash::of(key), self.shard_id);
+        let (hash, current) = (KeyHash::of(key), self.participants.current().shard_id);
         let mut shard_ids = BTreeSet::new();
         if self.db.is_strong_lock(key, strength) {
             if self.strong_lock_shards.is_none() {
@@ -301,7 +302,12 @@ impl Txn {
         let (mut taken, mut outcome) = (Vec::new(), Ok(()));
         for shard_id in shard_ids {
             self.route_to_shard(shard_id)?;
-            let before = self.locks.find(key, hash).map_or(StrengthSet::NONE, |lock| lock.strengths());
+            let before = self
+                .participants
+                .current()
+                .locks
+                .find(key, hash)
+                .map_or(StrengthSet::NONE, |lock| lock.strengths());
             outcome = self.lock_at_participant(key, hash, strength, 0, false).await;
             if outcome.is_err() {
                 break;
@@ -328,8 +334,7 @@ impl Txn {
     /// Marks the catalog versions received so far as possibly outdated. The SQL layer calls this
     /// when a statement starts; see [`Txn::has_fresh_catalog_version`].
     pub fn expire_catalog_version(&mut self) {
-        let others = self.other_participants.iter_mut().map(|state| &mut state.participant);
-        for remote in others.chain([&mut self.participant]).filter_map(Participant::as_remote) {
+        for remote in self.participants.remotes_mut() {
             remote.is_catalog_version_fresh = false;
         }
     }
@@ -338,21 +343,21 @@ impl Txn {
     /// before the last [`Txn::expire_catalog_version`]. One local leaseholder or one response is
     /// enough, because a catalog commit notifies the leaseholders of all shards.
     pub fn has_fresh_catalog_version(&self) -> bool {
-        let is_fresh = |participant: &Participant| match participant {
+        self.participants.iter().any(|state| match &state.participant {
             Participant::Local(local) => !local.leaseholder.has_lost_lease(),
             Participant::Remote(remote) => remote.is_catalog_version_fresh,
-        };
-        is_fresh(&self.participant)
-            || self.other_participants.iter().any(|state| is_fresh(&state.participant))
+        })
     }
 
     /// Returns a version of the first shard that covers the versions reported by all participants.
     pub(crate) fn combined_catalog_version(&self) -> CatalogVersion {
-        let covering = |shard_id, participant: &Participant| {
-            self.db.covering_version(shard_id, participant.catalog_version(&self.db))
+        let covering = |state: &ParticipantState| {
+            self.db.covering_version(state.shard_id, state.participant.catalog_version(&self.db))
         };
-        let others = self.other_participants.iter().map(|state| covering(state.shard_id, &state.participant));
-        others.fold(covering(self.shard_id, &self.participant), CatalogVersion::max)
+        self.participants
+            .others()
+            .map(covering)
+            .fold(covering(self.participants.current()), CatalogVersion::max)
     }
 
     /// Returns whether the transaction's strong locks, if any, were taken at all currently known

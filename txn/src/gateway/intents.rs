@@ -85,7 +85,7 @@ impl Txn {
         if is_last {
             self.read_points.0.clear();
         }
-        let current = self.shard_id;
+        let current = self.participants.current().shard_id;
         let entries: Vec<(Bytes, BufferEntry)> = self.buffer.take().into_iter().collect();
         if let Err((done, error)) = self.flush_all(&entries).await {
             self.buffer.put_back(entries[done..].iter().cloned().collect());
@@ -116,7 +116,9 @@ impl Txn {
         let first = &entries[0].0;
         self.route_to_key(first)?;
         let others = if self.db.is_multi_shard() {
-            entries.iter().position(|(key, _)| self.db.shard_id_of(key) != self.shard_id)
+            entries
+                .iter()
+                .position(|(key, _)| self.db.shard_id_of(key) != self.participants.current().shard_id)
         } else {
             None
         };
@@ -156,7 +158,7 @@ impl Txn {
     pub(crate) async fn spill_locks(&mut self) -> Result<(), TxnError> {
         self.flush_buffer(false).await?;
         self.update_read_points();
-        let row_locks = self.locks.iter().filter(|lock| !lock.is_object_lock());
+        let row_locks = self.participants.current().locks.iter().filter(|lock| !lock.is_object_lock());
         let exclusive = row_locks.filter(|lock| lock.strengths().allows_writing());
         let entry =
             |lock: &HeldLock| (lock.key.clone(), BufferEntry { hash: lock.hash, values: Values::new() });
@@ -167,10 +169,10 @@ impl Txn {
             self.route_next_batch(&entries).await?;
             self.flush_entries(&entries, Precondition::AsObserved).await.map_err(|(_, error)| error)?;
         }
-        let shared = self.locks.taken_since(0);
+        let shared = self.participants.current().locks.taken_since(0);
         let shared: Vec<LockRelease> = shared.into_iter().filter(|lock| !lock.was_observed).collect();
         self.release_locks(&shared).await?;
-        self.locks.make_shared_permanent();
+        self.participants.current_mut().locks.make_shared_permanent();
         Ok(())
     }
 
@@ -188,9 +190,9 @@ impl Txn {
             // The caller may catch the error and act on it, so the key must still exist at commit.
             // This statement may have written it itself.
             Err(TxnError::Exists { key }) if self.tracks_reads() => {
-                let read_seq = std::mem::replace(&mut self.read_seq, self.write_seq);
+                let read_seq = std::mem::replace(&mut self.statement.read_seq, self.write_seq);
                 let exists = Box::pin(self.exists_now(&key)).await;
-                self.read_seq = read_seq;
+                self.statement.read_seq = read_seq;
                 Err(if exists? { TxnError::Exists { key } } else { read_write_conflict(&key) })
             }
             outcome => outcome,
@@ -225,13 +227,13 @@ impl Txn {
                 self.verified_keys.delete(key, self.write_seq);
             }
         }
-        self.commit_no_earlier_than(self.statement_ts);
+        self.commit_no_earlier_than(self.statement.started_at);
         self.flush_buffer(false).await?;
         self.update_read_points();
         let mut rest = rows;
         while !rest.is_empty() {
             let part = self.route_next_batch(rest).await?;
-            self.statement_has_read = true;
+            self.statement.has_read = true;
             self.write_bulk_at_participant(part, condition).await?;
             rest = &rest[part.len()..];
         }
@@ -271,14 +273,16 @@ impl Txn {
     /// Registers that the current participant is about to get intents from `first` to `last`.
     fn register_intents(&mut self, first: &Bytes, last: &Bytes) {
         if self.intents.is_none() {
-            let (identity, anchor_shard) = (self.new_identity(first.clone()), self.shard_id);
+            let (identity, anchor_shard) =
+                (self.new_identity(first.clone()), self.participants.current().shard_id);
             let (ignored, bounds) = (Vec::new(), BTreeMap::new());
             self.intents = Some(Box::new(Intents { identity, ignored, anchor_shard, bounds }));
         }
         let intents = self.intents.as_deref_mut().expect("initialized above");
-        self.participant.register_intents(&intents.identity);
+        let current = self.participants.current_mut();
+        current.participant.register_intents(&intents.identity);
         let (low, high) =
-            intents.bounds.entry(self.shard_id).or_insert_with(|| (first.clone(), last.clone()));
+            intents.bounds.entry(current.shard_id).or_insert_with(|| (first.clone(), last.clone()));
         if first < low {
             low.clone_from(first);
         }
@@ -313,7 +317,7 @@ impl Txn {
             _ => self.options.isolation,
         };
         let absent = condition == Precondition::Absent;
-        IntentConditions { isolation, read_ts: self.read_ts, absent, write_seq: self.write_seq }
+        IntentConditions { isolation, read_ts: self.snapshot.read_ts, absent, write_seq: self.write_seq }
     }
 
     async fn flush_batch(
@@ -331,20 +335,23 @@ impl Txn {
     /// Commits a transaction that has intents.
     pub(crate) async fn commit_intents(&mut self) -> Result<Timestamp, TxnError> {
         self.flush_buffer(true).await?;
-        let anchor_shard = self.intents.as_ref().map_or(self.shard_id, |intents| intents.anchor_shard);
+        let anchor_shard = self
+            .intents
+            .as_ref()
+            .map_or(self.participants.current().shard_id, |intents| intents.anchor_shard);
         self.route_to_shard(anchor_shard)?;
         let bounds = self.intents.iter().flat_map(|intents| intents.bounds.values());
         let notification = self.catalog_notification(bounds.map(|(first, last)| (first, last)))?;
         if !notification.is_empty()
             || self
-                .other_participants
-                .iter()
+                .participants
+                .others()
                 .any(|state| !state.has_no_dependencies() || self.has_intents_at(state.shard_id))
         {
             return Box::pin(self.commit_multi_shard_intents(notification)).await;
         }
-        self.earlier_reads.append(&mut self.reads);
-        let read_ts = self.read_ts;
+        self.participants.current_mut().end_statement();
+        let read_ts = self.snapshot.read_ts;
         let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts();
         participant.commit_intents(&ctx, locks, earlier_reads, read_ts).await
     }

@@ -1,8 +1,8 @@
 //! Routing and snapshots for transactions that involve several shards ([`crate::shards`]).
 //!
-//! A transaction has one [`ParticipantState`] per shard, with its locks and reads there. The
-//! current one is stored inline in [`Txn`]. Each operation first routes to the shard that owns its
-//! key, which costs one flag check while the cluster has a single shard.
+//! A transaction has one [`ParticipantState`] per shard, with its locks and reads there. Each
+//! operation first makes the shard that owns its key the *current participant*, which costs one
+//! flag check while the cluster has a single shard.
 //!
 //! # Snapshots
 //!
@@ -48,63 +48,15 @@ use futures_util::future::join_all;
 
 use super::participant::{Participant, RequestContext};
 use crate::leaseholder::concurrency::admit::unless_canceled;
-use crate::leaseholder::snapshot_registry::SnapshotPin;
-use crate::state::held_locks::HeldLocks;
 use crate::state::read_set::ReadSet;
+use crate::txn::ParticipantState;
 use crate::{Isolation, Scan, Txn, TxnError};
-
-/// A transaction's state at a shard other than its current one.
-pub(crate) struct ParticipantState {
-    pub(crate) shard_id: RangeId,
-    pub(crate) participant: Participant,
-    /// Whether the transaction's snapshot may be used at this shard.
-    pub(crate) is_snapshot_valid: bool,
-    pub(crate) pin: Option<SnapshotPin>,
-    pub(crate) locks: HeldLocks,
-    pub(crate) earlier_reads: ReadSet,
-    pub(crate) reads: ReadSet,
-}
-
-/// A borrow of the state at any shard, current or not.
-pub(crate) struct ParticipantRef<'a> {
-    pub(crate) shard_id: RangeId,
-    pub(crate) participant: &'a mut Participant,
-    pub(crate) locks: &'a mut HeldLocks,
-    pub(crate) earlier_reads: &'a mut ReadSet,
-    pub(crate) reads: &'a mut ReadSet,
-}
-
-impl ParticipantState {
-    fn new(txn: &Txn, shard_id: RangeId) -> ParticipantState {
-        let (db, options) = (&txn.db, &txn.options);
-        // A global snapshot is valid even at a shard that was split off after it was acquired.
-        let is_snapshot_valid = txn.is_snapshot_global() || options.as_of.is_some();
-        ParticipantState {
-            shard_id,
-            participant: Participant::at(db.shard(shard_id).target(), db, options),
-            is_snapshot_valid,
-            pin: None,
-            locks: HeldLocks::default(),
-            earlier_reads: ReadSet::default(),
-            reads: ReadSet::default(),
-        }
-    }
-
-    /// Returns whether the transaction has no state at this shard.
-    fn is_idle(&self) -> bool {
-        self.has_no_dependencies() && self.pin.is_none() && !self.participant.has_begun()
-    }
-
-    /// Returns whether the transaction has neither locks nor reads at this shard.
-    pub(crate) fn has_no_dependencies(&self) -> bool {
-        self.locks.iter().next().is_none() && self.reads.is_empty() && self.earlier_reads.is_empty()
-    }
-}
 
 impl Txn {
     /// Returns whether the snapshot must be above the clocks of all leaseholders.
     pub(crate) fn needs_global_snapshot(&self) -> bool {
-        (self.options.isolation != Isolation::Serializable || self.is_snapshot_fixed) && !self.is_single_row
+        (self.options.isolation != Isolation::Serializable || self.snapshot.is_fixed)
+            && !self.statement.is_single_row
     }
 
     /// Returns whether the snapshot can be used unchanged at every shard.
@@ -122,16 +74,17 @@ impl Txn {
     /// gained keys from a shard whose clock may have been ahead.
     fn route_for_access(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
         self.route_to_shard(shard_id)?;
-        let may_miss = !self.needs_snapshot && !self.is_snapshot_global() && self.options.as_of.is_none();
+        let may_miss =
+            !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
         if may_miss {
-            let (known, read_ts) = (self.db.store().cached_ranges(), self.read_ts);
+            let (known, read_ts) = (self.db.store().cached_ranges(), self.snapshot.read_ts);
             // Moving the snapshot can fail, so do it only if this particular shard has gained keys.
             if read_ts <= known.last_reassigned_at()
                 && known
                     .iter()
                     .any(|range| range.lease_range() == shard_id && read_ts.0 <= range.reassigned_at)
             {
-                self.is_snapshot_valid = false;
+                self.participants.current_mut().is_snapshot_valid = false;
             }
         }
         Ok(())
@@ -139,65 +92,36 @@ impl Txn {
 
     /// Makes the given shard the current participant.
     pub(crate) fn route_to_shard(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
-        if shard_id == self.shard_id {
+        if shard_id == self.participants.current().shard_id {
             return Ok(());
         }
-        let at = self.other_participants.iter().position(|state| state.shard_id == shard_id).unwrap_or_else(
-            || {
-                self.other_participants.push(ParticipantState::new(self, shard_id));
-                self.other_participants.len() - 1
-            },
-        );
-        self.swap_participant(at);
-        if self.other_participants[at].is_idle() {
-            self.other_participants.swap_remove(at);
+        if !self.participants.switch_to_shard(shard_id) {
+            // A global snapshot is valid even at a shard that was split off after it was acquired.
+            let is_snapshot_valid = self.is_snapshot_global() || self.options.as_of.is_some();
+            let participant = Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options);
+            self.participants.switch_to_new(ParticipantState::new(shard_id, participant, is_snapshot_valid));
         }
-        if self.pin.is_none() && !self.needs_snapshot {
-            let read_ts = self.read_ts;
+        if self.participants.current().pin.is_none() && !self.snapshot.is_pending {
+            let read_ts = self.snapshot.read_ts;
             let pin = self.snapshot_registry().pin_at(read_ts);
-            self.pin = Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
+            self.participants.current_mut().pin =
+                Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
         }
         Ok(())
     }
 
-    /// Exchanges the current participant with `other_participants[at]`.
-    pub(crate) fn swap_participant(&mut self, at: usize) {
-        let state = &mut self.other_participants[at];
-        std::mem::swap(&mut self.shard_id, &mut state.shard_id);
-        std::mem::swap(&mut self.participant, &mut state.participant);
-        std::mem::swap(&mut self.is_snapshot_valid, &mut state.is_snapshot_valid);
-        std::mem::swap(&mut self.pin, &mut state.pin);
-        std::mem::swap(&mut self.locks, &mut state.locks);
-        std::mem::swap(&mut self.earlier_reads, &mut state.earlier_reads);
-        std::mem::swap(&mut self.reads, &mut state.reads);
-    }
-
-    /// Returns the request context and all participants, the current one first.
-    pub(crate) fn all_participants(&mut self) -> (RequestContext<'_>, Vec<ParticipantRef<'_>>) {
+    /// Returns the request context and all participants in request order, the current one first.
+    pub(crate) fn all_participants(&mut self) -> (RequestContext<'_>, Vec<&mut ParticipantState>) {
         let ctx = RequestContext {
             db: &self.db,
             options: &self.options,
             intents: self.intents.as_deref(),
-            seq: self.read_seq,
+            seq: self.statement.read_seq,
             expected_catalog: None,
             is_skip_locked_scan: false,
             needs_global_snapshot: self.needs_global_snapshot(),
         };
-        let current = ParticipantRef {
-            shard_id: self.shard_id,
-            participant: &mut self.participant,
-            locks: &mut self.locks,
-            earlier_reads: &mut self.earlier_reads,
-            reads: &mut self.reads,
-        };
-        let others = self.other_participants.iter_mut().map(|state| ParticipantRef {
-            shard_id: state.shard_id,
-            participant: &mut state.participant,
-            locks: &mut state.locks,
-            earlier_reads: &mut state.earlier_reads,
-            reads: &mut state.reads,
-        });
-        (ctx, std::iter::once(current).chain(others).collect())
+        (ctx, self.participants.in_request_order())
     }
 
     /// Routes to the shard in which `scan` starts, and returns the part of the scan within it.
@@ -224,7 +148,7 @@ impl Txn {
     pub(crate) async fn acquire_multi_shard_snapshot(&mut self) -> Result<Timestamp, TxnError> {
         self.ensure_pinned().await?;
         let ts = self.get_shard_timestamp(self.needs_global_snapshot()).await?;
-        if self.needs_snapshot {
+        if self.snapshot.is_pending {
             self.adopt_snapshot(ts)?;
             if self.needs_global_snapshot() {
                 self.pin_at_all_shards()?;
@@ -232,13 +156,13 @@ impl Txn {
         } else {
             self.refresh_all_participants(ts).await?;
         }
-        self.is_snapshot_valid = true;
+        self.participants.current_mut().is_snapshot_valid = true;
         Ok(ts)
     }
 
     /// Pins a snapshot that cannot move at all shards, because any of them may be read much later.
     fn pin_at_all_shards(&mut self) -> Result<(), TxnError> {
-        let current = self.shard_id;
+        let current = self.participants.current().shard_id;
         for shard in self.db.shards() {
             self.route_to_shard(shard.id)?;
         }
@@ -249,22 +173,22 @@ impl Txn {
     /// snapshot is exported or the transaction must not fail. An existing snapshot is first
     /// advanced above the clocks of all leaseholders.
     pub async fn fix_snapshot(&mut self) -> Result<(), TxnError> {
-        let may_move = !self.needs_snapshot && !self.is_snapshot_global() && self.options.as_of.is_none();
+        let may_move =
+            !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
         if may_move && self.db.is_multi_shard() {
             let ts = self.get_shard_timestamp(true).await?;
             self.refresh_all_participants(ts).await?;
             self.pin_at_all_shards()?;
-            self.other_participants.iter_mut().for_each(|state| state.is_snapshot_valid = true);
-            self.is_snapshot_valid = true;
+            self.participants.iter_mut().for_each(|state| state.is_snapshot_valid = true);
         }
-        self.is_snapshot_fixed = true;
+        self.snapshot.is_fixed = true;
         Ok(())
     }
 
     /// Like [`Txn::fix_snapshot`], but does nothing if a snapshot exists already, and so cannot
     /// fail.
     pub fn fix_first_snapshot(&mut self) {
-        self.is_snapshot_fixed |= self.needs_snapshot;
+        self.snapshot.is_fixed |= self.snapshot.is_pending;
     }
 
     /// Returns a timestamp above the clock of the current participant, or of all leaseholders if
@@ -285,7 +209,7 @@ impl Txn {
                 () = &mut offset => {}
             }
         }
-        self.get_max_timestamp(|_| vec![(self.shard_id, Vec::new())]).await
+        self.get_max_timestamp(|_| vec![(self.participants.current().shard_id, Vec::new())]).await
     }
 
     /// Returns a timestamp above the clocks of the leaseholders of `keys`, which must not be empty.
@@ -303,7 +227,7 @@ impl Txn {
         &self,
         chosen: impl Fn(&Ranges) -> Vec<TimestampSource>,
     ) -> Result<Timestamp, TxnError> {
-        let (db, cancel, expected) = (&self.db, &self.options.cancel, self.expected_catalog);
+        let (db, cancel, expected) = (&self.db, &self.options.cancel, self.snapshot.expected_catalog);
         loop {
             let known = db.store().cached_ranges();
             let requests = chosen(&known).into_iter().map(|(shard_id, keys)| async move {
@@ -326,14 +250,14 @@ impl Txn {
 
     /// Advances the snapshot to `upto`, provided that no read at any shard has changed up to there.
     pub(crate) async fn refresh_all_participants(&mut self, upto: Timestamp) -> Result<(), TxnError> {
-        let after = self.read_ts;
+        let after = self.snapshot.read_ts;
         let (ctx, participants) = self.all_participants();
         let reads: Vec<_> = participants
             .into_iter()
-            .map(|state| (state.participant, [state.earlier_reads, state.reads]))
+            .map(|state| (&mut state.participant, [&mut state.earlier_reads, &mut state.reads]))
             .collect();
         refresh_all(&ctx, reads, (after, upto)).await?;
-        self.read_ts = upto;
+        self.snapshot.read_ts = upto;
         Ok(())
     }
 }

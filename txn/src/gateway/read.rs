@@ -73,9 +73,9 @@ impl Txn {
         // Taking the lock may flush the buffer, which must keep the values that the statement
         // itself sees.
         self.update_read_points();
-        let read_seq = std::mem::replace(&mut self.read_seq, self.write_seq);
+        let read_seq = std::mem::replace(&mut self.statement.read_seq, self.write_seq);
         let outcome = self.get_locked(key, strength).await;
-        self.read_seq = read_seq;
+        self.statement.read_seq = read_seq;
         outcome
     }
 
@@ -116,7 +116,7 @@ impl Txn {
     pub async fn get_to_insert(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
         // Route first, so that the locks are counted at the shard that gets this one.
         self.route_to_key(key)?;
-        let held = self.locks.row_lock_count();
+        let held = self.participants.current().locks.row_lock_count();
         let timeout = self.set_lock_timeout(Some(Duration::ZERO));
         let found = self.get_newest(key).await;
         self.set_lock_timeout(timeout);
@@ -126,7 +126,7 @@ impl Txn {
                 let found = self.get_newest_locked(key, LockStrength::KEY_SHARE).await?;
                 if found.is_none() {
                     // Another transaction is inserting the key, and may roll back.
-                    if self.locks.row_lock_count() > held {
+                    if self.participants.current().locks.row_lock_count() > held {
                         self.unlock(key, None).await?;
                     }
                     self.get_newest(key).await?
@@ -138,7 +138,7 @@ impl Txn {
         };
         let is_own = self.intents.is_some() || self.buffer.get(key, SeqNum::MAX).is_some();
         // Keep a lock that was already held, possibly from an earlier attempt of this statement.
-        let should_unlock = !is_own && self.locks.row_lock_count() > held;
+        let should_unlock = !is_own && self.participants.current().locks.row_lock_count() > held;
         // A shared lock records no observed version, and it may be released early, so record the
         // key's existence.
         if found.is_some() && (should_unlock || is_shared) {
@@ -157,7 +157,7 @@ impl Txn {
     /// does see.
     pub async fn has_hidden_write(&mut self, key: &[u8], seen: Option<&Value>) -> Result<bool, TxnError> {
         if self.intents.is_none() {
-            return Ok(self.buffer.get(key, SeqNum::MAX) != self.buffer.get(key, self.read_seq));
+            return Ok(self.buffer.get(key, SeqNum::MAX) != self.buffer.get(key, self.statement.read_seq));
         }
         Ok(self.get_newest(key).await?.as_ref() != seen)
     }
@@ -195,7 +195,7 @@ impl Txn {
             }
             if found.newer {
                 Box::pin(self.advance_snapshot_past(key, found.ts, found.writer)).await?;
-                assert!(found.ts <= self.read_ts, "the snapshot advanced past the version");
+                assert!(found.ts <= self.snapshot.read_ts, "the snapshot advanced past the version");
             }
             if found.is_recorded {
                 break found;
@@ -203,16 +203,16 @@ impl Txn {
         };
         let value = found.exists.then(|| Bytes::copy_from_slice(&self.scratch));
         if !found.is_own {
-            self.statement_has_read = true;
+            self.statement.has_read = true;
             // A KEY SHARE lock lets others change the value, so there is no version to validate.
             if strength != LockStrength::KEY_SHARE {
                 let seen = ObservedVersion {
                     ts: found.ts,
-                    upto: self.read_ts,
+                    upto: self.snapshot.read_ts,
                     slot_version: found.slot_version,
                     version: None,
                 };
-                self.locks.record_observed(key, hash, seen, value.as_ref());
+                self.participants.current_mut().locks.record_observed(key, hash, seen, value.as_ref());
             }
         }
         Ok(value)
@@ -236,8 +236,8 @@ impl Txn {
                     if is_same_key { as_concurrent_update(error) } else { error }
                 })
             }
-            Isolation::ReadCommitted if !self.statement_has_read => {
-                self.needs_snapshot = true;
+            Isolation::ReadCommitted if !self.statement.has_read => {
+                self.snapshot.is_pending = true;
                 self.snapshot().await.map(|_| ())
             }
             _ => Err(concurrent_update_by(key, writer)),
@@ -269,17 +269,22 @@ impl Txn {
             resume = Some(if scan.reverse { part.start } else { part.end });
         }
         self.rows_since_yield += rows;
-        self.statement_has_read = true;
+        self.statement.has_read = true;
         let (start, end) = match &resume {
             Some(at) if scan.reverse => (at, &scan.end),
             Some(at) => (&scan.start, at),
             None => (&scan.start, &scan.end),
         };
         if self.tracks_reads() {
-            self.reads.add_span(start, end);
-        } else if self.validates_scans {
-            let (at, seq) = (self.read_ts, self.write_seq);
-            self.reads.add_checked_span(CheckedSpan { start: start.clone(), end: end.clone(), at, seq });
+            self.participants.current_mut().reads.add_span(start, end);
+        } else if self.statement.validates_scans {
+            let (at, seq) = (self.snapshot.read_ts, self.write_seq);
+            self.participants.current_mut().reads.add_checked_span(CheckedSpan {
+                start: start.clone(),
+                end: end.clone(),
+                at,
+                seq,
+            });
         }
         Ok(resume)
     }
@@ -288,7 +293,7 @@ impl Txn {
     /// are keys that are likely to be read next.
     async fn read_point(&mut self, key: &[u8], following: &[Bytes]) -> Result<bool, TxnError> {
         self.route_to_key(key)?;
-        let following = self.prefix_in_shard(following, self.shard_id);
+        let following = self.prefix_in_shard(following, self.participants.current().shard_id);
         let (hash, at) = (KeyHash::of(key), self.next_read_ts().await?);
         let TxnParts { participant, ctx, scratch, .. } = self.parts();
         let found = participant.read(&ctx, (key, hash), at, following, scratch).await?;
@@ -296,9 +301,9 @@ impl Txn {
             self.adopt_snapshot(found.read_ts)?;
         }
         if !found.is_own {
-            self.statement_has_read = true;
+            self.statement.has_read = true;
             if self.tracks_reads() {
-                self.reads.add_point(key, hash, found.slot_version);
+                self.participants.current_mut().reads.add_point(key, hash, found.slot_version);
             }
         }
         Ok(found.exists)
@@ -307,7 +312,7 @@ impl Txn {
     /// Returns the buffered write of `key` that the running statement sees.
     #[inline]
     pub(crate) fn buffered(&self, key: &[u8]) -> Option<&BufferedValue> {
-        if self.buffer.is_empty() { None } else { self.buffer.get(key, self.read_seq) }
+        if self.buffer.is_empty() { None } else { self.buffer.get(key, self.statement.read_seq) }
     }
 
     /// Counts `rows` as read, and yields to the runtime after every chunk's worth.

@@ -61,18 +61,18 @@ impl Txn {
     /// serve it, or a foreign key check depends on the result.
     pub async fn span_reader(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
         self.check_running()?;
-        let has_written = self.buffer.range(&scan.start, &scan.end, self.read_seq).next().is_some();
-        if has_written || self.validates_scans {
+        let has_written = self.buffer.range(&scan.start, &scan.end, self.statement.read_seq).next().is_some();
+        if has_written || self.statement.validates_scans {
             return Ok(None);
         }
         if self.route_scan(scan)?.is_some_and(|part| part != *scan) {
             return Ok(None);
         }
         let Some(source) = self.choose_read_source(scan).await? else { return Ok(None) };
-        let read_ts = self.read_ts;
-        self.statement_has_read = true;
+        let read_ts = self.snapshot.read_ts;
+        self.statement.has_read = true;
         if self.tracks_reads() {
-            self.reads.add_span(&scan.start, &scan.end);
+            self.participants.current_mut().reads.add_span(&scan.start, &scan.end);
         }
         let pin = source.snapshot_registry().pin_at(read_ts);
         let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
@@ -81,7 +81,7 @@ impl Txn {
 
     /// Chooses where a [`SpanReader`] can read `scan`, acquiring the snapshot if necessary.
     async fn choose_read_source(&mut self, scan: &Scan) -> Result<Option<ReadSource>, TxnError> {
-        if let Some(local) = self.participant.as_local() {
+        if let Some(local) = self.participants.current().participant.as_local() {
             if local.holder().is_some_and(|holder| holder.may_overlap(&scan.start, &scan.end)) {
                 return Ok(None);
             }
@@ -94,7 +94,7 @@ impl Txn {
             return Ok(Some(ReadSource::Leaseholder(leaseholder)));
         }
         if let Some(leaseholder) = self.direct_leaseholder().map(Cow::into_owned)
-            && !self.has_intents_at(self.shard_id)
+            && !self.has_intents_at(self.participants.current().shard_id)
         {
             let read_ts = self.snapshot().await?;
             // The keys may have belonged to another shard at the snapshot, or may now. Leave that
@@ -113,11 +113,11 @@ impl Txn {
                 admitted => admitted.map(|()| Some(ReadSource::Leaseholder(leaseholder))),
             };
         }
-        if self.intents.is_some() || self.needs_snapshot || self.options.as_of.is_some() {
+        if self.intents.is_some() || self.snapshot.is_pending || self.options.as_of.is_some() {
             return Ok(None);
         }
-        let read_ts = self.read_ts;
-        let Some(remote) = self.participant.as_remote() else { return Ok(None) };
+        let read_ts = self.snapshot.read_ts;
+        let Some(remote) = self.participants.current_mut().participant.as_remote() else { return Ok(None) };
         let local_scan = remote.take_local_scan(scan, read_ts)?;
         Ok(local_scan.map(|local_scan| ReadSource::LocalReplicas(Arc::clone(remote.client()), local_scan)))
     }

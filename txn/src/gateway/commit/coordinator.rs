@@ -17,7 +17,6 @@ use futures_util::future::join_all;
 use super::hook::CommitPhase;
 use crate::gateway::catalog::CatalogNotification;
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::multi_shard::{ParticipantRef, ParticipantState};
 use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext, ValidateParams};
 use crate::leaseholder::catalog_version::overlaps_span;
 use crate::leaseholder::commit::parallel::staging_keys;
@@ -27,7 +26,7 @@ use crate::leaseholder::concurrency::admit::next_key;
 use crate::rpc::{Span, StagingInfo};
 use crate::state::buffer::BufferEntry;
 use crate::state::held_locks::HeldLock;
-use crate::txn::new_txn_id;
+use crate::txn::{ParticipantState, new_txn_id};
 use crate::{CancelToken, Txn, TxnError};
 
 /// Number of commits that skip the one-round attempt after one was rejected. A rejected attempt has
@@ -69,7 +68,7 @@ impl Txn {
 
     /// Ends a transaction that has written nothing.
     async fn end_read_only(&mut self) -> Result<Timestamp, TxnError> {
-        let (read_ts, highest) = (self.read_ts, self.highest_read_ts());
+        let (read_ts, highest) = (self.snapshot.read_ts, self.snapshot.highest_read_ts());
         let (ctx, participants) = self.all_participants();
         let has_others = participants.len() > 1;
         let mut remote_ends = Vec::new();
@@ -83,7 +82,7 @@ impl Txn {
             let has_seen = state.locks.iter().any(matters);
             let confirm_at = if has_seen { highest } else { Timestamp::ZERO };
             let is_remote = state.participant.is_remote() && state.participant.has_begun();
-            let end = state.participant.end(&ctx, state.locks, confirm_at);
+            let end = state.participant.end(&ctx, &state.locks, confirm_at);
             if is_remote {
                 remote_ends.push(end);
             } else {
@@ -107,13 +106,13 @@ impl Txn {
             self.catalog_notification(writes.values().map(|keys| (&keys[0].key, &keys[keys.len() - 1].key)))?;
         if writes.len() == 1
             && notification.is_empty()
-            && self.other_participants.iter().all(ParticipantState::has_no_dependencies)
+            && self.participants.others().all(ParticipantState::has_no_dependencies)
         {
             let (_, keys) = writes.pop_first().expect("there are writes");
             return self.commit_single_shard(keys).await;
         }
         self.use_local_snapshot_if_unused().await?;
-        if self.needs_snapshot {
+        if self.snapshot.is_pending {
             self.acquire_multi_shard_snapshot().await?;
         }
         // Once there is a snapshot, routing to a shard creates a lasting participant, even if the
@@ -121,7 +120,7 @@ impl Txn {
         for shard_id in writes.keys().rev() {
             self.route_to_shard(*shard_id)?;
         }
-        let (identity, read_ts) = (self.new_identity(identity_key), self.read_ts);
+        let (identity, read_ts) = (self.new_identity(identity_key), self.snapshot.read_ts);
         let parts = writes.into_iter().map(|(shard_id, keys)| {
             let span = span_of(&keys[0].key, &keys[keys.len() - 1].key);
             let writes =
@@ -147,7 +146,7 @@ impl Txn {
             (intents.identity.clone(), intents.anchor_shard, parts.collect());
         self.run_two_phase_commit(CommitCoordinator {
             identity,
-            read_ts: self.read_ts,
+            read_ts: self.snapshot.read_ts,
             anchor_shard,
             parts,
             notification,
@@ -161,7 +160,7 @@ impl Txn {
     ) -> Result<Timestamp, TxnError> {
         let (ctx, mut participants) = self.all_participants();
         for state in &mut participants {
-            state.earlier_reads.append(state.reads);
+            state.end_statement();
         }
         let staging = coordinator.staging_record(&ctx, &participants);
         let is_staged = staging.is_some();
@@ -193,8 +192,8 @@ fn span_of(first: &Bytes, last: &Bytes) -> (Bytes, Bytes) {
 
 impl CommitCoordinator {
     /// Returns whether a participant takes part in the commit: it has writes, locks or reads.
-    fn involves(&self, state: &ParticipantRef<'_>) -> bool {
-        let has_dependencies = state.locks.iter().next().is_some() || !state.earlier_reads.is_empty();
+    fn involves(&self, state: &ParticipantState) -> bool {
+        let has_dependencies = state.has_locks() || !state.earlier_reads.is_empty();
         has_dependencies || self.parts.contains_key(&state.shard_id)
     }
 
@@ -209,7 +208,7 @@ impl CommitCoordinator {
     fn staging_record(
         &self,
         ctx: &RequestContext<'_>,
-        participants: &[ParticipantRef<'_>],
+        participants: &[&mut ParticipantState],
     ) -> Option<StagingInfo> {
         let config = &ctx.db.config;
         let all_write = participants.iter().filter(|state| self.involves(state)).count() == self.parts.len();
@@ -240,7 +239,7 @@ impl CommitCoordinator {
     async fn commit(
         &mut self,
         ctx: &RequestContext<'_>,
-        participants: &mut [ParticipantRef<'_>],
+        participants: &mut [&mut ParticipantState],
         mut staging: Option<StagingInfo>,
     ) -> Result<Timestamp, TxnError> {
         let has_side = |shard_id: &RangeId| participants.iter().any(|state| state.shard_id == *shard_id);
@@ -266,7 +265,7 @@ impl CommitCoordinator {
             let writes_intents = if is_anchor { is_staged } else { self.parts.contains_key(&state.shard_id) };
             let staging = staging.take_if(|_| is_anchor);
             let validation = ValidateParams { read_ts: self.read_ts, commit_ts, writes_intents, staging };
-            state.participant.validate(ctx, state.locks, state.earlier_reads, validation)
+            state.participant.validate(ctx, &mut state.locks, &mut state.earlier_reads, validation)
         }));
         let validated = validated.await.into_iter().collect::<Result<(), TxnError>>();
         if validated.is_ok() {
@@ -297,8 +296,8 @@ impl CommitCoordinator {
     ///   leaseholders' clocks.
     /// - Commits with unlocked reads, which may be serializable only at the lowest possible
     ///   timestamp.
-    fn should_try_one_round(&self, ctx: &RequestContext<'_>, participants: &[ParticipantRef<'_>]) -> bool {
-        let has_read = |state: &ParticipantRef<'_>| {
+    fn should_try_one_round(&self, ctx: &RequestContext<'_>, participants: &[&mut ParticipantState]) -> bool {
+        let has_read = |state: &ParticipantState| {
             state.earlier_reads.point_count() > 0 || !state.earlier_reads.spans().is_empty()
         };
         let subscribed = ctx.db.config.subscribed_span.as_ref();
@@ -307,7 +306,7 @@ impl CommitCoordinator {
         let counts_down = |remaining: u64| remaining.checked_sub(1);
         self.notification.is_empty()
             && !is_subscribed
-            && !participants.iter().any(has_read)
+            && !participants.iter().any(|state| has_read(state))
             && ctx
                 .db
                 .one_round_backoff
@@ -320,7 +319,7 @@ impl CommitCoordinator {
     async fn try_one_round(
         &self,
         ctx: &RequestContext<'_>,
-        participants: &mut [ParticipantRef<'_>],
+        participants: &mut [&mut ParticipantState],
         staging: &StagingInfo,
     ) -> Result<Option<Timestamp>, TxnError> {
         // The clock is above every response that the transaction has received, and hence above its
@@ -336,7 +335,13 @@ impl CommitCoordinator {
             let staging = (state.shard_id == self.anchor_shard).then(|| staging.clone());
             let validation =
                 ValidateParams { read_ts: self.read_ts, commit_ts, writes_intents: true, staging };
-            state.participant.prepare_and_validate(ctx, state.locks, state.earlier_reads, input, validation)
+            state.participant.prepare_and_validate(
+                ctx,
+                &mut state.locks,
+                &mut state.earlier_reads,
+                input,
+                validation,
+            )
         }));
         match validated.await.into_iter().collect::<Result<Vec<bool>, TxnError>>() {
             Ok(validated) if !validated.contains(&false) => {
@@ -373,7 +378,7 @@ impl CommitCoordinator {
     async fn recover_outcome(
         &self,
         ctx: &RequestContext<'_>,
-        participants: &mut [ParticipantRef<'_>],
+        participants: &mut [&mut ParticipantState],
         reason: String,
     ) -> Result<Option<Timestamp>, TxnError> {
         // Release the prepared state first. The anchor waits for a writer of its key, and that
@@ -390,7 +395,7 @@ impl CommitCoordinator {
                 join_all(
                     participants
                         .iter_mut()
-                        .map(|state| state.participant.end(ctx, state.locks, Timestamp::ZERO)),
+                        .map(|state| state.participant.end(ctx, &state.locks, Timestamp::ZERO)),
                 )
                 .await;
                 Ok(Some(commit_ts))
@@ -403,7 +408,7 @@ impl CommitCoordinator {
     async fn prepare(
         &self,
         ctx: &RequestContext<'_>,
-        participants: &mut [ParticipantRef<'_>],
+        participants: &mut [&mut ParticipantState],
     ) -> Result<Timestamp, TxnError> {
         // Wait at one participant at most, while nothing is latched elsewhere: the only one, or the
         // one that was blocked in the last attempt.
@@ -429,14 +434,15 @@ impl CommitCoordinator {
     async fn prepare_at(
         &self,
         ctx: &RequestContext<'_>,
-        participants: &mut [ParticipantRef<'_>],
+        participants: &mut [&mut ParticipantState],
         is_selected: impl Fn(RangeId) -> bool,
         waits: bool,
     ) -> Result<Vec<(RangeId, Option<Timestamp>)>, TxnError> {
         let selected = participants.iter_mut().filter(|state| is_selected(state.shard_id));
         let parts = selected.filter_map(|state| Some((self.parts.get(&state.shard_id)?.0.clone(), state)));
         let prepared = join_all(parts.map(|(input, state)| async move {
-            let prepared = state.participant.prepare(ctx, state.locks, state.earlier_reads, input, waits);
+            let prepared =
+                state.participant.prepare(ctx, &mut state.locks, &state.earlier_reads, input, waits);
             prepared.await.map(|ts| (state.shard_id, ts))
         }));
         prepared.await.into_iter().collect()
@@ -453,8 +459,10 @@ impl CommitCoordinator {
 
     /// Releases the prepared state at all participants. Some latches may be released
     /// asynchronously.
-    async fn abandon(&self, ctx: &RequestContext<'_>, participants: &mut [ParticipantRef<'_>]) {
-        join_all(participants.iter_mut().map(|state| state.participant.abandon_prepared(ctx, state.locks)))
-            .await;
+    async fn abandon(&self, ctx: &RequestContext<'_>, participants: &mut [&mut ParticipantState]) {
+        join_all(
+            participants.iter_mut().map(|state| state.participant.abandon_prepared(ctx, &mut state.locks)),
+        )
+        .await;
     }
 }

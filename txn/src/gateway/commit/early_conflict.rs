@@ -27,7 +27,7 @@ impl Txn {
     /// Fails with [`TxnError::Retry`] if the writes so far are certain not to commit. Call it only
     /// if no savepoint could still undo them.
     pub async fn check_early_conflict(&mut self) -> Result<(), TxnError> {
-        let has_read = !self.reads.is_empty() || !self.earlier_reads.is_empty();
+        let has_read = self.participants.current().has_reads();
         let is_small = self.buffer.iter().len() <= MAX_WRITES && self.intents.is_none();
         if !has_read || !is_small || self.early_conflict_checks == MAX_CHECKS || !self.tracks_reads() {
             return Ok(());
@@ -36,7 +36,7 @@ impl Txn {
         let Some(leaseholder) = self.direct_leaseholder().filter(|_| !self.db.is_multi_shard()) else {
             return Ok(());
         };
-        let after = self.read_ts;
+        let after = self.snapshot.read_ts;
         let mut upto = after;
         for (key, entry) in self.buffer.iter() {
             upto = upto.max(leaseholder.cache.max_read(key, entry.hash, after));
@@ -46,7 +46,8 @@ impl Txn {
         }
         let leaseholder = leaseholder.into_owned();
         self.early_conflict_checks += 1;
-        for reads in [&self.earlier_reads, &self.reads] {
+        let current = self.participants.current();
+        for reads in [&current.earlier_reads, &current.reads] {
             match Box::pin(leaseholder.check_unchanged(reads, (after, upto), &self.options.cancel)).await {
                 Err(_) if self.can_continue_without(&leaseholder) => return Ok(()),
                 checked => checked?,
@@ -58,14 +59,15 @@ impl Txn {
     /// Before the commit, advances the snapshot above those of all other transactions, unless this
     /// one must serialize before a transaction that has already committed.
     pub(crate) async fn try_advance_to_now(&mut self) -> Result<(), TxnError> {
-        if !self.has_writes() || !self.tracks_reads() || self.needs_snapshot {
+        if !self.has_writes() || !self.tracks_reads() || self.snapshot.is_pending {
             return Ok(());
         }
         let Some(leaseholder) = self.direct_leaseholder().filter(|_| !self.db.is_multi_shard()) else {
             return Ok(());
         };
-        let (after, now) = (self.read_ts, self.db.now().await?);
-        for reads in [&self.earlier_reads, &self.reads] {
+        let (after, now) = (self.snapshot.read_ts, self.db.now().await?);
+        let current = self.participants.current();
+        for reads in [&current.earlier_reads, &current.reads] {
             match leaseholder.check_unchanged(reads, (after, now), &self.options.cancel).await {
                 Err(TxnError::Retry { .. }) => return Ok(()),
                 Err(_) if self.can_continue_without(&leaseholder) => return Ok(()),

@@ -1,5 +1,5 @@
 //! The interface between a transaction and the leaseholder of one shard. A multi-shard transaction
-//! has one participant per shard ([`super::sides`]).
+//! has one participant per shard ([`super::multi_shard`]).
 //!
 //! There are two implementations: [`LocalParticipant`] calls a leaseholder on this node directly,
 //! and [`RemoteParticipant`] sends RPCs. [`Txn`] treats them alike, with one exception: a remote
@@ -58,7 +58,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) expected_catalog: Option<CatalogVersion>,
     /// Whether the request is a SKIP LOCKED scan ([`crate::leaseholder::commands::skip_locked_scan`]).
     pub(crate) is_skip_locked_scan: bool,
-    /// Whether the snapshot must be above the clocks of all leaseholders ([`super::sides`]).
+    /// Whether the snapshot must be above the clocks of all leaseholders ([`super::multi_shard`]).
     pub(crate) needs_global_snapshot: bool,
 }
 
@@ -88,21 +88,23 @@ impl Txn {
             db: &self.db,
             options: &self.options,
             intents: self.intents.as_deref(),
-            seq: self.read_seq,
+            seq: self.statement.read_seq,
             expected_catalog: self
+                .snapshot
                 .expected_catalog
-                .map(|planned| self.db.expected_version_at(self.shard_id, planned)),
+                .map(|planned| self.db.expected_version_at(self.participants.current().shard_id, planned)),
             is_skip_locked_scan: self.is_skip_locked_scan(),
             needs_global_snapshot: self.needs_global_snapshot(),
         };
+        let current = self.participants.current_mut();
         TxnParts {
-            participant: &mut self.participant,
+            participant: &mut current.participant,
             ctx,
             buffer: &self.buffer,
             read_points: &self.read_points,
-            locks: &mut self.locks,
-            earlier_reads: &mut self.earlier_reads,
-            reads: &mut self.reads,
+            locks: &mut current.locks,
+            earlier_reads: &mut current.earlier_reads,
+            reads: &mut current.reads,
             scratch: &mut self.scratch,
         }
     }

@@ -39,6 +39,7 @@ use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
 use crate::rpc::{EmptyRequest, RequestBody, WireTxnIdentity};
 use crate::state::held_locks::HeldLocks;
+use crate::txn::ParticipantState;
 use crate::{CancelToken, Db, Txn, TxnOptions};
 
 /// How long to wait for the leaseholder's response. The client's next statement waits too, and
@@ -58,14 +59,8 @@ impl Txn {
         }
         self.options.is_resumable = true;
         let identity = self.intents.as_ref().map(|intents| WireTxnIdentity::from(&intents.identity));
-        let current = (&mut self.participant, &mut self.pin, &self.locks);
-        let others = self
-            .other_participants
-            .iter_mut()
-            .map(|state| (&mut state.participant, &mut state.pin, &state.locks));
-        let participants: Vec<_> = std::iter::once(current).chain(others).collect();
         let mut is_done = true;
-        for (participant, pin, locks) in participants {
+        for ParticipantState { participant, pin, locks, .. } in self.participants.in_request_order() {
             let Some(local) = participant.as_local().filter(|local| !local.leaseholder.has_lost_lease())
             else {
                 continue;
@@ -85,7 +80,7 @@ impl Txn {
     /// Returns the current participant's leaseholder if it can be called directly: the transaction
     /// is local, or was local before it became resumable and that leaseholder still serves.
     pub(crate) fn direct_leaseholder(&self) -> Option<Cow<'_, Arc<Leaseholder>>> {
-        match &self.participant {
+        match &self.participants.current().participant {
             Participant::Local(local) => Some(Cow::Borrowed(&local.leaseholder)),
             Participant::Remote(remote) => remote
                 .former_local
@@ -98,7 +93,7 @@ impl Txn {
     /// Returns whether the transaction can continue by RPC after a direct call to `leaseholder` has
     /// failed.
     pub(crate) fn can_continue_without(&self, leaseholder: &Leaseholder) -> bool {
-        self.participant.is_remote() && !has_valid_lease(leaseholder)
+        self.participants.current().participant.is_remote() && !has_valid_lease(leaseholder)
     }
 }
 

@@ -1,0 +1,236 @@
+//! The end of a transaction: commit, restart after a conflict, and rollback.
+//!
+//! This file chooses the commit protocol and runs the single-shard case. The others are in
+//! [`crate::gateway::intents`] and [`crate::gateway::commit::coordinator`].
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::mvcc::TxnId;
+use futures_util::future::join_all;
+
+use super::statement::Nesting;
+use super::{Isolation, Savepoint, Txn};
+use crate::gateway::commit::post_commit::PostCommit;
+use crate::gateway::participant::{CommitWrites, Participant, TxnParts};
+use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
+use crate::state::buffer::BufferEntry;
+use crate::{Db, TxnError};
+
+impl Txn {
+    /// Commits and returns the commit timestamp, or the read timestamp if nothing was written.
+    /// After any error except `Ambiguous`, the transaction is rolled back.
+    ///
+    /// Cancellation ends the wait for an in-flight commit after a grace period. The outcome is then
+    /// unknown.
+    pub async fn commit(&mut self) -> Result<Timestamp, TxnError> {
+        let result = self.try_commit().await;
+        self.rollback().await;
+        result
+    }
+
+    /// Like [`Txn::commit`], but a conflict leaves the transaction open for [`Txn::restart`] or
+    /// [`Txn::rollback`].
+    pub async fn try_commit(&mut self) -> Result<Timestamp, TxnError> {
+        let result = match self.check_running() {
+            Ok(()) => self.commit_writes().await,
+            Err(canceled) => Err(canceled),
+        };
+        match &result {
+            Ok(_) => self.write_candidates.committed(),
+            Err(TxnError::Retry { .. }) if self.intents.is_none() => return result,
+            // The leaseholder may be unreachable, so clean up in the background.
+            Err(TxnError::Ambiguous(_)) if self.participants.current().participant.is_remote() => {}
+            Err(_) => self.abort().await,
+        }
+        self.intents = None;
+        self.finish();
+        result
+    }
+
+    /// Like [`Txn::try_commit`], but returns as soon as the commit is durable. The caller should
+    /// acknowledge it to the client and then promptly await the remaining work ([`PostCommit`]).
+    pub async fn commit_with_early_ack(&mut self) -> Result<Option<PostCommit>, TxnError> {
+        if let Participant::Local(local) = &mut self.participants.current_mut().participant {
+            local.early_ack = true;
+        }
+        self.try_commit().await?;
+        Ok(self.post_commit.take())
+    }
+
+    /// Resets the transaction after a conflict, including one at commit. Discards its reads and
+    /// writes; the next read acquires a new snapshot. Keeps its locks, so that the rows that caused
+    /// the conflict cannot change again.
+    ///
+    /// Returns false if the locks are lost or the transaction has written intents. The caller then
+    /// needs a new transaction.
+    pub fn restart(&mut self) -> bool {
+        if self.finished
+            || self.intents.is_some()
+            || !self.strong_locks_cover_all_shards()
+            || !self.participants.current_mut().participant.restart()
+        {
+            return false;
+        }
+        for rank in 1..self.participants.count() {
+            let state = self.participants.at_rank_mut(rank);
+            if !state.participant.restart() {
+                return false;
+            }
+            state.clear_reads();
+        }
+        self.participants.current_mut().clear_reads();
+        self.statement.outer_read_seqs.clear();
+        self.undo_writes(Savepoint::START);
+        self.statement.nesting = Nesting::TopLevel;
+        self.statement.validates_scans = false;
+        self.statement.is_skip_locked_scan = false;
+        self.statement.is_single_row = false;
+        self.statement.has_read = false;
+        self.snapshot.has_view = false;
+        self.snapshot.expected_catalog = None;
+        self.snapshot.is_pending = true;
+        self.deferred_locks = None;
+        true
+    }
+
+    /// Rolls back and releases all locks, unless it has ended already.
+    pub async fn rollback(&mut self) {
+        if !self.finished {
+            self.abort().await;
+            self.finish();
+        }
+    }
+
+    async fn commit_writes(&mut self) -> Result<Timestamp, TxnError> {
+        if self.has_writes() && !self.commit_floor().is_zero() {
+            // Requests carry this clock, so every leaseholder's clock passes the floor. That is
+            // enough for commits that take the current time, such as those of intents.
+            self.db.store().hlc().observe(self.min_commit_ts);
+        }
+        if self.options.is_strict {
+            Box::pin(self.try_advance_to_now()).await?;
+        }
+        if self.intents.is_some() {
+            return Box::pin(self.commit_intents()).await;
+        }
+        // A strict transaction checks foreign keys at its snapshot, so undone writes cannot have
+        // seen newer keys.
+        let must_recheck_references = self.snapshot.read_ts != self.snapshot.start_ts
+            || self.has_undone_writes && !self.options.is_strict;
+        if self.buffer.is_empty() && must_recheck_references && self.tracks_reads() {
+            Box::pin(self.validate_references_at_snapshot()).await?;
+        }
+        if self.db.is_multi_shard() {
+            return Box::pin(self.commit_multi_shard()).await;
+        }
+        if self.buffer.is_empty() {
+            // A remote leaseholder serves reads even if it has lost the transaction's table locks,
+            // so confirm those.
+            let has_tables = self.participants.current().participant.is_remote()
+                && self.participants.current().locks.iter().any(|lock| self.db.is_catalog_lock(&lock.key));
+            let confirm_at = if has_tables || self.has_locked_reads() {
+                self.snapshot.highest_read_ts()
+            } else {
+                Timestamp::ZERO
+            };
+            let TxnParts { participant, ctx, locks, .. } = self.parts();
+            participant.end(&ctx, locks, confirm_at).await?;
+            return Ok(self.snapshot.read_ts);
+        }
+        let entries = self.buffer.take();
+        let writes = self.build_key_writes(entries);
+        self.commit_single_shard(writes).await
+    }
+
+    /// Commits `keys`, which are ascending and not empty, at the current participant only.
+    pub(crate) async fn commit_single_shard(&mut self, keys: Vec<KeyWrite>) -> Result<Timestamp, TxnError> {
+        if self.participants.current().participant.is_remote() {
+            self.use_local_snapshot_if_unused().await?;
+        }
+        let read_ts = self.snapshot().await?;
+        let (identity, floor) = (self.new_identity(keys[0].key.clone()), self.commit_floor());
+        self.participants.current_mut().end_statement();
+        let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts();
+        participant.commit(&ctx, locks, earlier_reads, CommitWrites { identity, read_ts, floor, keys }).await
+    }
+
+    /// Avoids a snapshot request at commit if the last READ COMMITTED statement read nothing.
+    /// Nothing will be read at that snapshot and the commit does not depend on it, so the local
+    /// clock is good enough.
+    pub(crate) async fn use_local_snapshot_if_unused(&mut self) -> Result<(), TxnError> {
+        let is_unused = self.options.isolation == Isolation::ReadCommitted && self.snapshot.is_pending;
+        if !is_unused || self.snapshot.start_ts.is_zero() || self.snapshot.expected_catalog.is_some() {
+            return Ok(());
+        }
+        self.ensure_pinned().await?;
+        let now = self.db.now().await?;
+        self.adopt_snapshot(now)
+    }
+
+    /// Pairs the current participant's buffered writes with the versions observed under their
+    /// locks.
+    pub(crate) fn build_key_writes(
+        &self,
+        entries: impl IntoIterator<Item = (Bytes, BufferEntry)>,
+    ) -> Vec<KeyWrite> {
+        let writes = entries.into_iter().map(|(key, entry)| {
+            let lock = self.participants.current().locks.find(&key, entry.hash);
+            KeyWrite {
+                hash: entry.hash,
+                locked: lock.is_some_and(|lock| lock.allows(&entry.values)),
+                values: entry.values,
+                observed: lock.and_then(|lock| lock.observed.clone()),
+                key,
+            }
+        });
+        writes.collect()
+    }
+
+    /// Creates a transaction identity anchored at one of its keys.
+    pub(crate) fn new_identity(&self, anchor: Bytes) -> TxnIdentity {
+        // `start_ts` tells the leaseholder whether the marker of a resent commit may have been
+        // collected, so keep it recent (invariant `apply-at-most-once`).
+        let recent = self.db.store().hlc().reading().sub_micros(self.db.config.marker_lag_micros / 2);
+        TxnIdentity { txn_id: new_txn_id(&self.db), anchor, start_ts: self.snapshot.start_ts.max(recent) }
+    }
+
+    /// Aborts the transaction at all participants.
+    async fn abort(&mut self) {
+        let TxnParts { participant, ctx, .. } = self.parts();
+        participant.abort(&ctx).await;
+        if self.participants.has_others() {
+            Box::pin(self.abort_other_participants()).await;
+        }
+    }
+
+    async fn abort_other_participants(&mut self) {
+        let (ctx, participants) = self.all_participants();
+        join_all(participants.into_iter().skip(1).map(|state| state.participant.abort(&ctx))).await;
+    }
+
+    /// Releases all in-memory state.
+    fn finish(&mut self) {
+        self.finished = true;
+        let current = self.participants.current_mut();
+        self.post_commit = current.participant.close(&current.locks);
+        for mut state in self.participants.drain_others() {
+            drop(state.participant.close(&state.locks));
+            state.unpin();
+        }
+        let current = self.participants.current_mut();
+        current.locks.take();
+        self.write_candidates.clear();
+        self.buffer.take();
+        current.clear_reads();
+        current.unpin();
+    }
+}
+
+/// Generates a random, unique transaction id.
+pub(crate) fn new_txn_id(db: &Db) -> TxnId {
+    let rng = &db.store().env().rng;
+    let mut txn_id = [0; 16];
+    txn_id[..8].copy_from_slice(&rng.next_u64().to_be_bytes());
+    txn_id[8..].copy_from_slice(&rng.next_u64().to_be_bytes());
+    txn_id
+}

@@ -1,0 +1,294 @@
+//! Object locks and row locks: taking them, releasing them early, and checking that they are still
+//! held.
+//!
+//! Locks on catalog objects may involve several shards ([`crate::gateway::catalog`]).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::mvcc::SeqNum;
+use cairn_kv::{Timestamp, injected};
+
+use super::{Isolation, Txn};
+use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::participant::{LockingRead, Participant, TxnParts};
+use crate::leaseholder::commands::lock::SkipLockedParams;
+use crate::leaseholder::commit::leaseholder_changed;
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::state::held_locks::LockRelease;
+use crate::strength::StrengthSet;
+use crate::{LockStrength, TxnError};
+
+impl Txn {
+    /// Locks an object, identified by arbitrary bytes, until the transaction ends. Waits for
+    /// conflicting holders.
+    ///
+    /// Unlike a row lock, it survives [`Txn::rollback_to`], because plans and reads made under it
+    /// may still be in use.
+    pub async fn lock(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
+        self.check_running()?;
+        let locked = if self.db.is_strong_lock(key, strength)
+            || self.db.is_multi_shard() && self.db.is_catalog_lock(key)
+        {
+            Box::pin(self.lock_catalog_object(key, strength)).await
+        } else {
+            self.lock_hashed(key, KeyHash::of(key), strength, 0, false).await
+        };
+        if matches!(locked, Err(TxnError::LockTimeout)) {
+            self.timed_out_lock = Some((Bytes::copy_from_slice(key), strength));
+        }
+        locked
+    }
+
+    /// Returns the object and strength of the last [`Txn::lock`] call that timed out.
+    pub fn timed_out_lock(&self) -> Option<(Bytes, LockStrength)> {
+        self.timed_out_lock.clone()
+    }
+
+    /// Locks a row key, whether or not the row exists. Waits for conflicting holders.
+    pub async fn lock_row(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
+        self.check_running()?;
+        self.lock_hashed(key, KeyHash::of(key), strength, self.write_seq, false).await
+    }
+
+    /// Like [`Txn::lock`], but returns false instead of waiting.
+    pub async fn try_lock(&mut self, key: &[u8], strength: LockStrength) -> Result<bool, TxnError> {
+        let timeout = self.set_lock_timeout(Some(Duration::ZERO));
+        let outcome = self.lock(key, strength).await;
+        self.set_lock_timeout(timeout);
+        match outcome {
+            Ok(()) => Ok(true),
+            Err(TxnError::LockTimeout) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Locks up to `limit` of the given rows, in order, and returns their positions in `keys`. The
+    /// running statement must have read them. Never waits: skips rows that other transactions have
+    /// locked or have changed since (SKIP LOCKED).
+    pub async fn lock_skip_locked(
+        &mut self,
+        keys: &[Bytes],
+        strength: LockStrength,
+        limit: usize,
+    ) -> Result<Vec<usize>, TxnError> {
+        /// Keys per request.
+        const BATCH_SIZE: usize = 256;
+        self.check_writable()?;
+        let seq = self.write_seq;
+        let (mut found, mut at) = (Vec::new(), 0);
+        while at < keys.len() && limit > 0 {
+            self.check_running()?;
+            self.route_to_key(&keys[at])?;
+            let read_ts = self.snapshot().await?;
+            self.statement.has_read = true;
+            self.make_room_for_locks().await?;
+            let keys = self.prefix_in_shard(
+                &keys[at..keys.len().min(at + BATCH_SIZE)],
+                self.participants.current().shard_id,
+            );
+            let saved = u32::try_from(limit - found.len()).unwrap_or(u32::MAX);
+            let request = SkipLockedParams { strength, read_ts, limit: saved, seq };
+            let TxnParts { participant, ctx, locks, .. } = self.parts();
+            let mut some = participant.lock_skip_locked(&ctx, locks, keys, request).await?;
+            if strength == LockStrength::KEY_SHARE {
+                let chosen: Vec<Bytes> = some.iter().map(|at| keys[*at as usize].clone()).collect();
+                let exist = self.check_references(&chosen, Vec::new()).await?;
+                some = some.into_iter().zip(exist).filter_map(|(at, exists)| exists.then_some(at)).collect();
+            }
+            found.extend(some.into_iter().map(|position| at + position as usize));
+            if found.len() >= limit {
+                break;
+            }
+            at += keys.len();
+        }
+        Ok(found)
+    }
+
+    /// Marks the following reads as a search for rows to pass to [`Txn::lock_skip_locked`], or ends
+    /// the search. A search omits rows whose commit is in flight instead of waiting for them.
+    ///
+    /// Under SERIALIZABLE a search is an ordinary read: the transaction may act on what it did not
+    /// find, so it must see its whole snapshot and validate it.
+    pub fn set_skip_locked_scan(&mut self, enabled: bool) {
+        self.statement.is_skip_locked_scan = enabled && !self.tracks_reads();
+    }
+
+    pub fn is_skip_locked_scan(&self) -> bool {
+        self.statement.is_skip_locked_scan
+    }
+
+    /// Releases an object lock before the transaction ends, or downgrades it to `retained`.
+    pub async fn unlock(&mut self, key: &[u8], retained: Option<LockStrength>) -> Result<(), TxnError> {
+        self.route_to_key(key)?;
+        let (key, hash) = (Bytes::copy_from_slice(key), KeyHash::of(key));
+        let retained = retained.map_or(StrengthSet::NONE, StrengthSet::of);
+        self.release_locks(&[LockRelease { key, hash, was_observed: false, retained }]).await
+    }
+
+    /// Returns whether the transaction holds row locks, as opposed to object locks only.
+    pub fn has_locked_rows(&self) -> bool {
+        self.participants.iter().any(|state| state.locks.row_lock_count() > 0)
+    }
+
+    /// Returns whether a leaseholder has lost this transaction's locks, for example through a lease
+    /// change.
+    pub fn has_lost_locks(&self) -> bool {
+        self.participants.iter().any(|state| state.participant.is_lost())
+    }
+
+    /// Fails if the transaction has lost its locks, or if this node or the leaseholder is
+    /// partitioned away. Success means that the locks were held at most
+    /// [`crate::LOCK_CHECK_INTERVAL`] ago.
+    ///
+    /// Needed by callers that send no sequenced request for a long time, such as bulk loads, and so
+    /// would not notice that their locks did not survive a lease change
+    /// ([`crate::leaseholder::lease::resume`]). Contacts the leaseholder at most a few times per second.
+    pub async fn check_locks_held(&mut self) -> Result<(), TxnError> {
+        self.check_locks(false).await
+    }
+
+    /// Like [`Txn::check_locks_held`], but success means that the locks were held when this call
+    /// began. Costs one request to each remote leaseholder.
+    pub async fn verify_locks(&mut self) -> Result<(), TxnError> {
+        self.check_locks(true).await
+    }
+
+    async fn check_locks(&mut self, is_forced: bool) -> Result<(), TxnError> {
+        if self.has_lost_locks() {
+            return Err(leaseholder_changed());
+        }
+        if self.db.store().is_alone() && !self.participants.current().participant.is_remote() {
+            return Ok(());
+        }
+        let (ctx, participants) = self.all_participants();
+        for state in participants {
+            match &mut state.participant {
+                // A partitioned leaseholder keeps running until it learns of its successor, which
+                // may have granted the locks to others.
+                Participant::Local(local) => {
+                    // Use the clock reading, not the last timestamp issued, which is old if the
+                    // process was paused.
+                    let now = ctx.db.store().hlc().reading();
+                    local.leaseholder.confirm_read(now, &ctx.options.cancel).await?;
+                }
+                Participant::Remote(remote) => remote.check_alive(&ctx, &mut state.locks, is_forced).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks `key` at the shard that owns it. `since` is the sequence number that the lock belongs
+    /// to, or zero for an object lock.
+    ///
+    /// `reads` indicates that the caller reads the key's newest version next. If there is no
+    /// snapshot yet, it is acquired after the lock is granted.
+    pub(crate) async fn lock_hashed(
+        &mut self,
+        key: &[u8],
+        hash: KeyHash,
+        strength: LockStrength,
+        since: SeqNum,
+        reads: bool,
+    ) -> Result<(), TxnError> {
+        self.check_may_lock(strength, since)?;
+        self.route_to_key(key)?;
+        if self.deferred_locks.is_some() && since > 0 {
+            Box::pin(self.assign_deferred_locks(true)).await?;
+        }
+        self.lock_at_participant(key, hash, strength, since, reads).await
+    }
+
+    #[inline]
+    pub(crate) fn check_may_lock(&self, strength: LockStrength, since: SeqNum) -> Result<(), TxnError> {
+        // A read-only transaction may lock objects, except for a schema change.
+        let would_write =
+            strength == LockStrength::SchemaChange || since > 0 && strength > LockStrength::Share;
+        if self.options.read_only && would_write || self.options.as_of.is_some() {
+            return Err(TxnError::ReadOnly);
+        }
+        Ok(())
+    }
+
+    /// Like [`Txn::lock_hashed`], but at the current participant, whichever shard owns the key.
+    #[inline]
+    pub(crate) async fn lock_at_participant(
+        &mut self,
+        key: &[u8],
+        hash: KeyHash,
+        strength: LockStrength,
+        since: SeqNum,
+        reads: bool,
+    ) -> Result<(), TxnError> {
+        let is_multi_shard = self.db.is_multi_shard();
+        // Deferred object locks must be awaited here, where distributed deadlock detection runs.
+        if self.participants.current().locks.covers(key, hash, strength)
+            && !(is_multi_shard && self.participants.current().participant.has_deferred_locks())
+        {
+            return Ok(());
+        }
+        self.make_room_for_locks().await?;
+        let at = if reads && self.participants.current().participant.is_remote() {
+            Some(self.locking_read().await?)
+        } else {
+            None
+        };
+        let key = Bytes::copy_from_slice(key);
+        let TxnParts { participant, ctx, locks, .. } = self.parts();
+        let ts = if is_multi_shard {
+            let lock = participant.lock(&ctx, locks, (&key, hash), strength, at);
+            Box::pin(with_deadlock_detection(ctx.db, ctx.options, lock)).await?
+        } else {
+            participant.lock(&ctx, locks, (&key, hash), strength, at).await?
+        };
+        locks.record_lock(key, hash, strength, since);
+        match at {
+            Some(_) if self.snapshot.is_pending => return self.adopt_snapshot(ts),
+            Some(_) => {
+                self.snapshot.read_ts = ts.max(self.snapshot.read_ts);
+                self.participants.current_mut().is_snapshot_valid = true;
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Chooses how a remote leaseholder reads a key that it locks.
+    ///
+    /// A SERIALIZABLE transaction that has read only under locks can move its snapshot without a
+    /// refresh. The leaseholder may then move it when needed, which saves a second request.
+    async fn locking_read(&mut self) -> Result<LockingRead, TxnError> {
+        let may_move = self.options.isolation == Isolation::Serializable
+            && !self.options.is_strict
+            && !self.snapshot.is_pending
+            && self.snapshot.expected_catalog.is_none()
+            && !self.has_read();
+        let at = if may_move && !self.participants.current().is_snapshot_valid {
+            Timestamp::ZERO
+        } else {
+            self.next_read_ts().await?
+        };
+        Ok(LockingRead { at, may_move })
+    }
+
+    /// Writes the row locks as intents if there are too many in memory.
+    #[inline]
+    pub(crate) async fn make_room_for_locks(&mut self) -> Result<(), TxnError> {
+        if self.participants.current().locks.row_lock_count() < self.db.config.max_locks {
+            return Ok(());
+        }
+        Box::pin(self.spill_locks()).await
+    }
+
+    /// Releases or downgrades locks at the current participant before the transaction ends.
+    pub(crate) async fn release_locks(&mut self, released: &[LockRelease]) -> Result<(), TxnError> {
+        if released.is_empty() {
+            return Ok(());
+        }
+        // Versions observed under the released locks become reads at `read_ts`. Zero skips this.
+        let validate = self.tracks_reads() && !injected!(self.db.config.faults, forget_released);
+        let read_ts = if validate { self.snapshot.read_ts } else { Timestamp::ZERO };
+        let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts();
+        participant.release_locks(&ctx, locks, released, read_ts, earlier_reads).await
+    }
+}

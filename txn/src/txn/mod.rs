@@ -1,0 +1,255 @@
+//! [`Txn`], the transaction handle that the SQL layer uses.
+//!
+//! A transaction acquires its snapshot on the first read, buffers its writes, and takes locks in
+//! the leaseholder's lock table. At commit it sends the buffer to the leaseholder, together with
+//! the reads that must be validated. Writes carry sequence numbers, which implement statement
+//! visibility and savepoints (invariant `write-sequence-numbers`).
+//!
+//! - `options`: isolation levels, options and cancellation
+//! - `participants`: the transaction's state at each shard that it uses
+//! - `statement`: statement boundaries, nested statements and views
+//! - `snapshot`: acquiring, pinning and advancing the read timestamp
+//! - `locks`: object locks and row locks
+//! - `write`: buffered writes
+//! - `savepoint`: savepoints, and deferred work that rolls back with them
+//! - `commit`: commit, restart and rollback
+//!
+//! Reads are in [`crate::gateway::read`], large transactions in [`crate::gateway::intents`], and
+//! routing between shards in [`crate::gateway::multi_shard`].
+
+mod commit;
+mod locks;
+mod options;
+mod participants;
+mod savepoint;
+mod snapshot;
+mod statement;
+mod write;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::mvcc::SeqNum;
+use cairn_raft::store::FIRST_RANGE;
+
+use crate::gateway::catalog::{DeferredLocks, ShardSpans};
+use crate::gateway::commit::post_commit::PostCommit;
+use crate::gateway::contention_queue::WriteCandidates;
+use crate::gateway::counters::Increment;
+use crate::gateway::intents::Intents;
+use crate::gateway::participant::Participant;
+use crate::gateway::references::VerifiedKeys;
+use crate::leaseholder::catalog_version::CatalogVersion;
+use crate::state::buffer::{ReadPoints, WriteBuffer};
+use crate::{Db, LockStrength, TxnError};
+pub(crate) use commit::new_txn_id;
+pub use options::{CancelToken, Isolation, TxnOptions};
+pub(crate) use participants::{ParticipantState, Participants};
+pub use savepoint::Savepoint;
+use savepoint::{DeferredItem, PRUNE_MARKS_THRESHOLD};
+use snapshot::Snapshot;
+use statement::StatementState;
+pub use statement::{OuterStatement, ReadView, SavedReadState};
+pub(crate) use write::check_size;
+pub use write::{MAX_KEY_BYTES, MAX_WRITE_BYTES};
+
+pub type Value = Bytes;
+
+/// A scan of `[start, end)`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scan {
+    /// Inclusive.
+    pub start: Bytes,
+    /// Exclusive; empty means no upper bound.
+    pub end: Bytes,
+    pub reverse: bool,
+}
+
+/// A transaction: its snapshot, buffered writes, locks and read set. Dropping an unfinished
+/// transaction rolls it back.
+pub struct Txn {
+    pub(crate) db: Arc<Db>,
+    /// The transaction's locks and reads at each shard that it uses.
+    pub(crate) participants: Participants,
+    pub(crate) options: TxnOptions,
+    pub(crate) finished: bool,
+    pub(crate) snapshot: Snapshot,
+    pub(crate) statement: StatementState,
+    /// Lower bound of the commit timestamp ([`Txn::commit_no_earlier_than`]). Only grows.
+    min_commit_ts: Timestamp,
+    /// In a multi-shard cluster, object locks that will be taken together with the next row lock.
+    pub(crate) deferred_locks: Option<DeferredLocks>,
+    /// The shards that existed when the transaction first requested a strong lock
+    /// ([`crate::gateway::catalog`]).
+    pub(crate) strong_lock_shards: Option<ShardSpans>,
+    /// The sequence number of new writes.
+    pub(crate) write_seq: SeqNum,
+    /// The sequence numbers of savepoints and views.
+    marks: Vec<SeqNum>,
+    /// The length of `marks` at which pruning is worthwhile.
+    prune_marks_at: usize,
+    /// Whether any writes were rolled back. Keys that they referenced may be newer than the
+    /// snapshot.
+    has_undone_writes: bool,
+    /// Cache of `marks` plus the read positions of the running statements. Cleared whenever one of
+    /// them changes.
+    pub(crate) read_points: ReadPoints,
+    pub(crate) buffer: WriteBuffer,
+    /// Keys referenced by foreign keys that are known to exist.
+    pub(crate) verified_keys: VerifiedKeys,
+    /// Rows that the client has read and may go on to write ([`crate::gateway::contention_queue`]).
+    pub(crate) write_candidates: WriteCandidates,
+    /// Set once the transaction has written intents.
+    pub(crate) intents: Option<Box<Intents>>,
+    pub(crate) rows_since_yield: usize,
+    pub(crate) scratch: Vec<u8>,
+    /// Work to be done before the commit.
+    deferred_items: Vec<DeferredItem>,
+    /// See [`Txn::increment`].
+    pub(crate) increments: Vec<Increment>,
+    /// How often [`Txn::check_early_conflict`] has checked the read set.
+    pub(crate) early_conflict_checks: u8,
+    /// See [`Txn::timed_out_lock`].
+    timed_out_lock: Option<(Bytes, LockStrength)>,
+    /// Work that the commit left for after the client's acknowledgement.
+    post_commit: Option<PostCommit>,
+}
+
+impl Txn {
+    pub(crate) fn new(db: Arc<Db>, options: TxnOptions) -> Txn {
+        let first = ParticipantState::new(FIRST_RANGE, Participant::new(&db, &options), true);
+        Txn {
+            db,
+            participants: Participants::new(first),
+            options,
+            finished: false,
+            snapshot: Snapshot::new(),
+            statement: StatementState::default(),
+            min_commit_ts: Timestamp::ZERO,
+            deferred_locks: None,
+            strong_lock_shards: None,
+            write_seq: 1,
+            marks: Vec::new(),
+            prune_marks_at: PRUNE_MARKS_THRESHOLD,
+            has_undone_writes: false,
+            read_points: ReadPoints::default(),
+            buffer: WriteBuffer::default(),
+            verified_keys: VerifiedKeys::default(),
+            write_candidates: WriteCandidates::default(),
+            intents: None,
+            rows_since_yield: 0,
+            scratch: Vec::new(),
+            deferred_items: Vec::new(),
+            increments: Vec::new(),
+            early_conflict_checks: 0,
+            timed_out_lock: None,
+            post_commit: None,
+        }
+    }
+
+    pub fn set_read_only(&mut self, read_only: bool) {
+        self.options.read_only = read_only;
+    }
+
+    /// Changes the isolation level of a transaction that has neither read nor written. Its locks
+    /// are kept.
+    pub fn set_isolation(&mut self, isolation: Isolation) {
+        self.options.isolation = isolation;
+    }
+
+    /// Changes [`TxnOptions::is_strict`] for subsequent operations.
+    pub fn set_strict(&mut self, is_strict: bool) {
+        self.options.is_strict = is_strict;
+    }
+
+    /// Returns whether the transaction is strict and uses one snapshot for all its statements.
+    pub fn has_strict_snapshot(&self) -> bool {
+        self.options.is_strict && self.options.isolation != Isolation::ReadCommitted
+    }
+
+    pub fn cancel_token(&self) -> &CancelToken {
+        &self.options.cancel
+    }
+
+    /// Sets `lock_timeout` for subsequent requests and returns the previous value. A zero timeout
+    /// never waits.
+    pub fn set_lock_timeout(&mut self, timeout: Option<Duration>) -> Option<Duration> {
+        for remote in self.participants.remotes_mut() {
+            remote.set_lock_timeout(timeout);
+        }
+        std::mem::replace(&mut self.options.lock_timeout, timeout)
+    }
+
+    /// Switches to the current leaseholder if the lease has moved and the transaction has no state
+    /// yet.
+    fn rebind(&mut self) {
+        let has_moved = match self.participants.current().participant.as_local() {
+            Some(local) => local.leaseholder.has_lost_lease(),
+            None => self.participants.current().shard_id == FIRST_RANGE && self.db.has_lease(),
+        };
+        if has_moved && !self.has_begun() {
+            let current = self.participants.current_mut();
+            current.shard_id = FIRST_RANGE;
+            current.participant = Participant::new(&self.db, &self.options);
+        }
+    }
+
+    /// Returns whether the transaction has read, locked or written anything.
+    pub(crate) fn has_begun(&self) -> bool {
+        let current = self.participants.current();
+        current.pin.is_some()
+            || self.has_writes()
+            || current.has_locks()
+            || self.participants.has_others()
+            || current.participant.has_begun()
+    }
+
+    /// Returns the catalog version from the leaseholder's last response to this transaction. If one
+    /// of several participants has reported a version that is not covered yet, the result matches
+    /// no real version.
+    pub fn catalog_version(&self) -> CatalogVersion {
+        if self.db.is_multi_shard() {
+            self.combined_catalog_version()
+        } else {
+            self.participants.current().participant.catalog_version(&self.db)
+        }
+    }
+
+    /// Makes snapshots conditional on the catalog version. From now on, acquiring or moving a
+    /// snapshot fails with [`TxnError::StaleCatalog`] unless the leaseholder is at `version` with
+    /// no catalog commit in flight. A catalog read at that version is therefore valid at the
+    /// snapshot.
+    pub fn expect_catalog_version(&mut self, version: CatalogVersion) {
+        self.snapshot.expected_catalog = Some(version);
+    }
+
+    pub(crate) fn check_writable(&self) -> Result<(), TxnError> {
+        self.check_running()?;
+        if self.options.read_only || self.options.as_of.is_some() {
+            return Err(TxnError::ReadOnly);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn check_running(&self) -> Result<(), TxnError> {
+        assert!(!self.finished, "transaction used after it finished");
+        if self.options.cancel.is_canceled() { Err(TxnError::Canceled) } else { Ok(()) }
+    }
+
+    /// Returns whether reads are recorded, to be refreshed when the timestamp moves.
+    #[inline]
+    pub fn tracks_reads(&self) -> bool {
+        self.options.isolation == Isolation::Serializable && self.options.as_of.is_none()
+    }
+}
+
+impl Drop for Txn {
+    fn drop(&mut self) {
+        if !self.finished {
+            self.finish();
+        }
+    }
+}

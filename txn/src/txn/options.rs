@@ -1,0 +1,79 @@
+//! The options of a transaction, and the token that cancels its statements.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use cairn_kv::Timestamp;
+
+/// Options for [`Db::begin`].
+#[derive(Clone, Default)]
+pub struct TxnOptions {
+    pub isolation: Isolation,
+    pub read_only: bool,
+    /// `AS OF SYSTEM TIME`: reads at this timestamp, read-only.
+    pub as_of: Option<Timestamp>,
+    /// The SQL session, named in conflict messages. Deadlock detection treats concurrent
+    /// transactions of one session as a single party. Zero means no session.
+    pub session: u64,
+    /// Cancels the session's running statement.
+    pub cancel: CancelToken,
+    /// `lock_timeout`. `None` waits indefinitely; deadlocks are still detected.
+    pub lock_timeout: Option<Duration>,
+    /// Makes the transaction fail where PostgreSQL would, even if it could continue. Its snapshot
+    /// does not advance past a concurrent update of a row that it modifies, and it commits above
+    /// other transactions' snapshots if possible ([`crate::gateway::commit::early_conflict`]).
+    pub is_strict: bool,
+    /// Makes the transaction's locks survive the end of a lease on this node
+    /// ([`crate::leaseholder::lease::resume`]). It then uses RPCs even with a local leaseholder, which is
+    /// slower.
+    pub is_resumable: bool,
+}
+
+/// SQL's isolation levels (READ UNCOMMITTED is READ COMMITTED).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum Isolation {
+    /// A snapshot per statement.
+    ReadCommitted,
+    /// One snapshot for the transaction; write-write conflicts fail.
+    RepeatableRead,
+    /// Equivalent to some serial order.
+    #[default]
+    Serializable,
+}
+
+/// Cancels the running statement from another task. Checked at every wait and for every scan chunk.
+#[derive(Clone, Default)]
+pub struct CancelToken {
+    flag: Arc<AtomicBool>,
+    notify: Arc<tokio::sync::Notify>,
+}
+
+impl CancelToken {
+    /// Cancels the statement, and wakes it if it is waiting.
+    pub fn cancel(&self) {
+        self.flag.store(true, std::sync::atomic::Ordering::SeqCst);
+        self.notify.notify_waiters();
+    }
+
+    /// Returns whether the token was canceled since the last [`CancelToken::reset`].
+    pub fn is_canceled(&self) -> bool {
+        self.flag.load(std::sync::atomic::Ordering::SeqCst)
+    }
+
+    /// Clears an earlier cancellation, for a new statement.
+    pub fn reset(&self) {
+        self.flag.store(false, std::sync::atomic::Ordering::SeqCst);
+    }
+
+    /// Completes when canceled.
+    pub async fn canceled(&self) {
+        loop {
+            let notified = self.notify.notified();
+            if self.is_canceled() {
+                return;
+            }
+            notified.await;
+        }
+    }
+}

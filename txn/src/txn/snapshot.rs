@@ -1,0 +1,284 @@
+//! The snapshot: how a transaction acquires its read timestamp, protects it from garbage
+//! collection, and advances it.
+//!
+//! [`crate::gateway::multi_shard`] describes when a snapshot is valid at several shards.
+
+use std::sync::Arc;
+
+use cairn_kv::{Timestamp, injected};
+
+use super::{Isolation, ParticipantState, Txn};
+use crate::TxnError;
+use crate::gateway::participant::TxnParts;
+use crate::leaseholder::catalog_version::CatalogVersion;
+use crate::leaseholder::commit::concurrent_update;
+use crate::leaseholder::commit::propose::store_unavailable;
+use crate::leaseholder::snapshot_registry::SnapshotRegistry;
+use crate::rpc::convert::malformed;
+
+/// The timestamp at which a transaction reads, and the conditions under which it may move. Each
+/// participant pins it separately.
+pub(crate) struct Snapshot {
+    /// Zero until the first operation.
+    pub(crate) read_ts: Timestamp,
+    /// The first read timestamp; zero until there is one.
+    pub(super) start_ts: Timestamp,
+    /// The highest snapshot that a nested statement used before `read_ts` was restored.
+    pub(super) max_nested_read_ts: Timestamp,
+    /// Whether the next read acquires a new snapshot.
+    pub(crate) is_pending: bool,
+    /// SERIALIZABLE: the snapshot is valid at all shards and never has to move for one
+    /// ([`Txn::fix_snapshot`]).
+    pub(crate) is_fixed: bool,
+    /// READ COMMITTED: an earlier statement's snapshot is still in use, so the pin must not
+    /// advance.
+    pub(super) has_view: bool,
+    /// The catalog version under which new snapshots must be acquired
+    /// ([`Txn::expect_catalog_version`]).
+    pub(crate) expected_catalog: Option<CatalogVersion>,
+}
+
+impl Snapshot {
+    pub(super) fn new() -> Snapshot {
+        Snapshot {
+            read_ts: Timestamp::ZERO,
+            start_ts: Timestamp::ZERO,
+            max_nested_read_ts: Timestamp::ZERO,
+            is_pending: true,
+            is_fixed: false,
+            has_view: false,
+            expected_catalog: None,
+        }
+    }
+
+    /// Sets the read timestamp to `ts`, which must be pinned.
+    fn set(&mut self, ts: Timestamp) {
+        self.read_ts = ts;
+        if self.start_ts.is_zero() {
+            self.start_ts = ts;
+        }
+        self.is_pending = false;
+    }
+
+    /// Returns the highest timestamp that any read used. The locks must have been held up to it.
+    pub(crate) fn highest_read_ts(&self) -> Timestamp {
+        self.read_ts.max(self.max_nested_read_ts)
+    }
+}
+
+impl Txn {
+    /// Returns the read timestamp of the transaction (under READ COMMITTED, of the statement),
+    /// acquiring it if necessary.
+    pub async fn read_ts(&mut self) -> Result<Timestamp, TxnError> {
+        self.snapshot().await
+    }
+
+    /// Like [`Txn::read_ts`], but returns `None` if the snapshot has not been acquired yet.
+    pub fn current_snapshot(&self) -> Option<Timestamp> {
+        (!self.snapshot.is_pending).then_some(self.snapshot.read_ts)
+    }
+
+    /// Advances the read timestamp to at least `ts`, for example past a newer descriptor (invariant
+    /// `catalog-freshness`). Fails with [`TxnError::Retry`] if something that was read has changed,
+    /// or if the isolation level does not allow the snapshot to move.
+    pub async fn refresh_to(&mut self, ts: Timestamp) -> Result<(), TxnError> {
+        if self.snapshot().await? >= ts {
+            return Ok(());
+        }
+        if self.options.as_of.is_some() {
+            return Err(TxnError::ReadOnly);
+        }
+        self.db.store().hlc().observe(ts);
+        match self.options.isolation {
+            Isolation::ReadCommitted if !self.statement.has_read => {
+                self.snapshot.is_pending = true;
+                self.snapshot().await.map(|_| ())
+            }
+            Isolation::Serializable => self.advance_snapshot(None).await,
+            Isolation::ReadCommitted | Isolation::RepeatableRead => Err(concurrent_update(b"")),
+        }
+    }
+
+    /// Returns a read timestamp that is valid at the current participant, acquiring or moving it if
+    /// necessary.
+    #[inline]
+    pub(crate) async fn snapshot(&mut self) -> Result<Timestamp, TxnError> {
+        if !self.snapshot.is_pending && self.participants.current().is_snapshot_valid {
+            return Ok(self.snapshot.read_ts);
+        }
+        self.acquire_snapshot().await
+    }
+
+    async fn acquire_snapshot(&mut self) -> Result<Timestamp, TxnError> {
+        self.check_running()?;
+        if self.db.is_multi_shard() && self.options.as_of.is_none() {
+            return Box::pin(self.acquire_multi_shard_snapshot()).await;
+        }
+        if let Some(as_of) = self.options.as_of {
+            let now = self.db.now().await?;
+            if as_of > now {
+                return Err(TxnError::Unavailable(format!("AS OF SYSTEM TIME {as_of} lies in the future")));
+            }
+            // This can run a second time after a cursor's first read ([`Txn::leave_view`]).
+            if self.participants.current().pin.is_none() {
+                let pin = self.snapshot_registry().pin_at(as_of);
+                let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: as_of, threshold })?;
+                self.participants.current_mut().pin = Some(pin);
+            }
+            self.snapshot.set(as_of);
+        } else if self.uses_remote_snapshot() {
+            self.ensure_pinned().await?;
+            let parts = self.parts();
+            let remote = parts.participant.as_remote().expect("the participant is remote");
+            let ts = Box::pin(remote.acquire_snapshot(&parts.ctx)).await?;
+            self.adopt_snapshot(ts)?;
+        } else {
+            let ts = self.acquire_local_snapshot().await?;
+            if let Some(local) = self.participants.current().participant.as_local() {
+                local.leaseholder.lease()?;
+                if self.needs_global_snapshot() {
+                    // The first read may go to a shard that a later leaseholder has split off, so
+                    // confirm the lease now.
+                    local.leaseholder.confirm_read(ts, &self.options.cancel).await?;
+                }
+                local.leaseholder.check_catalog_version(self.db.node, self.snapshot.expected_catalog)?;
+            }
+            self.snapshot.set(ts);
+        }
+        Ok(self.snapshot.read_ts)
+    }
+
+    /// Returns whether the snapshot comes from a remote leaseholder, whose clock is above all
+    /// commits that it has acknowledged.
+    fn uses_remote_snapshot(&self) -> bool {
+        let draws = self.options.as_of.is_none() && !injected!(self.db.config.faults, own_snapshots);
+        self.participants.current().participant.is_remote()
+            && draws
+            && (!self.db.is_multi_shard() || self.snapshot.is_pending && !self.needs_global_snapshot())
+    }
+
+    /// Returns the timestamp for the next read. Zero means that the participant acquires the
+    /// snapshot as part of that read; the caller must then call [`Txn::adopt_snapshot`].
+    #[inline]
+    pub(crate) async fn next_read_ts(&mut self) -> Result<Timestamp, TxnError> {
+        if !self.snapshot.is_pending && self.participants.current().is_snapshot_valid {
+            return Ok(self.snapshot.read_ts);
+        }
+        if !self.uses_remote_snapshot() {
+            return self.acquire_snapshot().await;
+        }
+        self.check_running()?;
+        self.ensure_pinned().await?;
+        Ok(Timestamp::ZERO)
+    }
+
+    /// Adopts a snapshot that a remote leaseholder acquired. The request reported an earlier
+    /// timestamp that is pinned here, so nothing that the snapshot needs has been collected.
+    pub(crate) fn adopt_snapshot(&mut self, ts: Timestamp) -> Result<(), TxnError> {
+        let pin = self
+            .participants
+            .current()
+            .pin
+            .as_ref()
+            .expect("a timestamp is pinned before a snapshot is requested");
+        if !self.keeps_pin() && !self.snapshot_registry().repin_above(pin, ts) || ts <= self.snapshot.read_ts
+        {
+            return Err(malformed());
+        }
+        self.snapshot.set(ts);
+        let everywhere = self.is_snapshot_global();
+        self.participants.iter_mut().for_each(|state| state.is_snapshot_valid = everywhere);
+        self.participants.current_mut().is_snapshot_valid = true;
+        Ok(())
+    }
+
+    /// Pins the current time, unless a timestamp is pinned already.
+    pub(crate) async fn ensure_pinned(&mut self) -> Result<(), TxnError> {
+        while self.participants.current().pin.is_none() {
+            let hlc = self.db.store().hlc();
+            match self.snapshot_registry().pin_new(|| hlc.try_now()) {
+                Some((pin, _)) => self.participants.current_mut().pin = Some(pin),
+                None => {
+                    self.db.store().now().await.map_err(store_unavailable)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a snapshot from this node's clock and pins it.
+    async fn acquire_local_snapshot(&mut self) -> Result<Timestamp, TxnError> {
+        let db = Arc::clone(&self.db);
+        let hlc = db.store().hlc();
+        loop {
+            let keeps_pin = self.keeps_pin();
+            let current = self.participants.current_mut();
+            let live = current.participant.snapshot_registry();
+            let drawn = match &current.pin {
+                Some(_) if keeps_pin => hlc.try_now(),
+                Some(pin) => live.repin_new(pin, || hlc.try_now()),
+                None => live.pin_new(|| hlc.try_now()).map(|(pin, ts)| {
+                    current.pin = Some(pin);
+                    ts
+                }),
+            };
+            if let Some(drawn) = drawn {
+                return Ok(drawn);
+            }
+            // Raises the clock's durable bound.
+            db.now().await?;
+        }
+    }
+
+    /// Advances a SERIALIZABLE snapshot to `min_ts`, or to the current time, provided that no read
+    /// has changed up to there.
+    ///
+    /// If there are reads to refresh, it goes no further than `min_ts`, so that later commits
+    /// cannot cause a conflict.
+    pub(crate) async fn advance_snapshot(&mut self, min_ts: Option<Timestamp>) -> Result<(), TxnError> {
+        if self.snapshot.is_pending {
+            return self.acquire_snapshot().await.map(|_| ());
+        }
+        let upto = match min_ts {
+            _ if self.snapshot.expected_catalog.is_some() && self.db.is_multi_shard() => {
+                Box::pin(self.get_shard_timestamp(false)).await?
+            }
+            Some(min_ts) if self.has_read() => min_ts,
+            _ => self.db.now().await?,
+        };
+        if self.db.is_multi_shard() {
+            return Box::pin(self.refresh_all_participants(upto)).await;
+        }
+        let after = self.snapshot.read_ts;
+        let TxnParts { participant, ctx, earlier_reads, reads, .. } = self.parts();
+        participant.refresh(&ctx, [earlier_reads, reads], (after, upto)).await?;
+        if !self.has_locked_reads() {
+            self.snapshot_registry()
+                .repin_at(self.participants.current().pin.as_ref().expect("a snapshot is pinned"), upto);
+        }
+        self.snapshot.read_ts = upto;
+        Ok(())
+    }
+
+    /// Returns whether the pin must stay in place when the snapshot moves.
+    pub(crate) fn keeps_pin(&self) -> bool {
+        self.snapshot.has_view || self.has_locked_reads()
+    }
+
+    /// Returns whether the commit will check for changes since some lock was taken. If so, the pin
+    /// must not follow the snapshot, or that history could be collected.
+    pub(super) fn has_locked_reads(&self) -> bool {
+        self.participants.current().locks.iter().any(|lock| lock.observed.is_some())
+    }
+
+    /// Returns whether any read must be refreshed when the snapshot moves.
+    pub(super) fn has_read(&self) -> bool {
+        self.participants.iter().any(ParticipantState::has_reads)
+    }
+
+    /// Returns the current participant's registry of pinned snapshots.
+    #[inline]
+    pub(crate) fn snapshot_registry(&self) -> &SnapshotRegistry {
+        self.participants.current().participant.snapshot_registry()
+    }
+}
