@@ -119,6 +119,8 @@ pub fn classify_error(state: &str, message: &str, sql: &str, is_historical: bool
         "72000" => OpError::TooOld,
         // Unknown outcome, shutdown or storage failure.
         "40003" | "57P01" | "57P02" | "57P03" | "58030" => OpError::Unknown(message),
+        // A large transaction blocked a shard split. Some of the statement's splits may be done.
+        "55006" if sql.contains("SPLIT AT") => OpError::Unknown(message),
         state if state.starts_with("08") => OpError::Unknown(message),
         state => OpError::Unexpected(format!("{state} {message}")),
     }

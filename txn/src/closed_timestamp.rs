@@ -39,7 +39,7 @@ async fn close_timestamp(leaseholder: &Leaseholder, lag: u64) -> Result<(), TxnE
     }
     stop_commits_until(leaseholder, upto).await?;
     if !leaseholder.store.can_serve(leaseholder.shard_id, lease, upto) {
-        return Err(TxnError::Unavailable("the lease has ended".into()));
+        return Err(leaseholder.lease_ended());
     }
     leaseholder.store.close_timestamp(leaseholder.shard_id, upto).await.map_err(store_unavailable)
 }

@@ -40,7 +40,7 @@ use crate::rpc::{
 };
 use crate::shards::range_gossip::RangeSizes;
 use crate::shards::{Shard, split_by_shard};
-use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions};
+use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions, UnavailableCause};
 
 /// Settings of the transaction layer.
 #[derive(Clone, Debug)]
@@ -700,7 +700,7 @@ impl Db {
         let mut by_shard: BTreeMap<RangeId, Vec<(Bytes, Bytes)>> = BTreeMap::new();
         for (start, end) in spans {
             let unknown =
-                || TxnError::Unavailable("this node has not received all range descriptors yet".into());
+                || TxnError::Unavailable(UnavailableCause::RangeCacheIncomplete { node: self.node });
             for (shard_id, start, end) in
                 split_by_shard(&self.store.cached_ranges(), start, end).ok_or_else(unknown)?
             {

@@ -30,7 +30,7 @@ use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::leaseholder::lease::lifecycle::next_tick;
 use crate::leaseholder::{Leaseholder, OwnWrites};
-use crate::{CancelToken, DbConfig, TxnError};
+use crate::{CancelToken, DbConfig, TxnError, UnavailableCause};
 
 /// Minimum number of reclaimable SST bytes that justifies a compaction. A compaction rewrites the
 /// SST files at both ends of the span in full, up to 64 MiB each.
@@ -230,7 +230,11 @@ pub async fn clear(
     // The caller may have seen another shard's threshold, while a snapshot here is still older.
     let threshold = leaseholder.snapshots.raise_gc_threshold(dropped_at);
     if threshold < dropped_at {
-        return Err(TxnError::Unavailable("cannot remove the data: an open snapshot still reads it".into()));
+        return Err(TxnError::Unavailable(UnavailableCause::SnapshotInUse {
+            shard: leaseholder.shard_id,
+            dropped_at,
+            threshold,
+        }));
     }
     leaseholder.raise_gc_threshold(threshold);
     drop_boundaries(leaseholder, spans).await?;
@@ -410,7 +414,7 @@ async fn compact(leaseholder: &Arc<Leaseholder>, start: &[u8], end: &[u8]) -> Re
 
 /// Flushes the engine. Compaction filters may only use thresholds that have been flushed.
 async fn flush(leaseholder: &Arc<Leaseholder>) -> Result<(), TxnError> {
-    leaseholder.store.flush().await.map_err(|error| TxnError::Unavailable(error.to_string()))
+    leaseholder.store.flush().await.map_err(store_unavailable)
 }
 
 /// Runs a long engine operation on a blocking thread. Dropping the future does not stop it.

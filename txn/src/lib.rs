@@ -26,7 +26,8 @@ pub mod state;
 pub mod txn;
 
 pub use cairn_txn_types::{
-    CONCURRENT_UPDATE, DeadlockCycle, FOLLOWER_READ_LAG, LockEntry, LockStrength, TxnError, strength,
+    DeadlockCycle, FOLLOWER_READ_LAG, LockEntry, LockStrength, RetryReason, TxnError, UnavailableCause,
+    strength,
 };
 pub use db::{Db, DbConfig, TestingKnobs};
 pub use gateway::commit::hook::CommitPhase;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use cairn_txn_types::{CONCURRENT_UPDATE, DeadlockCycle};
+use cairn_txn_types::{DeadlockCycle, RetryReason, UnavailableCause};
 
 /// A five-character SQLSTATE code (PostgreSQL manual, appendix A).
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -379,8 +379,8 @@ impl From<cairn_txn_types::TxnError> for SqlError {
         use cairn_txn_types::TxnError as E;
         let message = error.to_string();
         match error {
-            E::Retry { key, other_session: session, .. } => {
-                let is_write_conflict = message == CONCURRENT_UPDATE;
+            E::Retry { reason, key, other_session: session } => {
+                let is_write_conflict = reason == RetryReason::ConcurrentUpdate;
                 let mut e = SqlError::new(SqlState::SERIALIZATION_FAILURE, message);
                 if !is_write_conflict {
                     e = e.hint("The transaction might succeed if retried.");
@@ -413,10 +413,60 @@ impl From<cairn_txn_types::TxnError> for SqlError {
                 (e.0.retryable, e.0.stale) = (true, true);
                 e
             }
-            E::Unavailable(_) => SqlError::new(SqlState::CANNOT_CONNECT_NOW, message),
+            E::Unavailable(cause) => {
+                let state = match cause {
+                    // Reconnecting does not help with these.
+                    UnavailableCause::LargeTransaction { .. } | UnavailableCause::SnapshotInUse { .. } => {
+                        SqlState::OBJECT_IN_USE
+                    }
+                    UnavailableCause::FutureTimestamp { .. } => SqlState::INVALID_PARAMETER_VALUE,
+                    _ => SqlState::CANNOT_CONNECT_NOW,
+                };
+                let mut e = SqlError::new(state, message);
+                e.0.hint = cause.hint().map(str::to_owned);
+                e
+            }
             E::Storage(cairn_kv::Error::Corruption(_)) => SqlError::new(SqlState::DATA_CORRUPTED, message),
             E::Storage(cairn_kv::Error::DiskFull(_)) => SqlError::new(SqlState::DISK_FULL, message),
             E::Storage(_) => SqlError::new(SqlState::IO_ERROR, message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_txn_types::TxnError;
+
+    use super::*;
+
+    #[test]
+    fn unavailable_cause_sets_state_and_hint() {
+        let cause =
+            UnavailableCause::ClockOffset { node: 1, peer: Some(3), offset_ms: 412, max_offset_ms: 100 };
+        let error = SqlError::from(TxnError::Unavailable(cause));
+        assert_eq!(
+            error.to_string(),
+            "57P03: clock of node 3 is 412 ms ahead of node 1 (maximum offset: 100 ms)"
+        );
+        assert_eq!(error.fields().hint.as_deref(), Some("Check time synchronization on both nodes."));
+        assert!(!error.fields().retryable);
+
+        let cause = UnavailableCause::LargeTransaction { shard: 2, timeout_ms: 5000 };
+        assert_eq!(SqlError::from(TxnError::Unavailable(cause)).state(), SqlState::OBJECT_IN_USE);
+    }
+
+    #[test]
+    fn only_concurrent_update_is_a_write_conflict() {
+        for (reason, expected) in [
+            (RetryReason::ConcurrentUpdate, true),
+            (RetryReason::ReadWriteConflict, false),
+            (RetryReason::LeaseholderChanged, false),
+        ] {
+            let key = Some(Bytes::from_static(b"k"));
+            let error = SqlError::from(TxnError::Retry { reason, key, other_session: None });
+            let conflict = error.fields().conflict.as_ref().expect("the error has a key");
+            assert_eq!(conflict.is_write_conflict, expected);
+            assert_eq!(error.fields().hint.is_none(), expected);
         }
     }
 }

@@ -9,13 +9,12 @@ use cairn_kv::mvcc::SeqNum;
 
 use super::participant::{ScanResult, TxnParts};
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback};
-use crate::leaseholder::commands::refresh::READ_WRITE_CONFLICT;
 use crate::leaseholder::commit::{as_concurrent_update, concurrent_update_by};
 use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::state::buffer::BufferedValue;
 use crate::state::held_locks::ObservedVersion;
 use crate::state::read_set::CheckedSpan;
-use crate::{Isolation, LockStrength, Scan, Txn, TxnError, Value};
+use crate::{Isolation, LockStrength, RetryReason, Scan, Txn, TxnError, Value};
 
 impl Txn {
     /// Reads a key, and records the read for refresh and validation.
@@ -91,7 +90,8 @@ impl Txn {
             Err(TxnError::Retry { key: Some(changed), other_session, .. })
                 if changed == key && self.options.isolation == Isolation::Serializable =>
             {
-                Err(TxnError::Retry { reason: READ_WRITE_CONFLICT.into(), key: Some(changed), other_session })
+                let reason = RetryReason::ReadWriteConflict;
+                Err(TxnError::Retry { reason, key: Some(changed), other_session })
             }
             // A strict transaction is not retried, so check for the duplicate now.
             Err(conflict @ TxnError::Retry { .. })

@@ -55,7 +55,7 @@ use crate::gc::CompactionTracker;
 use crate::rpc::inline_tasks::InlineSpawner;
 use crate::shards::sizing::load::CommitSampler;
 use crate::shards::sizing::shard_policy::FootprintSampler;
-use crate::{CancelToken, Db, TestingKnobs, TxnError};
+use crate::{CancelToken, Db, TestingKnobs, TxnError, UnavailableCause};
 use commands::sequences::Sequences;
 use commands::subscription::SpanSubscription;
 use commit::roll_forward::SecondaryWriteQueue;
@@ -259,8 +259,10 @@ impl Leaseholder {
     pub fn last_commit(&self) -> Timestamp {
         Timestamp(self.last_commit.load(Ordering::SeqCst))
     }
-}
 
-fn no_lease() -> TxnError {
-    TxnError::Unavailable("this node does not hold the lease of the range".into())
+    /// Returns the error for an ended lease, for cases in which a retry at this node cannot succeed.
+    pub(crate) fn lease_ended(&self) -> TxnError {
+        let node = self.store.identity().store;
+        TxnError::Unavailable(UnavailableCause::NotLeaseholder { node, shard: self.shard_id })
+    }
 }

@@ -42,7 +42,7 @@ use crate::state::buffer::ReadPoints;
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
 use crate::state::read_set::ReadSet;
 use crate::strength::StrengthSet;
-use crate::{CancelToken, LockStrength, TxnError, gc};
+use crate::{CancelToken, LockStrength, TxnError, UnavailableCause, gc};
 
 /// A response stops accepting rows or points once it has this many bytes.
 pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -158,13 +158,16 @@ impl Leaseholder {
         is_registered: &mut bool,
     ) -> Result<ResponseBody, TxnError> {
         if request.version != WIRE_VERSION {
-            let version = request.version;
-            return Err(TxnError::Unavailable(format!("unsupported wire protocol version {version}")));
+            return Err(TxnError::Unavailable(UnavailableCause::WireVersion {
+                node: self.store.identity().store,
+                found: request.version,
+                supported: WIRE_VERSION,
+            }));
         }
         if request.shard_id != self.shard_id || self.has_lost_lease() {
             return Ok(self.not_leaseholder(false));
         }
-        self.advance_clock(Timestamp(request.now)).await?;
+        self.advance_clock(Timestamp(request.now), Some(request.gateway.node)).await?;
         let creates_state = match &request.body {
             Some(RequestBody::WriteIntents(_) | RequestBody::Load(_)) => true,
             // A commit names the lease under which it may begin.
@@ -181,7 +184,7 @@ impl Leaseholder {
             // Nothing would end it again, and the next leaseholder would commit its intents a
             // second time. A gateway that is still waiting advances its clock from the response and
             // resends the request.
-            self.advance_clock(self.lease.start).await?;
+            self.advance_clock(self.lease.start, None).await?;
             return Ok(self.not_leaseholder(false));
         }
         *is_registered = true;
@@ -365,10 +368,10 @@ impl Leaseholder {
     }
 
     /// Advances the node's clock and its durable bound past `seen`, so that any later lease starts
-    /// above it.
-    pub(super) async fn advance_clock(&self, seen: Timestamp) -> Result<(), TxnError> {
+    /// above it. `peer` is the node whose clock showed `seen`, if known.
+    pub(super) async fn advance_clock(&self, seen: Timestamp, peer: Option<NodeId>) -> Result<(), TxnError> {
         if !self.store.observe(seen) {
-            return Err(clock_too_far_ahead());
+            return Err(TxnError::Unavailable(clock_too_far_ahead(&self.store, seen, peer)));
         }
         let hlc = self.store.hlc();
         while hlc.bound() <= seen {

@@ -15,11 +15,11 @@ use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion, Slots};
 use crate::state::buffer::{BufferedValue, Values};
 use crate::state::held_locks::HeldLocks;
 use crate::state::read_set::{CheckedSpan, ReadSet};
-use crate::{Isolation, LockEntry, LockStrength, TxnError};
+use crate::{Isolation, LockEntry, LockStrength, TxnError, UnavailableCause};
 
 /// The error for a request or response that violates the protocol.
 pub fn malformed() -> TxnError {
-    TxnError::Unavailable("a message from another node is malformed".into())
+    TxnError::Unavailable(UnavailableCause::MalformedMessage)
 }
 
 impl From<Isolation> for WireIsolation {

@@ -1189,4 +1189,68 @@ pub struct Failure {
     /// The lock requests of a deadlock.
     #[prost(message, repeated, tag = "7")]
     pub cycle: Vec<ListedLock>,
+    /// Set for [`FailureKind::Retry`], except by older releases.
+    #[prost(enumeration = "WireRetryReason", optional, tag = "8")]
+    pub retry_reason: Option<i32>,
+    /// Set for [`FailureKind::Unavailable`], except by older releases.
+    #[prost(message, optional, boxed, tag = "9")]
+    pub cause: Option<Box<WireCause>>,
+}
+
+/// The wire form of [`crate::RetryReason`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WireRetryReason {
+    /// Absent, or added by a newer release.
+    Unspecified = 0,
+    ConcurrentUpdate = 1,
+    ReadWriteConflict = 2,
+    LeaseholderChanged = 3,
+}
+
+/// The variant of [`crate::UnavailableCause`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CauseKind {
+    /// Absent, or added by a newer release. [`Failure::text`] describes the cause.
+    Unrecognized = 0,
+    ClockOffset = 1,
+    NotLeaseholder = 2,
+    NodeUnreachable = 3,
+    NoQuorum = 4,
+    RangeCacheIncomplete = 5,
+    CommitInFlight = 6,
+    CommitOutcomeUnknown = 7,
+    NodeStopping = 8,
+    Store = 9,
+    WireVersion = 10,
+    MalformedMessage = 11,
+    ReplicasNotColocated = 12,
+    TransferTargetUnresponsive = 13,
+    LargeTransaction = 14,
+    SnapshotInUse = 15,
+    FutureTimestamp = 16,
+}
+
+/// The wire form of [`crate::UnavailableCause`]. Fields that a kind does not use are left unset.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WireCause {
+    #[prost(enumeration = "CauseKind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(uint64, tag = "3")]
+    pub shard: u64,
+    /// A second node or shard: the peer whose clock is ahead, or the target of a merge.
+    #[prost(uint64, optional, tag = "4")]
+    pub other: Option<u64>,
+    /// The offending clock offset, version or timestamp.
+    #[prost(uint64, tag = "5")]
+    pub found: u64,
+    /// The limit for `found`, or the timeout that expired.
+    #[prost(uint64, tag = "6")]
+    pub limit: u64,
+    /// The transport's error.
+    #[prost(string, tag = "7")]
+    pub reason: String,
 }

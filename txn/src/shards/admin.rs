@@ -35,7 +35,7 @@ use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::rpc::{MoveRangesRequest, NodeId, RequestBody, Span, SplitAt};
-use crate::{CancelToken, Db, TxnError};
+use crate::{CancelToken, Db, TxnError, UnavailableCause};
 
 /// Limits the number of shards, because some snapshots need a timestamp from every shard.
 pub(crate) const MAX_SHARDS: usize = 64;
@@ -358,9 +358,10 @@ impl Leaseholder {
             if *span == Span::default() {
                 self.request_colocation(*shard_id).await?;
             }
-            return Err(TxnError::Unavailable(
-                "cannot merge the shards yet: their replicas are on different nodes".into(),
-            ));
+            return Err(TxnError::Unavailable(UnavailableCause::ReplicasNotColocated {
+                shard: self.shard_id,
+                target: *shard_id,
+            }));
         }
         let node = self.store.leaseholder_hint(*shard_id).ok_or_else(leaseholder_changed)?;
         if node != self.store.identity().store {
@@ -425,9 +426,10 @@ impl Leaseholder {
         }
         // The shard would be unavailable until the transfer timed out.
         if self.store.is_unresponsive(to) {
-            return Err(TxnError::Unavailable(format!(
-                "cannot transfer the lease: node {to} is unresponsive"
-            )));
+            return Err(TxnError::Unavailable(UnavailableCause::TransferTargetUnresponsive {
+                node: to,
+                shard: self.shard_id,
+            }));
         }
         self.store.transfer_leadership(self.shard_id, to).await.map_err(store_unavailable)
     }

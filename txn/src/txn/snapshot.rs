@@ -8,13 +8,13 @@ use std::sync::Arc;
 use cairn_kv::{Timestamp, injected};
 
 use super::{Isolation, ParticipantState, Txn};
-use crate::TxnError;
 use crate::gateway::participant::TxnParts;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::concurrent_update;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
 use crate::rpc::convert::malformed;
+use crate::{TxnError, UnavailableCause};
 
 /// The timestamp at which a transaction reads, and the conditions under which it may move. Each
 /// participant pins it separately.
@@ -117,7 +117,7 @@ impl Txn {
         if let Some(as_of) = self.options.as_of {
             let now = self.db.now().await?;
             if as_of > now {
-                return Err(TxnError::Unavailable(format!("AS OF SYSTEM TIME {as_of} lies in the future")));
+                return Err(TxnError::Unavailable(UnavailableCause::FutureTimestamp { as_of, now }));
             }
             // This can run a second time after a cursor's first read ([`Txn::leave_view`]).
             if self.participants.current().pin.is_none() {

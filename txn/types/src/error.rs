@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use cairn_kv::Error as KvError;
 
-use crate::LockEntry;
+use crate::{LockEntry, UnavailableCause};
 
 /// The error of a transaction operation. The comments give the SQLSTATE that clients see.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -14,8 +14,7 @@ pub enum TxnError {
     /// transaction may succeed (40001 if it reaches the client).
     #[error("{reason}")]
     Retry {
-        /// The error message, in PostgreSQL's style.
-        reason: String,
+        reason: RetryReason,
         /// The conflicting key.
         key: Option<Bytes>,
         /// The backend id of the conflicting session, if known.
@@ -47,9 +46,9 @@ pub enum TxnError {
     /// A write in a read-only transaction (25006).
     #[error("cannot write in a read-only transaction")]
     ReadOnly,
-    /// The node cannot serve the request at the moment (57P03).
+    /// The request cannot be served at the moment (57P03 for most causes).
     #[error("{0}")]
-    Unavailable(String),
+    Unavailable(UnavailableCause),
     /// The catalog version that a plan was built under ([`crate::Txn::expect_catalog_version`]) has
     /// changed. The statement must be planned again.
     #[error("the catalog has changed")]
@@ -60,6 +59,20 @@ pub enum TxnError {
     /// Storage failed or is corrupt (58030, XX001).
     #[error(transparent)]
     Storage(cairn_kv::Error),
+}
+
+/// The kind of conflict behind [`TxnError::Retry`]. The messages follow PostgreSQL's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RetryReason {
+    /// Another transaction has changed a key that this one locks or writes.
+    #[error("could not serialize access due to concurrent update")]
+    ConcurrentUpdate,
+    /// A later commit has invalidated a read.
+    #[error("could not serialize access due to read/write dependencies among transactions")]
+    ReadWriteConflict,
+    /// The leaseholder does not know the transaction, or does not own its keys.
+    #[error("could not serialize access due to a change of the leaseholder")]
+    LeaseholderChanged,
 }
 
 /// The lock requests that form a deadlock, starting with the victim's. Each waits for the session
@@ -97,6 +110,3 @@ impl From<KvError> for TxnError {
         }
     }
 }
-
-/// PostgreSQL's message for a write-write conflict.
-pub const CONCURRENT_UPDATE: &str = "could not serialize access due to concurrent update";

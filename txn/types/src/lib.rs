@@ -6,12 +6,14 @@
 mod error;
 mod lock;
 pub mod strength;
+mod unavailable;
 
 use std::time::Duration;
 
-pub use error::{CONCURRENT_UPDATE, DeadlockCycle, TxnError};
+pub use error::{DeadlockCycle, RetryReason, TxnError};
 pub use lock::{LockEntry, LockOwner, Requester};
 pub use strength::LockStrength;
+pub use unavailable::UnavailableCause;
 
 /// How far in the past a read must be for every replica to serve it under normal conditions: the
 /// default closed timestamp lag (3 s), the interval between updates (1 s), and time for an update

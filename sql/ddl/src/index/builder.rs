@@ -23,7 +23,7 @@ use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_expr::{EvalContext, SessionView};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt};
-use cairn_txn::{Txn, TxnError};
+use cairn_txn::{Txn, TxnError, UnavailableCause};
 use tokio::sync::oneshot;
 
 use super::begin_building;
@@ -388,5 +388,5 @@ impl EntryEncoder {
 }
 
 fn node_stopping_error() -> SqlError {
-    TxnError::Unavailable("the node is stopping".into()).into()
+    TxnError::Unavailable(UnavailableCause::NodeStopping).into()
 }

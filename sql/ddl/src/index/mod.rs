@@ -33,7 +33,7 @@ use cairn_sql_parser::ast::{CreateIndex, Drop, Reindex, ReindexTarget};
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext};
-use cairn_txn::{Isolation, LockStrength, Txn, TxnError, TxnOptions};
+use cairn_txn::{Isolation, LockStrength, RetryReason, Txn, TxnError, TxnOptions};
 
 use self::builder::{Destination, IndexBuilder};
 use crate::table::constraint::LatestRowScan;
@@ -115,7 +115,7 @@ impl Ddl<'_> {
             && Box::pin(LatestRowScan::changed_since_snapshot(old, self.txn)).await?
         {
             if positions.contains(&0) {
-                let reason = "could not serialize access due to concurrent update".to_owned();
+                let reason = RetryReason::ConcurrentUpdate;
                 let error = SqlError::from(TxnError::Retry { reason, key: None, other_session: None });
                 return Err(error
                     .detail(format!(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_sql_catalog::rowenc::entry_batch::{EntryMerge, SortedEntries};
-use cairn_txn::{Txn, TxnError};
+use cairn_txn::{Txn, TxnError, UnavailableCause};
 use tokio::sync::oneshot;
 
 use super::bulk::BULK_THRESHOLD_ROWS;
@@ -89,7 +89,7 @@ impl BulkLoader {
     async fn wait_for_in_flight(&mut self, max_in_flight: usize) -> std::result::Result<(), TxnError> {
         while self.in_flight.len() > max_in_flight {
             let outcome = self.in_flight.pop_front().expect("the queue is not empty");
-            outcome.await.unwrap_or_else(|_| Err(TxnError::Unavailable("the node is stopping".into())))?;
+            outcome.await.unwrap_or_else(|_| Err(TxnError::Unavailable(UnavailableCause::NodeStopping)))?;
         }
         Ok(())
     }

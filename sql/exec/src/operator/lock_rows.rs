@@ -19,7 +19,7 @@ use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Result, SqlError, SqlState};
-use cairn_txn::{CONCURRENT_UPDATE, Isolation, LockStrength, TxnError};
+use cairn_txn::{Isolation, LockStrength, RetryReason, TxnError};
 
 use super::limit::{eval_row_count, slice};
 use crate::dml::foreign_key::existence_lock;
@@ -72,7 +72,7 @@ impl Plan for Arc<LockRowsPlan> {
 
 /// Returns the retry error for a row that changed after it was read.
 pub(crate) fn concurrent_update_error() -> SqlError {
-    TxnError::Retry { reason: CONCURRENT_UPDATE.into(), key: None, other_session: None }.into()
+    TxnError::Retry { reason: RetryReason::ConcurrentUpdate, key: None, other_session: None }.into()
 }
 
 impl LockRowsPlan {

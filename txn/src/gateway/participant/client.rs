@@ -35,7 +35,7 @@ use crate::rpc::{
 };
 use crate::shards::TaskSlot;
 use crate::state::held_locks::HeldLocks;
-use crate::{CancelToken, TxnError};
+use crate::{CancelToken, TxnError, UnavailableCause};
 
 /// How long a failing request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -144,9 +144,9 @@ enum RequestError {
     /// before the move.
     WrongShard,
     /// Certainly not executed.
-    NotSent(String),
+    NotSent(UnavailableCause),
     /// Possibly executed.
-    Unknown(String),
+    Unknown(UnavailableCause),
     /// Possibly executed: it was canceled, and no response arrived in time.
     Abandoned,
 }
@@ -370,7 +370,11 @@ impl LeaseholderClient {
                 biased;
                 () = ended => {}
                 () = timeout.get_or_insert_with(|| self.store.env().runtime.sleep(RETRY_TIMEOUT)) => {
-                    return Err(TxnError::Unavailable("an earlier commit from this node is still in flight".into()));
+                    return Err(TxnError::Unavailable(UnavailableCause::CommitInFlight {
+                        node: self.node,
+                        shard: self.shard_id,
+                        timeout_ms: RETRY_TIMEOUT.as_millis() as u64,
+                    }));
                 }
             }
         }
@@ -597,7 +601,7 @@ impl LeaseholderClient {
                 Ok(response) => match self.decode_response(node, &response) {
                     Ok(Reply { body: ResponseBody::NotLeaseholder(rejection), .. }) => {
                         self.advance_target(node, rejection.leaseholder);
-                        let reason = format!("node {node} does not hold the lease");
+                        let reason = UnavailableCause::NotLeaseholder { node, shard: self.shard_id };
                         if rejection.was_started {
                             unknown = Some(reason.clone());
                         }
@@ -610,7 +614,7 @@ impl LeaseholderClient {
                     }
                     Ok(reply) if !self.record_response(step, &reply, sent_nanos) => {
                         self.advance_target(node, None);
-                        let reason = format!("node {node} responded under an earlier lease");
+                        let reason = UnavailableCause::NotLeaseholder { node, shard: self.shard_id };
                         unknown = Some(reason.clone());
                         reason
                     }
@@ -643,17 +647,18 @@ impl LeaseholderClient {
                         return Err(RequestError::Failed(failure.into()));
                     }
                     Ok(reply) => return Ok(reply),
-                    Err(malformed) => {
-                        unknown = Some(malformed.to_string());
-                        malformed.to_string()
+                    Err(reason) => {
+                        unknown = Some(reason.clone());
+                        reason
                     }
                 },
                 Err(CallError::NotSent(reason)) => {
                     self.advance_target(node, None);
-                    reason
+                    UnavailableCause::NodeUnreachable { node, shard: self.shard_id, reason }
                 }
                 Err(CallError::Unknown(reason)) => {
                     self.advance_target(node, None);
+                    let reason = UnavailableCause::NodeUnreachable { node, shard: self.shard_id, reason };
                     unknown = Some(reason.clone());
                     reason
                 }
@@ -749,13 +754,17 @@ impl LeaseholderClient {
         }
     }
 
-    fn decode_response(&self, node: NodeId, response: &Bytes) -> Result<Reply, TxnError> {
-        let response = Response::decode(response.clone()).map_err(|_| malformed())?;
+    fn decode_response(&self, node: NodeId, response: &Bytes) -> Result<Reply, UnavailableCause> {
+        let response = Response::decode(response.clone()).map_err(|_| UnavailableCause::MalformedMessage)?;
         if response.version != WIRE_VERSION {
-            return Err(malformed());
+            return Err(UnavailableCause::WireVersion {
+                node: self.node,
+                found: response.version,
+                supported: WIRE_VERSION,
+            });
         }
         if !self.store.observe(Timestamp(response.now)) {
-            return Err(clock_too_far_ahead());
+            return Err(clock_too_far_ahead(&self.store, Timestamp(response.now), Some(node)));
         }
         self.gc_threshold.fetch_max(response.gc_threshold, Ordering::SeqCst);
         let catalog_version = CatalogVersion { lease: response.lease, count: response.catalog_commit_count };
@@ -775,7 +784,7 @@ impl LeaseholderClient {
             catalog_version,
             is_multi_shard,
             keys_gained_at,
-            body: response.body.ok_or_else(malformed)?,
+            body: response.body.ok_or(UnavailableCause::MalformedMessage)?,
         })
     }
 
@@ -809,9 +818,16 @@ pub fn not_leaseholder_response(store: &Store, leaseholder: Option<NodeId>) -> B
     response.encode_to_vec().into()
 }
 
-/// The error for a peer whose clock exceeds the maximum offset.
-pub fn clock_too_far_ahead() -> TxnError {
-    TxnError::Unavailable("the clock of another node is ahead by more than the maximum offset; check time synchronization on all nodes".into())
+/// Describes the clock reading `seen`, which `store` has rejected because it exceeds the maximum
+/// offset. `peer` is the source of the reading, if known.
+pub(crate) fn clock_too_far_ahead(store: &Store, seen: Timestamp, peer: Option<NodeId>) -> UnavailableCause {
+    let offset_micros = seen.micros().saturating_sub(store.env().clock.wall_micros());
+    UnavailableCause::ClockOffset {
+        node: store.identity().store,
+        peer,
+        offset_ms: offset_micros.div_ceil(1000),
+        max_offset_ms: store.max_offset().as_millis() as u64,
+    }
 }
 
 /// Background task that sends heartbeats while the gateway has open transactions or snapshots. They
@@ -1001,7 +1017,7 @@ impl RemoteTxnHandle {
             }
             Err(RequestError::WrongShard) => Ok(CommitStatus::WrongShard),
             Ok(_) => Err(TxnError::Ambiguous("the response is malformed".into())),
-            Err(RequestError::Unknown(reason)) => Err(TxnError::Ambiguous(reason)),
+            Err(RequestError::Unknown(reason)) => Err(TxnError::Ambiguous(reason.to_string())),
             Err(RequestError::Abandoned) => Err(commit_abandoned()),
             Err(failed) => Err(failed.into()),
         }

@@ -6,11 +6,11 @@
 
 use cairn_kv::{Timestamp, injected, mvcc};
 
-use crate::TxnError;
 use crate::leaseholder::concurrency::admit::{ReadBlocker, next_key};
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::state::read_set::{CheckedSpan, ReadSet};
+use crate::{RetryReason, TxnError};
 
 /// The result of one refresh attempt that found no conflict.
 pub enum RefreshStatus<T> {
@@ -177,14 +177,10 @@ impl Leaseholder {
     }
 }
 
-/// PostgreSQL's message for a serialization failure caused by a changed read.
-pub const READ_WRITE_CONFLICT: &str =
-    "could not serialize access due to read/write dependencies among transactions";
-
 /// The error for a read that a later commit has invalidated.
 pub fn read_write_conflict(key: &[u8]) -> TxnError {
     TxnError::Retry {
-        reason: READ_WRITE_CONFLICT.into(),
+        reason: RetryReason::ReadWriteConflict,
         key: Some(bytes::Bytes::copy_from_slice(key)),
         other_session: None,
     }

@@ -51,7 +51,7 @@ use crate::rpc::NodeId;
 use crate::state::buffer::Values;
 use crate::state::held_locks::{HeldLock, ObservedVersion, required_strength};
 use crate::state::read_set::ReadSet;
-use crate::{CONCURRENT_UPDATE, CancelToken, Isolation, TxnError};
+use crate::{CancelToken, Isolation, RetryReason, TxnError};
 use propose::store_unavailable;
 
 /// After this many waits for latches, a commit starts locking the contended keys. Under constant
@@ -512,7 +512,7 @@ pub fn concurrent_update(key: &[u8]) -> TxnError {
 /// Like [`concurrent_update`], with the other transaction's SQL session if known.
 pub fn concurrent_update_by(key: &[u8], other_session: Option<u64>) -> TxnError {
     TxnError::Retry {
-        reason: CONCURRENT_UPDATE.into(),
+        reason: RetryReason::ConcurrentUpdate,
         key: Some(Bytes::copy_from_slice(key)),
         other_session,
     }
@@ -521,15 +521,11 @@ pub fn concurrent_update_by(key: &[u8], other_session: Option<u64>) -> TxnError 
 /// Rewords a conflict as a concurrent update, for a key that the transaction itself writes.
 pub fn as_concurrent_update(conflict: TxnError) -> TxnError {
     let TxnError::Retry { key, other_session, .. } = conflict else { return conflict };
-    TxnError::Retry { reason: CONCURRENT_UPDATE.into(), key, other_session }
+    TxnError::Retry { reason: RetryReason::ConcurrentUpdate, key, other_session }
 }
 
 /// The retryable error for a transaction that the leaseholder does not know, or whose keys it does
 /// not own. The transaction has not committed.
 pub fn leaseholder_changed() -> TxnError {
-    TxnError::Retry {
-        reason: "could not serialize access due to a change of the leaseholder".into(),
-        key: None,
-        other_session: None,
-    }
+    TxnError::Retry { reason: RetryReason::LeaseholderChanged, key: None, other_session: None }
 }

@@ -17,7 +17,7 @@ use super::multi_range::{ReplicationResult, replicate};
 use super::{TxnIdentity, leaseholder_changed};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::latch::{LatchGuard, LatchSet};
-use crate::{CancelToken, TxnError};
+use crate::{CancelToken, TxnError, UnavailableCause};
 
 /// How long a canceled request still waits for its outcome. Usually the outcome is known by then
 /// and can be reported. A partitioned replica may not learn it until the partition heals.
@@ -35,7 +35,7 @@ pub(crate) struct InFlightCommand {
 impl Leaseholder {
     /// Waits until the store can accept another large command. Call this without holding latches.
     pub(crate) async fn wait_for_write_capacity(&self) -> Result<(), TxnError> {
-        self.store.throttle_bulk_write().await.map_err(|error| TxnError::Unavailable(error.to_string()))
+        self.store.throttle_bulk_write().await.map_err(store_unavailable)
     }
 
     /// Awaits `future`. Returns `None` if it has not completed [`CANCEL_GRACE_PERIOD`] after
@@ -153,7 +153,7 @@ impl Leaseholder {
                     latch.did_not_write();
                 }
                 if self.store.is_alone() || self.store.is_closed() {
-                    return Err(self.lease().err().unwrap_or(TxnError::Unavailable(reason)));
+                    return Err(self.lease().err().unwrap_or_else(|| store_unavailable(reason)));
                 }
                 // Raft is the first to know that the lease is being lost.
                 tracing::debug!(reason, "Raft rejected a command");
@@ -239,7 +239,7 @@ pub fn commit_abandoned() -> TxnError {
 
 /// Converts a store error that has no bearing on a transaction's outcome, such as a failure to get
 /// a timestamp.
-pub fn store_unavailable(error: ProposeError) -> TxnError {
+pub fn store_unavailable(error: impl std::fmt::Display) -> TxnError {
     // No transaction outcome depends on it, so even an ambiguous result only means unavailability.
-    TxnError::Unavailable(error.to_string())
+    TxnError::Unavailable(UnavailableCause::Store(error.to_string()))
 }

@@ -104,6 +104,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::multi_range::{point_resolution, propose_commit_intents, propose_per_range, span_resolution};
+use super::propose::store_unavailable;
 use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use super::with_intents::{self, CommitCountGuards, CommitDecision};
 use super::{CommitContext, KeyWrite, TxnIdentity, leaseholder_changed};
@@ -398,7 +399,7 @@ impl Leaseholder {
         let PrepareArgs { reads, mode, wait_policy, .. } = request;
         self.lease()?;
         if let PrepareMode::At(ts) = mode {
-            self.advance_clock(ts).await?;
+            self.advance_clock(ts, Some(node)).await?;
         }
         let (mut latch, taken) = if mode == PrepareMode::Wait {
             self.latch_for_write(requester, None, &mut writes, wait_policy).await?
@@ -485,7 +486,7 @@ impl Leaseholder {
         if let Some(prepared_writes) = prepared_writes {
             prepared_writes.raise(commit_ts);
         }
-        self.advance_clock(commit_ts).await?;
+        self.advance_clock(commit_ts, None).await?;
         let writes = prepared_writes.map_or(&[][..], PreparedWrites::writes);
         let own = prepared_writes
             .map_or(OwnWrites { is_multi_shard: true, ..OwnWrites::default() }, PreparedWrites::own);
@@ -565,9 +566,7 @@ impl Leaseholder {
             Some(Ok(())) => Ok(()),
             Some(Err(error @ ProposeError::TooLarge { .. })) => Err(TxnError::TooLarge(error.to_string())),
             // Partially written intents decide nothing. The anchor determines the outcome.
-            Some(Err(error)) => {
-                Err(self.lease().err().unwrap_or_else(|| TxnError::Unavailable(error.to_string())))
-            }
+            Some(Err(error)) => Err(self.lease().err().unwrap_or_else(|| store_unavailable(error))),
         }
     }
 

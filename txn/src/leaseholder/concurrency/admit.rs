@@ -12,7 +12,7 @@ use super::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::commands::refresh::read_write_conflict;
 use crate::leaseholder::intents::holder::{IntentHolder, WaitCondition};
 use crate::leaseholder::{Leaseholder, OwnWrites};
-use crate::{CancelToken, TxnError};
+use crate::{CancelToken, TxnError, UnavailableCause};
 
 /// Something that a read must wait for before it accesses the engine.
 pub enum ReadBlocker {
@@ -154,8 +154,8 @@ impl Leaseholder {
 
     /// Returns the error for a request that is blocked by a write whose outcome is unknown.
     pub(crate) fn outcome_unknown(&self) -> TxnError {
-        let unknown = "the outcome of an earlier commit is unknown until the lease changes";
-        self.lease().err().unwrap_or_else(|| TxnError::Unavailable(unknown.into()))
+        let cause = UnavailableCause::CommitOutcomeUnknown { shard: self.shard_id };
+        self.lease().err().unwrap_or(TxnError::Unavailable(cause))
     }
 }
 

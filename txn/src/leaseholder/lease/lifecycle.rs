@@ -31,14 +31,14 @@ use crate::closed_timestamp::run_closer;
 use crate::db::Target;
 use crate::gateway::snapshots::report_long_snapshots;
 use crate::gc::raise_thresholds;
+use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
-use crate::leaseholder::{Leaseholder, no_lease};
 use crate::shards::Shard;
 use crate::shards::range_gossip::run_range_gossip;
 use crate::shards::sizing::{min_split_key, run_split_merge};
-use crate::{CancelToken, Db, TxnError};
+use crate::{CancelToken, Db, TxnError, UnavailableCause};
 
 /// How long a request waits for a lease that is not lost to regain liveness support, or for large
 /// transactions to finish before a range moves.
@@ -76,7 +76,7 @@ impl Leaseholder {
             return Ok(self.lease);
         }
         // A store that is shutting down cannot redirect to another leaseholder.
-        Err(if self.store.is_closed() { no_lease() } else { leaseholder_changed() })
+        Err(if self.store.is_closed() { self.lease_ended() } else { leaseholder_changed() })
     }
 
     /// Splits the range that contains `at`, as a manual split.
@@ -136,7 +136,10 @@ impl Leaseholder {
             tokio::select! {
                 biased;
                 () = &mut timeout => {
-                    break Err(TxnError::Unavailable("cannot move keys out of the shard while a large transaction is in progress".into()));
+                    break Err(TxnError::Unavailable(UnavailableCause::LargeTransaction {
+                        shard: self.shard_id,
+                        timeout_ms: WAIT_TIMEOUT.as_millis() as u64,
+                    }));
                 }
                 () = self.store.env().runtime.sleep(RETRY_INTERVAL) => {}
             }
@@ -187,7 +190,11 @@ impl Leaseholder {
                 biased;
                 supported = self.store.wait_for_support(self.shard_id, self.lease) => supported,
                 () = &mut timeout => {
-                    return Err(TxnError::Unavailable("a quorum of the range's replicas is unreachable".into()));
+                    return Err(TxnError::Unavailable(UnavailableCause::NoQuorum {
+                        node: self.store.identity().store,
+                        shard: self.shard_id,
+                        timeout_ms: WAIT_TIMEOUT.as_millis() as u64,
+                    }));
                 }
             };
             if !supported {
