@@ -1,8 +1,9 @@
 //! Span subscription: a long poll for commits in one key span.
 //!
-//! Unlike readers of the catalog ([`crate::leaseholder::watched`]), subscribers only need to learn of a commit
-//! soon after it happens. A gateway sends the commit count that it knows, and gets a response when
-//! the count differs, or immediately under another lease. A commit is counted once it is readable.
+//! Unlike readers of the catalog ([`crate::leaseholder::catalog_version`]), subscribers only need
+//! to learn of a commit soon after it happens. A gateway sends the commit count that it knows, and
+//! gets a response when the count differs, or immediately under another lease. A commit is counted
+//! once it is readable.
 //!
 //! Such a commit always takes the current time
 //! ([`Leaseholder::commit`](crate::leaseholder::Leaseholder::commit)), never a lower timestamp. A commit that
@@ -14,8 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use crate::leaseholder::catalog_version::overlaps_span;
+
 /// Counts the commits to the subscribed span under one lease.
 pub struct SpanSubscription {
+    /// An empty end key means no upper bound.
     span: Option<(Bytes, Bytes)>,
     commits: AtomicU64,
     counted: Notify,
@@ -29,8 +33,7 @@ impl SpanSubscription {
     /// Registers a commit of keys from `first` to `last`. Returns `None` if they do not overlap the
     /// span.
     pub fn begin(self: &Arc<SpanSubscription>, first: &[u8], last: &[u8]) -> Option<SubscribedCommit> {
-        let (start, end) = self.span.as_ref()?;
-        (last >= start && first < end).then(|| SubscribedCommit(Arc::clone(self)))
+        overlaps_span(self.span.as_ref(), first, last).then(|| SubscribedCommit(Arc::clone(self)))
     }
 
     /// Waits until the commit count differs from `known`, and returns it. Returns immediately for
@@ -64,6 +67,13 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     use super::*;
+
+    #[test]
+    fn empty_end_key_is_unbounded() {
+        let subscription = SpanSubscription::new(Some((Bytes::from_static(b"b"), Bytes::new())));
+        assert!(subscription.begin(b"a", b"az").is_none());
+        assert!(subscription.begin(b"y", b"z").is_some());
+    }
 
     #[test]
     fn subscriber_wakes_when_commit_finishes() {
