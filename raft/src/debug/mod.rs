@@ -255,6 +255,9 @@ fn describe_effects(effects: &Effects) -> String {
         ts => format!("{}..{} committed @{}", escape(&r.start), escape(&r.end), Timestamp(ts)),
     });
     list("resolve", effects.resolves.len(), resolves.collect());
+    let clears = effects.clears.iter().take(MAX_KEYS_SHOWN);
+    let clears = clears.map(|span| format!("{}..{}", escape(&span.start), escape(&span.end)));
+    list("clear", effects.clears.len(), clears.collect());
     let loads = effects.loads.iter().take(MAX_KEYS_SHOWN).map(|load| {
         let mut keys = (None, 0);
         let read = load.for_each(|key, _| {
@@ -275,4 +278,17 @@ fn describe_effects(effects: &Effects) -> String {
 
 fn escape(key: &[u8]) -> String {
     format!("\"{}\"", key.escape_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_kv::effects::ClearSpan;
+
+    use super::*;
+
+    #[test]
+    fn cleared_spans_are_described() {
+        let clears = vec![ClearSpan { start: "a".into(), end: "b".into() }];
+        assert_eq!(describe_effects(&Effects { clears, ..Effects::default() }), r#"clear "a".."b""#);
+    }
 }
