@@ -876,7 +876,7 @@ fn committed_intents(
 fn assert_above_newest(key: &[u8], ts: Timestamp, newest: Timestamp) {
     assert!(
         newest < ts,
-        "a version of {} at {ts} must be above the newest one, which is at {newest} (R5)",
+        "a version of {} at {ts} must be above the newest one, which is at {newest} (write-above-latest)",
         escape(key)
     );
 }

@@ -138,6 +138,7 @@ pub struct PackedBlock {
 
 /// Packs sorted rows into blocks. The rows must be within the count returned by [`count_packable`].
 pub fn pack(rows: &[Row], seq: SeqNum) -> Vec<PackedBlock> {
+    debug_assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "the keys of intent blocks must be ascending");
     let (mut blocks, mut rest) = (Vec::new(), rows);
     while let Some((first, _)) = rest.first() {
         let mut entries = Vec::with_capacity(MAX_BYTES);
@@ -154,6 +155,11 @@ pub fn pack(rows: &[Row], seq: SeqNum) -> Vec<PackedBlock> {
             keys += 1;
         }
         let last = rest[keys - 1].0.clone();
+        // A lock check would not find a key outside the block's bounds or prefix.
+        assert!(
+            *first <= last && first.get(..COMMON_PREFIX_LEN) == last.get(..COMMON_PREFIX_LEN),
+            "the keys of an intent block must be ascending and share their prefix"
+        );
         let block = Block { seq, last, entries: entries.into() };
         blocks.push(PackedBlock { first: first.clone(), block, keys });
         rest = &rest[keys..];

@@ -104,7 +104,7 @@ impl Replica {
         }
         assert!(
             Timestamp(grant.start) > self.mvcc_info.max_commit_ts,
-            "a lease begins above every commit under earlier ones (R10)"
+            "a lease begins above every commit under earlier ones (liveness-support)"
         );
         self.state.lease_sequence = grant.sequence;
         self.state.lease_index = 0;

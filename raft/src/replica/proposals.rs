@@ -157,12 +157,21 @@ impl Replica {
 
     pub(super) fn step_proposal(&mut self, entries: Vec<Entry>) -> raft::Result<()> {
         assert!(self.raw.raft.state == StateRole::Leader, "proposals are never stepped on a non-leader");
+        let last_index = self.raw.raft.raft_log.last_index() + entries.len() as u64;
         self.raw.step(Message {
             msg_type: MessageType::MsgPropose as i32,
             from: self.id,
             entries,
             ..Message::default()
-        })
+        })?;
+        // Pending proposals are matched to entries by index, and the proposer applies its own copy
+        // of the effects.
+        assert_eq!(
+            self.raw.raft.raft_log.last_index(),
+            last_index,
+            "proposals get consecutive log indexes (apply-at-most-once)"
+        );
+        Ok(())
     }
 
     /// Notifies the proposer of a durable entry early, if it asked for that and the command is

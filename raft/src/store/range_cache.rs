@@ -43,6 +43,7 @@ impl RangeCache {
             return false;
         }
         let before = std::mem::replace(&mut self.ranges, Arc::new(Ranges::new(ranges.iter())));
+        debug_assert!(self.ranges.cover_all_keys(), "the range cache covers the whole key space");
         let lease_ranges = self.ranges.lease_ranges();
         self.leases.retain(|lease_range, _| lease_ranges.contains(lease_range));
         before.lease_ranges() != lease_ranges

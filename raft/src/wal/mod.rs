@@ -196,6 +196,8 @@ impl Log {
     pub async fn append(&mut self, record: &mut RecordWriter) -> Result<()> {
         self.begin_write()?;
         assert!(self.fits(record.padded_len()), "the caller rolls when a record does not fit");
+        // A torn write must not damage a block of the previous record, which is already durable.
+        assert!(self.offset.is_multiple_of(BLOCK), "a record starts on a block boundary (log-durability)");
         let bytes = record.seal(RecordKind::Batch, self.next_number, self.active.header.salt);
         if injected!(self.faults, skip_sync) {
             self.active.file.write_at(self.offset, bytes)?;

@@ -167,6 +167,12 @@ impl RangeLog {
 
     /// Records a hard state that was written.
     pub fn set_hard_state(&mut self, state: HardState) {
+        let HardState { term, vote, .. } = self.hard_state;
+        assert!(state.term >= term, "the term of a replica never decreases");
+        assert!(
+            state.term > term || vote == raft::INVALID_ID || state.vote == vote,
+            "a replica votes at most once per term"
+        );
         self.hard_state = state;
     }
 
@@ -191,6 +197,7 @@ impl RangeLog {
             return;
         };
         assert!(first > self.truncated.0 && first <= self.last() + 1, "raft-rs appends without gaps");
+        assert!(first > self.applied, "applied entries are never replaced");
         self.truncate_suffix(first);
         for entry in entries {
             let (term, entry_type, bytes) = (entry.term, entry.entry_type, entry.data.len() as u32);
@@ -247,7 +254,6 @@ impl RangeLog {
     }
 
     fn truncate_suffix(&mut self, index: u64) {
-        debug_assert!(index > self.applied, "applied entries are never replaced");
         self.entries.truncate((index - self.truncated.0 - 1) as usize);
         self.first_cached = self.first_cached.min(index);
     }

@@ -310,7 +310,13 @@ impl Txn {
         (part, bytes)
     }
 
+    /// Returns the conditions for a write of intents at the current participant.
     fn intent_conditions(&self, condition: Precondition) -> IntentConditions {
+        // A commit prepares only the registered shards.
+        assert!(
+            self.has_intents_at(self.participants.current().shard_id),
+            "a shard is registered before it gets intents"
+        );
         // REPEATABLE READ makes the leaseholder check unlocked keys against the snapshot.
         let isolation = match condition {
             Precondition::Unchanged => Isolation::RepeatableRead,

@@ -95,6 +95,7 @@ impl WriteBuffer {
             std::collections::btree_map::Entry::Occupied(mut occupied) => {
                 let values = &mut occupied.get_mut().values;
                 let (last, old) = values.last_mut().expect("an entry has a value");
+                assert!(*last <= seq, "sequence numbers never decrease (write-sequence-numbers)");
                 if *last == seq {
                     self.bytes -= key_len + old.value().map_or(0, Bytes::len) + ENTRY_OVERHEAD;
                     *old = value;

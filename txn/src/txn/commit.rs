@@ -144,6 +144,7 @@ impl Txn {
 
     /// Commits `keys`, which are ascending and not empty, at the current participant only.
     pub(crate) async fn commit_single_shard(&mut self, keys: Vec<KeyWrite>) -> Result<Timestamp, TxnError> {
+        debug_assert!(keys.is_sorted_by(|a, b| a.key < b.key), "committed keys are ascending and distinct");
         if self.participants.current().participant.is_remote() {
             self.use_local_snapshot_if_unused().await?;
         }

@@ -46,6 +46,7 @@ impl Txn {
     /// Makes this unused transaction the replacement of `other`, taking over the savepoints that
     /// `other` created before its first write.
     pub fn inherit_savepoints(&mut self, other: &Txn) {
+        assert!(!self.has_writes(), "only an unused transaction is renumbered (write-sequence-numbers)");
         self.write_seq = other.write_seq;
         other.marks.iter().for_each(|point| self.mark(*point));
     }

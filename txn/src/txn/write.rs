@@ -41,6 +41,11 @@ impl Txn {
         }
         let hash = KeyHash::of(&key);
         self.update_read_points();
+        // A restart of the statement undoes only the writes above its start.
+        assert!(
+            self.write_seq > self.statement.start_seq,
+            "a statement writes above its start (write-sequence-numbers)"
+        );
         self.buffer.write(key, hash, self.write_seq, value, &self.read_points);
         self.commit_no_earlier_than(self.statement.started_at);
         Ok(())

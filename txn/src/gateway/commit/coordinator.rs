@@ -244,6 +244,7 @@ impl CommitCoordinator {
     ) -> Result<Timestamp, TxnError> {
         let has_side = |shard_id: &RangeId| participants.iter().any(|state| state.shard_id == *shard_id);
         assert!(self.parts.keys().all(has_side), "every shard with writes has a participant");
+        assert!(self.parts.contains_key(&self.anchor_shard), "the anchor shard has writes (record-decides)");
         if let Some(staging) = staging.as_ref().filter(|_| self.should_try_one_round(ctx, participants)) {
             if let Some(commit_ts) = self.try_one_round(ctx, participants, staging).await? {
                 return Ok(commit_ts);

@@ -143,6 +143,8 @@ impl Leaseholder {
             writes.iter().for_each(|write| self.last_writes.record(&write.key, commit_ts));
         }
         self.committers.record(commit_ts, requester.session);
+        // A reader below the latches' timestamp does not wait for them.
+        assert_eq!(latch.set().held_at(), commit_ts, "the latches are held at the commit timestamp");
         let effects = self.evaluate(writes, &identity, commit_ts);
         let proposed = self.propose_commit(identity, lease, effects, latch, early_ack, wait_policy.cancel);
         let in_flight = proposed.await?;
@@ -460,7 +462,7 @@ impl Leaseholder {
         let writes = writes.into_iter().map(|write| {
             assert!(
                 write.observed.as_ref().is_none_or(|seen| seen.ts < commit_ts),
-                "a commit must be above the version that it supersedes (R5)"
+                "a commit must be above the version that it supersedes (write-above-latest)"
             );
             let seen = write.observed.filter(|_| trusted);
             VersionWrite {

@@ -277,7 +277,7 @@ impl Latches {
         self: &Arc<Latches>,
         keys: Vec<HashedKey>,
     ) -> Result<LatchGuard, (Vec<HashedKey>, Arc<LatchSet>)> {
-        debug_assert!(keys.is_sorted_by(|a, b| a.0 < b.0));
+        debug_assert!(keys.is_sorted_by(|a, b| a.0 < b.0), "latched keys are ascending and distinct");
         let set = LatchSet::new(keys, None);
         let mut active = self.active.lock();
         if let Some(other) = active.iter().find(|other| other.shares_key(&set)) {
@@ -433,6 +433,9 @@ impl LatchGuard {
     /// Releases all keys except those for which `keep` is true. `on_contention` is notified when a
     /// request waits for them. Only for a commit that may be acknowledged and is not counted.
     pub fn keep_only(self, keep: impl Fn(&Bytes) -> bool, on_contention: Arc<Notify>) -> LatchGuard {
+        // Readers would ignore the new set if it had no timestamp.
+        assert!(!self.set.held_at().is_zero(), "only a held set hands its keys over");
+        assert!(!self.is_counted(), "a counted commit releases all its keys at once");
         let keys = self.keys().iter().filter(|(key, _)| keep(key)).cloned().collect();
         let phase = AtomicU64::new(self.set.held_at().0);
         let set = LatchSet { phase, on_contention: Some(on_contention), ..LatchSet::new(keys, None) };
@@ -445,7 +448,8 @@ impl LatchGuard {
     /// consulted only inside it. It is called again while another set is held at its result. If it
     /// returns `None`, the set stays latched and can choose again.
     pub fn choose(&self, mut choose: impl FnMut() -> Option<Timestamp>) -> Option<Timestamp> {
-        self.set.phase.store(CHOOSING, Ordering::SeqCst);
+        let previous = self.set.phase.swap(CHOOSING, Ordering::SeqCst);
+        assert_eq!(previous, LATCHED, "a published timestamp is never withdrawn");
         loop {
             let Some(ts) = choose() else {
                 self.set.phase.store(LATCHED, Ordering::SeqCst);
