@@ -253,12 +253,12 @@ impl Txn {
     /// Assigns the deferred locks to the current participant. A local participant takes them now; a
     /// remote one takes them with its next sequenced request.
     pub(crate) async fn assign_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
-        let current = self.participants.current().shard_id;
+        let current = self.current_shard();
         while let Some(DeferredLocks { locks, planned }) = &self.deferred_locks {
             let Some((key, strength)) = locks.first().cloned() else { break };
             let (hash, planned) = (KeyHash::of(&key), *planned);
             self.route_to_shard(self.shard_for_weak_lock(&key, hash))?;
-            let expected = self.db.expected_version_at(self.participants.current().shard_id, planned);
+            let expected = self.db.expected_version_at(self.current_shard(), planned);
             match self.participants.current_mut().participant.as_remote() {
                 Some(remote) => remote.defer_locks([(key, strength)], expected),
                 None => self.lock_at_participant(&key, hash, strength, 0, false).await?,
@@ -287,7 +287,7 @@ impl Txn {
         strength: LockStrength,
     ) -> Result<(), TxnError> {
         self.check_may_lock(strength, 0)?;
-        let (hash, current) = (KeyHash::of(key), self.participants.current().shard_id);
+        let (hash, current) = (KeyHash::of(key), self.current_shard());
         let mut shard_ids = BTreeSet::new();
         if self.db.is_strong_lock(key, strength) {
             if self.strong_lock_shards.is_none() {

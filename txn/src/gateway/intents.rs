@@ -85,7 +85,7 @@ impl Txn {
         if is_last {
             self.read_points.0.clear();
         }
-        let current = self.participants.current().shard_id;
+        let current = self.current_shard();
         let entries: Vec<(Bytes, BufferEntry)> = self.buffer.take().into_iter().collect();
         if let Err((done, error)) = self.flush_all(&entries).await {
             self.buffer.put_back(entries[done..].iter().cloned().collect());
@@ -116,9 +116,7 @@ impl Txn {
         let first = &entries[0].0;
         self.route_to_key(first)?;
         let others = if self.db.is_multi_shard() {
-            entries
-                .iter()
-                .position(|(key, _)| self.db.shard_id_of(key) != self.participants.current().shard_id)
+            entries.iter().position(|(key, _)| self.db.shard_id_of(key) != self.current_shard())
         } else {
             None
         };
@@ -273,8 +271,7 @@ impl Txn {
     /// Registers that the current participant is about to get intents from `first` to `last`.
     fn register_intents(&mut self, first: &Bytes, last: &Bytes) {
         if self.intents.is_none() {
-            let (identity, anchor_shard) =
-                (self.new_identity(first.clone()), self.participants.current().shard_id);
+            let (identity, anchor_shard) = (self.new_identity(first.clone()), self.current_shard());
             let (ignored, bounds) = (Vec::new(), BTreeMap::new());
             self.intents = Some(Box::new(Intents { identity, ignored, anchor_shard, bounds }));
         }
@@ -313,10 +310,7 @@ impl Txn {
     /// Returns the conditions for a write of intents at the current participant.
     fn intent_conditions(&self, condition: Precondition) -> IntentConditions {
         // A commit prepares only the registered shards.
-        assert!(
-            self.has_intents_at(self.participants.current().shard_id),
-            "a shard is registered before it gets intents"
-        );
+        assert!(self.has_intents_at(self.current_shard()), "a shard is registered before it gets intents");
         // REPEATABLE READ makes the leaseholder check unlocked keys against the snapshot.
         let isolation = match condition {
             Precondition::Unchanged => Isolation::RepeatableRead,
@@ -341,10 +335,7 @@ impl Txn {
     /// Commits a transaction that has intents.
     pub(crate) async fn commit_intents(&mut self) -> Result<Timestamp, TxnError> {
         self.flush_buffer(true).await?;
-        let anchor_shard = self
-            .intents
-            .as_ref()
-            .map_or(self.participants.current().shard_id, |intents| intents.anchor_shard);
+        let anchor_shard = self.intents.as_ref().map_or(self.current_shard(), |intents| intents.anchor_shard);
         self.route_to_shard(anchor_shard)?;
         let bounds = self.intents.iter().flat_map(|intents| intents.bounds.values());
         let notification = self.catalog_notification(bounds.map(|(first, last)| (first, last)))?;

@@ -53,6 +53,12 @@ use crate::txn::ParticipantState;
 use crate::{Isolation, Scan, Txn, TxnError};
 
 impl Txn {
+    /// Returns the shard of the current participant.
+    #[inline]
+    pub(crate) fn current_shard(&self) -> RangeId {
+        self.participants.current().shard_id
+    }
+
     /// Returns whether the snapshot must be above the clocks of all leaseholders.
     pub(crate) fn needs_global_snapshot(&self) -> bool {
         (self.options.isolation != Isolation::Serializable || self.snapshot.is_fixed)
@@ -92,7 +98,7 @@ impl Txn {
 
     /// Makes the given shard the current participant.
     pub(crate) fn route_to_shard(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
-        if shard_id == self.participants.current().shard_id {
+        if shard_id == self.current_shard() {
             return Ok(());
         }
         if !self.participants.switch_to_shard(shard_id) {
@@ -162,7 +168,7 @@ impl Txn {
 
     /// Pins a snapshot that cannot move at all shards, because any of them may be read much later.
     fn pin_at_all_shards(&mut self) -> Result<(), TxnError> {
-        let current = self.participants.current().shard_id;
+        let current = self.current_shard();
         for shard in self.db.shards() {
             self.route_to_shard(shard.id)?;
         }
@@ -209,7 +215,7 @@ impl Txn {
                 () = &mut offset => {}
             }
         }
-        self.get_max_timestamp(|_| vec![(self.participants.current().shard_id, Vec::new())]).await
+        self.get_max_timestamp(|_| vec![(self.current_shard(), Vec::new())]).await
     }
 
     /// Returns a timestamp above the clocks of the leaseholders of `keys`, which must not be empty.

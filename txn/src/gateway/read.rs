@@ -293,7 +293,7 @@ impl Txn {
     /// are keys that are likely to be read next.
     async fn read_point(&mut self, key: &[u8], following: &[Bytes]) -> Result<bool, TxnError> {
         self.route_to_key(key)?;
-        let following = self.prefix_in_shard(following, self.participants.current().shard_id);
+        let following = self.prefix_in_shard(following, self.current_shard());
         let (hash, at) = (KeyHash::of(key), self.next_read_ts().await?);
         let TxnParts { participant, ctx, scratch, .. } = self.parts();
         let found = participant.read(&ctx, (key, hash), at, following, scratch).await?;

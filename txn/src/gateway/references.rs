@@ -119,8 +119,7 @@ impl Txn {
             }
             let (hash, seen) = (KeyHash::of(key), self.statement.read_seq);
             self.route_to_key(key)?;
-            let following =
-                self.prefix_in_shard(&to_check[number + 1..], self.participants.current().shard_id);
+            let following = self.prefix_in_shard(&to_check[number + 1..], self.current_shard());
             let TxnParts { participant, ctx, scratch, reads, .. } = self.parts();
             let read = participant.read(&ctx, (key, hash), now, following, scratch).await?;
             if read.exists && !read.is_own {
@@ -159,9 +158,8 @@ impl Txn {
     async fn lock_objects_by_shard(&mut self, mut locks: Vec<(Bytes, LockStrength)>) -> Result<(), TxnError> {
         while let Some((first, _)) = locks.first() {
             self.route_to_key(first)?;
-            let is_other_shard = |(key, _): &(Bytes, LockStrength)| {
-                self.db.shard_id_of(key) != self.participants.current().shard_id
-            };
+            let is_other_shard =
+                |(key, _): &(Bytes, LockStrength)| self.db.shard_id_of(key) != self.current_shard();
             let others = locks.iter().position(is_other_shard).unwrap_or(locks.len());
             let rest = locks.split_off(others);
             let TxnParts { participant, ctx, locks: held, .. } = self.parts();

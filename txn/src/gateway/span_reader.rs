@@ -94,7 +94,7 @@ impl Txn {
             return Ok(Some(ReadSource::Leaseholder(leaseholder)));
         }
         if let Some(leaseholder) = self.direct_leaseholder().map(Cow::into_owned)
-            && !self.has_intents_at(self.participants.current().shard_id)
+            && !self.has_intents_at(self.current_shard())
         {
             let read_ts = self.snapshot().await?;
             // The keys may have belonged to another shard at the snapshot, or may now. Leave that

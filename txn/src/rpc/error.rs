@@ -277,9 +277,8 @@ mod tests {
                 cause,
                 ..Failure::default()
             };
-            assert!(
-                matches!(TxnError::from(failure), TxnError::Unavailable(C::Unrecognized(text)) if text == "why")
-            );
+            let error = TxnError::from(failure);
+            assert!(matches!(error, TxnError::Unavailable(C::Unrecognized(text)) if text == "why"));
         }
     }
 }

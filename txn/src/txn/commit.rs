@@ -210,7 +210,7 @@ impl Txn {
     }
 
     /// Releases all in-memory state.
-    fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         self.finished = true;
         let current = self.participants.current_mut();
         self.post_commit = current.participant.close(&current.locks);

@@ -83,12 +83,9 @@ impl Txn {
             let read_ts = self.snapshot().await?;
             self.statement.has_read = true;
             self.make_room_for_locks().await?;
-            let keys = self.prefix_in_shard(
-                &keys[at..keys.len().min(at + BATCH_SIZE)],
-                self.participants.current().shard_id,
-            );
-            let saved = u32::try_from(limit - found.len()).unwrap_or(u32::MAX);
-            let request = SkipLockedParams { strength, read_ts, limit: saved, seq };
+            let keys = self.prefix_in_shard(&keys[at..keys.len().min(at + BATCH_SIZE)], self.current_shard());
+            let remaining = u32::try_from(limit - found.len()).unwrap_or(u32::MAX);
+            let request = SkipLockedParams { strength, read_ts, limit: remaining, seq };
             let TxnParts { participant, ctx, locks, .. } = self.parts();
             let mut some = participant.lock_skip_locked(&ctx, locks, keys, request).await?;
             if strength == LockStrength::KEY_SHARE {

@@ -187,7 +187,7 @@ impl Txn {
     fn rebind(&mut self) {
         let has_moved = match self.participants.current().participant.as_local() {
             Some(local) => local.leaseholder.has_lost_lease(),
-            None => self.participants.current().shard_id == FIRST_RANGE && self.db.has_lease(),
+            None => self.current_shard() == FIRST_RANGE && self.db.has_lease(),
         };
         if has_moved && !self.has_begun() {
             let current = self.participants.current_mut();

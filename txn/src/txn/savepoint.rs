@@ -36,11 +36,11 @@ pub(super) struct DeferredItem {
 impl Txn {
     /// Creates a savepoint at the current position.
     pub fn savepoint(&mut self) -> Savepoint {
-        let local = Savepoint(self.write_seq);
+        let savepoint = Savepoint(self.write_seq);
         // Later writes, including those of the running statement, get a higher sequence number.
         self.write_seq = self.write_seq.checked_add(1).expect("write sequence number overflow");
-        self.mark(local.0);
-        local
+        self.mark(savepoint.0);
+        savepoint
     }
 
     /// Makes this unused transaction the replacement of `other`, taking over the savepoints that
@@ -51,7 +51,7 @@ impl Txn {
         other.marks.iter().for_each(|point| self.mark(*point));
     }
 
-    fn mark(&mut self, point: SeqNum) {
+    pub(super) fn mark(&mut self, point: SeqNum) {
         self.marks.push(point);
         self.read_points.0.clear();
     }

@@ -151,9 +151,9 @@ impl Txn {
     /// Returns whether the snapshot comes from a remote leaseholder, whose clock is above all
     /// commits that it has acknowledged.
     fn uses_remote_snapshot(&self) -> bool {
-        let draws = self.options.as_of.is_none() && !injected!(self.db.config.faults, own_snapshots);
+        let is_from_clock = self.options.as_of.is_none() && !injected!(self.db.config.faults, own_snapshots);
         self.participants.current().participant.is_remote()
-            && draws
+            && is_from_clock
             && (!self.db.is_multi_shard() || self.snapshot.is_pending && !self.needs_global_snapshot())
     }
 
@@ -175,12 +175,8 @@ impl Txn {
     /// Adopts a snapshot that a remote leaseholder acquired. The request reported an earlier
     /// timestamp that is pinned here, so nothing that the snapshot needs has been collected.
     pub(crate) fn adopt_snapshot(&mut self, ts: Timestamp) -> Result<(), TxnError> {
-        let pin = self
-            .participants
-            .current()
-            .pin
-            .as_ref()
-            .expect("a timestamp is pinned before a snapshot is requested");
+        let current = self.participants.current();
+        let pin = current.pin.as_ref().expect("a timestamp is pinned before a snapshot is requested");
         if !self.keeps_pin() && !self.snapshot_registry().repin_above(pin, ts) || ts <= self.snapshot.read_ts
         {
             return Err(malformed());
@@ -213,17 +209,17 @@ impl Txn {
         loop {
             let keeps_pin = self.keeps_pin();
             let current = self.participants.current_mut();
-            let live = current.participant.snapshot_registry();
-            let drawn = match &current.pin {
+            let registry = current.participant.snapshot_registry();
+            let ts = match &current.pin {
                 Some(_) if keeps_pin => hlc.try_now(),
-                Some(pin) => live.repin_new(pin, || hlc.try_now()),
-                None => live.pin_new(|| hlc.try_now()).map(|(pin, ts)| {
+                Some(pin) => registry.repin_new(pin, || hlc.try_now()),
+                None => registry.pin_new(|| hlc.try_now()).map(|(pin, ts)| {
                     current.pin = Some(pin);
                     ts
                 }),
             };
-            if let Some(drawn) = drawn {
-                return Ok(drawn);
+            if let Some(ts) = ts {
+                return Ok(ts);
             }
             // Raises the clock's durable bound.
             db.now().await?;
@@ -253,8 +249,8 @@ impl Txn {
         let TxnParts { participant, ctx, earlier_reads, reads, .. } = self.parts();
         participant.refresh(&ctx, [earlier_reads, reads], (after, upto)).await?;
         if !self.has_locked_reads() {
-            self.snapshot_registry()
-                .repin_at(self.participants.current().pin.as_ref().expect("a snapshot is pinned"), upto);
+            let pin = self.participants.current().pin.as_ref().expect("a snapshot is pinned");
+            self.snapshot_registry().repin_at(pin, upto);
         }
         self.snapshot.read_ts = upto;
         Ok(())

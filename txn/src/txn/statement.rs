@@ -34,7 +34,7 @@ impl ReadView {
 pub struct SavedReadState {
     read_seq: SeqNum,
     read_ts: Timestamp,
-    needs_snapshot: bool,
+    is_snapshot_pending: bool,
     statement_has_read: bool,
 }
 
@@ -169,7 +169,7 @@ impl Txn {
         if !was_frozen && self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
             self.snapshot.max_nested_read_ts = self.snapshot.highest_read_ts();
             self.snapshot.read_ts = outer.read_state.read_ts;
-            self.snapshot.is_pending = outer.read_state.needs_snapshot;
+            self.snapshot.is_pending = outer.read_state.is_snapshot_pending;
             self.statement.has_read = outer.read_state.statement_has_read;
         }
     }
@@ -221,7 +221,7 @@ impl Txn {
         self.read_points.0.clear();
         if self.snapshot.has_view {
             self.snapshot.read_ts = saved.read_ts;
-            self.snapshot.is_pending = saved.needs_snapshot;
+            self.snapshot.is_pending = saved.is_snapshot_pending;
             self.statement.has_read = saved.statement_has_read;
         }
     }
@@ -264,7 +264,7 @@ impl Txn {
     /// Ends [`Txn::begin_latest_read`].
     pub fn end_latest_read(&mut self, saved: SavedReadState) {
         self.override_read_ts(saved.read_ts);
-        self.snapshot.is_pending = saved.needs_snapshot;
+        self.snapshot.is_pending = saved.is_snapshot_pending;
         self.statement.has_read = saved.statement_has_read;
         self.statement.validates_scans = false;
     }
@@ -311,7 +311,7 @@ impl Txn {
         SavedReadState {
             read_seq: self.statement.read_seq,
             read_ts: self.snapshot.read_ts,
-            needs_snapshot: self.snapshot.is_pending,
+            is_snapshot_pending: self.snapshot.is_pending,
             statement_has_read: self.statement.has_read,
         }
     }

@@ -54,7 +54,8 @@ pub enum UnavailableCause {
     TransferTargetUnresponsive { node: NodeId, shard: u64 },
     /// A transaction with intents kept keys from moving to another shard for `timeout_ms` (55006).
     #[error(
-        "cannot move keys out of shard {shard}: a large transaction is still in progress after {timeout_ms} ms"
+        "cannot move keys out of shard {shard}: a large transaction is still in progress after \
+         {timeout_ms} ms"
     )]
     LargeTransaction { shard: u64, timeout_ms: u64 },
     /// A snapshot holds the GC threshold below the time at which the data was dropped (55006).

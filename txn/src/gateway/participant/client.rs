@@ -25,7 +25,6 @@ use crate::leaseholder::commit::propose::{CANCEL_GRACE_PERIOD, commit_abandoned,
 use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
 use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
-use crate::rpc::convert::malformed;
 use crate::rpc::inline_tasks::InlineSpawner;
 use crate::rpc::{
     CallError, CancelRequest, EmptyRequest, EndRequest, GatewayId, HeartbeatRequest, ListOpenTxnsRequest,

@@ -92,7 +92,7 @@ impl Txn {
             expected_catalog: self
                 .snapshot
                 .expected_catalog
-                .map(|planned| self.db.expected_version_at(self.participants.current().shard_id, planned)),
+                .map(|planned| self.db.expected_version_at(self.current_shard(), planned)),
             is_skip_locked_scan: self.is_skip_locked_scan(),
             needs_global_snapshot: self.needs_global_snapshot(),
         };
