@@ -8,6 +8,7 @@ fn main() {
     config
         .bytes(["."])
         .btree_map(["."])
+        .boxed(".cairn.txn.Failure.cause")
         .boxed(".cairn.txn.PrepareRequest.validate")
         .message_attribute(".cairn.txn.GatewayId", "#[derive(PartialOrd, Ord)]")
         .extern_path(".cairn.kv.BulkLoad", "::cairn_kv::effects::BulkLoad")

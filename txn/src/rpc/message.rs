@@ -4,7 +4,7 @@
 pub use crate::proto::request::Body as RequestBody;
 pub use crate::proto::response::Body as ResponseBody;
 pub use crate::proto::{
-    AddReadsRequest, AppliedEntry, CancelRequest, ClearSpanRequest, CollectGarbageRequest,
+    AddReadsRequest, AppliedEntry, CancelRequest, CauseKind, ClearSpanRequest, CollectGarbageRequest,
     CommitIntentsRequest, CommitPreparedRequest, CommitRequest, Descriptors, Done, EmptyRequest, EndRequest,
     Failure, FailureKind, GatewayId, GetRequest, GetResponse, GetResult, GossipResponse, HeartbeatRequest,
     HeartbeatResponse, KeyValue, LedShard, ListOpenTxnsRequest, ListedLock, LoadRequest, LockList,
@@ -13,8 +13,8 @@ pub use crate::proto::{
     OwnIntentView, PrepareRequest, QueryCommitRequest, QueryIntentsRequest, QueryOutcomeRequest, ReadLocked,
     Reads, RefreshRequest, ReleaseRequest, ReleasedLock, Request, ResolveRequest, ResolveTxn, Response,
     ScanRequest, ScanResponse, SlotVersions, Span, Spans, SplitAt, StagingInfo, TxnOutcome, TxnRef,
-    ValidateRequest, WaitQueues, WireCatalogVersion, WireCheckedSpan, WireIsolation, WirePointRead,
-    WireTxnIdentity, Write, WriteIntentsRequest,
+    ValidateRequest, WaitQueues, WireCatalogVersion, WireCause, WireCheckedSpan, WireIsolation,
+    WirePointRead, WireRetryReason, WireTxnIdentity, Write, WriteIntentsRequest,
 };
 
 impl RequestBody {
