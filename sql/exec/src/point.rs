@@ -2,7 +2,8 @@
 //! batches.
 //!
 //! Expressions run as the same programs that the vectorized executor uses, over one row. The
-//! buffers belong to the session and are reused across statements.
+//! buffers belong to the session and are reused across statements. Statements with triggers or
+//! user-defined functions do not use this path, so the row write pipeline never skips a row here.
 
 use std::sync::Arc;
 
@@ -14,13 +15,14 @@ use cairn_sql_catalog::rowenc::row::{AttributeLocation, RowReader, xid_of};
 use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::{Node, Op};
-use cairn_sql_planner::plan::{FastPathKind, PolicyEvent, QueryPlan, WriteConstraints};
+use cairn_sql_planner::plan::{FastPathKind, QueryPlan, WriteConstraints};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::{LockStrength, WritePredictor};
 
 use crate::Context;
 use crate::dml::foreign_key::ForeignKeyChecks;
 use crate::dml::modify::{Assignments, apply_assignments, assigned_columns};
+use crate::dml::pipeline::{OldRow, RowLock, delete_row, insert_row, update_row};
 use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
 use crate::operator::limit::eval_row_count;
 
@@ -404,10 +406,9 @@ impl PointUpdate {
         }
         let width = self.writer.table.columns.len();
         let mut new = apply_assignments(&self.assignments, &row[..width], row, cx).await?;
-        self.writer.compute_generated(&mut new, cx.eval)?;
-        self.writer.check_policies(cx, PolicyEvent::Update, None, &new).await?;
         let mut state = WriteState::new(false);
-        self.writer.update(cx.txn, &mut state, &row[..width], key, &new, cx.eval).await?;
+        let old = OldRow { key, values: &row[..width], lock: RowLock::Newest { member: None } };
+        update_row(cx, &mut state, &self.writer, old, &mut new).await?;
         if let Some(foreign_keys) = &self.foreign_keys {
             foreign_keys.run_checks(cx, &mut state.events).await?;
         }
@@ -433,7 +434,8 @@ impl PointDelete {
         }
         let width = self.writer.table.columns.len();
         let mut state = WriteState::new(false);
-        self.writer.delete(cx.txn, &mut state, &row[..width], key).await?;
+        let old = OldRow { key, values: &row[..width], lock: RowLock::Newest { member: None } };
+        delete_row(cx, &mut state, &self.writer, old).await?;
         if let Some(foreign_keys) = &self.foreign_keys {
             foreign_keys.run_checks(cx, &mut state.events).await?;
         }
@@ -459,13 +461,9 @@ impl PointInsert {
         if row.len() != self.writer.table.columns.len() {
             return Err(SqlError::new(SqlState::INTERNAL, "INSERT does not supply a value for every column"));
         }
-        if let Some(hidden) = self.writer.row_id_column {
-            row[hidden] = Datum::Int8(cx.node.new_row_ids(1).await? as i64);
-        }
-        self.writer.compute_generated(row, cx.eval)?;
-        self.writer.check_policies(cx, PolicyEvent::Insert, None, row).await?;
+        let row_id = if self.writer.needs_row_ids() { cx.node.new_row_ids(1).await? } else { 0 };
         let mut state = WriteState::new(false);
-        self.writer.insert(cx.txn, &mut state, row, cx.eval).await?;
+        insert_row(cx, &mut state, &self.writer, row, row_id).await?;
         if let Some(foreign_keys) = &self.foreign_keys {
             foreign_keys.run_checks(cx, &mut state.events).await?;
         }

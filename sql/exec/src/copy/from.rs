@@ -23,6 +23,7 @@ use super::{ResolvedCopyOptions, option_column_flags};
 use crate::dml::bulk::{self, InsertBuffers};
 use crate::dml::foreign_key::{ForeignKeyChecks, StatementEvents};
 use crate::dml::load::BulkLoader;
+use crate::dml::pipeline::{finish_insert, insert_row, prepare_insert};
 use crate::dml::triggers::TriggerOp;
 use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
 use crate::{Context, ExecEnv, MemoryAccount, Operator};
@@ -228,8 +229,8 @@ impl CopyIn {
                 continue;
             }
             let mut row = self.row.clone();
-            let written = self.insert_with_routines(cx, &mut row).await;
-            self.rows += u64::from(written.map_err(|error| error.context(self.error_context()))?);
+            let written = insert_row(cx, &mut self.state, &self.writer, &mut row, self.row_id).await;
+            self.rows += u64::from(written.map_err(|error| error.context(self.error_context()))?.is_some());
         }
         if data.is_some() {
             self.writer.check_references_early(cx.txn, &mut self.state).await?;
@@ -240,32 +241,6 @@ impl CopyIn {
         self.state.finish(cx, self.foreign_keys.as_ref()).await?;
         self.eval.session.release_sequences().await;
         Ok(())
-    }
-
-    async fn insert_with_routines(&mut self, cx: &mut Context<'_>, row: &mut Vec<Datum>) -> Result<bool> {
-        let partition = self.writer.route_row(row, cx.eval)?;
-        let writer = self.writer.writer_for(partition)?;
-        if let Some(member) = self.writer.member(partition) {
-            *row = writer.to_member_row(member, std::mem::take(row), self.row_id);
-        }
-        if !writer.before_insert(cx, row).await? {
-            return Ok(false);
-        }
-        self.writer.check_partition(partition, row, cx.eval)?;
-        writer.compute_generated(row, cx.eval)?;
-        writer.check_routine_constraints(cx, row).await?;
-        writer.insert(cx.txn, &mut self.state, row, cx.eval).await?;
-        writer.queue_after_row(cx, &mut self.state.events, TriggerOp::Insert, None, Some(row)).await?;
-        if let Some(member) = self.writer.member(partition) {
-            self.writer.queue_member_transition(
-                &mut self.state.events,
-                TriggerOp::Insert,
-                member,
-                None,
-                Some(row),
-            );
-        }
-        Ok(true)
     }
 
     /// Processes a chunk of data.
@@ -320,20 +295,7 @@ impl CopyIn {
             {
                 continue;
             }
-            let partition = self.route_row().map_err(|error| error.context(self.error_context()))?;
-            let writer = self.writer.writer_for(partition)?;
-            writer.compute_generated(&mut self.row, &self.eval)?;
-            let written = if self.rows < bulk::BULK_THRESHOLD_ROWS
-                && !(partition.is_none() && self.bulk.is_loading())
-            {
-                Box::pin(writer.insert(txn, &mut self.state, &self.row, &self.eval)).await
-            } else {
-                let number = self.line_number();
-                self.bulk.buffer_for(partition).add(writer, &mut self.state, &self.row, &self.eval, number)
-            };
-            if partition.is_some() {
-                self.row = vec![Datum::Null; self.writer.table.columns.len()];
-            }
+            let written = self.insert_or_buffer(node, txn).await;
             written.map_err(|error| error.context(self.error_context()))?;
             self.rows += 1;
             if self.bulk.is_full() {
@@ -346,14 +308,22 @@ impl CopyIn {
         Ok(())
     }
 
-    /// Routes the current row to a partition and converts it to that partition's layout.
-    fn route_row(&mut self) -> Result<Option<usize>> {
-        let partition = self.writer.route_row(&self.row, &self.eval)?;
-        if let Some(member) = self.writer.member(partition) {
-            let row = std::mem::take(&mut self.row);
-            self.row = self.writer.writer_for(partition)?.to_member_row(member, row, self.row_id);
+    /// Inserts the current row of a COPY that runs no user-defined routines.
+    async fn insert_or_buffer(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn) -> Result<()> {
+        let line = self.line_number();
+        let CopyIn { writer, row, row_id, rows, state, bulk, eval, memory, isolation, cancel, .. } = self;
+        let mut cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
+        let target = prepare_insert(&mut cx, writer, row, *row_id).await?.expect("only triggers skip rows");
+        if *rows >= bulk::BULK_THRESHOLD_ROWS || (target.position.is_none() && bulk.is_loading()) {
+            bulk.add(target, state, row, cx.eval, line)?;
+        } else {
+            Box::pin(finish_insert(&mut cx, state, target, row)).await?;
         }
-        Ok(partition)
+        if target.position.is_some() {
+            // The row now has the partition's layout, but the next one is parsed in the root's.
+            *row = vec![Datum::Null; writer.table.columns.len()];
+        }
+        Ok(())
     }
 
     /// Parses the next row into `row`. Returns false if no complete row is buffered.
@@ -497,7 +467,7 @@ impl CopyIn {
         self.eval.reserve_sequences(&self.sequences, rows).await
     }
 
-    /// Fills in the defaults and the hidden row ID.
+    /// Fills in the defaults and chooses the hidden row ID.
     async fn fill_defaults(&mut self, node: &Arc<ExecEnv>) -> Result<()> {
         if !self.sequences.is_empty() && !self.eval.missing_values(&self.sequences, 1).is_empty() {
             Box::pin(self.reserve_sequences()).await?;
@@ -523,9 +493,6 @@ impl CopyIn {
                 self.row_ids = first..first + ROW_ID_BATCH;
             }
             self.row_id = self.row_ids.next().expect("just refilled");
-        }
-        if let Some(hidden) = self.writer.row_id_column {
-            self.row[hidden] = Datum::Int8(self.row_id as i64);
         }
         Ok(())
     }

@@ -18,7 +18,10 @@ use cairn_sql_types::{Datum, Result, SqlError, TextContext};
 use cairn_txn::{Txn, TxnError};
 
 use super::load::{BulkLoader, CHUNK_BYTES};
+use super::pipeline::{RowModification, lock_and_write};
 use super::writer::{TableWriter, WriteState};
+use crate::Context;
+use crate::partitions::WriteTarget;
 
 /// Number of rows that a statement writes individually before it switches to bulk writes.
 pub const BULK_THRESHOLD_ROWS: u64 = 1000;
@@ -146,12 +149,21 @@ impl InsertBuffers {
         self.root.loader.is_some()
     }
 
-    /// Returns the buffer of a partition, or of the table itself for `None`.
-    pub fn buffer_for(&mut self, partition: Option<usize>) -> &mut InsertBuffer {
-        match partition {
+    /// Buffers a row that has passed [`prepare_insert`](super::pipeline::prepare_insert). See
+    /// [`InsertBuffer::add`].
+    pub(crate) fn add(
+        &mut self,
+        target: WriteTarget<'_>,
+        state: &mut WriteState,
+        row: &[Datum],
+        eval: &EvalContext,
+        tag: u64,
+    ) -> Result<()> {
+        let buffer = match target.position {
             None => &mut self.root,
             Some(member) => self.partitions.entry(member).or_default(),
-        }
+        };
+        buffer.add(target.writer, state, row, eval, tag)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -182,10 +194,105 @@ impl InsertBuffers {
             self.root.flush(txn, root_writer, text).await?;
         }
         for (member, mut part) in std::mem::take(&mut self.partitions) {
-            let writer = root_writer.writer_for(Some(member)).map_err(|error| (None, error))?;
+            let writer = WriteTarget::new(root_writer, Some(member)).map_err(|error| (None, error))?.writer;
             part.flush(txn, writer, text).await?;
         }
         Ok(())
+    }
+}
+
+/// The pending changes of an UPDATE or DELETE. The first rows are queued until it is clear whether
+/// there are enough for a bulk write, because a single-row lock would wait for other transactions
+/// in cases where a bulk write does not.
+#[derive(Default)]
+pub(crate) struct PendingChanges {
+    queued: Vec<QueuedChange>,
+    /// Size of the values in `queued`.
+    bytes: usize,
+    is_bulk: bool,
+    bulk: ChangeBuffer,
+}
+
+/// The old values, key and new values of a row. `None` means that the row is deleted.
+type QueuedChange = (Vec<Datum>, Vec<u8>, Option<Vec<Datum>>);
+
+/// Size of the queued values at which the statement switches to bulk writes, even with few rows.
+const BULK_THRESHOLD_BYTES: usize = 1 << 20;
+
+impl PendingChanges {
+    /// Accepts a change that nothing needs to observe before the statement ends.
+    pub(super) async fn push(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &TableWriter,
+        state: &mut WriteState,
+        change: RowModification<'_>,
+    ) -> Result<()> {
+        if self.is_bulk {
+            return self.add_to_bulk(cx, writer, state, change).await;
+        }
+        let RowModification { old, key, new } = change;
+        let values = old.iter().chain(new.into_iter().flatten());
+        self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
+        self.queued.push((old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec)));
+        if self.queued.len() as u64 >= BULK_THRESHOLD_ROWS || self.bytes >= BULK_THRESHOLD_BYTES {
+            self.is_bulk = true;
+            for (old, key, new) in std::mem::take(&mut self.queued) {
+                let change = RowModification { old: &old, key: &key, new: new.as_deref() };
+                self.add_to_bulk(cx, writer, state, change).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Buffers the deletion of a batch of rows by key alone, and returns their number. Returns
+    /// `None` if the statement has not switched to bulk writes or the keys are not enough.
+    pub(super) async fn delete_by_keys(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &TableWriter,
+        row_keys: &Column,
+    ) -> Result<Option<usize>> {
+        if !self.is_bulk {
+            return Ok(None);
+        }
+        let Some(deleted) = self.bulk.delete_rows(writer, row_keys) else { return Ok(None) };
+        self.flush_if_full(cx).await?;
+        Ok(Some(deleted))
+    }
+
+    async fn add_to_bulk(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &TableWriter,
+        state: &mut WriteState,
+        change: RowModification<'_>,
+    ) -> Result<()> {
+        let RowModification { old, key, new } = change;
+        let is_added = match new {
+            Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
+            None => self.bulk.delete(writer, old, key)?,
+        };
+        if is_added { self.flush_if_full(cx).await } else { lock_and_write(cx, state, writer, change).await }
+    }
+
+    async fn flush_if_full(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        // Box the future, so that it does not enlarge that of every row write.
+        if self.bulk.is_full() { Box::pin(self.bulk.flush(cx.txn)).await } else { Ok(()) }
+    }
+
+    /// Writes all queued and buffered changes.
+    pub(super) async fn finish(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &TableWriter,
+        state: &mut WriteState,
+    ) -> Result<()> {
+        for (old, key, new) in std::mem::take(&mut self.queued) {
+            lock_and_write(cx, state, writer, RowModification { old: &old, key: &key, new: new.as_deref() })
+                .await?;
+        }
+        self.bulk.flush(cx.txn).await
     }
 }
 

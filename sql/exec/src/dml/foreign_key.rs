@@ -37,7 +37,8 @@ use cairn_sql_types::{
 use cairn_txn::{Isolation, LockStrength, Scan, Txn};
 
 use super::event_queue::{EventQueue, QueuedEvent};
-use super::modify::{Assignments, apply_assignments};
+use super::modify::{Assignments, apply_assignments, assigned_columns};
+use super::pipeline::{OldRow, RowLock, delete_row, update_row};
 use super::triggers::{AfterTriggerEvent, DeferredTrigger, StatementTriggers, TriggerOp};
 use super::writer::{TableWriter, WriteOperation, WriteState};
 use crate::operator::lock_rows::concurrent_update_error;
@@ -1096,42 +1097,22 @@ async fn apply_action(
     let Datum::Bytea(key) = &rest[0] else {
         unreachable!("the child lookup returns the row key after the columns")
     };
-    if writer.members.is_some() {
-        let assignments = match &removed.new {
-            Some(_) => &removed.foreign_key.on_update,
-            None if removed.action() == ReferentialAction::Cascade => {
-                return writer.delete_member(cx, state, key).await.map(|_| ());
-            }
-            None => &removed.foreign_key.on_delete,
-        };
-        let changed =
-            apply_assignments(assignments, row, removed.new.as_deref().unwrap_or_default(), cx).await?;
-        return writer.update_member(cx, state, key, (row, changed)).await.map(|_| ());
-    }
-    // If the row has a version newer than the snapshot, this fails and the statement is retried.
-    if cx.txn.get_for_update(key).await?.is_none() {
-        return Ok(());
-    }
+    // `None` deletes the row.
     let assignments = match &removed.new {
-        Some(_) => &removed.foreign_key.on_update,
-        None if removed.action() == ReferentialAction::Cascade => {
-            if !writer.before_change(cx, row, key, None).await? {
-                return Ok(());
-            }
-            writer.delete(cx.txn, state, row, key).await?;
-            return writer.queue_after_row(cx, &mut state.events, TriggerOp::Delete, Some(row), None).await;
-        }
-        None => &removed.foreign_key.on_delete,
+        Some(_) => Some(&removed.foreign_key.on_update),
+        None if removed.action() == ReferentialAction::Cascade => None,
+        None => Some(&removed.foreign_key.on_delete),
     };
-    let mut changed =
-        apply_assignments(assignments, row, removed.new.as_deref().unwrap_or_default(), cx).await?;
-    if !writer.before_change(cx, row, key, Some(&mut changed)).await? {
-        return Ok(());
-    }
-    writer.compute_generated(&mut changed, cx.eval)?;
-    writer.check_routine_constraints(cx, &changed).await?;
-    writer.update(cx.txn, state, row, key, &changed, cx.eval).await?;
-    writer.queue_after_row(cx, &mut state.events, TriggerOp::Update, Some(row), Some(&changed)).await
+    let (strength, verb) = match assignments {
+        Some(assignments) => (writer.update_lock_strength(assigned_columns(assignments)), "updated"),
+        None => (LockStrength::Exclusive, "deleted"),
+    };
+    // If the row has a version newer than the snapshot, this fails and the statement is retried.
+    let Some(seen) = cx.txn.get_locked(key, strength).await? else { return Ok(()) };
+    let old = OldRow { key, values: row, lock: RowLock::Locked { seen: Some(&seen), verb } };
+    let Some(assignments) = assignments else { return delete_row(cx, state, writer, old).await.map(|_| ()) };
+    let mut new = apply_assignments(assignments, row, removed.new.as_deref().unwrap_or_default(), cx).await?;
+    update_row(cx, state, writer, old, &mut new).await.map(|_| ())
 }
 
 impl TableWriter {

@@ -1,7 +1,7 @@
 //! The operator for INSERT, UPDATE, DELETE and MERGE (PostgreSQL's ModifyTable).
 //!
 //! It returns the RETURNING rows. Without RETURNING it returns batches that have no columns and
-//! only carry the row count. Rows are written one at a time through a [`TableWriter`]. A statement
+//! only carry the row count. Each row goes through the [`pipeline`](super::pipeline). A statement
 //! that changes many rows switches to bulk writes if nothing can observe the individual changes.
 
 use std::sync::Arc;
@@ -16,13 +16,15 @@ use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::LockStrength;
 
-use super::bulk::{self, ChangeBuffer, InsertBuffers};
+use super::bulk::{self, InsertBuffers, PendingChanges};
 use super::foreign_key::ForeignKeyChecks;
-use super::triggers::{TriggerOp, already_modified_error, check_unmodified};
+use super::pipeline::{OldRow, RowLock, delete_row, finish_insert, insert_row, prepare_insert, update_row};
+use super::triggers::{TriggerOp, already_modified_error};
 use super::writer::{SharedWriteState, TableWriter, WriteState};
 use crate::context::Context;
 use crate::operator::apply::{CachedSubqueryResult, Subquery};
 use crate::operator::conditional::evaluate;
+use crate::partitions::WriteTarget;
 use crate::scan::read_row;
 use crate::{ExecState, Operator, Plan, PlanRef};
 
@@ -122,112 +124,6 @@ enum ModifyKind {
     Update(Arc<UpdatePlan>, PendingChanges),
     Delete(Arc<DeletePlan>, PendingChanges),
     Merge(Arc<MergePlan>),
-}
-
-/// The pending changes of an UPDATE or DELETE. The first rows are queued until it is clear whether
-/// there are enough for a bulk write, because a single-row lock would wait for other transactions
-/// in cases where a bulk write does not.
-#[derive(Default)]
-struct PendingChanges {
-    queued: Vec<QueuedChange>,
-    /// Size of the values in `queued`.
-    bytes: usize,
-    is_bulk: bool,
-    bulk: ChangeBuffer,
-}
-
-/// The old values, key and new values of a row. `None` means that the row is deleted.
-type QueuedChange = (Vec<Datum>, Vec<u8>, Option<Vec<Datum>>);
-
-/// An update or deletion of one row.
-#[derive(Clone, Copy)]
-struct RowModification<'a> {
-    old: &'a [Datum],
-    key: &'a [u8],
-    /// `None` deletes the row.
-    new: Option<&'a [Datum]>,
-}
-
-/// Size of the queued values at which the statement switches to bulk writes, even with few rows.
-const BULK_THRESHOLD_BYTES: usize = 1 << 20;
-
-impl PendingChanges {
-    /// Accepts a change that nothing needs to observe before the statement ends.
-    async fn push(
-        &mut self,
-        cx: &mut Context<'_>,
-        writer: &TableWriter,
-        state: &mut WriteState,
-        change: RowModification<'_>,
-    ) -> Result<()> {
-        if self.is_bulk {
-            return self.add_to_bulk(cx, writer, state, change).await;
-        }
-        let RowModification { old, key, new } = change;
-        let values = old.iter().chain(new.into_iter().flatten());
-        self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
-        self.queued.push((old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec)));
-        if self.queued.len() as u64 >= bulk::BULK_THRESHOLD_ROWS || self.bytes >= BULK_THRESHOLD_BYTES {
-            self.is_bulk = true;
-            for (old, key, new) in std::mem::take(&mut self.queued) {
-                let change = RowModification { old: &old, key: &key, new: new.as_deref() };
-                self.add_to_bulk(cx, writer, state, change).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn add_to_bulk(
-        &mut self,
-        cx: &mut Context<'_>,
-        writer: &TableWriter,
-        state: &mut WriteState,
-        change: RowModification<'_>,
-    ) -> Result<()> {
-        let RowModification { old, key, new } = change;
-        let is_added = match new {
-            Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
-            None => self.bulk.delete(writer, old, key)?,
-        };
-        if is_added { self.flush_if_full(cx).await } else { modify_row(cx, writer, state, change).await }
-    }
-
-    async fn flush_if_full(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        if self.bulk.is_full() { self.bulk.flush(cx.txn).await } else { Ok(()) }
-    }
-
-    /// Writes all queued and buffered changes.
-    async fn finish(
-        &mut self,
-        cx: &mut Context<'_>,
-        writer: &TableWriter,
-        state: &mut WriteState,
-    ) -> Result<()> {
-        for (old, key, new) in std::mem::take(&mut self.queued) {
-            modify_row(cx, writer, state, RowModification { old: &old, key: &key, new: new.as_deref() })
-                .await?;
-        }
-        self.bulk.flush(cx.txn).await
-    }
-}
-
-/// Locks and changes a single row. If the row has a newer version than the one that was read, this
-/// fails and the statement is retried.
-async fn modify_row(
-    cx: &mut Context<'_>,
-    writer: &TableWriter,
-    state: &mut WriteState,
-    RowModification { old, key, new }: RowModification<'_>,
-) -> Result<()> {
-    let (event, verb) =
-        if new.is_some() { (TriggerOp::Update, "updated") } else { (TriggerOp::Delete, "deleted") };
-    let seen = cx.txn.get_locked(key, writer.change_lock_strength(old, new)).await?;
-    check_unmodified(cx, key, seen.as_ref(), verb).await?;
-    match new {
-        Some(new) => writer.update(cx.txn, state, old, key, new, cx.eval).await?,
-        None => writer.delete(cx.txn, state, old, key).await?,
-    }
-    writer.queue_after_row(cx, &mut state.events, event, Some(old), new).await
 }
 
 impl ModifyKind {
@@ -429,6 +325,13 @@ fn table_kinds(writer: &TableWriter) -> Vec<TypeKind> {
     writer.table.columns.iter().map(|c| c.ty.kind).collect()
 }
 
+/// Returns true if triggers, routines or other data-modifying nodes can read or change the rows
+/// while the statement runs, which rules out buffering. A statement with triggers on any partition
+/// has a session.
+fn has_observers(writer: &TableWriter, state: &WriteState, cx: &Context<'_>) -> bool {
+    writer.triggers.is_some() || state.is_shared || cx.session.is_some()
+}
+
 impl InsertState {
     /// Writes the buffered rows.
     async fn flush(&mut self, plan: &InsertPlan, cx: &mut Context<'_>) -> Result<()> {
@@ -459,6 +362,7 @@ async fn insert(
     let xmax = (plan.on_conflict.is_some() && !plan.writer.table.is_view()).then_some(TypeKind::Xid);
     let kinds = || table_kinds(&plan.writer).into_iter().chain([TypeKind::Oid]).chain(xmax).collect();
     let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
+    let may_buffer = plan.returning.is_none() && !has_observers(&plan.writer, state, cx);
     let (mut row, mut source): (Vec<Datum>, Vec<Datum>) = (Vec::new(), Vec::new());
     for i in 0..batch.rows {
         row.clear();
@@ -469,112 +373,61 @@ async fn insert(
                 row.push(cx.evaluate(value, &source).await?);
             }
         }
-        if let Some(hidden) = plan.writer.row_id_column {
-            row[hidden] = Datum::Int8(row_ids as i64);
-        }
         if plan.writer.table.is_view() {
             if plan.writer.fire_instead_of(cx, TriggerOp::Insert, None, Some(&mut row)).await? {
                 output.push(row.iter().chain([&Datum::Oid(plan.writer.table.id)]));
             }
             continue;
         }
-        let partition = plan.writer.route_row(&row, cx.eval)?;
-        let (writer, member) = (plan.writer.writer_for(partition)?, plan.writer.member(partition));
-        let oid = Datum::Oid(writer.table.id);
-        if let Some(member) = member {
-            row = writer.to_member_row(member, std::mem::take(&mut row), row_ids);
-        }
+        let row_id = row_ids;
         row_ids += 1;
         insert_state.rows += 1;
-        if !writer.before_insert(cx, &mut row).await? {
-            continue;
-        }
-        plan.writer.check_partition(partition, &row, cx.eval)?;
-        writer.compute_generated(&mut row, cx.eval)?;
-        plan.writer.check_policies(cx, PolicyEvent::Insert, member, &row).await?;
-        writer.check_routine_constraints(cx, &row).await?;
-        let row_at_a_time = plan.returning.is_some()
-            || plan.writer.triggers.is_some()
-            || writer.triggers.is_some()
-            || state.is_shared
-            || cx.session.is_some();
-        match &plan.on_conflict {
-            None if insert_state.rows >= bulk::BULK_THRESHOLD_ROWS && !row_at_a_time => {
-                let number = insert_state.rows;
-                insert_state.bulk.buffer_for(partition).add(writer, state, &row, cx.eval, number)?;
-                output.push(&row);
-                if insert_state.bulk.is_full() {
-                    insert_state.flush(plan, cx).await?;
-                }
+        if let Some(conflict) = &plan.on_conflict {
+            let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
+            let written = insert_on_conflict(target, conflict, state, insert_state, cx, &mut row).await?;
+            let Some(event) = written else { continue };
+            let xmax = Datum::Oid(if event == TriggerOp::Update { cx.eval.xid() } else { 0 });
+            output.push(target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id), &xmax]));
+        } else if may_buffer && insert_state.rows >= bulk::BULK_THRESHOLD_ROWS {
+            let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
+            insert_state.bulk.add(target, state, &row, cx.eval, insert_state.rows)?;
+            output.push([]);
+            if insert_state.bulk.is_full() {
+                insert_state.flush(plan, cx).await?;
             }
-            None => {
-                writer.insert(cx.txn, state, &row, cx.eval).await?;
-                writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(&row)).await?;
-                if let Some(member) = member {
-                    plan.writer.queue_member_transition(
-                        &mut state.events,
-                        TriggerOp::Insert,
-                        member,
-                        None,
-                        Some(&row),
-                    );
-                }
-                match member {
-                    Some(member) => output.push(member.to_root_row(&row).iter().chain([&oid])),
-                    None => output.push(row.iter().chain([&oid])),
-                }
-            }
-            Some(conflict) => {
-                writer.check_row(&row, cx.eval)?;
-                let written =
-                    insert_on_conflict(&plan.writer, partition, conflict, state, insert_state, cx, &row)
-                        .await?;
-                let Some((written, event)) = written else { continue };
-                let xmax = Datum::Oid(if matches!(event, TriggerOp::Update) { cx.eval.xid() } else { 0 });
-                match member {
-                    Some(member) => output.push(member.to_root_row(&written).iter().chain([&oid, &xmax])),
-                    None => output.push(written.iter().chain([&oid, &xmax])),
-                }
-            }
+        } else if let Some(target) = insert_row(cx, state, &plan.writer, &mut row, row_id).await? {
+            output.push(target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id)]));
         }
     }
     plan.writer.check_references_early(cx.txn, state).await?;
     output.finish(plan.returning.as_deref(), cx).await
 }
 
-/// Executes INSERT ... ON CONFLICT for one row. Returns the written row and whether it was inserted
-/// or updated, or `None` if nothing was written.
+/// Executes INSERT ... ON CONFLICT for a row that has passed [`prepare_insert`]. Returns whether a
+/// row was inserted or updated and leaves its values in `row`, or returns `None` if nothing was
+/// written.
 async fn insert_on_conflict(
-    root_writer: &TableWriter,
-    partition: Option<usize>,
+    target: WriteTarget<'_>,
     conflict: &OnConflictPlan,
     state: &mut WriteState,
     insert_state: &mut InsertState,
     cx: &mut Context<'_>,
-    row: &[Datum],
-) -> Result<Option<(Vec<Datum>, TriggerOp)>> {
-    let (writer, member) = (root_writer.writer_for(partition)?, root_writer.member(partition));
+    row: &mut Vec<Datum>,
+) -> Result<Option<TriggerOp>> {
+    let (root_writer, writer, member) = (target.root, target.writer, target.member());
+    // The proposed row must satisfy the constraints even if it is not inserted.
+    writer.check_row(row, cx.eval)?;
     let member_index = |index: &usize| member.map_or(Some(*index), |member| member.indexes[*index]);
     let arbiters: Option<Vec<usize>> =
         conflict.arbiters.as_ref().map(|arbiters| arbiters.iter().filter_map(member_index).collect());
     let is_do_update = !conflict.assignments.is_empty();
     let conflicting = writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), is_do_update).await?;
     let Some((_, primary_key)) = conflicting else {
-        writer.insert(cx.txn, state, row, cx.eval).await?;
-        writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(row)).await?;
-        if let Some(member) = member {
-            root_writer.queue_member_transition(
-                &mut state.events,
-                TriggerOp::Insert,
-                member,
-                None,
-                Some(row),
-            );
-        }
+        finish_insert(cx, state, target, row).await?;
         let mut key = Vec::new();
         writer.layout.row_key(row, &mut key)?;
         state.mark_changed(&key);
-        return Ok(Some((row.to_vec(), TriggerOp::Insert)));
+        return Ok(Some(TriggerOp::Insert));
     };
     if !is_do_update {
         return Ok(None);
@@ -609,7 +462,9 @@ async fn insert_on_conflict(
     }
     let xmin = Datum::Oid(xid_of(&value));
     let new = match member {
-        None => eval_do_update(root_writer, conflict, insert_state, cx, [&existing, row, &[xmin]]).await?,
+        None => {
+            eval_do_update(root_writer, conflict, insert_state, cx, [&existing, &row[..], &[xmin]]).await?
+        }
         Some(member) => {
             let (seen, proposed) = (member.to_root_row(&existing), member.to_root_row(row));
             let new =
@@ -630,33 +485,16 @@ async fn insert_on_conflict(
     if may_have_changed && cx.txn.get_newest(&key).await?.as_ref() != Some(&value) {
         return Err(already_modified_error("updated"));
     }
-    if !writer.before_change(cx, &existing, &key, Some(&mut new)).await? {
+    let old = OldRow { key: &key, values: &existing, lock: RowLock::Newest { member: target.position } };
+    if update_row(cx, state, root_writer, old, &mut new).await?.is_none() {
         return Ok(None);
-    }
-    if root_writer.new_partition(partition, &new, cx.eval)?.is_some() {
-        let message = "invalid ON UPDATE specification";
-        return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-            .detail("The result tuple would appear in a different partition than the original tuple."));
-    }
-    writer.compute_generated(&mut new, cx.eval)?;
-    root_writer.check_policies(cx, PolicyEvent::Update, member, &new).await?;
-    writer.check_routine_constraints(cx, &new).await?;
-    writer.update(cx.txn, state, &existing, &key, &new, cx.eval).await?;
-    writer.queue_after_row(cx, &mut state.events, TriggerOp::Update, Some(&existing), Some(&new)).await?;
-    if let Some(member) = member {
-        root_writer.queue_member_transition(
-            &mut state.events,
-            TriggerOp::Update,
-            member,
-            Some(&existing),
-            Some(&new),
-        );
     }
     state.mark_changed(&key);
     let mut new_key = Vec::new();
     writer.layout.row_key(&new, &mut new_key)?;
     state.mark_changed(&new_key);
-    Ok(Some((new, TriggerOp::Update)))
+    *row = new;
+    Ok(Some(TriggerOp::Update))
 }
 
 /// Returns a predicate that is true for the assigned columns.
@@ -728,6 +566,8 @@ async fn update(
     let width = plan.writer.table.columns.len();
     let mut output =
         ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
+    let may_buffer =
+        plan.returning.is_none() && plan.foreign_keys.is_none() && !has_observers(&plan.writer, state, cx);
     let mut input = Vec::new();
     for i in 0..batch.rows {
         read_row(batch, i, &mut input);
@@ -747,36 +587,13 @@ async fn update(
             continue;
         }
         let mut new = apply_assignments(&plan.assignments, &input[..width], &input, cx).await?;
-        if plan.writer.members.is_some() {
-            let seen = (&input[..width], new);
-            if let Some((new, table)) = plan.writer.update_member(cx, state, &key, seen).await? {
-                if plan.has_tableoid {
-                    input[width + 1] = Datum::Oid(table);
-                }
-                output.push(new.iter().chain(&input[width + 1..]));
-            }
-            continue;
+        let lock = if may_buffer { RowLock::Buffered(pending) } else { RowLock::Unlocked };
+        let old = OldRow { key: &key, values: &input[..width], lock };
+        let Some(target) = update_row(cx, state, &plan.writer, old, &mut new).await? else { continue };
+        if plan.has_tableoid && target.position.is_some() {
+            input[width + 1] = Datum::Oid(target.writer.table.id);
         }
-        if !plan.writer.before_change(cx, &input[..width], &key, Some(&mut new)).await? {
-            continue;
-        }
-        plan.writer.compute_generated(&mut new, cx.eval)?;
-        plan.writer.check_policies(cx, PolicyEvent::Update, None, &new).await?;
-        plan.writer.check_routine_constraints(cx, &new).await?;
-        // RETURNING, foreign keys, triggers, other CTEs and routines can read or change the rows,
-        // so they rule out buffering.
-        let row_at_a_time = plan.returning.is_some()
-            || plan.foreign_keys.is_some()
-            || plan.writer.triggers.is_some()
-            || state.is_shared
-            || cx.session.is_some();
-        output.push(new.iter().chain(&input[width + 1..]));
-        let change = RowModification { old: &input[..width], key: &key, new: Some(&new) };
-        if row_at_a_time {
-            modify_row(cx, &plan.writer, state, change).await?;
-        } else {
-            pending.push(cx, &plan.writer, state, change).await?;
-        }
+        output.push(target.root_row(&new).iter().chain(&input[width + 1..]));
     }
     plan.writer.check_references_early(cx.txn, state).await?;
     output.finish(plan.returning.as_deref(), cx).await
@@ -792,14 +609,15 @@ async fn delete(
     let width = plan.writer.table.columns.len();
     let mut output =
         ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
-    if pending.is_bulk
-        && !plan.may_repeat
-        && let Some(deleted) = pending.bulk.delete_rows(&plan.writer, &batch.columns[width])
+    if !plan.may_repeat
+        && !plan.writer.table.is_view()
+        && let Some(deleted) = pending.delete_by_keys(cx, &plan.writer, &batch.columns[width]).await?
     {
-        pending.flush_if_full(cx).await?;
         output.rows = deleted;
         return output.finish(None, cx).await;
     }
+    let may_buffer =
+        plan.returning.is_none() && plan.foreign_keys.is_none() && !has_observers(&plan.writer, state, cx);
     let mut input = Vec::new();
     for i in 0..batch.rows {
         read_row(batch, i, &mut input);
@@ -813,28 +631,10 @@ async fn delete(
         if (plan.may_repeat || state.is_shared) && !state.mark_changed(&key) {
             continue;
         }
-        if plan.writer.members.is_some() {
-            if plan.writer.delete_member(cx, state, &key).await? {
-                output.push(input[..width].iter().chain(&input[width + 1..]));
-            }
-            continue;
-        }
-        if !plan.writer.before_change(cx, &input[..width], &key, None).await? {
-            continue;
-        }
-        // RETURNING, foreign keys, triggers, other CTEs and routines can read or change the rows,
-        // so they rule out buffering.
-        let row_at_a_time = plan.returning.is_some()
-            || plan.foreign_keys.is_some()
-            || plan.writer.triggers.is_some()
-            || state.is_shared
-            || cx.session.is_some();
-        output.push(input[..width].iter().chain(&input[width + 1..]));
-        let change = RowModification { old: &input[..width], key: &key, new: None };
-        if row_at_a_time {
-            modify_row(cx, &plan.writer, state, change).await?;
-        } else {
-            pending.push(cx, &plan.writer, state, change).await?;
+        let lock = if may_buffer { RowLock::Buffered(pending) } else { RowLock::Unlocked };
+        let old = OldRow { key: &key, values: &input[..width], lock };
+        if delete_row(cx, state, &plan.writer, old).await? {
+            output.push(input[..width].iter().chain(&input[width + 1..]));
         }
     }
     output.finish(plan.returning.as_deref(), cx).await
@@ -889,82 +689,32 @@ async fn merge(
             };
             seen = cx.txn.get_locked(key, strength).await?;
         }
-        let old = &input[..width];
-        match (action, key) {
+        let values = &input[..width];
+        let lock = RowLock::Locked { seen: seen.as_ref(), verb: "updated or deleted" };
+        let is_written = match (action, &key) {
             (MergeActionPlan::Update(assignments), Some(key)) => {
-                writer.check_policies(cx, PolicyEvent::MergeUpdate, None, old).await?;
-                let mut new = apply_assignments(assignments, old, &input, cx).await?;
-                if writer.members.is_some() {
-                    if writer.update_member(cx, state, &key, (old, new)).await?.is_some() {
-                        output.push([]);
-                    }
-                    continue;
-                }
-                if !writer.before_change(cx, old, &key, Some(&mut new)).await? {
-                    continue;
-                }
-                writer.compute_generated(&mut new, cx.eval)?;
-                writer.check_policies(cx, PolicyEvent::Update, None, &new).await?;
-                writer.check_routine_constraints(cx, &new).await?;
-                check_unmodified(cx, &key, seen.as_ref(), "updated or deleted").await?;
-                writer.update(cx.txn, state, old, &key, &new, cx.eval).await?;
-                writer
-                    .queue_after_row(cx, &mut state.events, TriggerOp::Update, Some(old), Some(&new))
-                    .await?;
+                writer.check_policies(cx, PolicyEvent::MergeUpdate, None, values).await?;
+                let mut new = apply_assignments(assignments, values, &input, cx).await?;
+                update_row(cx, state, writer, OldRow { key, values, lock }, &mut new).await?.is_some()
             }
             (MergeActionPlan::Delete, Some(key)) => {
-                writer.check_policies(cx, PolicyEvent::MergeDelete, None, old).await?;
-                if writer.members.is_some() {
-                    if writer.delete_member(cx, state, &key).await? {
-                        output.push([]);
-                    }
-                    continue;
-                }
-                if !writer.before_change(cx, old, &key, None).await? {
-                    continue;
-                }
-                check_unmodified(cx, &key, seen.as_ref(), "updated or deleted").await?;
-                writer.delete(cx.txn, state, old, &key).await?;
-                writer.queue_after_row(cx, &mut state.events, TriggerOp::Delete, Some(old), None).await?;
+                writer.check_policies(cx, PolicyEvent::MergeDelete, None, values).await?;
+                delete_row(cx, state, writer, OldRow { key, values, lock }).await?
             }
-            (MergeActionPlan::Insert(values), _) => {
+            (MergeActionPlan::Insert(programs), _) => {
                 let mut row = Vec::with_capacity(width);
-                for value in values {
-                    row.push(cx.evaluate(value, &input).await?);
+                for program in programs {
+                    row.push(cx.evaluate(program, &input).await?);
                 }
-                if let Some(hidden) = writer.row_id_column {
-                    row[hidden] = Datum::Int8(row_ids as i64);
-                }
-                let partition = writer.route_row(&row, cx.eval)?;
-                let (root_writer, writer) = (writer, writer.writer_for(partition)?);
-                if let Some(member) = root_writer.member(partition) {
-                    row = writer.to_member_row(member, row, row_ids);
-                }
+                let row_id = row_ids;
                 row_ids += 1;
-                if !writer.before_insert(cx, &mut row).await? {
-                    continue;
-                }
-                root_writer.check_partition(partition, &row, cx.eval)?;
-                writer.compute_generated(&mut row, cx.eval)?;
-                root_writer
-                    .check_policies(cx, PolicyEvent::Insert, root_writer.member(partition), &row)
-                    .await?;
-                writer.check_routine_constraints(cx, &row).await?;
-                writer.insert(cx.txn, state, &row, cx.eval).await?;
-                writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(&row)).await?;
-                if let Some(member) = root_writer.member(partition) {
-                    root_writer.queue_member_transition(
-                        &mut state.events,
-                        TriggerOp::Insert,
-                        member,
-                        None,
-                        Some(&row),
-                    );
-                }
+                insert_row(cx, state, writer, &mut row, row_id).await?.is_some()
             }
             _ => unreachable!("only WHEN MATCHED clauses update or delete"),
+        };
+        if is_written {
+            output.push([]);
         }
-        output.push([]);
     }
     writer.check_references_early(cx.txn, state).await?;
     output.finish(None, cx).await

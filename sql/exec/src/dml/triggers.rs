@@ -403,7 +403,7 @@ impl TableWriter {
 
     /// Fires the BEFORE INSERT row triggers, which may modify the row. Returns false if the row
     /// must be skipped.
-    pub async fn before_insert(&self, cx: &mut Context<'_>, row: &mut Vec<Datum>) -> Result<bool> {
+    pub(super) async fn before_insert(&self, cx: &mut Context<'_>, row: &mut Vec<Datum>) -> Result<bool> {
         match &self.triggers {
             Some(triggers) => {
                 triggers
@@ -431,7 +431,7 @@ impl TableWriter {
 
     /// Fires the BEFORE UPDATE row triggers, or the BEFORE DELETE ones if `new` is `None`. Returns
     /// false if the row must be skipped.
-    pub async fn before_change(
+    pub(super) async fn before_change(
         &self,
         cx: &mut Context<'_>,
         old: &[Datum],
@@ -458,7 +458,7 @@ impl TableWriter {
 
     /// Queues a changed row of a partition or child table for the transition tables of the root
     /// table's triggers.
-    pub fn queue_member_transition(
+    pub(super) fn queue_member_transition(
         &self,
         events: &mut StatementEvents,
         event: TriggerOp,
@@ -485,7 +485,7 @@ impl TableWriter {
     }
 
     /// Queues a changed row for AFTER ROW triggers and transition tables.
-    pub async fn queue_after_row(
+    pub(super) async fn queue_after_row(
         &self,
         cx: &mut Context<'_>,
         events: &mut StatementEvents,

@@ -1,8 +1,8 @@
 //! Writes a row together with its index entries, and enforces the table's constraints.
 //!
-//! Every write path (INSERT, UPDATE, DELETE, MERGE, COPY and foreign key actions) uses a
-//! [`TableWriter`]. It checks NOT NULL, CHECK, partition and unique constraints immediately, and
-//! queues foreign key and deferrable checks in the statement's [`WriteState`].
+//! The [`pipeline`](super::pipeline) calls a [`TableWriter`] for each row. It checks NOT NULL,
+//! CHECK, partition and unique constraints immediately, and queues foreign key and deferrable
+//! checks in the statement's [`WriteState`].
 
 use std::sync::Arc;
 
@@ -270,7 +270,7 @@ impl TableWriter {
         }
     }
 
-    pub fn compute_generated(&self, row: &mut [Datum], eval: &EvalContext) -> Result<()> {
+    pub(super) fn compute_generated(&self, row: &mut [Datum], eval: &EvalContext) -> Result<()> {
         for (position, value) in &self.generated {
             row[*position] = value.eval_row(eval, row)?;
         }
@@ -365,7 +365,7 @@ impl TableWriter {
 
     /// Checks the CHECK constraints that call user-defined functions. The caller must do this
     /// before it writes the row.
-    pub async fn check_routine_constraints(&self, cx: &mut Context<'_>, row: &[Datum]) -> Result<()> {
+    pub(super) async fn check_routine_constraints(&self, cx: &mut Context<'_>, row: &[Datum]) -> Result<()> {
         for (name, condition) in &self.routine_checks {
             if matches!(cx.evaluate(condition, row).await?, Datum::Bool(false)) {
                 return Err(self.check_violation(name, row, &cx.eval.text));
@@ -508,7 +508,7 @@ impl TableWriter {
     }
 
     /// Inserts a row. Its hidden row ID, if any, must already be set.
-    pub async fn insert(
+    pub(super) async fn insert(
         &self,
         txn: &mut Txn,
         state: &mut WriteState,
@@ -611,7 +611,7 @@ impl TableWriter {
 
     /// Replaces a row. The caller has locked it for the columns that the statement assigns. The
     /// lock is upgraded here if triggers or generated columns have changed a key.
-    pub async fn update(
+    pub(super) async fn update(
         &self,
         txn: &mut Txn,
         state: &mut WriteState,
@@ -689,19 +689,9 @@ impl TableWriter {
         self.check_views(new, eval)
     }
 
-    /// Deletes a row. The caller must have locked it.
-    pub async fn delete(
-        &self,
-        txn: &mut Txn,
-        state: &mut WriteState,
-        old: &[Datum],
-        old_key: &[u8],
-    ) -> Result<()> {
-        self.remove(txn, state, old, old_key, None).await
-    }
-
-    /// Deletes a row. `new` holds its new values if it is moving to another partition.
-    pub async fn remove(
+    /// Deletes a row, which the caller must have locked. `new` holds its new values if it is moving
+    /// to another partition.
+    pub(super) async fn delete(
         &self,
         txn: &mut Txn,
         state: &mut WriteState,
