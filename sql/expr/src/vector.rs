@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cairn_sql_types::batch::{Batch, Bitmap, Column, ColumnValues, Decimals, Strings};
 use cairn_sql_types::datetime::MICROS_PER_DAY;
 use cairn_sql_types::order::{compare_f64, trim_blank_bytes};
-use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, TypeKind, compare, interrupt};
+use cairn_sql_types::{Array, Datum, Repr, Result, SqlError, SqlState, TypeKind, compare, interrupt};
 use smallvec::SmallVec;
 
 use self::decimal::DecimalOperand;
@@ -667,7 +667,7 @@ fn compare_rows(comparison: Comparison, left: &Vector, right: &Vector, kind: Typ
         (TypedOperand::Text(a), TypedOperand::Text(b)) if kind == TypeKind::Bpchar => (0..len)
             .map(|i| comparison.holds(trim_blank_bytes(a.get(i)).cmp(trim_blank_bytes(b.get(i)))))
             .collect(),
-        (TypedOperand::Text(a), TypedOperand::Text(b)) if kind != TypeKind::Citext => {
+        (TypedOperand::Text(a), TypedOperand::Text(b)) if kind.repr() != Repr::FoldedText => {
             (0..len).map(|i| comparison.holds(a.get(i).cmp(b.get(i)))).collect()
         }
         _ => (0..len)

@@ -169,9 +169,8 @@ pub(crate) fn collation_of(named: Option<&str>, kind: TypeKind) -> u32 {
 /// Returns `typcollation`.
 pub(crate) fn collation(kind: TypeKind) -> u32 {
     match kind.element().unwrap_or(kind) {
-        TypeKind::Text | TypeKind::Varchar | TypeKind::Bpchar | TypeKind::Citext | TypeKind::PgNodeTree => {
-            DEFAULT_COLLATION
-        }
+        TypeKind::Text | TypeKind::Varchar | TypeKind::Bpchar | TypeKind::PgNodeTree => DEFAULT_COLLATION,
+        kind if kind.repr() == Repr::FoldedText => DEFAULT_COLLATION,
         TypeKind::Name => C_COLLATION,
         _ => 0,
     }

@@ -549,7 +549,7 @@ impl Column {
                 trim_blank_bytes(a.get(i)).cmp(trim_blank_bytes(b.get(j)))
             }
             (ColumnValues::Text(a), ColumnValues::Text(b))
-                if !matches!(self.kind.repr(), Repr::Citext | Repr::CanonicalText) =>
+                if !matches!(self.kind.repr(), Repr::FoldedText | Repr::CanonicalText) =>
             {
                 a.get(i).cmp(b.get(j))
             }
@@ -580,7 +580,7 @@ impl Column {
                 ColumnValues::I16(v) => hasher.write_i64(v[i].into()),
                 ColumnValues::I32(v) => hasher.write_i64(v[i].into()),
                 ColumnValues::I64(v) => hasher.write_i64(v[i]),
-                ColumnValues::Text(v) if self.kind.repr() != Repr::Citext => {
+                ColumnValues::Text(v) if self.kind.repr() != Repr::FoldedText => {
                     let text = v.get(i);
                     hasher.write(if self.kind.repr() == Repr::Bpchar {
                         trim_blank_bytes(text)

@@ -5,14 +5,12 @@ use std::sync::Arc;
 
 use crate::array::{self, Dimension};
 use crate::bits::Bits;
-use crate::hstore::Hstore;
 use crate::jsonb::Jsonb;
 use crate::network::Inet;
-use crate::snapshot::XidSnapshot;
 use crate::text::{parse_label, write_label};
 use crate::{
     Array, Datum, Interval, Record, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, datetime,
-    geometry, interrupt, json, jsonpath, modifier, numeric, packed64, range, text_search,
+    geometry, interrupt, json, jsonpath, modifier, numeric, packed64, range,
 };
 
 /// Version byte that precedes the text in the binary form of jsonb and jsonpath.
@@ -49,18 +47,7 @@ pub fn write_binary(value: &Datum, ty: Type, context: &TextContext, out: &mut Ve
         Datum::Numeric(v) => numeric::write_binary(v, out),
         Datum::Text(v) => {
             match ty.kind.repr() {
-                Repr::CanonicalText if matches!(ty.kind, TypeKind::TsVector | TypeKind::TsQuery) => {
-                    return text_search::write_binary(v, ty.kind, out);
-                }
-                Repr::CanonicalText if ty.kind == TypeKind::Hstore => {
-                    return Hstore::parse(v).unwrap_or_default().write_binary(out);
-                }
-                Repr::CanonicalText => {
-                    if let Ok(snapshot) = XidSnapshot::parse(v, ty.kind) {
-                        snapshot.write_binary(out);
-                    }
-                    return;
-                }
+                Repr::FoldedText | Repr::CanonicalText => return (ty.kind.text_type().send)(v, ty.kind, out),
                 Repr::JsonPath => out.push(JSON_VERSION),
                 _ => {}
             }
@@ -133,7 +120,7 @@ fn write_array(array: &Array, kind: TypeKind, context: &TextContext, out: &mut V
     }
 }
 
-fn wrong_format() -> SqlError {
+pub(crate) fn wrong_format() -> SqlError {
     SqlError::new(SqlState::INVALID_BINARY, "incorrect binary data format")
 }
 
@@ -175,7 +162,7 @@ pub fn read_binary(input: &[u8], ty: Type, context: &TextContext) -> Result<Datu
         Repr::Float4 => Datum::Float4(f32::from_be_bytes(fixed_bytes(input)?)),
         Repr::Float8 => Datum::Float8(f64::from_be_bytes(fixed_bytes(input)?)),
         Repr::Numeric => Datum::numeric(numeric::read_binary(input)?),
-        Repr::Text | Repr::Bpchar | Repr::Citext => Datum::text(validate_utf8(input)?),
+        Repr::Text | Repr::Bpchar => Datum::text(validate_utf8(input)?),
         Repr::Json => {
             let text = validate_utf8(input)?;
             json::validate(text)?;
@@ -194,15 +181,7 @@ pub fn read_binary(input: &[u8], ty: Type, context: &TextContext) -> Result<Datu
             let ranges = range::decode_multirange(input, range::subtype_of(ty.kind), take)?;
             Datum::Multirange(Arc::new(ranges.ok_or_else(wrong_format)?))
         }
-        Repr::CanonicalText if matches!(ty.kind, TypeKind::TsVector | TypeKind::TsQuery) => {
-            Datum::text(text_search::read_binary(input, ty.kind)?)
-        }
-        Repr::CanonicalText if ty.kind == TypeKind::Hstore => {
-            Datum::text(Hstore::read_binary(input).ok_or_else(wrong_format)?.to_string())
-        }
-        Repr::CanonicalText => {
-            Datum::text(XidSnapshot::read_binary(input).ok_or_else(wrong_format)?.to_string())
-        }
+        Repr::FoldedText | Repr::CanonicalText => (ty.kind.text_type().receive)(input, ty.kind)?,
         Repr::Jsonb => Datum::Jsonb(Jsonb::parse(strip_version(input, "jsonb")?)?),
         Repr::JsonPath => Datum::text(jsonpath::parse(strip_version(input, "jsonpath")?)?.to_string()),
         Repr::Name => {

@@ -1,7 +1,8 @@
 //! The table of built-in types, corresponding to PostgreSQL's `pg_type.dat`. A macro generates a
 //! [`TypeKind`] constant and a [`TypeInfo`] for each type and its array type.
 
-use crate::{Repr, TypeKind};
+use crate::text_type::TextType;
+use crate::{Repr, TypeKind, citext, hstore, snapshot, text_search};
 
 /// PostgreSQL's type categories (`pg_type.typcategory`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +41,14 @@ pub struct TypeInfo {
     pub category: Category,
     /// `pg_type.typispreferred`.
     pub preferred: bool,
+    /// The input, output, comparison and hash functions, if the representation does not imply them.
+    pub text_type: Option<&'static TextType>,
 }
 
 macro_rules! types {
     ($(
         $kind:ident $oid:literal $name:literal $display:literal $length:literal $category:ident $preferred:literal
-        $repr:ident $(of $element:ident)? $(, $array:ident $array_oid:literal)?;
+        $repr:ident $(of $element:ident)? $(, $array:ident $array_oid:literal)? $(=> $functions:path)?;
     )*) => {
         #[expect(non_upper_case_globals, reason = "used like enum variants, including in patterns")]
         #[expect(missing_docs, reason = "named like PostgreSQL's types")]
@@ -71,13 +74,16 @@ macro_rules! types {
             TypeInfo {
                 kind: TypeKind::$kind, name: $name, display: $display, length: $length,
                 category: Category::$category, preferred: $preferred,
+                text_type: types!(@functions $($functions)?),
             },
             $(TypeInfo {
                 kind: TypeKind::$array, name: concat!("_", $name), display: concat!($display, "[]"), length: -1,
-                category: Category::Array, preferred: false,
+                category: Category::Array, preferred: false, text_type: None,
             },)?
         )*];
     };
+    (@functions) => { None };
+    (@functions $functions:path) => { Some(&$functions) };
     (@kind $oid:literal $repr:ident) => { TypeKind::scalar($oid, 0, Repr::$repr) };
     (@kind $oid:literal $repr:ident, $array:literal) => { TypeKind::scalar($oid, $array, Repr::$repr) };
     (@kind $oid:literal $repr:ident $element:ident) => { TypeKind::vector($oid, TypeKind::$element) };
@@ -137,8 +143,8 @@ types! {
     Aclitem 1033 "aclitem" "aclitem" 12 User false Text, AclitemArray 1034;
     Bpchar 1042 "bpchar" "character" -1 String false Bpchar, BpcharArray 1014;
     Varchar 1043 "varchar" "character varying" -1 String false Text, VarcharArray 1015;
-    Citext 16100 "citext" "citext" -1 String false Citext, CitextArray 16101;
-    Hstore 16102 "hstore" "hstore" -1 User false CanonicalText, HstoreArray 16103;
+    Citext 16100 "citext" "citext" -1 String false FoldedText, CitextArray 16101 => citext::FUNCTIONS;
+    Hstore 16102 "hstore" "hstore" -1 User false CanonicalText, HstoreArray 16103 => hstore::FUNCTIONS;
     Date 1082 "date" "date" 4 DateTime false Date, DateArray 1182;
     Time 1083 "time" "time without time zone" 8 DateTime false Time, TimeArray 1183;
     Timestamp 1114 "timestamp" "timestamp without time zone" 8 DateTime false Timestamp, TimestampArray 1115;
@@ -152,15 +158,15 @@ types! {
     Regoperator 2204 "regoperator" "regoperator" 4 Numeric false Oid, RegoperatorArray 2209;
     Regclass 2205 "regclass" "regclass" 4 Numeric false Oid, RegclassArray 2210;
     Regtype 2206 "regtype" "regtype" 4 Numeric false Oid, RegtypeArray 2211;
-    TsVector 3614 "tsvector" "tsvector" -1 User false CanonicalText, TsVectorArray 3643;
-    TsQuery 3615 "tsquery" "tsquery" -1 User false CanonicalText, TsQueryArray 3645;
+    TsVector 3614 "tsvector" "tsvector" -1 User false CanonicalText, TsVectorArray 3643 => text_search::FUNCTIONS;
+    TsQuery 3615 "tsquery" "tsquery" -1 User false CanonicalText, TsQueryArray 3645 => text_search::FUNCTIONS;
     Regconfig 3734 "regconfig" "regconfig" 4 Numeric false Oid, RegconfigArray 3735;
     Regnamespace 4089 "regnamespace" "regnamespace" 4 Numeric false Oid, RegnamespaceArray 4090;
     Regrole 4096 "regrole" "regrole" 4 Numeric false Oid, RegroleArray 4097;
     PgLsn 3220 "pg_lsn" "pg_lsn" 8 User false Packed64, PgLsnArray 3221;
     Xid8 5069 "xid8" "xid8" 8 User false Packed64, Xid8Array 271;
-    PgSnapshot 5038 "pg_snapshot" "pg_snapshot" -1 User false CanonicalText, PgSnapshotArray 5039;
-    TxidSnapshot 2970 "txid_snapshot" "txid_snapshot" -1 User false CanonicalText, TxidSnapshotArray 2949;
+    PgSnapshot 5038 "pg_snapshot" "pg_snapshot" -1 User false CanonicalText, PgSnapshotArray 5039 => snapshot::FUNCTIONS;
+    TxidSnapshot 2970 "txid_snapshot" "txid_snapshot" -1 User false CanonicalText, TxidSnapshotArray 2949 => snapshot::FUNCTIONS;
     Uuid 2950 "uuid" "uuid" 16 User false Uuid, UuidArray 2951;
     Void 2278 "void" "void" 4 Pseudo false Pseudo;
     Trigger 2279 "trigger" "trigger" 4 Pseudo false Pseudo;
@@ -205,7 +211,7 @@ static ARRAY: TypeInfo = user_type_info(Repr::Array, -1, Category::Array);
 
 const fn user_type_info(repr: Repr, length: i16, category: Category) -> TypeInfo {
     let kind = TypeKind::scalar(0, 0, repr);
-    TypeInfo { kind, name: "???", display: "???", length, category, preferred: false }
+    TypeInfo { kind, name: "???", display: "???", length, category, preferred: false, text_type: None }
 }
 
 impl TypeKind {
@@ -229,6 +235,12 @@ impl TypeKind {
             Repr::Multirange => &MULTIRANGE,
             _ => &COMPOSITE,
         })
+    }
+
+    /// Returns the functions of a type with [`Repr::FoldedText`] or [`Repr::CanonicalText`]. Panics
+    /// for other types.
+    pub fn text_type(self) -> &'static TextType {
+        self.info().text_type.expect("types with this representation define their functions")
     }
 
     /// `pg_type.typname` of a built-in type.

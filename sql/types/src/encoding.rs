@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 
 use crate::binary::{insufficient_data, validate_utf8};
+use crate::text_type::BinaryStrings;
 use crate::{Repr, Result, SqlError, SqlState, TextContext, TypeKind, interrupt, range};
 
 /// A client encoding. The discriminant is PostgreSQL's encoding ID.
@@ -155,10 +156,8 @@ impl Encoding {
             // Skip anonymous records from the client. Their field types could nest without limit,
             // and reading them is unsupported anyway.
             Repr::Record if direction == ConversionDirection::ToClient || context.fields(kind).is_some() => 4,
-            Repr::CanonicalText if kind == TypeKind::Hstore => 4,
-            Repr::CanonicalText if matches!(kind, TypeKind::TsVector | TypeKind::TsQuery) => {
-                return unsupported();
-            }
+            _ if binary_strings(kind) == Some(BinaryStrings::Counted) => 4,
+            _ if binary_strings(kind) == Some(BinaryStrings::Unsupported) => return unsupported(),
             Repr::Range | Repr::Multirange if may_have_text(range::subtype_of(kind)) => return unsupported(),
             _ => return Ok(value.to_vec()),
         };
@@ -191,8 +190,13 @@ impl Encoding {
 
 /// Returns true if the binary form of the type is text, possibly after a version byte.
 fn is_text(kind: TypeKind) -> bool {
-    use Repr::{Bpchar, Citext, Enum, Json, JsonPath, Jsonb, Name, Text};
-    matches!(kind.repr(), Text | Bpchar | Citext | Name | Json | Jsonb | JsonPath | Enum)
+    use Repr::{Bpchar, Enum, Json, JsonPath, Jsonb, Name, Text};
+    matches!(kind.repr(), Text | Bpchar | Name | Json | Jsonb | JsonPath | Enum)
+        || binary_strings(kind) == Some(BinaryStrings::Whole)
+}
+
+fn binary_strings(kind: TypeKind) -> Option<BinaryStrings> {
+    kind.info().text_type.map(|functions| functions.binary_strings)
 }
 
 fn may_have_text(kind: TypeKind) -> bool {

@@ -3,8 +3,18 @@
 
 use std::fmt;
 
-use crate::interrupt;
-use crate::{Result, SqlError, SqlState};
+use crate::binary::wrong_format;
+use crate::text_type::{BinaryStrings, TextType, compare_bytes, unfolded};
+use crate::{Datum, Result, SqlError, SqlState, interrupt};
+
+pub(crate) const FUNCTIONS: TextType = TextType {
+    input: |text, _| Ok(Datum::text(Hstore::parse(text)?.to_string())),
+    receive: |input, _| Ok(Datum::text(Hstore::read_binary(input).ok_or_else(wrong_format)?.to_string())),
+    send: |text, _, out| Hstore::parse(text).unwrap_or_default().write_binary(out),
+    binary_strings: BinaryStrings::Counted,
+    compare: compare_bytes,
+    fold: unfolded,
+};
 
 /// A key and its value. `None` is NULL.
 pub type Pair = (String, Option<String>);

@@ -107,7 +107,7 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
 /// Returns true if [`take_key`] returns exactly the value that was passed to [`put_key`].
 pub fn key_is_exact(kind: TypeKind) -> bool {
     match kind.repr() {
-        Repr::Float4 | Repr::Float8 | Repr::Numeric | Repr::Bpchar | Repr::Citext => false,
+        Repr::Float4 | Repr::Float8 | Repr::Numeric | Repr::Bpchar | Repr::FoldedText => false,
         Repr::Interval | Repr::Record | Repr::Jsonb | Repr::Range | Repr::Multirange | Repr::Geometry => {
             false
         }

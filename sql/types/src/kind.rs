@@ -73,8 +73,7 @@ pub enum Repr {
     Range = 29,
     /// An ordered list of ranges.
     Multirange = 30,
-    /// A structured value held as its canonical text: tsvector, tsquery, hstore and the snapshot
-    /// types.
+    /// A structured value held as its canonical text. See [`crate::text_type`].
     CanonicalText = 31,
     /// A 64-bit value with its own text format: money, pg_lsn, xid8, macaddr8 and tid.
     Packed64 = 32,
@@ -82,8 +81,9 @@ pub enum Repr {
     TimeTz = 33,
     /// The coordinates of a geometric value.
     Geometry = 34,
-    /// Case-insensitive UTF-8.
-    Citext = 35,
+    /// UTF-8 that is compared and hashed in a folded form, such as lower case. See
+    /// [`crate::text_type`].
+    FoldedText = 35,
 }
 
 /// Expands to a pattern that matches the representations that rows and columns store as plain
@@ -93,7 +93,7 @@ macro_rules! text_repr {
     () => {
         $crate::Repr::Text
             | $crate::Repr::Bpchar
-            | $crate::Repr::Citext
+            | $crate::Repr::FoldedText
             | $crate::Repr::Name
             | $crate::Repr::Json
             | $crate::Repr::JsonPath
@@ -138,7 +138,7 @@ impl Repr {
         Repr::Packed64,
         Repr::TimeTz,
         Repr::Geometry,
-        Repr::Citext,
+        Repr::FoldedText,
     ];
 
     /// Converts a persisted discriminant back to a `Repr`.

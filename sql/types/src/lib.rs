@@ -18,6 +18,7 @@ pub mod bits;
 pub mod bootstrap;
 pub mod builtin;
 pub mod case_mapping;
+mod citext;
 pub mod collation;
 pub mod context;
 pub mod datetime;
@@ -52,6 +53,7 @@ pub mod search_order;
 pub mod snapshot;
 pub mod text;
 pub mod text_search;
+pub mod text_type;
 pub mod timezone;
 
 use std::sync::Arc;

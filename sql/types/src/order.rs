@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::hash::Hasher;
 
-use crate::{Datum, Repr, TypeKind, case_mapping, interrupt, jsonb};
+use crate::{Datum, Repr, TypeKind, interrupt, jsonb};
 
 /// Removes trailing spaces, which are insignificant in bpchar.
 pub fn trim_blanks(text: &str) -> &str {
@@ -21,12 +21,12 @@ pub fn trim_blank_bytes(mut text: &[u8]) -> &[u8] {
     text
 }
 
-/// Returns the form in which a string is compared: without trailing spaces for bpchar, and in lower
-/// case for citext.
+/// Returns the form in which a string is compared: without trailing spaces for bpchar, and folded
+/// for [`Repr::FoldedText`].
 pub fn comparison_text(text: &str, kind: TypeKind) -> Cow<'_, str> {
     match kind.repr() {
         Repr::Bpchar => trim_blanks(text).into(),
-        Repr::Citext => case_mapping::to_lower(text).into(),
+        Repr::FoldedText => (kind.text_type().fold)(text),
         _ => text.into(),
     }
 }
@@ -48,13 +48,11 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
         (Int4(x), Int4(y)) | (Date(x), Date(y)) => x.cmp(y),
         (Int8(x), Int8(y)) | (Time(x), Time(y)) | (Timestamp(x), Timestamp(y)) => x.cmp(y),
         (Int2(x), Int2(y)) => x.cmp(y),
-        (Text(x), Text(y)) if matches!(kind.repr(), Repr::Bpchar | Repr::Citext) => {
-            comparison_text(x, kind).cmp(&comparison_text(y, kind))
-        }
-        (Text(_), Text(_)) if matches!(kind, TypeKind::TsVector | TypeKind::TsQuery) => {
-            crate::search_order::compare_search(a, b, kind)
-        }
-        (Text(x), Text(y)) => x.cmp(y),
+        (Text(x), Text(y)) => match kind.repr() {
+            Repr::Bpchar => trim_blanks(x).cmp(trim_blanks(y)),
+            Repr::FoldedText | Repr::CanonicalText => (kind.text_type().compare)(x, y, kind),
+            _ => x.cmp(y),
+        },
         (Bool(x), Bool(y)) => x.cmp(y),
         (Float4(x), Float4(y)) => compare_f64((*x).into(), (*y).into()),
         (Float8(x), Float8(y)) => compare_f64(*x, *y),

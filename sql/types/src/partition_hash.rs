@@ -67,15 +67,15 @@ fn hash_value(value: &Datum, kind: TypeKind, seed: u64) -> Option<u64> {
 /// Returns true if the type can be used in a hash partition key.
 pub fn has_hash(kind: TypeKind) -> bool {
     use Repr::{
-        Bool, Bpchar, Bytea, Char, Citext, Date, Enum, Float4, Float8, Int2, Int4, Int8, Interval, MacAddr,
-        Name, Numeric, Oid, Text, Time, Timestamp, TimestampTz, Uuid,
+        Bool, Bpchar, Bytea, Char, Date, Enum, Float4, Float8, FoldedText, Int2, Int4, Int8, Interval,
+        MacAddr, Name, Numeric, Oid, Text, Time, Timestamp, TimestampTz, Uuid,
     };
     matches!(
         kind.repr(),
         Bool | Bpchar
             | Bytea
             | Char
-            | Citext
+            | FoldedText
             | Date
             | Enum
             | Float4

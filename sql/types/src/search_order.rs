@@ -4,24 +4,20 @@ use std::cmp::Ordering;
 
 use crate::builtin::TsVector;
 use crate::text_search::{TsQueryExpr, TsVectorData};
-use crate::{Datum, Result, TypeKind, interrupt};
-
-fn text(value: &Datum) -> &str {
-    value.as_str().expect("tsvector and tsquery values are stored as text")
-}
+use crate::{Result, TypeKind, interrupt};
 
 /// Compares two `tsvector` or two `tsquery` values. Only identical texts are equal.
-pub fn compare_search(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
-    if text(a) == text(b) {
+pub fn compare_search(a: &str, b: &str, kind: TypeKind) -> Ordering {
+    if a == b {
         return Ordering::Equal;
     }
     // Values were validated on input. Comparing the texts keeps the order total even if one fails
     // to parse.
-    (sort_key(a, kind).ok(), text(a)).cmp(&(sort_key(b, kind).ok(), text(b)))
+    (sort_key(a, kind).ok(), a).cmp(&(sort_key(b, kind).ok(), b))
 }
 
-pub fn sort_key(value: &Datum, kind: TypeKind) -> Result<Vec<u8>> {
-    let source = text(value);
+/// Returns bytes that sort like the `tsvector` or `tsquery` with the text `source`.
+pub fn sort_key(source: &str, kind: TypeKind) -> Result<Vec<u8>> {
     if kind == TsVector {
         return Ok(tsvector_key(&TsVectorData::parse(source)?));
     }

@@ -3,8 +3,25 @@
 
 use std::fmt;
 
+use crate::binary::wrong_format;
 use crate::text::invalid_syntax;
-use crate::{Result, TypeKind};
+use crate::text_type::{BinaryStrings, TextType, compare_bytes, unfolded};
+use crate::{Datum, Result, TypeKind};
+
+pub(crate) const FUNCTIONS: TextType = TextType {
+    input: |text, kind| Ok(Datum::text(XidSnapshot::parse(text, kind)?.to_string())),
+    receive: |input, _| {
+        Ok(Datum::text(XidSnapshot::read_binary(input).ok_or_else(wrong_format)?.to_string()))
+    },
+    send: |text, _, out| {
+        if let Some(snapshot) = XidSnapshot::read(text) {
+            snapshot.write_binary(out);
+        }
+    },
+    binary_strings: BinaryStrings::None,
+    compare: compare_bytes,
+    fold: unfolded,
+};
 
 const MAX_XID: u64 = i64::MAX as u64;
 

@@ -4,13 +4,10 @@
 use std::sync::Arc;
 
 use crate::context::TextContext;
-use crate::hstore::Hstore;
 use crate::interrupt::{self, Interruptible};
-use crate::text_search::{TsQueryExpr, TsVectorData};
 use crate::{
     Datum, Multirange, Repr, Result, SqlError, SqlState, Type, TypeKind, array, bits, datetime, float,
     geometry, interval, modifier, name, network, numeric, packed64, range, record, regconfig, regproc,
-    snapshot,
 };
 
 /// Appends the text form of a value. Appends nothing for NULL.
@@ -223,21 +220,14 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
         Repr::Numeric => {
             Datum::numeric(numeric::parse(input)?.ok_or_else(|| invalid_syntax("numeric", input))?)
         }
-        Repr::Text | Repr::Bpchar | Repr::Citext => Datum::text(input),
+        Repr::Text | Repr::Bpchar => Datum::text(input),
         Repr::Json => {
             crate::json::validate(input)?;
             Datum::text(input)
         }
         Repr::Jsonb => Datum::Jsonb(crate::jsonb::Jsonb::parse(input)?),
         Repr::JsonPath => Datum::text(crate::jsonpath::parse(input)?.to_string()),
-        Repr::CanonicalText if ty.kind == TypeKind::TsQuery => {
-            Datum::text(TsQueryExpr::parse(input)?.map_or(String::new(), |query| query.to_string()))
-        }
-        Repr::CanonicalText if ty.kind == TypeKind::Hstore => Datum::text(Hstore::parse(input)?.to_string()),
-        Repr::CanonicalText if ty.kind == TypeKind::TsVector => {
-            Datum::text(TsVectorData::parse(input)?.to_string())
-        }
-        Repr::CanonicalText => Datum::text(snapshot::XidSnapshot::parse(input, ty.kind)?.to_string()),
+        Repr::FoldedText | Repr::CanonicalText => (ty.kind.text_type().input)(input, ty.kind)?,
         Repr::Inet => Datum::Inet(network::parse_inet(input, ty.kind == TypeKind::Cidr)?),
         Repr::MacAddr => Datum::MacAddr(network::parse_macaddr(input)?),
         Repr::Bits => Datum::Bits(Arc::new(bits::parse(input)?)),
@@ -265,7 +255,7 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
         Repr::Geometry => geometry::parse(input, ty.kind)?,
         Repr::Uuid => Datum::Uuid(parse_uuid(input).ok_or_else(|| invalid_syntax("uuid", input))?),
         Repr::Oid => Datum::Oid(match ty.kind {
-            TypeKind::Xid | TypeKind::Cid => packed64::parse_xid(input) as u32,
+            TypeKind::Xid | TypeKind::Cid => packed64::xid8::parse(input) as u32,
             TypeKind::Oid => parse_oid(input, ty.kind.name())?,
             kind => parse_oid_alias(input, kind, context)?,
         }),

@@ -9,7 +9,23 @@
 use std::fmt;
 
 use crate::json::too_deep;
-use crate::{Result, SqlError, SqlState, TypeKind, interrupt};
+use crate::search_order::compare_search;
+use crate::text_type::{BinaryStrings, TextType, unfolded};
+use crate::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
+
+pub(crate) const FUNCTIONS: TextType = TextType {
+    input: |text, kind| {
+        Ok(Datum::text(match kind {
+            TypeKind::TsVector => TsVectorData::parse(text)?.to_string(),
+            _ => TsQueryExpr::parse(text)?.map_or(String::new(), |query| query.to_string()),
+        }))
+    },
+    receive: |input, kind| Ok(Datum::text(read_binary(input, kind)?)),
+    send: write_binary,
+    binary_strings: BinaryStrings::Unsupported,
+    compare: compare_search,
+    fold: unfolded,
+};
 
 /// Maximum length of a lexeme in bytes.
 pub const MAX_LEXEME_BYTES: usize = 2046;

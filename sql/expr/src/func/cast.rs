@@ -195,7 +195,7 @@ static CASTS: LazyLock<BTreeMap<(TypeKind, TypeKind), Cast>> = LazyLock::new(|| 
         .chain(super::network::CASTS)
         .chain(super::bits::CASTS)
         .chain(super::range::CASTS)
-        .chain(super::misc_types::CASTS)
+        .chain(super::misc_types::casts())
         .chain(super::datetime::CASTS)
         .chain(super::contrib::hstore::CASTS)
     {

@@ -8,6 +8,7 @@ use cairn_sql_types::builtin::{Any, Bool, Bytea, TsQuery, TsVector};
 use cairn_sql_types::search_order::sort_key;
 use cairn_sql_types::{Datum, Result, TypeKind};
 
+use crate::func::args::text;
 use crate::func::{Body, Builtin, Comparison};
 
 /// Returns a byte string whose order is PostgreSQL's order of the `tsvector` or `tsquery` argument.
@@ -15,7 +16,7 @@ pub static SEARCH_SORT_KEY: Builtin = Builtin::new(
     "search_order",
     &[Any],
     Bytea,
-    Body::Typed(|_, types, a| Ok(Datum::Bytea(sort_key(&a[0], types[0].kind)?.into()))),
+    Body::Typed(|_, types, a| Ok(Datum::Bytea(sort_key(text(&a[0]), types[0].kind)?.into()))),
 );
 
 macro_rules! operators {
@@ -39,5 +40,5 @@ operators! {
 }
 
 fn holds(comparison: Comparison, args: &[Datum], kind: TypeKind) -> Result<Datum> {
-    Ok(Datum::Bool(comparison.holds(sort_key(&args[0], kind)?.cmp(&sort_key(&args[1], kind)?))))
+    Ok(Datum::Bool(comparison.holds(sort_key(text(&args[0]), kind)?.cmp(&sort_key(text(&args[1]), kind)?))))
 }

@@ -7,7 +7,7 @@ use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, TermKind};
 use cairn_sql_catalog::{IndexDesc, JSONB_PATH_OPS, RowExpression};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{CastMethod, Comparison, KEY_TO_TID, TID_TO_KEY, TIDS_TO_KEYS, cast, tid_to_key};
-use cairn_sql_types::{Datum, TextContext, Type, TypeKind};
+use cairn_sql_types::{Datum, Repr, TextContext, Type, TypeKind};
 
 use super::TableColumns;
 use crate::plan::physical::{KeyCondition, Pattern};
@@ -66,8 +66,8 @@ impl<'a> IndexQualMatcher<'a> {
                 let [left, right] = args.as_slice() else { return None };
                 if let Some(pattern) = pattern_of(function.symbol)
                     && let Some((column, ty)) = self.column(left)
-                    // Prefix ranges do not apply to `bytea`, or to `citext`, which ignores case.
-                    && !matches!(ty, TypeKind::Bytea | TypeKind::Citext)
+                    // Prefix ranges do not apply to `bytea`, or to text that is compared folded.
+                    && !matches!(ty.repr(), Repr::Bytea | Repr::FoldedText)
                     && (self.is_bound)(right)
                 {
                     let condition = KeyCondition::Matches { column, value: right.clone(), pattern };
