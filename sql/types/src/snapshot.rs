@@ -10,9 +10,7 @@ use crate::{Datum, Result, SqlError, SqlState, TypeKind};
 
 pub(crate) const FUNCTIONS: TextType = TextType {
     input: |text, kind| Ok(Datum::text(XidSnapshot::parse(text, kind)?.to_string())),
-    receive: |input, _| {
-        Ok(Datum::text(XidSnapshot::read_binary(input)?.to_string()))
-    },
+    receive: |input, _| Ok(Datum::text(XidSnapshot::read_binary(input)?.to_string())),
     send: |text, _, out| {
         if let Some(snapshot) = XidSnapshot::read(text) {
             snapshot.write_binary(out);
