@@ -11,7 +11,7 @@ use cairn_sql_types::Oid;
 use crate::dependency::Part;
 use crate::privilege::Privileges;
 use crate::settings::Settings;
-use crate::{Catalog, TableDesc, ViewRelation, oids};
+use crate::{Catalog, Descriptor, ViewRelation, oids};
 
 /// The objects to which the column, field and constraint names in stored statements are bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,32 +35,41 @@ pub struct NamedMember {
 
 impl NamedMember {
     /// Finds the member in a version of its object.
-    pub fn find(&self, object: &TableDesc) -> Option<Part> {
+    pub fn find(&self, object: &Descriptor) -> Option<Part> {
         if self.is_constraint {
-            let index = object.indexes.iter().find(|index| index.name == self.name)?;
+            let index = object.as_table()?.indexes.iter().find(|index| index.name == self.name)?;
             return Some(Part::Constraint(index.id));
         }
-        let number = match object.fields() {
-            Some(fields) => (1i16..).zip(fields).find(|(_, field)| field.name == self.name)?.0,
-            None => object.columns.iter().find(|column| column.name == self.name)?.attnum,
+        let number = match object {
+            Descriptor::Type(ty) => (1i16..).zip(ty.fields()?).find(|(_, field)| field.name == self.name)?.0,
+            _ => object.as_table()?.columns.iter().find(|column| column.name == self.name)?.attnum,
         };
         Some(Part::Column(number))
     }
 }
 
-impl TableDesc {
+impl Descriptor {
     /// Returns the bindings of this object's routine body and rules, each with its owning part.
     pub fn bindings(&self) -> impl Iterator<Item = (Part, &Bindings)> {
-        let body = self.routine.iter().map(|routine| (Part::Whole, &routine.bindings));
-        let rules = self.rules.iter().map(|rule| (Part::Rule(rule.id), &rule.bindings));
+        let body = self.as_routine().into_iter().map(|routine| (Part::Whole, &routine.definition.bindings));
+        let rules = self
+            .as_table()
+            .into_iter()
+            .flat_map(|table| &table.rules)
+            .map(|rule| (Part::Rule(rule.id), &rule.bindings));
         body.chain(rules).filter_map(|(part, bindings)| Some((part, bindings.as_deref()?)))
     }
 
-    /// Returns the texts to which [`TableDesc::bindings`] apply, each with its owning part.
+    /// Returns the texts to which [`Descriptor::bindings`] apply, each with its owning part.
     pub fn bound_texts(&self) -> impl Iterator<Item = (Part, &String)> {
-        let routine = self.routine.iter().filter(|routine| routine.bindings.is_some());
+        let routine = self
+            .as_routine()
+            .into_iter()
+            .map(|routine| &routine.definition)
+            .filter(|routine| routine.bindings.is_some());
         let body = routine.flat_map(|routine| &routine.sql_body).map(|text| (Part::Whole, text));
-        let rules = self.rules.iter().filter(|rule| rule.bindings.is_some());
+        let rules =
+            self.as_table().into_iter().flat_map(|table| &table.rules).filter(|rule| rule.bindings.is_some());
         body.chain(rules.flat_map(|rule| rule.texts().map(move |text| (Part::Rule(rule.id), text))))
     }
 }
@@ -71,9 +80,9 @@ impl Catalog {
     /// This is the routine's `SET search_path`, or else the owner's default in this database,
     /// followed by the object's own schema. It excludes `pg_temp` and schemas on which the owner
     /// lacks USAGE.
-    pub fn owner_search_path(&self, object: &TableDesc) -> Arc<[String]> {
+    pub fn owner_search_path(&self, object: &Descriptor) -> Arc<[String]> {
         let owner = self.roles.get(object.owner);
-        let database = self.get(self.database).and_then(|database| database.database.as_ref());
+        let database = self.database_by_id(self.database);
         let in_database = |role: Oid| {
             database
                 .into_iter()
@@ -84,9 +93,9 @@ impl Catalog {
         let defaults = in_database(0).chain(role_settings).chain(in_database(object.owner));
         let defaults = defaults.map(|setting| (&setting.1, &setting.2));
         let routine_settings = object
-            .routine
-            .iter()
-            .flat_map(|routine| &routine.settings)
+            .as_routine()
+            .into_iter()
+            .flat_map(|routine| &routine.definition.settings)
             .map(|setting| (&setting.0, &setting.1));
         let user = owner.map_or("", |owner| owner.name.as_str());
         let mut settings = Settings::new(user);
@@ -98,7 +107,7 @@ impl Catalog {
         }
         let mut path = settings.search_path(user);
         path.push(self.schema_name(object.schema).to_owned());
-        let may_use = |schema: &Arc<TableDesc>| {
+        let may_use = |schema: &Descriptor| {
             !self.privileges(object.owner, schema, Part::Whole).intersection(Privileges::USAGE).is_empty()
         };
         path.retain(|name| {

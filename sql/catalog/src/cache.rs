@@ -22,7 +22,10 @@ use crate::inheritance_tree::InheritanceTree;
 use crate::role::Roles;
 use crate::shared_map::SharedMap;
 use crate::system::{self, SystemView, SystemViewCache};
-use crate::{CatalogReader, OperatorDesc, RelationKind, RoutineDesc, TableDesc, oids};
+use crate::{
+    CastDesc, CatalogReader, Descriptor, ObjectHeader, OperatorDesc, RelationKind, RoutineDesc, TableDesc,
+    TypeDesc, oids,
+};
 
 /// A schema OID and an object name.
 type QualifiedName = (Oid, Arc<str>);
@@ -41,7 +44,8 @@ pub struct Catalog {
     pub roles: Roles,
     /// The current database, in which schema names are resolved.
     pub database: Oid,
-    tables: SharedMap<Oid, Arc<TableDesc>>,
+    objects: SharedMap<Oid, Descriptor>,
+    /// The names of relations, schemas and databases.
     names: SharedMap<QualifiedName, Oid>,
     /// Maps an index name to the OID of its table.
     index_names: SharedMap<QualifiedName, Oid>,
@@ -54,13 +58,13 @@ pub struct Catalog {
     casts: SharedMap<(Oid, Oid), Oid>,
     /// User-defined types, keyed by both their own OID and their array type's OID. This map is
     /// small, which speeds up callers that look up a type for every value.
-    types: SharedMap<Oid, Arc<TableDesc>>,
+    types: SharedMap<Oid, Arc<TypeDesc>>,
     /// Maps a table to its direct children or partitions.
     children: SharedMap<Oid, Vec<Oid>>,
     /// See [`Catalog::detach_pending`].
     detach_pending: Vec<Oid>,
     /// Reverse dependency index: maps an object to the objects that depend on it
-    /// ([`TableDesc::referenced_objects`]). Built on first use and maintained from then on.
+    /// ([`Descriptor::referenced_objects`]). Built on first use and maintained from then on.
     dependents: OnceLock<SharedMap<Oid, Vec<Oid>>>,
     inheritance_cache: InheritanceCache,
     /// Cached rows of system views for this version.
@@ -92,7 +96,7 @@ impl InheritanceCache {
 impl Default for Catalog {
     fn default() -> Catalog {
         let mut catalog = Catalog::empty();
-        namespace::initial().for_each(|object| catalog.put(Arc::new(object)));
+        namespace::initial().for_each(|object| catalog.put(object));
         catalog
     }
 }
@@ -104,7 +108,7 @@ impl Catalog {
             version: 0,
             roles: Roles::default(),
             database: oids::POSTGRES_DATABASE,
-            tables: SharedMap::default(),
+            objects: SharedMap::default(),
             names: SharedMap::default(),
             index_names: SharedMap::default(),
             type_names: SharedMap::default(),
@@ -121,49 +125,69 @@ impl Catalog {
     }
 
     /// Finds an object of any kind by OID.
-    pub fn get(&self, id: Oid) -> Option<&Arc<TableDesc>> {
-        self.tables.get(&id)
+    pub fn get(&self, id: Oid) -> Option<&Descriptor> {
+        self.objects.get(&id)
+    }
+
+    /// Finds a relation by OID.
+    pub fn table(&self, id: Oid) -> Option<&Arc<TableDesc>> {
+        self.get(id)?.as_table()
+    }
+
+    /// Finds a user-defined routine by OID.
+    pub fn routine(&self, id: Oid) -> Option<&Arc<RoutineDesc>> {
+        self.get(id)?.as_routine()
+    }
+
+    /// Finds a user-defined operator by OID.
+    pub fn operator(&self, id: Oid) -> Option<&Arc<OperatorDesc>> {
+        self.get(id)?.as_operator()
     }
 
     /// Finds a relation by schema and name.
     pub fn find(&self, schema: Oid, name: &str) -> Option<&Arc<TableDesc>> {
-        self.tables.get(self.names.find(compare_name(schema, name))?)
+        self.find_object(schema, name)?.as_table()
+    }
+
+    /// Finds a relation in a schema, a schema in a database or, if `container` is 0, a database.
+    pub(crate) fn find_object(&self, container: Oid, name: &str) -> Option<&Descriptor> {
+        self.objects.get(self.names.find(compare_name(container, name))?)
     }
 
     /// Finds a user-defined type by schema and name.
-    pub fn find_type(&self, schema: Oid, name: &str) -> Option<&Arc<TableDesc>> {
+    pub fn find_type(&self, schema: Oid, name: &str) -> Option<&Arc<TypeDesc>> {
         self.types.get(self.type_names.find(compare_name(schema, name))?)
     }
 
     /// Returns all relations in OID order.
     pub fn tables(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
-        self.all().filter(|table| table.kind.is_relation())
+        self.all().filter_map(Descriptor::as_table)
     }
 
     /// Returns all user-defined routines in OID order.
-    pub fn routines(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+    pub fn routines(&self) -> impl Iterator<Item = &Arc<RoutineDesc>> {
         let mut ids: Vec<Oid> = self.routine_names.values().flatten().copied().collect();
         ids.sort_unstable();
-        ids.into_iter().filter_map(|id| self.tables.get(&id))
+        ids.into_iter().filter_map(|id| self.routine(id))
     }
 
     /// Returns the routines with this name in a schema.
-    pub fn find_routines(&self, schema: Oid, name: &str) -> impl Iterator<Item = &Arc<TableDesc>> {
+    pub fn find_routines(&self, schema: Oid, name: &str) -> impl Iterator<Item = &Arc<RoutineDesc>> {
         let ids = self.routine_names.find(compare_name(schema, name));
-        ids.into_iter().flatten().filter_map(|id| self.tables.get(id))
+        ids.into_iter().flatten().filter_map(|id| self.routine(*id))
     }
 
     /// Returns all user-defined operators in OID order.
-    pub fn operators(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+    pub fn operators(&self) -> impl Iterator<Item = &Arc<OperatorDesc>> {
         let mut ids: Vec<Oid> = self.operator_names.values().flatten().copied().collect();
         ids.sort_unstable();
-        ids.into_iter().filter_map(|id| self.tables.get(&id))
+        ids.into_iter().filter_map(|id| self.operator(id))
     }
 
     /// Returns the user-defined operators with this symbol in a schema.
-    pub fn find_operators(&self, schema: Oid, symbol: &str) -> impl Iterator<Item = &Arc<TableDesc>> {
+    pub fn find_operators(&self, schema: Oid, symbol: &str) -> impl Iterator<Item = &Arc<OperatorDesc>> {
         let ids = self.operator_names.find(compare_name(schema, symbol));
-        ids.into_iter().flatten().filter_map(|id| self.tables.get(id))
+        ids.into_iter().flatten().filter_map(|id| self.operator(*id))
     }
 
     /// Returns whether any user-defined operator exists. This is a fast check, made for every
@@ -173,40 +197,47 @@ impl Catalog {
     }
 
     /// Returns all user-defined casts, ordered by source and target type.
-    pub fn casts(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
-        self.casts.values().filter_map(|id| self.tables.get(id))
+    pub fn casts(&self) -> impl Iterator<Item = &Arc<CastDesc>> {
+        self.casts.values().filter_map(|id| self.get(*id)?.as_cast())
     }
 
     /// Finds the user-defined cast between two types.
-    pub fn cast(&self, from: TypeKind, to: TypeKind) -> Option<&Arc<TableDesc>> {
-        self.tables.get(self.casts.get(&(from.oid(), to.oid()))?)
+    pub fn cast(&self, from: TypeKind, to: TypeKind) -> Option<&Arc<CastDesc>> {
+        self.objects.get(self.casts.get(&(from.oid(), to.oid()))?)?.as_cast()
     }
 
     /// Returns all user-defined types in OID order.
-    pub fn types(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
+    pub fn types(&self) -> impl Iterator<Item = &Arc<TypeDesc>> {
         self.types.iter().filter(|(oid, ty)| ty.id == **oid).map(|(_, ty)| ty)
     }
 
     /// Returns the objects of all kinds in OID order.
-    pub fn all(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
-        self.tables.values()
+    pub fn all(&self) -> impl Iterator<Item = &Descriptor> {
+        self.objects.values()
     }
 
     /// Finds a user-defined type by its own OID or by the OID of its array type.
-    pub fn user_type(&self, oid: Oid) -> Option<&TableDesc> {
+    pub fn user_type(&self, oid: Oid) -> Option<&TypeDesc> {
         self.types.get(&oid).map(|ty| &**ty)
+    }
+
+    /// Finds the object that defines a type or array type: a user-defined type, or the relation of
+    /// a row type.
+    pub fn type_header(&self, oid: Oid) -> Option<&ObjectHeader> {
+        let relation = || self.get(TypeKind::row_type_table(oid)).map(Descriptor::header);
+        self.user_type(oid).map(|ty| &ty.header).or_else(relation)
     }
 
     /// Resolves the OID of a user-defined type or of its array type. For a domain, returns the base
     /// type.
     pub fn type_of(&self, oid: Oid) -> Option<TypeKind> {
         let ty = self.user_type(oid)?;
-        if ty.id == oid { ty.type_kind() } else { ty.type_kind()?.array() }
+        if ty.id == oid { Some(ty.type_kind()) } else { ty.type_kind().array() }
     }
 
     /// Returns the direct children or partitions of a table, in OID order.
     pub fn children(&self, id: Oid) -> impl Iterator<Item = &Arc<TableDesc>> {
-        self.children.get(&id).into_iter().flatten().filter_map(|child| self.tables.get(child))
+        self.children.get(&id).into_iter().flatten().filter_map(|child| self.table(*child))
     }
 
     /// Returns the sorted OIDs of the partitions whose DETACH CONCURRENTLY has started but not
@@ -223,7 +254,7 @@ impl Catalog {
     }
 
     fn collect_ancestors(&self, table: &TableDesc, found: &mut Vec<Oid>) {
-        for parent in table.parents.iter().filter_map(|parent| self.get(*parent)) {
+        for parent in table.parents.iter().filter_map(|parent| self.table(*parent)) {
             // With multiple inheritance, several paths can lead to the same ancestor.
             if !found.contains(&parent.id) {
                 self.collect_ancestors(parent, found);
@@ -249,13 +280,14 @@ impl Catalog {
 
     /// Finds an index by schema and name. Returns its table and its position in that table.
     pub fn find_index(&self, schema: Oid, name: &str) -> Option<(&Arc<TableDesc>, usize)> {
-        let table = self.tables.get(self.index_names.find(compare_name(schema, name))?)?;
+        let table = self.table(*self.index_names.find(compare_name(schema, name))?)?;
         Some((table, table.indexes.iter().position(|index| index.name == name)?))
     }
 
-    /// Returns whether a relation or an index with this name exists in the schema.
+    /// Returns whether a relation or an index with this name exists in the schema. Given a
+    /// database or 0 instead, it checks the names of schemas or databases.
     pub fn name_taken(&self, schema: Oid, name: &str) -> bool {
-        self.find(schema, name).is_some() || self.find_index(schema, name).is_some()
+        self.find_object(schema, name).is_some() || self.find_index(schema, name).is_some()
     }
 
     /// Returns, in OID order, the objects that may depend on `object` or on one of its parts.
@@ -271,15 +303,14 @@ impl Catalog {
 
     /// Returns the OIDs of the objects that may differ from those in the earlier version `before`.
     pub fn changed_since(&self, before: &Catalog) -> Vec<Oid> {
-        self.tables.changed_since(&before.tables)
+        self.objects.changed_since(&before.objects)
     }
 
     /// Sets the descriptor of `id`, or removes it if given `None`. Does nothing if that descriptor
     /// is already present.
-    pub fn update(&mut self, id: Oid, descriptor: Option<&Arc<TableDesc>>) {
-        let exists = descriptor
-            .zip(self.get(id))
-            .is_some_and(|(descriptor, existing)| Arc::ptr_eq(descriptor, existing));
+    pub fn update(&mut self, id: Oid, descriptor: Option<&Descriptor>) {
+        let exists =
+            descriptor.zip(self.get(id)).is_some_and(|(descriptor, existing)| descriptor.ptr_eq(existing));
         match descriptor {
             Some(_) if exists => {}
             Some(descriptor) => self.put(descriptor.clone()),
@@ -288,57 +319,57 @@ impl Catalog {
     }
 
     /// Adds or replaces a descriptor.
-    pub fn put(&mut self, table: Arc<TableDesc>) {
-        self.remove(table.id);
-        let name: QualifiedName = (table.schema, table.name.as_str().into());
-        match (&table.definition, table.kind) {
+    pub fn put(&mut self, object: impl Into<Descriptor>) {
+        let object = object.into();
+        let id = object.id;
+        self.remove(id);
+        let name: QualifiedName = (object.schema, object.name.as_str().into());
+        let add_id = |ids: &mut Vec<Oid>| {
+            ids.push(id);
+            true
+        };
+        match &object {
+            Descriptor::Relation(table) => {
+                self.names.insert(name, id);
+                for index in table.indexes.iter().filter(|index| !index.name.is_empty()) {
+                    self.index_names.insert((table.schema, index.name.as_str().into()), id);
+                }
+                for parent in &table.parents {
+                    self.children.update(*parent, |children| insert_sorted(children, id));
+                }
+                if table.detach_pending {
+                    insert_sorted(&mut self.detach_pending, id);
+                }
+            }
+            Descriptor::Type(ty) => {
+                self.types.insert(ty.array, ty.clone());
+                self.types.insert(id, ty.clone());
+                self.type_names.insert(name, id);
+            }
+            Descriptor::Routine(_) => self.routine_names.update(name, add_id),
+            Descriptor::Operator(_) => self.operator_names.update(name, add_id),
+            Descriptor::Cast(cast) => {
+                self.casts.insert(cast_key(cast), id);
+            }
+            Descriptor::Schema(_) | Descriptor::Database(_) => {
+                self.names.insert(name, id);
+            }
             // Extensions need no name index: there are few, and their names may equal those of
             // relations.
-            (None, RelationKind::Extension) => {}
-            (None, RelationKind::Cast) => {
-                if let Some(types) = cast_key(&table) {
-                    self.casts.insert(types, table.id);
-                }
-            }
-            (None, kind) => match self.overloaded_names(kind) {
-                Some(names) => names.update(name, |ids| {
-                    ids.push(table.id);
-                    true
-                }),
-                None => {
-                    self.names.insert(name, table.id);
-                }
-            },
-            (Some(definition), _) => {
-                self.types.insert(definition.array, table.clone());
-                self.types.insert(table.id, table.clone());
-                self.type_names.insert(name, table.id);
-            }
-        }
-        for index in table.indexes.iter().filter(|index| !index.name.is_empty()) {
-            self.index_names.insert((table.schema, index.name.as_str().into()), table.id);
-        }
-        table
-            .parents
-            .iter()
-            .for_each(|parent| self.children.update(*parent, |children| insert_sorted(children, table.id)));
-        if table.detach_pending {
-            insert_sorted(&mut self.detach_pending, table.id);
+            Descriptor::Extension(_) => {}
         }
         if let Some(dependents) = self.dependents.get_mut() {
-            add_dependent(dependents, &table);
+            add_dependent(dependents, &object);
         }
-        self.tables.insert(table.id, table);
+        self.objects.insert(id, object);
     }
 
     pub fn remove(&mut self, id: Oid) {
-        let Some(old) = self.tables.remove(&id) else { return };
+        let Some(old) = self.objects.remove(&id) else { return };
         let remove_id = |ids: &mut Vec<Oid>| {
             ids.retain(|other| *other != id);
             !ids.is_empty()
         };
-        old.parents.iter().for_each(|parent| self.children.update(*parent, remove_id));
-        self.detach_pending.retain(|other| *other != id);
         if let Some(dependents) = self.dependents.get_mut() {
             old.referenced_objects().into_iter().for_each(|needed| dependents.update(needed, remove_id));
         }
@@ -349,38 +380,28 @@ impl Catalog {
                 names.remove(&name);
             }
         };
-        for index in old.indexes.iter().filter(|index| !index.name.is_empty()) {
-            remove_name(&mut self.index_names, (old.schema, index.name.as_str().into()));
-        }
         let name: QualifiedName = (old.schema, old.name.as_str().into());
-        if let Some(names) = self.overloaded_names(old.kind) {
-            return names.update(name, remove_id);
-        }
-        if old.kind == RelationKind::Cast
-            && let Some(types) = cast_key(&old)
-            && self.casts.get(&types) == Some(&id)
-        {
-            self.casts.remove(&types);
-        }
-        if matches!(old.kind, RelationKind::Extension | RelationKind::Cast) {
-            return;
-        }
-        match &old.definition {
-            None => remove_name(&mut self.names, name),
-            Some(definition) => {
-                self.types.remove(&definition.array);
+        match &old {
+            Descriptor::Relation(table) => {
+                remove_name(&mut self.names, name);
+                for index in table.indexes.iter().filter(|index| !index.name.is_empty()) {
+                    remove_name(&mut self.index_names, (table.schema, index.name.as_str().into()));
+                }
+                table.parents.iter().for_each(|parent| self.children.update(*parent, remove_id));
+                self.detach_pending.retain(|other| *other != id);
+            }
+            Descriptor::Type(ty) => {
+                self.types.remove(&ty.array);
                 self.types.remove(&id);
                 remove_name(&mut self.type_names, name);
             }
-        }
-    }
-
-    /// Returns the name index for `kind` if objects of that kind can be overloaded.
-    fn overloaded_names(&mut self, kind: RelationKind) -> Option<&mut SharedMap<QualifiedName, Vec<Oid>>> {
-        match kind {
-            RelationKind::Routine => Some(&mut self.routine_names),
-            RelationKind::Operator => Some(&mut self.operator_names),
-            _ => None,
+            Descriptor::Routine(_) => self.routine_names.update(name, remove_id),
+            Descriptor::Operator(_) => self.operator_names.update(name, remove_id),
+            Descriptor::Cast(cast) if self.casts.get(&cast_key(cast)) == Some(&id) => {
+                self.casts.remove(&cast_key(cast));
+            }
+            Descriptor::Schema(_) | Descriptor::Database(_) => remove_name(&mut self.names, name),
+            Descriptor::Cast(_) | Descriptor::Extension(_) => {}
         }
     }
 }
@@ -395,15 +416,15 @@ fn insert_sorted(ids: &mut Vec<Oid>, id: Oid) -> bool {
     true
 }
 
-fn add_dependent(dependents: &mut SharedMap<Oid, Vec<Oid>>, dependent: &TableDesc) {
+fn add_dependent(dependents: &mut SharedMap<Oid, Vec<Oid>>, dependent: &Descriptor) {
     dependent
         .referenced_objects()
         .into_iter()
         .for_each(|needed| dependents.update(needed, |dependents| insert_sorted(dependents, dependent.id)));
 }
 
-fn cast_key(object: &TableDesc) -> Option<(Oid, Oid)> {
-    object.cast.as_ref().map(|cast| (cast.from.oid(), cast.to.oid()))
+fn cast_key(cast: &CastDesc) -> (Oid, Oid) {
+    (cast.definition.from.oid(), cast.definition.to.oid())
 }
 
 /// A pseudo-schema by which stored SQL text refers to a relation by OID: the relation's name is the
@@ -435,18 +456,17 @@ impl CatalogView {
 
     /// Returns whether a routine or operator is visible in the search path, that is, not hidden by
     /// another one with the same name and argument types.
-    pub fn is_overload_visible(&self, object: &TableDesc) -> bool {
+    pub fn is_overload_visible(&self, object: &ObjectHeader) -> bool {
         let (schema, name) = (None, object.name.as_str());
-        let same = |found: &Arc<TableDesc>| found.id == object.id;
         match object.kind {
-            RelationKind::Operator => self.operators(schema, name).iter().any(same),
-            _ => self.routines(schema, name).iter().any(same),
+            RelationKind::Operator => self.operators(schema, name).iter().any(|found| found.id == object.id),
+            _ => self.routines(schema, name).iter().any(|found| found.id == object.id),
         }
     }
 
     /// Returns whether the object's schema is the first in the search path that has an object of
     /// this kind and name.
-    pub fn is_visible(&self, object: &TableDesc) -> bool {
+    pub fn is_visible(&self, object: &ObjectHeader) -> bool {
         let exists = |schema: &Oid| match object.kind {
             RelationKind::Type => self.catalog.find_type(*schema, &object.name).is_some(),
             RelationKind::Routine => {
@@ -464,7 +484,7 @@ impl CatalogView {
 
     /// Returns the object's name for display, schema-qualified unless it is visible in the search
     /// path.
-    pub fn display_name(&self, object: &TableDesc) -> String {
+    pub fn display_name(&self, object: &ObjectHeader) -> String {
         if matches!(object.kind, RelationKind::Extension | RelationKind::Cast) {
             return object.name.clone();
         }
@@ -521,10 +541,6 @@ impl CatalogReader for CatalogView {
         self.search(schema, |schema| self.catalog.find(schema, name).cloned())
     }
 
-    fn relation(&self, id: Oid) -> Option<Arc<TableDesc>> {
-        self.catalog.get(id).cloned()
-    }
-
     fn children(&self, id: Oid) -> Vec<Arc<TableDesc>> {
         self.catalog.children(id).cloned().collect()
     }
@@ -533,16 +549,16 @@ impl CatalogReader for CatalogView {
         Some(&self.catalog.inheritance_cache)
     }
 
-    fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<TableDesc>> {
+    fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<RoutineDesc>> {
         if let Some(schema) = schema {
             let schema = self.catalog.schema_named(schema);
             return schema.into_iter().flat_map(|id| self.catalog.find_routines(id, name)).cloned().collect();
         }
-        let mut found: Vec<Arc<TableDesc>> = Vec::new();
+        let mut found: Vec<Arc<RoutineDesc>> = Vec::new();
         // As in PostgreSQL, a temporary routine can be called only by its qualified name.
         for schema in self.path().filter(|schema| *schema != oids::TEMPORARY) {
             for routine in self.catalog.find_routines(schema, name) {
-                let signature = routine.routine.as_ref().map(RoutineDesc::signature).unwrap_or_default();
+                let signature = routine.definition.signature();
                 if find_by_signature(&found, &signature).is_none() {
                     found.push(routine.clone());
                 }
@@ -551,7 +567,7 @@ impl CatalogReader for CatalogView {
         found
     }
 
-    fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<Arc<TableDesc>> {
+    fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<Arc<OperatorDesc>> {
         if !self.catalog.has_operators() {
             return Vec::new();
         }
@@ -560,9 +576,9 @@ impl CatalogReader for CatalogView {
             // Any role can create temporary objects, so they must not shadow operators.
             None => self.path().filter(|schema| *schema != oids::TEMPORARY).collect(),
         };
-        let mut found: Vec<Arc<TableDesc>> = Vec::new();
+        let mut found: Vec<Arc<OperatorDesc>> = Vec::new();
         for operator in schemas.into_iter().flat_map(|schema| self.catalog.find_operators(schema, symbol)) {
-            let operands = operator.operator.as_ref().map(OperatorDesc::operands).unwrap_or_default();
+            let operands = operator.definition.operands();
             if find_by_operands(&found, &operands).is_none() {
                 found.push(operator.clone());
             }

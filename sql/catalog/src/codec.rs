@@ -31,9 +31,10 @@ use crate::dependency::Part;
 use crate::privilege::{AclItem, DefaultPrivileges, Privileges};
 use crate::rowenc::value;
 use crate::{
-    CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DeferredKey, DroppedColumn,
-    ForeignKeyDesc, Identity, IndexColumn, IndexDesc, IndexKey, IndexMethod, Inherited, OnCommit,
-    PartitionBound, ReferentialAction, RelationKind, ReplicaIdentity, RowExpression, SequenceDesc, TableDesc,
+    CastDesc, CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DeferredKey, Descriptor,
+    DroppedColumn, ExtensionDesc, FIRST_USER_OID, ForeignKeyDesc, Identity, IndexColumn, IndexDesc, IndexKey,
+    IndexMethod, Inherited, ObjectHeader, OnCommit, OperatorDesc, PartitionBound, ReferentialAction,
+    RelationKind, ReplicaIdentity, RoutineDesc, RowExpression, SchemaDesc, SequenceDesc, TableDesc,
     TableStats, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
 };
 
@@ -616,14 +617,55 @@ struct StoredLabel {
     name: String,
 }
 
-pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
-    let columns = table.columns.iter().map(encode_column).collect::<Result<_>>()?;
-    let stored = StoredTable {
-        format: required_format(table),
-        id: table.id,
-        schema: table.schema,
-        name: table.name.clone(),
-        kind: match table.kind {
+/// Encodes a descriptor.
+pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
+    // Only relations use `next_attnum`. Other objects store 1, or 0 if bootstrap created them.
+    let common = StoredTable { format: required_format(object), next_attnum: 1, ..encode_header(object) };
+    let stored = match object {
+        Descriptor::Relation(table) => encode_relation(table, common)?,
+        Descriptor::Type(ty) => StoredTable { definition: Some(encode_definition(ty)), ..common },
+        Descriptor::Routine(routine) => StoredTable { routine: Some((&routine.definition).into()), ..common },
+        Descriptor::Operator(operator) => {
+            StoredTable { operator: Some((&operator.definition).into()), ..common }
+        }
+        Descriptor::Cast(cast) => StoredTable { cast: Some((&cast.definition).into()), ..common },
+        Descriptor::Extension(_) => common,
+        Descriptor::Schema(schema) => StoredTable {
+            next_attnum: (!schema.is_initial).into(),
+            default_privileges: encode_default_privileges(&schema.default_privileges),
+            ..common
+        },
+        Descriptor::Database(database) => StoredTable {
+            next_attnum: (database.id >= FIRST_USER_OID).into(),
+            database: Some(StoredDatabase::from(&**database)),
+            event_triggers: database.event_triggers.iter().map(StoredEventTrigger::from).collect(),
+            default_privileges: encode_default_privileges(&database.default_privileges),
+            ..common
+        },
+    };
+    Ok(stored.encode_to_vec())
+}
+
+/// Encodes the tombstone of an initial database or schema. It decodes to a descriptor with an empty
+/// name.
+pub(crate) fn encode_tombstone(object: &ObjectHeader) -> Vec<u8> {
+    let header = ObjectHeader::new(object.kind, object.id, 0, "");
+    StoredTable { format: 1, next_attnum: 1, ..encode_header(&header) }.encode_to_vec()
+}
+
+/// Returns a `StoredTable` with only the header's fields set.
+fn encode_header(header: &ObjectHeader) -> StoredTable {
+    let comment =
+        |(part, text): (&Part, &String)| StoredComment { part: encode_part(*part), text: text.clone() };
+    let acl = |(part, list): (&Part, &Vec<AclItem>)| StoredAcl {
+        part: encode_part(*part),
+        list: list.iter().map(StoredAclItem::from).collect(),
+    };
+    StoredTable {
+        id: header.id,
+        schema: header.schema,
+        name: header.name.clone(),
+        kind: match header.kind {
             RelationKind::Table => 0,
             RelationKind::Sequence => 1,
             RelationKind::Type => 2,
@@ -636,7 +678,18 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
             RelationKind::Operator => 9,
             RelationKind::Cast => 10,
         },
-        version: table.version,
+        version: header.version,
+        owner: header.owner,
+        comments: header.comments.iter().map(comment).collect(),
+        grants: header.grants.iter().map(acl).collect(),
+        ..StoredTable::default()
+    }
+}
+
+/// Adds the fields of a relation to `common`, which holds the format and the header.
+fn encode_relation(table: &TableDesc, common: StoredTable) -> Result<StoredTable> {
+    let columns = table.columns.iter().map(encode_column).collect::<Result<_>>()?;
+    Ok(StoredTable {
         columns,
         indexes: table.indexes.iter().map(|index| encode_index(index, table)).collect(),
         next_attnum: table.next_attnum as i32,
@@ -668,12 +721,8 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
             ReplicaIdentity::Nothing => 2,
             ReplicaIdentity::Index(index) => index,
         },
-        definition: table.definition.as_ref().map(encode_definition),
-        database: table.database.as_ref().map(StoredDatabase::from),
-        owner: table.owner,
         view: table.view.as_ref().map(StoredView::from),
         of_type: table.of_type.unwrap_or(0),
-        routine: table.routine.as_ref().map(StoredRoutine::from),
         triggers: table.triggers.iter().map(StoredTrigger::from).collect(),
         fk_trigger_states: table
             .fk_trigger_states
@@ -694,34 +743,18 @@ pub fn encode(table: &TableDesc) -> Result<Vec<u8>> {
         row_security: table.row_security,
         forces_row_security: table.forces_row_security,
         rules: table.rules.iter().map(StoredRule::from).collect(),
-        operator: table.operator.as_ref().map(StoredOperator::from),
-        cast: table.cast.as_ref().map(StoredCast::from),
-        event_triggers: table.event_triggers.iter().map(StoredEventTrigger::from).collect(),
-        comments: table
-            .comments
-            .iter()
-            .map(|(part, text)| StoredComment { part: encode_part(*part), text: text.clone() })
-            .collect(),
-        grants: table
-            .grants
-            .iter()
-            .map(|(part, list)| StoredAcl {
-                part: encode_part(*part),
-                list: list.iter().map(StoredAclItem::from).collect(),
-            })
-            .collect(),
-        default_privileges: table
-            .default_privileges
-            .iter()
-            .map(|defaults| StoredDefaultPrivileges {
-                id: defaults.id,
-                role: defaults.role,
-                kind: defaults.kind_names().0.into(),
-                list: defaults.acl.iter().map(StoredAclItem::from).collect(),
-            })
-            .collect(),
+        ..common
+    })
+}
+
+fn encode_default_privileges(all: &[DefaultPrivileges]) -> Vec<StoredDefaultPrivileges> {
+    let encode = |defaults: &DefaultPrivileges| StoredDefaultPrivileges {
+        id: defaults.id,
+        role: defaults.role,
+        kind: defaults.kind_names().0.into(),
+        list: defaults.acl.iter().map(StoredAclItem::from).collect(),
     };
-    Ok(stored.encode_to_vec())
+    all.iter().map(encode).collect()
 }
 
 fn encode_part(part: Part) -> StoredPart {
@@ -796,19 +829,6 @@ impl From<&DatabaseDesc> for StoredDatabase {
             refuses_connections: !database.allows_connections,
             connection_limit: (database.connection_limit >= 0).then_some(database.connection_limit),
             plpgsql_comment: database.plpgsql_comment.clone(),
-            settings: settings.collect(),
-        }
-    }
-}
-
-impl From<StoredDatabase> for DatabaseDesc {
-    fn from(stored: StoredDatabase) -> DatabaseDesc {
-        let settings = stored.settings.into_iter().map(|setting| (setting.role, setting.name, setting.value));
-        DatabaseDesc {
-            is_template: stored.is_template,
-            allows_connections: !stored.refuses_connections,
-            plpgsql_comment: stored.plpgsql_comment,
-            connection_limit: stored.connection_limit.unwrap_or(-1),
             settings: settings.collect(),
         }
     }
@@ -911,15 +931,22 @@ fn decode_inherited(stored: u32) -> Inherited {
 }
 
 /// Returns the oldest format that can represent the descriptor.
-fn required_format(table: &TableDesc) -> u32 {
-    let is_aggregate = table.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some());
+fn required_format(object: &Descriptor) -> u32 {
+    match object {
+        Descriptor::Relation(table) => required_relation_format(table),
+        Descriptor::Database(database) if !database.event_triggers.is_empty() => 7,
+        Descriptor::Routine(routine) if routine.definition.aggregate.is_some() => 6,
+        Descriptor::Operator(_) | Descriptor::Cast(_) => 6,
+        Descriptor::Extension(_) => 4,
+        Descriptor::Type(_) | Descriptor::Routine(_) | Descriptor::Schema(_) | Descriptor::Database(_) => 1,
+    }
+}
+
+fn required_relation_format(table: &TableDesc) -> u32 {
     match table {
         _ if table.indexes.iter().flat_map(|index| &index.columns).any(has_operator) => 8,
         _ if table.columns.iter().filter_map(|column| column.domain).any(|domain| split_oid(domain).1) => 8,
-        _ if !table.event_triggers.is_empty() => 7,
-        _ if is_aggregate || table.operator.is_some() || table.cast.is_some() => 6,
         _ if !table.rules.is_empty() => 5,
-        _ if table.kind == RelationKind::Extension => 4,
         _ if table.row_security || table.forces_row_security || !table.policies.is_empty() => 4,
         _ if !table.parents.is_empty() || table.is_partitioned() => 3,
         _ if fits_format_1(table) => 1,
@@ -1209,7 +1236,7 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
     }
 }
 
-fn decode_definition(stored: StoredType) -> Result<TypeDesc> {
+fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDesc> {
     let form = match stored.form {
         0 => {
             let labels = stored.labels.into_iter().map(|l| EnumLabel {
@@ -1252,12 +1279,12 @@ fn decode_definition(stored: StoredType) -> Result<TypeDesc> {
         }
         _ => return Err(corrupt("unknown kind of type")),
     };
-    Ok(TypeDesc { array: stored.array, form })
+    Ok(TypeDesc { header, array: stored.array, form })
 }
 
 /// Decodes a descriptor. Fails with `DATA_CORRUPTED` if it is malformed or its format is too new.
-pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
-    let stored = StoredTable::decode(bytes).map_err(|e| corrupt(&e.to_string()))?;
+pub fn decode(bytes: &[u8]) -> Result<Descriptor> {
+    let mut stored = StoredTable::decode(bytes).map_err(|e| corrupt(&e.to_string()))?;
     if stored.format > FORMAT {
         return Err(SqlError::new(
             SqlState::DATA_CORRUPTED,
@@ -1267,6 +1294,90 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
             ),
         ));
     }
+    let header = take_header(&mut stored)?;
+    let missing = || corrupt("the definition is missing");
+    Ok(match header.kind {
+        RelationKind::Table
+        | RelationKind::Sequence
+        | RelationKind::View
+        | RelationKind::MaterializedView => decode_relation(header, stored)?.into(),
+        RelationKind::Type => {
+            let ty = decode_definition(header, stored.definition.ok_or_else(missing)?)?;
+            ty.register_range_type();
+            ty.into()
+        }
+        RelationKind::Routine => {
+            RoutineDesc { header, definition: stored.routine.ok_or_else(missing)?.try_into()? }.into()
+        }
+        RelationKind::Operator => {
+            OperatorDesc { header, definition: stored.operator.ok_or_else(missing)?.try_into()? }.into()
+        }
+        RelationKind::Cast => {
+            CastDesc { header, definition: stored.cast.ok_or_else(missing)?.try_into()? }.into()
+        }
+        RelationKind::Extension => ExtensionDesc { header }.into(),
+        RelationKind::Schema => {
+            let default_privileges = decode_default_privileges(stored.default_privileges)?;
+            SchemaDesc { header, default_privileges, is_initial: stored.next_attnum == 0 }.into()
+        }
+        RelationKind::Database => decode_database(header, stored)?.into(),
+    })
+}
+
+/// Decodes the header. Moves its name, comments and ACLs out of `stored`.
+fn take_header(stored: &mut StoredTable) -> Result<ObjectHeader> {
+    let kind = match stored.kind {
+        0 => RelationKind::Table,
+        1 => RelationKind::Sequence,
+        2 => RelationKind::Type,
+        3 => RelationKind::View,
+        4 => RelationKind::MaterializedView,
+        5 => RelationKind::Routine,
+        6 => RelationKind::Schema,
+        7 => RelationKind::Database,
+        8 => RelationKind::Extension,
+        9 => RelationKind::Operator,
+        10 => RelationKind::Cast,
+        _ => return Err(corrupt("unknown kind of relation")),
+    };
+    let comment = |comment: StoredComment| Ok((decode_part(comment.part)?, comment.text));
+    let acl =
+        |acl: StoredAcl| Ok((decode_part(acl.part)?, acl.list.into_iter().map(AclItem::from).collect()));
+    Ok(ObjectHeader {
+        id: stored.id,
+        schema: stored.schema,
+        name: std::mem::take(&mut stored.name),
+        kind,
+        version: stored.version,
+        owner: if stored.owner == 0 { oids::POSTGRES_ROLE } else { stored.owner },
+        comments: stored.comments.drain(..).map(comment).collect::<Result<_>>()?,
+        grants: stored.grants.drain(..).map(acl).collect::<Result<_>>()?,
+        uses_temp_objects: false,
+        changed_at: cairn_kv::Timestamp::ZERO,
+    })
+}
+
+fn decode_default_privileges(stored: Vec<StoredDefaultPrivileges>) -> Result<Vec<DefaultPrivileges>> {
+    stored.into_iter().map(DefaultPrivileges::try_from).collect()
+}
+
+fn decode_database(header: ObjectHeader, stored: StoredTable) -> Result<DatabaseDesc> {
+    // A tombstone has no options.
+    let options = stored.database.unwrap_or_default();
+    let settings = options.settings.into_iter().map(|setting| (setting.role, setting.name, setting.value));
+    Ok(DatabaseDesc {
+        header,
+        is_template: options.is_template,
+        allows_connections: !options.refuses_connections,
+        connection_limit: options.connection_limit.unwrap_or(-1),
+        settings: settings.collect(),
+        plpgsql_comment: options.plpgsql_comment,
+        event_triggers: stored.event_triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        default_privileges: decode_default_privileges(stored.default_privileges)?,
+    })
+}
+
+fn decode_relation(header: ObjectHeader, stored: StoredTable) -> Result<TableDesc> {
     let columns = stored.columns.into_iter().map(decode_column).collect::<Result<Vec<_>>>()?;
     let position = |attnum: i32| {
         columns
@@ -1282,30 +1393,12 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
         .into_iter()
         .map(|d| Ok(DroppedColumn { attnum: d.attnum as i16, ty: decode_type(&d)? }))
         .collect::<Result<Vec<_>>>()?;
-    let kind = match stored.kind {
-        0 => RelationKind::Table,
-        1 => RelationKind::Sequence,
-        2 => RelationKind::Type,
-        3 => RelationKind::View,
-        4 => RelationKind::MaterializedView,
-        5 => RelationKind::Routine,
-        6 => RelationKind::Schema,
-        7 => RelationKind::Database,
-        8 => RelationKind::Extension,
-        9 => RelationKind::Operator,
-        10 => RelationKind::Cast,
-        _ => return Err(corrupt("unknown kind of relation")),
-    };
     let numbers = columns.iter().map(|c| c.attnum).chain(dropped.iter().map(|d| d.attnum));
     if numbers.into_iter().any(|n| n < 1 || n as i32 >= stored.next_attnum) {
         return Err(corrupt("a column number is out of range"));
     }
-    let desc = TableDesc {
-        id: stored.id,
-        schema: stored.schema,
-        name: stored.name,
-        kind,
-        version: stored.version,
+    Ok(TableDesc {
+        header,
         columns,
         indexes,
         next_attnum: stored.next_attnum as i16,
@@ -1334,13 +1427,9 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
             2 => ReplicaIdentity::Nothing,
             index => ReplicaIdentity::Index(index),
         },
-        definition: stored.definition.map(decode_definition).transpose()?,
-        database: stored.database.map(DatabaseDesc::from),
-        owner: if stored.owner == 0 { oids::POSTGRES_ROLE } else { stored.owner },
         view: stored.view.map(ViewDesc::from),
         of_type: (stored.of_type != 0).then_some(stored.of_type),
         on_commit: OnCommit::default(),
-        routine: stored.routine.map(TryInto::try_into).transpose()?,
         triggers: stored.triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
         fk_trigger_states: stored
             .fk_trigger_states
@@ -1357,7 +1446,6 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
             .collect(),
         detach_pending: stored.detach_pending,
         unlogged: stored.unlogged,
-        uses_temp_objects: false,
         parents: stored.parents,
         partition_key,
         bound: stored.bound.map(PartitionBound::try_from).transpose()?,
@@ -1365,33 +1453,10 @@ pub fn decode(bytes: &[u8]) -> Result<TableDesc> {
         row_security: stored.row_security,
         forces_row_security: stored.forces_row_security,
         rules: stored.rules.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
-        operator: stored.operator.map(TryInto::try_into).transpose()?,
-        cast: stored.cast.map(TryInto::try_into).transpose()?,
-        event_triggers: stored.event_triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
         row_fields: Default::default(),
-        comments: stored
-            .comments
-            .into_iter()
-            .map(|comment| Ok((decode_part(comment.part)?, comment.text)))
-            .collect::<Result<_>>()?,
-        grants: stored
-            .grants
-            .into_iter()
-            .map(|grants| {
-                Ok((decode_part(grants.part)?, grants.list.into_iter().map(AclItem::from).collect()))
-            })
-            .collect::<Result<_>>()?,
-        default_privileges: stored
-            .default_privileges
-            .into_iter()
-            .map(DefaultPrivileges::try_from)
-            .collect::<Result<_>>()?,
-        changed_at: cairn_kv::Timestamp::ZERO,
         layout_changed_at: cairn_kv::Timestamp::ZERO,
         indexes_after_snapshot: Vec::new(),
-    };
-    desc.register_range_type();
-    Ok(desc)
+    })
 }
 
 fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
@@ -1434,4 +1499,58 @@ fn decode_type(column: &StoredColumn) -> Result<Type> {
 
 fn corrupt(reason: &str) -> SqlError {
     SqlError::new(SqlState::DATA_CORRUPTED, format!("stored descriptor is malformed: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the stored form of an object without any kind-specific field.
+    fn stored(kind: u32, id: u32, next_attnum: i32) -> StoredTable {
+        let name = "name".to_owned();
+        StoredTable {
+            format: 1,
+            id,
+            name,
+            kind,
+            version: 2,
+            next_attnum,
+            owner: 10,
+            ..StoredTable::default()
+        }
+    }
+
+    #[test]
+    fn objects_other_than_relations_keep_their_bytes() {
+        let database = Some(StoredDatabase::default());
+        let definition = Some(StoredType { array: 20_001, ..StoredType::default() });
+        for stored in [
+            StoredTable { definition, ..stored(2, 20_000, 1) },
+            stored(6, 20_000, 1),
+            // The `public` schema of an initial database, and a copy of it.
+            stored(6, oids::PUBLIC, 0),
+            stored(6, 20_000, 0),
+            StoredTable { database: database.clone(), ..stored(7, oids::TEMPLATE1, 0) },
+            StoredTable { database, ..stored(7, 20_000, 1) },
+            StoredTable { format: 4, ..stored(8, 20_000, 1) },
+        ] {
+            let bytes = stored.encode_to_vec();
+            assert_eq!(encode(&decode(&bytes).unwrap()).unwrap(), bytes, "{stored:?}");
+        }
+    }
+
+    #[test]
+    fn tombstone_has_only_oid_and_kind() {
+        let bytes = encode_tombstone(&DatabaseDesc::new(oids::TEMPLATE1, "template1", 10));
+        assert_eq!(bytes, [0x08, 1, 0x10, 1, 0x28, 7, 0x48, 1]);
+        assert!(decode(&bytes).unwrap().name.is_empty());
+    }
+
+    #[test]
+    fn missing_definition_is_corruption() {
+        for kind in [2, 5, 9, 10] {
+            let error = decode(&stored(kind, 20_000, 1).encode_to_vec()).unwrap_err();
+            assert_eq!(error.state(), SqlState::DATA_CORRUPTED);
+        }
+    }
 }

@@ -1,20 +1,22 @@
 //! Dependencies between objects: the equivalent of PostgreSQL's `pg_depend`, computed instead of
 //! stored.
 //!
-//! Each descriptor reports the dependencies of its parts ([`TableDesc::dependencies`]), and stored
+//! Each descriptor reports the dependencies of its parts ([`Descriptor::dependencies`]), and stored
 //! SQL text refers to objects by OID ([`referenced`]). There is thus no separate table to keep
 //! consistent. A transaction that adds a reference to an object holds that object's lock until it
 //! commits, and DROP examines the descriptors while holding the same lock (`ddl/dependents.rs`), so
 //! it cannot miss a new dependent.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use cairn_sql_parser::parse::lex::{self, Token, TokenKind};
 use cairn_sql_types::{Domain, Oid, TypeKind};
 
 use crate::descriptor::cast::UserCastMethod;
-use crate::{Catalog, ColumnDesc, FunctionRef, RelationKind, TableDesc, TypeForm, ViewDesc, ViewRelation};
+use crate::{
+    CastDesc, Catalog, ColumnDesc, Descriptor, FunctionRef, ObjectHeader, OperatorDesc, RelationKind,
+    RoutineDesc, TableDesc, TypeDesc, TypeForm, ViewDesc, ViewRelation,
+};
 
 /// A part of an object that can be dropped on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,46 +84,25 @@ impl Dependency {
     }
 }
 
-impl TableDesc {
+impl Descriptor {
     /// Returns the dependencies of all parts of this object, including those on its own parts.
     pub fn dependencies(&self) -> Vec<Dependency> {
         let mut deps = Vec::new();
         if self.kind != RelationKind::Database {
             deps.push(Dependency::normal(Part::Whole, ObjectRef::whole(self.schema)));
         }
-        match self.kind {
-            RelationKind::Table => self.add_table_deps(&mut deps),
-            RelationKind::Sequence => {
-                let owner = self.sequence.as_ref().and_then(|sequence| sequence.owned_by);
-                deps.extend(owner.map(|(object, column)| {
-                    Dependency::auto(Part::Whole, ObjectRef { object, part: Part::Column(column) })
-                }));
-            }
-            RelationKind::Type => self.add_type_deps(&mut deps),
-            RelationKind::View => {
-                self.add_trigger_deps(&mut deps);
-                self.add_view_deps(&mut deps);
-            }
-            RelationKind::MaterializedView => {
-                self.add_table_deps(&mut deps);
-                self.add_view_deps(&mut deps);
-            }
-            RelationKind::Routine => self.add_routine_deps(&mut deps),
-            RelationKind::Operator => self.add_operator_deps(&mut deps),
-            RelationKind::Cast => self.add_cast_deps(&mut deps),
-            RelationKind::Database => {
-                let triggers = self.event_triggers.iter();
-                deps.extend(triggers.map(|trigger| {
+        match self {
+            Descriptor::Relation(relation) => relation.add_deps(&mut deps),
+            Descriptor::Type(ty) => ty.add_deps(&mut deps),
+            Descriptor::Routine(routine) => routine.add_deps(&mut deps),
+            Descriptor::Operator(operator) => operator.add_deps(&mut deps),
+            Descriptor::Cast(cast) => cast.add_deps(&mut deps),
+            Descriptor::Database(database) => {
+                deps.extend(database.event_triggers.iter().map(|trigger| {
                     Dependency::normal(Part::Trigger(trigger.id), ObjectRef::whole(trigger.function))
                 }));
             }
-            RelationKind::Schema | RelationKind::Extension => {}
-        }
-        for rule in &self.rules {
-            let dependent = Part::Rule(rule.id);
-            deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));
-            let used = rule.uses.iter().filter(|used| **used != self.part_ref(Part::Whole));
-            deps.extend(used.map(|used| Dependency::normal(dependent, *used)));
+            Descriptor::Schema(_) | Descriptor::Extension(_) => {}
         }
         let named = self.bound_texts().flat_map(|(dependent, text)| text_deps(text, dependent));
         deps.extend(named.filter(|needed| needed.referenced != self.part_ref(Part::Whole)));
@@ -134,7 +115,7 @@ impl TableDesc {
     /// Returns the OIDs of the objects that this one depends on, excluding itself and its schema.
     pub fn referenced_objects(&self) -> BTreeSet<Oid> {
         let needed = self.dependencies().into_iter().map(|needed| needed.referenced.object);
-        let viewed = self.view.iter().flat_map(|view| &view.relations).map(|relation| relation.id);
+        let viewed = self.view().into_iter().flat_map(|view| &view.relations).map(|relation| relation.id);
         let members = self.bindings().flat_map(|(_, bindings)| &bindings.members).map(|member| member.object);
         needed.chain(viewed).chain(members).filter(|id| *id != self.id && *id != self.schema).collect()
     }
@@ -143,14 +124,21 @@ impl TableDesc {
     /// arguments and result, or a domain's base type.
     pub fn declared_types(&self) -> BTreeSet<(Part, Oid)> {
         let column = |column: &ColumnDesc| (Part::Column(column.attnum), column.ty.kind, column.domain);
-        let mut deps: Vec<(Part, TypeKind, Option<Oid>)> = self.columns.iter().map(column).collect();
-        for (position, field) in (1..).zip(self.fields().unwrap_or_default()) {
-            deps.push((Part::Column(position), field.ty.kind, field.domain));
-        }
-        deps.extend(self.domain().map(|domain| (Part::Whole, domain.base.kind, domain.parent_domain)));
-        if let Some(routine) = &self.routine {
-            deps.extend(routine.args.iter().map(|arg| (Part::Whole, arg.ty.kind, arg.domain)));
-            deps.push((Part::Whole, routine.result.ty.kind, routine.result.domain));
+        let mut deps: Vec<(Part, TypeKind, Option<Oid>)> = Vec::new();
+        match self {
+            Descriptor::Relation(table) => deps.extend(table.columns.iter().map(column)),
+            Descriptor::Type(ty) => {
+                for (position, field) in (1..).zip(ty.fields().unwrap_or_default()) {
+                    deps.push((Part::Column(position), field.ty.kind, field.domain));
+                }
+                deps.extend(ty.domain().map(|domain| (Part::Whole, domain.base.kind, domain.parent_domain)));
+            }
+            Descriptor::Routine(routine) => {
+                let routine = &routine.definition;
+                deps.extend(routine.args.iter().map(|arg| (Part::Whole, arg.ty.kind, arg.domain)));
+                deps.push((Part::Whole, routine.result.ty.kind, routine.result.domain));
+            }
+            _ => {}
         }
         let declared = |(part, kind, domain): (Part, TypeKind, Option<Oid>)| {
             Some((part, domain.map(domain_ref).or_else(|| type_ref(kind))?.object))
@@ -160,19 +148,48 @@ impl TableDesc {
 
     /// Returns the user-defined types that its values directly contain, and its parent tables.
     pub fn components(&self) -> BTreeSet<Oid> {
-        if self.routine.is_some() {
+        if self.kind == RelationKind::Routine {
             return BTreeSet::new();
         }
-        let subtype = match self.definition.as_ref().map(|definition| &definition.form) {
+        let subtype = match self.as_type().map(|ty| &ty.form) {
             Some(TypeForm::Range { subtype: of, .. } | TypeForm::Multirange(of)) => type_ref(*of),
             _ => None,
         };
         let declared = self.declared_types().into_iter().map(|(_, id)| id);
-        declared.chain(subtype.map(|ty| ty.object)).chain(self.parents.iter().copied()).collect()
+        let parents = self.as_table().into_iter().flat_map(|table| &table.parents);
+        declared.chain(subtype.map(|ty| ty.object)).chain(parents.copied()).collect()
     }
 
+    /// Returns the query of a view or materialized view.
+    fn view(&self) -> Option<&ViewDesc> {
+        self.as_table()?.view.as_ref()
+    }
+}
+
+impl ObjectHeader {
     fn part_ref(&self, part: Part) -> ObjectRef {
         ObjectRef { object: self.id, part }
+    }
+}
+
+impl TableDesc {
+    fn add_deps(&self, deps: &mut Vec<Dependency>) {
+        if self.has_rows() {
+            self.add_table_deps(deps);
+        } else if self.is_view() {
+            self.add_trigger_deps(deps);
+        }
+        deps.extend(self.view.iter().flat_map(|view| query_deps(view, Part::Whole)));
+        let owner = self.sequence.as_ref().and_then(|sequence| sequence.owned_by);
+        deps.extend(owner.map(|(object, column)| {
+            Dependency::auto(Part::Whole, ObjectRef { object, part: Part::Column(column) })
+        }));
+        for rule in &self.rules {
+            let dependent = Part::Rule(rule.id);
+            deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));
+            let used = rule.uses.iter().filter(|used| **used != self.part_ref(Part::Whole));
+            deps.extend(used.map(|used| Dependency::normal(dependent, *used)));
+        }
     }
 
     fn add_table_deps(&self, deps: &mut Vec<Dependency>) {
@@ -244,41 +261,6 @@ impl TableDesc {
         }
     }
 
-    fn add_routine_deps(&self, deps: &mut Vec<Dependency>) {
-        let Some(routine) = &self.routine else { return };
-        let types = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
-        for (kind, domain) in types.chain([(routine.result.ty.kind, routine.result.domain)]) {
-            let ty = domain.map(domain_ref).or_else(|| type_ref(kind));
-            deps.extend(ty.map(|ty| Dependency::normal(Part::Whole, ty)));
-        }
-        let defaults = routine.args.iter().filter_map(|arg| arg.default.as_ref());
-        deps.extend(defaults.flat_map(|text| text_deps(text, Part::Whole)));
-        let Some(aggregate) = &routine.aggregate else { return };
-        deps.extend(
-            aggregate.functions().chain(&aggregate.sort_operator).filter_map(FunctionRef::dependency),
-        );
-        let moving = aggregate.moving.iter().map(|(transition, _)| transition);
-        let states =
-            std::iter::once(&aggregate.transition).chain(moving).map(|transition| transition.state.kind);
-        deps.extend(states.filter_map(type_ref).map(|ty| Dependency::normal(Part::Whole, ty)));
-    }
-
-    fn add_operator_deps(&self, deps: &mut Vec<Dependency>) {
-        let Some(operator) = &self.operator else { return };
-        deps.extend(operator.function.dependency());
-        let types = operator.operands().into_iter().chain([operator.result]).filter_map(type_ref);
-        deps.extend(types.map(|ty| Dependency::normal(Part::Whole, ty)));
-    }
-
-    fn add_cast_deps(&self, deps: &mut Vec<Dependency>) {
-        let Some(cast) = &self.cast else { return };
-        let types = [cast.from, cast.to].into_iter().filter_map(type_ref);
-        deps.extend(types.map(|ty| Dependency::normal(Part::Whole, ty)));
-        if let UserCastMethod::Function(function) = &cast.method {
-            deps.extend(function.dependency());
-        }
-    }
-
     fn add_trigger_deps(&self, deps: &mut Vec<Dependency>) {
         for trigger in &self.triggers {
             let dependent = Part::Trigger(trigger.id);
@@ -313,28 +295,26 @@ impl TableDesc {
         let parts = columns.iter().map(|attnum| Part::Column(*attnum)).chain(parent_part);
         parts.map(move |part| Dependency::auto(dependent, self.part_ref(part)))
     }
+}
 
-    fn add_view_deps(&self, deps: &mut Vec<Dependency>) {
-        deps.extend(self.view.iter().flat_map(|view| query_deps(view, Part::Whole)));
-    }
-
-    fn add_type_deps(&self, deps: &mut Vec<Dependency>) {
+impl TypeDesc {
+    fn add_deps(&self, deps: &mut Vec<Dependency>) {
         deps.push(Dependency::auto(Part::Array, self.part_ref(Part::Whole)));
-        match self.definition.as_ref().map(|definition| &definition.form) {
-            Some(TypeForm::Composite(fields)) => {
+        match &self.form {
+            TypeForm::Composite(fields) => {
                 for (position, field) in (1..).zip(fields) {
                     let ty = field.domain.map(domain_ref).or_else(|| type_ref(field.ty.kind));
                     deps.extend(ty.map(|ty| Dependency::normal(Part::Column(position), ty)));
                 }
             }
-            Some(TypeForm::Domain(domain)) => self.add_domain_deps(domain, deps),
-            Some(TypeForm::Range { subtype, .. }) => {
+            TypeForm::Domain(domain) => self.add_domain_deps(domain, deps),
+            TypeForm::Range { subtype, .. } => {
                 deps.extend(type_ref(*subtype).map(|subtype| Dependency::normal(Part::Whole, subtype)));
             }
-            Some(TypeForm::Multirange(range)) => {
+            TypeForm::Multirange(range) => {
                 deps.extend(type_ref(*range).map(|range| Dependency::auto(Part::Whole, range)));
             }
-            Some(TypeForm::Enum(_)) | None => {}
+            TypeForm::Enum(_) => {}
         }
     }
 
@@ -350,45 +330,91 @@ impl TableDesc {
     }
 }
 
+impl RoutineDesc {
+    fn add_deps(&self, deps: &mut Vec<Dependency>) {
+        let routine = &self.definition;
+        let types = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
+        for (kind, domain) in types.chain([(routine.result.ty.kind, routine.result.domain)]) {
+            let ty = domain.map(domain_ref).or_else(|| type_ref(kind));
+            deps.extend(ty.map(|ty| Dependency::normal(Part::Whole, ty)));
+        }
+        let defaults = routine.args.iter().filter_map(|arg| arg.default.as_ref());
+        deps.extend(defaults.flat_map(|text| text_deps(text, Part::Whole)));
+        let Some(aggregate) = &routine.aggregate else { return };
+        deps.extend(
+            aggregate.functions().chain(&aggregate.sort_operator).filter_map(FunctionRef::dependency),
+        );
+        let moving = aggregate.moving.iter().map(|(transition, _)| transition);
+        let states =
+            std::iter::once(&aggregate.transition).chain(moving).map(|transition| transition.state.kind);
+        deps.extend(states.filter_map(type_ref).map(|ty| Dependency::normal(Part::Whole, ty)));
+    }
+}
+
+impl OperatorDesc {
+    fn add_deps(&self, deps: &mut Vec<Dependency>) {
+        let operator = &self.definition;
+        deps.extend(operator.function.dependency());
+        let types = operator.operands().into_iter().chain([operator.result]).filter_map(type_ref);
+        deps.extend(types.map(|ty| Dependency::normal(Part::Whole, ty)));
+    }
+}
+
+impl CastDesc {
+    fn add_deps(&self, deps: &mut Vec<Dependency>) {
+        let cast = &self.definition;
+        let types = [cast.from, cast.to].into_iter().filter_map(type_ref);
+        deps.extend(types.map(|ty| Dependency::normal(Part::Whole, ty)));
+        if let UserCastMethod::Function(function) = &cast.method {
+            deps.extend(function.dependency());
+        }
+    }
+}
+
 impl Catalog {
     /// Returns all dependencies in the catalog, each with its dependent object.
     pub fn dependencies(&self) -> Vec<(ObjectRef, Dependency)> {
-        self.all().flat_map(|table| self.dependencies_of(table)).collect()
+        self.all().flat_map(|object| self.dependencies_of(object)).collect()
     }
 
     /// Returns the dependencies of an object, including those that can be determined only from
     /// other descriptors.
-    pub fn dependencies_of(&self, table: &TableDesc) -> Vec<(ObjectRef, Dependency)> {
-        let needed = table.dependencies().into_iter();
+    pub fn dependencies_of(&self, object: &Descriptor) -> Vec<(ObjectRef, Dependency)> {
+        let needed = object.dependencies().into_iter();
         let mut deps: Vec<_> =
-            needed.map(|dependency| (table.part_ref(dependency.dependent), dependency)).collect();
+            needed.map(|dependency| (object.part_ref(dependency.dependent), dependency)).collect();
         // A query that groups by a primary key, and selects other columns, depends on that key.
-        let view_relations = table.view.iter().map(|view| (Part::Whole, &view.relations));
+        let view_relations = object.view().into_iter().map(|view| (Part::Whole, &view.relations));
         for (dependent, relations) in view_relations
-            .chain(table.bindings().map(|(dependent, bindings)| (dependent, &bindings.relations)))
+            .chain(object.bindings().map(|(dependent, bindings)| (dependent, &bindings.relations)))
         {
             deps.extend(relations.iter().filter(|used| used.grouped_by_key).filter_map(|used| {
-                let key = self.get(used.id)?.indexes.first()?.id;
+                let key = self.table(used.id)?.indexes.first()?.id;
                 let referenced = ObjectRef { object: used.id, part: Part::Constraint(key) };
-                Some((table.part_ref(dependent), Dependency::normal(dependent, referenced)))
+                Some((object.part_ref(dependent), Dependency::normal(dependent, referenced)))
             }));
         }
-        for (dependent, bindings) in table.bindings() {
+        for (dependent, bindings) in object.bindings() {
             deps.extend(bindings.members.iter().filter_map(|member| {
                 let referenced =
                     ObjectRef { object: member.object, part: member.find(self.get(member.object)?)? };
-                Some((table.part_ref(dependent), Dependency::normal(dependent, referenced)))
+                Some((object.part_ref(dependent), Dependency::normal(dependent, referenced)))
             }));
         }
         // A foreign key depends on the unique index of the referenced columns. Only the referenced
         // table's descriptor identifies that index.
-        for key in table.foreign_keys.iter().filter(|key| key.parent.is_none()) {
-            let parent = self.get(key.table);
+        for key in object
+            .as_table()
+            .into_iter()
+            .flat_map(|table| &table.foreign_keys)
+            .filter(|key| key.parent.is_none())
+        {
+            let parent = self.table(key.table);
             let index = parent.and_then(|parent| Some(parent.indexes[key.referenced_index(parent)?].id));
             deps.extend(index.map(|index| {
                 let referenced = ObjectRef { object: key.table, part: Part::Index(index) };
                 let dependency = Dependency::normal(Part::Constraint(key.id), referenced);
-                (table.part_ref(dependency.dependent), dependency)
+                (object.part_ref(dependency.dependent), dependency)
             }));
             // It also depends on every partition of the referenced table.
             let partitions = match parent.is_some_and(|parent| parent.is_partitioned()) {
@@ -397,7 +423,7 @@ impl Catalog {
             };
             deps.extend(partitions.into_iter().map(|partition| {
                 let dependent = Part::Constraint(key.id);
-                (table.part_ref(dependent), Dependency::normal(dependent, ObjectRef::whole(partition)))
+                (object.part_ref(dependent), Dependency::normal(dependent, ObjectRef::whole(partition)))
             }));
         }
         deps
@@ -405,9 +431,10 @@ impl Catalog {
 
     /// Returns a superset of the objects that depend on `object` or on one of its parts. It
     /// includes `object` itself.
-    pub fn candidate_dependents(&self, object: &TableDesc) -> BTreeSet<Oid> {
+    pub fn candidate_dependents(&self, object: &Descriptor) -> BTreeSet<Oid> {
         // A foreign key to a partitioned table may reference a row in any partition.
-        let tables = self.ancestors(object).into_iter().chain([object.id]);
+        let ancestors = object.as_table().map_or_else(Vec::new, |table| self.ancestors(table));
+        let tables = ancestors.into_iter().chain([object.id]);
         let mut dependents: BTreeSet<Oid> =
             tables.flat_map(|id| self.possible_dependents(id)).copied().collect();
         dependents.insert(object.id);
@@ -420,7 +447,7 @@ impl Catalog {
     /// Returns the other objects that depend on `object` or on one of its parts.
     pub fn dependents_of(&self, object: Oid) -> Vec<Oid> {
         let uses = |id: &Oid| {
-            let needs = |dependent: &Arc<TableDesc>| {
+            let needs = |dependent: &Descriptor| {
                 dependent.dependencies().iter().any(|need| need.referenced.object == object)
             };
             *id != object && self.get(*id).is_some_and(needs)

@@ -4,59 +4,57 @@ use cairn_sql_types::{Oid, TypeKind, format_type};
 
 use crate::cache::CatalogView;
 use crate::dependency::{ObjectRef, Part};
-use crate::{RelationKind, TableDesc};
+use crate::{CastDefinition, Descriptor, OperatorDefinition, TableDesc};
 
 impl CatalogView {
     /// Describes an object or a part of it, for example `column c of table t`.
     pub fn describe(&self, object: &ObjectRef) -> String {
-        let Some(table) = self.catalog.get(object.object) else {
+        let Some(found) = self.catalog.get(object.object) else {
             return format!("object with OID {}", object.object);
         };
-        let noun = if table.fields().is_some() { "composite type" } else { table.kind.noun() };
-        let whole = || format!("{noun} {}", self.display_name(table));
-        let column = |attnum: i16| match table.fields() {
-            Some(fields) => fields.get(attnum as usize - 1).map_or("", |field| &field.name),
-            None => table.position_of(attnum).map_or("", |position| &table.columns[position].name),
-        };
-        match object.part {
-            Part::Whole if table.kind == RelationKind::Type => format!("type {}", self.display_name(table)),
-            Part::Whole => match &table.routine {
-                Some(routine) => {
-                    // PostgreSQL also describes procedures and aggregates as functions here.
-                    format!(
-                        "function {}({})",
-                        self.display_name(table),
-                        self.format_types(&routine.signature())
-                    )
-                }
-                None => match (&table.operator, &table.cast) {
-                    (Some(operator), _) => {
-                        let left = operator
-                            .left
-                            .map_or_else(|| "NONE".to_owned(), |left| self.format_types(&[left]));
-                        format!(
-                            "operator {}({left},{})",
-                            self.display_name(table),
-                            self.format_types(&[operator.right])
-                        )
-                    }
-                    (_, Some(cast)) => {
-                        format!(
-                            "cast from {} to {}",
-                            self.format_types(&[cast.from]),
-                            self.format_types(&[cast.to])
-                        )
-                    }
-                    _ => whole(),
-                },
-            },
-            Part::Array => format!("type {}[]", self.display_name(table)),
-            Part::Column(attnum) => format!("column {} of {}", column(attnum), whole()),
-            Part::Default(attnum) => format!("default value for column {} of {}", column(attnum), whole()),
-            Part::Constraint(id) => match &table.definition {
-                None => format!("constraint {} on {}", constraint_name(table, id), whole()),
-                Some(_) => format!("constraint {}", constraint_name(table, id)),
-            },
+        let name = self.display_name(found);
+        match (found, object.part) {
+            (_, Part::Array) => format!("type {name}[]"),
+            (Descriptor::Relation(table), part) => self.describe_relation(table, &name, part),
+            (Descriptor::Type(ty), Part::Column(position)) => {
+                let field = ty.fields().and_then(|fields| fields.get(position as usize - 1));
+                format!("column {} of composite type {name}", field.map_or("", |field| &field.name))
+            }
+            (Descriptor::Type(ty), Part::Constraint(position)) => {
+                let check = ty.domain().and_then(|domain| domain.checks.get(position as usize - 1));
+                format!("constraint {}", check.map_or("", |check| &check.name))
+            }
+            // PostgreSQL also describes procedures and aggregates as functions here.
+            (Descriptor::Routine(routine), _) => {
+                format!("function {name}({})", self.format_types(&routine.definition.signature()))
+            }
+            (Descriptor::Operator(operator), _) => {
+                let OperatorDefinition { left, right, .. } = operator.definition;
+                let left = left.map_or_else(|| "NONE".to_owned(), |left| self.format_types(&[left]));
+                format!("operator {name}({left},{})", self.format_types(&[right]))
+            }
+            (Descriptor::Cast(cast), _) => {
+                let CastDefinition { from, to, .. } = cast.definition;
+                format!("cast from {} to {}", self.format_types(&[from]), self.format_types(&[to]))
+            }
+            (Descriptor::Database(database), Part::Trigger(id)) => {
+                let trigger = database.event_triggers.iter().find(|trigger| trigger.id == id);
+                format!("event trigger {}", trigger.map_or("", |trigger| &trigger.name))
+            }
+            _ => format!("{} {name}", found.kind.noun()),
+        }
+    }
+
+    /// Describes a part of a relation whose display name is `name`.
+    fn describe_relation(&self, table: &TableDesc, name: &str, part: Part) -> String {
+        let whole = format!("{} {name}", table.kind.noun());
+        let column =
+            |attnum: i16| table.position_of(attnum).map_or("", |position| &table.columns[position].name);
+        match part {
+            Part::Whole | Part::Array => whole,
+            Part::Column(attnum) => format!("column {} of {whole}", column(attnum)),
+            Part::Default(attnum) => format!("default value for column {} of {whole}", column(attnum)),
+            Part::Constraint(id) => format!("constraint {} on {whole}", constraint_name(table, id)),
             Part::Index(id) => {
                 let index = table.indexes.iter().find(|index| index.id == id);
                 format!(
@@ -64,27 +62,21 @@ impl CatalogView {
                     self.display_index_name(table.schema, index.map_or("", |index| &index.name))
                 )
             }
-            Part::Trigger(id) if table.kind == RelationKind::Database => {
-                let trigger = table.event_triggers.iter().find(|trigger| trigger.id == id);
-                format!("event trigger {}", trigger.map_or("", |trigger| &trigger.name))
-            }
             Part::Trigger(id) => {
                 let trigger = table.triggers.iter().find(|trigger| trigger.id == id);
-                format!("trigger {} on {}", trigger.map_or("", |trigger| &trigger.name), whole())
+                format!("trigger {} on {whole}", trigger.map_or("", |trigger| &trigger.name))
             }
             Part::Rule(id) => {
                 let rule = table.rules.iter().find(|rule| rule.id == id);
-                format!("rule {} on {}", rule.map_or("", |rule| &rule.name), whole())
+                format!("rule {} on {whole}", rule.map_or("", |rule| &rule.name))
             }
             Part::Policy(id) => {
                 let policy = table.policies.iter().find(|policy| policy.id == id);
-                format!("policy {} on {}", policy.map_or("", |policy| &policy.name), whole())
+                format!("policy {} on {whole}", policy.map_or("", |policy| &policy.name))
             }
         }
     }
-}
 
-impl CatalogView {
     /// Formats a list of types, for example `integer,text`.
     fn format_types(&self, kinds: &[TypeKind]) -> String {
         let name = |kind: &TypeKind| {
@@ -98,9 +90,6 @@ impl CatalogView {
 }
 
 fn constraint_name(table: &TableDesc, id: Oid) -> &str {
-    if let Some(domain) = table.domain() {
-        return domain.checks.get(id as usize - 1).map_or("", |check| &check.name);
-    }
     let keys = table.indexes.iter().map(|index| (index.id, &index.name));
     let checks = table.checks.iter().map(|check| (check.id, &check.name));
     let foreign_keys = table.foreign_keys.iter().map(|key| (key.id, &key.name));

@@ -3,8 +3,9 @@
 //! The catalog: descriptors of all database objects.
 //!
 //! Every object (table, view, sequence, type, routine, operator, cast, extension, schema, database)
-//! has one `TableDesc`. Indexes, constraints, triggers, rules and policies are part of their
-//! table's descriptor. Descriptors are stored as key-value pairs and are versioned like user data,
+//! has one [`Descriptor`]: an [`ObjectHeader`] and the fields of its kind. Indexes, constraints,
+//! triggers, rules and policies are part of their table's descriptor, and event triggers are part
+//! of their database's. Descriptors are stored as key-value pairs and are versioned like user data,
 //! so DDL is transactional.
 //!
 //! - `codec` and `store` encode descriptors and read and write them.
@@ -42,15 +43,15 @@ use cairn_sql_parser::ast::{IdentityDef, TriggerState};
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
 use self::dependency::Part;
-use self::privilege::{AclItem, DefaultPrivileges};
 
 pub use bindings::{Bindings, NamedMember};
 pub use cache::{Catalog, InheritanceCache};
 pub use cairn_sql_parser::ast::{OnCommit, ReferentialAction};
 pub use descriptor::aggregate::AggregateDesc;
-pub use descriptor::cast::CastDesc;
+pub use descriptor::cast::{CastDefinition, CastDesc};
 pub use descriptor::constraint::{CheckDesc, ForeignKeyDesc};
 pub use descriptor::event_trigger::EventTriggerDesc;
+pub use descriptor::extension::ExtensionDesc;
 pub use descriptor::function_ref::FunctionRef;
 pub use descriptor::index::{
     DeferredKey, INVERTED_GIST_OPS, IndexColumn, IndexDesc, IndexKey, IndexMethod, JSONB_PATH_OPS,
@@ -59,10 +60,11 @@ pub use descriptor::index::{
 pub use descriptor::inheritance::{
     BoundValue, Inherited, PartitionBound, PartitionKey, PartitionStrategy, RangeBoundDatum,
 };
-pub use descriptor::namespace::DatabaseDesc;
-pub use descriptor::operator::OperatorDesc;
+pub use descriptor::namespace::{DatabaseDesc, SchemaDesc};
+pub use descriptor::object::{Descriptor, ObjectHeader};
+pub use descriptor::operator::{OperatorDefinition, OperatorDesc};
 pub use descriptor::policy::PolicyDesc;
-pub use descriptor::routine::RoutineDesc;
+pub use descriptor::routine::{RoutineDefinition, RoutineDesc};
 pub use descriptor::row_expression::RowExpression;
 pub use descriptor::rule::RuleDesc;
 pub use descriptor::trigger::TriggerDesc;
@@ -256,18 +258,11 @@ impl RelationKind {
     }
 }
 
-/// The descriptor of a table, or of any other object (see `RelationKind`), at one catalog version.
-/// It is immutable once shared.
+/// The descriptor of a relation (a table, view, materialized view or sequence) at one catalog
+/// version. It is immutable once shared.
 #[derive(Clone, Debug, Default)]
 pub struct TableDesc {
-    /// The object's OID. For a table, also the first part of its key prefix.
-    pub id: Oid,
-    /// OID of the containing schema.
-    pub schema: Oid,
-    pub name: String,
-    pub kind: RelationKind,
-    /// Incremented by every change.
-    pub version: u64,
+    pub header: ObjectHeader,
     /// Live columns in order.
     pub columns: Vec<ColumnDesc>,
     /// The first index is the primary index.
@@ -302,13 +297,8 @@ pub struct TableDesc {
     /// True for a partition whose DETACH CONCURRENTLY has started but not finished
     /// (`inhdetachpending`).
     pub detach_pending: bool,
-    /// True for a routine whose arguments or bound body use a temporary object. It is temporary in
-    /// any schema, because no other session could call it.
-    pub uses_temp_objects: bool,
     /// Set if the object is a sequence.
     pub sequence: Option<SequenceDesc>,
-    /// Set if the object is a type.
-    pub definition: Option<TypeDesc>,
     /// Set if the object is a view or materialized view.
     pub view: Option<ViewDesc>,
     /// For a typed table (CREATE TABLE … OF), the composite type that defines its columns.
@@ -316,16 +306,6 @@ pub struct TableDesc {
     /// ON COMMIT action of a temporary table. Not stored, because descriptors of temporary tables
     /// are never stored.
     pub on_commit: OnCommit,
-    /// Set if the object is a database.
-    pub database: Option<DatabaseDesc>,
-    /// OID of the owning role.
-    pub owner: Oid,
-    /// Set if the object is a routine.
-    pub routine: Option<RoutineDesc>,
-    /// Set if the object is an operator.
-    pub operator: Option<OperatorDesc>,
-    /// Set if the object is a cast.
-    pub cast: Option<CastDesc>,
     /// Triggers, sorted by name.
     pub triggers: Vec<TriggerDesc>,
     /// The firing state of foreign keys from or to this table, if it is not the default. PostgreSQL
@@ -334,8 +314,6 @@ pub struct TableDesc {
     /// For a partitioned table: the names of the per-partition constraints of the foreign keys that
     /// reference it, keyed by the OIDs of the foreign key and the partition.
     pub partition_fk_names: BTreeMap<(Oid, Oid), String>,
-    /// For a database: its event triggers, sorted by name.
-    pub event_triggers: Vec<EventTriggerDesc>,
     /// Rules, sorted by name.
     pub rules: Vec<RuleDesc>,
     /// ENABLE ROW LEVEL SECURITY: rows that no policy permits are hidden.
@@ -346,18 +324,8 @@ pub struct TableDesc {
     pub policies: Vec<PolicyDesc>,
     /// See [`TableDesc::row_fields`].
     pub row_fields: row_type::RowFields,
-    /// The ACLs of the object and of its columns. A missing entry means the default privileges.
-    pub grants: BTreeMap<Part, Vec<AclItem>>,
-    /// For a schema or database: ALTER DEFAULT PRIVILEGES for objects that will be created in it.
-    pub default_privileges: Vec<DefaultPrivileges>,
-    /// Comments on the object and on its parts (COMMENT ON).
-    pub comments: BTreeMap<Part, String>,
-    /// Commit timestamp of this version, as observed by this node. Zero if it committed before the
-    /// node started. A transaction that changes the descriptor must have refreshed past this
-    /// timestamp. Not stored.
-    pub changed_at: Timestamp,
-    /// Like `changed_at`, for the latest version that changed how rows are read. A transaction that
-    /// reads the table's rows must have refreshed past this timestamp (invariant
+    /// Like [`ObjectHeader::changed_at`], for the latest version that changed how rows are read. A
+    /// transaction that reads the table's rows must have refreshed past this timestamp (invariant
     /// `catalog-freshness`).
     pub layout_changed_at: Timestamp,
     /// Indexes that queries must not scan, because the REPEATABLE READ transaction that wrote this
@@ -387,9 +355,11 @@ pub struct DroppedColumn {
 }
 
 impl TableDesc {
-    /// Returns whether the object is visible only to the session that created it.
-    pub fn is_temporary(&self) -> bool {
-        self.schema == oids::TEMPORARY || self.uses_temp_objects
+    /// Returns a copy of the descriptor with another name.
+    pub fn renamed(&self, name: &str) -> TableDesc {
+        let mut renamed = self.clone();
+        name.clone_into(&mut renamed.name);
+        renamed
     }
 
     /// Returns the position in `columns` of the column with this attribute number.
@@ -457,9 +427,7 @@ impl TableDesc {
         let keys = self.indexes.iter().filter(|index| index.constraint).map(|index| (index.id, &index.name));
         let checks = self.checks.iter().map(|check| (check.id, &check.name));
         let foreign_keys = self.foreign_keys.iter().map(|key| (key.id, &key.name));
-        let domain_checks = self.domain().into_iter().flat_map(|domain| &domain.checks);
-        let domain_checks = (1..).zip(domain_checks).map(|(number, check)| (number, &check.name));
-        let mut all = keys.chain(checks).chain(foreign_keys).chain(domain_checks);
+        let mut all = keys.chain(checks).chain(foreign_keys);
         all.find(|(_, other)| *other == name).map(|(id, _)| id)
     }
 
@@ -513,10 +481,17 @@ pub trait CatalogReader: Send + Sync {
     }
     /// Finds a relation by name: in `schema`, or along the search path.
     fn table(&self, schema: Option<&str>, name: &str) -> Option<std::sync::Arc<TableDesc>>;
+    /// Finds an object of any kind by OID.
+    fn object(&self, id: Oid) -> Option<&Descriptor> {
+        self.full_catalog()?.get(id)
+    }
+    /// Finds a routine by OID.
+    fn routine(&self, id: Oid) -> Option<std::sync::Arc<RoutineDesc>> {
+        self.object(id)?.as_routine().cloned()
+    }
     /// Finds a relation by OID.
     fn relation(&self, id: Oid) -> Option<std::sync::Arc<TableDesc>> {
-        let _ = id;
-        None
+        self.object(id)?.as_table().cloned()
     }
     /// Returns the direct children or partitions of a table, in OID order.
     fn children(&self, id: Oid) -> Vec<std::sync::Arc<TableDesc>> {
@@ -529,12 +504,12 @@ pub trait CatalogReader: Send + Sync {
     }
     /// Finds all routines with this name, in `schema` or along the search path. Omits those hidden
     /// by a routine with the same signature earlier in the path.
-    fn routines(&self, schema: Option<&str>, name: &str) -> Vec<std::sync::Arc<TableDesc>> {
+    fn routines(&self, schema: Option<&str>, name: &str) -> Vec<std::sync::Arc<RoutineDesc>> {
         let _ = (schema, name);
         Vec::new()
     }
     /// Finds the user-defined operators with this symbol, in the same way as `routines`.
-    fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<std::sync::Arc<TableDesc>> {
+    fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<std::sync::Arc<OperatorDesc>> {
         let _ = (schema, symbol);
         Vec::new()
     }

@@ -11,7 +11,7 @@ use cairn_sql_types::keyword::quote_identifier;
 
 use crate::dependency::Part;
 use crate::role::Roles;
-use crate::{Catalog, RelationKind, TableDesc, oids};
+use crate::{Catalog, Descriptor, ObjectHeader, RelationKind, oids};
 
 /// A set of privileges, as a bit mask.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -341,17 +341,7 @@ pub fn revoke(
     Ok(())
 }
 
-impl TableDesc {
-    /// Returns the object's kind as named in messages about privileges.
-    pub fn kind_noun(&self) -> &'static str {
-        match &self.routine {
-            Some(routine) if routine.is_procedure => "procedure",
-            Some(routine) if routine.aggregate.is_some() => "aggregate",
-            Some(_) => "function",
-            None => self.kind.noun(),
-        }
-    }
-
+impl ObjectHeader {
     /// Returns the ACL of the object or of one of its columns.
     pub fn acl(&self, part: Part) -> Vec<AclItem> {
         match (self.grants.get(&part), part) {
@@ -373,7 +363,7 @@ impl Catalog {
 
     /// Returns the privileges that a role has on an object or column. For a column, privileges on
     /// the whole table are not included.
-    pub fn privileges(&self, role: Oid, object: &TableDesc, part: Part) -> Privileges {
+    pub fn privileges(&self, role: Oid, object: &ObjectHeader, part: Part) -> Privileges {
         if self.roles.get(role).is_some_and(|role| role.is_superuser) {
             return Privileges(u16::MAX);
         }
@@ -409,13 +399,13 @@ impl Catalog {
 
     /// Returns the ACL that ALTER DEFAULT PRIVILEGES gives a new object, or `None` if it equals the
     /// default for its kind.
-    pub fn initial_acl(&self, object: &TableDesc) -> Option<Vec<AclItem>> {
+    pub fn initial_acl(&self, object: &ObjectHeader) -> Option<Vec<AclItem>> {
         let kind = match object.kind {
             RelationKind::View | RelationKind::MaterializedView => RelationKind::Table,
             kind => kind,
         };
         let defaults_in = |holder: Oid| {
-            let all = self.get(holder).map_or(&[][..], |holder| &holder.default_privileges);
+            let all = self.get(holder).map_or(&[][..], Descriptor::default_privileges);
             all.iter().find(|defaults| (defaults.role, defaults.kind) == (object.owner, kind))
         };
         let kind_default = default_acl(object.kind, object.owner);
@@ -430,7 +420,7 @@ impl Catalog {
     }
 
     /// Returns the privileges on an object or column that a role may grant.
-    pub fn grantable(&self, role: Oid, object: &TableDesc, part: Part) -> Privileges {
+    pub fn grantable(&self, role: Oid, object: &ObjectHeader, part: Part) -> Privileges {
         if self.has_privs_of_role(role, object.owner) {
             return Privileges(u16::MAX);
         }

@@ -14,7 +14,7 @@ use cairn_txn::{Scan, Txn};
 use crate::descriptor::sequence::nextval;
 use crate::role::Role;
 use crate::rowenc::{ids, key};
-use crate::{Catalog, FIRST_USER_OID, TableDesc, codec};
+use crate::{Catalog, Descriptor, FIRST_USER_OID, ObjectHeader, codec};
 
 /// Returns the key span whose contents are cached in memory as a [`Catalog`].
 pub fn cached_span() -> (Bytes, Bytes) {
@@ -36,7 +36,7 @@ pub async fn load(txn: &mut Txn) -> Result<Catalog> {
         let object = codec::decode(&value)?;
         match object.name.is_empty() {
             true => catalog.remove(object.id),
-            false => catalog.put(Arc::new(object)),
+            false => catalog.put(object),
         }
     }
     for (_, value) in scan_all(txn, ids::ROLES).await? {
@@ -77,30 +77,29 @@ fn resolve_nextval_name(text: &str, schema: Oid, catalog: &Catalog) -> Option<St
 }
 
 /// Reads one descriptor.
-pub async fn read(txn: &mut Txn, id: Oid) -> Result<Option<TableDesc>> {
+pub async fn read(txn: &mut Txn, id: Oid) -> Result<Option<Descriptor>> {
     let value = txn.get(&system_key(ids::DESCRIPTORS, id as u64)).await?;
     value.map(|v| codec::decode(&v)).transpose()
 }
 
 /// Writes a descriptor. The object must be new or locked exclusively.
-pub async fn write(txn: &mut Txn, table: &TableDesc) -> Result<()> {
-    let key = system_key(ids::DESCRIPTORS, table.id as u64);
+pub async fn write(txn: &mut Txn, object: &Descriptor) -> Result<()> {
+    let key = system_key(ids::DESCRIPTORS, object.id as u64);
     txn.get_for_update(&key).await?;
-    txn.put(key, codec::encode(table)?.into()).await?;
+    txn.put(key, codec::encode(object)?.into()).await?;
     Ok(())
 }
 
 /// Deletes a descriptor. An initial database or schema is replaced by a tombstone: a descriptor
 /// with an empty name.
-pub async fn remove(txn: &mut Txn, object: &TableDesc) -> Result<()> {
-    if object.id < FIRST_USER_OID {
-        let tombstone =
-            TableDesc { id: object.id, kind: object.kind, next_attnum: 1, ..TableDesc::default() };
-        return write(txn, &tombstone).await;
-    }
+pub async fn remove(txn: &mut Txn, object: &ObjectHeader) -> Result<()> {
     let key = system_key(ids::DESCRIPTORS, object.id as u64);
     txn.get_for_update(&key).await?;
-    txn.delete(key).await?;
+    if object.id < FIRST_USER_OID {
+        txn.put(key, codec::encode_tombstone(object).into()).await?;
+    } else {
+        txn.delete(key).await?;
+    }
     Ok(())
 }
 
@@ -154,17 +153,20 @@ pub async fn scan_all(txn: &mut Txn, table: u32) -> Result<Vec<(u64, Bytes)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ColumnDesc, RelationKind, SequenceDesc, oids};
+    use crate::{ColumnDesc, RelationKind, SequenceDesc, TableDesc, oids};
     use cairn_sql_types::TypeKind;
 
     #[test]
     fn serial_defaults_are_upgraded_to_oids() {
         let mut catalog = Catalog::default();
         let named = |id: Oid, name: &str| TableDesc {
-            id,
-            schema: oids::PUBLIC,
-            name: name.into(),
-            kind: RelationKind::Sequence,
+            header: ObjectHeader {
+                id,
+                schema: oids::PUBLIC,
+                name: name.into(),
+                kind: RelationKind::Sequence,
+                ..ObjectHeader::default()
+            },
             sequence: Some(SequenceDesc::new(TypeKind::Int8, id, None)),
             ..TableDesc::default()
         };
@@ -180,10 +182,15 @@ mod tests {
         ];
         let column = |text: &str| ColumnDesc { default: Some(text.into()), ..ColumnDesc::default() };
         let columns = defaults.iter().map(|(stored, _)| column(stored)).collect();
-        let table = TableDesc { id: 20_003, schema: oids::PUBLIC, columns, ..TableDesc::default() };
+        let table = TableDesc {
+            header: ObjectHeader { id: 20_003, schema: oids::PUBLIC, ..ObjectHeader::default() },
+            columns,
+            ..TableDesc::default()
+        };
         catalog.put(Arc::new(table));
         upgrade_serial_defaults(&mut catalog);
-        let found = catalog.get(20_003).unwrap().columns.iter().map(|column| column.default.clone().unwrap());
+        let found =
+            catalog.table(20_003).unwrap().columns.iter().map(|column| column.default.clone().unwrap());
         assert!(found.eq(defaults.iter().map(|(_, by_oid)| (*by_oid).to_owned())));
     }
 }

@@ -10,7 +10,7 @@ use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::cast;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{CastDesc, Catalog, Descriptor, ObjectHeader, RelationKind, TableDesc, oids};
 use cairn_sql_expr::func::cast::all_casts;
 use cairn_sql_parser::ast::{CastContext, CastMethodSpec, CreateCast, DropCast, TypeName};
 use cairn_sql_planner::bind::Binder;
@@ -20,16 +20,21 @@ use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
 use crate::Ddl;
 
 /// Returns true if an object has expressions or statements that were bound at creation.
-fn has_stored_text(object: &TableDesc) -> bool {
-    object.view.is_some()
-        || object.domain().is_some()
-        || !(object.rules.is_empty() && object.policies.is_empty() && object.checks.is_empty())
-        || object.columns.iter().any(|column| column.default.is_some())
-        || object.triggers.iter().any(|trigger| trigger.condition.is_some())
-        || object
-            .routine
-            .iter()
-            .any(|routine| routine.sql_body.is_some() || routine.args.iter().any(|arg| arg.default.is_some()))
+fn has_stored_text(object: &Descriptor) -> bool {
+    match object {
+        Descriptor::Relation(table) => {
+            table.view.is_some()
+                || !(table.rules.is_empty() && table.policies.is_empty() && table.checks.is_empty())
+                || table.columns.iter().any(|column| column.default.is_some())
+                || table.triggers.iter().any(|trigger| trigger.condition.is_some())
+        }
+        Descriptor::Type(ty) => ty.domain().is_some(),
+        Descriptor::Routine(routine) => {
+            let routine = &routine.definition;
+            routine.sql_body.is_some() || routine.args.iter().any(|arg| arg.default.is_some())
+        }
+        _ => false,
+    }
 }
 
 impl Ddl<'_> {
@@ -43,7 +48,7 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         let owns = |kind: TypeKind| {
             let oid = kind.element().unwrap_or(kind).oid();
-            let found = catalog.user_type(oid).or_else(|| catalog.get(oid).map(|found| &**found));
+            let found = catalog.type_header(oid);
             self.acting.current.is_superuser || found.is_some_and(|found| self.owns(found))
         };
         if types.into_iter().any(owns) {
@@ -72,22 +77,14 @@ impl Ddl<'_> {
         if cast.context == CastContext::Implicit || cairn_sql_expr::func::cast(from, to).is_some() {
             self.check_cast_capture(types)?;
         }
-        let desc = TableDesc {
-            id: self.node.new_oid().await?,
-            schema: database,
-            name: cast::NAME.to_owned(),
-            kind: RelationKind::Cast,
-            owner: oids::POSTGRES_ROLE,
-            next_attnum: 1,
-            cast: Some(cast),
-            ..TableDesc::default()
-        };
+        let header = ObjectHeader::new(RelationKind::Cast, self.node.new_oid().await?, database, cast::NAME);
+        let desc =
+            Descriptor::from(CastDesc { header: header.owned_by(oids::POSTGRES_ROLE), definition: cast });
         self.check_dependency_privileges(&desc)?;
         let mut after = (*self.catalog()).clone();
-        after.put(Arc::new(desc.clone()));
+        after.put(&desc);
         self.check_cast_change(after, &|_| true)?;
-        self.put(desc).await?;
-        Ok(())
+        self.put_object(desc).await
     }
 
     /// Fails if a new cast could change a stored definition that belongs to another role.
@@ -145,7 +142,7 @@ impl Ddl<'_> {
 
     /// Finds the user-defined cast between two types. `drops` selects the error for a built-in
     /// cast.
-    pub(crate) fn find_cast(&self, from: &TypeName, to: &TypeName, drops: bool) -> Result<Arc<TableDesc>> {
+    pub(crate) fn find_cast(&self, from: &TypeName, to: &TypeName, drops: bool) -> Result<Arc<CastDesc>> {
         let types = self.bind(|binder| binder.cast_types(from, to))?;
         let [from, to] = types;
         if let Some(found) = self.catalog().cast(from, to) {
@@ -173,7 +170,7 @@ impl Ddl<'_> {
             }
             found => found?,
         };
-        let cast = found.cast.as_ref().expect("the descriptor is a cast");
+        let cast = &found.definition;
         self.must_own_types([cast.from, cast.to])?;
         self.drop_objects(&[ObjectRef::whole(found.id)], drop.cascade).await
     }

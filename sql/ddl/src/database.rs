@@ -12,7 +12,7 @@ use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::role::{Role, check_signal, permission_denied};
 use cairn_sql_catalog::rowenc::{large_object, object_lock};
 use cairn_sql_catalog::settings::{SettingContext, Settings, flatten};
-use cairn_sql_catalog::{Catalog, DatabaseDesc, RelationKind, TableDesc};
+use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor};
 use cairn_sql_parser::ast::{
     AlterDatabase, CreateDatabase, DatabaseChange, DatabaseOptions, DropDatabase, Ident, NamespaceChange,
     RoleName, SettingDefault,
@@ -21,7 +21,6 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::LockStrength;
 
 use crate::Ddl;
-use crate::schema::new_descriptor;
 
 /// The sessions of the cluster, for commands that require a database to be unused.
 pub trait SessionRegistry: Sync {
@@ -53,7 +52,7 @@ impl Ddl<'_> {
             let message = format!("template database \"{template}\" does not exist");
             return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, message));
         };
-        if !source.database.as_ref().is_some_and(|desc| desc.is_template) && !self.owns(source) {
+        if !source.is_template && !self.owns(source) {
             return Err(permission_denied(format!("permission denied to copy database \"{template}\"")));
         }
         self.lock_referenced(source.id).await?;
@@ -65,11 +64,10 @@ impl Ddl<'_> {
             is_template: new.options.is_template.unwrap_or(false),
             allows_connections: new.options.allows_connections.unwrap_or(true),
             connection_limit: new.options.connection_limit.unwrap_or(-1),
-            settings: Vec::new(),
-            plpgsql_comment: source.database.as_ref().and_then(|source| source.plpgsql_comment.clone()),
+            plpgsql_comment: source.plpgsql_comment.clone(),
+            ..DatabaseDesc::new(id, name, owner.id)
         };
-        let desc = new_descriptor(id, 0, name, RelationKind::Database, owner.id);
-        Box::pin(self.copy_database(source.id, TableDesc { database: Some(database), ..desc })).await
+        Box::pin(self.copy_database(source.id, database)).await
     }
 
     /// Executes ALTER DATABASE.
@@ -91,26 +89,24 @@ impl Ddl<'_> {
                 changed.name = to.name.clone();
             }
             DatabaseChange::Namespace(NamespaceChange::OwnerTo(role)) => {
-                changed = self.with_new_owner(&database, role)?;
+                let changed = self.with_new_owner(&Descriptor::from(&database), role)?;
                 if changed.owner != database.owner {
                     self.check_createdb("change owner of")?;
                 }
+                return self.put_object(changed).await;
             }
             DatabaseChange::Options(options) => {
-                let desc = changed.database.get_or_insert_default();
                 let DatabaseOptions { is_template, allows_connections, connection_limit } = options;
-                desc.is_template = is_template.unwrap_or(desc.is_template);
-                desc.allows_connections = allows_connections.unwrap_or(desc.allows_connections);
-                desc.connection_limit = connection_limit.unwrap_or(desc.connection_limit);
+                changed.is_template = is_template.unwrap_or(changed.is_template);
+                changed.allows_connections = allows_connections.unwrap_or(changed.allows_connections);
+                changed.connection_limit = connection_limit.unwrap_or(changed.connection_limit);
             }
             DatabaseChange::Setting(setting) => {
                 self.check_setting_privilege(setting)?;
-                let desc = changed.database.get_or_insert_default();
-                change_settings(&mut desc.settings, 0, setting, &self.acting.current)?;
+                change_settings(&mut changed.settings, 0, setting, &self.acting.current)?;
             }
         }
-        self.put(changed).await?;
-        Ok(())
+        self.put_object(changed).await
     }
 
     /// Executes ALTER ROLE … SET, for one database or for all.
@@ -137,15 +133,13 @@ impl Ddl<'_> {
                     self.lock_referenced_roles(&[role.id]).await?;
                 }
                 let mut changed = (*database).clone();
-                let desc = changed.database.get_or_insert_default();
                 change_settings(
-                    &mut desc.settings,
+                    &mut changed.settings,
                     role.map_or(0, |role| role.id),
                     setting,
                     &self.acting.current,
                 )?;
-                self.put(changed).await?;
-                Ok(())
+                self.put_object(changed).await
             }
             (Some(role), None) => {
                 self.update_role(role.id, |ddl, role| {
@@ -209,7 +203,7 @@ impl Ddl<'_> {
             return Ok(());
         }
         let database = self.lock_owned_database(name).await?;
-        if database.database.as_ref().is_some_and(|desc| desc.is_template) {
+        if database.is_template {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "cannot drop a template database"));
         }
         if database.id == self.catalog().database {
@@ -245,10 +239,10 @@ impl Ddl<'_> {
     }
 
     /// Locks a database, and checks that the current role owns it.
-    async fn lock_owned_database(&mut self, name: &str) -> Result<Arc<TableDesc>> {
+    async fn lock_owned_database(&mut self, name: &str) -> Result<Arc<DatabaseDesc>> {
         let found = self.catalog().database_named(name).map(|found| found.id);
         let found = found.ok_or_else(|| undefined_database(name))?;
-        self.lock_owned(found).await?.ok_or_else(|| undefined_database(name))
+        self.lock_owned_as(found, Descriptor::as_database).await?.ok_or_else(|| undefined_database(name))
     }
 
     /// Waits up to 5 s for all sessions to leave a database. With `force`, terminates them.

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use cairn_sql_catalog::dependency::{Dependency, DependencyType, ObjectRef, Part};
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{
-    Catalog, DroppedColumn, FIRST_USER_OID, IndexDesc, RelationKind, TableDesc, TypeDesc, TypeForm, oids,
+    Catalog, Descriptor, DroppedColumn, FIRST_USER_OID, IndexDesc, ObjectHeader, RelationKind, TableDesc,
+    TypeDesc, TypeForm, oids,
 };
 use cairn_sql_parser::ast::{Drop, ObjectName};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
@@ -64,9 +65,7 @@ fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<DropTarget> 
                 .filter(|(dependent, dep)| is_needed(dep.referenced) && !covers(object, *dependent));
             found.extend(depends_on.map(|(dependent, dep)| (*dependent, dep.kind)));
         }
-        if let Some(extension) =
-            catalog.get(object.object).filter(|found| found.kind == RelationKind::Extension)
-        {
+        if let Some(extension) = catalog.get(object.object).and_then(Descriptor::as_extension) {
             found.extend(
                 catalog
                     .extension_dependents(&extension.name)
@@ -163,8 +162,8 @@ impl Ddl<'_> {
 
     /// Checks that the current role has the privileges of the object's owner or of its schema's
     /// owner.
-    pub(crate) fn check_drop_privilege(&self, object: &TableDesc) -> Result<()> {
-        let catalog = self.catalog();
+    pub(crate) fn check_drop_privilege(&self, object: impl Into<Descriptor>) -> Result<()> {
+        let (object, catalog): (Descriptor, _) = (object.into(), self.catalog());
         if catalog.get(object.schema).is_some_and(|schema| self.owns(schema)) {
             return Ok(());
         }
@@ -223,11 +222,11 @@ impl Ddl<'_> {
         let parents: BTreeSet<Oid> =
             targets.iter().flat_map(|found| affected_tables(&before, found.object)).collect();
         for (id, parts) in &parts {
-            let Some(table) = before.get(*id) else { continue };
+            let Some(object) = before.get(*id) else { continue };
             if parts.contains(&Part::Whole) {
-                self.remove_object(table).await?;
+                self.remove_object(object).await?;
             } else {
-                self.remove_parts(table, parts).await?;
+                self.remove_parts(object, parts).await?;
             }
         }
         self.update_parents(&parents).await
@@ -248,7 +247,7 @@ impl Ddl<'_> {
                 return Ok(targets);
             }
             for id in new {
-                self.lock(id).await?;
+                self.lock_object(id).await?;
                 locked.insert(id);
             }
         }
@@ -299,9 +298,10 @@ impl Ddl<'_> {
     }
 
     /// Removes a locked object and its data.
-    pub(crate) async fn remove_object(&mut self, table: &TableDesc) -> Result<()> {
-        self.check_no_pending_events(table)?;
-        self.remove(table).await?;
+    pub(crate) async fn remove_object(&mut self, object: &Descriptor) -> Result<()> {
+        self.check_no_pending_events(object)?;
+        self.remove(object).await?;
+        let Some(table) = object.as_table() else { return Ok(()) };
         for index in &table.indexes {
             self.drop_index_data(index.id).await?;
         }
@@ -309,14 +309,15 @@ impl Ddl<'_> {
     }
 
     /// Removes some parts of a locked object.
-    async fn remove_parts(&mut self, old: &Arc<TableDesc>, parts: &[Part]) -> Result<()> {
+    async fn remove_parts(&mut self, old: &Descriptor, parts: &[Part]) -> Result<()> {
         if parts.iter().any(|part| matches!(part, Part::Column(_))) {
             if old.kind == RelationKind::Type {
                 return Err(SqlError::unsupported("dropping a field of a composite type"));
             }
             self.check_no_pending_events(old)?;
         }
-        let (mut new, dropped) = without_parts(old, parts);
+        let Some(old) = old.as_table() else { return self.put_object(without_parts(old, parts)).await };
+        let (mut new, dropped) = relation_without_parts(old, parts);
         if drops_primary_index(old, parts) {
             let index = self.hidden_index(&mut new).await?;
             new.indexes.insert(0, index);
@@ -335,10 +336,11 @@ impl Ddl<'_> {
     async fn update_parents(&mut self, parents: &BTreeSet<Oid>) -> Result<()> {
         for parent in parents {
             let catalog = self.catalog();
-            let Some(parent) = catalog.get(*parent) else { continue };
+            let Some(parent) = catalog.table(*parent) else { continue };
             let mut parent = (**parent).clone();
-            let refers = |child: &Arc<TableDesc>| child.foreign_keys.iter().any(|key| key.table == parent.id);
-            parent.referenced_by.retain(|child| catalog.get(*child).is_some_and(refers));
+            let id = parent.id;
+            let refers = |child: &Arc<TableDesc>| child.foreign_keys.iter().any(|key| key.table == id);
+            parent.referenced_by.retain(|child| catalog.table(*child).is_some_and(refers));
             self.put(parent).await?;
         }
         Ok(())
@@ -362,19 +364,19 @@ impl Ddl<'_> {
 
     /// Locks the objects and roles that a new descriptor refers to and that its previous version
     /// did not.
-    pub(crate) async fn lock_new_references(&mut self, new: &TableDesc) -> Result<()> {
-        let needs = |table: &TableDesc| -> BTreeSet<Oid> {
+    pub(crate) async fn lock_new_references(&mut self, new: &Descriptor) -> Result<()> {
+        let needs = |object: &Descriptor| -> BTreeSet<Oid> {
             // The target of an automatic dependency was already locked by the command that added
             // it.
             let needed =
-                table.dependencies().into_iter().filter(|needed| needed.kind == DependencyType::Normal);
+                object.dependencies().into_iter().filter(|needed| needed.kind == DependencyType::Normal);
             // The session's temporary schema always exists.
-            let is_external = |id: &Oid| *id != table.id && *id != oids::TEMPORARY;
+            let is_external = |id: &Oid| *id != object.id && *id != oids::TEMPORARY;
             needed.map(|needed| needed.referenced.object).filter(is_external).collect()
         };
         let catalog = self.catalog();
         let old = catalog.get(new.id);
-        let before = old.map_or_else(BTreeSet::new, |old| needs(old));
+        let before = old.map_or_else(BTreeSet::new, needs);
         for object in needs(new).difference(&before) {
             if !new.is_temporary() && catalog.get(*object).is_some_and(|needed| needed.is_temporary()) {
                 let (word, name) = (new.kind_noun(), &new.name);
@@ -384,7 +386,7 @@ impl Ddl<'_> {
             }
             self.lock_referenced(*object).await?;
         }
-        let before = old.map_or_else(BTreeSet::new, |old| roles_in(old));
+        let before = old.map_or_else(BTreeSet::new, roles_in);
         let named: Vec<Oid> = roles_in(new).difference(&before).copied().collect();
         if !named.is_empty() {
             self.lock_referenced_roles(&named).await?;
@@ -394,39 +396,64 @@ impl Ddl<'_> {
 }
 
 /// Returns the droppable roles to which an object refers.
-pub(crate) fn roles_in(table: &TableDesc) -> BTreeSet<Oid> {
-    let lists = table.grants.values().chain(table.default_privileges.iter().map(|defaults| &defaults.acl));
+pub(crate) fn roles_in(object: &Descriptor) -> BTreeSet<Oid> {
+    let defaults = object.default_privileges();
+    let lists = object.grants.values().chain(defaults.iter().map(|defaults| &defaults.acl));
     let named = lists.flatten().flat_map(|item| [item.grantee, item.grantor]);
-    let named = named.chain(table.default_privileges.iter().map(|defaults| defaults.role));
-    let named = named.chain(table.policies.iter().flat_map(|policy| policy.roles.iter().copied()));
-    let named = named.chain(table.event_triggers.iter().map(|trigger| trigger.owner));
+    let named = named.chain(defaults.iter().map(|defaults| defaults.role));
+    let policies = object.as_table().into_iter().flat_map(|table| &table.policies);
+    let named = named.chain(policies.flat_map(|policy| policy.roles.iter().copied()));
+    let named = named.chain(object.event_triggers().iter().map(|trigger| trigger.owner));
     // Built-in roles cannot be dropped.
-    named.chain([table.owner]).filter(|role| *role >= FIRST_USER_OID).collect()
+    named.chain([object.owner]).filter(|role| *role >= FIRST_USER_OID).collect()
 }
 
-/// Returns the descriptor with some parts removed, and the indexes that were removed.
-fn without_parts(old: &TableDesc, parts: &[Part]) -> (TableDesc, Vec<IndexDesc>) {
+/// Returns the descriptor with some parts removed.
+fn without_parts(old: &Descriptor, parts: &[Part]) -> Descriptor {
+    if let Some(table) = old.as_table() {
+        return relation_without_parts(table, parts).0.into();
+    }
     let mut new = old.clone();
-    new.comments.retain(|part, _| !parts.contains(part));
-    new.grants.retain(|part, _| !parts.contains(part));
+    remove_comments_and_acls(new.header_mut(), parts);
+    match &mut new {
+        Descriptor::Type(ty) => remove_domain_checks(Arc::make_mut(ty), parts),
+        Descriptor::Database(database) => {
+            let triggers = &mut Arc::make_mut(database).event_triggers;
+            triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
+        }
+        _ => {}
+    }
+    new
+}
+
+fn remove_comments_and_acls(header: &mut ObjectHeader, parts: &[Part]) {
+    header.comments.retain(|part, _| !parts.contains(part));
+    header.grants.retain(|part, _| !parts.contains(part));
+}
+
+fn remove_domain_checks(ty: &mut TypeDesc, parts: &[Part]) {
+    let TypeForm::Domain(domain) = &mut ty.form else { return };
+    let positions = (1..).zip(&domain.checks).map(|(place, _)| place);
+    let retained: Vec<Oid> = positions.filter(|place| !parts.contains(&Part::Constraint(*place))).collect();
+    domain.checks = retained.iter().map(|place| domain.checks[*place as usize - 1].clone()).collect();
+    // Later constraints get lower positions, so move their comments too.
+    for (current, before) in (1..).zip(retained) {
+        if let Some(comment) = ty.comments.remove(&Part::Constraint(before)) {
+            ty.comments.insert(Part::Constraint(current), comment);
+        }
+    }
+}
+
+/// Returns the relation with some parts removed, and the indexes that were removed.
+fn relation_without_parts(old: &TableDesc, parts: &[Part]) -> (TableDesc, Vec<IndexDesc>) {
+    let mut new = old.clone();
+    remove_comments_and_acls(&mut new, parts);
     let is_constraint = |id: Oid| parts.contains(&Part::Constraint(id));
     new.checks.retain(|check| !is_constraint(check.id));
     new.foreign_keys.retain(|key| !is_constraint(key.id));
     new.triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
-    new.event_triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
     new.policies.retain(|policy| !parts.contains(&Part::Policy(policy.id)));
     new.rules.retain(|rule| !parts.contains(&Part::Rule(rule.id)));
-    if let Some(TypeDesc { form: TypeForm::Domain(domain), .. }) = &mut new.definition {
-        let positions: Vec<Oid> = (1..).zip(&domain.checks).map(|(place, _)| place).collect();
-        let retained: Vec<Oid> = positions.into_iter().filter(|place| !is_constraint(*place)).collect();
-        domain.checks = retained.iter().map(|place| domain.checks[*place as usize - 1].clone()).collect();
-        // Later constraints get lower positions, so move their comments too.
-        for (current, before) in (1..).zip(retained) {
-            if let Some(comment) = new.comments.remove(&Part::Constraint(before)) {
-                new.comments.insert(Part::Constraint(current), comment);
-            }
-        }
-    }
     for column in &mut new.columns {
         column.default = column.default.take().filter(|_| !parts.contains(&Part::Default(column.attnum)));
     }
@@ -462,7 +489,9 @@ fn by_object(targets: &[DropTarget]) -> BTreeMap<Oid, Vec<Part>> {
 pub(crate) fn remove_orphans(catalog: &mut Catalog, temporary: &TempRelations) {
     let is_dropped = |on: ObjectRef| match (catalog.get(on.object), on.part) {
         (None, _) => on.object >= FIRST_USER_OID,
-        (Some(table), Part::Column(attnum @ 1..)) => table.position_of(attnum).is_none(),
+        (Some(object), Part::Column(attnum @ 1..)) => {
+            object.as_table().and_then(|table| table.position_of(attnum)).is_none()
+        }
         (Some(_), _) => false,
     };
     let mut roots = Vec::new();
@@ -477,11 +506,12 @@ pub(crate) fn remove_orphans(catalog: &mut Catalog, temporary: &TempRelations) {
             let Some(old) = catalog.get(id).cloned() else { continue };
             if parts.contains(&Part::Whole) {
                 catalog.remove(id);
-            } else if drops_primary_index(&old, &parts) {
+            } else if old.as_table().is_some_and(|table| drops_primary_index(table, &parts)) {
                 roots.push(ObjectRef::whole(id));
             } else {
-                catalog
-                    .put(Arc::new(TableDesc { version: old.version + 1, ..without_parts(&old, &parts).0 }));
+                let mut new = without_parts(&old, &parts);
+                new.header_mut().version += 1;
+                catalog.put(new);
             }
         }
     }
@@ -494,7 +524,7 @@ fn article(word: &str) -> &'static str {
 /// Returns the tables that need a new version when `object` is dropped: those that its foreign keys
 /// reference, and its ancestors.
 fn affected_tables(catalog: &Catalog, object: ObjectRef) -> Vec<Oid> {
-    let Some(table) = catalog.get(object.object) else { return Vec::new() };
+    let Some(table) = catalog.table(object.object) else { return Vec::new() };
     let dropped_keys = table.foreign_keys.iter().filter(|key| match object.part {
         Part::Whole => key.parent.is_none(),
         Part::Constraint(id) => key.id == id,

@@ -3,11 +3,9 @@
 //! Event triggers are stored in the database's descriptor. Other DDL in the database holds a lock
 //! on that descriptor, so no trigger takes effect while a schema change is in progress.
 
-use std::sync::Arc;
-
-use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::descriptor::event_trigger::{EventTriggerDesc, is_supported_tag, is_unsupported_tag};
 use cairn_sql_catalog::role::permission_denied;
+use cairn_sql_catalog::{DatabaseDesc, Descriptor};
 use cairn_sql_parser::ast::{
     CommandEvent, CreateEventTrigger, EventTriggerChange, EventTriggerStatement, Ident, ObjectName,
     TriggerState,
@@ -31,14 +29,15 @@ fn duplicate_trigger(name: &Ident) -> SqlError {
 impl Ddl<'_> {
     /// Executes CREATE, ALTER or DROP EVENT TRIGGER.
     pub async fn change_event_triggers(&mut self, statement: &EventTriggerStatement) -> Result<()> {
-        let unlocked = self.catalog().get(self.database).cloned();
-        let owns_one = |database: &TableDesc| {
+        let unlocked = self.catalog().database_by_id(self.database).cloned();
+        let owns_one = |database: &DatabaseDesc| {
             database.event_triggers.iter().any(|trigger| self.must_own_trigger(trigger).is_ok())
         };
         // Other roles get only an error or a notice below, and must not lock the database.
         let may_change = self.acting.current.is_superuser || unlocked.as_deref().is_some_and(owns_one);
-        let found = if may_change { self.lock(self.database).await? } else { unlocked };
-        let mut database = TableDesc::clone(&*found.ok_or_else(|| {
+        let found =
+            if may_change { self.lock_as(self.database, Descriptor::as_database).await? } else { unlocked };
+        let mut database = DatabaseDesc::clone(&*found.ok_or_else(|| {
             SqlError::new(SqlState::INVALID_CATALOG_NAME, "the database was dropped concurrently")
         })?);
         let triggers = &mut database.event_triggers;
@@ -93,7 +92,7 @@ impl Ddl<'_> {
         }
         triggers.sort_by(|a, b| a.name.cmp(&b.name));
         if may_change {
-            self.put(database).await?;
+            self.put_object(database).await?;
         }
         Ok(())
     }
@@ -149,15 +148,12 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         let found = self.in_path_of_routines(name, |schema| {
             let mut routines = catalog.find_routines(schema, &name.name);
-            let has_no_args = |desc: &&Arc<TableDesc>| {
-                desc.routine.as_ref().is_some_and(|routine| routine.signature().is_empty())
-            };
-            routines.find(has_no_args).cloned()
+            routines.find(|desc| desc.definition.signature().is_empty()).cloned()
         });
         let found = found.ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_FUNCTION, format!("function {name}() does not exist"))
         })?;
-        if !found.routine.as_ref().is_some_and(|routine| routine.is_event_trigger()) {
+        if !found.definition.is_event_trigger() {
             let message = format!("function {name} must return type event_trigger");
             return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
         }

@@ -8,12 +8,11 @@ use cairn_sql_catalog::descriptor::extension::{BUILT_IN, Extension};
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{RelationKind, TableDesc};
+use cairn_sql_catalog::{Descriptor, ExtensionDesc, ObjectHeader, RelationKind};
 use cairn_sql_parser::ast::{AlterExtension, CreateExtension, DropExtension, ExtensionChange, ObjectName};
 use cairn_sql_types::{Result, SqlError, SqlState};
 
 use crate::Ddl;
-use crate::schema::new_descriptor;
 
 impl Ddl<'_> {
     /// Executes CREATE EXTENSION.
@@ -55,10 +54,9 @@ impl Ddl<'_> {
             return Err(SqlError::unsupported(format!("an extension in schema {name}")));
         }
         let (id, owner) = (self.node.new_oid().await?, self.acting.current.id);
-        let mut extension = new_descriptor(id, schema, name, RelationKind::Extension, owner);
-        extension.comments.insert(Part::Whole, available.comment.to_owned());
-        self.put(extension).await?;
-        Ok(())
+        let mut header = ObjectHeader::new(RelationKind::Extension, id, schema, name).owned_by(owner);
+        header.comments.insert(Part::Whole, available.comment.to_owned());
+        self.put_object(ExtensionDesc { header }).await
     }
 
     /// Executes ALTER EXTENSION.
@@ -81,8 +79,9 @@ impl Ddl<'_> {
             ExtensionChange::SetSchema(to) => {
                 let schema = self.resolve_target_schema(&to.name)?;
                 self.check_privilege(schema, Privileges::CREATE)?;
-                let found = self.lock(found.id).await?.ok_or_else(|| undefined_extension(name))?;
-                self.put(TableDesc { schema, ..(*found).clone() }).await?;
+                let mut found = self.lock_object(found.id).await?.ok_or_else(|| undefined_extension(name))?;
+                found.header_mut().schema = schema;
+                self.put_object(found).await?;
             }
         }
         Ok(())
@@ -112,14 +111,14 @@ impl Ddl<'_> {
     /// COMMENT ON EXTENSION plpgsql, which dumps of older PostgreSQL versions contain.
     pub(crate) async fn comment_on_plpgsql(&mut self, text: Option<String>) -> Result<()> {
         self.acting.require_superuser("must be owner of extension plpgsql")?;
-        let database = self.lock(self.database).await?.ok_or_else(|| undefined_extension(BUILT_IN.name))?;
+        let database = self.lock_as(self.database, Descriptor::as_database).await?;
+        let database = database.ok_or_else(|| undefined_extension(BUILT_IN.name))?;
         let mut changed = (*database).clone();
-        changed.database.get_or_insert_default().plpgsql_comment = Some(text.unwrap_or_default());
-        self.put(changed).await?;
-        Ok(())
+        changed.plpgsql_comment = Some(text.unwrap_or_default());
+        self.put_object(changed).await
     }
 
-    pub(crate) fn find_extension(&self, name: &str) -> Option<Arc<TableDesc>> {
+    pub(crate) fn find_extension(&self, name: &str) -> Option<Arc<ExtensionDesc>> {
         self.catalog().extensions().find(|extension| extension.name == name).cloned()
     }
 }

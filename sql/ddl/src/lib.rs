@@ -53,7 +53,7 @@ use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::{Role, SessionRoles};
 use cairn_sql_catalog::rowenc::{NAME_LOCK, object_lock};
 use cairn_sql_catalog::shared_map::SharedMap;
-use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, oids, store, system};
+use cairn_sql_catalog::{Catalog, Descriptor, ObjectHeader, RelationKind, TableDesc, oids, store, system};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::foreign_key::DeferredEvent;
 use cairn_sql_exec::node::IndexBuildGuard;
@@ -111,7 +111,7 @@ pub struct PendingBackfill {
 }
 
 /// New descriptors by OID. `None` means dropped.
-pub type DescriptorChanges = SharedMap<Oid, Option<Arc<TableDesc>>>;
+pub type DescriptorChanges = SharedMap<Oid, Option<Descriptor>>;
 
 /// Caches the last result of [`SchemaChanges::apply`] with its inputs. Each statement needs the
 /// transaction's catalog several times and changes little of it.
@@ -166,19 +166,19 @@ impl SchemaChanges {
     /// Applies the changes to `catalog`. `ts` is the commit timestamp, or `None` if they are
     /// uncommitted.
     pub fn apply_to(&self, catalog: &mut Catalog, ts: Option<Timestamp>) {
-        for (id, table) in self.descriptors.iter() {
-            match (table, ts) {
-                (Some(table), None) => catalog.put(table.clone()),
-                (Some(table), Some(_)) if table.is_temporary() => {}
-                (Some(table), Some(ts)) => {
-                    let before = catalog.get(*id).filter(|_| !self.layout_changed.contains(id));
-                    let layout_changed_at = before.map_or(ts, |before| before.layout_changed_at);
-                    catalog.put(Arc::new(TableDesc {
-                        changed_at: ts,
-                        layout_changed_at,
-                        indexes_after_snapshot: Vec::new(),
-                        ..(**table).clone()
-                    }));
+        for (id, object) in self.descriptors.iter() {
+            match (object, ts) {
+                (Some(object), None) => catalog.put(object),
+                (Some(object), Some(_)) if object.is_temporary() => {}
+                (Some(object), Some(ts)) => {
+                    let mut object = object.clone();
+                    object.header_mut().changed_at = ts;
+                    if let Some(table) = object.as_table_mut() {
+                        let before = catalog.table(*id).filter(|_| !self.layout_changed.contains(id));
+                        table.layout_changed_at = before.map_or(ts, |before| before.layout_changed_at);
+                        table.indexes_after_snapshot = Vec::new();
+                    }
+                    catalog.put(object);
                 }
                 (None, _) => catalog.remove(*id),
             }
@@ -258,6 +258,9 @@ impl SchemaChanges {
     }
 }
 
+/// Selects descriptors of one kind, such as [`Descriptor::as_routine`].
+type KindSelector<T> = fn(&Descriptor) -> Option<&Arc<T>>;
+
 fn name_lock(schema: Oid, name: &str) -> Bytes {
     let mut key = vec![NAME_LOCK];
     key.extend_from_slice(&schema.to_be_bytes());
@@ -303,64 +306,73 @@ impl Ddl<'_> {
         self.changes.apply(&self.node.catalog_of(self.database))
     }
 
-    /// Writes a new or changed descriptor, and new versions of its old and new ancestors.
+    /// Writes a new or changed relation, and new versions of its old and new ancestors.
     async fn put(&mut self, table: TableDesc) -> Result<Arc<TableDesc>> {
         let catalog = self.catalog();
         let mut ancestors = catalog.ancestors(&table);
         table::temporary::check_temp_inheritance(&catalog, &table, &ancestors)?;
-        ancestors.extend(catalog.get(table.id).into_iter().flat_map(|old| catalog.ancestors(old)));
+        ancestors.extend(catalog.table(table.id).into_iter().flat_map(|old| catalog.ancestors(old)));
         ancestors.sort_unstable();
         ancestors.dedup();
-        let table = self.store(table).await?;
+        let stored = self.store(table.into()).await?;
         // Plans for an ancestor also depend on this table, so they must be invalidated.
         for parent in ancestors {
-            if let Some(parent) = self.catalog().get(parent).cloned() {
-                self.store((*parent).clone()).await?;
+            if let Some(parent) = self.catalog().table(parent).cloned() {
+                self.store(parent.into()).await?;
             }
         }
-        Ok(table)
+        Ok(stored.as_table().expect("a relation was stored").clone())
+    }
+
+    /// Writes a new or changed object of any kind.
+    async fn put_object(&mut self, object: impl Into<Descriptor>) -> Result<()> {
+        match object.into() {
+            Descriptor::Relation(table) => self.put(Arc::unwrap_or_clone(table)).await.map(drop),
+            other => self.store(other).await.map(drop),
+        }
     }
 
     /// Validates and writes one descriptor, and records it in the transaction's changes.
-    async fn store(&mut self, mut table: TableDesc) -> Result<Arc<TableDesc>> {
-        if table.owner == 0 {
+    async fn store(&mut self, mut object: Descriptor) -> Result<Descriptor> {
+        if object.owner == 0 {
             // Owner 0 would be decoded as the superuser. The lookup fails if the current role has
             // been dropped.
-            table.owner = self.role(self.acting.current.id)?.id;
+            object.header_mut().owner = self.role(self.acting.current.id)?.id;
         }
-        if table.grants.is_empty() && table.kind != RelationKind::Database {
+        if object.grants.is_empty() && object.kind != RelationKind::Database {
             let catalog = self.catalog();
-            if catalog.get(table.id).is_none()
-                && let Some(acl) = catalog.initial_acl(&table)
+            if catalog.get(object.id).is_none()
+                && let Some(acl) = catalog.initial_acl(&object)
             {
-                table.grants.insert(Part::Whole, acl);
+                object.header_mut().grants.insert(Part::Whole, acl);
             }
         }
-        if table.is_partitioned() {
-            table.partition_fk_names = self.assign_partition_fk_names(&table);
+        if let Some(table) = object.as_table_mut().filter(|table| table.is_partitioned()) {
+            table.partition_fk_names = self.assign_partition_fk_names(table);
         }
-        self.check_names_in_rules(&table)?;
-        self.check_named_members(&table)?;
-        self.check_type_usage(&table)?;
-        self.lock_new_references(&table).await?;
-        Box::pin(self.check_nesting(&table)).await?;
-        let last = self.catalog().get(table.id).map_or(0, |last| last.version);
-        table.version = table.version.max(last) + 1;
-        match table.is_temporary() {
-            true => self.list_temporary(&table).await?,
-            false => store::write(self.txn, &table).await?,
+        self.check_names_in_rules(&object)?;
+        self.check_named_members(&object)?;
+        self.check_type_usage(&object)?;
+        self.lock_new_references(&object).await?;
+        Box::pin(self.check_nesting(&object)).await?;
+        let last = self.catalog().get(object.id).map_or(0, |last| last.version);
+        object.header_mut().version = object.version.max(last) + 1;
+        match object.is_temporary() {
+            true => self.list_temporary(&object).await?,
+            false => store::write(self.txn, &object).await?,
         }
-        table.indexes_after_snapshot.clone_from(&self.changes.indexes_after_snapshot);
-        let table = Arc::new(table);
-        self.changes.descriptors.insert(table.id, Some(table.clone()));
+        if let Some(table) = object.as_table_mut() {
+            table.indexes_after_snapshot.clone_from(&self.changes.indexes_after_snapshot);
+        }
+        self.changes.descriptors.insert(object.id, Some(object.clone()));
         if self.strength == LockStrength::SchemaChange {
-            self.changes.layout_changed.insert(table.id);
+            self.changes.layout_changed.insert(object.id);
         }
         self.changes.count += 1;
-        Ok(table)
+        Ok(object)
     }
 
-    async fn remove(&mut self, object: &TableDesc) -> Result<()> {
+    async fn remove(&mut self, object: &ObjectHeader) -> Result<()> {
         self.changes.count += 1;
         if !object.is_temporary() {
             store::remove(self.txn, object).await?;
@@ -380,11 +392,11 @@ impl Ddl<'_> {
 
     /// Locks an object and all its ancestors against other changes, and returns its newest
     /// descriptor. Returns `None` if it was dropped during the wait.
-    async fn lock(&mut self, id: Oid) -> Result<Option<Arc<TableDesc>>> {
+    async fn lock_object(&mut self, id: Oid) -> Result<Option<Descriptor>> {
         let mut locked: Vec<Oid> = Vec::new();
         loop {
             let catalog = self.catalog();
-            let ancestors = catalog.get(id).map_or_else(Vec::new, |table| catalog.ancestors(table));
+            let ancestors = catalog.table(id).map_or_else(Vec::new, |table| catalog.ancestors(table));
             let new: Vec<Oid> = ancestors.into_iter().chain([id]).filter(|id| !locked.contains(id)).collect();
             if new.is_empty() {
                 break;
@@ -396,14 +408,24 @@ impl Ddl<'_> {
             locked.extend(new);
         }
         let catalog = self.catalog();
-        let Some(table) = catalog.get(id).cloned() else { return Ok(None) };
-        let changed_at = locked.iter().filter_map(|id| catalog.get(*id)).map(|table| table.changed_at).max();
+        let Some(object) = catalog.get(id).cloned() else { return Ok(None) };
+        let changed_at = locked.iter().filter_map(|id| catalog.get(*id)).map(|found| found.changed_at).max();
         if let Some(changed_at) = changed_at
             && changed_at > self.txn.read_ts().await?
         {
             self.txn.refresh_to(changed_at).await?;
         }
-        Ok(Some(table))
+        Ok(Some(object))
+    }
+
+    /// Like [`Ddl::lock_object`], for a relation.
+    async fn lock(&mut self, id: Oid) -> Result<Option<Arc<TableDesc>>> {
+        self.lock_as(id, Descriptor::as_table).await
+    }
+
+    /// Like [`Ddl::lock_object`], for an object of the kind that `kind` selects.
+    async fn lock_as<T>(&mut self, id: Oid, kind: KindSelector<T>) -> Result<Option<Arc<T>>> {
+        Ok(self.lock_object(id).await?.as_ref().and_then(kind).cloned())
     }
 
     /// Locks a name against concurrent creation, and returns whether it is free.
@@ -528,7 +550,7 @@ impl Ddl<'_> {
 
     /// Fails if the transaction has deferred trigger events or constraint checks pending on the
     /// table.
-    fn check_no_pending_events(&self, table: &TableDesc) -> Result<()> {
+    fn check_no_pending_events(&self, table: &ObjectHeader) -> Result<()> {
         let events = self.txn.deferred_items().filter_map(|note| note.downcast_ref::<DeferredEvent>());
         if events.into_iter().any(|event| event.table() == table.id) {
             let verb = if self.command == "TRUNCATE TABLE" { "TRUNCATE" } else { self.command };

@@ -5,19 +5,19 @@
 
 use std::collections::BTreeSet;
 
-use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::cache::Catalog;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use crate::Ddl;
 
-/// Longest chain of [`TableDesc::components`].
+/// Longest chain of [`Descriptor::components`].
 const MAX_NESTING: usize = 100;
 
 impl Ddl<'_> {
     /// Checks a descriptor before it is stored. Fails with 42P16 for a cycle, and with 54001 for a
     /// chain longer than [`MAX_NESTING`].
-    pub(crate) async fn check_nesting(&mut self, object: &TableDesc) -> Result<()> {
+    pub(crate) async fn check_nesting(&mut self, object: &Descriptor) -> Result<()> {
         let previous = self.catalog().get(object.id).map(|old| old.components());
         let mut level = object.components();
         level.retain(|id| previous.as_ref().is_none_or(|previous| !previous.contains(id)));

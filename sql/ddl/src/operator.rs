@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::operator::find_by_operands;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{Descriptor, ObjectHeader, OperatorDesc, RelationKind, oids};
 use cairn_sql_expr::func::lookup_operator;
 use cairn_sql_parser::ast::{
     AlterOperator, CreateOperator, DropOperator, ObjectName, OperatorChange, OperatorName, OperatorSignature,
@@ -19,7 +19,7 @@ use crate::routine::DUPLICATE_FUNCTION;
 /// The result of looking up an operator by name and operand types.
 enum OperatorLookup {
     BuiltIn,
-    Defined(Arc<TableDesc>),
+    Defined(Arc<OperatorDesc>),
 }
 
 impl Ddl<'_> {
@@ -49,18 +49,10 @@ impl Ddl<'_> {
             operator.negator = Some(other);
         }
         self.claim_operator_name(schema, &symbol, &operands).await?;
-        let desc = TableDesc {
-            id: self.node.new_oid().await?,
-            schema,
-            name: symbol,
-            kind: RelationKind::Operator,
-            next_attnum: 1,
-            operator: Some(operator),
-            ..TableDesc::default()
-        };
+        let header = ObjectHeader::new(RelationKind::Operator, self.node.new_oid().await?, schema, &symbol);
+        let desc = Descriptor::from(OperatorDesc { header, definition: operator });
         self.check_dependency_privileges(&desc)?;
-        self.put(desc).await?;
-        Ok(())
+        self.put_object(desc).await
     }
 
     /// Locks an operator symbol in a schema. Fails if an operator with these operand types already
@@ -107,7 +99,7 @@ impl Ddl<'_> {
         &self,
         signature: &OperatorSignature,
         verb: &str,
-    ) -> Result<Arc<TableDesc>> {
+    ) -> Result<Arc<OperatorDesc>> {
         let operands = self.bind(|binder| binder.operand_types(signature))?;
         let OperatorName { schema, symbol } = &signature.name;
         self.check_schema_usage(signature.name.schema.as_deref())?;
@@ -151,11 +143,11 @@ impl Ddl<'_> {
     /// Executes ALTER OPERATOR.
     pub async fn alter_operator(&mut self, alter: &AlterOperator) -> Result<()> {
         let found = self.resolve_operator(&alter.operator, "ALTER")?;
-        let Some(found) = self.lock_owned(found.id).await? else {
+        let Some(found) = self.lock_owned_as(found.id, Descriptor::as_operator).await? else {
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, "operator does not exist"));
         };
         let mut changed = (*found).clone();
-        let operator = changed.operator.as_mut().expect("the descriptor is an operator");
+        let operator = &mut changed.definition;
         match &alter.change {
             OperatorChange::OwnerTo(role) => return self.set_owner(&found, role).await,
             OperatorChange::SetSchema(to) => {
@@ -171,8 +163,7 @@ impl Ddl<'_> {
                 self.bind(|binder| binder.alter_operator(operator, attributes))?;
             }
         }
-        self.put(changed).await?;
-        Ok(())
+        self.put_object(changed).await
     }
 
     /// Executes DROP OPERATOR.

@@ -6,7 +6,9 @@ use cairn_sql_catalog::dependency::{ObjectRef, Part, objects_in_text};
 use cairn_sql_catalog::descriptor::routine::find_by_signature;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::settings::Settings;
-use cairn_sql_catalog::{RelationKind, RoutineDesc, TableDesc, oids};
+use cairn_sql_catalog::{
+    Descriptor, ObjectHeader, RelationKind, RoutineDefinition, RoutineDesc, TableDesc, oids,
+};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::{
@@ -35,17 +37,13 @@ impl Ddl<'_> {
     pub async fn create_aggregate(&mut self, create: &CreateAggregate) -> Result<()> {
         self.notices.extend(aggregate_warnings(create));
         let routine = self.bind(|binder| binder.bind_create_aggregate(create))?;
-        self.check_dependency_privileges(&TableDesc {
-            kind: RelationKind::Routine,
-            routine: Some(routine.clone()),
-            ..TableDesc::default()
-        })?;
+        self.check_dependency_privileges(&RoutineDesc::unstored(&create.name.name, routine.clone()).into())?;
         self.put_routine(&create.name, create.replace, routine).await
     }
 
     /// Checks that the current role has USAGE on the types, and EXECUTE on the functions, that an
     /// object depends on.
-    pub(crate) fn check_dependency_privileges(&self, object: &TableDesc) -> Result<()> {
+    pub(crate) fn check_dependency_privileges(&self, object: &Descriptor) -> Result<()> {
         let catalog = self.catalog();
         for needed in object.dependencies() {
             match catalog.get(needed.referenced.object).map(|found| found.kind) {
@@ -62,7 +60,12 @@ impl Ddl<'_> {
     }
 
     /// Stores a new routine. With `replace`, it may replace a routine with the same signature.
-    async fn put_routine(&mut self, name: &ObjectName, replace: bool, routine: RoutineDesc) -> Result<()> {
+    async fn put_routine(
+        &mut self,
+        name: &ObjectName,
+        replace: bool,
+        routine: RoutineDefinition,
+    ) -> Result<()> {
         let (schema, name) = (self.schema_for_new_object(name, false)?, &name.name);
         loop {
             self.lock_name(schema, name).await?;
@@ -70,34 +73,31 @@ impl Ddl<'_> {
             let same = find_by_signature(catalog.find_routines(schema, name), &routine.signature());
             let Some(old) = same.cloned() else {
                 let id = self.node.new_oid().await?;
-                let (kind, name) = (RelationKind::Routine, name.clone());
-                let desc = TableDesc { id, schema, name, kind, next_attnum: 1, ..TableDesc::default() };
+                let mut header = ObjectHeader::new(RelationKind::Routine, id, schema, name);
                 let is_temporary = |of: Oid| catalog.get(of).is_some_and(|found| found.is_temporary());
                 let in_body = routine.sql_body.as_deref().map(objects_in_text).unwrap_or_default();
-                let uses_temp_objects = routine.inputs().any(|arg| is_temporary(arg.ty.oid()))
+                header.uses_temp_objects = routine.inputs().any(|arg| is_temporary(arg.ty.oid()))
                     || in_body.iter().any(|used| is_temporary(used.object));
-                self.put(TableDesc { routine: Some(routine), uses_temp_objects, ..desc }).await?;
-                return Ok(());
+                return self.put_object(RoutineDesc { header, definition: routine }).await;
             };
             if !replace {
                 let message = format!("function \"{name}\" already exists with same argument types");
                 return Err(SqlError::new(DUPLICATE_FUNCTION, message));
             }
-            let Some(old) = self.lock_owned(old.id).await? else { continue };
+            let Some(old) = self.lock_owned_as(old.id, Descriptor::as_routine).await? else { continue };
             self.check_replacement(&old, &routine)?;
             // Compare stored forms, so that a body without bindings can be replaced by itself.
             let bound = self.bind(|binder| binder.with_bound_body(&old));
             self.check_stored_results(bound.as_ref().unwrap_or(&*old), &routine)?;
-            self.put(TableDesc { routine: Some(routine), ..(*old).clone() }).await?;
-            return Ok(());
+            return self.put_object(RoutineDesc { header: old.header.clone(), definition: routine }).await;
         }
     }
 
     /// Fails if the change could alter the results of a function that an index, generated column or
     /// partition key uses. Their stored values would no longer match.
-    fn check_stored_results(&self, old: &TableDesc, new: &RoutineDesc) -> Result<()> {
-        let before = old.routine.as_ref().expect("the descriptor is a routine");
-        let behavior = |routine: &RoutineDesc| {
+    fn check_stored_results(&self, old: &RoutineDesc, new: &RoutineDefinition) -> Result<()> {
+        let before = &old.definition;
+        let behavior = |routine: &RoutineDefinition| {
             let is_immutable = routine.volatility == Volatility::Immutable;
             let attributes = (routine.language, routine.strict, is_immutable, routine.is_definer);
             (attributes, routine.source.clone(), routine.sql_body.clone(), routine.settings.clone())
@@ -121,7 +121,7 @@ impl Ddl<'_> {
                 value.any(&mut |s| matches!(s, Scalar::Routine { called, .. } if called.desc.id() == old.id))
             })
         };
-        let Some(table) = catalog.all().find(stores_results) else { return Ok(()) };
+        let Some(table) = catalog.tables().find(stores_results) else { return Ok(()) };
         let message =
             format!("replacing function \"{}\" while table \"{}\" stores its results", old.name, table.name);
         let hint = "Drop the indexes and generated columns that call it first.";
@@ -129,8 +129,8 @@ impl Ddl<'_> {
     }
 
     /// Checks that CREATE OR REPLACE keeps the routine compatible with its existing callers.
-    fn check_replacement(&self, old: &TableDesc, new: &RoutineDesc) -> Result<()> {
-        let before = old.routine.as_ref().expect("the descriptor is a routine");
+    fn check_replacement(&self, old: &RoutineDesc, new: &RoutineDefinition) -> Result<()> {
+        let before = &old.definition;
         let formatted = self.format_signature_compact(&old.name, &before.signature());
         let keyword = old.kind_noun().to_uppercase();
         let rejection = |message: String| {
@@ -164,7 +164,7 @@ impl Ddl<'_> {
                 return Err(SqlError::new(INVALID_DEFINITION, message));
             }
         }
-        let outputs = |routine: &RoutineDesc| -> Vec<(String, Type)> {
+        let outputs = |routine: &RoutineDefinition| -> Vec<(String, Type)> {
             routine.outputs().map(|arg| (arg.name.clone(), arg.ty)).collect()
         };
         if outputs(before).len() > 1 && outputs(before) != outputs(new) {
@@ -184,7 +184,7 @@ impl Ddl<'_> {
     }
 
     /// Validates the options of CREATE or ALTER and applies them to a routine.
-    fn apply_routine_options(&self, routine: &mut RoutineDesc, options: &RoutineOptions) -> Result<()> {
+    fn apply_routine_options(&self, routine: &mut RoutineDefinition, options: &RoutineOptions) -> Result<()> {
         let has_function_options = options.volatility.is_some()
             || options.strict.is_some()
             || options.leakproof.is_some()
@@ -266,11 +266,11 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let found = self.find_routine(alter.kind, &alter.routine, signature)?;
         let found = found.ok_or_else(|| self.undefined_routine(alter.kind, &alter.routine, signature))?;
-        let Some(found) = self.lock_owned(found.id).await? else {
+        let Some(found) = self.lock_owned_as(found.id, Descriptor::as_routine).await? else {
             return Err(self.undefined_routine(alter.kind, &alter.routine, signature));
         };
         let mut changed = (*found).clone();
-        let routine = changed.routine.as_mut().expect("the descriptor is a routine");
+        let routine = &mut changed.definition;
         match &alter.change {
             RoutineChange::OwnerTo(role) => return self.set_owner(&found, role).await,
             RoutineChange::RenameTo(to) => {
@@ -300,8 +300,7 @@ impl Ddl<'_> {
                 None => drop(changed.comments.remove(&Part::Whole)),
             },
         }
-        self.put(changed).await?;
-        Ok(())
+        self.put_object(changed).await
     }
 
     /// Locks a routine name in a schema. Fails if a routine with this signature already has it.
@@ -376,11 +375,11 @@ impl Ddl<'_> {
         kind: RoutineKind,
         routine: &RoutineName,
         signature: Option<&[TypeKind]>,
-    ) -> Result<Option<Arc<TableDesc>>> {
+    ) -> Result<Option<Arc<RoutineDesc>>> {
         let catalog = self.catalog();
         let name = &routine.name;
         self.check_schema_usage(name.schema.as_deref())?;
-        let has_kind = |desc: &TableDesc| match kind {
+        let has_kind = |desc: &RoutineDesc| match kind {
             RoutineKind::Routine => true,
             // The keyword FUNCTION also covers aggregates.
             RoutineKind::Function => desc.kind_noun() != "procedure",

@@ -2,7 +2,7 @@
 //! break a stored rule or routine body.
 
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::{NamedMember, RelationKind, RuleDesc, TableDesc};
+use cairn_sql_catalog::{Descriptor, NamedMember, RelationKind, RuleDesc, TableDesc};
 use cairn_sql_parser::ast::{DropRule, RenameTriggerOrRule};
 use cairn_sql_planner::plan::NewRule;
 use cairn_sql_types::{Result, SqlError, SqlState};
@@ -51,27 +51,31 @@ impl Ddl<'_> {
 
     /// Fails if `new` renames a field or constraint that a rule or routine body refers to by name,
     /// or drops or retypes such a field of a composite type. Dependencies cover the other drops.
-    pub(crate) fn check_named_members(&self, new: &TableDesc) -> Result<()> {
+    pub(crate) fn check_named_members(&self, new: &Descriptor) -> Result<()> {
         let catalog = self.catalog();
         let Some(old) = catalog.get(new.id) else { return Ok(()) };
         let mut lost = Vec::new();
-        for (position, field) in (1i16..).zip(old.fields().unwrap_or_default()) {
-            if !new.fields().unwrap_or_default().contains(field) {
-                lost.push(Part::Column(position));
+        if let Some((old, new)) = old.as_type().zip(new.as_type()) {
+            for (position, field) in (1i16..).zip(old.fields().unwrap_or_default()) {
+                if !new.fields().unwrap_or_default().contains(field) {
+                    lost.push(Part::Column(position));
+                }
             }
         }
-        let columns = old
-            .columns
-            .iter()
-            .zip(&new.columns)
-            .filter(|(old, new)| old.attnum == new.attnum && old.name != new.name);
-        lost.extend(columns.map(|(old, _)| Part::Column(old.attnum)));
-        let indexes = old
-            .indexes
-            .iter()
-            .zip(&new.indexes)
-            .filter(|(old, new)| old.id == new.id && old.name != new.name);
-        lost.extend(indexes.map(|(old, _)| Part::Constraint(old.id)));
+        if let Some((old, new)) = old.as_table().zip(new.as_table()) {
+            let columns = old
+                .columns
+                .iter()
+                .zip(&new.columns)
+                .filter(|(old, new)| old.attnum == new.attnum && old.name != new.name);
+            lost.extend(columns.map(|(old, _)| Part::Column(old.attnum)));
+            let indexes = old
+                .indexes
+                .iter()
+                .zip(&new.indexes)
+                .filter(|(old, new)| old.id == new.id && old.name != new.name);
+            lost.extend(indexes.map(|(old, _)| Part::Constraint(old.id)));
+        }
         if lost.is_empty() {
             return Ok(());
         }
@@ -96,16 +100,18 @@ impl Ddl<'_> {
 
     /// Fails if `new` renames an object or column that a rule without bindings refers to. The rule
     /// would fail, or use whichever object takes that name next.
-    pub(crate) fn check_names_in_rules(&self, new: &TableDesc) -> Result<()> {
+    pub(crate) fn check_names_in_rules(&self, new: &Descriptor) -> Result<()> {
         let catalog = self.catalog();
         let Some(old) = catalog.get(new.id) else { return Ok(()) };
         let mut lost = Vec::new();
         if (&old.name, old.schema) != (&new.name, new.schema) {
             lost.push((Part::Whole, &old.name));
         }
-        for (column, new_column) in old.columns.iter().zip(&new.columns) {
-            if column.attnum == new_column.attnum && column.name != new_column.name {
-                lost.push((Part::Column(column.attnum), &column.name));
+        if let Some((old, new)) = old.as_table().zip(new.as_table()) {
+            for (column, new_column) in old.columns.iter().zip(&new.columns) {
+                if column.attnum == new_column.attnum && column.name != new_column.name {
+                    lost.push((Part::Column(column.attnum), &column.name));
+                }
             }
         }
         for (part, name) in lost {

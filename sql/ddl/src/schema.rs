@@ -5,7 +5,7 @@ use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, grant};
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{RelationKind, TableDesc};
+use cairn_sql_catalog::{Descriptor, ObjectHeader, RelationKind, SchemaDesc};
 use cairn_sql_parser::ast::{AlterSchema, CreateSchema, Drop, Ident, NamespaceChange, ObjectName, RoleName};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
@@ -37,16 +37,15 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState(*b"42P06"), message));
         }
         let id = self.node.new_oid().await?;
-        self.put(new_descriptor(id, database, &name, RelationKind::Schema, owner.id)).await?;
-        Ok(())
+        self.put_object(SchemaDesc::new(id, database, &name, owner.id)).await
     }
 
     /// Executes ALTER SCHEMA.
     pub async fn alter_schema(&mut self, alter: &AlterSchema) -> Result<()> {
         let missing = || undefined_schema(&alter.name.name);
         let found = self.catalog().schema_named(&alter.name.name).ok_or_else(missing)?;
-        let schema = self.lock_owned(found).await?.ok_or_else(missing)?;
-        let mut changed = (*schema).clone();
+        let schema = self.lock_owned_object(found).await?.ok_or_else(missing)?;
+        let mut changed = schema.clone();
         match &alter.change {
             NamespaceChange::RenameTo(to) => {
                 self.check_privilege(schema.schema, Privileges::CREATE)?;
@@ -55,12 +54,11 @@ impl Ddl<'_> {
                     let message = format!("schema \"{}\" already exists", to.name);
                     return Err(SqlError::new(SqlState(*b"42P06"), message));
                 }
-                changed.name = to.name.clone();
+                changed.header_mut().name = to.name.clone();
             }
             NamespaceChange::OwnerTo(role) => changed = self.with_new_owner(&schema, role)?,
         }
-        self.put(changed).await?;
-        Ok(())
+        self.put_object(changed).await
     }
 
     /// Executes DROP SCHEMA.
@@ -74,7 +72,7 @@ impl Ddl<'_> {
                     return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message));
                 }
                 Some(schema) => {
-                    if let Some(schema) = self.lock_owned(schema).await? {
+                    if let Some(schema) = self.lock_owned_object(schema).await? {
                         roots.push(ObjectRef::whole(schema.id));
                     }
                 }
@@ -110,7 +108,8 @@ impl Ddl<'_> {
     }
 
     /// Executes SET SCHEMA on a locked object. Its indexes and owned sequences move with it.
-    pub(crate) async fn set_schema(&mut self, object: &TableDesc, to: &Ident) -> Result<()> {
+    pub(crate) async fn set_schema(&mut self, object: impl Into<Descriptor>, to: &Ident) -> Result<()> {
+        let object: Descriptor = object.into();
         if object.is_temporary() || to.name == "pg_temp" {
             // A temporary relation's data becomes garbage as soon as the session ends.
             let message = "cannot move objects into or out of temporary schemas";
@@ -120,39 +119,42 @@ impl Ddl<'_> {
         if schema == object.schema {
             return Ok(());
         }
-        if let Some((owner, _)) = object.sequence.as_ref().and_then(|sequence| sequence.owned_by) {
+        let sequence = object.as_table().and_then(|table| table.sequence.as_ref());
+        if let Some((owner, _)) = sequence.and_then(|sequence| sequence.owned_by) {
             let table = self.catalog().get(owner).map_or(String::new(), |table| table.name.clone());
             let message = "cannot move an owned sequence into another schema";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
                 .detail(format!("Sequence \"{}\" is linked to table \"{table}\".", object.name)));
         }
-        if object.sequence.is_some() {
+        if sequence.is_some() {
             self.rewrite_sequence_dependents(object.id).await?;
         }
-        self.move_to_schema(object, schema).await?;
+        self.move_to_schema(&object, schema).await?;
         for owned in self.owned_sequences(object.id) {
             self.rewrite_sequence_dependents(owned).await?;
-            if let Some(owned) = self.lock(owned).await? {
+            if let Some(owned) = self.lock_object(owned).await? {
                 self.move_to_schema(&owned, schema).await?;
             }
         }
         Ok(())
     }
 
-    async fn move_to_schema(&mut self, object: &TableDesc, schema: Oid) -> Result<()> {
-        let indexes = object.indexes.iter().map(|index| &index.name).filter(|name| !name.is_empty());
-        for name in [&object.name].into_iter().chain(indexes) {
+    async fn move_to_schema(&mut self, object: &Descriptor, schema: Oid) -> Result<()> {
+        let mut names = vec![&object.name];
+        if let Some(table) = object.as_table() {
+            names.extend(table.indexes.iter().map(|index| &index.name).filter(|name| !name.is_empty()));
+        }
+        for name in names {
             let is_free = self.lock_name(schema, name).await?;
             // Tables and views have row types, so their names can also conflict with types.
             let (catalog, is_relation) = (self.catalog(), object.kind != RelationKind::Type);
-            let is_typed =
-                |found: &TableDesc| found.kind == RelationKind::Type || found.has_rows() || found.is_view();
-            let other = catalog.find_type(schema, name).or(catalog.find(schema, name));
+            let is_typed = |found: &ObjectHeader| found.kind != RelationKind::Sequence;
             let is_relation_taken = is_relation && !is_free;
             let is_type = !is_relation_taken
                 && *name == object.name
                 && is_typed(object)
-                && other.is_some_and(|other| is_typed(other));
+                && (catalog.find_type(schema, name).is_some()
+                    || catalog.find(schema, name).is_some_and(|other| is_typed(other)));
             if is_relation_taken || is_type {
                 let (noun, state) = match is_type {
                     true => ("type", SqlState::DUPLICATE_OBJECT),
@@ -163,16 +165,18 @@ impl Ddl<'_> {
                 return Err(SqlError::new(state, message));
             }
         }
-        self.put(TableDesc { schema, ..object.clone() }).await?;
-        Ok(())
+        let mut moved = object.clone();
+        moved.header_mut().schema = schema;
+        self.put_object(moved).await
     }
 
     /// Changes the owner of a locked object and of its owned sequences.
-    pub(crate) async fn set_owner(&mut self, object: &TableDesc, to: &RoleName) -> Result<()> {
-        self.put(self.with_new_owner(object, to)?).await?;
+    pub(crate) async fn set_owner(&mut self, object: impl Into<Descriptor>, to: &RoleName) -> Result<()> {
+        let object: Descriptor = object.into();
+        self.put_object(self.with_new_owner(&object, to)?).await?;
         for owned in self.owned_sequences(object.id) {
-            if let Some(owned) = self.lock(owned).await? {
-                self.put(self.with_new_owner(&owned, to)?).await?;
+            if let Some(owned) = self.lock_object(owned).await? {
+                self.put_object(self.with_new_owner(&owned, to)?).await?;
             }
         }
         Ok(())
@@ -180,7 +184,7 @@ impl Ddl<'_> {
 
     /// Returns the descriptor with a new owner, who takes the old owner's place in the ACLs. Checks
     /// that the current role may make this change.
-    pub(crate) fn with_new_owner(&self, object: &TableDesc, to: &RoleName) -> Result<TableDesc> {
+    pub(crate) fn with_new_owner(&self, object: &Descriptor, to: &RoleName) -> Result<Descriptor> {
         let (owner, current) = (self.resolve_role(to)?, &self.acting.current);
         if !current.is_superuser {
             if !self.catalog().has_privs_of_role(current.id, owner.id) {
@@ -194,8 +198,9 @@ impl Ddl<'_> {
             }
         }
         let mut changed = object.clone();
-        changed.owner = owner.id;
-        for acl in changed.grants.values_mut() {
+        let header = changed.header_mut();
+        header.owner = owner.id;
+        for acl in header.grants.values_mut() {
             let mut moved = Vec::new();
             for item in acl.drain(..) {
                 let remap = |role: Oid| if role == object.owner { owner.id } else { role };
@@ -207,26 +212,6 @@ impl Ddl<'_> {
             *acl = moved;
         }
         Ok(changed)
-    }
-}
-
-/// Builds a descriptor that has only a name, a container and an owner, as for a new schema,
-/// database or extension.
-pub(crate) fn new_descriptor(
-    id: Oid,
-    container: Oid,
-    name: &str,
-    kind: RelationKind,
-    owner: Oid,
-) -> TableDesc {
-    TableDesc {
-        id,
-        schema: container,
-        name: name.to_owned(),
-        kind,
-        owner,
-        next_attnum: 1,
-        ..TableDesc::default()
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::sequence::{SequenceState, limits, set_position};
 use cairn_sql_catalog::session::CatalogSession;
-use cairn_sql_catalog::{RelationKind, SequenceDesc, TableDesc};
+use cairn_sql_catalog::{ObjectHeader, RelationKind, SequenceDesc, TableDesc};
 use cairn_sql_parser::ast::{
     AlterSequence, CreateSequence, Ident, ObjectName, SequenceChange, SequenceOptions,
 };
@@ -48,10 +48,7 @@ impl Ddl<'_> {
         unlogged: bool,
     ) -> Result<Arc<TableDesc>> {
         self.put(TableDesc {
-            id,
-            schema,
-            name: name.to_owned(),
-            kind: RelationKind::Sequence,
+            header: ObjectHeader::new(RelationKind::Sequence, id, schema, name),
             unlogged,
             next_attnum: 1,
             sequence: Some(sequence),
@@ -180,7 +177,7 @@ impl Ddl<'_> {
             return Err(duplicate_relation(to));
         }
         self.rewrite_sequence_dependents(sequence.id).await?;
-        self.put(TableDesc { name: to.to_owned(), ..sequence.clone() }).await?;
+        self.put(sequence.renamed(to)).await?;
         Ok(())
     }
 
@@ -189,8 +186,8 @@ impl Ddl<'_> {
     /// OID.
     pub(crate) async fn rewrite_sequence_dependents(&mut self, sequence: Oid) -> Result<()> {
         for dependent in self.catalog().dependents_of(sequence) {
-            if let Some(dependent) = self.lock(dependent).await? {
-                self.put((*dependent).clone()).await?;
+            if let Some(dependent) = self.lock_object(dependent).await? {
+                self.put_object(dependent).await?;
             }
         }
         Ok(())

@@ -7,7 +7,6 @@
 //! because those contain type OIDs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_sql_catalog::codec::Renumbering;
@@ -17,7 +16,7 @@ use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_object;
 use cairn_sql_catalog::rowenc::row::{RowLayout, xid_of};
 use cairn_sql_catalog::session::CatalogSession;
-use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, TypeForm, store};
+use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor, RelationKind, TableDesc, TypeForm, store};
 use cairn_sql_exec::dml::load::CHUNK_BYTES;
 use cairn_sql_types::{Datum, Oid, Repr, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
@@ -46,7 +45,7 @@ impl TemplateIndex {
 
 impl Ddl<'_> {
     /// Creates `database` as a copy of `template`.
-    pub(crate) async fn copy_database(&mut self, template: Oid, database: TableDesc) -> Result<()> {
+    pub(crate) async fn copy_database(&mut self, template: Oid, database: DatabaseDesc) -> Result<()> {
         let (isolation, options) = (Isolation::RepeatableRead, self.eval.session.aux_txn_options());
         let mut reader = self.node.db().begin(TxnOptions { isolation, read_only: true, ..options });
         let copied = self.copy_from(&mut reader, template, database).await;
@@ -54,18 +53,20 @@ impl Ddl<'_> {
         copied
     }
 
-    async fn copy_from(&mut self, reader: &mut Txn, template: Oid, database: TableDesc) -> Result<()> {
+    async fn copy_from(&mut self, reader: &mut Txn, template: Oid, database: DatabaseDesc) -> Result<()> {
         reader.begin_statement().await?;
         let catalog = store::load(reader).await?;
         let Some(source) = catalog.get(template) else {
             return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, "template database does not exist"));
         };
-        let is_within = |object: &TableDesc| object.id != template && catalog.database_of(object) == template;
-        let objects: Vec<Arc<TableDesc>> =
-            catalog.all().filter(|object| is_within(object)).cloned().collect();
+        let is_within =
+            |object: &Descriptor| object.id != template && catalog.database_of(object) == template;
+        let objects: Vec<Descriptor> = catalog.all().filter(|object| is_within(object)).cloned().collect();
         let mut old: BTreeSet<Oid> = Renumbering::own_oids(source).into_iter().collect();
         for object in &objects {
-            check_copyable(reader, &catalog, object).await?;
+            if let Some(table) = object.as_table() {
+                check_copyable(reader, &catalog, table).await?;
+            }
             old.extend(Renumbering::own_oids(object));
         }
         // Assign the new OIDs in the order of the old ones, which determines the order of dumps and
@@ -79,29 +80,33 @@ impl Ddl<'_> {
         let mut indexes = BTreeMap::from([(large_object::storage_index_id(id), large_objects)]);
         for object in &objects {
             let copy = renumbering.copy(object)?;
-            let has_records = object.columns.iter().any(|column| is_composite(column.ty.kind));
-            for (position, (to, from)) in copy.indexes.iter().zip(&object.indexes).enumerate() {
-                let rows = (position == 0 && has_records).then(|| RowLayout::new(&copy));
-                indexes.insert(to.id, TemplateIndex { index: from.id, rows });
-            }
-            if let Some((from, to)) = object.sequence.as_ref().zip(copy.sequence.as_ref()) {
-                copy_position(self.node.db(), (&mut *reader, from), (&mut *self.txn, to)).await?;
+            if let Some((table, copy)) = object.as_table().zip(copy.as_table()) {
+                let has_records = table.columns.iter().any(|column| is_composite(column.ty.kind));
+                for (position, (to, from)) in copy.indexes.iter().zip(&table.indexes).enumerate() {
+                    let rows = (position == 0 && has_records).then(|| RowLayout::new(copy));
+                    indexes.insert(to.id, TemplateIndex { index: from.id, rows });
+                }
+                if let Some((from, to)) = table.sequence.as_ref().zip(copy.sequence.as_ref()) {
+                    copy_position(self.node.db(), (&mut *reader, from), (&mut *self.txn, to)).await?;
+                }
             }
             roles.extend(roles_in(&copy));
             // Its dependencies need no locks, because they are also new and invisible to other
             // transactions.
             store::write(self.txn, &copy).await?;
-            self.changes.descriptors.insert(copy.id, Some(Arc::new(copy)));
+            self.changes.descriptors.insert(copy.id, Some(copy));
             self.changes.count += 1;
         }
         if !roles.is_empty() {
             self.lock_referenced_roles(&Vec::from_iter(roles)).await?;
         }
-        let TableDesc { event_triggers, default_privileges, .. } = renumbering.copy(source)?;
-        self.put(TableDesc { event_triggers, default_privileges, ..database }).await?;
+        let copy = renumbering.copy(source)?;
+        let (event_triggers, default_privileges) =
+            (copy.event_triggers().to_vec(), copy.default_privileges().to_vec());
+        self.put_object(DatabaseDesc { event_triggers, default_privileges, ..database }).await?;
         if !objects.iter().any(|object| object.kind == RelationKind::Schema) {
             let schema = self.node.new_oid().await?;
-            self.put(TableDesc { next_attnum: 1, ..public(schema, id) }).await?;
+            self.put_object(public(schema, id)).await?;
         }
         self.copy_entries(reader, indexes, &renumbering).await
     }
@@ -181,16 +186,17 @@ fn has_unmapped_oids(catalog: &Catalog, kind: TypeKind) -> bool {
     if TypeKind::from_oid(kind.oid()).is_some() {
         return kind.is_oid_alias() && ![TypeKind::Regconfig, TypeKind::Regrole].contains(&kind);
     }
-    let Some(ty) = catalog.get(kind.oid()) else { return false };
-    match ty.definition.as_ref().map(|definition| &definition.form) {
-        Some(TypeForm::Range { subtype, .. } | TypeForm::Multirange(subtype)) => {
-            may_contain_oids(catalog, *subtype)
-        }
-        _ => {
-            let fields = ty.fields().unwrap_or_else(|| ty.row_fields());
-            fields.iter().any(|field| has_unmapped_oids(catalog, field.ty.kind))
-        }
-    }
+    let fields = match catalog.get(kind.oid()) {
+        Some(Descriptor::Type(ty)) => match &ty.form {
+            TypeForm::Range { subtype, .. } | TypeForm::Multirange(subtype) => {
+                return may_contain_oids(catalog, *subtype);
+            }
+            _ => ty.fields().unwrap_or_default(),
+        },
+        Some(Descriptor::Relation(table)) => table.row_fields(),
+        _ => return false,
+    };
+    fields.iter().any(|field| has_unmapped_oids(catalog, field.ty.kind))
 }
 
 /// Returns whether values of a type may contain any OIDs of database objects.

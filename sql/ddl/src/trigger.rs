@@ -179,10 +179,7 @@ impl Ddl<'_> {
         self.eval.text.check_schema(name.schema.as_deref())?;
         let found = self.in_path_of_routines(name, |schema| {
             let mut routines = catalog.find_routines(schema, &name.name);
-            let has_no_args = |desc: &&std::sync::Arc<TableDesc>| {
-                desc.routine.as_ref().is_some_and(|routine| routine.signature().is_empty())
-            };
-            routines.find(has_no_args).cloned()
+            routines.find(|desc| desc.definition.signature().is_empty()).cloned()
         });
         let Some(found) = found else {
             if name.name == TSVECTOR_UPDATE_TRIGGER.0 {
@@ -192,7 +189,7 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message));
         };
         self.check_privilege(found.id, Privileges::EXECUTE)?;
-        if !found.routine.as_ref().is_some_and(|routine| routine.is_trigger()) {
+        if !found.definition.is_trigger() {
             return Err(invalid(format!("function {name} must return type trigger")));
         }
         Ok(found.id)
@@ -323,7 +320,7 @@ impl Ddl<'_> {
     /// Returns the foreign keys that reference a table.
     fn referencing_keys(&self, table: &TableDesc) -> Vec<Oid> {
         let catalog = self.catalog();
-        let others = table.referenced_by.iter().filter_map(|other| catalog.get(*other));
+        let others = table.referenced_by.iter().filter_map(|other| catalog.table(*other));
         let keys = others.flat_map(|other| &other.foreign_keys).filter(|key| key.table == table.id);
         keys.map(|key| key.id).collect()
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::storage_option::{self, OptionTarget};
-use cairn_sql_catalog::{ColumnDesc, RelationKind, TableDesc};
+use cairn_sql_catalog::{ColumnDesc, ObjectHeader, RelationKind, TableDesc};
 use cairn_sql_parser::ast::{AlterAction, AlterTable, RefreshView, RowSecurity};
 use cairn_sql_planner::bind::merge_view_options;
 use cairn_sql_planner::plan::NewView;
@@ -51,10 +51,7 @@ impl Ddl<'_> {
                 (**old).clone()
             }
             None => TableDesc {
-                id: self.node.new_oid().await?,
-                schema,
-                name: name.clone(),
-                kind: RelationKind::View,
+                header: ObjectHeader::new(RelationKind::View, self.node.new_oid().await?, schema, name),
                 ..TableDesc::default()
             },
         };
@@ -111,7 +108,7 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
         }
         self.empty_tables(vec![view.id], false).await?;
-        let mut view = (**self.catalog().get(view.id).expect("a locked object exists")).clone();
+        let mut view = (**self.catalog().table(view.id).expect("a locked object exists")).clone();
         view.view.as_mut().expect("the descriptor is a materialized view").is_unpopulated = refresh.no_data;
         let view = self.put(view).await?;
         // The index expressions are needed to write the new rows.

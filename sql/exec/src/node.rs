@@ -22,7 +22,7 @@ use cairn_sql_catalog::descriptor::sequence::{Sequences, SuspensionGuard};
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::store::{self, system_key};
 use cairn_sql_catalog::system::inspect::InspectedStore;
-use cairn_sql_catalog::{Catalog, FIRST_USER_OID, settings};
+use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, settings};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::{CancelToken, CatalogVersion, Db, LockEntry, Txn, TxnOptions, unless_canceled};
 use parking_lot::{Mutex, RwLock};
@@ -363,14 +363,15 @@ impl ExecEnv {
         if slot.version != before {
             return Ok(false);
         }
-        let tables: Vec<_> = loaded.all().cloned().collect();
-        for table in tables {
-            let mut table = (*table).clone();
-            (table.changed_at, table.layout_changed_at) = match slot.get(table.id) {
-                Some(old) if old.version == table.version => (old.changed_at, old.layout_changed_at),
-                _ => (read_at, read_at),
-            };
-            loaded.put(Arc::new(table));
+        let objects: Vec<_> = loaded.all().cloned().collect();
+        for mut object in objects {
+            let old = slot.get(object.id).filter(|old| old.version == object.version);
+            object.header_mut().changed_at = old.map_or(read_at, |old| old.changed_at);
+            if let Some(table) = object.as_table_mut() {
+                let old = old.and_then(Descriptor::as_table);
+                table.layout_changed_at = old.map_or(read_at, |old| old.layout_changed_at);
+            }
+            loaded.put(object);
         }
         let unchanged = loaded.roles.same_as(&slot.roles);
         loaded.roles.changed_at = if unchanged { slot.roles.changed_at } else { read_at };

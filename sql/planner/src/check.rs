@@ -48,10 +48,9 @@ pub fn check_tables(
     let mut catalog = Catalog::default();
     for_each_latest(engine, &start, &end, &mut |key, value| {
         match codec::decode(value) {
-            Ok(table) => {
-                let table = Arc::new(table);
-                catalog.put(table.clone());
-                tables.extend(Some(table).filter(|table| table.has_rows()));
+            Ok(object) => {
+                tables.extend(object.as_table().filter(|table| table.has_rows()).cloned());
+                catalog.put(object);
             }
             Err(error) => problem(format_problem(key, error.message())),
         }

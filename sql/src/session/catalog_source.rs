@@ -21,7 +21,10 @@ use cairn_sql_catalog::system::statement_stats::StatementCounters;
 use cairn_sql_catalog::system::{
     CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
 };
-use cairn_sql_catalog::{Catalog, CatalogReader, RelationKind, TableDesc, TableStats, oids};
+use cairn_sql_catalog::{
+    CastDesc, Catalog, CatalogReader, DatabaseDesc, Descriptor, ExtensionDesc, ObjectHeader, OperatorDesc,
+    RoutineDesc, SchemaDesc, TableDesc, TableStats, TypeDesc, oids,
+};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::bind::check_domain;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
@@ -71,6 +74,22 @@ enum DependencyLevel {
     Environment,
     /// State that can change at any time. The result cannot be cached.
     Volatile,
+}
+
+/// What a type name refers to.
+enum NamedType<'a> {
+    Defined(&'a TypeDesc),
+    /// The row type of a relation.
+    Row(&'a TableDesc),
+}
+
+impl NamedType<'_> {
+    fn id(&self) -> Oid {
+        match self {
+            NamedType::Defined(ty) => ty.id,
+            NamedType::Row(relation) => relation.id,
+        }
+    }
 }
 
 impl SessionCatalogSource {
@@ -142,7 +161,7 @@ impl CatalogSource for SessionCatalogSource {
     }
 
     fn relation(&self, oid: Oid) -> Option<Arc<TableDesc>> {
-        self.0.catalog.get(oid).filter(|found| found.kind.is_relation()).cloned()
+        self.0.catalog.table(oid).cloned()
     }
 
     fn reader(&self) -> Option<CatalogView> {
@@ -157,27 +176,27 @@ impl CatalogSource for SessionCatalogSource {
         }
     }
 
-    fn types(&self) -> Vec<Arc<TableDesc>> {
+    fn types(&self) -> Vec<Arc<TypeDesc>> {
         self.0.catalog.types().cloned().collect()
     }
 
-    fn routines(&self) -> Vec<Arc<TableDesc>> {
+    fn routines(&self) -> Vec<Arc<RoutineDesc>> {
         self.0.catalog.routines().cloned().collect()
     }
 
-    fn operators(&self) -> Vec<Arc<TableDesc>> {
+    fn operators(&self) -> Vec<Arc<OperatorDesc>> {
         self.0.catalog.operators().cloned().collect()
     }
 
-    fn casts(&self) -> Vec<Arc<TableDesc>> {
+    fn casts(&self) -> Vec<Arc<CastDesc>> {
         self.0.catalog.casts().cloned().collect()
     }
 
-    fn extensions(&self) -> Vec<Arc<TableDesc>> {
+    fn extensions(&self) -> Vec<Arc<ExtensionDesc>> {
         self.0.catalog.extensions().cloned().collect()
     }
 
-    fn schemas(&self) -> Vec<Arc<TableDesc>> {
+    fn schemas(&self) -> Vec<Arc<SchemaDesc>> {
         self.0.catalog.schemas().cloned().collect()
     }
 
@@ -185,7 +204,7 @@ impl CatalogSource for SessionCatalogSource {
         self.0.catalog.schema_name(oid).to_owned()
     }
 
-    fn databases(&self) -> Vec<Arc<TableDesc>> {
+    fn databases(&self) -> Vec<Arc<DatabaseDesc>> {
         self.0.catalog.databases().cloned().collect()
     }
 
@@ -225,7 +244,7 @@ impl CatalogSource for SessionCatalogSource {
     fn may_read(&self, table: &TableDesc, attnum: i16) -> bool {
         let catalog = self.privileges_catalog();
         let (role, parts) = (self.0.acting.current.id, [Part::Whole, Part::Column(attnum)]);
-        let table = catalog.get(table.id).map_or(table, |now| &**now);
+        let table = catalog.table(table.id).map_or(table, |now| &**now);
         // Old statistics contain values of old rows and dropped columns.
         if self.0.catalog.is_historical() && !catalog.has_privs_of_role(role, table.owner) {
             return false;
@@ -235,7 +254,7 @@ impl CatalogSource for SessionCatalogSource {
             .any(|part| !catalog.privileges(role, table, part).intersection(Privileges::SELECT).is_empty())
     }
 
-    fn has_any_privilege(&self, object: &TableDesc, part: Part, rights: Privileges) -> bool {
+    fn has_any_privilege(&self, object: &ObjectHeader, part: Part, rights: Privileges) -> bool {
         let SourceState { catalog, acting, .. } = self.depend_on(DependencyLevel::Environment);
         let role = acting.current.id;
         let has = |part| !catalog.privileges(role, object, part).intersection(rights).is_empty();
@@ -248,7 +267,7 @@ impl CatalogSource for SessionCatalogSource {
 
     fn is_rls_enforced(&self, table: &TableDesc) -> bool {
         let catalog = self.privileges_catalog();
-        let table = catalog.get(table.id).map_or(table, |now| &**now);
+        let table = catalog.table(table.id).map_or(table, |now| &**now);
         catalog.rls_status(self.0.acting.current.id, table) != RlsStatus::Bypassed
     }
 
@@ -357,7 +376,7 @@ impl CatalogSource for SessionCatalogSource {
     }
 
     fn sequence(&self, id: Oid) -> Option<SequenceEntry> {
-        let table = self.0.catalog.get(id)?;
+        let table = self.0.catalog.table(id)?;
         let sequence = table.sequence.clone()?;
         let position = self
             .depend_on(DependencyLevel::Volatile)
@@ -394,27 +413,32 @@ impl SessionCatalogSource {
 
     /// Looks up a table or view, which also defines a row type.
     fn row_type_relation(&self, oid: Oid) -> Option<&TableDesc> {
-        let found = self.0.catalog.get(oid).map(|found| &**found);
+        let found = self.0.catalog.table(oid).map(|found| &**found);
         found
             .filter(|found| found.has_rows() || found.is_view())
             .or_else(|| cairn_sql_catalog::system::descriptor(oid))
     }
 
     /// Looks up a user-defined type or a domain of `information_schema`.
-    fn defined_type(&self, oid: Oid) -> Option<&TableDesc> {
+    fn defined_type(&self, oid: Oid) -> Option<&TypeDesc> {
         self.0.catalog.user_type(oid).or_else(|| STANDARD_DOMAINS.iter().find(|ty| ty.id == oid))
     }
 
-    fn find_type(&self, schema: Option<&str>, name: &str) -> Option<&TableDesc> {
+    fn find_type(&self, schema: Option<&str>, name: &str) -> Option<NamedType<'_>> {
         let catalog = &self.0.catalog;
-        let of_rows = |schema| self.row_type_relation(catalog.find(schema, name)?.id);
+        let of_rows = |schema| self.row_type_relation(catalog.find(schema, name)?.id).map(NamedType::Row);
         let standard =
             |schema: Oid| STANDARD_DOMAINS.iter().find(|ty| ty.schema == schema && ty.name == name);
-        let of_type =
-            |schema| catalog.find_type(schema, name).map(|found| &**found).or_else(|| standard(schema));
+        let of_type = |schema| {
+            catalog
+                .find_type(schema, name)
+                .map(|found| &**found)
+                .or_else(|| standard(schema))
+                .map(NamedType::Defined)
+        };
         let of_system = || {
             let view = cairn_sql_catalog::system::lookup(schema, name)?;
-            cairn_sql_catalog::system::descriptor(view.oid)
+            cairn_sql_catalog::system::descriptor(view.oid).map(NamedType::Row)
         };
         self.names().search(schema, |schema| of_type(schema).or_else(|| of_rows(schema))).or_else(of_system)
     }
@@ -440,7 +464,7 @@ impl ObjectNames for SessionCatalogSource {
     fn can_read_column(&self, table: u32, attnum: i16) -> bool {
         self.0
             .catalog
-            .get(table)
+            .table(table)
             .is_none_or(|table| !self.is_rls_enforced(table) && self.may_read(table, attnum))
     }
 
@@ -453,7 +477,9 @@ impl ObjectNames for SessionCatalogSource {
         }
         let (catalog, names) = (&self.0.catalog, self.names());
         // A composite type is a relation, too.
-        if let Some(found) = catalog.get(oid).filter(|t| t.kind.is_relation() || t.fields().is_some()) {
+        let is_composite = |found: &Descriptor| found.as_type().is_some_and(|ty| ty.fields().is_some());
+        if let Some(found) = catalog.get(oid).filter(|found| found.kind.is_relation() || is_composite(found))
+        {
             return Some(names.display_name(found));
         }
         catalog.tables().find_map(|t| {
@@ -466,8 +492,8 @@ impl ObjectNames for SessionCatalogSource {
         let catalog = &self.0.catalog;
         let view = |schema: &str| cairn_sql_catalog::system::lookup(Some(schema), name).map(|view| view.oid);
         let in_schema = |id: Oid| {
-            let composite = || catalog.find_type(id, name).filter(|t| t.fields().is_some());
-            let table = catalog.find(id, name).or_else(composite).map(|t| t.id);
+            let composite = || catalog.find_type(id, name).filter(|t| t.fields().is_some()).map(|t| t.id);
+            let table = catalog.find(id, name).map(|t| t.id).or_else(composite);
             let index = || catalog.find_index(id, name).map(|(t, i)| t.indexes[i].id);
             table.or_else(index).or_else(|| view(catalog.schema_name(id)))
         };
@@ -503,12 +529,17 @@ impl ObjectNames for SessionCatalogSource {
     }
 
     fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
-        let found = self.find_type(schema, name).filter(|found| found.domain().is_none())?;
-        if found.kind == RelationKind::Type { found.type_kind() } else { Some(found.row_type()) }
+        match self.find_type(schema, name)? {
+            NamedType::Defined(ty) => ty.domain().is_none().then(|| ty.type_kind()),
+            NamedType::Row(relation) => Some(relation.row_type()),
+        }
     }
 
     fn domain_by_name(&self, schema: Option<&str>, name: &str) -> Option<u32> {
-        self.find_type(schema, name).filter(|found| found.domain().is_some()).map(|found| found.id)
+        match self.find_type(schema, name)? {
+            NamedType::Defined(ty) => ty.domain().map(|_| ty.id),
+            NamedType::Row(_) => None,
+        }
     }
 
     fn domain(&self, oid: u32) -> Option<&Domain> {
@@ -524,9 +555,9 @@ impl ObjectNames for SessionCatalogSource {
         if let Some(kind) = TypeKind::from_oid(oid).filter(|kind| kind.is_extension()) {
             return self.names().display_extension_type(kind.name());
         }
-        let found =
-            self.defined_type(oid).filter(|ty| ty.id == oid).or_else(|| self.row_type_relation(oid))?;
-        let is_visible = || self.find_type(None, &found.name).is_some_and(|first| first.id == oid);
+        let defined = self.defined_type(oid).filter(|ty| ty.id == oid).map(|ty| &ty.header);
+        let found = defined.or_else(|| Some(&self.row_type_relation(oid)?.header))?;
+        let is_visible = || self.find_type(None, &found.name).is_some_and(|first| first.id() == oid);
         if cairn_sql_catalog::descriptor::namespace::is_built_in(found.schema) && is_visible() {
             return Some(found.name.clone());
         }
@@ -534,24 +565,24 @@ impl ObjectNames for SessionCatalogSource {
     }
 
     fn routine(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
-        let found = self.0.catalog.get(oid)?;
-        let signature = found.routine.as_ref()?.signature();
+        let found = self.0.catalog.routine(oid)?;
+        let signature = found.definition.signature();
         Some((self.names().display_name(found), signature))
     }
 
     fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<TypeKind>)> {
         let found = self.names().routines(schema, name);
-        found.iter().filter_map(|found| Some((found.id, found.routine.as_ref()?.signature()))).collect()
+        found.iter().map(|found| (found.id, found.definition.signature())).collect()
     }
 
     fn operator(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
-        let found = self.0.catalog.get(oid)?;
-        Some((self.names().display_name(found), found.operator.as_ref()?.operands()))
+        let found = self.0.catalog.operator(oid)?;
+        Some((self.names().display_name(found), found.definition.operands()))
     }
 
     fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<TypeKind>)> {
         let found = self.names().operators(schema, symbol);
-        found.iter().filter_map(|found| Some((found.id, found.operator.as_ref()?.operands()))).collect()
+        found.iter().map(|found| (found.id, found.definition.operands())).collect()
     }
 
     fn labels(&self, oid: u32) -> Option<&EnumLabels> {

@@ -195,14 +195,14 @@ pub struct SessionContext {
 
 impl SessionContext {
     fn sequence(&self, id: Oid) -> Result<(&Arc<TableDesc>, &SequenceDesc)> {
-        let table = self.catalog.get(id).ok_or_else(|| {
+        let object = self.catalog.get(id).ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_TABLE, format!("could not open relation with OID {id}"))
         })?;
-        match &table.sequence {
-            Some(sequence) => Ok((table, sequence)),
+        match object.as_table().and_then(|table| Some((table, table.sequence.as_ref()?))) {
+            Some(found) => Ok(found),
             None => Err(SqlError::new(
                 SqlState::WRONG_OBJECT_TYPE,
-                format!("\"{}\" is not a sequence", table.name),
+                format!("\"{}\" is not a sequence", object.name),
             )),
         }
     }

@@ -88,13 +88,12 @@ impl Session {
             return Ok((format!("pg_catalog.{}", quote_identifier(function.name)), types));
         }
         let catalog = &self.derived().view.catalog;
-        let found = catalog.get(oid).and_then(|found| Some((found, found.routine.as_ref()?)));
-        let Some((found, routine)) = found else {
+        let Some(found) = catalog.routine(oid) else {
             let message = format!("function with OID {oid} does not exist");
             return Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message));
         };
         let schema = quote_identifier(catalog.schema_name(found.schema));
-        let types = routine.signature().iter().map(|kind| kind.oid()).collect();
+        let types = found.definition.signature().iter().map(|kind| kind.oid()).collect();
         Ok((format!("{schema}.{}", quote_identifier(&found.name)), types))
     }
 }

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::DatabaseDesc;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_ddl::SchemaChanges;
@@ -193,7 +193,7 @@ pub struct Session {
     id: u32,
     /// The authenticated role, as it was at login.
     login: Arc<Role>,
-    database: Arc<TableDesc>,
+    database: Arc<DatabaseDesc>,
     settings: Settings,
     cancel: CancelToken,
     txn: Option<Box<Transaction>>,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use cairn_kv::Timestamp;
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::settings::{SavedSettings, TxnModes};
-use cairn_sql_catalog::{Catalog, TableDesc};
+use cairn_sql_catalog::{Catalog, Descriptor, TableDesc};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_exec::{Context, MemoryAccount};
 use cairn_sql_expr::EvalContext;
@@ -146,8 +146,11 @@ impl Transaction {
         // Temporary tables are excluded because their storage must stay on the garbage list.
         !table.is_temporary()
             && self.changes.descriptors.contains_key(&table.id)
-            && !shares_index(committed.get(table.id))
-            && !self.savepoints.iter().any(|savepoint| shares_index(earlier(savepoint).as_ref()))
+            && !shares_index(committed.table(table.id))
+            && !self
+                .savepoints
+                .iter()
+                .any(|savepoint| shares_index(earlier(savepoint).as_ref().and_then(Descriptor::as_table)))
     }
 }
 

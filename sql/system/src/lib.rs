@@ -15,7 +15,7 @@ use cairn_sql_catalog::role::Roles;
 use cairn_sql_catalog::system::{
     CatalogSource, Row, Rows, SequenceEntry, SystemView, all_views, register, schemas,
 };
-use cairn_sql_catalog::{RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{Descriptor, ExtensionDesc, ObjectHeader, RelationKind, TableDesc, TypeDesc, oids};
 use cairn_sql_types::{Datum, Oid, TypeKind};
 
 /// Declares the module's `VIEW`, whose rows come from the module's `rows` function.
@@ -215,6 +215,11 @@ pub fn schema_name(source: &dyn CatalogSource, oid: Oid) -> String {
     source.schema_name(oid)
 }
 
+/// Converts descriptors of one kind, so that they can be listed with those of other kinds.
+fn descriptors(objects: Vec<impl Into<Descriptor>>) -> Vec<Descriptor> {
+    objects.into_iter().map(Into::into).collect()
+}
+
 /// Returns the OID of the named database, or that of `postgres` if there is none.
 fn database_oid(source: &dyn CatalogSource, name: &str) -> Oid {
     let databases = source.databases();
@@ -222,7 +227,7 @@ fn database_oid(source: &dyn CatalogSource, name: &str) -> Oid {
 }
 
 /// Returns the schema and name of a type as they appear in `pg_type`.
-fn type_name(source: &dyn CatalogSource, types: &[Arc<TableDesc>], kind: TypeKind) -> (Oid, String) {
+fn type_name(source: &dyn CatalogSource, types: &[Arc<TypeDesc>], kind: TypeKind) -> (Oid, String) {
     let scalar = kind.element().unwrap_or(kind).oid();
     match types.iter().find(|ty| ty.id == scalar) {
         Some(ty) => (ty.schema, if kind.is_array() { format!("_{}", ty.name) } else { ty.name.clone() }),
@@ -231,7 +236,7 @@ fn type_name(source: &dyn CatalogSource, types: &[Arc<TableDesc>], kind: TypeKin
 }
 
 /// Returns the extension that provides a type, if it is installed.
-fn extension_of(source: &dyn CatalogSource, kind: TypeKind) -> Option<Arc<TableDesc>> {
+fn extension_of(source: &dyn CatalogSource, kind: TypeKind) -> Option<Arc<ExtensionDesc>> {
     let name = kind.element().unwrap_or(kind).name();
     let all = if kind.is_extension() { source.extensions() } else { Vec::new() };
     all.into_iter().find(|extension| extension.name == name)
@@ -288,7 +293,7 @@ fn sequences(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, SequenceEntry)>
 }
 
 /// Returns the ACL of an object or column as `aclitem[]`, or NULL if it has the default ACL.
-fn acl_cell(roles: &Roles, object: &TableDesc, part: Part) -> Datum {
+fn acl_cell(roles: &Roles, object: &ObjectHeader, part: Part) -> Datum {
     object.grants.get(&part).map_or(Datum::Null, |acl| acl_to_datum(roles, acl))
 }
 
@@ -298,7 +303,7 @@ pub fn acl_to_datum(roles: &Roles, acl: &[AclItem]) -> Datum {
 }
 
 /// Returns the name of an object's owner.
-fn owner_name(roles: &Roles, object: &TableDesc) -> String {
+fn owner_name(roles: &Roles, object: &ObjectHeader) -> String {
     roles
         .get(object.owner)
         .map_or_else(|| format!("unknown (OID={})", object.owner), |role| role.name.clone())

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::{
-    ColumnStorage, Identity, IndexColumn, IndexMethod, Inherited, RelationKind, TableDesc, oids,
+    ColumnStorage, Identity, IndexColumn, IndexMethod, Inherited, RelationKind, TableDesc, TypeDesc, oids,
 };
 use cairn_sql_types::{Field, Oid, Type, TypeKind};
 
@@ -20,7 +20,7 @@ pub enum Relation {
     /// An index, given by its table and its position in that table.
     Index(Arc<TableDesc>, usize),
     SystemView(&'static SystemView),
-    Composite(Arc<TableDesc>),
+    Composite(Arc<TypeDesc>),
     /// A user-defined view.
     UserView(Arc<TableDesc>),
 }
@@ -46,9 +46,8 @@ pub(crate) struct RelationColumn {
 impl Relation {
     pub fn oid(&self) -> Oid {
         match self {
-            Relation::Table(t) | Relation::Sequence(t) | Relation::Composite(t) | Relation::UserView(t) => {
-                t.id
-            }
+            Relation::Table(t) | Relation::Sequence(t) | Relation::UserView(t) => t.id,
+            Relation::Composite(t) => t.id,
             Relation::Index(t, i) => t.indexes[*i].id,
             Relation::SystemView(v) => v.oid,
         }
@@ -56,9 +55,8 @@ impl Relation {
 
     pub fn name(&self) -> &str {
         match self {
-            Relation::Table(t) | Relation::Sequence(t) | Relation::Composite(t) | Relation::UserView(t) => {
-                &t.name
-            }
+            Relation::Table(t) | Relation::Sequence(t) | Relation::UserView(t) => &t.name,
+            Relation::Composite(t) => &t.name,
             Relation::Index(t, i) => &t.indexes[*i].name,
             Relation::SystemView(v) => v.name,
         }
@@ -67,11 +65,10 @@ impl Relation {
     /// Returns the OID of the owning role.
     pub fn owner(&self) -> Oid {
         match self {
-            Relation::Table(t)
-            | Relation::Sequence(t)
-            | Relation::Index(t, _)
-            | Relation::Composite(t)
-            | Relation::UserView(t) => t.owner,
+            Relation::Table(t) | Relation::Sequence(t) | Relation::Index(t, _) | Relation::UserView(t) => {
+                t.owner
+            }
+            Relation::Composite(t) => t.owner,
             Relation::SystemView(_) => oids::POSTGRES_ROLE,
         }
     }
@@ -79,11 +76,10 @@ impl Relation {
     /// Returns the OID of the schema.
     pub fn schema(&self) -> Oid {
         match self {
-            Relation::Table(t)
-            | Relation::Sequence(t)
-            | Relation::Index(t, _)
-            | Relation::Composite(t)
-            | Relation::UserView(t) => t.schema,
+            Relation::Table(t) | Relation::Sequence(t) | Relation::Index(t, _) | Relation::UserView(t) => {
+                t.schema
+            }
+            Relation::Composite(t) => t.schema,
             Relation::SystemView(v) if v.schema == PG_CATALOG => oids::PG_CATALOG,
             Relation::SystemView(_) => oids::INFORMATION_SCHEMA,
         }

@@ -22,7 +22,8 @@ const TRANSACTIONS: u64 = 25;
 /// Returns whether `object`, which may be a column, index or constraint of a table, exists in
 /// `catalog`.
 fn object_exists(catalog: &Catalog, object: &ObjectRef) -> bool {
-    let Some(table) = catalog.get(object.object) else { return object.object < FIRST_USER_OID };
+    let Some(found) = catalog.get(object.object) else { return object.object < FIRST_USER_OID };
+    let Some(table) = found.as_table() else { return matches!(object.part, Part::Whole | Part::Array) };
     match object.part {
         Part::Whole | Part::Array => true,
         Part::Column(attnum) => table.position_of(attnum).is_some(),
@@ -45,12 +46,12 @@ fn dangling_references(catalog: &Catalog) -> Vec<String> {
     for table in catalog.tables() {
         for child in &table.referenced_by {
             let refers = |child: &Arc<TableDesc>| child.foreign_keys.iter().any(|key| key.table == table.id);
-            if !catalog.get(*child).is_some_and(refers) {
+            if !catalog.table(*child).is_some_and(refers) {
                 found.push(format!("{} has a stale back-reference to {child}", table.name));
             }
         }
         for key in &table.foreign_keys {
-            if !catalog.get(key.table).is_some_and(|parent| parent.referenced_by.contains(&table.id)) {
+            if !catalog.table(key.table).is_some_and(|parent| parent.referenced_by.contains(&table.id)) {
                 found.push(format!("foreign key of {} has no back-reference in {}", table.name, key.table));
             }
         }

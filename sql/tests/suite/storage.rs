@@ -1,11 +1,9 @@
 //! Tests of the storage format of rows and index entries. Rows must round-trip, also after columns
 //! are added or dropped, and keys must sort like their values.
 
-use std::sync::Arc;
-
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, describe_key};
 use cairn_sql_catalog::rowenc::layout::{EntryKind, TableLayout};
-use cairn_sql_catalog::{ColumnDesc, DroppedColumn, IndexColumn, IndexDesc, TableDesc, codec};
+use cairn_sql_catalog::{ColumnDesc, DroppedColumn, IndexColumn, IndexDesc, ObjectHeader, TableDesc, codec};
 use cairn_sql_types::{Datum, Type, TypeKind, compare};
 use proptest::prelude::*;
 
@@ -27,8 +25,7 @@ fn index(id: u32, name: &str, unique: bool, columns: &[usize]) -> IndexDesc {
 /// stored in the value.
 fn table() -> TableDesc {
     TableDesc {
-        id: 20000,
-        name: "t".into(),
+        header: ObjectHeader { id: 20000, name: "t".into(), ..ObjectHeader::default() },
         columns: vec![
             column("a", TypeKind::Int4, 1),
             column("b", TypeKind::Text, 2),
@@ -100,7 +97,8 @@ proptest! {
         new.columns.push(added);
         new.columns.push(column("h", TypeKind::Int2, 8));
         new.next_attnum = 9;
-        let new = codec::decode(&codec::encode(&new).unwrap()).unwrap();
+        let new = codec::decode(&codec::encode(&new.into()).unwrap()).unwrap();
+        let new = TableDesc::clone(new.as_table().unwrap());
         let mut out = Vec::new();
         TableLayout::new(&new).row.decode(&key[PREFIX_LEN..], &value, &mut out).unwrap();
         let mut expected = row.clone();
@@ -163,8 +161,7 @@ fn unique_entries_hold_the_primary_key_unless_a_column_is_null() {
 
 #[test]
 fn descriptors_of_a_newer_format_are_refused() {
-    let table: Arc<TableDesc> = Arc::new(table());
-    let mut bytes = codec::encode(&table).unwrap();
+    let mut bytes = codec::encode(&table().into()).unwrap();
     // The encoding starts with the tag and value of field 1, the format version.
     assert_eq!(bytes[..2], [0x08, 1]);
     bytes[1] = codec::FORMAT as u8 + 1;

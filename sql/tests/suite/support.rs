@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_sql_catalog::system::{self, SystemView};
-use cairn_sql_catalog::{CatalogReader, ColumnDesc, IndexColumn, IndexDesc, RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{
+    CatalogReader, ColumnDesc, IndexColumn, IndexDesc, ObjectHeader, RelationKind, TableDesc, oids,
+};
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::{PlanSettings, Utility};
 use cairn_sql_types::TypeKind;
@@ -87,11 +89,14 @@ impl TestCatalog {
                     .filter_map(|c| Some(format!("{} default {}", c.name, c.default.as_ref()?)))
                     .collect();
                 let table = TableDesc {
-                    id,
-                    schema: oids::PUBLIC,
-                    name: new.name.name.clone(),
-                    kind: RelationKind::Table,
-                    version: 1,
+                    header: ObjectHeader {
+                        id,
+                        schema: oids::PUBLIC,
+                        name: new.name.name.clone(),
+                        kind: RelationKind::Table,
+                        version: 1,
+                        ..ObjectHeader::default()
+                    },
                     next_attnum: columns.len() as i16 + 1,
                     columns,
                     indexes,

@@ -7,7 +7,9 @@ use cairn_sql_catalog::settings::{SettingContext, SettingInfo};
 use cairn_sql_catalog::system::{
     CatalogSource, Row, Rows, SequenceEntry, SessionEntry, SettingEntry, SystemView, all_views, lookup,
 };
-use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexDesc, RelationKind, SequenceDesc, TableDesc, oids};
+use cairn_sql_catalog::{
+    ColumnDesc, IndexColumn, IndexDesc, ObjectHeader, RelationKind, SchemaDesc, SequenceDesc, TableDesc, oids,
+};
 use cairn_sql_expr::{EvalContext, ServiceRequest, SessionView, func};
 use cairn_sql_system::{constraint_oid, deparse};
 use cairn_sql_types::batch::Column;
@@ -54,11 +56,14 @@ fn table(
 ) -> Arc<TableDesc> {
     let next_attnum = columns.len() as i16 + 1;
     Arc::new(TableDesc {
-        id,
-        schema: oids::PUBLIC,
-        name: name.into(),
-        kind,
-        version: 1,
+        header: ObjectHeader {
+            id,
+            schema: oids::PUBLIC,
+            name: name.into(),
+            kind,
+            version: 1,
+            ..ObjectHeader::default()
+        },
         columns,
         indexes,
         next_attnum,
@@ -99,7 +104,7 @@ impl CatalogSource for SampleCatalog {
         ]
     }
 
-    fn schemas(&self) -> Vec<Arc<TableDesc>> {
+    fn schemas(&self) -> Vec<Arc<SchemaDesc>> {
         cairn_sql_catalog::Catalog::default().schemas().cloned().collect()
     }
 

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use cairn_sql::session::SqlNode;
-use cairn_sql_catalog::{TableDesc, store};
+use cairn_sql_catalog::{Descriptor, store};
 use cairn_txn::{CancelToken, TxnOptions};
 
 use crate::nodes::{Client, with_nodes};
 
 /// Overwrites the stored descriptor of the object called `name`.
-async fn rewrite(node: &Arc<SqlNode>, name: &str, change: impl FnOnce(&mut TableDesc)) {
+async fn rewrite(node: &Arc<SqlNode>, name: &str, change: impl FnOnce(&mut Descriptor)) {
     let mut object =
-        (**node.catalog().all().find(|object| object.name == name).expect("the object exists")).clone();
+        node.catalog().all().find(|object| object.name == name).expect("the object exists").clone();
     change(&mut object);
-    object.version += 1;
+    object.header_mut().version += 1;
     let mut txn = node.db().begin(TxnOptions::default());
     txn.begin_statement().await.expect("begin");
     store::write(&mut txn, &object).await.expect("write");
@@ -29,12 +29,14 @@ fn unbound_definitions_ignore_the_callers_namespace() {
         client.sql("CREATE TABLE source (n int); CREATE TABLE log (n int); CREATE SEQUENCE counter").await;
         client.sql("CREATE RULE logs AS ON INSERT TO source DO ALSO NOTHING").await;
         rewrite(&node, "number", |object| {
-            let routine = object.routine.as_mut().expect("a routine");
+            let Descriptor::Routine(routine) = object else { panic!("expected a routine") };
+            let routine = &mut Arc::make_mut(routine).definition;
             routine.sql_body = Some("return (select n from numbers)".into());
             routine.bindings = None;
         })
         .await;
-        rewrite(&node, "source", |table| {
+        rewrite(&node, "source", |object| {
+            let table = object.as_table_mut().expect("a table");
             table.rules[0].actions =
                 vec!["insert into public.log values (new.n + nextval('counter'))".into()];
             table.rules[0].bindings = None;

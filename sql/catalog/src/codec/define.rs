@@ -6,9 +6,9 @@ use prost::Message;
 
 use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
 use crate::descriptor::aggregate::{AggregateDesc, Transition};
-use crate::descriptor::cast::{CastDesc, UserCastMethod};
+use crate::descriptor::cast::{CastDefinition, UserCastMethod};
 use crate::descriptor::function_ref::FunctionRef;
-use crate::descriptor::operator::OperatorDesc;
+use crate::descriptor::operator::OperatorDefinition;
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredFunction {
@@ -204,8 +204,8 @@ impl TryFrom<StoredAggregate> for AggregateDesc {
     }
 }
 
-impl From<&OperatorDesc> for StoredOperator {
-    fn from(operator: &OperatorDesc) -> StoredOperator {
+impl From<&OperatorDefinition> for StoredOperator {
+    fn from(operator: &OperatorDefinition) -> StoredOperator {
         let symbol =
             |(schema, symbol): &(u32, String)| StoredOperatorName { schema: *schema, symbol: symbol.clone() };
         StoredOperator {
@@ -223,12 +223,12 @@ impl From<&OperatorDesc> for StoredOperator {
     }
 }
 
-impl TryFrom<StoredOperator> for OperatorDesc {
+impl TryFrom<StoredOperator> for OperatorDefinition {
     type Error = SqlError;
 
-    fn try_from(stored: StoredOperator) -> Result<OperatorDesc> {
+    fn try_from(stored: StoredOperator) -> Result<OperatorDefinition> {
         let symbol = |named: StoredOperatorName| (named.schema, named.symbol);
-        Ok(OperatorDesc {
+        Ok(OperatorDefinition {
             left: stored.left.map(|left| Ok::<_, SqlError>(decode_type(&left)?.kind)).transpose()?,
             right: decode_type(&stored.right)?.kind,
             result: decode_type(&stored.result)?.kind,
@@ -243,8 +243,8 @@ impl TryFrom<StoredOperator> for OperatorDesc {
     }
 }
 
-impl From<&CastDesc> for StoredCast {
-    fn from(cast: &CastDesc) -> StoredCast {
+impl From<&CastDefinition> for StoredCast {
+    fn from(cast: &CastDefinition) -> StoredCast {
         let context = CONTEXTS.iter().position(|context| *context == cast.context);
         StoredCast {
             from: encode_kind(cast.from),
@@ -259,12 +259,12 @@ impl From<&CastDesc> for StoredCast {
     }
 }
 
-impl TryFrom<StoredCast> for CastDesc {
+impl TryFrom<StoredCast> for CastDefinition {
     type Error = SqlError;
 
-    fn try_from(stored: StoredCast) -> Result<CastDesc> {
+    fn try_from(stored: StoredCast) -> Result<CastDefinition> {
         let context = CONTEXTS.get(stored.context as usize).copied();
-        Ok(CastDesc {
+        Ok(CastDefinition {
             from: decode_type(&stored.from)?.kind,
             to: decode_type(&stored.to)?.kind,
             context: context.ok_or_else(|| corrupt("unknown cast context"))?,

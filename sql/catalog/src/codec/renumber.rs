@@ -14,7 +14,7 @@ use super::{
     decode_part, encode, encode_part,
 };
 use crate::dependency::{self, Part};
-use crate::{FIRST_USER_OID, TableDesc};
+use crate::{Descriptor, FIRST_USER_OID};
 
 /// Maps old OIDs to new ones.
 #[derive(Debug, Default)]
@@ -22,24 +22,28 @@ pub struct Renumbering(pub BTreeMap<Oid, Oid>);
 
 impl Renumbering {
     /// Returns the OIDs of an object and of its parts. The copy needs a new OID for each.
-    pub fn own_oids(object: &TableDesc) -> Vec<Oid> {
+    pub fn own_oids(object: &Descriptor) -> Vec<Oid> {
         let mut all = vec![object.id];
-        all.extend(object.indexes.iter().map(|index| index.id));
-        all.extend(object.checks.iter().map(|check| check.id));
-        all.extend(object.foreign_keys.iter().map(|key| key.id));
-        all.extend(object.triggers.iter().map(|trigger| trigger.id));
-        all.extend(object.event_triggers.iter().map(|trigger| trigger.id));
-        all.extend(object.policies.iter().map(|policy| policy.id));
-        all.extend(object.rules.iter().map(|rule| rule.id));
-        all.extend(object.default_privileges.iter().map(|defaults| defaults.id));
-        all.extend(object.sequence.iter().map(|sequence| sequence.state_id));
-        all.extend(object.definition.iter().map(|definition| definition.array));
-        all.extend(object.labels().into_iter().flat_map(|labels| labels.iter()).map(|label| label.id));
+        if let Some(table) = object.as_table() {
+            all.extend(table.indexes.iter().map(|index| index.id));
+            all.extend(table.checks.iter().map(|check| check.id));
+            all.extend(table.foreign_keys.iter().map(|key| key.id));
+            all.extend(table.triggers.iter().map(|trigger| trigger.id));
+            all.extend(table.policies.iter().map(|policy| policy.id));
+            all.extend(table.rules.iter().map(|rule| rule.id));
+            all.extend(table.sequence.iter().map(|sequence| sequence.state_id));
+        }
+        if let Some(ty) = object.as_type() {
+            all.push(ty.array);
+            all.extend(ty.labels().into_iter().flat_map(|labels| labels.iter()).map(|label| label.id));
+        }
+        all.extend(object.event_triggers().iter().map(|trigger| trigger.id));
+        all.extend(object.default_privileges().iter().map(|defaults| defaults.id));
         all
     }
 
     /// Returns a copy of the descriptor that uses the new OIDs.
-    pub fn copy(&self, object: &TableDesc) -> Result<TableDesc> {
+    pub fn copy(&self, object: &Descriptor) -> Result<Descriptor> {
         let bytes = encode(object)?;
         let mut stored =
             StoredTable::decode(bytes.as_slice()).map_err(|error| corrupt(&error.to_string()))?;
@@ -63,7 +67,8 @@ impl Renumbering {
         stored.operator.iter_mut().for_each(|operator| operator.renumber(self));
         stored.cast.iter_mut().for_each(|cast| cast.renumber(self));
         let mut copy = decode(&stored.encode_to_vec())?;
-        for missing in copy.columns.iter_mut().filter_map(|column| column.missing.as_mut()) {
+        let columns = copy.as_table_mut().into_iter().flat_map(|table| &mut table.columns);
+        for missing in columns.filter_map(|column| column.missing.as_mut()) {
             *missing = self.map_value(missing);
         }
         Ok(copy)

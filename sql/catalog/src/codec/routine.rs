@@ -11,7 +11,7 @@ use super::bindings::StoredBindings;
 use super::define::StoredAggregate;
 use super::{Renumbering, StoredColumn, corrupt, decode_type, encode_type};
 use crate::descriptor::event_trigger::EventTriggerDesc;
-use crate::descriptor::routine::{ArgDesc, Language, ResultDesc, RoutineDesc};
+use crate::descriptor::routine::{ArgDesc, Language, ResultDesc, RoutineDefinition};
 use crate::descriptor::trigger::TriggerDesc;
 
 #[derive(Clone, PartialEq, Message)]
@@ -113,8 +113,8 @@ fn decode_variant<T: Copy>(all: &[T], number: u32, error_message: &str) -> Resul
     all.get(number as usize).copied().ok_or_else(|| corrupt(error_message))
 }
 
-impl From<&RoutineDesc> for StoredRoutine {
-    fn from(routine: &RoutineDesc) -> StoredRoutine {
+impl From<&RoutineDefinition> for StoredRoutine {
+    fn from(routine: &RoutineDefinition) -> StoredRoutine {
         let arg = |arg: &ArgDesc| StoredColumn {
             name: arg.name.clone(),
             default_text: arg.default.clone(),
@@ -149,10 +149,10 @@ impl From<&RoutineDesc> for StoredRoutine {
     }
 }
 
-impl TryFrom<StoredRoutine> for RoutineDesc {
+impl TryFrom<StoredRoutine> for RoutineDefinition {
     type Error = SqlError;
 
-    fn try_from(stored: StoredRoutine) -> Result<RoutineDesc> {
+    fn try_from(stored: StoredRoutine) -> Result<RoutineDefinition> {
         let args = stored.args.iter().zip(stored.modes.bytes()).map(|(arg, letter)| {
             let mode = MODES.into_iter().find(|mode| mode.letter() == letter);
             Ok(ArgDesc {
@@ -164,7 +164,7 @@ impl TryFrom<StoredRoutine> for RoutineDesc {
             })
         });
         let result = stored.result.as_ref().ok_or_else(|| corrupt("a routine has no result"))?;
-        Ok(RoutineDesc {
+        Ok(RoutineDefinition {
             is_procedure: stored.is_procedure,
             args: args.collect::<Result<_>>()?,
             result: ResultDesc {

@@ -1,6 +1,6 @@
 //! Descriptors of user-defined aggregates (CREATE AGGREGATE).
 //!
-//! An aggregate is a routine without a body ([`crate::RoutineDesc::aggregate`]). Its transition
+//! An aggregate is a routine without a body ([`crate::RoutineDefinition::aggregate`]). Its transition
 //! function computes the next state from the current state and an input row. An optional final
 //! function computes the result from the last state.
 

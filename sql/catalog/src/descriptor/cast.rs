@@ -5,10 +5,18 @@ use cairn_sql_parser::ast::CastContext;
 use cairn_sql_types::TypeKind;
 
 use super::function_ref::FunctionRef;
+use crate::ObjectHeader;
 
-/// The cast-specific part of a descriptor, like a row of `pg_cast`.
-#[derive(Clone, Debug, PartialEq)]
+/// The descriptor of a cast.
+#[derive(Clone, Debug)]
 pub struct CastDesc {
+    pub header: ObjectHeader,
+    pub definition: CastDefinition,
+}
+
+/// The definition of a cast, like a row of `pg_cast`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CastDefinition {
     /// The source type.
     pub from: TypeKind,
     /// The target type.

@@ -11,7 +11,13 @@ use cairn_sql_parser::parse::lex;
 use cairn_sql_types::{Oid, Repr, TypeKind, type_by_name};
 
 use crate::dependency::{ObjectRef, Part};
-use crate::{Catalog, IndexColumn, IndexMethod, RelationKind, TableDesc};
+use crate::{Catalog, Descriptor, IndexColumn, IndexMethod, ObjectHeader, TableDesc};
+
+/// The descriptor of an installed extension. Its name identifies the [`Extension`].
+#[derive(Clone, Debug)]
+pub struct ExtensionDesc {
+    pub header: ObjectHeader,
+}
 
 /// A built-in extension.
 #[derive(Debug)]
@@ -154,8 +160,30 @@ impl Extension {
     }
 
     /// Returns the parts of an object that use this extension.
-    fn parts_using(&self, dependent: &TableDesc) -> BTreeSet<Part> {
+    fn parts_using(&self, dependent: &Descriptor) -> BTreeSet<Part> {
         let mut used: Vec<(Part, bool)> = Vec::new();
+        match dependent {
+            Descriptor::Relation(table) => self.add_relation_parts(table, &mut used),
+            Descriptor::Routine(routine) => {
+                let routine = &routine.definition;
+                let types = routine.args.iter().map(|arg| arg.ty.kind).chain([routine.result.ty.kind]);
+                used.extend(types.map(|kind| (Part::Whole, self.has_type(kind))));
+            }
+            Descriptor::Type(ty) => {
+                used.extend(ty.domain().map(|domain| (Part::Whole, self.has_type(domain.base.kind))));
+                let fields = (1..).zip(ty.fields().unwrap_or_default());
+                used.extend(
+                    fields.map(|(position, field)| (Part::Column(position), self.has_type(field.ty.kind))),
+                );
+            }
+            _ => {}
+        }
+        used.extend(dependent.bound_texts().map(|(part, text)| (part, self.is_used_in(text))));
+        used.into_iter().filter_map(|(part, is_used)| is_used.then_some(part)).collect()
+    }
+
+    /// Adds the parts of a relation, except its rules, each with whether it uses this extension.
+    fn add_relation_parts(&self, dependent: &TableDesc, used: &mut Vec<(Part, bool)>) {
         for column in &dependent.columns {
             let part = if dependent.view.is_some() { Part::Whole } else { Part::Column(column.attnum) };
             used.push((part, column.domain.is_none() && self.has_type(column.ty.kind)));
@@ -190,17 +218,6 @@ impl Extension {
             );
         }
         used.extend(dependent.view.iter().map(|view| (Part::Whole, self.is_used_in(&view.query))));
-        used.extend(dependent.bound_texts().map(|(part, text)| (part, self.is_used_in(text))));
-        if let Some(routine) = &dependent.routine {
-            let types = routine.args.iter().map(|arg| arg.ty.kind).chain([routine.result.ty.kind]);
-            used.extend(types.map(|kind| (Part::Whole, self.has_type(kind))));
-        }
-        if let Some(domain) = dependent.domain() {
-            used.push((Part::Whole, self.has_type(domain.base.kind)));
-        }
-        let fields = (1..).zip(dependent.fields().unwrap_or_default());
-        used.extend(fields.map(|(position, field)| (Part::Column(position), self.has_type(field.ty.kind))));
-        used.into_iter().filter_map(|(part, is_used)| is_used.then_some(part)).collect()
     }
 
     fn has_type(&self, kind: TypeKind) -> bool {
@@ -259,8 +276,8 @@ pub(crate) fn is_unsupported_function(name: &str) -> bool {
 
 impl Catalog {
     /// Returns the installed extensions in OID order.
-    pub fn extensions(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
-        self.all().filter(|found| found.kind == RelationKind::Extension)
+    pub fn extensions(&self) -> impl Iterator<Item = &Arc<ExtensionDesc>> {
+        self.all().filter_map(Descriptor::as_extension)
     }
 
     /// Returns the objects in the current database that use an extension's types, functions or
@@ -268,7 +285,7 @@ impl Catalog {
     pub fn extension_dependents(&self, name: &str) -> Vec<ObjectRef> {
         let Some(extension) = Extension::named(name) else { return Vec::new() };
         let objects = self.all().filter(|object| self.database_of(object) == self.database);
-        let parts = |dependent: &Arc<TableDesc>| {
+        let parts = |dependent: &Descriptor| {
             let object = dependent.id;
             extension.parts_using(dependent).into_iter().map(move |part| ObjectRef { object, part })
         };

@@ -1,4 +1,4 @@
-//! The parts of a descriptor that are specific to one kind of object.
+//! The descriptors of each kind of object, and their parts. `object` holds what they share.
 
 pub mod aggregate;
 pub mod cast;
@@ -9,6 +9,7 @@ pub mod function_ref;
 pub(crate) mod index;
 pub mod inheritance;
 pub mod namespace;
+pub(crate) mod object;
 pub mod operator;
 pub mod policy;
 pub mod routine;

@@ -1,7 +1,7 @@
 //! Schemas and databases.
 //!
-//! Both use the same descriptor type as tables. A schema's `schema` field holds its database, so
-//! the objects of a database are found through its schemas.
+//! A schema's `schema` field holds its database, so the objects of a database are found through its
+//! schemas.
 //!
 //! The initial databases and schemas have no stored descriptor until they are first altered.
 //! Dropping one stores a descriptor with an empty name as a tombstone.
@@ -11,12 +11,24 @@ use std::sync::Arc;
 use cairn_sql_types::Oid;
 
 use crate::dependency::Part;
-use crate::privilege::{AclItem, Privileges, default_acl};
-use crate::{Catalog, RelationKind, TableDesc, oids};
+use crate::privilege::{AclItem, DefaultPrivileges, Privileges, default_acl};
+use crate::{Catalog, Descriptor, EventTriggerDesc, ObjectHeader, RelationKind, oids};
 
-/// The database-specific part of a descriptor, like a row of `pg_database`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The descriptor of a schema.
+#[derive(Clone, Debug)]
+pub struct SchemaDesc {
+    pub header: ObjectHeader,
+    /// ALTER DEFAULT PRIVILEGES for objects that will be created in the schema.
+    pub default_privileges: Vec<DefaultPrivileges>,
+    /// True for the `public` schema of an initial database, and for its copies in other databases.
+    /// It affects only the stored form.
+    pub is_initial: bool,
+}
+
+/// The descriptor of a database, like a row of `pg_database`.
+#[derive(Clone, Debug)]
 pub struct DatabaseDesc {
+    pub header: ObjectHeader,
     /// Any role with CREATEDB may copy the database.
     pub is_template: bool,
     pub allows_connections: bool,
@@ -27,16 +39,32 @@ pub struct DatabaseDesc {
     /// The comment on extension `plpgsql`, which has no descriptor. `None` means the default
     /// comment; an empty string means no comment.
     pub plpgsql_comment: Option<String>,
+    /// Event triggers, sorted by name.
+    pub event_triggers: Vec<EventTriggerDesc>,
+    /// ALTER DEFAULT PRIVILEGES for objects that will be created in the database.
+    pub default_privileges: Vec<DefaultPrivileges>,
 }
 
-impl Default for DatabaseDesc {
-    fn default() -> DatabaseDesc {
+impl SchemaDesc {
+    /// Creates the descriptor of a schema in `database`.
+    pub fn new(id: Oid, database: Oid, name: &str, owner: Oid) -> SchemaDesc {
+        let header = ObjectHeader::new(RelationKind::Schema, id, database, name).owned_by(owner);
+        SchemaDesc { header, default_privileges: Vec::new(), is_initial: false }
+    }
+}
+
+impl DatabaseDesc {
+    /// Creates the descriptor of a database with the default options.
+    pub fn new(id: Oid, name: &str, owner: Oid) -> DatabaseDesc {
         DatabaseDesc {
+            header: ObjectHeader::new(RelationKind::Database, id, 0, name).owned_by(owner),
             is_template: false,
             allows_connections: true,
             connection_limit: -1,
             settings: Vec::new(),
             plpgsql_comment: None,
+            event_triggers: Vec::new(),
+            default_privileges: Vec::new(),
         }
     }
 }
@@ -51,14 +79,11 @@ pub fn is_built_in(schema: Oid) -> bool {
 }
 
 /// Returns descriptors for the system schemas.
-pub fn built_in() -> impl Iterator<Item = TableDesc> {
-    BUILT_IN.iter().map(|(id, name)| TableDesc {
-        id: *id,
-        name: (*name).to_owned(),
-        kind: RelationKind::Schema,
-        owner: oids::POSTGRES_ROLE,
-        grants: [(Part::Whole, acl_with_public_usage(oids::POSTGRES_ROLE))].into(),
-        ..TableDesc::default()
+pub fn built_in() -> impl Iterator<Item = SchemaDesc> {
+    BUILT_IN.iter().map(|(id, name)| {
+        let mut schema = SchemaDesc::new(*id, 0, name, oids::POSTGRES_ROLE);
+        schema.grants.insert(Part::Whole, acl_with_public_usage(oids::POSTGRES_ROLE));
+        schema
     })
 }
 
@@ -76,40 +101,36 @@ fn acl_with_public_usage(owner: Oid) -> Vec<AclItem> {
 
 /// Builds the `public` schema of a database. All roles have USAGE on it, and the database owner
 /// also has CREATE.
-pub fn public(id: Oid, database: Oid) -> TableDesc {
-    let owner = oids::DATABASE_OWNER;
-    TableDesc {
-        id,
-        schema: database,
-        name: "public".into(),
-        kind: RelationKind::Schema,
-        owner,
-        grants: [(Part::Whole, acl_with_public_usage(owner))].into(),
-        comments: [(Part::Whole, "standard public schema".into())].into(),
-        ..TableDesc::default()
-    }
+pub fn public(id: Oid, database: Oid) -> SchemaDesc {
+    let mut schema = SchemaDesc::new(id, database, "public", oids::DATABASE_OWNER);
+    schema.grants.insert(Part::Whole, acl_with_public_usage(oids::DATABASE_OWNER));
+    schema.comments.insert(Part::Whole, "standard public schema".into());
+    schema
 }
 
 /// Returns the databases and schemas of a newly bootstrapped cluster.
-pub(crate) fn initial() -> impl Iterator<Item = TableDesc> {
+pub(crate) fn initial() -> impl Iterator<Item = Descriptor> {
     // PUBLIC may connect to a template database, but not create temporary objects in it.
     let mut template_acl = default_acl(RelationKind::Database, oids::POSTGRES_ROLE);
     template_acl[0].privileges = Privileges::CONNECT;
-    let database = |id, name: &str, is_template, allows_connections| TableDesc {
-        id,
-        name: name.to_owned(),
-        kind: RelationKind::Database,
-        owner: oids::POSTGRES_ROLE,
-        database: Some(DatabaseDesc { is_template, allows_connections, ..DatabaseDesc::default() }),
-        grants: if is_template { [(Part::Whole, template_acl.clone())].into() } else { Default::default() },
-        ..TableDesc::default()
+    let database = |id, name: &str, is_template, allows_connections| {
+        let mut database = DatabaseDesc {
+            is_template,
+            allows_connections,
+            ..DatabaseDesc::new(id, name, oids::POSTGRES_ROLE)
+        };
+        if is_template {
+            database.grants.insert(Part::Whole, template_acl.clone());
+        }
+        Descriptor::from(database)
     };
+    let schema = |id, database| Descriptor::from(SchemaDesc { is_initial: true, ..public(id, database) });
     [
         database(oids::POSTGRES_DATABASE, "postgres", false, true),
         database(oids::TEMPLATE1, "template1", true, true),
         database(oids::TEMPLATE0, "template0", true, false),
-        public(oids::PUBLIC, oids::POSTGRES_DATABASE),
-        public(oids::TEMPLATE1_PUBLIC, oids::TEMPLATE1),
+        schema(oids::PUBLIC, oids::POSTGRES_DATABASE),
+        schema(oids::TEMPLATE1_PUBLIC, oids::TEMPLATE1),
     ]
     .into_iter()
 }
@@ -118,7 +139,7 @@ impl Catalog {
     /// Finds a schema of the current database by name.
     pub fn schema_named(&self, name: &str) -> Option<Oid> {
         let built_in = BUILT_IN.iter().find(|(_, other)| *other == name).map(|(id, _)| *id);
-        built_in.or_else(|| self.find(self.database, name).map(|schema| schema.id))
+        built_in.or_else(|| self.find_object(self.database, name).map(|schema| schema.id))
     }
 
     /// Returns the name of a schema, or an empty string if it no longer exists.
@@ -128,21 +149,26 @@ impl Catalog {
     }
 
     /// Returns the schemas of the current database in OID order, excluding the system schemas.
-    pub fn schemas(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
-        self.all().filter(|found| found.kind == RelationKind::Schema && found.schema == self.database)
+    pub fn schemas(&self) -> impl Iterator<Item = &Arc<SchemaDesc>> {
+        self.all().filter_map(Descriptor::as_schema).filter(|found| found.schema == self.database)
     }
 
     /// Returns all databases in OID order.
-    pub fn databases(&self) -> impl Iterator<Item = &Arc<TableDesc>> {
-        self.all().filter(|found| found.kind == RelationKind::Database)
+    pub fn databases(&self) -> impl Iterator<Item = &Arc<DatabaseDesc>> {
+        self.all().filter_map(Descriptor::as_database)
     }
 
-    pub fn database_named(&self, name: &str) -> Option<&Arc<TableDesc>> {
-        self.find(0, name)
+    /// Finds a database by OID.
+    pub fn database_by_id(&self, id: Oid) -> Option<&Arc<DatabaseDesc>> {
+        self.get(id)?.as_database()
+    }
+
+    pub fn database_named(&self, name: &str) -> Option<&Arc<DatabaseDesc>> {
+        self.find_object(0, name)?.as_database()
     }
 
     /// Returns the OID of the database that contains an object.
-    pub fn database_of(&self, object: &TableDesc) -> Oid {
+    pub fn database_of(&self, object: &ObjectHeader) -> Oid {
         match object.kind {
             RelationKind::Database => object.id,
             RelationKind::Schema | RelationKind::Cast => object.schema,
@@ -151,13 +177,13 @@ impl Catalog {
     }
 
     /// Returns whether an object belongs to `database` or is shared by all databases.
-    fn is_visible_in(&self, found: &TableDesc, database: Oid) -> bool {
+    fn is_visible_in(&self, found: &ObjectHeader, database: Oid) -> bool {
         found.kind == RelationKind::Database || self.database_of(found) == database
     }
 
     /// Returns whether an object can stay in the catalog of `database` without affecting it.
     /// Schemas of other databases can, because schemas are looked up by database.
-    fn can_remain_in(&self, found: &TableDesc, database: Oid) -> bool {
+    fn can_remain_in(&self, found: &ObjectHeader, database: Oid) -> bool {
         found.kind == RelationKind::Schema || self.is_visible_in(found, database)
     }
 
@@ -204,17 +230,19 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::TableDesc;
+
+    fn table(id: Oid, schema: Oid, name: &str) -> TableDesc {
+        TableDesc { header: ObjectHeader::new(RelationKind::Table, id, schema, name), ..TableDesc::default() }
+    }
 
     #[test]
     fn databases_are_isolated() {
         let mut catalog = Catalog::default();
-        let object = |id, schema, name: &str, kind| {
-            Arc::new(TableDesc { id, schema, name: name.into(), kind, ..TableDesc::default() })
-        };
-        catalog.put(object(20_000, 0, "other", RelationKind::Database));
-        catalog.put(object(20_001, 20_000, "public", RelationKind::Schema));
-        catalog.put(object(20_002, 20_001, "t", RelationKind::Table));
-        catalog.put(object(20_003, oids::PUBLIC, "t", RelationKind::Table));
+        catalog.put(DatabaseDesc::new(20_000, "other", oids::POSTGRES_ROLE));
+        catalog.put(SchemaDesc::new(20_001, 20_000, "public", oids::POSTGRES_ROLE));
+        catalog.put(table(20_002, 20_001, "t"));
+        catalog.put(table(20_003, oids::PUBLIC, "t"));
         for (database, public, table) in
             [(oids::POSTGRES_DATABASE, oids::PUBLIC, 20_003), (20_000, 20_001, 20_002)]
         {
@@ -234,13 +262,10 @@ mod tests {
 
     #[test]
     fn older_object_takes_over_a_name() {
-        let table = |id, name: &str| {
-            Arc::new(TableDesc { id, schema: oids::PUBLIC, name: name.into(), ..TableDesc::default() })
-        };
         let mut catalog = Catalog::default();
         // One transaction renames both tables. Its changes are applied in OID order.
         for object in [(20_001, "old"), (20_002, "t"), (20_001, "t"), (20_002, "new")] {
-            catalog.put(table(object.0, object.1));
+            catalog.put(table(object.0, oids::PUBLIC, object.1));
         }
         let found = |name: &str| catalog.find(oids::PUBLIC, name).map(|found| found.id);
         assert_eq!((found("t"), found("new"), found("old")), (Some(20_001), Some(20_002), None));

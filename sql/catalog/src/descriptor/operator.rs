@@ -1,18 +1,24 @@
 //! Descriptors of user-defined operators (CREATE OPERATOR).
 //!
-//! Like a routine, an operator is a `TableDesc` without rows. Several operators can share a symbol
-//! if their operand types differ.
+//! Several operators can share a symbol if their operand types differ.
 
 use std::sync::Arc;
 
 use cairn_sql_types::{Oid, TypeKind};
 
 use super::function_ref::FunctionRef;
-use crate::TableDesc;
+use crate::ObjectHeader;
 
-/// The operator-specific part of a descriptor, like a row of `pg_operator`.
-#[derive(Clone, Debug, PartialEq)]
+/// The descriptor of an operator. Its name is the operator's symbol.
+#[derive(Clone, Debug)]
 pub struct OperatorDesc {
+    pub header: ObjectHeader,
+    pub definition: OperatorDefinition,
+}
+
+/// The definition of an operator, like a row of `pg_operator`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct OperatorDefinition {
     /// Type of the left operand. `None` for a prefix operator.
     pub left: Option<TypeKind>,
     /// Type of the right operand.
@@ -44,7 +50,7 @@ pub enum OperatorLink {
     Negator,
 }
 
-impl OperatorDesc {
+impl OperatorDefinition {
     /// Returns the operand types from left to right.
     pub fn operands(&self) -> Vec<TypeKind> {
         self.left.into_iter().chain([self.right]).collect()
@@ -66,25 +72,24 @@ impl OperatorDesc {
 
 /// Finds the operator with exactly these operand types.
 pub fn find_by_operands<'a>(
-    operators: impl IntoIterator<Item = &'a Arc<TableDesc>>,
+    operators: impl IntoIterator<Item = &'a Arc<OperatorDesc>>,
     operands: &[TypeKind],
-) -> Option<&'a Arc<TableDesc>> {
+) -> Option<&'a Arc<OperatorDesc>> {
     let mut operators = operators.into_iter();
-    operators.find(|desc| desc.operator.as_ref().is_some_and(|operator| operator.operands() == operands))
+    operators.find(|desc| desc.definition.operands() == operands)
 }
 
 /// Finds an operator's commutator or negator among the user-defined operators. Either of the two
 /// may declare the link.
 pub fn find_linked<'a>(
-    all: &'a [Arc<TableDesc>],
-    desc: &TableDesc,
+    all: &'a [Arc<OperatorDesc>],
+    desc: &OperatorDesc,
     link: OperatorLink,
-) -> Option<&'a Arc<TableDesc>> {
-    let links_to = |one: &TableDesc, other: &TableDesc| {
-        let named = one.operator.as_ref().and_then(|operator| operator.linked_signature(link));
+) -> Option<&'a Arc<OperatorDesc>> {
+    let links_to = |one: &OperatorDesc, other: &OperatorDesc| {
+        let named = one.definition.linked_signature(link);
         named.is_some_and(|((schema, symbol), operands)| {
-            (*schema, symbol) == (other.schema, &other.name)
-                && other.operator.as_ref().is_some_and(|other| other.operands() == operands)
+            (*schema, symbol) == (other.schema, &other.name) && other.definition.operands() == operands
         })
     };
     all.iter().find(|other| links_to(desc, other)).or_else(|| all.iter().find(|other| links_to(other, desc)))

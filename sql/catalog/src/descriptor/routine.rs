@@ -1,8 +1,6 @@
 //! Descriptors of user-defined functions and procedures.
 //!
-//! Like a type ([`super::user_type`]), a routine is a `TableDesc` without rows. [`RoutineDesc`]
-//! holds the routine-specific fields. Several routines can share a name if their input argument
-//! types differ.
+//! Several routines can share a name if their input argument types differ.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -14,11 +12,18 @@ use cairn_sql_parser::ast::ArgMode;
 use cairn_sql_types::{Oid, Type, TypeKind};
 
 use super::aggregate::AggregateDesc;
-use crate::{Bindings, TableDesc};
+use crate::{Bindings, ObjectHeader, RelationKind};
 
-/// The routine-specific part of a descriptor, like a row of `pg_proc`.
-#[derive(Clone, Debug, PartialEq)]
+/// The descriptor of a function, procedure or aggregate.
+#[derive(Clone, Debug)]
 pub struct RoutineDesc {
+    pub header: ObjectHeader,
+    pub definition: RoutineDefinition,
+}
+
+/// The definition of a routine, like a row of `pg_proc`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RoutineDefinition {
     /// True for a procedure, which is invoked by CALL and may end transactions.
     pub is_procedure: bool,
     /// All arguments in order, including output arguments and the columns of RETURNS TABLE.
@@ -102,6 +107,23 @@ impl Language {
 }
 
 impl RoutineDesc {
+    /// Creates a descriptor for a routine that is not in the catalog yet, so that its definition
+    /// can be checked. It has no OID and no schema.
+    pub fn unstored(name: &str, definition: RoutineDefinition) -> RoutineDesc {
+        RoutineDesc { header: ObjectHeader::new(RelationKind::Routine, 0, 0, name), definition }
+    }
+
+    /// Returns `function`, `procedure` or `aggregate`.
+    pub fn kind_noun(&self) -> &'static str {
+        match &self.definition {
+            routine if routine.is_procedure => "procedure",
+            routine if routine.aggregate.is_some() => "aggregate",
+            _ => "function",
+        }
+    }
+}
+
+impl RoutineDefinition {
     pub fn inputs(&self) -> impl Iterator<Item = &ArgDesc> {
         self.args.iter().filter(|arg| arg.mode.is_input())
     }
@@ -147,14 +169,14 @@ pub fn is_polymorphic_arg(kind: TypeKind) -> bool {
 
 /// Finds the routine with exactly these input argument types.
 pub fn find_by_signature<'a>(
-    routines: impl IntoIterator<Item = &'a Arc<TableDesc>>,
+    routines: impl IntoIterator<Item = &'a Arc<RoutineDesc>>,
     signature: &[TypeKind],
-) -> Option<&'a Arc<TableDesc>> {
+) -> Option<&'a Arc<RoutineDesc>> {
     let mut routines = routines.into_iter();
-    routines.find(|desc| desc.routine.as_ref().is_some_and(|routine| routine.signature() == signature))
+    routines.find(|desc| desc.definition.signature() == signature)
 }
 
-impl RoutineDescriptor for TableDesc {
+impl RoutineDescriptor for RoutineDesc {
     fn id(&self) -> Oid {
         self.id
     }
@@ -164,38 +186,34 @@ impl RoutineDescriptor for TableDesc {
     }
 
     fn volatility(&self) -> Volatility {
-        routine_of(self).volatility
+        self.definition.volatility
     }
 
     fn is_strict(&self) -> bool {
-        routine_of(self).strict
+        self.definition.strict
     }
-}
-
-fn routine_of(desc: &TableDesc) -> &RoutineDesc {
-    desc.routine.as_ref().expect("the descriptor belongs to a routine")
 }
 
 /// Access to the catalog descriptor of a called routine.
 pub trait CalledRoutine {
     /// Returns the descriptor.
-    fn descriptor(&self) -> &TableDesc;
+    fn descriptor(&self) -> &RoutineDesc;
     /// Returns a shared reference to the descriptor.
-    fn shared_descriptor(&self) -> Arc<TableDesc>;
-    /// Returns the routine-specific part of the descriptor.
-    fn routine(&self) -> &RoutineDesc {
-        routine_of(self.descriptor())
+    fn shared_descriptor(&self) -> Arc<RoutineDesc>;
+    /// Returns the routine's definition.
+    fn routine(&self) -> &RoutineDefinition {
+        &self.descriptor().definition
     }
 }
 
 impl CalledRoutine for ResolvedRoutine {
-    fn descriptor(&self) -> &TableDesc {
+    fn descriptor(&self) -> &RoutineDesc {
         let desc: &dyn Any = &*self.desc;
-        desc.downcast_ref().expect("only TableDesc implements RoutineDescriptor")
+        desc.downcast_ref().expect("only RoutineDesc implements RoutineDescriptor")
     }
 
-    fn shared_descriptor(&self) -> Arc<TableDesc> {
+    fn shared_descriptor(&self) -> Arc<RoutineDesc> {
         let desc: Arc<dyn Any + Send + Sync> = self.desc.clone();
-        desc.downcast().expect("only TableDesc implements RoutineDescriptor")
+        desc.downcast().expect("only RoutineDesc implements RoutineDescriptor")
     }
 }

@@ -1,15 +1,13 @@
 //! Descriptors of user-defined types: enums, composite types, domains and ranges.
-//!
-//! A type is a `TableDesc` without rows, so it is locked, versioned and published like a table.
-//! [`TypeDesc`] holds the type-specific fields.
 
 use cairn_sql_types::{Domain, EnumLabels, Field, Oid, Repr, TypeKind, range};
 
-use crate::TableDesc;
+use crate::ObjectHeader;
 
-/// The type-specific part of a descriptor.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The descriptor of a user-defined type.
+#[derive(Clone, Debug)]
 pub struct TypeDesc {
+    pub header: ObjectHeader,
     /// OID of the corresponding array type.
     pub array: Oid,
     pub form: TypeForm,
@@ -30,34 +28,30 @@ pub enum TypeForm {
     Multirange(TypeKind),
 }
 
-impl TableDesc {
-    /// Returns the type that this descriptor defines or, for a domain, its base type. Returns
-    /// `None` if the object is not a type.
-    pub fn type_kind(&self) -> Option<TypeKind> {
-        let definition = self.definition.as_ref()?;
-        let repr = match &definition.form {
+impl TypeDesc {
+    /// Returns the type that this descriptor defines or, for a domain, its base type.
+    pub fn type_kind(&self) -> TypeKind {
+        let repr = match &self.form {
             TypeForm::Enum(_) => Repr::Enum,
             TypeForm::Composite(_) => Repr::Record,
             TypeForm::Range { .. } => Repr::Range,
             TypeForm::Multirange(_) => Repr::Multirange,
-            TypeForm::Domain(domain) => return Some(domain.base.kind),
+            TypeForm::Domain(domain) => return domain.base.kind,
         };
-        Some(TypeKind::scalar(self.id, definition.array, repr))
+        TypeKind::scalar(self.id, self.array, repr)
     }
 
     /// If this is a range type, registers its subtype and multirange type, so that code without
     /// catalog access can handle its values.
     pub fn register_range_type(&self) {
-        if let (Some(kind), Some(TypeDesc { form: TypeForm::Range { subtype, multirange }, .. })) =
-            (self.type_kind(), &self.definition)
-        {
-            range::register_user_type([*subtype, kind, *multirange]);
+        if let TypeForm::Range { subtype, multirange } = self.form {
+            range::register_user_type([subtype, self.type_kind(), multirange]);
         }
     }
 
     /// Returns the labels if this is an enum type.
     pub fn labels(&self) -> Option<&EnumLabels> {
-        match &self.definition.as_ref()?.form {
+        match &self.form {
             TypeForm::Enum(labels) => Some(labels),
             _ => None,
         }
@@ -65,15 +59,20 @@ impl TableDesc {
 
     /// Returns the fields if this is a composite type.
     pub fn fields(&self) -> Option<&[Field]> {
-        match &self.definition.as_ref()?.form {
+        match &self.form {
             TypeForm::Composite(fields) => Some(fields),
             _ => None,
         }
     }
 
+    /// Returns the id by which `Part::Constraint` refers to the domain constraint with this name.
+    pub fn find_constraint(&self, name: &str) -> Option<Oid> {
+        (1..).zip(&self.domain()?.checks).find(|(_, check)| check.name == name).map(|(id, _)| id)
+    }
+
     /// Returns the definition if this is a domain.
     pub fn domain(&self) -> Option<&Domain> {
-        match &self.definition.as_ref()?.form {
+        match &self.form {
             TypeForm::Domain(domain) => Some(domain),
             _ => None,
         }

@@ -252,7 +252,7 @@ pub struct Roles {
     /// See [`CLUSTER_SETTINGS_ROW`].
     cluster: Arc<Role>,
     /// Commit timestamp of the last change to any role, like
-    /// [`crate::TableDesc::changed_at`]. Not stored.
+    /// [`crate::ObjectHeader::changed_at`]. Not stored.
     pub changed_at: Timestamp,
 }
 

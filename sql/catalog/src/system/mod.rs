@@ -24,7 +24,10 @@ use crate::descriptor::namespace;
 use crate::privilege::Privileges;
 use crate::role::{Roles, permission_denied};
 use crate::settings::SettingInfo;
-use crate::{ColumnDesc, RelationKind, SequenceDesc, TableDesc, TableStats, oids};
+use crate::{
+    CastDesc, ColumnDesc, DatabaseDesc, ExtensionDesc, ObjectHeader, OperatorDesc, RelationKind, RoutineDesc,
+    SchemaDesc, SequenceDesc, TableDesc, TableStats, TypeDesc, oids,
+};
 
 pub use view_cache::SystemViewCache;
 
@@ -100,12 +103,15 @@ pub static DESCRIPTORS: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
         });
         let in_information_schema = view.schema == INFORMATION_SCHEMA;
         let desc = TableDesc {
-            id: view.oid,
-            schema: if in_information_schema { oids::INFORMATION_SCHEMA } else { oids::PG_CATALOG },
-            name: view.name.to_owned(),
-            kind: RelationKind::View,
+            header: ObjectHeader {
+                id: view.oid,
+                schema: if in_information_schema { oids::INFORMATION_SCHEMA } else { oids::PG_CATALOG },
+                name: view.name.to_owned(),
+                kind: RelationKind::View,
+                owner: oids::POSTGRES_ROLE,
+                ..ObjectHeader::default()
+            },
             columns: columns.collect(),
-            owner: oids::POSTGRES_ROLE,
             ..TableDesc::default()
         };
         (view.oid, desc)
@@ -298,34 +304,34 @@ pub trait CatalogSource: Send + Sync {
         None
     }
     /// Returns all user-defined types in OID order.
-    fn types(&self) -> Vec<Arc<TableDesc>> {
+    fn types(&self) -> Vec<Arc<TypeDesc>> {
         Vec::new()
     }
     /// Returns all user-defined routines in OID order.
-    fn routines(&self) -> Vec<Arc<TableDesc>> {
+    fn routines(&self) -> Vec<Arc<RoutineDesc>> {
         Vec::new()
     }
     /// Returns all user-defined operators in OID order.
-    fn operators(&self) -> Vec<Arc<TableDesc>> {
+    fn operators(&self) -> Vec<Arc<OperatorDesc>> {
         Vec::new()
     }
     /// Returns all user-defined casts.
-    fn casts(&self) -> Vec<Arc<TableDesc>> {
+    fn casts(&self) -> Vec<Arc<CastDesc>> {
         Vec::new()
     }
     /// Returns the installed extensions in OID order.
-    fn extensions(&self) -> Vec<Arc<TableDesc>> {
+    fn extensions(&self) -> Vec<Arc<ExtensionDesc>> {
         Vec::new()
     }
     /// Returns `public` and the user-created schemas in OID order. The free function `schemas` adds
     /// the system schemas.
-    fn schemas(&self) -> Vec<Arc<TableDesc>>;
+    fn schemas(&self) -> Vec<Arc<SchemaDesc>>;
     /// Returns a schema's name, or an empty string if it no longer exists.
     fn schema_name(&self, oid: Oid) -> String {
         schemas(self).into_iter().find(|s| s.id == oid).map_or(String::new(), |s| s.name.clone())
     }
     /// Returns all databases in OID order.
-    fn databases(&self) -> Vec<Arc<TableDesc>> {
+    fn databases(&self) -> Vec<Arc<DatabaseDesc>> {
         Vec::new()
     }
     /// Returns the session's search path, without the implicit `pg_catalog`.
@@ -360,7 +366,7 @@ pub trait CatalogSource: Send + Sync {
     }
     /// Returns whether the session owns the object or has any of the privileges on `part`.
     /// `information_schema` shows only such objects.
-    fn has_any_privilege(&self, object: &TableDesc, part: Part, privileges: Privileges) -> bool {
+    fn has_any_privilege(&self, object: &ObjectHeader, part: Part, privileges: Privileges) -> bool {
         let _ = (object, part, privileges);
         true
     }
@@ -441,7 +447,7 @@ pub trait CatalogSource: Send + Sync {
 }
 
 /// Returns all schemas in OID order, including the system schemas.
-pub fn schemas(source: &(impl CatalogSource + ?Sized)) -> Vec<Arc<TableDesc>> {
+pub fn schemas(source: &(impl CatalogSource + ?Sized)) -> Vec<Arc<SchemaDesc>> {
     let mut all = source.schemas();
     all.extend(namespace::built_in().map(Arc::new));
     all.sort_by_key(|s| s.id);

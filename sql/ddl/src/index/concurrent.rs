@@ -78,7 +78,7 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let mut replacements = Vec::with_capacity(positions.len());
         for old in positions.iter().map(|position| &table.indexes[*position]) {
-            let named = TableDesc { name: old.name.clone(), ..table.clone() };
+            let named = table.renamed(&old.name);
             let replacement = IndexDesc {
                 id: self.node.new_oid().await?,
                 name: self.choose_relation_name(&named, &[], "ccnew"),
@@ -142,7 +142,7 @@ impl PendingBackfill {
         txn.lock(&object_lock(self.table.id), LockStrength::RowExclusive).await?;
         node.refresh_catalog_for(txn).await?;
         let catalog = node.catalog_of(database);
-        let table: &TableDesc = catalog.get(self.table.id).ok_or_else(|| self.concurrently_dropped())?;
+        let table: &TableDesc = catalog.table(self.table.id).ok_or_else(|| self.concurrently_dropped())?;
         let position = self.index_position(table, self.index)?;
         bind_expressions(table, &catalog)?;
         let layout = TableLayout::new(table);

@@ -7,10 +7,9 @@
 //! catalog, and locks and writes the descriptor during its commit.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use cairn_sql_catalog::privilege::DefaultPrivileges;
-use cairn_sql_catalog::{Catalog, FIRST_USER_OID, TableDesc};
+use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID};
 use cairn_sql_types::{Oid, Result};
 use cairn_txn::LockStrength;
 
@@ -29,13 +28,12 @@ impl PendingDefaultPrivileges {
     /// Applies the changes to `catalog`. Idempotent; ignores dropped schemas.
     pub(crate) fn overlay(&self, catalog: &mut Catalog) {
         for ((holder, role), entries) in &self.0 {
-            let Some(mut holder) = catalog.get(*holder).map(|found| TableDesc::clone(found)) else {
-                continue;
-            };
-            holder.default_privileges.retain(|entry| entry.role != *role);
-            holder.default_privileges.extend(entries.iter().cloned());
-            holder.default_privileges.sort_by_key(|entry| entry.id);
-            catalog.put(Arc::new(holder));
+            let Some(mut holder) = catalog.get(*holder).cloned() else { continue };
+            let all = holder.default_privileges_mut().expect("the holder is a schema or database");
+            all.retain(|entry| entry.role != *role);
+            all.extend(entries.iter().cloned());
+            all.sort_by_key(|entry| entry.id);
+            catalog.put(holder);
         }
     }
 }
@@ -51,7 +49,7 @@ impl Ddl<'_> {
         self.txn.lock(&name_lock(holder, &format!("\0{role}")), LockStrength::Exclusive).await?;
         self.node.refresh_catalog_for(self.txn).await?;
         let catalog = self.catalog();
-        let entries = catalog.get(holder).into_iter().flat_map(|holder| &holder.default_privileges);
+        let entries = catalog.get(holder).into_iter().flat_map(Descriptor::default_privileges);
         Ok(entries.filter(|entry| entry.role == role).cloned().collect())
     }
 
@@ -77,8 +75,8 @@ impl Ddl<'_> {
         holders.dedup();
         for holder in holders {
             // The result is the latest descriptor with the overlay applied.
-            if let Some(holder) = self.lock(holder).await? {
-                self.put(TableDesc::clone(&holder)).await?;
+            if let Some(holder) = self.lock_object(holder).await? {
+                self.put_object(holder).await?;
             }
         }
         self.changes.default_privileges.0.clear();

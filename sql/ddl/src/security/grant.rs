@@ -12,7 +12,7 @@ use cairn_sql_catalog::privilege::{
 };
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::rowenc::large_object::LargeObjects;
-use cairn_sql_catalog::{PolicyDesc, RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{Descriptor, ObjectHeader, PolicyDesc, RelationKind, RoutineDesc, TableDesc, oids};
 use cairn_sql_parser::ast::{
     AlterDefaultPrivileges, Comment, CommentTarget, EventTriggerChange, EventTriggerStatement,
     GrantPrivileges, Ident, ObjectKind, ObjectName, ReassignOrDropOwned, RoleName, RoutineKind,
@@ -24,8 +24,9 @@ use super::policy::undefined_policy;
 use super::role::may_change_roles;
 use crate::extension::undefined_extension;
 use crate::schema::undefined_schema;
+use crate::table::column::{column_position, undefined_column};
 use crate::trigger::undefined_trigger_message;
-use crate::{Ddl, wrong_object_type};
+use crate::{Ddl, KindSelector, wrong_object_type};
 
 impl Ddl<'_> {
     /// Executes GRANT or REVOKE on objects.
@@ -39,9 +40,9 @@ impl Ddl<'_> {
                 // A role without any grant option gets only a warning or an error. It must not lock
                 // the object and block other sessions.
                 self.apply_grant(unlocked, grant, &grantees)?;
-            } else if let Some(object) = self.lock(object).await? {
+            } else if let Some(object) = self.lock_object(object).await? {
                 let changed = self.apply_grant(&object, grant, &grantees)?;
-                self.put(changed).await?;
+                self.put_object(changed).await?;
             }
         }
         Ok(())
@@ -85,12 +86,11 @@ impl Ddl<'_> {
             let schema = catalog.schema_named(&name.name).ok_or_else(|| undefined_schema(&name.name))?;
             self.check_privilege(schema, Privileges::USAGE)?;
             if kind == ObjectKind::Routine {
-                let is_procedure = |object: &TableDesc| object.kind_noun() == "procedure";
-                let is_target = |object: &&Arc<TableDesc>| {
+                let is_target = |object: &&Arc<RoutineDesc>| {
                     object.schema == schema
                         && match grant.objects.routine_kind {
-                            RoutineKind::Procedure => is_procedure(object),
-                            RoutineKind::Function => !is_procedure(object),
+                            RoutineKind::Procedure => object.definition.is_procedure,
+                            RoutineKind::Function => !object.definition.is_procedure,
                             _ => true,
                         }
                 };
@@ -109,10 +109,10 @@ impl Ddl<'_> {
     /// Returns the object's descriptor with the GRANT or REVOKE applied.
     fn apply_grant(
         &mut self,
-        object: &TableDesc,
+        object: &Descriptor,
         statement: &GrantPrivileges,
         grantees: &[Oid],
-    ) -> Result<TableDesc> {
+    ) -> Result<Descriptor> {
         let mut changed = object.clone();
         // Error messages call views tables here.
         let noun = if object.kind == RelationKind::Sequence || !object.kind.is_relation() {
@@ -135,8 +135,7 @@ impl Ddl<'_> {
             }
         }
         for (column, privileges) in on_columns {
-            let position = crate::table::column::column_position(object, &column.name)?;
-            let part = Part::Column(object.columns[position].attnum);
+            let part = column_part(object, &column.name)?;
             self.change_acl(&mut changed, part, privileges, is_all, statement, grantees)?;
         }
         Ok(changed)
@@ -145,7 +144,7 @@ impl Ddl<'_> {
     /// Applies the statement to the ACL of an object or of one of its columns.
     fn change_acl(
         &mut self,
-        object: &mut TableDesc,
+        object: &mut Descriptor,
         part: Part,
         requested: Privileges,
         is_all: bool,
@@ -180,9 +179,9 @@ impl Ddl<'_> {
         let mut acl = object.acl(part);
         update_acl(&mut acl, statement, grantees, by, privileges, object.owner)?;
         if part != Part::Whole && acl.is_empty() {
-            object.grants.remove(&part);
+            object.header_mut().grants.remove(&part);
         } else {
-            object.grants.insert(part, acl);
+            object.header_mut().grants.insert(part, acl);
         }
         Ok(())
     }
@@ -190,7 +189,7 @@ impl Ddl<'_> {
     /// Chooses the role to record as the grantor, like PostgreSQL's `select_best_grantor`. This is
     /// the owner if the current role has the owner's privileges, and otherwise the role with the
     /// most of the required grant options.
-    fn select_grantor(&self, object: &TableDesc, part: Part, privileges: Privileges) -> Oid {
+    fn select_grantor(&self, object: &ObjectHeader, part: Part, privileges: Privileges) -> Oid {
         let (catalog, current) = (self.catalog(), self.acting.current.id);
         if catalog.has_privs_of_role(current, object.owner) {
             return object.owner;
@@ -286,17 +285,17 @@ impl Ddl<'_> {
         }
         let (catalog, database) = (self.catalog(), self.database);
         // The catalog may also contain the schemas of other databases.
-        let is_local = |object: &&Arc<TableDesc>| {
+        let is_local = |object: &&Descriptor| {
             object.kind == RelationKind::Database || catalog.database_of(object) == database
         };
-        let is_owned = |object: &&Arc<TableDesc>| by.contains(&object.owner) && is_local(object);
-        let triggers = catalog.get(database).into_iter().flat_map(|found| &found.event_triggers);
+        let is_owned = |object: &&Descriptor| by.contains(&object.owner) && is_local(object);
+        let triggers = catalog.get(database).into_iter().flat_map(Descriptor::event_triggers);
         let triggers: Vec<_> = triggers.filter(|trigger| by.contains(&trigger.owner)).collect();
         let large_objects = self.large_objects_of(database, &by).await?;
         if let Some(to) = &owned.new_owner {
             for object in catalog.all().filter(is_owned) {
-                if let Some(object) = self.lock(object.id).await? {
-                    self.put(self.with_new_owner(&object, to)?).await?;
+                if let Some(object) = self.lock_object(object.id).await? {
+                    self.put_object(self.with_new_owner(&object, to)?).await?;
                 }
             }
             for trigger in triggers {
@@ -321,7 +320,7 @@ impl Ddl<'_> {
             LargeObjects { txn: &mut *self.txn, database }.remove(object).await?;
         }
         let current_catalog = self.catalog();
-        let remaining: Vec<Arc<TableDesc>> = current_catalog.all().filter(is_local).cloned().collect();
+        let remaining: Vec<Descriptor> = current_catalog.all().filter(is_local).cloned().collect();
         for object in remaining {
             self.remove_from_default_privileges(&object, &by).await?;
             self.remove_from_grants_and_policies(&object, &by).await?;
@@ -330,9 +329,9 @@ impl Ddl<'_> {
     }
 
     /// DROP OWNED: removes `roles` from the default privileges stored in `holder`.
-    async fn remove_from_default_privileges(&mut self, holder: &TableDesc, roles: &[Oid]) -> Result<()> {
+    async fn remove_from_default_privileges(&mut self, holder: &Descriptor, roles: &[Oid]) -> Result<()> {
         let is_removed = |item: &AclItem| roles.contains(&item.grantee);
-        for DefaultPrivileges { role, acl, .. } in &holder.default_privileges {
+        for DefaultPrivileges { role, acl, .. } in holder.default_privileges() {
             if !roles.contains(role) && !acl.iter().any(is_removed) || !self.may_clean_up_for(*role) {
                 continue;
             }
@@ -347,10 +346,11 @@ impl Ddl<'_> {
     }
 
     /// DROP OWNED: removes `roles` from the privileges and policies of `object`.
-    async fn remove_from_grants_and_policies(&mut self, object: &TableDesc, roles: &[Oid]) -> Result<()> {
+    async fn remove_from_grants_and_policies(&mut self, object: &Descriptor, roles: &[Oid]) -> Result<()> {
         let is_removed = |item: &AclItem| roles.contains(&item.grantee);
         let is_target = |policy: &PolicyDesc| policy.roles.iter().any(|role| roles.contains(role));
-        if !object.grants.values().flatten().any(is_removed) && !object.policies.iter().any(is_target) {
+        let has_policies = object.as_table().is_some_and(|table| table.policies.iter().any(is_target));
+        if !object.grants.values().flatten().any(is_removed) && !has_policies {
             return Ok(());
         }
         if !self.may_clean_up_for(object.owner) {
@@ -358,20 +358,20 @@ impl Ddl<'_> {
             self.notice(SqlState(*b"01006"), message);
             return Ok(());
         }
-        let Some(object) = self.lock(object.id).await? else { return Ok(()) };
-        let mut changed = (*object).clone();
-        changed.grants.values_mut().for_each(|acl| acl.retain(|item| !is_removed(item)));
-        // A policy that applied only to these roles is dropped.
-        changed.policies.retain_mut(|policy| {
-            policy.roles.retain(|role| !roles.contains(role));
-            !policy.roles.is_empty()
-        });
-        changed.comments.retain(|part, _| match part {
-            Part::Policy(id) => changed.policies.iter().any(|policy| policy.id == *id),
-            _ => true,
-        });
-        self.put(changed).await?;
-        Ok(())
+        let Some(mut changed) = self.lock_object(object.id).await? else { return Ok(()) };
+        changed.header_mut().grants.values_mut().for_each(|acl| acl.retain(|item| !is_removed(item)));
+        if let Some(TableDesc { header, policies, .. }) = changed.as_table_mut() {
+            // A policy that applied only to these roles is dropped.
+            policies.retain_mut(|policy| {
+                policy.roles.retain(|role| !roles.contains(role));
+                !policy.roles.is_empty()
+            });
+            header.comments.retain(|part, _| match part {
+                Part::Policy(id) => policies.iter().any(|policy| policy.id == *id),
+                _ => true,
+            });
+        }
+        self.put_object(changed).await
     }
 
     /// Returns whether DROP OWNED may change something that belongs to `owner`. Without this check
@@ -382,31 +382,40 @@ impl Ddl<'_> {
     }
 
     /// Resolves the name of an object of this kind.
-    fn find_object(&self, kind: ObjectKind, name: &ObjectName) -> Result<Arc<TableDesc>> {
+    fn find_object(&self, kind: ObjectKind, name: &ObjectName) -> Result<Descriptor> {
         self.check_schema_usage(name.schema.as_deref())?;
         let catalog = self.catalog();
         match kind {
             ObjectKind::Table | ObjectKind::View | ObjectKind::MaterializedView | ObjectKind::Sequence => {
-                self.find(name).ok_or_else(|| self.undefined_relation(name))
+                self.find(name).map(Descriptor::from).ok_or_else(|| self.undefined_relation(name))
             }
-            ObjectKind::Type | ObjectKind::Domain => self.find_type(name),
+            ObjectKind::Type | ObjectKind::Domain => self.find_type(name).map(Descriptor::from),
             ObjectKind::Routine => unreachable!("routines are resolved by signature"),
             ObjectKind::Schema => {
                 let found = catalog.schema_named(&name.name).and_then(|schema| catalog.get(schema));
                 found.cloned().ok_or_else(|| undefined_schema(&name.name))
             }
-            ObjectKind::Database => catalog.database_named(&name.name).cloned().ok_or_else(|| {
-                let message = format!("database \"{}\" does not exist", name.name);
-                SqlError::new(SqlState::INVALID_CATALOG_NAME, message)
-            }),
-            ObjectKind::Extension => {
-                self.find_extension(&name.name).ok_or_else(|| undefined_extension(&name.name))
+            ObjectKind::Database => {
+                catalog.database_named(&name.name).map(Descriptor::from).ok_or_else(|| {
+                    let message = format!("database \"{}\" does not exist", name.name);
+                    SqlError::new(SqlState::INVALID_CATALOG_NAME, message)
+                })
             }
+            ObjectKind::Extension => self
+                .find_extension(&name.name)
+                .map(Descriptor::from)
+                .ok_or_else(|| undefined_extension(&name.name)),
             ObjectKind::Index => {
-                let found = self.find_index(name).map(|(table, _)| table);
+                let found = self.find_index(name).map(|(table, _)| table.into());
                 found.ok_or_else(|| self.undefined_relation(name))
             }
         }
+    }
+
+    /// Resolves the name of a relation.
+    fn find_relation(&self, name: &ObjectName) -> Result<Arc<TableDesc>> {
+        self.check_schema_usage(name.schema.as_deref())?;
+        self.find(name).ok_or_else(|| self.undefined_relation(name))
     }
 
     /// Executes COMMENT ON.
@@ -419,14 +428,13 @@ impl Ddl<'_> {
             return self.comment_on_plpgsql(comment.text.clone()).await;
         }
         let ObjectRef { object, part } = self.comment_target(&comment.target)?;
-        let Some(object) = self.lock_owned(object).await? else { return Ok(()) };
-        let mut changed = (*object).clone();
+        let Some(mut changed) = self.lock_owned_object(object).await? else { return Ok(()) };
+        let comments = &mut changed.header_mut().comments;
         match &comment.text {
-            Some(text) => changed.comments.insert(part, text.clone()),
-            None => changed.comments.remove(&part),
+            Some(text) => comments.insert(part, text.clone()),
+            None => comments.remove(&part),
         };
-        self.put(changed).await?;
-        Ok(())
+        self.put_object(changed).await
     }
 
     fn comment_target(&self, on: &CommentTarget) -> Result<ObjectRef> {
@@ -455,13 +463,17 @@ impl Ddl<'_> {
             }
             CommentTarget::Column(table, Ident { name, .. }) => {
                 let table = self.find_object(ObjectKind::Table, table)?;
-                let position = crate::table::column::column_position(&table, name)?;
-                Ok(ObjectRef { object: table.id, part: Part::Column(table.columns[position].attnum) })
+                Ok(ObjectRef { object: table.id, part: column_part(&table, name)? })
             }
             CommentTarget::Constraint { name, on, is_domain } => {
                 let object =
                     self.find_object(if *is_domain { ObjectKind::Domain } else { ObjectKind::Table }, on)?;
-                let found = object.find_constraint(&name.name).ok_or_else(|| {
+                let found = match &object {
+                    Descriptor::Relation(table) => table.find_constraint(&name.name),
+                    Descriptor::Type(ty) => ty.find_constraint(&name.name),
+                    _ => None,
+                };
+                let found = found.ok_or_else(|| {
                     let description = match is_domain {
                         true => format!("constraint \"{}\" for domain {}", name.name, object.name),
                         false => format!("constraint \"{}\" for table \"{}\"", name.name, object.name),
@@ -471,7 +483,7 @@ impl Ddl<'_> {
                 Ok(ObjectRef { object: object.id, part: Part::Constraint(found) })
             }
             CommentTarget::Trigger { name, on } => {
-                let table = self.find_object(ObjectKind::Table, on)?;
+                let table = self.find_relation(on)?;
                 let trigger = table.triggers.iter().find(|trigger| trigger.name == name.name);
                 let trigger = trigger.ok_or_else(|| {
                     let message = undefined_trigger_message(&name.name, &table.name);
@@ -480,7 +492,7 @@ impl Ddl<'_> {
                 Ok(ObjectRef { object: table.id, part: Part::Trigger(trigger.id) })
             }
             CommentTarget::Policy { name, on } => {
-                let table = self.find_object(ObjectKind::Table, on)?;
+                let table = self.find_relation(on)?;
                 let policy = table.policies.iter().find(|policy| policy.name == name.name);
                 let policy = policy.ok_or_else(|| undefined_policy(&name.name, &table.name))?;
                 Ok(ObjectRef { object: table.id, part: Part::Policy(policy.id) })
@@ -520,7 +532,7 @@ impl Ddl<'_> {
 
     /// Checks the USAGE privilege on each type that a new descriptor declares and its previous
     /// version did not. Using a type prevents its owner from dropping it.
-    pub(crate) fn check_type_usage(&self, new: &TableDesc) -> Result<()> {
+    pub(crate) fn check_type_usage(&self, new: &Descriptor) -> Result<()> {
         let catalog = self.catalog();
         let before = catalog.get(new.id).map(|old| old.declared_types()).unwrap_or_default();
         for (_, ty) in new.declared_types().difference(&before) {
@@ -533,11 +545,12 @@ impl Ddl<'_> {
     }
 
     /// Checks that the current role has the privileges of the object's owner.
-    pub(crate) fn check_owner(&self, object: &TableDesc) -> Result<()> {
-        if let Some(cast) = &object.cast {
-            return self.must_own_types([cast.from, cast.to]);
+    pub(crate) fn check_owner(&self, object: impl Into<Descriptor>) -> Result<()> {
+        let object: Descriptor = object.into();
+        if let Some(cast) = object.as_cast() {
+            return self.must_own_types([cast.definition.from, cast.definition.to]);
         }
-        if self.owns(object) {
+        if self.owns(&object) {
             return Ok(());
         }
         Err(permission_denied(format!("must be owner of {} {}", object.kind_noun(), object.name)))
@@ -545,11 +558,25 @@ impl Ddl<'_> {
 
     /// Locks an object that the current role owns. Ownership is checked before locking, so that
     /// other roles cannot block the object, and again afterwards.
-    pub(crate) async fn lock_owned(&mut self, id: Oid) -> Result<Option<Arc<TableDesc>>> {
+    pub(crate) async fn lock_owned_object(&mut self, id: Oid) -> Result<Option<Descriptor>> {
         self.catalog().get(id).map_or(Ok(()), |object| self.check_owner(object))?;
-        let locked = self.lock(id).await?;
+        let locked = self.lock_object(id).await?;
         locked.as_ref().map_or(Ok(()), |object| self.check_owner(object))?;
         Ok(locked)
+    }
+
+    /// Like [`Ddl::lock_owned_object`], for a relation.
+    pub(crate) async fn lock_owned(&mut self, id: Oid) -> Result<Option<Arc<TableDesc>>> {
+        self.lock_owned_as(id, Descriptor::as_table).await
+    }
+
+    /// Like [`Ddl::lock_owned_object`], for an object of the kind that `kind` selects.
+    pub(crate) async fn lock_owned_as<T>(
+        &mut self,
+        id: Oid,
+        kind: KindSelector<T>,
+    ) -> Result<Option<Arc<T>>> {
+        Ok(self.lock_owned_object(id).await?.as_ref().and_then(kind).cloned())
     }
 
     /// Checks that the current role owns the table of an index.
@@ -562,8 +589,14 @@ impl Ddl<'_> {
     }
 }
 
+/// Resolves the name of a column. Fails with 42703 if the object has no such column.
+fn column_part(object: &Descriptor, name: &str) -> Result<Part> {
+    let table = object.as_table().ok_or_else(|| undefined_column(name, &object.name))?;
+    Ok(Part::Column(table.columns[column_position(table, name)?].attnum))
+}
+
 /// Returns the ACL from which ALTER DEFAULT PRIVILEGES starts. See [`DefaultPrivileges::acl`].
-fn base_default_acl(holder: &TableDesc, role: Oid, kind: RelationKind) -> Vec<AclItem> {
+fn base_default_acl(holder: &ObjectHeader, role: Oid, kind: RelationKind) -> Vec<AclItem> {
     if holder.kind == RelationKind::Schema { Vec::new() } else { default_acl(kind, role) }
 }
 

@@ -13,7 +13,7 @@ use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::DefaultPrivileges;
 use cairn_sql_catalog::role::{Membership, Role, SALT_BYTES, Verifier, permission_denied};
 use cairn_sql_catalog::rowenc::{ids, object_lock};
-use cairn_sql_catalog::{FIRST_USER_OID, RelationKind, TableDesc, oids, store};
+use cairn_sql_catalog::{Descriptor, FIRST_USER_OID, ObjectHeader, RelationKind, oids, store};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_parser::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text};
@@ -105,16 +105,16 @@ impl Ddl<'_> {
         let names = self.catalog_view();
         let mut per_database = BTreeMap::<Oid, usize>::new();
         // As in PostgreSQL, a column's sequence is reported before its table.
-        let mut all: Vec<&Arc<TableDesc>> = cluster.all().collect();
+        let mut all: Vec<&Descriptor> = cluster.all().collect();
         all.sort_by_key(|object| {
-            let owner = object.sequence.as_ref().and_then(|sequence| sequence.owned_by);
+            let owner = object.as_table().and_then(|table| table.sequence.as_ref()?.owned_by);
             owner.map_or((object.id, 1), |(table, _)| (table, 0))
         });
         for object in all {
             let database = cluster.database_of(object);
             let describe_defaults = |defaults| self.describe_default_acl_use(object, defaults, role);
             let defaults: Vec<String> =
-                object.default_privileges.iter().filter_map(describe_defaults).collect();
+                object.default_privileges().iter().filter_map(describe_defaults).collect();
             if database == self.database {
                 details.extend(defaults);
             } else if !defaults.is_empty() {
@@ -125,11 +125,12 @@ impl Ddl<'_> {
                 object.owner != role.id && lists.into_iter().any(|item| item.grantee == role.id);
             let relation = if has_privileges { "privileges for" } else { "owner of" };
             let owned = (object.owner == role.id || has_privileges).then_some((relation, Part::Whole));
-            let policies = object.policies.iter().filter(|policy| policy.roles.contains(&role.id));
+            let policies = object.as_table().into_iter().flat_map(|table| &table.policies);
+            let policies = policies.filter(|policy| policy.roles.contains(&role.id));
             let mut policies: Vec<Oid> = policies.map(|policy| policy.id).collect();
             policies.sort_unstable();
             let policies = policies.into_iter().map(|id| ("target of", Part::Policy(id)));
-            let triggers = object.event_triggers.iter().filter(|trigger| trigger.owner == role.id);
+            let triggers = object.event_triggers().iter().filter(|trigger| trigger.owner == role.id);
             let triggers = triggers.map(|trigger| ("owner of", Part::Trigger(trigger.id)));
             for (relation, part) in owned.into_iter().chain(policies).chain(triggers) {
                 let is_shared = object.kind == RelationKind::Database && part == Part::Whole;
@@ -182,7 +183,7 @@ impl Ddl<'_> {
     /// Describes how a default privileges entry refers to a role, or returns `None` if it does not.
     fn describe_default_acl_use(
         &self,
-        holder: &TableDesc,
+        holder: &ObjectHeader,
         defaults: &DefaultPrivileges,
         role: &Role,
     ) -> Option<String> {
@@ -324,12 +325,12 @@ impl Ddl<'_> {
             let catalog = self.catalog();
             for database in catalog.databases() {
                 let is_for_role = |(of, ..): &(Oid, String, String)| *of == role.id;
-                if database.database.iter().flat_map(|desc| &desc.settings).any(is_for_role)
-                    && let Some(database) = self.lock(database.id).await?
+                if database.settings.iter().any(is_for_role)
+                    && let Some(database) = self.lock_as(database.id, Descriptor::as_database).await?
                 {
                     let mut changed = (*database).clone();
-                    changed.database.get_or_insert_default().settings.retain(|setting| !is_for_role(setting));
-                    self.put(changed).await?;
+                    changed.settings.retain(|setting| !is_for_role(setting));
+                    self.put_object(changed).await?;
                 }
             }
             let members = catalog.roles.iter().filter(|r| r.member_of.contains_key(&role.id)).cloned();
@@ -528,7 +529,7 @@ impl Ddl<'_> {
     }
 
     /// Returns whether the current role has the privileges of the object's owner.
-    pub(crate) fn owns(&self, object: &TableDesc) -> bool {
+    pub(crate) fn owns(&self, object: &ObjectHeader) -> bool {
         self.catalog().has_privs_of_role(self.acting.current.id, object.owner)
     }
 

@@ -198,7 +198,7 @@ impl Ddl<'_> {
 
     /// Returns the newest descriptor of an object that this transaction has locked.
     pub(crate) fn locked(&self, id: Oid) -> Arc<TableDesc> {
-        self.catalog().get(id).expect("a locked object exists").clone()
+        self.catalog().table(id).expect("a locked object exists").clone()
     }
 
     /// Executes an action on one table. Actions that are batched by `alter_table` must not be
@@ -239,7 +239,7 @@ impl Ddl<'_> {
             }
             AlterAction::RenameTable(to) => {
                 self.claim_new_name(&table, &to.name).await?;
-                self.put(TableDesc { name: to.name.clone(), ..(*table).clone() }).await.map(|_| ())
+                self.put(table.renamed(&to.name)).await.map(|_| ())
             }
             AlterAction::RenameColumn { from, to } => {
                 let position = column_position(&table, &from.name)?;

@@ -212,9 +212,8 @@ impl Ddl<'_> {
                 continue;
             }
             let is_view =
-                names.catalog.get(dependent.object).is_some_and(|dependent| dependent.view.is_some());
-            let is_routine =
-                names.catalog.get(dependent.object).is_some_and(|dependent| dependent.routine.is_some());
+                names.catalog.table(dependent.object).is_some_and(|dependent| dependent.view.is_some());
+            let is_routine = names.catalog.routine(dependent.object).is_some();
             let (used, description) = match dependent.part {
                 Part::Trigger(_) => ("in a trigger definition", names.describe(&dependent)),
                 Part::Policy(_) => ("in a policy definition", names.describe(&dependent)),
@@ -449,12 +448,18 @@ pub(crate) fn remove_column(table: &mut TableDesc, position: usize) {
 
 /// Returns the position of the column with this name. Fails if there is none.
 pub fn column_position(table: &TableDesc, name: &str) -> Result<usize> {
-    table.columns.iter().position(|c| c.name == name && !c.hidden).ok_or_else(|| {
-        SqlError::new(
-            SqlState::UNDEFINED_COLUMN,
-            format!("column \"{name}\" of relation \"{}\" does not exist", table.name),
-        )
-    })
+    table
+        .columns
+        .iter()
+        .position(|c| c.name == name && !c.hidden)
+        .ok_or_else(|| undefined_column(name, &table.name))
+}
+
+pub(crate) fn undefined_column(name: &str, table: &str) -> SqlError {
+    SqlError::new(
+        SqlState::UNDEFINED_COLUMN,
+        format!("column \"{name}\" of relation \"{table}\" does not exist"),
+    )
 }
 
 pub(crate) fn duplicate_column(name: &str, table: &str) -> SqlError {

@@ -9,7 +9,7 @@ use cairn_kv::Timestamp;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_catalog::{CheckDesc, TableDesc};
+use cairn_sql_catalog::{CheckDesc, ObjectHeader, TableDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
@@ -330,7 +330,7 @@ impl Ddl<'_> {
 }
 
 /// Returns the error for a table that has changed since the statement was bound.
-pub(crate) fn concurrently_altered(table: &TableDesc) -> SqlError {
+pub(crate) fn concurrently_altered(table: &ObjectHeader) -> SqlError {
     let message = format!("table \"{}\" was changed concurrently; retry the statement", table.name);
     let mut error = SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message);
     error.fields_mut().stale = true;

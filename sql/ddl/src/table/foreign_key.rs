@@ -305,13 +305,14 @@ impl Ddl<'_> {
             let Some(table) = self.lock(id).await? else { continue };
             // A foreign key to a partitioned table may reference rows in any partition.
             let catalog = self.catalog();
-            let ancestor = catalog.ancestors(&table).into_iter().filter_map(|ancestor| catalog.get(ancestor));
+            let ancestor =
+                catalog.ancestors(&table).into_iter().filter_map(|ancestor| catalog.table(ancestor));
             let ancestor =
                 ancestor.filter(|ancestor| ancestor.is_partitioned() && !tables.contains(&ancestor.id));
             let referring: Vec<Oid> =
                 ancestor.chain([&table]).flat_map(|table| table.referenced_by.iter().copied()).collect();
             for child in &referring {
-                let Some(child) = catalog.get(*child).filter(|child| !tables.contains(&child.id)) else {
+                let Some(child) = catalog.table(*child).filter(|child| !tables.contains(&child.id)) else {
                     continue;
                 };
                 if !cascade {

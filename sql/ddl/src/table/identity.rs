@@ -47,7 +47,7 @@ impl Ddl<'_> {
     /// If `sequence` belongs to an identity column, returns the table and the column's position.
     pub(crate) fn identity_column_of(&self, sequence: &TableDesc) -> Option<(Arc<TableDesc>, usize)> {
         let (table, attnum) = sequence.sequence.as_ref()?.owned_by?;
-        let table = self.catalog().get(table)?.clone();
+        let table = self.catalog().table(table)?.clone();
         let position = table.position_of(attnum)?;
         let column = &table.columns[position];
         let is_linked = column.identity.is_some() && column.default == Some(nextval(sequence.id));

@@ -225,7 +225,7 @@ impl Ddl<'_> {
                     .hint(NO_ONLY_HINT)
             }
             A::SetNotNull { column: name, not_null: false } if table.is_partition() => {
-                let parent = table.partition_of().and_then(|parent| catalog.get(parent));
+                let parent = table.partition_of().and_then(|parent| catalog.table(parent));
                 let parents = parent.and_then(|parent| column(parent, &name.name));
                 if !parents.is_some_and(|column| column.not_null) {
                     return Ok(());
@@ -261,7 +261,7 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         let mut all = catalog.descendants(table.id);
         all.push(table.id);
-        let children = all.iter().filter(|id| **id != table.id).filter_map(|id| catalog.get(*id));
+        let children = all.iter().filter(|id| **id != table.id).filter_map(|id| catalog.table(*id));
         let mut others = children.filter(|child| {
             let within = child.parents.iter().filter(|parent| all.contains(parent)).count();
             column(child, name).is_some_and(|column| usize::from(column.inherited.parents) > within)

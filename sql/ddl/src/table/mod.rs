@@ -18,7 +18,8 @@ use cairn_sql_catalog::descriptor::sequence::nextval;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{
-    ColumnDesc, ColumnStorage, DeferredKey, IndexColumn, IndexDesc, IndexMethod, RelationKind, TableDesc,
+    ColumnDesc, ColumnStorage, DeferredKey, IndexColumn, IndexDesc, IndexMethod, ObjectHeader, RelationKind,
+    TableDesc,
 };
 use cairn_sql_parser::ast::{ExclusionConstraint, Ident, KeyConstraint, TableLikeClause, Truncate};
 use cairn_sql_planner::bind::{MAX_INDEX_COLUMNS, check_column_name};
@@ -70,9 +71,7 @@ impl Ddl<'_> {
         check_column_count(new.columns.len())?;
         let id = self.node.new_oid().await?;
         let mut table = TableDesc {
-            id,
-            schema,
-            name: name.clone(),
+            header: ObjectHeader::new(RelationKind::Table, id, schema, name),
             options: new.options.clone(),
             unlogged: new.unlogged,
             next_attnum: 1,
@@ -139,14 +138,14 @@ impl Ddl<'_> {
         let mut table = self.put(table).await?;
         for key in &new.foreign_keys {
             self.add_foreign_key(&table, key, true).await?;
-            table = self.catalog().get(table.id).expect("the table was just stored").clone();
+            table = self.catalog().table(table.id).expect("the table was just stored").clone();
         }
         for index in &new.indexes {
             let mut index = index.clone();
             index.table.schema = Some(self.catalog().schema_name(schema).to_owned());
             index.table.name.clone_from(name);
             self.create_index(&index).await?;
-            table = self.catalog().get(table.id).expect("the table was just stored").clone();
+            table = self.catalog().table(table.id).expect("the table was just stored").clone();
         }
         if !new.likes.is_empty() {
             let mut changed = (*table).clone();
@@ -326,7 +325,7 @@ impl Ddl<'_> {
         let all = self.truncate_targets(named, truncate.cascade).await?;
         if truncate.restart_identity {
             for sequence in all.iter().flat_map(|table| self.owned_sequences(*table)) {
-                self.check_owner(&self.locked(sequence))?;
+                self.check_owner(self.locked(sequence))?;
             }
         }
         self.empty_tables(all, truncate.restart_identity).await

@@ -76,7 +76,7 @@ impl Ddl<'_> {
     /// `given` supplies the error positions.
     pub(crate) fn check_bound(&self, new: &TableDesc, given: &PartitionBoundSpec) -> Result<()> {
         let catalog = self.catalog();
-        let parent = new.partition_of().and_then(|parent| catalog.get(parent));
+        let parent = new.partition_of().and_then(|parent| catalog.table(parent));
         let (Some(parent), Some(bound)) = (parent, &new.bound) else { return Ok(()) };
         let key = parent.partition_key_columns();
         let mut others: Vec<(&str, &PartitionBound)> = catalog
@@ -152,7 +152,7 @@ impl Ddl<'_> {
     async fn check_partition_rows(&mut self, partition: Oid, message: fn(&str) -> String) -> Result<()> {
         let catalog = self.catalog();
         let descendants = catalog.descendants(partition).into_iter().chain([partition]);
-        for table in descendants.filter_map(|id| catalog.get(id)).filter(|table| !table.is_partitioned()) {
+        for table in descendants.filter_map(|id| catalog.table(id)).filter(|table| !table.is_partitioned()) {
             let Some((tree, position)) = self.bind(|binder| binder.root_tree_of(table))? else { continue };
             let mut rows = LatestRowScan::new(table, self.txn).await?;
             while let Some(chunk) = rows.next(self.txn).await? {
@@ -516,7 +516,7 @@ impl Ddl<'_> {
         partitions_in_order(&catalog, table, &mut partitions);
         let mut taken: BTreeSet<String> = table.partition_fk_names.values().cloned().collect();
         for id in &table.referenced_by {
-            let child = if *id == table.id { Some(table) } else { catalog.get(*id).map(|child| &**child) };
+            let child = if *id == table.id { Some(table) } else { catalog.table(*id).map(|child| &**child) };
             let Some(child) = child else { continue };
             let is_used = |name: &str| {
                 let mut others = catalog.tables().filter(|other| other.schema == child.schema);
@@ -549,10 +549,10 @@ impl Ddl<'_> {
         strength: LockStrength,
     ) -> Result<()> {
         let ancestor =
-            catalog.ancestors(parent).into_iter().chain([parent.id]).filter_map(|id| catalog.get(id));
+            catalog.ancestors(parent).into_iter().chain([parent.id]).filter_map(|id| catalog.table(id));
         let keys: Vec<(Oid, Oid, String)> = ancestor
             .flat_map(|ancestor| ancestor.referenced_by.iter().map(move |child| (ancestor, *child)))
-            .filter_map(|(ancestor, child)| Some((ancestor, catalog.get(child)?)))
+            .filter_map(|(ancestor, child)| Some((ancestor, catalog.table(child)?)))
             .flat_map(|(ancestor, child)| {
                 let keys = child.foreign_keys.iter().filter(|key| key.table == ancestor.id && key.validated);
                 keys.map(move |key| {

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{Catalog, OnCommit, RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{Catalog, Descriptor, OnCommit, SchemaDesc, TableDesc, oids};
 use cairn_sql_parser::ast::ObjectName;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
@@ -30,7 +30,8 @@ pub struct TempRelations {
     /// The OID of the session's lock, which protects the relations' data from the garbage
     /// collector.
     pub owner: Oid,
-    pub relations: BTreeMap<Oid, Arc<TableDesc>>,
+    /// The temporary relations, and the temporary routines.
+    pub relations: BTreeMap<Oid, Descriptor>,
 }
 
 impl TempRelations {
@@ -41,19 +42,20 @@ impl TempRelations {
 
     /// Returns the droppable roles that the relations refer to.
     pub fn roles(&self) -> BTreeSet<Oid> {
-        self.relations.values().flat_map(|table| roles_in(table)).collect()
+        self.relations.values().flat_map(roles_in).collect()
     }
 
     /// Returns the ids of these relations that are on the garbage list, unless a collector has
     /// removed them.
     pub fn garbage_ids(&self) -> Vec<Oid> {
-        self.relations.values().flat_map(|table| storage_ids(table)).collect()
+        self.relations.values().flat_map(storage_ids).collect()
     }
 }
 
 /// Returns the ids under which a temporary relation stores data: those of its indexes, or of a
 /// sequence's state.
-fn storage_ids(table: &TableDesc) -> Vec<Oid> {
+fn storage_ids(object: &Descriptor) -> Vec<Oid> {
+    let Some(table) = object.as_table() else { return Vec::new() };
     let state = table.sequence.as_ref().map(|sequence| sequence.state_id);
     table.indexes.iter().map(|index| index.id).chain(state).collect()
 }
@@ -67,7 +69,7 @@ impl SchemaChanges {
 
     /// Returns whether any role or non-temporary object was changed.
     pub fn has_shared_changes(&self) -> bool {
-        let is_temporary = |(id, table): (&Oid, &Option<Arc<TableDesc>>)| match table {
+        let is_temporary = |(id, table): (&Oid, &Option<Descriptor>)| match table {
             Some(table) => table.is_temporary(),
             None => self.temporary.relations.contains_key(id),
         };
@@ -92,9 +94,7 @@ impl SchemaChanges {
     /// Adds the session's temporary schema and relations to a catalog.
     pub(crate) fn overlay(&self, catalog: &mut Catalog) {
         if self.temporary.owner != 0 {
-            let (id, name) = (oids::TEMPORARY, "pg_temp".to_owned());
-            let (kind, schema, owner) = (RelationKind::Schema, catalog.database, oids::POSTGRES_ROLE);
-            catalog.put(Arc::new(TableDesc { id, name, kind, schema, owner, ..TableDesc::default() }));
+            catalog.put(SchemaDesc::new(oids::TEMPORARY, catalog.database, "pg_temp", oids::POSTGRES_ROLE));
         }
         self.temporary.relations.values().for_each(|table| catalog.put(table.clone()));
         remove_orphans(catalog, &self.temporary);
@@ -105,7 +105,7 @@ impl SchemaChanges {
         let touched = self.descriptors.values().flatten().map(|table| table.id);
         let ids = self.temporary.relations.keys().copied().chain(touched);
         let mut tables: BTreeMap<Oid, Arc<TableDesc>> = BTreeMap::new();
-        for table in ids.filter_map(|id| catalog.get(id)) {
+        for table in ids.filter_map(|id| catalog.table(id)) {
             if table.is_temporary() && table.on_commit != OnCommit::PreserveRows {
                 tables.insert(table.id, table.clone());
             }
@@ -118,14 +118,14 @@ impl SchemaChanges {
 /// the ancestors of `table`. Every commit would change the permanent table's descriptor, and so
 /// would wait for, and block, all transactions that use it.
 pub(crate) fn check_temp_inheritance(catalog: &Catalog, table: &TableDesc, ancestors: &[Oid]) -> Result<()> {
-    let is_permanent = |id: &Oid| catalog.get(*id).is_some_and(|parent| !parent.is_temporary());
+    let is_permanent = |id: &Oid| catalog.table(*id).is_some_and(|parent| !parent.is_temporary());
     if !table.is_temporary() || !ancestors.iter().any(is_permanent) {
         return Ok(());
     }
     let is_emptied = |table: &TableDesc| table.on_commit == OnCommit::DeleteRows;
     let descendants = catalog.descendants(table.id);
     if is_emptied(table)
-        || descendants.iter().filter_map(|id| catalog.get(*id)).any(|child| is_emptied(child))
+        || descendants.iter().filter_map(|id| catalog.table(*id)).any(|child| is_emptied(child))
     {
         return Err(SqlError::unsupported(
             "ON COMMIT DELETE ROWS of a table that inherits from a permanent one",
@@ -145,7 +145,7 @@ impl Ddl<'_> {
             None | Some("pg_temp") => {
                 let catalog = self.catalog();
                 let database = catalog.get(self.database);
-                let is_allowed = |database: &Arc<TableDesc>| {
+                let is_allowed = |database: &Descriptor| {
                     let privileges = catalog.privileges(self.acting.current.id, database, Part::Whole);
                     !privileges.intersection(Privileges::TEMPORARY).is_empty()
                 };
@@ -167,11 +167,11 @@ impl Ddl<'_> {
     }
 
     /// Adds the new storage ids of a temporary relation to the garbage list.
-    pub(crate) async fn list_temporary(&mut self, table: &TableDesc) -> Result<()> {
+    pub(crate) async fn list_temporary(&mut self, object: &Descriptor) -> Result<()> {
         let catalog = self.catalog();
-        let already_listed: Vec<Oid> = catalog.get(table.id).map_or_else(Vec::new, |old| storage_ids(old));
+        let already_listed: Vec<Oid> = catalog.get(object.id).map_or_else(Vec::new, storage_ids);
         let reason = garbage::GarbageReason::Temporary(self.changes.temporary.owner);
-        for id in storage_ids(table) {
+        for id in storage_ids(object) {
             if !already_listed.contains(&id) {
                 garbage::list(self.txn, id, reason).await?;
             }

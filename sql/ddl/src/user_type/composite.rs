@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{Dependency, ObjectRef, Part};
-use cairn_sql_catalog::{RelationKind, TableDesc, TypeDesc, TypeForm};
+use cairn_sql_catalog::{Descriptor, RelationKind, TableDesc, TypeDesc, TypeForm};
 use cairn_sql_parser::ast::{FieldChange, Ident, TypeName};
 use cairn_sql_types::{Datum, Oid, Record, Result, SqlError, SqlState, TypeKind};
 
-use crate::table::column::duplicate_column;
+use crate::table::column::{duplicate_column, undefined_column};
 use crate::table::rewrite::RewriteValues;
 use crate::{Ddl, wrong_object_type};
 
 /// A part of an object that depends on a type.
 pub(crate) struct TypeDependent {
-    pub object: Arc<TableDesc>,
+    pub object: Descriptor,
     pub part: Part,
     /// True if the type is nested in an array or a composite type there.
     pub is_nested: bool,
@@ -61,22 +61,19 @@ impl FieldMapping {
 
 impl Ddl<'_> {
     /// Applies changes to the fields of a composite type.
-    pub(crate) async fn change_fields(
-        &mut self,
-        mut found: TableDesc,
-        changes: &[FieldChange],
-    ) -> Result<()> {
+    pub(crate) async fn change_fields(&mut self, mut found: TypeDesc, changes: &[FieldChange]) -> Result<()> {
         let tables = self.tables_storing_type(&found, changes)?;
-        let Some(TypeDesc { form: TypeForm::Composite(fields), .. }) = &mut found.definition else {
-            return Err(wrong_object_type("composite type", &found.name));
+        let TypeForm::Composite(fields) = &mut found.form else {
+            return Err(wrong_object_type("composite type", &found.header.name));
         };
         let before: Vec<Option<usize>> = (0..fields.len()).map(Some).collect();
         let mut old_positions = before.clone();
         for change in changes {
             let place = |name: &Ident| fields.iter().position(|field| field.name == name.name);
-            let existing = |name: &Ident| place(name).ok_or_else(|| undefined_field(&name.name, &found.name));
+            let existing =
+                |name: &Ident| place(name).ok_or_else(|| undefined_column(&name.name, &found.header.name));
             let is_new = |name: &Ident| match place(name) {
-                Some(_) => Err(duplicate_column(&name.name, &found.name)),
+                Some(_) => Err(duplicate_column(&name.name, &found.header.name)),
                 None => Ok(()),
             };
             let field = |name: &Ident, ty: &TypeName| self.bind(|binder| binder.bind_type_field(name, ty));
@@ -111,7 +108,7 @@ impl Ddl<'_> {
         let keeps_layout = old_positions == before;
         let fields = fields.iter().map(|field| field.ty.kind).zip(old_positions).collect();
         let mapping = Arc::new(FieldMapping { ty: found.id, fields });
-        self.put(found).await?;
+        self.put_object(found).await?;
         for table in tables {
             let Some(table) = self.lock(table).await? else { continue };
             self.check_no_pending_events(&table)?;
@@ -139,7 +136,7 @@ impl Ddl<'_> {
         while let Some(kind) = pending.pop() {
             let id = kind.element().unwrap_or(kind).oid();
             if visited.insert(id) {
-                let fields = catalog.get(id).and_then(|ty| ty.fields()).unwrap_or_default();
+                let fields = catalog.get(id).and_then(|ty| ty.as_type()?.fields()).unwrap_or_default();
                 pending.extend(fields.iter().map(|field| field.ty.kind));
             }
         }
@@ -159,8 +156,7 @@ impl Ddl<'_> {
             {
                 let Some(object) = catalog.get(dependent.object).cloned() else { continue };
                 let is_nested = is_nested || dep.referenced.part == Part::Array;
-                let form = object.definition.as_ref().map(|definition| &definition.form);
-                match form {
+                match object.as_type().map(|ty| &ty.form) {
                     Some(TypeForm::Domain(_)) => pending.push((object.id, is_nested)),
                     Some(TypeForm::Composite(_)) => pending.push((object.id, true)),
                     _ => dependents.push(TypeDependent { object, part: dependent.part, is_nested }),
@@ -172,24 +168,26 @@ impl Ddl<'_> {
 
     /// Returns the tables that store values of a composite type. Fails if a dependent object cannot
     /// be adapted to the changes.
-    fn tables_storing_type(&self, ty: &TableDesc, changes: &[FieldChange]) -> Result<BTreeSet<Oid>> {
+    fn tables_storing_type(&self, ty: &TypeDesc, changes: &[FieldChange]) -> Result<BTreeSet<Oid>> {
         let adds = changes.iter().all(|change| matches!(change, FieldChange::Add(..)));
         let retypes = changes.iter().any(|change| matches!(change, FieldChange::SetType(..)));
         let (mut tables, dependencies) = (BTreeSet::new(), self.catalog().dependencies());
         for TypeDependent { object, part, .. } in self.type_dependents(ty.id) {
-            let reason = match (object.kind, part) {
+            let reason = match (&object, part) {
                 // These store no values: they read their arguments when called.
-                (RelationKind::Routine | RelationKind::Operator | RelationKind::Cast, _) => continue,
-                (_, Part::Column(attnum)) => {
+                (Descriptor::Routine(_) | Descriptor::Operator(_) | Descriptor::Cast(_), _) => continue,
+                (Descriptor::Relation(object), Part::Column(attnum)) => {
                     let column = object.position_of(attnum).map(|index| &object.columns[index]);
                     let is_plain = column.is_some_and(|column| column.generated.is_none());
-                    if !retypes && is_plain && (adds || !fields_may_be_used(&dependencies, &object, attnum)) {
+                    if !retypes && is_plain && (adds || !fields_may_be_used(&dependencies, object, attnum)) {
                         tables.insert(object.id);
                         continue;
                     }
                     format!("column \"{}.{}\" uses it", object.name, column.map_or("", |column| &column.name))
                 }
-                (RelationKind::Table, Part::Whole) => "it is the type of a typed table".to_owned(),
+                (_, Part::Whole) if object.kind == RelationKind::Table => {
+                    "it is the type of a typed table".to_owned()
+                }
                 _ => format!("\"{}\" uses it", object.name),
             };
             let message = format!("cannot alter type \"{}\" because {reason}", ty.name);
@@ -208,9 +206,11 @@ impl Ddl<'_> {
         while let Some(ty) = pending.pop() {
             let has = |kind: TypeKind| kind.element().unwrap_or(kind).oid() == ty;
             for found in catalog.all().filter(|found| found.id != table.id) {
-                if found.fields().is_some_and(|fields| fields.iter().any(|field| has(field.ty.kind))) {
+                let fields = found.as_type().and_then(|ty| ty.fields());
+                if fields.is_some_and(|fields| fields.iter().any(|field| has(field.ty.kind))) {
                     pending.push(found.id);
                 }
+                let Some(found) = found.as_table() else { continue };
                 let column = found.columns.iter().find(|column| has(column.ty.kind));
                 if let Some(column) = column.filter(|_| found.has_rows()) {
                     let message = format!(
@@ -238,9 +238,4 @@ fn fields_may_be_used(all: &[(ObjectRef, Dependency)], table: &TableDesc, attnum
         Part::Constraint(_) => false,
         _ => true,
     })
-}
-
-fn undefined_field(name: &str, ty: &str) -> SqlError {
-    let message = format!("column \"{name}\" of relation \"{ty}\" does not exist");
-    SqlError::new(SqlState::UNDEFINED_COLUMN, message)
 }

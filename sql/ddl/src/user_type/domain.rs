@@ -17,7 +17,7 @@ impl Ddl<'_> {
     /// Executes ADD CONSTRAINT.
     pub(crate) async fn add_domain_check(
         &mut self,
-        mut desc: TableDesc,
+        mut desc: TypeDesc,
         name: Option<&Ident>,
         condition: &Expr,
         validated: bool,
@@ -31,7 +31,7 @@ impl Ddl<'_> {
     }
 
     /// Executes VALIDATE CONSTRAINT.
-    pub(crate) async fn validate_domain_check(&mut self, mut desc: TableDesc, name: &str) -> Result<()> {
+    pub(crate) async fn validate_domain_check(&mut self, mut desc: TypeDesc, name: &str) -> Result<()> {
         let domain_name = desc.name.clone();
         let Some(check) = domain_of(&mut desc)?.checks.iter_mut().find(|check| check.name == name) else {
             let message = format!("constraint \"{name}\" of domain \"{domain_name}\" does not exist");
@@ -45,7 +45,7 @@ impl Ddl<'_> {
     }
 
     /// Executes SET NOT NULL.
-    pub(crate) async fn set_domain_not_null(&mut self, mut desc: TableDesc) -> Result<()> {
+    pub(crate) async fn set_domain_not_null(&mut self, mut desc: TypeDesc) -> Result<()> {
         if std::mem::replace(&mut domain_of(&mut desc)?.not_null, true) {
             return Ok(());
         }
@@ -56,20 +56,20 @@ impl Ddl<'_> {
     /// if given, and are not NULL, if `not_null` is set.
     async fn apply_domain_constraint(
         &mut self,
-        domain: TableDesc,
+        domain: TypeDesc,
         check: Option<&DomainCheck>,
         not_null: bool,
     ) -> Result<()> {
         let validates = not_null || check.is_some();
         let tables = self.tables_using_domain(&domain, validates)?;
-        let domain = self.put(domain).await?;
-        let base = domain.domain().expect("the descriptor is a domain").base;
+        let (id, base) = (domain.id, domain.domain().expect("the descriptor is a domain").base);
+        self.put_object(domain).await?;
         for table in tables {
             let Some(table) = self.lock(table).await? else { continue };
             self.check_no_pending_events(&table)?;
             let mut conditions = Vec::new();
             for (position, column) in table.columns.iter().enumerate() {
-                if !column.domain.is_some_and(|column_domain| self.is_based_on(column_domain, domain.id)) {
+                if !column.domain.is_some_and(|column_domain| self.is_based_on(column_domain, id)) {
                     continue;
                 }
                 let condition = |check: &DomainCheck| {
@@ -116,27 +116,28 @@ impl Ddl<'_> {
     /// Returns whether `domain` is `other` or is based on it, directly or indirectly.
     fn is_based_on(&self, domain: Oid, other: Oid) -> bool {
         let catalog = self.catalog();
-        let base_domain = || catalog.get(domain)?.domain()?.parent_domain;
+        let base_domain = || catalog.get(domain)?.as_type()?.domain()?.parent_domain;
         domain == other || base_domain().is_some_and(|base_domain| self.is_based_on(base_domain, other))
     }
 
     /// Returns the tables that have columns of a domain. If the values must be validated
     /// (`validates`), fails if the domain is nested in another type in such a column, as PostgreSQL
     /// does.
-    fn tables_using_domain(&self, domain: &TableDesc, validates: bool) -> Result<BTreeSet<Oid>> {
+    fn tables_using_domain(&self, domain: &TypeDesc, validates: bool) -> Result<BTreeSet<Oid>> {
         let mut tables = BTreeSet::new();
         for usage in self.type_dependents(domain.id) {
-            let column = usage.object.columns.iter().find(|column| usage.part == Part::Column(column.attnum));
-            match column.filter(|_| usage.object.has_rows()) {
+            // Other objects store no values. They coerce to the domain when they run.
+            let Some(table) = usage.object.as_table().filter(|table| table.has_rows()) else { continue };
+            let column = table.columns.iter().find(|column| usage.part == Part::Column(column.attnum));
+            match column {
                 Some(column) if validates && usage.is_nested => {
                     let message = format!(
                         "cannot alter type \"{}\" because column \"{}.{}\" uses it",
-                        domain.name, usage.object.name, column.name
+                        domain.name, table.name, column.name
                     );
                     return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
                 }
-                Some(_) => drop(tables.insert(usage.object.id)),
-                // Other objects store no values. They coerce to the domain when they run.
+                Some(_) => drop(tables.insert(table.id)),
                 None => {}
             }
         }
@@ -156,9 +157,9 @@ impl Ddl<'_> {
 }
 
 /// Returns the domain definition in a type's descriptor. Fails if the type is not a domain.
-pub(crate) fn domain_of(desc: &mut TableDesc) -> Result<&mut Domain> {
-    match &mut desc.definition {
-        Some(TypeDesc { form: TypeForm::Domain(domain), .. }) => Ok(domain),
-        _ => Err(wrong_object_type("domain", &desc.name)),
+pub(crate) fn domain_of(desc: &mut TypeDesc) -> Result<&mut Domain> {
+    match &mut desc.form {
+        TypeForm::Domain(domain) => Ok(domain),
+        _ => Err(wrong_object_type("domain", &desc.header.name)),
     }
 }

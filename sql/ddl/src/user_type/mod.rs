@@ -7,7 +7,7 @@ pub(crate) mod domain;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::{RelationKind, TableDesc, TypeDesc, TypeForm};
+use cairn_sql_catalog::{Descriptor, ObjectHeader, RelationKind, TypeDesc, TypeForm};
 use cairn_sql_parser::ast::{
     AlterType, CreateType, Drop, Ident, LabelPosition, ObjectName, TypeChange, TypeDefinition,
 };
@@ -44,8 +44,8 @@ impl Ddl<'_> {
                 return self.create_range(id, range_name, multirange_type_name, fields[0].ty.kind).await;
             }
         };
-        let definition = TypeDesc { array: self.node.new_oid().await?, form };
-        self.put_type(id, schema, &new.name.name, definition).await
+        let array = self.node.new_oid().await?;
+        self.put_type(id, schema, &new.name.name, array, form).await
     }
 
     /// Creates a range type and its multirange type.
@@ -69,10 +69,9 @@ impl Ddl<'_> {
         let multirange_array = self.node.new_oid().await?;
         let range = TypeKind::scalar(id, array, Repr::Range);
         let multirange = TypeKind::scalar(multirange_id, multirange_array, Repr::Multirange);
-        self.put_type(id, schema, name, TypeDesc { array, form: TypeForm::Range { subtype, multirange } })
-            .await?;
-        let definition = TypeDesc { array: multirange_array, form: TypeForm::Multirange(range) };
-        self.put_type(multirange_id, multirange_schema, multirange_type_name, definition).await
+        self.put_type(id, schema, name, array, TypeForm::Range { subtype, multirange }).await?;
+        let form = TypeForm::Multirange(range);
+        self.put_type(multirange_id, multirange_schema, multirange_type_name, multirange_array, form).await
     }
 
     /// Executes CREATE DOMAIN.
@@ -80,24 +79,14 @@ impl Ddl<'_> {
         let schema = self.creation_schema(name)?;
         self.lock_type_name(schema, &name.name).await?;
         let id = self.node.new_oid().await?;
-        let definition =
-            TypeDesc { array: self.node.new_oid().await?, form: TypeForm::Domain(domain.clone()) };
-        self.put_type(id, schema, &name.name, definition).await
+        let array = self.node.new_oid().await?;
+        self.put_type(id, schema, &name.name, array, TypeForm::Domain(domain.clone())).await
     }
 
-    async fn put_type(&mut self, id: Oid, schema: Oid, name: &str, definition: TypeDesc) -> Result<()> {
-        let desc = TableDesc {
-            id,
-            schema,
-            name: name.to_owned(),
-            kind: RelationKind::Type,
-            next_attnum: 1,
-            definition: Some(definition),
-            ..TableDesc::default()
-        };
+    async fn put_type(&mut self, id: Oid, schema: Oid, name: &str, array: Oid, form: TypeForm) -> Result<()> {
+        let desc = TypeDesc { header: ObjectHeader::new(RelationKind::Type, id, schema, name), array, form };
         desc.register_range_type();
-        self.put(desc).await?;
-        Ok(())
+        self.put_object(desc).await
     }
 
     async fn new_labels(&mut self, id: Oid, name: &str, new: &[String]) -> Result<EnumLabels> {
@@ -123,10 +112,10 @@ impl Ddl<'_> {
         self.lock_name(schema, name).await?;
         let catalog = self.catalog();
         let table = catalog.find(schema, name).filter(|found| found.has_rows() || found.is_view());
-        match table.or(catalog.find_type(schema, name)) {
-            Some(_) => Err(type_exists(name)),
-            None => Ok(()),
+        if table.is_some() || catalog.find_type(schema, name).is_some() {
+            return Err(type_exists(name));
         }
+        Ok(())
     }
 
     /// Executes ALTER TYPE or ALTER DOMAIN.
@@ -138,7 +127,9 @@ impl Ddl<'_> {
         if alter.is_domain && found.domain().is_none() {
             return Err(wrong_object_type("domain", &found.name));
         }
-        let Some(found) = self.lock_owned(found.id).await? else { return Err(undefined(&alter.name)) };
+        let Some(found) = self.lock_owned_as(found.id, Descriptor::as_type).await? else {
+            return Err(undefined(&alter.name));
+        };
         let mut changed = (*found).clone();
         match &alter.change {
             TypeChange::SetDefault(default) => {
@@ -220,8 +211,7 @@ impl Ddl<'_> {
                 labels.rename(id, to);
             }
         }
-        self.put(changed).await?;
-        Ok(())
+        self.put_object(changed).await
     }
 
     /// Executes DROP TYPE or DROP DOMAIN.
@@ -243,7 +233,7 @@ impl Ddl<'_> {
                 return Err(wrong_object_type("domain", &found.name));
             }
             self.check_drop_privilege(&found)?;
-            let Some(found) = self.lock(found.id).await? else { return Err(undefined(name)) };
+            let Some(found) = self.lock_object(found.id).await? else { return Err(undefined(name)) };
             self.check_drop_privilege(&found)?;
             roots.push(ObjectRef::whole(found.id));
         }
@@ -251,7 +241,7 @@ impl Ddl<'_> {
     }
 
     /// Finds a user-defined type. Fails with PostgreSQL's error if there is none.
-    pub(crate) fn find_type(&self, name: &ObjectName) -> Result<Arc<TableDesc>> {
+    pub(crate) fn find_type(&self, name: &ObjectName) -> Result<Arc<TypeDesc>> {
         self.check_schema_usage(name.schema.as_deref())?;
         let catalog = self.catalog();
         if let Some(found) = self.in_path(name, |schema| catalog.find_type(schema, &name.name).cloned()) {
@@ -274,10 +264,10 @@ impl Ddl<'_> {
     }
 }
 
-fn labels_of(found: &mut TableDesc) -> Result<&mut EnumLabels> {
-    match &mut found.definition {
-        Some(TypeDesc { form: TypeForm::Enum(labels), .. }) => Ok(labels),
-        _ => Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, format!("{} is not an enum", found.name))),
+fn labels_of(found: &mut TypeDesc) -> Result<&mut EnumLabels> {
+    match &mut found.form {
+        TypeForm::Enum(labels) => Ok(labels),
+        _ => Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, format!("{} is not an enum", found.header.name))),
     }
 }
 

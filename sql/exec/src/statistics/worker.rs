@@ -109,7 +109,7 @@ impl Worker {
         node.refresh_catalog(&CancelToken::default()).await?;
         remove_dropped(node).await?;
         let (catalog, settings) = (node.catalog(), cluster_settings(node));
-        self.last_scans.retain(|table, _| catalog.get(*table).is_some());
+        self.last_scans.retain(|table, _| catalog.table(*table).is_some());
         let tables: Vec<Oid> = catalog
             .tables()
             .filter(|table| table.has_rows() && !table.is_partitioned())
@@ -117,7 +117,7 @@ impl Worker {
             .collect();
         for table in tables {
             // Earlier scans of this round may have taken long.
-            let Some(table) = node.catalog().get(table).cloned() else { continue };
+            let Some(table) = node.catalog().table(table).cloned() else { continue };
             let policy = Policy::new(&table, &settings);
             if !self.is_due(node, &table, &policy) || !node.db().has_lease() {
                 continue;
@@ -187,7 +187,7 @@ impl Worker {
 fn take_pending(node: &ExecEnv) -> ActivityDeltas {
     let mut pending = node.statistics.pending.lock();
     let (mut stored, catalog) = (node.statistics.stored.lock(), node.catalog());
-    for table in pending.tables().into_iter().filter_map(|table| catalog.get(table)) {
+    for table in pending.tables().into_iter().filter_map(|table| catalog.table(table)) {
         let activity = stored.entry(table.id).or_default();
         *activity = pending.added_to(*activity, table);
     }
@@ -205,7 +205,7 @@ async fn write_deltas(node: &ExecEnv, deltas: &ActivityDeltas) -> Result<()> {
     let mut txn = begin_write(node).await?;
     // All nodes lock in OID order, so they cannot deadlock.
     for table in tables {
-        let Some(table) = catalog.get(table) else { continue };
+        let Some(table) = catalog.table(table) else { continue };
         let stored = store::lock_activity(&mut txn, table.id).await?;
         store::write_activity(&mut txn, table.id, &deltas.added_to(stored, table)).await?;
     }
@@ -235,7 +235,7 @@ async fn reload(node: &ExecEnv) -> Result<()> {
 async fn remove_dropped(node: &ExecEnv) -> Result<()> {
     let catalog = node.catalog();
     let mut dropped: Vec<Oid> = node.statistics.stored.lock().keys().copied().collect();
-    dropped.retain(|table| catalog.get(*table).is_none());
+    dropped.retain(|table| catalog.table(*table).is_none());
     if !dropped.is_empty() {
         let mut txn = begin_write(node).await?;
         for table in dropped {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::cache::RELATIONS_BY_OID;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
 use cairn_sql_catalog::role::Roles;
-use cairn_sql_catalog::{Catalog, PolicyDesc, TableDesc, ViewDesc};
+use cairn_sql_catalog::{Catalog, ObjectHeader, PolicyDesc, TableDesc, ViewDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{Expr, ExprKind, PolicyCommand, QueryBody, SelectItem, TableRef};
 use cairn_sql_parser::parse::parse_query;
@@ -265,9 +265,12 @@ impl<'a> Binder<'a> {
         let (condition, depth) = parse_policy_condition(stored)?;
         self.check_view_depth(depth)?;
         let policy = TableDesc {
-            id: table.id,
-            name: table.name.clone(),
-            owner: role_id,
+            header: ObjectHeader {
+                id: table.id,
+                name: table.name.clone(),
+                owner: role_id,
+                ..ObjectHeader::default()
+            },
             view: Some(stored.clone()),
             ..TableDesc::default()
         };
@@ -333,7 +336,11 @@ impl<'a> Binder<'a> {
         binder.record_dependency(&ResolvedRelation::Table(table.clone()), &relation);
         if let Some(stored) = stored {
             let view = Some(stored.clone());
-            binder.view_stack.push(Arc::new(TableDesc { id: table.id, view, ..TableDesc::default() }));
+            binder.view_stack.push(Arc::new(TableDesc {
+                header: ObjectHeader { id: table.id, ..ObjectHeader::default() },
+                view,
+                ..TableDesc::default()
+            }));
             binder.apply_stored_names(&mut relation, table.id);
         }
         binder.annotate_relation(&relation, Some(table.id));

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::{RoutineDesc, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{Expr, ExprKind, FunctionCall, Ident, Window};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
@@ -276,10 +276,10 @@ impl Binder<'_> {
         };
         for depth in (0..self.levels.len()).rev().filter(|depth| self.levels[*depth].visible) {
             let Some(found) = self.relation_at(depth, relation)? else { continue };
-            let takes = |routine: &Arc<TableDesc>| {
-                let signature = routine.routine.as_ref().map(|routine| routine.signature());
+            let takes = |routine: &Arc<RoutineDesc>| {
+                let signature = routine.definition.signature();
                 let fits = |kind: TypeKind| found.row.map_or(kind.repr() == Repr::Record, |row| row == kind);
-                signature.is_some_and(|kinds| matches!(kinds[..], [kind] if fits(kind)))
+                matches!(signature[..], [kind] if fits(kind))
             };
             return Ok(self.catalog.routines(None, &name.name).iter().any(takes));
         }

@@ -9,7 +9,7 @@ use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_catalog::operator_class::operator_class;
 use cairn_sql_catalog::{
-    ColumnDesc, INVERTED_GIST_OPS, Identity, IndexMethod, Inherited, RelationKind, TableDesc,
+    ColumnDesc, INVERTED_GIST_OPS, Identity, IndexMethod, Inherited, ObjectHeader, RelationKind, TableDesc,
 };
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{
@@ -336,7 +336,11 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
         }
         let checks = inherited.merge_checks(&table.name.name, checks)?;
-        let shape = TableDesc { name: table.name.name.clone(), columns: descs, ..TableDesc::default() };
+        let shape = TableDesc {
+            header: ObjectHeader { name: table.name.name.clone(), ..ObjectHeader::default() },
+            columns: descs,
+            ..TableDesc::default()
+        };
         let partitioned =
             table.partitioned.as_ref().map(|by| self.bind_partition_key(by, &shape)).transpose()?;
         let bound = match &table.partition_of {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::view::validate_option;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{ColumnDesc, RelationKind, TableDesc, ViewDesc, ViewRelation};
+use cairn_sql_catalog::{ColumnDesc, ObjectHeader, RelationKind, TableDesc, ViewDesc, ViewRelation};
 use cairn_sql_parser::ast::{self, Ident, LockingClause, StorageOptions};
 use cairn_sql_parser::parse::parse_query;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
@@ -183,8 +183,11 @@ impl Binder<'_> {
         let query = print::stored_query(&new.query, &notes);
         let view = ViewDesc { query, relations: notes.used, options, is_unpopulated: false };
         let desc = TableDesc {
-            name: new.name.name.clone(),
-            kind: RelationKind::View,
+            header: ObjectHeader {
+                name: new.name.name.clone(),
+                kind: RelationKind::View,
+                ..ObjectHeader::default()
+            },
             columns: columns.clone(),
             view: Some(view.clone()),
             ..TableDesc::default()
@@ -230,7 +233,7 @@ impl Binder<'_> {
     ) -> Result<(ViewDesc, Vec<(Oid, u64)>)> {
         check_no_modifying_cte(query, "materialized views must not use data-modifying statements in WITH")?;
         let (plan, notes) = self.analyze_stored_query(query)?;
-        let is_temporary = |id: &Oid| self.catalog.relation(*id).is_some_and(|used| used.is_temporary());
+        let is_temporary = |id: &Oid| self.catalog.object(*id).is_some_and(|used| used.is_temporary());
         if notes.versions.iter().any(|(id, _)| is_temporary(id)) {
             let message = "materialized views must not use temporary tables or views";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));

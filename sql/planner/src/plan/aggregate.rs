@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::RoutineDesc;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Aggregate;
 use cairn_sql_types::{Datum, Type};
@@ -18,7 +18,7 @@ pub enum AggregateFunction {
 /// A user-defined aggregate, bound for specific argument types.
 #[derive(Debug)]
 pub struct UserAggregate {
-    pub desc: Arc<TableDesc>,
+    pub desc: Arc<RoutineDesc>,
     /// For an ordered-set aggregate: the number of direct arguments.
     pub direct: Option<usize>,
     /// The plain implementation.
@@ -106,7 +106,7 @@ impl UserAggregate {
     /// Returns true if the final function may modify the state, so that no more rows can be added
     /// afterwards. `moves` is true for a frame whose start moves.
     pub fn final_modifies_state(&self, moves: bool) -> bool {
-        let aggregate = self.desc.routine.as_ref().and_then(|routine| routine.aggregate.as_ref());
+        let aggregate = self.desc.definition.aggregate.as_ref();
         aggregate.is_some_and(|aggregate| match &aggregate.moving {
             Some((moving, _)) if moves => moving.final_modify != b'r',
             _ => aggregate.transition.final_modify != b'r',

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{Catalog, Descriptor, ObjectHeader, oids};
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::{Oid, Result, SqlError};
 
@@ -98,7 +98,9 @@ impl RequiredPrivileges {
                 let columns: Vec<i16> = columns.map(|(attnum, _)| *attnum).collect();
                 // If no column is named, the privilege on any one column suffices.
                 let is_granted = match columns.is_empty() {
-                    true => object.columns.iter().any(|column| has(column.attnum, privilege)),
+                    true => object.as_table().is_some_and(|table| {
+                        table.columns.iter().any(|column| has(column.attnum, privilege))
+                    }),
                     false => columns.into_iter().all(|attnum| has(attnum, privilege)),
                 };
                 if !is_granted {
@@ -117,8 +119,7 @@ impl RequiredPrivileges {
 impl RequiredPrivileges {
     /// Checks only the privileges on user-defined functions.
     pub fn check_functions(&self, catalog: &Catalog, current: Oid) -> Result<()> {
-        let is_function =
-            |id: Oid| catalog.get(id).is_some_and(|object| object.kind == RelationKind::Routine);
+        let is_function = |id: Oid| catalog.routine(id).is_some();
         let needed = self.0.iter().filter(|((_, id), _)| is_function(*id));
         RequiredPrivileges(needed.map(|(key, requirement)| (*key, requirement.clone())).collect())
             .check(catalog, current)
@@ -137,22 +138,22 @@ impl RequiredPrivileges {
         is_recent: bool,
     ) -> Result<()> {
         let reads_history = catalog.has_privs_of_role(reader, oids::READ_HISTORY);
-        let owns = |object: &TableDesc| catalog.has_privs_of_role(reader, object.owner);
+        let owns = |object: &ObjectHeader| catalog.has_privs_of_role(reader, object.owner);
         for ((_, id), requirement) in &self.0 {
             let Some(then) = past.get(*id) else { continue };
-            let now = catalog.get(*id);
             // An old view or routine may run with the privileges of its owner at that time.
-            let is_allowed = match (&then.routine, now) {
-                (Some(_), Some(now)) if (&now.routine, now.owner) == (&then.routine, then.owner) => true,
-                (Some(routine), _) => {
-                    owns(then) && now.is_none_or(|now| owns(now)) || reads_history && !routine.is_definer
+            let is_allowed = match (then, catalog.table(*id)) {
+                (Descriptor::Routine(then), _) => {
+                    let now = catalog.routine(*id);
+                    now.is_some_and(|now| (&now.definition, now.owner) == (&then.definition, then.owner))
+                        || owns(then) && now.is_none_or(|now| owns(now))
+                        || reads_history && !then.definition.is_definer
                 }
-                _ if !then.kind.is_relation() => true,
                 // The grants that it had at that time may have been revoked before it was dropped.
-                (None, None) => {
+                (Descriptor::Relation(then), None) => {
                     owns(then) || reads_history && catalog.has_privs_of_role(reader, oids::READ_ALL_DATA)
                 }
-                (None, Some(now)) => {
+                (Descriptor::Relation(then), Some(now)) => {
                     let is_dropped = |attnum: i16| now.columns.iter().all(|column| column.attnum != attnum);
                     let mut used =
                         then.columns.iter().filter(|column| requirement.columns.contains_key(&column.attnum));
@@ -160,6 +161,7 @@ impl RequiredPrivileges {
                         && (!then.is_view() || (&now.view, now.owner) == (&then.view, then.owner));
                     reads_history || owns(now) && (!then.is_view() || owns(then)) || is_recent && is_current
                 }
+                _ => true,
             };
             if !is_allowed {
                 let message = format!("permission denied for history of {} {}", then.kind_noun(), then.name);
@@ -176,7 +178,7 @@ impl RequiredPrivileges {
     pub fn check_policies(&self, catalog: &Catalog, past: &Catalog, current: Oid) -> Result<()> {
         for (role_id, id) in self.0.keys() {
             let role = if *role_id == 0 { current } else { *role_id };
-            let (Some(now), Some(then)) = (catalog.get(*id), past.get(*id)) else { continue };
+            let (Some(now), Some(then)) = (catalog.table(*id), past.table(*id)) else { continue };
             if !catalog.same_policies_applied_in(past, role, now, then) {
                 let what = format!("reading table \"{}\" as of before its present policies", now.name);
                 return Err(SqlError::unsupported(what));

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_catalog::{
-    CheckDesc, ColumnDesc, Identity, Inherited, PartitionBound, PartitionKey, RoutineDesc, RowExpression,
-    RuleDesc, TableDesc, ViewDesc,
+    CheckDesc, ColumnDesc, Identity, Inherited, PartitionBound, PartitionKey, RoutineDefinition,
+    RowExpression, RuleDesc, TableDesc, ViewDesc,
 };
 use cairn_sql_expr::{ResolvedRoutine, Scalar};
 use cairn_sql_parser::ast::{
@@ -171,7 +171,7 @@ pub struct NewRoutine {
     /// OR REPLACE.
     pub replace: bool,
     /// The descriptor, before `options` are applied.
-    pub routine: RoutineDesc,
+    pub routine: RoutineDefinition,
     pub options: ast::RoutineOptions,
     /// OIDs and versions of the relations that its SQL-standard body was bound against.
     pub uses: Vec<(Oid, u64)>,

@@ -17,7 +17,7 @@ pub mod sql;
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::routine::{ArgDesc, CalledRoutine, Language};
-use cairn_sql_catalog::{Bindings, RoutineDesc, TableDesc};
+use cairn_sql_catalog::{Bindings, RoutineDefinition, TableDesc};
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::ast::{Expr, ExprKind, Statement};
 use cairn_sql_types::{Datum, Field, Oid, Result, SqlError, SqlState, TextContext, Type, TypeKind};
@@ -540,7 +540,7 @@ pub fn foreach_null_error() -> SqlError {
 
 /// For each output parameter in a CALL, returns its position and the dotted name passed for it. The
 /// name is `None` if the argument is not a plain name.
-pub fn call_targets(text: &str, routine: &RoutineDesc) -> Result<Vec<(usize, Option<Vec<String>>)>> {
+pub fn call_targets(text: &str, routine: &RoutineDefinition) -> Result<Vec<(usize, Option<Vec<String>>)>> {
     let Some(parsed) = cairn_sql_parser::parse::parse_one(text)? else { return Ok(Vec::new()) };
     let Statement::Call(call) = parsed.statement else { return Ok(Vec::new()) };
     let positional = call.args.len() - call.names.len();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_sql_catalog::activity::{Activity, TableKey};
 use cairn_sql_catalog::rowenc::{key, object_lock};
-use cairn_sql_catalog::{TableDesc, TableStats, store};
+use cairn_sql_catalog::{Descriptor, TableDesc, TableStats, store};
 use cairn_sql_ddl::column_position;
 use cairn_sql_exec::statistics::sample::Sample;
 use cairn_sql_parser::ast::Ident;
@@ -75,7 +75,12 @@ impl Session {
         if !temporary.is_empty() {
             let own = &mut self.effects.lock().temporary_activity;
             Activity::of_transaction(txn, now).for_each(|(key, delta)| own.add(key, &delta));
-            own.retain(|key| temporary.get(&key.table).is_some_and(|table| TableKey::of(table) == key));
+            own.retain(|key| {
+                temporary
+                    .get(&key.table)
+                    .and_then(Descriptor::as_table)
+                    .is_some_and(|table| TableKey::of(table) == key)
+            });
         }
         let mut pending = self.node.statistics.pending.lock();
         for (key, delta) in Activity::of_transaction(txn, now) {
@@ -88,7 +93,7 @@ impl Session {
     /// Refreshes the row count in a table's statistics. Does nothing if the table has no statistics
     /// or its lock is not immediately available.
     pub(crate) async fn refresh_row_count(&mut self, table: Oid) -> Result<()> {
-        let table = self.current_catalog().get(table).filter(|table| !table.is_partitioned()).cloned();
+        let table = self.current_catalog().table(table).filter(|table| !table.is_partitioned()).cloned();
         let Some(table) = table else { return Ok(()) };
         let Some(cached) = self.node.statistics.newest(&table) else { return Ok(()) };
         let options = TxnOptions { isolation: Isolation::ReadCommitted, ..self.derived().view.beside() };
@@ -104,7 +109,7 @@ impl Session {
         let key = object_lock(table.id);
         if !txn.options.read_only && txn.txn.try_lock(&key, LockStrength::ShareUpdateExclusive).await? {
             self.node.refresh_catalog_for(&txn.txn).await?;
-            if self.current_catalog().get(table.id).is_some_and(|now| now.version == table.version) {
+            if self.current_catalog().table(table.id).is_some_and(|now| now.version == table.version) {
                 self.store_stats(&table, TableStats { rows, ..(*cached).clone() }).await?;
             }
         }
@@ -123,12 +128,15 @@ impl Session {
             // lost.
             let key = store::system_key(cairn_sql_catalog::rowenc::ids::DESCRIPTORS, table.id as u64);
             let Some(stored) = txn.txn.get_for_update(&key).await? else { return Ok(()) };
-            cairn_sql_catalog::codec::decode(&stored)?
+            let Descriptor::Relation(stored) = cairn_sql_catalog::codec::decode(&stored)? else {
+                return Ok(());
+            };
+            Arc::unwrap_or_clone(stored)
         };
         // Descriptors written by older versions contain texts in an older form. The cached copy was
         // upgraded when it was loaded, so prefer it.
         if let Some(cached) =
-            self.current_catalog().get(table.id).filter(|cached| cached.version == newest.version)
+            self.current_catalog().table(table.id).filter(|cached| cached.version == newest.version)
         {
             newest = (**cached).clone();
         }
@@ -136,10 +144,11 @@ impl Session {
         if newest.columns.len() == table.columns.len() {
             newest.stats = Some(Arc::new(stats));
             newest.version += 1;
+            let newest = Descriptor::from(newest);
             if !newest.is_temporary() {
                 store::write(&mut txn.txn, &newest).await?;
             }
-            txn.changes.descriptors.insert(newest.id, Some(Arc::new(newest)));
+            txn.changes.descriptors.insert(newest.id, Some(newest));
             txn.changes.count += 1;
         }
         txn.statements += 1;
@@ -154,9 +163,11 @@ impl Session {
     async fn sample_table(&mut self, table: &Arc<TableDesc>) -> Result<Sample> {
         let catalog = self.derived().view.catalog.clone();
         let parts = match table.is_partitioned() {
-            true => {
-                catalog.descendants(table.id).into_iter().filter_map(|id| catalog.get(id).cloned()).collect()
-            }
+            true => catalog
+                .descendants(table.id)
+                .into_iter()
+                .filter_map(|id| catalog.table(id).cloned())
+                .collect(),
             false => vec![table.clone()],
         };
         let rng = self.node.db().store().env().rng.clone();

@@ -66,10 +66,10 @@ pub(crate) fn is_concurrent_detach(alter: &AlterTable) -> bool {
 
 /// Returns the tables with foreign keys that reference an ancestor of `partition`.
 fn referencing_tables(catalog: &Catalog, partition: Oid) -> Vec<Oid> {
-    let ancestors = catalog.get(partition).map_or_else(Vec::new, |partition| catalog.ancestors(partition));
+    let ancestors = catalog.table(partition).map_or_else(Vec::new, |partition| catalog.ancestors(partition));
     ancestors
         .into_iter()
-        .filter_map(|id| catalog.get(id))
+        .filter_map(|id| catalog.table(id))
         .flat_map(|table| table.referenced_by.clone())
         .collect()
 }

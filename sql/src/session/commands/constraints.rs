@@ -51,7 +51,7 @@ fn find_trigger<'c>(
     catalog: &'c Catalog,
     pending: &DeferredTrigger,
 ) -> Option<(&'c Arc<TableDesc>, &'c TriggerDesc)> {
-    let table = catalog.get(pending.table)?;
+    let table = catalog.table(pending.table)?;
     Some((table, table.triggers.iter().find(|trigger| trigger.id == pending.trigger)?))
 }
 
@@ -121,7 +121,7 @@ impl Session {
         let timing = self.effects.lock().timing.clone();
         let is_due = |event: &DeferredEvent| {
             let mut all = catalog
-                .get(event.table())
+                .table(event.table())
                 .into_iter()
                 .chain(catalog.tables())
                 .flat_map(|t| deferrable_constraints(t));
@@ -185,7 +185,7 @@ impl Session {
         let view = CatalogView { catalog: catalog.clone(), search_path };
         let mut rules = WriteConstraints::default();
         for id in tables {
-            if let Some(table) = catalog.get(id).filter(|_| !rules.tables.contains_key(&id)) {
+            if let Some(table) = catalog.table(id).filter(|_| !rules.tables.contains_key(&id)) {
                 let own = Binder::new(&view, &settings, &[])
                     .bind_write_constraints([(table.clone(), TableChanges::all(table))])?;
                 rules.tables.extend(own.tables);

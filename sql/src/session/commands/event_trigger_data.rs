@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::event_trigger::is_supported_tag;
-use cairn_sql_catalog::{Catalog, RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{Catalog, Descriptor, ObjectHeader, RelationKind, oids};
 use cairn_sql_parser::ast::CommandEvent;
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::keyword::quote_identifier;
@@ -29,7 +29,7 @@ struct EventObject {
 }
 
 impl EventObject {
-    fn new(object: &TableDesc, catalog: &Catalog) -> EventObject {
+    fn new(object: &Descriptor, catalog: &Catalog) -> EventObject {
         let schema = match object.kind {
             RelationKind::Schema | RelationKind::Extension | RelationKind::Cast => None,
             _ if object.is_temporary() && !object.uses_temp_objects => Some("pg_temp".to_owned()),
@@ -37,19 +37,15 @@ impl EventObject {
         };
         let (class, kind) = match object.kind {
             RelationKind::Type => (1247, "type"),
-            RelationKind::Routine => match &object.routine {
-                Some(routine) if routine.aggregate.is_some() => (1255, "aggregate"),
-                Some(routine) if routine.is_procedure => (1255, "procedure"),
-                _ => (1255, "function"),
-            },
+            RelationKind::Routine => (1255, object.kind_noun()),
             RelationKind::Schema => (2615, "schema"),
             RelationKind::Extension => (3079, "extension"),
             RelationKind::Operator => (2617, "operator"),
             RelationKind::Cast => (2605, "cast"),
             kind => (1259, kind.noun()),
         };
-        let types = object.routine.as_ref().map(|routine| routine.signature());
-        let types = types.or_else(|| object.operator.as_ref().map(|operator| operator.operands()));
+        let types = object.as_routine().map(|routine| routine.definition.signature());
+        let types = types.or_else(|| object.as_operator().map(|operator| operator.definition.operands()));
         let args: Vec<String> = types.iter().flatten().map(|kind| type_identity(*kind, catalog)).collect();
         let own = match object.kind {
             RelationKind::Operator | RelationKind::Cast => object.name.clone(),
@@ -75,7 +71,7 @@ impl EventObject {
         }
     }
 
-    fn for_index(table: &TableDesc, (id, name): (Oid, &str), catalog: &Catalog) -> EventObject {
+    fn for_index(table: &ObjectHeader, (id, name): (Oid, &str), catalog: &Catalog) -> EventObject {
         let schema = if table.is_temporary() { "pg_temp" } else { catalog.schema_name(table.schema) };
         EventObject {
             class: 1259,
@@ -140,8 +136,9 @@ fn type_identity(kind: TypeKind, catalog: &Catalog) -> String {
     if is_keyword { format!("{shown}{brackets}") } else { format!("pg_catalog.{shown}{brackets}") }
 }
 
-fn indexes(table: &TableDesc) -> impl Iterator<Item = (Oid, &str)> {
-    let shown = table.indexes.iter().filter(|index| !index.name.is_empty());
+fn indexes(object: &Descriptor) -> impl Iterator<Item = (Oid, &str)> {
+    let shown =
+        object.as_table().into_iter().flat_map(|table| &table.indexes).filter(|index| !index.name.is_empty());
     shown.map(|index| (index.id, index.name.as_str()))
 }
 
@@ -150,7 +147,7 @@ impl Session {
     /// database has no event triggers or the statement does not fire them.
     pub(crate) fn catalog_for_event_triggers(&mut self, utility: &Utility) -> Option<Arc<Catalog>> {
         let catalog = self.derived().view.catalog.clone();
-        let database = catalog.get(self.database.id)?;
+        let database = catalog.database_by_id(self.database.id)?;
         let has_triggers = !database.event_triggers.is_empty() && is_supported_tag(ddl_command_tag(utility));
         has_triggers.then_some(catalog)
     }
@@ -160,7 +157,7 @@ impl Session {
         let (tag, now) = (ddl_command_tag(utility), self.derived().view.catalog.clone());
         let mut touched = now.changed_since(before);
         touched.retain(|id| match (now.get(*id), before.get(*id)) {
-            (Some(now), Some(before)) => !Arc::ptr_eq(now, before),
+            (Some(now), Some(before)) => !now.ptr_eq(before),
             _ => true,
         });
         let dropped = dropped_rows(&touched, before, &now, tag);
@@ -176,10 +173,9 @@ impl Session {
 /// Returns rows for the created objects or, if there are none, for the altered ones.
 fn command_rows(touched: &[Oid], before: &Catalog, now: &Catalog, tag: &str) -> Vec<Vec<Datum>> {
     let is_reported =
-        |found: &&Arc<TableDesc>| found.kind != RelationKind::Database && found.id != oids::TEMPORARY;
+        |found: &&Descriptor| found.kind != RelationKind::Database && found.id != oids::TEMPORARY;
     let objects = || touched.iter().filter_map(|id| now.get(*id)).filter(is_reported);
-    let mut created: Vec<&Arc<TableDesc>> =
-        objects().filter(|object| before.get(object.id).is_none()).collect();
+    let mut created: Vec<&Descriptor> = objects().filter(|object| before.get(object.id).is_none()).collect();
     // Sequences come before the tables that own them.
     created.sort_by_key(|object| object.kind != RelationKind::Sequence);
     let mut rows = Vec::new();
@@ -209,7 +205,9 @@ fn command_rows(touched: &[Oid], before: &Catalog, now: &Catalog, tag: &str) -> 
     }
     if rows.is_empty() {
         // A table's ancestors are rewritten along with it; do not report them.
-        let is_ancestor = |id: Oid| objects().any(|other| now.ancestors(other).contains(&id));
+        let is_ancestor = |id: Oid| {
+            objects().filter_map(Descriptor::as_table).any(|other| now.ancestors(other).contains(&id))
+        };
         let changed = objects().filter(|object| !is_ancestor(object.id));
         rows.extend(changed.map(|object| EventObject::new(object, now).into_command_row(tag)));
     }
@@ -226,7 +224,7 @@ fn dropped_rows(touched: &[Oid], before: &Catalog, now: &Catalog, tag: &str) -> 
             let is_original =
                 tag.strip_prefix("DROP ").is_some_and(|kind| kind.eq_ignore_ascii_case(named.kind))
                     || tag == "DROP DOMAIN" && old.kind == RelationKind::Type;
-            let is_part = old.sequence.as_ref().is_some_and(|sequence| sequence.owned_by.is_some());
+            let is_part = old.as_table().and_then(|table| table.sequence.as_ref()?.owned_by).is_some();
             rows.push((!is_original, named.into_dropped_row(is_original, !is_original && !is_part)));
         }
         let is_dropped =

@@ -109,7 +109,7 @@ impl Session {
             .intersection(mode.privileges)
             .is_empty()
         {
-            return Err(missing_privilege(relation.kind_noun(), &relation.name));
+            return Err(missing_privilege(relation.kind.noun(), &relation.name));
         }
         // A statement locks the table that it names, but not that table's descendants. To exclude
         // statements on an ancestor, lock the ancestors too. Modes below SHARE exclude no such
@@ -148,7 +148,7 @@ impl Session {
         let Some(view) = relation.view.as_ref().filter(|_| relation.is_view()) else { return Ok(()) };
         let role = if view.runs_as_invoker() { role } else { relation.owner };
         for base in &view.relations {
-            let found = self.derived().view.catalog.get(base.id).cloned();
+            let found = self.derived().view.catalog.table(base.id).cloned();
             if let Some(found) = found.filter(|found| is_lockable(found)) {
                 Box::pin(self.lock_relation(&found, mode, role, depth + 1, done)).await?;
             }

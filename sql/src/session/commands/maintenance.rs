@@ -151,7 +151,7 @@ impl Session {
             return Ok(false);
         }
         self.node.refresh_catalog_for(txn).await?;
-        let Some(table) = self.current_catalog().get(target.table.id).cloned() else {
+        let Some(table) = self.current_catalog().table(target.table.id).cloned() else {
             self.warn_skipped(target, opts, SqlState::UNDEFINED_TABLE, sink);
             return Ok(false);
         };
@@ -207,7 +207,7 @@ impl Session {
                 continue;
             }
             node.refresh_catalog_for(&txn.txn).await?;
-            let Some(table) = self.current_catalog().get(target.table.id).cloned() else {
+            let Some(table) = self.current_catalog().table(target.table.id).cloned() else {
                 self.warn_skipped(&target, opts, SqlState::UNDEFINED_TABLE, sink);
                 continue;
             };
@@ -258,7 +258,7 @@ impl Session {
         let tables: Vec<Oid> = catalog.tables().filter(is_selected).map(|table| table.id).collect();
         for table in tables {
             let catalog = self.current_catalog();
-            let Some(table) = catalog.get(table) else { continue };
+            let Some(table) = catalog.table(table) else { continue };
             let schema = Some(catalog.schema_name(table.schema).to_owned());
             let name = ObjectName { schema, name: table.name.clone(), ..ObjectName::default() };
             let one = Reindex { target: ReindexTarget::Table, name, concurrently: reindex.concurrently };
@@ -313,7 +313,7 @@ impl Session {
             let partitions =
                 if table.is_partitioned() { view.catalog.descendants(table.id) } else { Vec::new() };
             found.push(MaintenanceTarget { table, columns: columns.clone(), is_named: true });
-            let partitions = partitions.into_iter().filter_map(|id| view.catalog.get(id).cloned());
+            let partitions = partitions.into_iter().filter_map(|id| view.catalog.table(id).cloned());
             found.extend(partitions.map(|table| MaintenanceTarget {
                 table,
                 columns: columns.clone(),

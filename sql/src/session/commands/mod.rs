@@ -1025,7 +1025,7 @@ impl Session {
         txn.lock_relation(table.id, LockStrength::RowExclusive).await?;
         node.refresh_catalog_for(&txn.txn).await?;
         let catalog = txn.changes.apply(&node.catalog());
-        if catalog.get(table.id).is_none_or(|now| now.version != table.version) {
+        if catalog.table(table.id).is_none_or(|now| now.version != table.version) {
             return Err(SqlError::new(
                 SqlState::OBJECT_NOT_IN_STATE,
                 format!("table \"{}\" was changed concurrently; retry the statement", table.name),

@@ -133,7 +133,7 @@ impl Session {
             };
             catalog.tables().find_map(with)
         } else {
-            catalog.get(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
+            catalog.table(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
         };
         let (table, position) = found.ok_or_else(|| {
             let what = if of.is_index { "an index" } else { "a table" };
@@ -275,7 +275,7 @@ impl Session {
         let (role, catalog) = (self.current_role(), self.current_catalog());
         // A historical transaction passes an old descriptor.
         let index_id = table.indexes[position].id;
-        let Some(table) = catalog.get(table.id) else { return Ok(false) };
+        let Some(table) = catalog.table(table.id) else { return Ok(false) };
         let has_policies = catalog.rls_status(role, table) == RlsStatus::Enforced;
         let mut required = RequiredPrivileges::default();
         required.add_schema(0, table.schema, None);

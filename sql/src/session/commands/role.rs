@@ -10,7 +10,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::{Role, Roles, SessionRoles, Verifier, permission_denied};
 use cairn_sql_catalog::settings::{Settings, is_identity_setting};
-use cairn_sql_catalog::{Catalog, TableDesc};
+use cairn_sql_catalog::{Catalog, DatabaseDesc};
 use cairn_sql_types::Oid;
 use cairn_txn::CancelToken;
 
@@ -72,14 +72,13 @@ impl SqlNode {
     }
 
     /// Returns the database for a new session. Fails if the role may not connect to it.
-    pub(crate) fn check_connect(&self, name: &str, login: &Role) -> Result<Arc<TableDesc>> {
+    pub(crate) fn check_connect(&self, name: &str, login: &Role) -> Result<Arc<DatabaseDesc>> {
         let catalog = self.catalog();
         let Some(database) = catalog.database_named(name) else {
             let message = format!("database \"{name}\" does not exist");
             return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, message));
         };
-        let db_desc = database.database.clone().unwrap_or_default();
-        if !db_desc.allows_connections {
+        if !database.allows_connections {
             let message = format!("database \"{name}\" is not currently accepting connections");
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
         }
@@ -88,7 +87,7 @@ impl SqlNode {
                 .detail("User does not have CONNECT privilege."));
         }
         let session_count = || self.sessions().values().filter(|session| session.database == name).count();
-        if let Ok(limit) = usize::try_from(db_desc.connection_limit)
+        if let Ok(limit) = usize::try_from(database.connection_limit)
             && !login.is_superuser
             && session_count() >= limit
         {
@@ -104,10 +103,10 @@ impl SqlNode {
 pub(crate) fn apply_default_settings(
     settings: &mut Settings,
     login: &Role,
-    database: &TableDesc,
+    database: &DatabaseDesc,
     roles: &Roles,
 ) {
-    let of_database = database.database.iter().flat_map(|db_desc| &db_desc.settings);
+    let of_database = database.settings.iter();
     let all = of_database.clone().filter(|(role, ..)| *role == 0);
     let own = of_database.filter(|(role, ..)| *role == login.id);
     for (_, name, value) in all.chain(&login.settings).chain(own) {
@@ -262,7 +261,7 @@ mod tests {
         mallory.settings.push((0, "session_authorization".into(), "postgres".into()));
         mallory.settings.push((0, "work_mem".into(), "1MB".into()));
         let mut settings = Settings::new("mallory");
-        apply_default_settings(&mut settings, &mallory, &TableDesc::default(), &Roles::default());
+        apply_default_settings(&mut settings, &mallory, &DatabaseDesc::new(0, "", 0), &Roles::default());
         assert_eq!((settings.text("session_authorization"), settings.text("work_mem")), ("mallory", "1MB"));
     }
 }

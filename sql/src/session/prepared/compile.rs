@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
@@ -62,7 +62,7 @@ impl Session {
                     return true;
                 }
                 let schema = catalog.schema_named(name);
-                let has_usage = |schema: &Arc<TableDesc>| {
+                let has_usage = |schema: &Descriptor| {
                     let schema = present.get(schema.id).unwrap_or(schema);
                     !present
                         .privileges(acting.current.id, schema, Part::Whole)

@@ -154,7 +154,8 @@ impl Executable {
     /// `catalog`.
     pub fn is_current(&self, catalog: &Catalog) -> bool {
         let has_roles = self.plan.roles.as_ref().is_none_or(|roles| roles.same_as(&catalog.roles));
-        has_roles && self.tables.iter().all(|t| catalog.get(t.id).is_some_and(|now| now.version == t.version))
+        has_roles
+            && self.tables.iter().all(|t| catalog.table(t.id).is_some_and(|now| now.version == t.version))
     }
 }
 

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::{Catalog, TableDesc, oids};
+use cairn_sql_catalog::{Catalog, Descriptor, TableDesc, oids};
 use cairn_sql_expr::SessionView;
 use cairn_sql_types::Oid;
 use cairn_txn::{Isolation, TxnError};
@@ -112,12 +112,20 @@ impl Session {
 
 /// Returns whether a plan for `old` reads the same data from `new`. A locked table can differ here
 /// only if the transaction lost its lock in a lease change.
-fn has_same_definition(old: &TableDesc, new: &TableDesc) -> bool {
+fn has_same_definition(old: &Descriptor, new: &Descriptor) -> bool {
     let columns = |table: &TableDesc| -> Vec<_> {
         table.columns.iter().map(|column| (column.attnum, column.ty, column.name.clone())).collect()
     };
-    (old.schema, &old.name, old.owner) == (new.schema, &new.name, new.owner)
-        && (&old.view, &old.routine) == (&new.view, &new.routine)
-        && columns(old) == columns(new)
-        && old.indexes.iter().all(|index| new.indexes.iter().any(|kept| kept.id == index.id))
+    if (old.schema, &old.name, old.owner) != (new.schema, &new.name, new.owner) {
+        return false;
+    }
+    match (old, new) {
+        (Descriptor::Relation(old), Descriptor::Relation(new)) => {
+            old.view == new.view
+                && columns(old) == columns(new)
+                && old.indexes.iter().all(|index| new.indexes.iter().any(|kept| kept.id == index.id))
+        }
+        (Descriptor::Routine(old), Descriptor::Routine(new)) => old.definition == new.definition,
+        _ => true,
+    }
 }

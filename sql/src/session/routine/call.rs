@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::descriptor::routine::CalledRoutine;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{RoutineDesc, TableDesc};
+use cairn_sql_catalog::{RoutineDefinition, RoutineDesc};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_exec::dml::triggers::TriggerCall;
 use cairn_sql_exec::spill::RowBuffer;
@@ -143,8 +143,7 @@ impl Session {
         is_atomic: bool,
     ) -> Frame {
         let mut slots = routine.code.initial_values();
-        let inputs = routine.desc.as_ref().and_then(|desc| desc.routine.as_ref());
-        let inputs = inputs.into_iter().flat_map(|described| &described.args);
+        let inputs = routine.desc.iter().flat_map(|desc| &desc.definition.args);
         let inputs = inputs.filter(|arg| arg.mode.is_input() || !routine.code.is_sql).enumerate();
         let inputs = inputs.filter(|(_, arg)| arg.mode.is_input()).map(|(slot, _)| slot);
         for (slot, value) in inputs.zip(args) {
@@ -162,8 +161,8 @@ impl Session {
     /// Runs a frame nested in the current statement, with the routine's own role and settings.
     pub(super) async fn run_nested(&mut self, frame: &mut Frame) -> Result<()> {
         let before = self.enter_nested(frame.routine.is_frozen)?;
-        let has_context = |routine: &RoutineDesc| routine.is_definer || !routine.settings.is_empty();
-        let desc = frame.routine.desc.as_ref().filter(|desc| desc.routine.as_ref().is_some_and(has_context));
+        let has_context = |routine: &RoutineDefinition| routine.is_definer || !routine.settings.is_empty();
+        let desc = frame.routine.desc.as_ref().filter(|desc| has_context(&desc.definition));
         let outcome = match desc.cloned() {
             Some(desc) => Box::pin(self.run_in_own_context(frame, &desc)).await,
             None => self.run_frame(frame).await,
@@ -176,8 +175,8 @@ impl Session {
     ///
     /// `set_config` only queues its change, so the queue is applied on entry and on exit. Otherwise
     /// a change by the caller would take effect inside the routine and override its SET clause.
-    async fn run_in_own_context(&mut self, frame: &mut Frame, desc: &TableDesc) -> Result<()> {
-        let routine = desc.routine.as_ref().expect("the descriptor is a routine's");
+    async fn run_in_own_context(&mut self, frame: &mut Frame, desc: &RoutineDesc) -> Result<()> {
+        let routine = &desc.definition;
         let mut applied = self.apply_queued_settings().await?;
         let saved = self.settings.save();
         let caller = routine.is_definer.then(|| self.switch_role(desc.owner));

@@ -22,7 +22,7 @@ impl Session {
         rows: Vec<Vec<Datum>>,
     ) -> Result<()> {
         let (catalog, is_replica) = (self.derived().view.catalog.clone(), self.settings.is_replica());
-        let Some(database) = catalog.get(self.database.id) else { return Ok(()) };
+        let Some(database) = catalog.database_by_id(self.database.id) else { return Ok(()) };
         let event_data = Arc::new(EventTriggerData { event, rows });
         for trigger in &database.event_triggers {
             let is_for_tag = trigger.tags.is_empty() || trigger.tags.iter().any(|wanted| wanted == tag);
@@ -51,7 +51,7 @@ impl Session {
             return Ok(cached.clone());
         }
         let view = self.catalog_view();
-        let desc = view.catalog.get(function).filter(|desc| desc.routine.is_some()).cloned();
+        let desc = view.catalog.routine(function).cloned();
         let desc = desc.ok_or_else(|| {
             let message = format!("function with OID {function} does not exist");
             SqlError::new(SqlState::UNDEFINED_FUNCTION, message)

@@ -22,8 +22,8 @@ mod value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::settings::{SavedSettings, TxnModes};
+use cairn_sql_catalog::{RoutineDesc, TableDesc};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_expr::Program;
 use cairn_sql_planner::plpgsql::RoutineCode;
@@ -96,7 +96,7 @@ struct RoutineKey {
 
 struct CompiledRoutine {
     /// The routine's descriptor; `None` for a DO block.
-    desc: Option<Arc<TableDesc>>,
+    desc: Option<Arc<RoutineDesc>>,
     code: RoutineCode,
     /// The prepared form of each fragment, filled in on first use.
     prepared: Vec<OnceLock<Arc<PreparedFragment>>>,

@@ -100,7 +100,7 @@ impl Session {
             return Ok(cached.clone());
         }
         let view = self.catalog_view();
-        let desc = view.catalog.get(function).filter(|desc| desc.routine.is_some()).cloned();
+        let desc = view.catalog.routine(function).cloned();
         let desc = desc.ok_or_else(|| {
             let message = format!("function with OID {function} does not exist");
             SqlError::new(crate::SqlState::UNDEFINED_FUNCTION, message)

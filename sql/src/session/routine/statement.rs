@@ -276,7 +276,7 @@ impl Session {
         }
         let catalog = self.derived().view.catalog.clone();
         let is_same = |before: &TableDesc| {
-            let Some(now) = catalog.get(before.id) else { return false };
+            let Some(now) = catalog.table(before.id) else { return false };
             let columns = |table: &TableDesc| -> Vec<_> {
                 table.columns.iter().map(|column| (column.attnum, column.ty)).collect()
             };

@@ -11,7 +11,7 @@ use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::rowenc::{ids, key};
 use cairn_sql_catalog::system::Row;
 use cairn_sql_catalog::system::inspect::{ColumnFilters, InspectedStore, StoreRows};
-use cairn_sql_catalog::{IndexDesc, TableDesc, TypeForm, codec};
+use cairn_sql_catalog::{Descriptor, IndexDesc, TableDesc, TypeDesc, TypeForm, codec};
 use cairn_sql_expr::func::quote_literal;
 use cairn_sql_expr::readable::readable;
 use cairn_sql_types::{Datum, Oid, Result, TextContext, format_type};
@@ -62,26 +62,27 @@ impl StoreRows for Descriptors {
 }
 
 fn row(version: &Version, objects: &StoreObjects, ranges: &[(Bytes, Bytes, Timestamp)]) -> Result<Row> {
-    let table = version.value.as_deref().map(codec::decode).transpose()?;
+    let object = version.value.as_deref().map(codec::decode).transpose()?;
     // A descriptor without a name marks a built-in object as dropped.
-    let table = table.filter(|table| !table.name.is_empty());
+    let object = object.filter(|object| !object.name.is_empty());
     let id =
         encoding::take_i64(&mut &version.key[key::PREFIX_LEN..]).map_err(storage_error)?.unwrap_or_default();
-    let kind = table.as_ref().map(|table| table.kind.noun());
+    let kind = object.as_ref().map(|object| object.kind.noun());
     Ok(vec![
         Datum::Oid(id as u32),
-        text(table.as_ref().map(|table| objects.name_of(table)).as_deref()),
+        text(object.as_ref().map(|object| objects.name_of(object)).as_deref()),
         text(kind),
-        table.as_ref().map_or(Datum::Null, |table| number(table.version)),
+        object.as_ref().map_or(Datum::Null, |object| number(object.version)),
         time(version.ts),
         time(version.superseded_at.unwrap_or(Timestamp::ZERO)),
-        Datum::Bool(table.is_none()),
+        Datum::Bool(object.is_none()),
         // The closed timestamp is meaningful only for the current version.
-        table
+        object
             .as_ref()
+            .and_then(Descriptor::as_table)
             .filter(|_| version.superseded_at.is_none())
             .map_or(Datum::Null, |table| table_closed_timestamp(table, ranges)),
-        text(table.as_ref().map(|table| definition(table, objects.context())).as_deref()),
+        text(object.as_ref().map(|object| definition(object, objects.context())).as_deref()),
     ])
 }
 
@@ -99,25 +100,37 @@ fn table_closed_timestamp(table: &TableDesc, ranges: &[(Bytes, Bytes, Timestamp)
 }
 
 /// Formats a table's columns and indexes, or a type's definition, as SQL.
-fn definition(table: &TableDesc, context: &TextContext) -> String {
+fn definition(object: &Descriptor, context: &TextContext) -> String {
+    match object {
+        Descriptor::Relation(table) => relation_definition(table, context),
+        Descriptor::Type(ty) => type_definition(ty, context),
+        _ => String::new(),
+    }
+}
+
+fn type_definition(ty: &TypeDesc, context: &TextContext) -> String {
     let mut parts: Vec<String> = Vec::new();
-    match table.definition.as_ref().map(|definition| &definition.form) {
-        Some(TypeForm::Enum(labels)) => parts.extend(labels.iter().map(|label| quote_literal(&label.name))),
-        Some(TypeForm::Composite(fields)) => {
+    match &ty.form {
+        TypeForm::Enum(labels) => parts.extend(labels.iter().map(|label| quote_literal(&label.name))),
+        TypeForm::Composite(fields) => {
             parts
                 .extend(fields.iter().map(|field| format!("{} {}", field.name, context.type_name(field.ty))));
         }
-        Some(TypeForm::Domain(domain)) => {
+        TypeForm::Domain(domain) => {
             parts.push(context.type_name(domain.base));
             parts.extend(
                 domain.checks.iter().map(|check| format!("CHECK {}", readable(&check.condition, context))),
             );
         }
-        Some(TypeForm::Range { subtype: kind, .. } | TypeForm::Multirange(kind)) => {
+        TypeForm::Range { subtype: kind, .. } | TypeForm::Multirange(kind) => {
             parts.push(format_type((*kind).into()));
         }
-        None => {}
     }
+    parts.join(", ")
+}
+
+fn relation_definition(table: &TableDesc, context: &TextContext) -> String {
+    let mut parts: Vec<String> = Vec::new();
     for column in table.columns.iter().filter(|column| !column.hidden) {
         let default =
             column.default.as_ref().map(|default| format!(" DEFAULT {}", readable(default, context)));

@@ -15,7 +15,7 @@ use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
 use cairn_sql_catalog::rowenc::row::KeyColumn;
 use cairn_sql_catalog::rowenc::{DATA, NAME_LOCK, OBJECT_LOCK, ids, key};
 use cairn_sql_catalog::system::inspect::ColumnFilters;
-use cairn_sql_catalog::{Catalog, TableDesc, codec, oids};
+use cairn_sql_catalog::{Catalog, Descriptor, ObjectHeader, TableDesc, TypeDesc, codec, oids};
 use cairn_sql_types::{
     Datum, EnumLabels, ObjectNames, Oid, Result, SqlError, TextContext, Type, TypeKind, parse_text,
     write_text,
@@ -29,7 +29,7 @@ pub struct StoreObjects {
     /// For each named object: the OID of its schema or database, and its name.
     names: BTreeMap<Oid, (Oid, String)>,
     /// User-defined types.
-    types: BTreeMap<Oid, Arc<TableDesc>>,
+    types: BTreeMap<Oid, Arc<TypeDesc>>,
     /// The context for formatting values and definitions.
     context: TextContext,
 }
@@ -37,7 +37,7 @@ pub struct StoreObjects {
 /// Resolves the OIDs that values and definitions refer to.
 struct StoreNames {
     objects: BTreeMap<Oid, String>,
-    types: BTreeMap<Oid, Arc<TableDesc>>,
+    types: BTreeMap<Oid, Arc<TypeDesc>>,
 }
 
 /// Lookups by name are not supported.
@@ -67,7 +67,7 @@ impl ObjectNames for StoreNames {
     }
 
     fn type_of(&self, oid: Oid) -> Option<TypeKind> {
-        self.types.get(&oid)?.type_kind()
+        Some(self.types.get(&oid)?.type_kind())
     }
 
     fn type_name(&self, oid: Oid) -> Option<String> {
@@ -125,7 +125,7 @@ impl StoreObjects {
     pub fn read(engine: &dyn Engine) -> Result<StoreObjects> {
         crate::install();
         let initial = Catalog::default();
-        let named = |object: &Arc<TableDesc>| (object.id, (object.schema, object.name.clone()));
+        let named = |object: &Descriptor| (object.id, (object.schema, object.name.clone()));
         let mut objects = StoreObjects {
             indexes: BTreeMap::new(),
             names: initial.all().map(named).collect(),
@@ -136,7 +136,7 @@ impl StoreObjects {
         let mut outcome = Ok(());
         mvcc::versions(engine, &start, &end, &mut |found| {
             if let Some(value) = found.value {
-                outcome = codec::decode(&value).map(|table| objects.add(table));
+                outcome = codec::decode(&value).map(|object| objects.add(&object));
             }
             outcome.is_ok()
         })
@@ -153,18 +153,19 @@ impl StoreObjects {
     }
 
     /// Adds a descriptor version. Newer versions must be added first.
-    fn add(&mut self, table: TableDesc) {
-        if !table.name.is_empty() {
-            self.names.entry(table.id).or_insert_with(|| (table.schema, table.name.clone()));
+    fn add(&mut self, object: &Descriptor) {
+        if !object.name.is_empty() {
+            self.names.entry(object.id).or_insert_with(|| (object.schema, object.name.clone()));
         }
-        let (table, layout) = (Arc::new(table), std::cell::OnceCell::new());
-        if table.definition.is_some() {
-            self.types.entry(table.id).or_insert_with(|| Arc::clone(&table));
+        if let Some(ty) = object.as_type() {
+            self.types.entry(ty.id).or_insert_with(|| Arc::clone(ty));
         }
+        let Some(table) = object.as_table() else { return };
+        let layout = std::cell::OnceCell::new();
         for (position, index) in table.indexes.iter().enumerate() {
             self.indexes.entry(index.id).or_insert_with(|| StoreIndex {
-                table: Arc::clone(&table),
-                layout: Arc::clone(layout.get_or_init(|| Arc::new(TableLayout::new(&table)))),
+                table: Arc::clone(table),
+                layout: Arc::clone(layout.get_or_init(|| Arc::new(TableLayout::new(table)))),
                 position,
             });
         }
@@ -250,10 +251,10 @@ impl StoreObjects {
         spans
     }
 
-    /// Returns a table's name as `regclass` shows it in the database `postgres` with `public` on
-    /// the search path. A table of another database is prefixed with the database name.
-    pub fn name_of(&self, table: &TableDesc) -> String {
-        self.qualified(table.schema, &table.name)
+    /// Returns an object's name as `regclass` shows it in the database `postgres` with `public` on
+    /// the search path. An object of another database is prefixed with the database name.
+    pub fn name_of(&self, object: &ObjectHeader) -> String {
+        self.qualified(object.schema, &object.name)
     }
 
     fn qualified(&self, parent: Oid, name: &str) -> String {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::routine::ArgDesc;
-use cairn_sql_catalog::{RoutineDesc, TableDesc, TriggerDesc};
+use cairn_sql_catalog::{RoutineDefinition, RoutineDesc, TriggerDesc};
 use cairn_sql_expr::func::{TSVECTOR_UPDATE_TRIGGER, Volatility, quote_literal};
 use cairn_sql_parser::ast::{ArgMode, TriggerTiming};
 use cairn_sql_types::keyword::quote_identifier;
@@ -15,7 +15,7 @@ use super::{expression, trigger_condition};
 use crate::{CatalogSource, schema_name};
 
 /// Finds a user-defined routine by OID.
-fn find(source: &dyn CatalogSource, oid: Oid) -> Option<Arc<TableDesc>> {
+fn find(source: &dyn CatalogSource, oid: Oid) -> Option<Arc<RoutineDesc>> {
     source.routines().into_iter().find(|desc| desc.id == oid)
 }
 
@@ -39,7 +39,7 @@ fn argument(arg: &ArgDesc, is_procedure: bool, context: &TextContext) -> String 
 /// `pg_get_function_identity_arguments`.
 pub fn arguments(source: &dyn CatalogSource, oid: Oid, defaults: bool) -> Option<String> {
     let (desc, context) = (find(source, oid)?, source.text());
-    let routine = desc.routine.as_ref()?;
+    let routine = &desc.definition;
     let args = routine.args.iter().filter(|arg| arg.mode != ArgMode::Table);
     let formatted = args.map(|arg| {
         let text = argument(arg, routine.is_procedure, &context);
@@ -61,14 +61,17 @@ pub fn arguments(source: &dyn CatalogSource, oid: Oid, defaults: bool) -> Option
 pub fn default(source: &dyn CatalogSource, oid: Oid, number: i32) -> Option<String> {
     let desc = find(source, oid)?;
     let position = usize::try_from(number).ok()?.checked_sub(1)?;
-    let default = desc.routine.as_ref()?.args.get(position)?.default.as_ref()?;
+    let default = desc.definition.args.get(position)?.default.as_ref()?;
     Some(expression(source, default, &[], false).text)
 }
 
 /// Formats the RETURNS clause. Returns `None` for a procedure.
 pub fn result(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
     let (desc, context) = (find(source, oid)?, source.text());
-    let routine = desc.routine.as_ref().filter(|routine| !routine.is_procedure)?;
+    let routine = &desc.definition;
+    if routine.is_procedure {
+        return None;
+    }
     let columns = routine.args.iter().filter(|arg| arg.mode == ArgMode::Table);
     let columns: Vec<String> = columns.map(|arg| argument(arg, false, &context)).collect();
     if !columns.is_empty() {
@@ -79,7 +82,7 @@ pub fn result(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
 }
 
 /// Formats the attributes that differ from their defaults.
-fn options(routine: &RoutineDesc) -> String {
+fn options(routine: &RoutineDefinition) -> String {
     let mut out = String::new();
     out.push_str(match routine.volatility {
         Volatility::Immutable => " IMMUTABLE",
@@ -112,7 +115,7 @@ fn options(routine: &RoutineDesc) -> String {
 /// Implements `pg_get_functiondef`.
 pub fn definition(source: &dyn CatalogSource, oid: Oid) -> Result<Option<String>> {
     let Some(desc) = find(source, oid) else { return Ok(None) };
-    if desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some()) {
+    if desc.definition.aggregate.is_some() {
         let message = format!("\"{}\" is an aggregate function", desc.name);
         return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
     }
@@ -122,13 +125,13 @@ pub fn definition(source: &dyn CatalogSource, oid: Oid) -> Result<Option<String>
 /// `pg_get_function_sqlbody`: a body with RETURN or BEGIN ATOMIC, with current object names.
 pub fn sql_body(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
     let desc = find(source, oid)?;
-    let stored = desc.routine.as_ref()?.sql_body.as_ref()?;
+    let stored = desc.definition.sql_body.as_ref()?;
     let formatted = super::with_binder(source, &source.text(), |binder| binder.deparse_body(&desc));
     formatted.flatten().or_else(|| Some(stored.clone()))
 }
 
-fn format_definition(source: &dyn CatalogSource, desc: &TableDesc) -> Option<String> {
-    let (routine, oid) = (desc.routine.as_ref()?, desc.id);
+fn format_definition(source: &dyn CatalogSource, desc: &RoutineDesc) -> Option<String> {
+    let (routine, oid) = (&desc.definition, desc.id);
     let keyword = if routine.is_procedure { "procedure" } else { "function" };
     let schema = quote_identifier(&schema_name(source, desc.schema));
     let mut out = format!(

@@ -190,8 +190,7 @@ fn routine_is_visible(c: &EvalContext, id: u32) -> Result<Datum> {
 /// Returns whether a type is visible in the search path. Built-in types always are.
 fn pg_type_is_visible(c: &EvalContext, id: u32) -> Result<Datum> {
     let Some(reader) = catalog_source(c)?.reader() else { return Ok(Datum::Bool(true)) };
-    let row_type_table = || reader.catalog.get(TypeKind::row_type_table(id)).map(|found| &**found);
-    let found = reader.catalog.user_type(id).or_else(row_type_table);
+    let found = reader.catalog.type_header(id);
     Ok(Datum::Bool(found.is_none_or(|found| reader.is_visible(found))))
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::TypeDesc;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_types::Field;
@@ -17,7 +18,7 @@ views! { INFORMATION_SCHEMA {
 
 fn attributes(source: &dyn CatalogSource) -> Vec<Row> {
     let types = source.types();
-    let fields = |ty: &Arc<TableDesc>| {
+    let fields = |ty: &Arc<TypeDesc>| {
         let fields = ty.fields().unwrap_or_default().iter().zip(1..);
         fields.map(|(field, number)| attribute(source, &types, ty, field, number)).collect::<Vec<Row>>()
     };
@@ -27,8 +28,8 @@ fn attributes(source: &dyn CatalogSource) -> Vec<Row> {
 
 fn attribute(
     source: &dyn CatalogSource,
-    types: &[Arc<TableDesc>],
-    ty: &TableDesc,
+    types: &[Arc<TypeDesc>],
+    ty: &TypeDesc,
     field: &Field,
     number: i32,
 ) -> Row {
@@ -56,9 +57,9 @@ fn attribute(
 
 fn types(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
-    let is_usable = |ty: &Arc<TableDesc>| source.has_any_privilege(ty, Part::Whole, Privileges::USAGE);
+    let is_usable = |ty: &Arc<TypeDesc>| source.has_any_privilege(ty, Part::Whole, Privileges::USAGE);
     let composites = types.iter().filter(|ty| ty.fields().is_some() && is_usable(ty));
-    let row = |ty: &Arc<TableDesc>| {
+    let row = |ty: &Arc<TypeDesc>| {
         TYPES.row(&[
             ("user_defined_type_catalog", name(&database)),
             ("user_defined_type_schema", name(&crate::schema_name(source, ty.schema))),

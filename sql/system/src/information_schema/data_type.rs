@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::TypeDesc;
 use cairn_sql_types::domain::split_oid;
 use cairn_sql_types::{Type, bare_name, collation, format_type, modifier};
 
@@ -107,7 +108,7 @@ pub(crate) struct DeclaredType {
 /// all user-defined types.
 pub(crate) fn declared_type(
     source: &dyn CatalogSource,
-    types: &[Arc<TableDesc>],
+    types: &[Arc<TypeDesc>],
     kind: TypeKind,
     domain: Option<u32>,
 ) -> DeclaredType {
@@ -123,7 +124,7 @@ pub(crate) fn declared_type(
 /// Describes the type of a table column. For those, the views look through one level of domain.
 pub(crate) fn column_type(
     source: &dyn CatalogSource,
-    types: &[Arc<TableDesc>],
+    types: &[Arc<TypeDesc>],
     column: &RelationColumn,
 ) -> DeclaredType {
     let column_domain = column.domain.and_then(|id| types.iter().find(|ty| ty.id == id)?.domain());

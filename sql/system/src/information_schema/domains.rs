@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::TypeDesc;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_types::Domain;
@@ -21,9 +22,9 @@ views! { INFORMATION_SCHEMA {
 } }
 
 /// The user-defined types.
-type UserTypes = [Arc<TableDesc>];
+type UserTypes = [Arc<TypeDesc>];
 
-fn all_domains(types: &UserTypes) -> impl Iterator<Item = (&Arc<TableDesc>, &Domain)> {
+fn all_domains(types: &UserTypes) -> impl Iterator<Item = (&Arc<TypeDesc>, &Domain)> {
     types.iter().filter_map(|ty| Some((ty, ty.domain()?)))
 }
 
@@ -31,7 +32,7 @@ fn all_domains(types: &UserTypes) -> impl Iterator<Item = (&Arc<TableDesc>, &Dom
 fn usable_domains<'t>(
     source: &'t dyn CatalogSource,
     types: &'t UserTypes,
-) -> impl Iterator<Item = (&'t Arc<TableDesc>, &'t Domain)> {
+) -> impl Iterator<Item = (&'t Arc<TypeDesc>, &'t Domain)> {
     all_domains(types).filter(move |(ty, _)| source.has_any_privilege(ty, Part::Whole, Privileges::USAGE))
 }
 
@@ -47,7 +48,7 @@ fn base_type_name(source: &dyn CatalogSource, types: &UserTypes, domain: &Domain
 
 fn domains(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
-    let row = |(ty, domain): (&Arc<TableDesc>, &Domain)| {
+    let row = |(ty, domain): (&Arc<TypeDesc>, &Domain)| {
         let (udt_schema, udt_name) = base_type_name(source, &types, domain);
         let default = domain.default.as_ref();
         let default = default.map(|default| text(&deparse::expression(source, default, &[], false).text));
@@ -75,7 +76,7 @@ fn constraints(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     let checks = usable_domains(source, &types)
         .flat_map(|(ty, domain)| domain.checks.iter().map(move |check| (ty, check)));
-    let row = |(ty, check): (&Arc<TableDesc>, &cairn_sql_types::domain::DomainCheck)| {
+    let row = |(ty, check): (&Arc<TypeDesc>, &cairn_sql_types::domain::DomainCheck)| {
         let schema = crate::schema_name(source, ty.schema);
         CONSTRAINTS.row(&[
             ("constraint_catalog", name(&database)),
@@ -93,7 +94,7 @@ fn constraints(source: &dyn CatalogSource) -> Vec<Row> {
 
 fn domain_udt_usage(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
-    let row = |(ty, domain): (&Arc<TableDesc>, &Domain)| {
+    let row = |(ty, domain): (&Arc<TypeDesc>, &Domain)| {
         let (udt_schema, udt_name) = base_type_name(source, &types, domain);
         BELOW.row(&[
             ("udt_catalog", name(&database)),
@@ -104,7 +105,7 @@ fn domain_udt_usage(source: &dyn CatalogSource) -> Vec<Row> {
             ("domain_name", name(&ty.name)),
         ])
     };
-    let owns_base_type = |(_, domain): &(&Arc<TableDesc>, &Domain)| {
+    let owns_base_type = |(_, domain): &(&Arc<TypeDesc>, &Domain)| {
         source.has_privs_of_role(owner(&types, domain.parent_domain.unwrap_or(domain.base.kind.oid())))
     };
     all_domains(&types).filter(owns_base_type).map(row).collect()

@@ -75,8 +75,10 @@ fn type_usages(source: &dyn CatalogSource) -> Vec<TypeUsage> {
         });
     }
     for desc in source.routines() {
-        let is_accessible = source.has_any_privilege(&desc, Part::Whole, Privileges::EXECUTE);
-        let Some(routine) = desc.routine.as_ref().filter(|_| is_accessible) else { continue };
+        if !source.has_any_privilege(&desc, Part::Whole, Privileges::EXECUTE) {
+            continue;
+        }
+        let routine = &desc.definition;
         let args = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
         let result = (routine.result.ty.kind, routine.result.domain);
         for (number, (kind, domain)) in (0..).zip([result].into_iter().chain(args)) {

@@ -1,5 +1,6 @@
 //! `information_schema.parameters`: the arguments of user-defined functions and procedures.
 
+use cairn_sql_catalog::RoutineDesc;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::routine::ArgDesc;
 use cairn_sql_catalog::privilege::Privileges;
@@ -19,14 +20,14 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         if !source.has_any_privilege(&desc, Part::Whole, Privileges::EXECUTE) {
             continue;
         }
-        for (position, arg) in (1..).zip(desc.routine.iter().flat_map(|routine| &routine.args)) {
+        for (position, arg) in (1..).zip(&desc.definition.args) {
             rows.push(row(source, &desc, position, arg));
         }
     }
     rows
 }
 
-fn row(source: &dyn CatalogSource, desc: &TableDesc, position: i32, arg: &ArgDesc) -> Row {
+fn row(source: &dyn CatalogSource, desc: &RoutineDesc, position: i32, arg: &ArgDesc) -> Row {
     let udt = declared_type(source, &source.types(), arg.ty.kind, arg.domain);
     let mut row = VIEW.row(&[
         ("specific_catalog", name(&source.database())),

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::RelationKind;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, default_acl};
 use cairn_sql_catalog::role::Roles;
+use cairn_sql_catalog::{Descriptor, RelationKind};
 use cairn_sql_types::collation;
 
 use crate::cell::*;
@@ -196,11 +196,12 @@ impl PrivilegeViews<'_> {
     fn udt_rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         let composites = self.source.types().into_iter().filter(|ty| ty.fields().is_some());
-        let composites = composites.map(|ty| (ty.acl(Part::Whole), ty));
+        let composites = composites.map(|ty| (ty.acl(Part::Whole), Descriptor::from(ty)));
         // Each table and view also has a row type.
         let relations =
             self.source.relations().into_iter().filter(|table| table.has_rows() || table.is_view());
-        let row_types = relations.map(|table| (default_acl(RelationKind::Type, table.owner), table));
+        let row_types =
+            relations.map(|table| (default_acl(RelationKind::Type, table.owner), Descriptor::from(table)));
         for (acl, ty) in composites.chain(row_types) {
             let schema = self.source.schema_name(ty.schema);
             let grant_rows = self.expand_acl(ty.owner, &acl, Privileges::USAGE);
@@ -249,12 +250,13 @@ impl PrivilegeViews<'_> {
             );
         }
         let domains = self.source.types().into_iter().filter(|ty| ty.domain().is_some());
-        let domains = domains.map(|ty| (ty.acl(Part::Whole), ty, "DOMAIN"));
+        let domains = domains.map(|ty| (ty.acl(Part::Whole), Descriptor::from(ty), "DOMAIN"));
         let relations = self.source.relations().into_iter();
         let sequences = relations.filter(|relation| relation.kind == RelationKind::Sequence);
         // A sequence with the default ACL has no rows here.
-        let sequences = sequences
-            .filter_map(|sequence| Some((sequence.grants.get(&Part::Whole)?.clone(), sequence, "SEQUENCE")));
+        let sequences = sequences.filter_map(|sequence| {
+            Some((sequence.grants.get(&Part::Whole)?.clone(), Descriptor::from(sequence), "SEQUENCE"))
+        });
         for (acl, object, class) in domains.chain(sequences) {
             let schema = self.source.schema_name(object.schema);
             let grant_rows = self.expand_acl(object.owner, &acl, Privileges::USAGE);

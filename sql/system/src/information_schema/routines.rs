@@ -17,10 +17,11 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut routines = source.routines();
     routines.retain(|desc| source.has_any_privilege(desc, Part::Whole, Privileges::EXECUTE));
-    routines.iter().filter_map(|desc| Some(row(source, desc, desc.routine.as_ref()?))).collect()
+    routines.iter().map(|desc| row(source, desc)).collect()
 }
 
-fn row(source: &dyn CatalogSource, desc: &TableDesc, routine: &RoutineDesc) -> Row {
+fn row(source: &dyn CatalogSource, desc: &RoutineDesc) -> Row {
+    let routine = &desc.definition;
     let (database, schema) = (source.database(), crate::schema_name(source, desc.schema));
     let is_sql = routine.language == Language::Sql;
     let mut row = VIEW.row(&[

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use cairn_sql_catalog::{RelationKind, TableDesc, TypeDesc, TypeForm, oids};
+use cairn_sql_catalog::{ObjectHeader, RelationKind, TypeDesc, TypeForm, oids};
 use cairn_sql_types::domain::{Domain, DomainCheck};
 use cairn_sql_types::{Oid, Type, TypeKind};
 
@@ -11,7 +11,7 @@ use crate::cell::OWNER;
 
 /// The descriptors of these domains, shared by all databases. Stored definitions refer to their
 /// OIDs, so those must not change.
-pub static STANDARD_DOMAINS: LazyLock<[TableDesc; 5]> = LazyLock::new(|| {
+pub static STANDARD_DOMAINS: LazyLock<[TypeDesc; 5]> = LazyLock::new(|| {
     let over = |kind, modifier| Domain {
         base: Type { kind, modifier },
         parent_domain: None,
@@ -39,14 +39,7 @@ pub static STANDARD_DOMAINS: LazyLock<[TableDesc; 5]> = LazyLock::new(|| {
     ]
 });
 
-fn descriptor(id: Oid, name: &str, domain: Domain) -> TableDesc {
-    TableDesc {
-        id,
-        schema: oids::INFORMATION_SCHEMA,
-        name: name.to_owned(),
-        kind: RelationKind::Type,
-        owner: OWNER,
-        definition: Some(TypeDesc { array: 0, form: TypeForm::Domain(domain) }),
-        ..TableDesc::default()
-    }
+fn descriptor(id: Oid, name: &str, domain: Domain) -> TypeDesc {
+    let header = ObjectHeader::new(RelationKind::Type, id, oids::INFORMATION_SCHEMA, name).owned_by(OWNER);
+    TypeDesc { header, array: 0, form: TypeForm::Domain(domain) }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{Part, objects_in_text};
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{RelationKind, ViewRelation};
+use cairn_sql_catalog::{RelationKind, RoutineDesc, ViewRelation};
 
 use super::constraints::{self, TableConstraintKind};
 use crate::cell::*;
@@ -66,7 +66,7 @@ fn called_routines(source: &dyn CatalogSource, stored: &str) -> Vec<(String, Str
     routines.retain(|routine| {
         called.iter().any(|called| called.object == routine.id) && source.has_privs_of_role(routine.owner)
     });
-    let named = |desc: &Arc<TableDesc>| {
+    let named = |desc: &Arc<RoutineDesc>| {
         (crate::schema_name(source, desc.schema), format!("{}_{}", desc.name, desc.id))
     };
     routines.iter().map(named).collect()

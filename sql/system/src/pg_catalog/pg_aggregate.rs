@@ -93,6 +93,6 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let routines = source.routines();
     let user_rows = routines
         .iter()
-        .filter_map(|desc| Some(user_aggregate_row(desc.id, desc.routine.as_ref()?.aggregate.as_ref()?)));
+        .filter_map(|desc| Some(user_aggregate_row(desc.id, desc.definition.aggregate.as_ref()?)));
     built_in.chain(user_rows).collect()
 }

@@ -21,21 +21,21 @@ fn context(context: CastContext) -> u8 {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let casts = source.casts();
-    let user_rows = casts.iter().filter_map(|desc| {
-        let cast = desc.cast.as_ref()?;
+    let user_rows = casts.iter().map(|desc| {
+        let cast = &desc.definition;
         let (function, method) = match &cast.method {
             UserCastMethod::Function(function) => (function.oid(), b'f'),
             UserCastMethod::Relabel => (0, b'b'),
             UserCastMethod::InOut => (0, b'i'),
         };
-        Some(VIEW.row(&[
+        VIEW.row(&[
             ("oid", oid(desc.id)),
             ("castsource", oid(cast.from.oid())),
             ("casttarget", oid(cast.to.oid())),
             ("castfunc", oid(function)),
             ("castcontext", letter(context(cast.context))),
             ("castmethod", letter(method)),
-        ]))
+        ])
     });
     let bootstrap =
         listed::casts().map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));

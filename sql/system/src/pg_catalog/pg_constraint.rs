@@ -1,6 +1,6 @@
 //! `pg_constraint`: keys, CHECK constraints and foreign keys.
 
-use cairn_sql_catalog::ReferentialAction;
+use cairn_sql_catalog::{ObjectHeader, ReferentialAction};
 
 use crate::cell::*;
 use crate::{CatalogSource, Row};
@@ -10,23 +10,23 @@ view! {
 }
 
 /// Builds a row with the columns common to all constraint types. `more` adds or overrides columns.
-fn row(
-    table: &TableDesc,
+fn object_row(
+    object: &ObjectHeader,
     id: u32,
     constraint_name: &str,
     kind: u8,
-    columns: &[i16],
+    key: Datum,
     more: &[(&'static str, Datum)],
 ) -> Row {
     let mut cells = vec![
         ("oid", oid(id)),
         ("conname", name(constraint_name)),
-        ("connamespace", oid(table.schema)),
+        ("connamespace", oid(object.schema)),
         ("contype", letter(kind)),
         ("condeferrable", flag(false)),
         ("condeferred", flag(false)),
         ("convalidated", flag(true)),
-        ("conrelid", oid(table.id)),
+        ("conrelid", oid(object.id)),
         ("contypid", oid(0)),
         ("conindid", oid(0)),
         ("conparentid", oid(0)),
@@ -37,10 +37,22 @@ fn row(
         ("conislocal", flag(true)),
         ("coninhcount", int4(0)),
         ("connoinherit", flag(true)),
-        ("conkey", attnum_array(table, columns)),
+        ("conkey", key),
     ];
     cells.extend_from_slice(more);
     VIEW.row(&cells)
+}
+
+/// Builds the row of a constraint on these columns of a table.
+fn row(
+    table: &TableDesc,
+    id: u32,
+    constraint_name: &str,
+    kind: u8,
+    columns: &[i16],
+    more: &[(&'static str, Datum)],
+) -> Row {
+    object_row(table, id, constraint_name, kind, attnum_array(table, columns), more)
 }
 
 fn attnum_array(table: &TableDesc, columns: &[i16]) -> Datum {
@@ -128,10 +140,16 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("convalidated", flag(check.validated)),
                 ("contypid", oid(ty.id)),
                 ("connoinherit", flag(false)),
-                ("conkey", Datum::Null),
                 ("conbin", text(&check.condition)),
             ];
-            rows.push(row(&ty, domain_constraint_oid(ty.id, place), &check.name, b'c', &[], &more));
+            rows.push(object_row(
+                &ty,
+                domain_constraint_oid(ty.id, place),
+                &check.name,
+                b'c',
+                Datum::Null,
+                &more,
+            ));
         }
     }
     rows

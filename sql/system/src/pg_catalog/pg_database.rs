@@ -14,16 +14,15 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     databases
         .iter()
         .map(|database| {
-            let desc = database.database.clone().unwrap_or_default();
             VIEW.row(&[
                 ("oid", oid(database.id)),
                 ("datname", name(&database.name)),
                 ("datdba", oid(database.owner)),
                 ("encoding", int4(UTF8)),
                 ("datlocprovider", letter(b'c')),
-                ("datistemplate", flag(desc.is_template)),
-                ("datallowconn", flag(desc.allows_connections)),
-                ("datconnlimit", int4(desc.connection_limit)),
+                ("datistemplate", flag(database.is_template)),
+                ("datallowconn", flag(database.allows_connections)),
+                ("datconnlimit", int4(database.connection_limit)),
                 ("datfrozenxid", oid(0)),
                 ("datminmxid", oid(0)),
                 ("dattablespace", oid(DEFAULT_TABLESPACE)),

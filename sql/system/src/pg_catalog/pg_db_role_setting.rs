@@ -22,7 +22,7 @@ pub(crate) fn config_array(settings: &[Setting]) -> Datum {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut all = BTreeMap::<(u32, u32), Vec<Setting>>::new();
     for database in source.databases() {
-        for setting in database.database.iter().flat_map(|desc| &desc.settings) {
+        for setting in &database.settings {
             all.entry((database.id, setting.0)).or_default().push(setting.clone());
         }
     }

@@ -1,6 +1,6 @@
 //! `pg_default_acl`: ALTER DEFAULT PRIVILEGES.
 
-use cairn_sql_catalog::RelationKind;
+use cairn_sql_catalog::{Descriptor, RelationKind};
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, acl_to_datum};
@@ -12,10 +12,10 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let (roles, current) = (source.roles(), source.database());
     let database = source.databases().into_iter().find(|database| database.name == current);
-    let holders = database.into_iter().chain(source.schemas());
-    let row = |holder: &TableDesc| {
+    let holders = database.map(Descriptor::from).into_iter().chain(crate::descriptors(source.schemas()));
+    let row = |holder: &Descriptor| {
         let schema = if holder.kind == RelationKind::Schema { holder.id } else { 0 };
-        let rows = holder.default_privileges.iter().map(|defaults| {
+        let rows = holder.default_privileges().iter().map(|defaults| {
             VIEW.row(&[
                 ("oid", oid(defaults.id)),
                 ("defaclrole", oid(defaults.role)),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{Dependency, DependencyType, Part, objects_in_text};
-use cairn_sql_catalog::{FIRST_USER_OID, RelationKind, TypeForm};
+use cairn_sql_catalog::{Descriptor, FIRST_USER_OID, RelationKind, RoutineDesc, TypeForm};
 use cairn_sql_types::builtin::TYPES;
 use cairn_sql_types::domain::array_oid;
 
@@ -82,8 +82,8 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
     for ty in source.types() {
         let object = (TYPE_CATALOG, ty.id);
         rows.push(dep_row(object, (SCHEMAS, ty.schema), 0, b'n'));
-        match ty.definition.as_ref().map(|definition| &definition.form) {
-            Some(TypeForm::Composite(fields)) => {
+        match &ty.form {
+            TypeForm::Composite(fields) => {
                 // The fields belong to a relation that is an internal part of the type.
                 rows.push(dep_row((RELATIONS, ty.id), object, 0, b'i'));
                 for (position, field) in (1..).zip(fields) {
@@ -91,7 +91,7 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
                     rows.extend(needed.map(|needed| column_type_row(ty.id, position, needed)));
                 }
             }
-            Some(TypeForm::Domain(domain)) => {
+            TypeForm::Domain(domain) => {
                 let array = domain.base.kind.array().map(|_| (TYPE_CATALOG, array_oid(ty.id)));
                 rows.extend(array.map(|array| dep_row(array, object, 0, b'i')));
                 let base = user_type_address(domain.base.kind, domain.parent_domain);
@@ -101,19 +101,17 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
                     domain.checks.iter().flat_map(|check| text_dep_rows(object, &check.condition, classes)),
                 );
             }
-            Some(TypeForm::Range { subtype, .. }) => {
+            TypeForm::Range { subtype, .. } => {
                 rows.extend(
                     user_type_address(*subtype, None).map(|subtype| dep_row(object, subtype, 0, b'n')),
                 );
             }
-            Some(TypeForm::Multirange(range)) => {
-                rows.push(dep_row(object, (TYPE_CATALOG, range.oid()), 0, b'i'))
-            }
-            Some(TypeForm::Enum(_)) | None => {}
+            TypeForm::Multirange(range) => rows.push(dep_row(object, (TYPE_CATALOG, range.oid()), 0, b'i')),
+            TypeForm::Enum(_) => {}
         }
     }
     for found in source.routines() {
-        let (object, Some(routine)) = ((FUNCTIONS, found.id), &found.routine) else { continue };
+        let (object, routine) = ((FUNCTIONS, found.id), &found.definition);
         rows.push(dep_row(object, (SCHEMAS, found.schema), 0, b'n'));
         if routine.sql_body.is_some()
             && let Some(all) = routine_with_body(source, &found, classes)
@@ -136,11 +134,11 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
 /// A body without bindings is bound here, because pg_dump must restore it after what it uses.
 fn routine_with_body(
     source: &dyn CatalogSource,
-    desc: &Arc<TableDesc>,
+    desc: &Arc<RoutineDesc>,
     classes: &ObjectClasses,
 ) -> Option<Vec<Row>> {
     let bound = crate::deparse::with_binder(source, &source.text(), |binder| binder.with_bound_body(desc))?;
-    let all = source.reader()?.catalog.dependencies_of(&bound);
+    let all = source.reader()?.catalog.dependencies_of(&bound.into());
     let all: BTreeSet<_> = all.into_iter().map(|(_, needed)| needed.referenced).collect();
     let uses_column = |id: u32| all.iter().any(|on| on.object == id && matches!(on.part, Part::Column(_)));
     let object = (FUNCTIONS, desc.id);
@@ -190,11 +188,11 @@ fn add_constraint_rows(
 }
 
 /// Adds the dependencies of a relation's triggers, policies and rules.
-fn add_member_rows(relation: &TableDesc, classes: &ObjectClasses, rows: &mut Vec<Row>) {
+fn add_member_rows(relation: &Arc<TableDesc>, classes: &ObjectClasses, rows: &mut Vec<Row>) {
     if relation.triggers.is_empty() && relation.policies.is_empty() && relation.rules.is_empty() {
         return;
     }
-    let all = relation.dependencies();
+    let all = Descriptor::from(relation).dependencies();
     let mut found = BTreeSet::new();
     for Dependency { dependent, referenced, kind: strength } in &all {
         let object = match *dependent {
@@ -222,15 +220,11 @@ fn add_member_rows(relation: &TableDesc, classes: &ObjectClasses, rows: &mut Vec
 
 /// Adds the dependencies of aggregates, operators and casts.
 fn add_define_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
-    let mut all = source.routines();
-    all.retain(|desc| desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some()));
-    all.extend(source.operators().into_iter().chain(source.casts()));
-    for desc in all {
-        let class = match desc.kind {
-            RelationKind::Operator => OPERATORS,
-            RelationKind::Cast => CASTS,
-            _ => FUNCTIONS,
-        };
+    let aggregates = source.routines().into_iter().filter(|desc| desc.definition.aggregate.is_some());
+    let aggregates = aggregates.map(|desc| (FUNCTIONS, Descriptor::from(desc)));
+    let operators = source.operators().into_iter().map(|desc| (OPERATORS, Descriptor::from(desc)));
+    let casts = source.casts().into_iter().map(|desc| (CASTS, Descriptor::from(desc)));
+    for (class, desc) in aggregates.chain(operators).chain(casts) {
         if class == OPERATORS {
             rows.push(dep_row((class, desc.id), (SCHEMAS, desc.schema), 0, b'n'));
         }

@@ -1,15 +1,13 @@
 //! `pg_description` and `pg_shdescription`: comments set with COMMENT ON.
 
-use std::sync::Arc;
-
-use cairn_sql_catalog::RelationKind;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::extension::BUILT_IN;
 use cairn_sql_catalog::system::lookup;
+use cairn_sql_catalog::{Descriptor, RelationKind};
 
 use super::pg_extension::PLPGSQL;
 use crate::cell::*;
-use crate::{CatalogSource, Row, SystemView};
+use crate::{CatalogSource, Row, SystemView, descriptors};
 
 view! {
     PG_CATALOG "pg_description" 2609 { "objoid" Oid, "classoid" Oid, "objsubid" Int4, "description" Text }
@@ -31,16 +29,15 @@ pub(crate) const PG_AUTHID: u32 = 1260;
 type CommentEntry = (u32, u32, i32, String);
 
 /// Returns all objects in the current database.
-pub(crate) fn objects(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
-    let (relations, types, routines) = (source.relations(), source.types(), source.routines());
+pub(crate) fn objects(source: &dyn CatalogSource) -> Vec<Descriptor> {
     [
-        relations,
-        types,
-        routines,
-        source.operators(),
-        source.casts(),
-        source.extensions(),
-        crate::schemas(source),
+        descriptors(source.relations()),
+        descriptors(source.types()),
+        descriptors(source.routines()),
+        descriptors(source.operators()),
+        descriptors(source.casts()),
+        descriptors(source.extensions()),
+        descriptors(crate::schemas(source)),
     ]
     .concat()
 }
@@ -63,21 +60,24 @@ pub(crate) fn class_of(kind: RelationKind) -> u32 {
 fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
     let current = source.database();
     let database = source.databases().into_iter().find(|database| database.name == current);
-    let plpgsql = database.and_then(|database| database.database.as_ref()?.plpgsql_comment.clone());
+    let plpgsql = database.and_then(|database| database.plpgsql_comment.clone());
     let plpgsql = plpgsql.unwrap_or_else(|| BUILT_IN.comment.to_owned());
     let mut all = if plpgsql.is_empty() { Vec::new() } else { vec![(PLPGSQL, 3079, 0, plpgsql)] };
     for object in objects(source) {
-        let class = class_of(object.kind);
+        let (class, table) = (class_of(object.kind), object.as_table());
         for (part, text) in &object.comments {
             let (id, class, column) = match part {
                 Part::Whole => (object.id, class, 0),
-                Part::Column(attnum) => (object.id, 1259, i32::from(object.client_attnum(*attnum))),
+                Part::Column(attnum) => {
+                    (object.id, 1259, i32::from(table.map_or(*attnum, |table| table.client_attnum(*attnum))))
+                }
                 Part::Index(id) => (*id, 1259, 0),
-                Part::Constraint(position) if object.domain().is_some() => {
+                Part::Constraint(position) if object.kind == RelationKind::Type => {
                     (domain_constraint_oid(object.id, *position as usize - 1), 2606, 0)
                 }
                 Part::Constraint(id) => {
-                    let is_index = object.indexes.iter().any(|index| index.id == *id);
+                    let is_index =
+                        table.is_some_and(|table| table.indexes.iter().any(|index| index.id == *id));
                     (if is_index { constraint_oid(*id) } else { *id }, 2606, 0)
                 }
                 Part::Trigger(id) => (*id, 2620, 0),

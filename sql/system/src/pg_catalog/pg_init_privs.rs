@@ -1,5 +1,6 @@
 //! `pg_init_privs`: the initial privileges of system objects, which pg_dump does not dump.
 
+use cairn_sql_catalog::SchemaDesc;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::namespace;
 
@@ -15,7 +16,7 @@ const SCHEMAS: u32 = 2615;
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let roles = source.roles();
-    let row = |schema: TableDesc| {
+    let row = |schema: SchemaDesc| {
         VIEW.row(&[
             ("objoid", oid(schema.id)),
             ("classoid", oid(SCHEMAS)),

@@ -11,7 +11,7 @@ use cairn_sql_catalog::rowenc::{ADVISORY_LOCK, OBJECT_LOCK};
 use cairn_txn::{LockEntry, LockStrength};
 
 use crate::cell::*;
-use crate::{CatalogSource, Row, database_oid};
+use crate::{CatalogSource, Row, database_oid, descriptors};
 
 view! {
     PG_CATALOG "pg_locks" 12073 { "locktype" Text, "database" Oid, "relation" Oid, "page" Int4, "tuple" Int2, "virtualxid" Text, "transactionid" Xid, "classid" Oid, "objid" Oid, "objsubid" Int2, "virtualtransaction" Text, "pid" Int4, "mode" Text, "granted" Bool, "fastpath" Bool, "waitstart" TimestampTz }
@@ -36,8 +36,14 @@ fn object_oid(lock: &LockEntry) -> Option<u32> {
 /// Returns the OID of the system catalog that contains an object.
 fn class(source: &dyn CatalogSource, id: u32) -> u32 {
     const CLASSES: [u32; 7] = [2615, 1262, 1247, 1255, 2617, 2605, 1260];
-    let other_lists = [source.types(), source.routines(), source.operators(), source.casts()];
-    let lists = [source.schemas(), source.databases()].into_iter().chain(other_lists).collect::<Vec<_>>();
+    let lists = [
+        descriptors(source.schemas()),
+        descriptors(source.databases()),
+        descriptors(source.types()),
+        descriptors(source.routines()),
+        descriptors(source.operators()),
+        descriptors(source.casts()),
+    ];
     let position = lists.iter().position(|list| list.iter().any(|object| object.id == id));
     CLASSES[position.unwrap_or(lists.len())]
 }

@@ -15,8 +15,8 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let defined = source.operators();
-    let user_rows = defined.iter().filter_map(|desc| {
-        let operator = desc.operator.as_ref()?;
+    let user_rows = defined.iter().map(|desc| {
+        let operator = &desc.definition;
         // The link to a commutator or negator may be declared by either operator.
         let other = |link: OperatorLink| {
             let named = || {
@@ -26,7 +26,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             oid(find_linked(&defined, desc, link).map(|other| other.id).or_else(named).unwrap_or(0))
         };
         let estimator = |name: &Option<String>| oid(name.as_deref().and_then(proc_oid).unwrap_or(0));
-        Some(VIEW.row(&[
+        VIEW.row(&[
             ("oid", oid(desc.id)),
             ("oprname", name(&desc.name)),
             ("oprnamespace", oid(desc.schema)),
@@ -42,7 +42,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("oprcode", oid(operator.function.oid())),
             ("oprrest", estimator(&operator.restrict)),
             ("oprjoin", estimator(&operator.join)),
-        ]))
+        ])
     });
     BUILT_IN.get_or_init(built_in).iter().cloned().chain(user_rows).collect()
 }

@@ -23,10 +23,10 @@ const INTERNAL_LANGUAGE: u32 = 12;
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let (routines, roles) = (source.routines(), source.roles());
-    let routines = routines.iter().filter_map(|desc| {
-        let mut row = routine_row(desc, desc.routine.as_ref()?);
+    let routines = routines.iter().map(|desc| {
+        let mut row = routine_row(desc);
         VIEW.set(&mut row, &[("proacl", crate::acl_cell(&roles, desc, Part::Whole))]);
-        Some(row)
+        row
     });
     BUILT_IN
         .get_or_init(|| bootstrap_rows().chain(cairn_rows()).collect())
@@ -101,7 +101,8 @@ fn cairn_rows() -> Vec<Row> {
 }
 
 /// Builds the row for a user-defined routine.
-fn routine_row(desc: &TableDesc, routine: &RoutineDesc) -> Row {
+fn routine_row(desc: &RoutineDesc) -> Row {
+    let routine = &desc.definition;
     let inputs: Vec<_> = routine.inputs().collect();
     let variadic = routine.args.iter().find(|arg| arg.mode == ArgMode::Variadic);
     let variadic = variadic.map_or(0, |arg| arg.ty.kind.element().unwrap_or(TypeKind::AnyElement).oid());

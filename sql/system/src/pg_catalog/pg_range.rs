@@ -13,7 +13,7 @@ view! {
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let user_types = source.types();
-    let user_types = user_types.iter().filter_map(|ty| ty.type_kind());
+    let user_types = user_types.iter().map(|ty| ty.type_kind());
     let kinds =
         TYPES.iter().map(|info| info.kind).chain(user_types).filter(|kind| kind.repr() == Repr::Range);
     let row = |[subtype, kind, multirange]: [TypeKind; 3]| {

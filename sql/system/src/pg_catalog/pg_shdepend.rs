@@ -22,19 +22,24 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         databases.iter().find(|database| database.name == current).map_or(0, |database| database.id);
     // (database, class, object, column, role, dependency type)
     let mut all: BTreeSet<(u32, u32, u32, i16, u32, u8)> = BTreeSet::new();
-    for object in
-        objects(source).into_iter().chain(databases).filter(|object| object.kind != RelationKind::Cast)
+    for object in objects(source)
+        .into_iter()
+        .chain(crate::descriptors(databases))
+        .filter(|object| object.kind != RelationKind::Cast)
     {
         let database = if object.kind == RelationKind::Database { 0 } else { current_oid };
         let class = class_of(object.kind);
         all.insert((database, class, object.id, 0, object.owner, b'o'));
         for (part, acl) in &object.grants {
-            let column = if let Part::Column(attnum) = part { object.client_attnum(*attnum) } else { 0 };
+            let column = match (object.as_table(), part) {
+                (Some(table), Part::Column(attnum)) => table.client_attnum(*attnum),
+                _ => 0,
+            };
             let others =
                 acl.iter().flat_map(|item| [item.grantee, item.grantor]).filter(|role| *role != object.owner);
             all.extend(others.map(|role| (database, class, object.id, column, role, b'a')));
         }
-        for policy in &object.policies {
+        for policy in object.as_table().into_iter().flat_map(|table| &table.policies) {
             all.extend(policy.roles.iter().map(|role| (database, POLICIES, policy.id, 0, *role, b'r')));
         }
     }

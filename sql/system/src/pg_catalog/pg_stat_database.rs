@@ -1,6 +1,8 @@
 //! `pg_stat_database` and `pg_stat_database_conflicts`. Only the number of sessions is tracked.
 //! Untracked counters are NULL.
 
+use cairn_sql_catalog::DatabaseDesc;
+
 use crate::cell::*;
 use crate::{CatalogSource, Row, Rows};
 
@@ -44,7 +46,7 @@ pub(crate) static CONFLICTS: SystemView = SystemView {
 
 fn conflicts(source: &dyn CatalogSource) -> Vec<Row> {
     let databases = source.databases();
-    let row = |database: &std::sync::Arc<TableDesc>| {
+    let row = |database: &std::sync::Arc<DatabaseDesc>| {
         let none = std::iter::repeat_n(Datum::Int8(0), CONFLICTS.columns.len() - 2);
         [oid(database.id), name(&database.name)].into_iter().chain(none).collect()
     };

@@ -51,10 +51,10 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }));
     }
     for ty in source.types().iter().map(|ty| &**ty).chain(crate::STANDARD_DOMAINS.iter()) {
-        let (Some(kind), Some(definition)) = (ty.type_kind(), &ty.definition) else { continue };
+        let kind = ty.type_kind();
         let entry =
             TypeRow { kind, name: &ty.name, schema: ty.schema, owner: ty.owner, class: b'b', relation: 0 };
-        match &definition.form {
+        match &ty.form {
             TypeForm::Enum(_) => rows.push(row(&TypeRow { class: b'e', ..entry })),
             TypeForm::Range { .. } => rows.push(row(&TypeRow { class: b'r', ..entry })),
             TypeForm::Multirange(_) => {

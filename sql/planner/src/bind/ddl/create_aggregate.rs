@@ -3,7 +3,7 @@
 
 use cairn_sql_catalog::descriptor::aggregate::{AggregateDesc, Transition};
 use cairn_sql_catalog::descriptor::routine::{ArgDesc, Language, ResultDesc, is_polymorphic_arg};
-use cairn_sql_catalog::{FunctionRef, RoutineDesc};
+use cairn_sql_catalog::{FunctionRef, RoutineDefinition};
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::{
     ArgMode, CreateAggregate, ObjectName, RoutineArg, RoutineKind, RoutineType, TypeName,
@@ -81,7 +81,7 @@ struct AggregateImpl {
 
 impl Binder<'_> {
     /// Binds CREATE AGGREGATE.
-    pub fn bind_create_aggregate(&mut self, create: &CreateAggregate) -> Result<RoutineDesc> {
+    pub fn bind_create_aggregate(&mut self, create: &CreateAggregate) -> Result<RoutineDefinition> {
         let given = Attributes::new(&create.attributes, KNOWN_ATTRIBUTES);
         let direct_arg_count = create.args.as_ref().and_then(|args| args.direct);
         let is_hypothetical = given.flag("hypothetical")?;
@@ -133,7 +133,7 @@ impl Binder<'_> {
         let sort_operator = self.sort_operator(&given, &inputs)?;
         let aggregate =
             AggregateDesc { direct_arg_count, is_hypothetical, transition, moving, combine, sort_operator };
-        Ok(RoutineDesc {
+        Ok(RoutineDefinition {
             is_procedure: false,
             args,
             result: ResultDesc { ty: Type::new(result), domain: None, is_set: false },

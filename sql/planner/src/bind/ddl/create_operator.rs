@@ -1,7 +1,7 @@
 //! Validates CREATE OPERATOR, ALTER OPERATOR and CREATE CAST, and builds their descriptors.
 
 use cairn_sql_catalog::descriptor::cast::UserCastMethod;
-use cairn_sql_catalog::{CastDesc, OperatorDesc};
+use cairn_sql_catalog::{CastDefinition, OperatorDefinition};
 use cairn_sql_expr::func::support::is_estimator;
 use cairn_sql_parser::ast::{
     CastMethodSpec, CreateCast, CreateOperator, DefElem, OperatorName, OperatorSignature, RoutineName,
@@ -36,8 +36,8 @@ const INVALID_OBJECT: SqlState = SqlState(*b"42P17");
 
 /// A bound CREATE OPERATOR statement.
 pub struct NewOperator {
-    /// The descriptor, without the links to other operators.
-    pub operator: OperatorDesc,
+    /// The definition, without the links to other operators.
+    pub operator: OperatorDefinition,
     /// The name given in COMMUTATOR.
     pub commutator: Option<OperatorName>,
     /// The name given in NEGATOR.
@@ -54,8 +54,12 @@ fn invalid(message: impl Into<String>) -> SqlError {
 }
 
 /// Fails if an attribute requires a binary or Boolean operator and this is not one.
-fn check_operator_attributes(operator: &OperatorDesc, has_commutator: bool, has_negator: bool) -> Result<()> {
-    let OperatorDesc { restrict, join, merges, hashes, .. } = operator;
+fn check_operator_attributes(
+    operator: &OperatorDefinition,
+    has_commutator: bool,
+    has_negator: bool,
+) -> Result<()> {
+    let OperatorDefinition { restrict, join, merges, hashes, .. } = operator;
     let binary_only = [
         (has_commutator, "have commutators"),
         (join.is_some(), "have join selectivity"),
@@ -126,7 +130,7 @@ impl Binder<'_> {
         let operands: Vec<TypeKind> = left.into_iter().chain([right]).collect();
         let SupportFunction { function, result, .. } = self.exact_support_function(&function, &operands)?;
         let has_merge_attribute = ["sort1", "sort2", "ltcmp", "gtcmp"].iter().any(|name| given.has(name));
-        let operator = OperatorDesc {
+        let operator = OperatorDefinition {
             left,
             right,
             result,
@@ -143,8 +147,8 @@ impl Binder<'_> {
         Ok(NewOperator { operator, commutator, negator })
     }
 
-    /// Applies ALTER OPERATOR ... SET to a descriptor.
-    pub fn alter_operator(&self, operator: &mut OperatorDesc, changes: &[DefElem]) -> Result<()> {
+    /// Applies ALTER OPERATOR ... SET to a definition.
+    pub fn alter_operator(&self, operator: &mut OperatorDefinition, changes: &[DefElem]) -> Result<()> {
         const ALTERABLE_ATTRIBUTES: [&str; 2] = ["restrict", "join"];
         for change in changes {
             let name = change.name.name.as_str();
@@ -182,7 +186,7 @@ impl Binder<'_> {
     }
 
     /// Binds CREATE CAST between two resolved types.
-    pub fn bind_create_cast(&self, create: &CreateCast, [from, to]: [TypeKind; 2]) -> Result<CastDesc> {
+    pub fn bind_create_cast(&self, create: &CreateCast, [from, to]: [TypeKind; 2]) -> Result<CastDefinition> {
         for (kind, which) in [(from, "source"), (to, "target")] {
             if kind.category() == Category::Pseudo && kind.repr() != Repr::Record || kind == TypeKind::Record
             {
@@ -251,7 +255,7 @@ impl Binder<'_> {
         if from == to {
             return Err(SqlError::unsupported("a length coercion cast"));
         }
-        Ok(CastDesc { from, to, context: create.context, method })
+        Ok(CastDefinition { from, to, context: create.context, method })
     }
 
     /// Resolves a function name, with or without argument types.

@@ -7,7 +7,9 @@ use cairn_sql_catalog::descriptor::routine::{
     ArgDesc, CalledRoutine, Language, ResultDesc, is_polymorphic_arg,
 };
 use cairn_sql_catalog::system::SystemView;
-use cairn_sql_catalog::{Catalog, CatalogReader, InheritanceCache, RelationKind, RoutineDesc, TableDesc};
+use cairn_sql_catalog::{
+    Catalog, CatalogReader, InheritanceCache, OperatorDesc, RoutineDefinition, RoutineDesc, TableDesc,
+};
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_expr::func::{Volatility, cast};
 use cairn_sql_parser::ast::{
@@ -72,7 +74,7 @@ pub(crate) fn check_polymorphic_result(
 struct CatalogWithRoutine<'a> {
     catalog: &'a dyn CatalogReader,
     schema: Option<&'a str>,
-    routine: &'a Arc<TableDesc>,
+    routine: &'a Arc<RoutineDesc>,
 }
 
 impl CatalogReader for CatalogWithRoutine<'_> {
@@ -84,10 +86,6 @@ impl CatalogReader for CatalogWithRoutine<'_> {
         self.catalog.table(schema, name)
     }
 
-    fn relation(&self, id: Oid) -> Option<Arc<TableDesc>> {
-        self.catalog.relation(id)
-    }
-
     fn children(&self, id: Oid) -> Vec<Arc<TableDesc>> {
         self.catalog.children(id)
     }
@@ -96,18 +94,18 @@ impl CatalogReader for CatalogWithRoutine<'_> {
         self.catalog.inheritance_cache()
     }
 
-    fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<TableDesc>> {
+    fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<RoutineDesc>> {
         let mut found = self.catalog.routines(schema, name);
         let in_schema = schema.zip(self.schema).is_none_or(|(schema, own)| schema == own);
         if self.routine.name == name && in_schema {
-            let signature = |desc: &TableDesc| desc.routine.as_ref().map(RoutineDesc::signature);
+            let signature = |desc: &RoutineDesc| desc.definition.signature();
             found.retain(|other| signature(other) != signature(self.routine));
             found.push(Arc::clone(self.routine));
         }
         found
     }
 
-    fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<Arc<TableDesc>> {
+    fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<Arc<OperatorDesc>> {
         self.catalog.operators(schema, symbol)
     }
 
@@ -177,7 +175,7 @@ impl Binder<'_> {
         if language == Language::Sql && matches!(result.ty.kind, TypeKind::Trigger | TypeKind::EventTrigger) {
             return Err(invalid(format!("SQL functions cannot return type {}", self.format_type(result.ty))));
         }
-        let mut routine = RoutineDesc {
+        let mut routine = RoutineDefinition {
             is_procedure: create.is_procedure,
             args,
             rows: if result.is_set { 1000.0 } else { 0.0 },
@@ -334,13 +332,8 @@ impl Binder<'_> {
     }
 
     /// Describes a call of a routine that is not in the catalog yet.
-    fn sample_call(&self, name: &str, routine: &RoutineDesc) -> Result<ResolvedRoutine> {
-        let desc = Arc::new(TableDesc {
-            name: name.to_owned(),
-            kind: RelationKind::Routine,
-            routine: Some(routine.clone()),
-            ..TableDesc::default()
-        });
+    fn sample_call(&self, name: &str, routine: &RoutineDefinition) -> Result<ResolvedRoutine> {
+        let desc = Arc::new(RoutineDesc::unstored(name, routine.clone()));
         // Substitute `int4` for polymorphic types.
         let element = routine
             .args
@@ -359,7 +352,7 @@ impl Binder<'_> {
     fn bind_new_body(
         &self,
         name: &str,
-        routine: &mut RoutineDesc,
+        routine: &mut RoutineDefinition,
         start: Option<usize>,
     ) -> Result<Vec<(Oid, u64)>> {
         let Some(source) = &routine.sql_body else { return Ok(Vec::new()) };
@@ -377,7 +370,7 @@ impl Binder<'_> {
     fn check_body(
         &mut self,
         routine_name: &ObjectName,
-        routine: &RoutineDesc,
+        routine: &RoutineDefinition,
         body_offset: Option<usize>,
     ) -> Result<()> {
         let (schema, name) = (routine_name.schema.as_deref(), routine_name.name.as_str());

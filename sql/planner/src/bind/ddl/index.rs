@@ -185,7 +185,7 @@ impl Binder<'_> {
                 let name = figure_name(expr).unwrap_or_else(|| "expr".into());
                 // A copied definition refers to user-defined functions and types by OID.
                 let named =
-                    name.parse().ok().filter(|_| self.is_stored).and_then(|oid| self.catalog.relation(oid));
+                    name.parse().ok().filter(|_| self.is_stored).and_then(|oid| self.catalog.object(oid));
                 IndexKey::Expression(named.map_or(name, |named| named.name.clone()), expression)
             }
         };

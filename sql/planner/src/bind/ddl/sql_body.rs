@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::objects_in_text;
 use cairn_sql_catalog::descriptor::routine::CalledRoutine;
-use cairn_sql_catalog::{Bindings, TableDesc};
+use cairn_sql_catalog::{Bindings, Descriptor, RoutineDesc};
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::ast::Statement;
 use cairn_sql_parser::parse;
@@ -60,15 +60,17 @@ impl Binder<'_> {
         if let Some(bindings) = routine.bindings.clone() {
             return Ok(Some(BoundBody { text: text.clone(), bindings, versions: Vec::new() }));
         }
-        let body = self.in_owner_namespace(called.descriptor(), |binder| binder.bind_body(called, text))?;
-        self.check_permanent(called.descriptor(), &body.text)?;
+        let object = Descriptor::from(called.shared_descriptor());
+        let body = self.in_owner_namespace(&object, |binder| binder.bind_body(called, text))?;
+        self.check_permanent(&object, &body.text)?;
         Ok(Some(body))
     }
 
     /// Returns a routine's descriptor with its SQL-standard body, if any, in stored form.
-    pub fn with_bound_body(&self, desc: &Arc<TableDesc>) -> Result<TableDesc> {
+    pub fn with_bound_body(&self, desc: &Arc<RoutineDesc>) -> Result<RoutineDesc> {
         let mut bound = (**desc).clone();
-        if let Some(routine) = bound.routine.as_mut().filter(|routine| routine.sql_body.is_some()) {
+        let routine = &mut bound.definition;
+        if routine.sql_body.is_some() {
             let called =
                 self.instantiate_routine(desc, routine.inputs().map(|arg| arg.ty).collect(), None, 0)?;
             (routine.sql_body, routine.bindings) =
@@ -78,8 +80,8 @@ impl Binder<'_> {
     }
 
     /// Deparses a routine's body with current object names, as `pg_get_function_sqlbody` does.
-    pub fn deparse_body(&self, desc: &Arc<TableDesc>) -> Result<Option<String>> {
-        let Some(routine) = &desc.routine else { return Ok(None) };
+    pub fn deparse_body(&self, desc: &Arc<RoutineDesc>) -> Result<Option<String>> {
+        let routine = &desc.definition;
         let called = self.instantiate_routine(desc, routine.inputs().map(|arg| arg.ty).collect(), None, 0)?;
         let Some(BoundBody { text, bindings, .. }) = self.sql_body(&called)? else { return Ok(None) };
         let (statements, notes) = self.analyze_body(&called, &text, Some(bindings))?;
@@ -137,7 +139,7 @@ impl Binder<'_> {
     /// with the owner's default path and the owner's schema privileges.
     pub(crate) fn in_owner_namespace<T>(
         &self,
-        object: &TableDesc,
+        object: &Descriptor,
         bind: impl FnOnce(&Binder<'_>) -> Result<T>,
     ) -> Result<T> {
         let no_catalog =
@@ -165,9 +167,8 @@ impl Binder<'_> {
 
     /// Fails if a text that [`Binder::in_owner_namespace`] bound names an object in `pg_temp`,
     /// which would be the caller's.
-    pub(crate) fn check_permanent(&self, object: &TableDesc, text: &str) -> Result<()> {
-        let mut used =
-            objects_in_text(text).into_iter().filter_map(|used| self.catalog.relation(used.object));
+    pub(crate) fn check_permanent(&self, object: &Descriptor, text: &str) -> Result<()> {
+        let mut used = objects_in_text(text).into_iter().filter_map(|used| self.catalog.object(used.object));
         let Some(used) = used.find(|used| used.is_temporary()) else { return Ok(()) };
         Err(SqlError::unsupported(format!(
             "a reference to temporary {} \"{}\" in {} \"{}\"",

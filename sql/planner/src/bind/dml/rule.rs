@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use cairn_sql_catalog::{RuleDesc, TableDesc, ViewDesc};
+use cairn_sql_catalog::{Descriptor, ObjectHeader, RuleDesc, TableDesc, ViewDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{
     Alias, CreateRule, Delete, Distinct, Expr, ExprKind, Ident, Insert, ObjectName, Query, QueryBody,
@@ -231,7 +231,11 @@ fn rule_context(table: &TableDesc, rule: &RuleDesc) -> Arc<TableDesc> {
         .bindings
         .as_ref()
         .map(|bindings| ViewDesc { relations: bindings.relations.clone(), ..ViewDesc::default() });
-    Arc::new(TableDesc { id: rule.id, owner: table.owner, view, ..TableDesc::default() })
+    Arc::new(TableDesc {
+        header: ObjectHeader { id: rule.id, owner: table.owner, ..ObjectHeader::default() },
+        view,
+        ..TableDesc::default()
+    })
 }
 
 /// Parses a rule's texts, in the order of [`RuleDesc::texts`].
@@ -611,8 +615,9 @@ impl Binder<'_> {
         if rule.bindings.is_some() {
             return Ok(Cow::Borrowed(rule));
         }
-        let (rule, _) = self.in_owner_namespace(table, |binder| binder.bind_rule(table, rule))?;
-        rule.texts().try_for_each(|text| self.check_permanent(table, text))?;
+        let object = Descriptor::from(table);
+        let (rule, _) = self.in_owner_namespace(&object, |binder| binder.bind_rule(table, rule))?;
+        rule.texts().try_for_each(|text| self.check_permanent(&object, text))?;
         Ok(Cow::Owned(rule))
     }
 

@@ -1,7 +1,7 @@
 //! Looks up and applies user-defined casts (CREATE CAST).
 
 use cairn_sql_catalog::descriptor::cast::UserCastMethod;
-use cairn_sql_catalog::{CastDesc, Catalog, FunctionRef};
+use cairn_sql_catalog::{CastDefinition, Catalog, FunctionRef};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{FROM_TEXT, TO_TEXT};
 use cairn_sql_types::error::Result;
@@ -16,8 +16,8 @@ pub struct UserCasts<'a>(Option<&'a Catalog>);
 
 impl<'a> UserCasts<'a> {
     /// Returns the user-defined cast between two types. It takes precedence over a built-in cast.
-    pub fn find(self, from: TypeKind, to: TypeKind) -> Option<&'a CastDesc> {
-        self.0?.cast(from, to)?.cast.as_ref()
+    pub fn find(self, from: TypeKind, to: TypeKind) -> Option<&'a CastDefinition> {
+        Some(&self.0?.cast(from, to)?.definition)
     }
 }
 
@@ -32,7 +32,7 @@ impl Binder<'_> {
     /// Converts `value` to the type `to` with a user-defined cast.
     pub(crate) fn apply_user_cast(
         &mut self,
-        cast: &CastDesc,
+        cast: &CastDefinition,
         value: Scalar,
         to: Type,
         explicit: bool,
@@ -80,8 +80,7 @@ impl Binder<'_> {
         match function {
             FunctionRef::BuiltIn(_, args) => args.len(),
             FunctionRef::Defined(oid) => {
-                let found = self.catalog.relation(*oid);
-                found.and_then(|desc| Some(desc.routine.as_ref()?.inputs().count())).unwrap_or(1)
+                self.catalog.routine(*oid).map_or(1, |desc| desc.definition.inputs().count())
             }
         }
     }

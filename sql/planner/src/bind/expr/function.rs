@@ -298,7 +298,7 @@ impl Binder<'_> {
         args: &[(Scalar, usize)],
     ) -> Option<TypeKind> {
         let kind = self.lookup_type(schema, name)?;
-        if let Some(found) = self.catalog.relation(kind.oid()).filter(|_| schema.is_none()) {
+        if let Some(found) = self.catalog.object(kind.oid()).filter(|_| schema.is_none()) {
             // As with routines, an unqualified name never means a temporary type, and a user's type
             // does not hide a built-in function.
             if found.is_temporary()
@@ -480,7 +480,7 @@ impl Binder<'_> {
             && let Some(index) = i.checked_sub(candidates.len())
         {
             let fit = fits.swap_remove(index);
-            let aggregate = fit.desc.routine.as_ref().and_then(|routine| routine.aggregate.as_ref());
+            let aggregate = fit.desc.definition.aggregate.as_ref();
             check_within_group(
                 name,
                 aggregate.and_then(|aggregate| aggregate.direct_arg_count),

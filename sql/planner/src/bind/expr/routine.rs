@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::descriptor::extension::has_function;
 use cairn_sql_catalog::descriptor::routine::{ArgDesc, CalledRoutine, Language, is_polymorphic_arg};
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{RoutineDesc, TableDesc};
+use cairn_sql_catalog::{RoutineDefinition, RoutineDesc, TableDesc};
 use cairn_sql_expr::func::{FIELD_SELECT, Volatility, lookup_function, reads_clock};
 use cairn_sql_expr::{ResolvedRoutine, Scalar};
 use cairn_sql_parser::ast::{ArgMode, CastContext, Expr, FunctionCall, Ident, ObjectName, TypeName};
@@ -30,7 +30,7 @@ use crate::plpgsql::{TargetType, VariableType, compile_called};
 
 /// A routine that matches a call's argument count and names.
 pub(crate) struct CallMatch {
-    pub desc: Arc<TableDesc>,
+    pub desc: Arc<RoutineDesc>,
     /// The parameter type for each argument, in call order.
     pub param_types: Vec<TypeKind>,
     /// The source of each input parameter's value.
@@ -53,12 +53,12 @@ impl CallMatch {
     /// `has_variadic_keyword` is true if the call uses the VARIADIC keyword. Returns `None` if the
     /// call does not match.
     pub fn new(
-        desc: &Arc<TableDesc>,
+        desc: &Arc<RoutineDesc>,
         count: usize,
         names: &[Ident],
         has_variadic_keyword: bool,
     ) -> Option<CallMatch> {
-        let routine = desc.routine.as_ref()?;
+        let routine = &desc.definition;
         let params: Vec<&ArgDesc> = routine.inputs().collect();
         let positional = count - names.len();
         let rest = params
@@ -123,7 +123,7 @@ fn substitute_arguments(scalar: &mut Scalar, args: &[Scalar]) {
 
 /// Returns, for each argument of a CALL, whether it is an OUT argument. Returns `None` if the
 /// procedure has no OUT parameters or the call omits some.
-fn out_argument_mask(routine: &RoutineDesc, call: &FunctionCall) -> Option<Vec<bool>> {
+fn out_argument_mask(routine: &RoutineDefinition, call: &FunctionCall) -> Option<Vec<bool>> {
     let args = &routine.args;
     let rest = args.iter().position(|arg| arg.mode == ArgMode::Variadic).unwrap_or(usize::MAX);
     let positional = call.args.len() - call.names.len();
@@ -143,10 +143,10 @@ pub(crate) struct RoutineCall {
 
 impl Binder<'_> {
     /// Returns the user-defined routines that have the call's name.
-    pub(crate) fn routines_named(&self, call: &FunctionCall) -> Vec<Arc<TableDesc>> {
+    pub(crate) fn routines_named(&self, call: &FunctionCall) -> Vec<Arc<RoutineDesc>> {
         if call.name.schema.as_deref() == Some(ROUTINES_BY_OID) {
-            let found = call.name.name.parse().ok().and_then(|oid| self.catalog.relation(oid));
-            return found.into_iter().filter(|desc| desc.routine.is_some()).collect();
+            let found = call.name.name.parse().ok().and_then(|oid| self.catalog.routine(oid));
+            return found.into_iter().collect();
         }
         // Stored text keeps the schema of an extension's function. A routine that is created there
         // later must not capture the call.
@@ -169,7 +169,7 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<Option<RoutineCall>> {
         let mut routines = self.routines_named(call);
-        routines.retain(|desc| desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_none()));
+        routines.retain(|desc| desc.definition.aggregate.is_none());
         if routines.is_empty() {
             return Ok(None);
         }
@@ -225,7 +225,7 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<RoutineCall> {
         let desc = candidate.desc;
-        let routine = desc.routine.as_ref().expect("the descriptor is a routine");
+        let routine = &desc.definition;
         let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
         let element = infer_polymorphic(&candidate.param_types, &given);
         let mut args: Vec<Option<(Scalar, usize)>> = args.into_iter().map(Some).collect();
@@ -269,7 +269,7 @@ impl Binder<'_> {
         args: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<Option<RoutineCall>> {
-        let desc = self.catalog.relation(id);
+        let desc = self.catalog.routine(id);
         let candidate = desc.and_then(|desc| CallMatch::new(&desc, args.len(), &[], true));
         candidate.map(|candidate| self.build_routine_call(candidate, args, position)).transpose()
     }
@@ -277,12 +277,12 @@ impl Binder<'_> {
     /// Resolves a routine's result type and output columns for the given argument types.
     pub(crate) fn instantiate_routine(
         &self,
-        desc: &Arc<TableDesc>,
+        desc: &Arc<RoutineDesc>,
         args: Vec<Type>,
         element: Option<PolymorphicTypes>,
         position: usize,
     ) -> Result<ResolvedRoutine> {
-        let routine = desc.routine.as_ref().expect("the descriptor is a routine");
+        let routine = &desc.definition;
         let outputs: Vec<&ArgDesc> = routine.outputs().collect();
         let actual = |ty: Type| match is_polymorphic_arg(ty.kind) {
             true => result_type(ty.kind, element, position),
@@ -527,10 +527,10 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(position));
         }
         let mut all = self.routines_named(call);
-        all.retain(|desc| desc.routine.as_ref().is_some_and(|routine| routine.is_procedure));
+        all.retain(|desc| desc.definition.is_procedure);
         let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
         for desc in &all {
-            let routine = desc.routine.as_ref().expect("the descriptor is a routine");
+            let routine = &desc.definition;
             // OUT arguments appear in the call but not in the signature.
             let Some(out) = out_argument_mask(routine, call) else { continue };
             let positional = args.len() - call.names.len();
@@ -569,8 +569,8 @@ impl Binder<'_> {
     }
 
     /// Formats a routine's signature, such as `f(integer, text)`.
-    pub(crate) fn format_routine_signature(&self, desc: &TableDesc) -> String {
-        let signature = desc.routine.as_ref().map(RoutineDesc::signature).unwrap_or_default();
+    pub(crate) fn format_routine_signature(&self, desc: &RoutineDesc) -> String {
+        let signature = desc.definition.signature();
         let types: Vec<String> = signature.into_iter().map(|kind| self.format_type(kind)).collect();
         format!("{}({})", desc.name, types.join(", "))
     }

@@ -70,15 +70,15 @@ impl Binder<'_> {
         user_defined.retain(|desc| {
             self.check_schema_usage(name.schema.as_deref(), desc.schema, name.position).is_ok()
         });
-        let user_defined = user_defined.iter().filter_map(|desc| {
-            let routine = desc.routine.as_ref().filter(|routine| routine.kind() == b'f')?;
-            Some(SupportFunction {
+        let user_defined = user_defined.iter().filter(|desc| desc.definition.kind() == b'f').map(|desc| {
+            let routine = &desc.definition;
+            SupportFunction {
                 function: FunctionRef::Defined(desc.id),
                 arg_types: routine.signature(),
                 result: routine.result.ty.kind,
                 strict: routine.strict,
                 returns_set: routine.result.is_set,
-            })
+            }
         });
         builtins.chain(user_defined).collect()
     }

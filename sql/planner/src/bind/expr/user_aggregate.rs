@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::aggregate::{AggregateDesc, Transition};
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{FunctionRef, TableDesc};
+use cairn_sql_catalog::{FunctionRef, RoutineDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{CastContext, FunctionCall};
 use cairn_sql_types::error::Result;
@@ -25,9 +25,9 @@ fn total_arg_count(call: &FunctionCall) -> usize {
 
 impl Binder<'_> {
     /// Returns the user-defined aggregates that have the call's name.
-    pub(crate) fn aggregates_named(&self, call: &FunctionCall) -> Vec<Arc<TableDesc>> {
+    pub(crate) fn aggregates_named(&self, call: &FunctionCall) -> Vec<Arc<RoutineDesc>> {
         let mut found = self.routines_named(call);
-        found.retain(|desc| desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some()));
+        found.retain(|desc| desc.definition.aggregate.is_some());
         found
     }
 
@@ -36,9 +36,9 @@ impl Binder<'_> {
     /// `builtin_accepts` tells whether a built-in aggregate accepts a given argument count.
     pub(crate) fn is_plain_call(&self, call: &FunctionCall, builtin_accepts: impl Fn(usize) -> bool) -> bool {
         let count = total_arg_count(call);
-        let fits = |desc: &Arc<TableDesc>| CallMatch::new(desc, count, &call.names, call.variadic).is_some();
-        let is_aggregate =
-            |desc: &Arc<TableDesc>| desc.routine.as_ref().is_some_and(|routine| routine.aggregate.is_some());
+        let fits =
+            |desc: &Arc<RoutineDesc>| CallMatch::new(desc, count, &call.names, call.variadic).is_some();
+        let is_aggregate = |desc: &Arc<RoutineDesc>| desc.definition.aggregate.is_some();
         let has_aggregate_syntax = call.star || call.distinct || call.within_group || call.filter.is_some();
         if has_aggregate_syntax || !call.order_by.is_empty() || call.over.is_some() || builtin_accepts(count)
         {
@@ -63,8 +63,7 @@ impl Binder<'_> {
         self.annotate(|notes| notes.routines.insert(call.name.position, desc.id));
         self.required_privileges.add(0, desc.id, Privileges::EXECUTE);
         let found = self.build_routine_call(fit, args, position)?;
-        let routine = desc.routine.as_ref().expect("the descriptor is a routine");
-        let aggregate = routine.aggregate.as_ref().expect("the routine is an aggregate");
+        let aggregate = desc.definition.aggregate.as_ref().expect("the routine is an aggregate");
         // Privileges on the support functions are checked for the aggregate's owner.
         aggregate.functions().for_each(|function| self.require_execute(desc.owner, function));
         let (types, result) = (&found.called.args, found.called.result);
@@ -149,10 +148,7 @@ impl Binder<'_> {
     fn is_strict(&self, function: &FunctionRef) -> bool {
         match function {
             FunctionRef::BuiltIn(..) => function.builtin().is_some_and(|function| function.strict),
-            FunctionRef::Defined(id) => {
-                let found = self.catalog.relation(*id);
-                found.is_some_and(|desc| desc.routine.as_ref().is_some_and(|routine| routine.strict))
-            }
+            FunctionRef::Defined(id) => self.catalog.routine(*id).is_some_and(|desc| desc.definition.strict),
         }
     }
 }

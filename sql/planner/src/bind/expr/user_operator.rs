@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::{OperatorDesc, TableDesc};
+use cairn_sql_catalog::OperatorDesc;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::lookup_operator;
 use cairn_sql_types::TypeKind;
@@ -20,22 +20,23 @@ impl Binder<'_> {
         symbol: &str,
         given: &[TypeKind],
         position: usize,
-    ) -> Result<Option<Arc<TableDesc>>> {
+    ) -> Result<Option<Arc<OperatorDesc>>> {
         if !self.catalog.full_catalog().is_some_and(|catalog| catalog.has_operators()) {
             return Ok(None);
         }
         // Stored text identifies the operator by putting its OID in place of the schema.
-        let by_oid = schema.and_then(|schema| self.catalog.relation(schema.parse().ok()?));
-        if let Some(found) = by_oid.filter(|found| found.operator.is_some() && found.name == symbol) {
+        let by_oid =
+            schema.and_then(|schema| self.catalog.object(schema.parse().ok()?)?.as_operator().cloned());
+        if let Some(found) = by_oid.filter(|found| found.name == symbol) {
             self.check_schema_usage(schema, found.schema, position)?;
             return Ok(Some(found));
         }
         if self.ignores_search_path() && schema.is_none() {
             return Ok(None);
         }
-        let operands = |desc: &Arc<TableDesc>| desc.operator.as_ref().map(OperatorDesc::operands);
+        let operands = |desc: &Arc<OperatorDesc>| desc.definition.operands();
         let mut user_defined = self.catalog.operators(schema, symbol);
-        user_defined.retain(|desc| operands(desc).is_some_and(|operands| operands.len() == given.len()));
+        user_defined.retain(|desc| operands(desc).len() == given.len());
         if user_defined.is_empty() {
             return Ok(None);
         }
@@ -44,7 +45,7 @@ impl Binder<'_> {
         let builtins = builtins.iter().map(|b| b.args.to_vec()).filter(|args| args.len() == given.len());
         let mut candidates: Vec<Vec<TypeKind>> = builtins.collect();
         let builtin_count = candidates.len();
-        candidates.extend(user_defined.iter().filter_map(operands));
+        candidates.extend(user_defined.iter().map(operands));
         // An unknown operand is first assumed to have the other one's type.
         let same_type = match given {
             [TypeKind::Unknown, known] | [known, TypeKind::Unknown] => {
@@ -79,11 +80,11 @@ impl Binder<'_> {
 
     pub(crate) fn call_user_operator(
         &mut self,
-        desc: &TableDesc,
+        desc: &OperatorDesc,
         operands: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<Scalar> {
-        let operator = desc.operator.as_ref().expect("the descriptor is an operator");
+        let operator = &desc.definition;
         self.annotate(|notes| notes.operators.insert(position, desc.id));
         self.require_execute(0, &operator.function);
         self.call_support_function(&operator.function, operands, position)

@@ -124,12 +124,12 @@ impl<'a> Resolver<'a> {
             }
             ExprKind::Array(items) => {
                 let (element, _) = split_oid(self.common(items.iter())?);
-                let is_scalar = !self.catalog.relation(element)?.domain()?.base.kind.is_array();
+                let is_scalar = !self.catalog.object(element)?.as_type()?.domain()?.base.kind.is_array();
                 is_scalar.then(|| array_oid(element))
             }
             ExprKind::Function(call) => {
-                let called = self.catalog.relation(*self.notes.routines.get(&call.name.position)?)?;
-                called.routine.as_ref()?.result.domain
+                let called = self.catalog.routine(*self.notes.routines.get(&call.name.position)?)?;
+                called.definition.result.domain
             }
             _ => None,
         }

@@ -20,7 +20,7 @@ pub use statement::{RuleClause, display_body, display_rule_clause, stored_body, 
 
 use std::collections::BTreeMap;
 
-use cairn_sql_catalog::{CatalogReader, TableDesc};
+use cairn_sql_catalog::{CatalogReader, RoutineDesc};
 use cairn_sql_parser::ast::{Expr, ExprKind, Query, Select, TypeName};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::name::type_by_oid;
@@ -167,7 +167,7 @@ struct Printer<'a> {
     /// Set if the expression is not inside a query. Supplies the column names.
     column_namer: Option<ColumnNamer<'a>>,
     /// The routine whose argument names replace `$n`.
-    routine: Option<&'a TableDesc>,
+    routine: Option<&'a RoutineDesc>,
     /// Within an ON CONFLICT inference clause: the text position of the INSERT's table.
     conflict_target: Option<usize>,
     /// Suppresses line breaks and indentation.

@@ -1,6 +1,6 @@
 //! Statements of routine bodies and rules: INSERT, UPDATE, DELETE, MERGE and RETURN.
 
-use cairn_sql_catalog::{CatalogReader, TableDesc};
+use cairn_sql_catalog::{CatalogReader, RoutineDesc};
 use cairn_sql_parser::ast::{
     Alias, Assignment, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge, MergeAction, ObjectName,
     OnConflict, Overriding, QueryBody, SelectItem, Statement, TableRef, Update,
@@ -26,7 +26,7 @@ pub fn stored_body(statements: &[Statement], is_return: bool, notes: &Annotation
 
 /// Prints the body of `routine` with current object names, in PostgreSQL's layout.
 pub fn display_body(
-    routine: &TableDesc,
+    routine: &RoutineDesc,
     statements: &[Statement],
     is_return: bool,
     notes: &Annotations,
@@ -81,7 +81,7 @@ impl Printer<'_> {
     /// Prints the routine argument with index `slot`: by name for users, unless that is ambiguous.
     pub(super) fn parameter(&mut self, slot: usize) {
         let named = self.routine.and_then(|desc| {
-            let routine = desc.routine.as_ref()?;
+            let routine = &desc.definition;
             let name = &routine.inputs().nth(slot)?.name;
             let is_shadowed =
                 self.used_names.contains(&desc.name) || routine.inputs().any(|arg| arg.name == desc.name);
