@@ -53,7 +53,7 @@ fn find_trigger<'c>(
     catalog: &'c Catalog,
     pending: &DeferredTrigger,
 ) -> Option<(&'c Arc<TableDesc>, &'c TriggerDesc)> {
-    let table = catalog.get(pending.table)?;
+    let table = catalog.table(pending.table)?;
     Some((table, table.triggers.iter().find(|trigger| trigger.id == pending.trigger)?))
 }
 
@@ -131,7 +131,7 @@ async fn run_due_events_once(session: &mut Session) -> Result<bool> {
     let timing = session.effects.lock().timing.clone();
     let is_due = |event: &DeferredEvent| {
         let mut all = catalog
-            .get(event.table())
+            .table(event.table())
             .into_iter()
             .chain(catalog.tables())
             .flat_map(|t| deferrable_constraints(t));
@@ -194,7 +194,7 @@ fn build_foreign_key_checks(
     let view = CatalogView { catalog: catalog.clone(), search_path };
     let mut rules = WriteConstraints::default();
     for id in tables {
-        if let Some(table) = catalog.get(id).filter(|_| !rules.tables.contains_key(&id)) {
+        if let Some(table) = catalog.table(id).filter(|_| !rules.tables.contains_key(&id)) {
             let own = Binder::new(&view, &settings, &[])
                 .bind_write_constraints([(table.clone(), TableChanges::all(table))])?;
             rules.tables.extend(own.tables);

@@ -100,7 +100,7 @@ async fn lock_relation(
             .detail(format!("This operation is not supported for {}s.", relation.kind.noun())));
     }
     if cx.current_catalog().privileges(role, relation, Part::Whole).intersection(mode.privileges).is_empty() {
-        return Err(missing_privilege(relation.kind_noun(), &relation.name));
+        return Err(missing_privilege(relation.kind.noun(), &relation.name));
     }
     // A statement locks the table that it names, but not that table's descendants. To exclude
     // statements on an ancestor, lock the ancestors too. Modes below SHARE exclude no such
@@ -139,7 +139,7 @@ async fn lock_relation(
     let Some(view) = relation.view.as_ref().filter(|_| relation.is_view()) else { return Ok(()) };
     let role = if view.runs_as_invoker() { role } else { relation.owner };
     for base in &view.relations {
-        let found = cx.view().catalog.get(base.id).cloned();
+        let found = cx.view().catalog.table(base.id).cloned();
         if let Some(found) = found.filter(|found| is_lockable(found)) {
             Box::pin(lock_relation(cx, &found, mode, role, depth + 1, done)).await?;
         }

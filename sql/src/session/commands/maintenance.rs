@@ -147,7 +147,7 @@ async fn vacuum_table(
         return Ok(false);
     }
     cx.node().refresh_catalog_for(txn).await?;
-    let Some(table) = cx.current_catalog().get(target.table.id).cloned() else {
+    let Some(table) = cx.current_catalog().table(target.table.id).cloned() else {
         warn_skipped(cx, target, opts, SqlState::UNDEFINED_TABLE, sink);
         return Ok(false);
     };
@@ -209,7 +209,7 @@ async fn analyze_tables(
             continue;
         }
         node.refresh_catalog_for(&txn.txn).await?;
-        let Some(table) = cx.current_catalog().get(target.table.id).cloned() else {
+        let Some(table) = cx.current_catalog().table(target.table.id).cloned() else {
             warn_skipped(cx, &target, opts, SqlState::UNDEFINED_TABLE, sink);
             continue;
         };
@@ -253,7 +253,7 @@ fn maintenance_targets(
         }
         let partitions = if table.is_partitioned() { view.catalog.descendants(table.id) } else { Vec::new() };
         found.push(MaintenanceTarget { table, columns: columns.clone(), is_named: true });
-        let partitions = partitions.into_iter().filter_map(|id| view.catalog.get(id).cloned());
+        let partitions = partitions.into_iter().filter_map(|id| view.catalog.table(id).cloned());
         found.extend(partitions.map(|table| MaintenanceTarget {
             table,
             columns: columns.clone(),

@@ -132,7 +132,7 @@ fn resolve_target_index(cx: &mut CommandContext<'_>, of: &TableOrIndex) -> Resul
         };
         catalog.tables().find_map(with)
     } else {
-        catalog.get(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
+        catalog.table(oid).filter(|table| !table.indexes.is_empty()).map(|table| (table.clone(), 0))
     };
     let (table, position) = found.ok_or_else(|| {
         let what = if of.is_index { "an index" } else { "a table" };
@@ -269,7 +269,7 @@ fn check_show_ranges(cx: &mut CommandContext<'_>, table: &TableDesc, position: u
     let (role, catalog) = (cx.current_role(), cx.current_catalog());
     // A historical transaction passes an old descriptor.
     let index_id = table.indexes[position].id;
-    let Some(table) = catalog.get(table.id) else { return Ok(false) };
+    let Some(table) = catalog.table(table.id) else { return Ok(false) };
     let has_policies = catalog.rls_status(role, table) == RlsStatus::Enforced;
     let mut required = RequiredPrivileges::default();
     required.add_schema(0, table.schema, None);

@@ -54,7 +54,7 @@ pub(super) async fn reindex_all(
     let tables: Vec<Oid> = catalog.tables().filter(is_selected).map(|table| table.id).collect();
     for table in tables {
         let catalog = session.current_catalog();
-        let Some(table) = catalog.get(table) else { continue };
+        let Some(table) = catalog.table(table) else { continue };
         let schema = Some(catalog.schema_name(table.schema).to_owned());
         let name = ObjectName { schema, name: table.name.clone(), ..ObjectName::default() };
         let one = Reindex { target: ReindexTarget::Table, name, concurrently: reindex.concurrently };
