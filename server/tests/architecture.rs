@@ -2,7 +2,7 @@
 //!
 //! Crates depend only on lower layers. Below the server, time, randomness, threads and files are
 //! accessed only through the injected environment (invariant `injected-environment`), so that a
-//! simulation is reproducible from its seed.
+//! simulation is reproducible from its seed. The documentation must match the sources.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -262,4 +262,118 @@ fn source_scanner_recognizes_patterns() {
     assert_eq!(declared_name("    pub waiting: HashMap<u64, Waiter>,").as_deref(), Some("waiting"));
     assert_eq!(declared_name("let mut seen = HashSet::new();").as_deref(), Some("seen"));
     assert_eq!(production_lines("a\n// b\n#[cfg(test)]\nc").count(), 1);
+}
+
+/// Directories of build output, data and third-party code that a checkout may contain.
+const UNTRACKED: [&str; 4] = ["target", "node_modules", "cairn-data", "jepsen-out"];
+
+#[test]
+fn cited_invariants_are_documented() {
+    let page = fs::read_to_string(workspace_root().join("docs/design/invariants.md")).unwrap();
+    let sections: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
+    let mut violations = Vec::new();
+    for path in repository_files(&workspace_root(), "rs") {
+        for name in cited_invariants(&fs::read_to_string(&path).unwrap()) {
+            if !sections.contains(&name.as_str()) {
+                violations.push(format!("{}: {name} has no section in invariants.md", path.display()));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn documents_refer_to_existing_files() {
+    let mut violations = Vec::new();
+    for path in repository_files(&workspace_root(), "md") {
+        let (code_spans, links) = markdown_references(&fs::read_to_string(&path).unwrap());
+        for span in code_spans {
+            if is_repository_path(&span) && !workspace_root().join(&span).exists() {
+                violations.push(format!("{}: no such path: {span}", path.display()));
+            }
+        }
+        for link in links {
+            let file = link.split_once('#').map_or(link.as_str(), |(file, _)| file);
+            let is_relative = !file.is_empty() && !file.contains(':');
+            if is_relative && !path.parent().unwrap().join(file).exists() {
+                violations.push(format!("{}: broken link: {link}", path.display()));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// Returns the files below `directory` that have `extension`, except hidden and untracked ones.
+fn repository_files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let entry = entry.unwrap();
+        let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+        if name.starts_with('.') || UNTRACKED.contains(&name.as_str()) {
+            continue;
+        }
+        if entry.file_type().unwrap().is_dir() {
+            found.extend(repository_files(&path, extension));
+        } else if path.extension().is_some_and(|other| other == extension) {
+            found.push(path);
+        }
+    }
+    found.sort();
+    found
+}
+
+/// Returns the hyphenated names in backticks that follow the word "invariant" or "invariants". A
+/// citation may list several names and may continue on the next comment line.
+fn cited_invariants(source: &str) -> Vec<String> {
+    let lines: Vec<&str> = source.lines().map(|line| line.trim_start_matches([' ', '/', '!'])).collect();
+    let text = lines.join(" ").replace("Invariant", "invariant");
+    let mut names = Vec::new();
+    for citation in text.split("invariant").skip(1) {
+        let mut rest = citation.strip_prefix('s').unwrap_or(citation);
+        while let Some((name, after)) = rest.strip_prefix(" `").and_then(|quoted| quoted.split_once('`')) {
+            if name.contains('-') && name.chars().all(|c| c.is_ascii_lowercase() || c == '-') {
+                names.push(name.to_owned());
+            }
+            rest = after.trim_start_matches(',').trim_start_matches(" and");
+        }
+    }
+    names
+}
+
+/// Returns the code spans and the link targets of a Markdown document, outside fenced code blocks.
+fn markdown_references(document: &str) -> (Vec<String>, Vec<String>) {
+    let (mut code_spans, mut links) = (Vec::new(), Vec::new());
+    for paragraph in document.split("```").step_by(2).flat_map(|prose| prose.split("\n\n")) {
+        code_spans.extend(paragraph.split('`').skip(1).step_by(2).map(str::to_owned));
+        for text in paragraph.split('`').step_by(2) {
+            let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
+            links.extend(targets.map(|(target, _)| target.to_owned()));
+        }
+    }
+    (code_spans, links)
+}
+
+/// Returns whether a code span is meant as a path from the repository root: it starts with a
+/// top-level directory, or names a Rust file in some directory.
+fn is_repository_path(span: &str) -> bool {
+    let Some((first, _)) = span.split_once('/') else { return false };
+    let is_plain = span.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c));
+    if !is_plain || ["", ".", ".."].contains(&first) || UNTRACKED.contains(&first) {
+        return false;
+    }
+    span.ends_with(".rs") || workspace_root().join(first).is_dir()
+}
+
+#[test]
+fn documentation_scanners_recognize_references() {
+    let comment = "// See (invariants `clock-bound`,\n    /// `gc-threshold` and `record-decides`).";
+    assert_eq!(cited_invariants(comment), ["clock-bound", "gc-threshold", "record-decides"]);
+    assert!(cited_invariants("// The invariant `a < b` holds.").is_empty());
+
+    let (code_spans, links) = markdown_references("[`a`](b.md#c) `d[0](e)`\n```\n`f` [g](h)\n```\n");
+    assert_eq!(code_spans, ["a", "d[0](e)"]);
+    assert_eq!(links, ["b.md#c"]);
+
+    assert!(is_repository_path("kv/missing") && is_repository_path("missing/mod.rs"));
+    assert!(!is_repository_path("/metrics") && !is_repository_path("Europe/Paris"));
 }

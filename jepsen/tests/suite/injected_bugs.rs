@@ -1,5 +1,5 @@
 //! Validates the simulator with bugs injected into production code. Each must be detected, and by
-//! the check that is meant to detect it. ARCHITECTURE.md lists how many of 200 seeds detect each.
+//! the check that is meant to detect it. See docs/contributing/simulation.md.
 
 use cairn_jepsen::sim::{InjectedBug, SimConfig, run_isolated};
 

@@ -1,6 +1,6 @@
 //! Tests that stores written by earlier versions can still be opened.
 //!
-//! `fixture/store-1.tar.gz` was written in format 1 by running `write_fixture.sql` with a clean
+//! `fixture/store-1.tar.gz` was written in format 1 by running `write.sql` with a clean
 //! shutdown, and then `write_more.sql` with `kill -9`. It therefore covers table files, the log and
 //! log replay. Never regenerate it. A version that changes a format adds its own store with:
 //!
