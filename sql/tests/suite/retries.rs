@@ -6,7 +6,7 @@
 //! session receives a conflict error, the script ends there, and the solo run gets an artificial
 //! error at the same point.
 //!
-//! Scripts are generated from the grammar in `retries.txt`. `CAIRN_FIRST_SEED` and `CAIRN_SEEDS`
+//! Scripts are generated from the grammar in `reruns.txt`. `CAIRN_FIRST_SEED` and `CAIRN_SEEDS`
 //! select the seeds.
 
 use std::borrow::Cow;

@@ -88,8 +88,7 @@ pub fn is_stop_word(word: &str) -> bool {
 /// A word that is being stemmed.
 struct Stemmer {
     letters: Vec<char>,
-    /// Start offsets of the regions invariants `injected-environment` and `unique-key-lock`, in
-    /// which suffixes may be removed.
+    /// Start offsets of the regions R1 and R2, in which suffixes may be removed.
     regions: [usize; 2],
 }
 
