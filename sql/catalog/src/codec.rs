@@ -631,7 +631,7 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
         Descriptor::Cast(cast) => StoredTable { cast: Some((&cast.definition).into()), ..common },
         Descriptor::Extension(_) => common,
         Descriptor::Schema(schema) => StoredTable {
-            next_attnum: (!schema.is_initial).into(),
+            next_attnum: (schema.id >= FIRST_USER_OID && !schema.is_initial).into(),
             default_privileges: encode_default_privileges(&schema.default_privileges),
             ..common
         },

@@ -1,8 +1,8 @@
 //! Descriptors of user-defined aggregates (CREATE AGGREGATE).
 //!
-//! An aggregate is a routine without a body ([`crate::RoutineDefinition::aggregate`]). Its transition
-//! function computes the next state from the current state and an input row. An optional final
-//! function computes the result from the last state.
+//! An aggregate is a routine without a body ([`crate::RoutineDefinition::aggregate`]). Its
+//! transition function computes the next state from the current state and an input row. An optional
+//! final function computes the result from the last state.
 
 use cairn_sql_types::Type;
 
