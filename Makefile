@@ -47,7 +47,7 @@ clippy: setup
 deny: setup ## check the licenses and sources of all dependencies
 	.ci/cargo deny --locked --workspace check licenses sources
 
-test: suite simulation bench-smoke jepsen-smoke ## run all tests
+test: suite ## run the test suite; `make check` adds the long simulations and smoke tests
 
 suite: setup
 	.ci/cargo test --doc --workspace
@@ -100,7 +100,7 @@ bench-smoke: suite
 clients: setup build ## run the client compatibility tests, or those in CLIENTS
 	python3 server/clients/run.py $(CARGO_TARGET_DIR)/quick/cairn $(CLIENTS)
 
-check: fmt deny clippy test
+check: fmt deny clippy test simulation bench-smoke jepsen-smoke ## everything that CI runs
 
 crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'

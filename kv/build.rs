@@ -1,5 +1,5 @@
-//! Generates the crate's protobuf types, and compiles Cairn's C++ RocksDB iterator if this build can
-//! use it.
+//! Generates the crate's protobuf types, and compiles Cairn's C++ RocksDB iterator if this build
+//! can use it.
 //!
 //! The iterator uses RocksDB's private headers, so it needs the exact version that it was written
 //! for, and the linked library must be built from the same sources. Otherwise the engine falls back

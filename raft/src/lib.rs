@@ -1,34 +1,20 @@
 //! Replication: each range is a Raft group, and the shared Raft log is the store's only write-ahead
 //! log.
 //!
-//! [`store::Store`] owns a node's log ([`log`], invariant `log-durability`) and its range replicas,
-//! which are built on raft-rs. It runs the group commit loop that steps Raft, syncs the log and
-//! applies entries to the engine. It also handles recovery, engine flushes and log truncation. This
+//! [`store::Store`] owns a node's log and its range replicas, which are built on raft-rs. This
 //! crate is independent of transactions: commands arrive already evaluated, as
 //! [`cairn_kv::effects::Effects`].
 //!
-//! Suggested reading order:
+//! The modules, in a suggested reading order:
 //!
-//! - [`store`]: the public interface.
-//! - `driver`: the group commit loop.
-//! - `replica`: stepping and applying one range.
+//! - [`store`]: the public interface, the group commit loop, recovery and log truncation.
+//! - `replica`: stepping and applying one range; elections, membership changes, splits and merges.
 //! - [`command`]: the contents of log entries.
-//! - [`log`], [`segment`] and [`record`]: the on-disk log format.
-//! - [`range_log`]: one range's log, as raft-rs sees it.
-//! - `open` and `flush`: recovery and log truncation.
-//! - [`debug`], [`offline`] and [`log_reader`]: inspection tools.
-//!
-//! These modules matter when there is more than one store:
-//!
-//! - [`liveness`]: store liveness, the support that stores promise each other.
-//! - `fortification`: how a leader's lease derives from that support.
-//! - `cluster`: the background tasks that exchange messages.
-//! - `message_handling`: how the Raft loop handles messages and ticks.
-//! - `membership`: adding and removing replicas.
+//! - [`wal`]: the on-disk log (invariant `log-durability`), and each range's view of it.
+//! - [`liveness`]: the support that stores promise each other.
+//! - `lease`: leases derived from that support, leader colocation and closed timestamps.
 //! - `snapshot`: catching up a replica with a snapshot.
-//! - `closed_timestamp`: when a follower may serve reads.
-//! - `colocation`: keeping the leaders of a shard's ranges on one store.
-//! - `range_cache`: descriptors and leaseholders of ranges on other stores.
+//! - [`debug`]: inspection of a stopped store.
 
 pub mod command;
 pub mod debug;

@@ -2,11 +2,15 @@
 //!
 //! This is the only database crate that uses real sockets, threads, clocks and files (invariant
 //! `injected-environment`).
-//! - [`env`] and [`disk`] implement the environment traits that the lower layers depend on.
-//! - [`layers`] assembles those layers on top of any environment.
-//! - [`node`] runs a production node, and [`stopped`] serves the store of a stopped node read-only.
+//!
+//! - [`cli`] is the `cairn` program and its configuration.
+//! - [`node`] assembles the layers and runs a production node.
+//! - [`mod@env`] implements the environment traits that the lower layers depend on.
 //! - [`connection`] implements the PostgreSQL wire protocol.
+//! - [`transport`] carries messages between nodes, and [`tls`] secures both kinds of connection.
 //! - [`cluster`] manages cluster membership and the placement of replicas and leases.
+//! - [`http`] serves health checks and metrics.
+//! - [`debug`] inspects the store of a stopped node.
 
 pub mod cli;
 pub mod cluster;

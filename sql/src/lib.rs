@@ -1,15 +1,16 @@
-//! The SQL layer: parser, binder, optimizer and executor, together with the catalog, types,
-//! functions and sessions.
+//! SQL sessions: the top of the SQL layer.
 //!
-//! A statement passes through these modules:
+//! [`session`] holds the state of a connection and is independent of the network. It passes each
+//! statement through the crates below:
 //!
-//! - [`parse`] turns text into an [`ast`].
-//! - [`bind`] resolves names and types, and produces a [`plan::logical`] plan.
-//! - [`optimize`] turns that into a [`plan::physical`] plan, which is cached.
-//! - [`exec`] runs the plan on top of `cairn-txn`.
+//! 1. [`cairn_sql_parser`] turns text into a syntax tree.
+//! 2. [`cairn_sql_planner`] resolves names against [`cairn_sql_catalog`], and produces a logical
+//!    and then a physical plan, which the session caches.
+//! 3. [`cairn_sql_exec`] runs the plan on top of [`cairn_txn`], or [`cairn_sql_ddl`] changes the
+//!    schema.
 //!
-//! [`session`] holds the state of a connection and is independent of the network. [`inspect`]
-//! displays the contents of a store.
+//! [`cairn_sql_types`] and [`cairn_sql_expr`] provide values, expressions and built-in functions.
+//! [`cairn_sql_system`] provides the system views.
 
 mod proto;
 pub mod session;

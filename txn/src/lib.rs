@@ -9,10 +9,11 @@
 //!   latches, the lock table and the timestamp cache, and evaluates requests into effects that Raft
 //!   replicates.
 //!
-//! Suggested reading order: [`txn`] (the life of a transaction), [`leaseholder::concurrency::latch`] (how reads
-//! and writes are ordered), [`leaseholder::commit`], [`gateway::intents`] (large transactions) and
-//! [`gc`]. For clusters with several shards, continue with [`shards`], [`gateway::multi_shard`] and
-//! [`leaseholder::commit::two_phase`] (two-phase commit).
+//! Suggested reading order: [`txn`] (the life of a transaction),
+//! [`leaseholder::concurrency::latch`] (how reads and writes are ordered), [`leaseholder::commit`],
+//! [`gateway::intents`] (large transactions) and [`gc`]. For clusters with several shards, continue
+//! with [`shards`], [`gateway::multi_shard`] and [`leaseholder::commit::two_phase`] (two-phase
+//! commit).
 
 pub mod closed_timestamp;
 pub mod db;

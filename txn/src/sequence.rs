@@ -1,9 +1,9 @@
 //! Sequences: non-transactional counters that all nodes share.
 //!
 //! A sequence counts in the memory of the first shard's leaseholder
-//! ([`crate::leaseholder::commands::sequences`]). Its key holds a state that is logged ahead of the values
-//! handed out, so a crash or a lease change skips values but never repeats one. This module has the
-//! arithmetic, the stored format, the messages and the gateway's side of the protocol.
+//! ([`crate::leaseholder::commands::sequences`]). Its key holds a state that is logged ahead of the
+//! values handed out, so a crash or a lease change skips values but never repeats one. This module
+//! has the arithmetic, the stored format, the messages and the gateway's side of the protocol.
 //!
 //! Requests are not deduplicated. Executing one twice can skip values, but cannot repeat any.
 

@@ -1,9 +1,9 @@
 //! Elections and leadership transfer.
 //!
 //! A replica that follows a leader while its store supports the leader's store has promised not to
-//! campaign or vote for another store (invariant `liveness-support`, [`crate::lease::fortification`]).
-//! This module enforces that promise. It also decides when to campaign, in place of the election
-//! timer of raft-rs.
+//! campaign or vote for another store (invariant `liveness-support`,
+//! [`crate::lease::fortification`]). This module enforces that promise. It also decides when to
+//! campaign, in place of the election timer of raft-rs.
 
 use std::time::Duration;
 

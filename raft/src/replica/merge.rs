@@ -2,9 +2,9 @@
 //!
 //! A merge is an entry in the left range's log. Later entries belong to the merged range, and the
 //! right range ceases to exist. Both ranges are in the same shard, whose in-memory state is keyed
-//! by user key, so reads, locks and latches are unaffected ([`crate::lease::colocation`]). Both have
-//! replicas on the same stores. Each store must have the complete right range when it applies the
-//! merge. Two rules guarantee this:
+//! by user key, so reads, locks and latches are unaffected ([`crate::lease::colocation`]). Both
+//! have replicas on the same stores. Each store must have the complete right range when it applies
+//! the merge. Two rules guarantee this:
 //!
 //! - The leader of both ranges proposes the merge only when the right range has nothing in flight
 //!   and *all* of its replicas have its entire log. The merge names the last entry of that log.

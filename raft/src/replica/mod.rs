@@ -1,8 +1,8 @@
 //! A replica of a range: its raft-rs node and its state machine.
 //!
-//! A replica does no log or network I/O. The [`driver`](crate::store::driver) gives it proposals, persists
-//! its `Ready` state, and has it apply committed entries. This file handles incoming messages and
-//! ticks. The submodules cover:
+//! A replica does no log or network I/O. The [`driver`](crate::store::driver) gives it proposals,
+//! persists its `Ready` state, and has it apply committed entries. This file handles incoming
+//! messages and ticks. The submodules cover:
 //!
 //! - [`proposals`] and [`apply`]: the path of a command.
 //! - [`election`]: elections, fortification promises and leadership transfer.

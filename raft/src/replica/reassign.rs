@@ -1,5 +1,5 @@
-//! Shard reassignment: moves a range to another shard ([`crate::lease::colocation`]), which also creates
-//! and dissolves shards.
+//! Shard reassignment: moves a range to another shard ([`crate::lease::colocation`]), which also
+//! creates and dissolves shards.
 //!
 //! The move is an entry in the range's own log, so the holder of the range's lease always knows its
 //! shard. The range either becomes the lease range of a new shard or joins a lease range that

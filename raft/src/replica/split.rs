@@ -22,8 +22,8 @@
 //! therefore carries over to the new range (invariant `liveness-support`).
 //!
 //! **A split can start a new shard**, with the right-hand side as its lease range
-//! ([`crate::lease::colocation`]). The first term then has no lease. The split instead records the highest
-//! timestamp at which the keys were read, and the first lease starts above it on any store.
+//! ([`crate::lease::colocation`]). The first term then has no lease. The split instead records the
+//! highest timestamp at which the keys were read, and the first lease starts above it on any store.
 //!
 //! **A replica that has not applied the split** still owns the new range's keys, and messages for
 //! the new range wait until it has (invariant `merge-after-freeze`). If it needs truncated entries,

@@ -787,7 +787,8 @@ impl Store {
         };
         for _ in 0..TRANSFER_RETRIES {
             match transfer().await {
-                // The target may only be missing its batched appends ([`crate::replica::append_batching`]).
+                // The target may only be missing its batched appends
+                // ([`crate::replica::append_batching`]).
                 Err(ProposeError::Unavailable(_)) if self.lease(range).is_some() => {}
                 outcome => return outcome,
             }

@@ -188,7 +188,7 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                                 // Fails if this store is not the leader, which is fine.
                                 let _ = store.transfer_leadership(range, to).await;
                             };
-                            world.machines[node].env.executor.runtime().spawn("cede", Box::pin(transfer));
+                            world.machines[node].env.executor.runtime().spawn("leadership transfer", Box::pin(transfer));
                         }
                     }
                     _ => {

@@ -9,9 +9,9 @@
 //!
 //! - [`join`] is the first step of a node started with `--join`.
 //! - [`admin`] is the RPC service behind joining, `cairn init` and `cairn node`.
-//! - [`placement`] and [`allocator`] choose the nodes for replicas, and [`lease_rebalancer`] those
-//!   for leases.
-//! - [`reconciler`] executes their decisions as nodes join, leave or die.
+//! - [`allocator::placement`] and [`allocator`] choose the nodes for replicas, and
+//!   [`allocator::lease_rebalancer`] those for leases.
+//! - [`allocator::reconciler`] executes their decisions as nodes join, leave or die.
 //!
 //! All of them share the node's [`NodeState`].
 
@@ -70,7 +70,7 @@ pub struct NodeState {
     pub loads: Mutex<BTreeMap<RangeId, u64>>,
     /// Latest known weight of each shard.
     pub weights: Mutex<Vec<ShardWeight>>,
-    /// Starts the next round of [`reconciler`] immediately.
+    /// Starts the next round of [`allocator::reconciler`] immediately.
     pub wake_reconciler: Notify,
     stage: watch::Sender<NodeStage>,
     /// Forwards `cairn init` to the startup task while it waits for a cluster.

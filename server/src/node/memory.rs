@@ -1,5 +1,5 @@
-//! Measures the heap for the SQL memory budget ([`cairn_sql_types::memory`]), and chooses the default
-//! budget.
+//! Measures the heap for the SQL memory budget ([`cairn_sql_types::memory`]), and chooses the
+//! default budget.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::fs::read_to_string;

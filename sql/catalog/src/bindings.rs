@@ -1,8 +1,8 @@
 //! Name bindings of stored statements: SQL-standard routine bodies and rules.
 //!
-//! These statements are stored like the query of a view ([`crate::descriptor::view`]): as text that refers to
-//! relations, routines, operators and types by OID. [`Bindings`] holds the rest of what the binder
-//! needs to give the text the same meaning in every session.
+//! These statements are stored like the query of a view ([`crate::descriptor::view`]): as text that
+//! refers to relations, routines, operators and types by OID. [`Bindings`] holds the rest of what
+//! the binder needs to give the text the same meaning in every session.
 
 use std::sync::Arc;
 

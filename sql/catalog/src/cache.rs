@@ -23,7 +23,7 @@ use crate::role::Roles;
 use crate::shared_map::SharedMap;
 use crate::system::{self, SystemView, SystemViewCache};
 use crate::{
-    CastDesc, CatalogReader, Descriptor, ObjectHeader, OperatorDesc, RelationKind, RoutineDesc, TableDesc,
+    CastDesc, CatalogReader, Descriptor, DescriptorKind, ObjectHeader, OperatorDesc, RoutineDesc, TableDesc,
     TypeDesc, oids,
 };
 
@@ -459,7 +459,9 @@ impl CatalogView {
     pub fn is_overload_visible(&self, object: &ObjectHeader) -> bool {
         let (schema, name) = (None, object.name.as_str());
         match object.kind {
-            RelationKind::Operator => self.operators(schema, name).iter().any(|found| found.id == object.id),
+            DescriptorKind::Operator => {
+                self.operators(schema, name).iter().any(|found| found.id == object.id)
+            }
             _ => self.routines(schema, name).iter().any(|found| found.id == object.id),
         }
     }
@@ -468,12 +470,12 @@ impl CatalogView {
     /// this kind and name.
     pub fn is_visible(&self, object: &ObjectHeader) -> bool {
         let exists = |schema: &Oid| match object.kind {
-            RelationKind::Type => self.catalog.find_type(*schema, &object.name).is_some(),
-            RelationKind::Routine => {
+            DescriptorKind::Type => self.catalog.find_type(*schema, &object.name).is_some(),
+            DescriptorKind::Routine => {
                 *schema != oids::TEMPORARY
                     && self.catalog.find_routines(*schema, &object.name).next().is_some()
             }
-            RelationKind::Operator => {
+            DescriptorKind::Operator => {
                 *schema != oids::TEMPORARY
                     && self.catalog.find_operators(*schema, &object.name).next().is_some()
             }
@@ -485,10 +487,10 @@ impl CatalogView {
     /// Returns the object's name for display, schema-qualified unless it is visible in the search
     /// path.
     pub fn display_name(&self, object: &ObjectHeader) -> String {
-        if matches!(object.kind, RelationKind::Extension | RelationKind::Cast) {
+        if matches!(object.kind, DescriptorKind::Extension | DescriptorKind::Cast) {
             return object.name.clone();
         }
-        if object.kind == RelationKind::Operator {
+        if object.kind == DescriptorKind::Operator {
             let schema = quote_identifier(self.catalog.schema_name(object.schema));
             return if self.is_visible(object) {
                 object.name.clone()
@@ -496,7 +498,7 @@ impl CatalogView {
                 format!("{schema}.{}", object.name)
             };
         }
-        if matches!(object.kind, RelationKind::Schema | RelationKind::Database) {
+        if matches!(object.kind, DescriptorKind::Schema | DescriptorKind::Database) {
             return quote_identifier(&object.name);
         }
         match self.is_visible(object) {

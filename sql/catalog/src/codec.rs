@@ -27,18 +27,18 @@ use crate::dependency::Part;
 use crate::privilege::{AclItem, DefaultPrivileges, Privileges};
 pub use crate::proto::StoredStats;
 use crate::proto::{
-    StoredAcl, StoredAclItem, StoredCast, StoredCheck, StoredColumn, StoredColumnStats, StoredComment,
-    StoredDatabase, StoredDefaultPrivileges, StoredDomainCheck, StoredEventTrigger, StoredExpression,
-    StoredFkTriggerState, StoredForeignKey, StoredIndex, StoredIndexColumn, StoredLabel, StoredOperator,
-    StoredPart, StoredPartitionFkName, StoredPolicy, StoredRoutine, StoredRule, StoredSequence,
-    StoredSetting, StoredTable, StoredTrigger, StoredType, StoredView, StoredViewColumn, StoredViewRelation,
+    StoredAcl, StoredAclItem, StoredCheck, StoredColumn, StoredColumnStats, StoredComment, StoredDatabase,
+    StoredDefaultPrivileges, StoredDomainCheck, StoredEventTrigger, StoredExpression, StoredFkTriggerState,
+    StoredForeignKey, StoredIndex, StoredIndexColumn, StoredLabel, StoredPart, StoredPartitionFkName,
+    StoredPolicy, StoredRule, StoredSequence, StoredSetting, StoredTable, StoredTrigger, StoredType,
+    StoredView, StoredViewColumn, StoredViewRelation,
 };
 use crate::rowenc::value;
 use crate::{
     CastDesc, CheckDesc, ColumnDesc, ColumnStats, ColumnStorage, DatabaseDesc, DeferredKey, Descriptor,
-    DroppedColumn, ExtensionDesc, FIRST_USER_OID, ForeignKeyDesc, Identity, IndexColumn, IndexDesc, IndexKey,
-    IndexMethod, Inherited, ObjectHeader, OnCommit, OperatorDesc, PartitionBound, ReferentialAction,
-    RelationKind, ReplicaIdentity, RoutineDesc, RowExpression, SchemaDesc, SequenceDesc, TableDesc,
+    DescriptorKind, DroppedColumn, ExtensionDesc, FIRST_USER_OID, ForeignKeyDesc, Identity, IndexColumn,
+    IndexDesc, IndexKey, IndexMethod, Inherited, ObjectHeader, OnCommit, OperatorDesc, PartitionBound,
+    ReferentialAction, ReplicaIdentity, RoutineDesc, RowExpression, SchemaDesc, SequenceDesc, TableDesc,
     TableStats, TypeDesc, TypeForm, ViewColumn, ViewDesc, ViewRelation, oids,
 };
 
@@ -160,17 +160,17 @@ fn encode_header(header: &ObjectHeader) -> StoredTable {
         schema: header.schema,
         name: header.name.clone(),
         kind: match header.kind {
-            RelationKind::Table => 0,
-            RelationKind::Sequence => 1,
-            RelationKind::Type => 2,
-            RelationKind::View => 3,
-            RelationKind::MaterializedView => 4,
-            RelationKind::Routine => 5,
-            RelationKind::Schema => 6,
-            RelationKind::Database => 7,
-            RelationKind::Extension => 8,
-            RelationKind::Operator => 9,
-            RelationKind::Cast => 10,
+            DescriptorKind::Table => 0,
+            DescriptorKind::Sequence => 1,
+            DescriptorKind::Type => 2,
+            DescriptorKind::View => 3,
+            DescriptorKind::MaterializedView => 4,
+            DescriptorKind::Routine => 5,
+            DescriptorKind::Schema => 6,
+            DescriptorKind::Database => 7,
+            DescriptorKind::Extension => 8,
+            DescriptorKind::Operator => 9,
+            DescriptorKind::Cast => 10,
         },
         version: header.version,
         owner: header.owner,
@@ -791,47 +791,47 @@ pub fn decode(bytes: &[u8]) -> Result<Descriptor> {
     let header = take_header(&mut stored)?;
     let missing = || corrupt("the definition is missing");
     Ok(match header.kind {
-        RelationKind::Table
-        | RelationKind::Sequence
-        | RelationKind::View
-        | RelationKind::MaterializedView => decode_relation(header, stored)?.into(),
-        RelationKind::Type => {
+        DescriptorKind::Table
+        | DescriptorKind::Sequence
+        | DescriptorKind::View
+        | DescriptorKind::MaterializedView => decode_relation(header, stored)?.into(),
+        DescriptorKind::Type => {
             let ty = decode_definition(header, stored.definition.ok_or_else(missing)?)?;
             ty.register_range_type();
             ty.into()
         }
-        RelationKind::Routine => {
+        DescriptorKind::Routine => {
             RoutineDesc { header, definition: stored.routine.ok_or_else(missing)?.try_into()? }.into()
         }
-        RelationKind::Operator => {
+        DescriptorKind::Operator => {
             OperatorDesc { header, definition: stored.operator.ok_or_else(missing)?.try_into()? }.into()
         }
-        RelationKind::Cast => {
+        DescriptorKind::Cast => {
             CastDesc { header, definition: stored.cast.ok_or_else(missing)?.try_into()? }.into()
         }
-        RelationKind::Extension => ExtensionDesc { header }.into(),
-        RelationKind::Schema => {
+        DescriptorKind::Extension => ExtensionDesc { header }.into(),
+        DescriptorKind::Schema => {
             let default_privileges = decode_default_privileges(stored.default_privileges)?;
             SchemaDesc { header, default_privileges, is_initial: stored.next_attnum == 0 }.into()
         }
-        RelationKind::Database => decode_database(header, stored)?.into(),
+        DescriptorKind::Database => decode_database(header, stored)?.into(),
     })
 }
 
 /// Decodes the header. Moves its name, comments and ACLs out of `stored`.
 fn take_header(stored: &mut StoredTable) -> Result<ObjectHeader> {
     let kind = match stored.kind {
-        0 => RelationKind::Table,
-        1 => RelationKind::Sequence,
-        2 => RelationKind::Type,
-        3 => RelationKind::View,
-        4 => RelationKind::MaterializedView,
-        5 => RelationKind::Routine,
-        6 => RelationKind::Schema,
-        7 => RelationKind::Database,
-        8 => RelationKind::Extension,
-        9 => RelationKind::Operator,
-        10 => RelationKind::Cast,
+        0 => DescriptorKind::Table,
+        1 => DescriptorKind::Sequence,
+        2 => DescriptorKind::Type,
+        3 => DescriptorKind::View,
+        4 => DescriptorKind::MaterializedView,
+        5 => DescriptorKind::Routine,
+        6 => DescriptorKind::Schema,
+        7 => DescriptorKind::Database,
+        8 => DescriptorKind::Extension,
+        9 => DescriptorKind::Operator,
+        10 => DescriptorKind::Cast,
         _ => return Err(corrupt("unknown kind of relation")),
     };
     let comment = |comment: StoredComment| Ok((decode_part(comment.part)?, comment.text));

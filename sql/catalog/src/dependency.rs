@@ -4,8 +4,8 @@
 //! Each descriptor reports the dependencies of its parts ([`Descriptor::dependencies`]), and stored
 //! SQL text refers to objects by OID ([`referenced`]). There is thus no separate table to keep
 //! consistent. A transaction that adds a reference to an object holds that object's lock until it
-//! commits, and DROP examines the descriptors while holding the same lock (`ddl/dependents.rs`), so
-//! it cannot miss a new dependent.
+//! commits, and DROP examines the descriptors while holding the same lock
+//! (`sql/ddl/src/dependents.rs`), so it cannot miss a new dependent.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use cairn_sql_types::{Domain, Oid, TypeKind};
 
 use crate::descriptor::cast::UserCastMethod;
 use crate::{
-    CastDesc, Catalog, ColumnDesc, Descriptor, FunctionRef, ObjectHeader, OperatorDesc, RelationKind,
+    CastDesc, Catalog, ColumnDesc, Descriptor, DescriptorKind, FunctionRef, ObjectHeader, OperatorDesc,
     RoutineDesc, TableDesc, TypeDesc, TypeForm, ViewDesc, ViewRelation,
 };
 
@@ -88,7 +88,7 @@ impl Descriptor {
     /// Returns the dependencies of all parts of this object, including those on its own parts.
     pub fn dependencies(&self) -> Vec<Dependency> {
         let mut deps = Vec::new();
-        if self.kind != RelationKind::Database {
+        if self.kind != DescriptorKind::Database {
             deps.push(Dependency::normal(Part::Whole, ObjectRef::whole(self.schema)));
         }
         match self {
@@ -148,7 +148,7 @@ impl Descriptor {
 
     /// Returns the user-defined types that its values directly contain, and its parent tables.
     pub fn components(&self) -> BTreeSet<Oid> {
-        if self.kind == RelationKind::Routine {
+        if self.kind == DescriptorKind::Routine {
             return BTreeSet::new();
         }
         let subtype = match self.as_type().map(|ty| &ty.form) {
@@ -438,7 +438,7 @@ impl Catalog {
         let mut dependents: BTreeSet<Oid> =
             tables.flat_map(|id| self.possible_dependents(id)).copied().collect();
         dependents.insert(object.id);
-        if matches!(object.kind, RelationKind::Schema | RelationKind::Database) {
+        if matches!(object.kind, DescriptorKind::Schema | DescriptorKind::Database) {
             dependents.extend(self.all().filter(|member| member.schema == object.id).map(|member| member.id));
         }
         dependents

@@ -1,7 +1,5 @@
 //! Catalog descriptors, roles and settings, and the encoding of rows and index entries.
 //!
-//! The catalog: descriptors of all database objects.
-//!
 //! Every object (table, view, sequence, type, routine, operator, cast, extension, schema, database)
 //! has one [`Descriptor`]: an [`ObjectHeader`] and the fields of its kind. Indexes, constraints,
 //! triggers, rules and policies are part of their table's descriptor, and event triggers are part
@@ -10,7 +8,8 @@
 //!
 //! - `codec` and `store` encode descriptors and read and write them.
 //! - `cache` holds an immutable in-memory version of the whole catalog.
-//! - `system` presents that version as `pg_catalog` and `information_schema`.
+//! - `system` is the interface through which `cairn-sql-system` presents that version as views.
+//! - `rowenc` encodes rows and index entries as key-value pairs.
 
 pub mod activity;
 mod bindings;
@@ -213,7 +212,7 @@ impl Default for ColumnDesc {
 /// The kind of object that a descriptor describes. Not all kinds are relations in PostgreSQL's
 /// sense: see `is_relation`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum RelationKind {
+pub enum DescriptorKind {
     #[default]
     Table,
     Sequence,
@@ -234,27 +233,27 @@ pub enum RelationKind {
     Cast,
 }
 
-impl RelationKind {
+impl DescriptorKind {
     /// Returns the name of the kind as used in messages.
     pub fn noun(self) -> &'static str {
         match self {
-            RelationKind::Table => "table",
-            RelationKind::Sequence => "sequence",
-            RelationKind::Type => "type",
-            RelationKind::View => "view",
-            RelationKind::MaterializedView => "materialized view",
-            RelationKind::Routine => "routine",
-            RelationKind::Schema => "schema",
-            RelationKind::Database => "database",
-            RelationKind::Extension => "extension",
-            RelationKind::Operator => "operator",
-            RelationKind::Cast => "cast",
+            DescriptorKind::Table => "table",
+            DescriptorKind::Sequence => "sequence",
+            DescriptorKind::Type => "type",
+            DescriptorKind::View => "view",
+            DescriptorKind::MaterializedView => "materialized view",
+            DescriptorKind::Routine => "routine",
+            DescriptorKind::Schema => "schema",
+            DescriptorKind::Database => "database",
+            DescriptorKind::Extension => "extension",
+            DescriptorKind::Operator => "operator",
+            DescriptorKind::Cast => "cast",
         }
     }
 
     /// Returns whether objects of this kind are relations, which have their own row in `pg_class`.
     pub fn is_relation(self) -> bool {
-        use RelationKind::{Cast, Database, Extension, Operator, Routine, Schema, Type};
+        use DescriptorKind::{Cast, Database, Extension, Operator, Routine, Schema, Type};
         !matches!(self, Type | Routine | Schema | Database | Extension | Operator | Cast)
     }
 }

@@ -11,7 +11,7 @@ use cairn_sql_types::keyword::quote_identifier;
 
 use crate::dependency::Part;
 use crate::role::Roles;
-use crate::{Catalog, Descriptor, ObjectHeader, RelationKind, oids};
+use crate::{Catalog, Descriptor, DescriptorKind, ObjectHeader, oids};
 
 /// A set of privileges, as a bit mask.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,38 +93,40 @@ impl Privileges {
     }
 
     /// Returns all privileges that apply to objects of this kind.
-    pub fn all_for(kind: RelationKind) -> Privileges {
+    pub fn all_for(kind: DescriptorKind) -> Privileges {
         let table_privileges = Privileges::ALL_ON_COLUMN
             .union(Privileges::DELETE)
             .union(Privileges::TRUNCATE)
             .union(Privileges::TRIGGER);
         match kind {
-            RelationKind::Table | RelationKind::View | RelationKind::MaterializedView => table_privileges,
-            RelationKind::Sequence => Privileges::SELECT.union(Privileges::UPDATE).union(Privileges::USAGE),
-            RelationKind::Type => Privileges::USAGE,
-            RelationKind::Routine => Privileges::EXECUTE,
-            RelationKind::Schema => Privileges::USAGE.union(Privileges::CREATE),
-            RelationKind::Database => {
+            DescriptorKind::Table | DescriptorKind::View | DescriptorKind::MaterializedView => {
+                table_privileges
+            }
+            DescriptorKind::Sequence => Privileges::SELECT.union(Privileges::UPDATE).union(Privileges::USAGE),
+            DescriptorKind::Type => Privileges::USAGE,
+            DescriptorKind::Routine => Privileges::EXECUTE,
+            DescriptorKind::Schema => Privileges::USAGE.union(Privileges::CREATE),
+            DescriptorKind::Database => {
                 Privileges::CREATE.union(Privileges::TEMPORARY).union(Privileges::CONNECT)
             }
-            RelationKind::Extension | RelationKind::Operator | RelationKind::Cast => Privileges::NONE,
+            DescriptorKind::Extension | DescriptorKind::Operator | DescriptorKind::Cast => Privileges::NONE,
         }
     }
 
     /// Returns the privileges that PUBLIC has by default on objects of this kind.
-    fn public_default(kind: RelationKind) -> Privileges {
+    fn public_default(kind: DescriptorKind) -> Privileges {
         match kind {
-            RelationKind::Type => Privileges::USAGE,
-            RelationKind::Routine => Privileges::EXECUTE,
-            RelationKind::Database => Privileges::TEMPORARY.union(Privileges::CONNECT),
-            RelationKind::Table
-            | RelationKind::View
-            | RelationKind::MaterializedView
-            | RelationKind::Sequence
-            | RelationKind::Schema
-            | RelationKind::Extension
-            | RelationKind::Operator
-            | RelationKind::Cast => Privileges::NONE,
+            DescriptorKind::Type => Privileges::USAGE,
+            DescriptorKind::Routine => Privileges::EXECUTE,
+            DescriptorKind::Database => Privileges::TEMPORARY.union(Privileges::CONNECT),
+            DescriptorKind::Table
+            | DescriptorKind::View
+            | DescriptorKind::MaterializedView
+            | DescriptorKind::Sequence
+            | DescriptorKind::Schema
+            | DescriptorKind::Extension
+            | DescriptorKind::Operator
+            | DescriptorKind::Cast => Privileges::NONE,
         }
     }
 }
@@ -220,7 +222,7 @@ pub struct DefaultPrivileges {
     /// The role that creates the objects.
     pub role: Oid,
     /// The kind of object. As in GRANT, views count as tables.
-    pub kind: RelationKind,
+    pub kind: DescriptorKind,
     /// In a database's entry, the complete ACL for new objects. In a schema's entry, the items to
     /// add.
     pub acl: Vec<AclItem>,
@@ -229,12 +231,12 @@ pub struct DefaultPrivileges {
 impl DefaultPrivileges {
     /// The object kinds, each with its `pg_default_acl.defaclobjtype` letter and its name in
     /// messages.
-    pub const KINDS: [(RelationKind, u8, &str); 5] = [
-        (RelationKind::Table, b'r', "relations"),
-        (RelationKind::Sequence, b'S', "sequences"),
-        (RelationKind::Routine, b'f', "functions"),
-        (RelationKind::Type, b'T', "types"),
-        (RelationKind::Schema, b'n', "schemas"),
+    pub const KINDS: [(DescriptorKind, u8, &str); 5] = [
+        (DescriptorKind::Table, b'r', "relations"),
+        (DescriptorKind::Sequence, b'S', "sequences"),
+        (DescriptorKind::Routine, b'f', "functions"),
+        (DescriptorKind::Type, b'T', "types"),
+        (DescriptorKind::Schema, b'n', "schemas"),
     ];
 
     /// Returns the letter and name of this entry's kind, from [`DefaultPrivileges::KINDS`].
@@ -245,7 +247,7 @@ impl DefaultPrivileges {
 }
 
 /// Returns the ACL of an object that has no explicit one, like PostgreSQL's `acldefault`.
-pub fn default_acl(kind: RelationKind, owner: Oid) -> Vec<AclItem> {
+pub fn default_acl(kind: DescriptorKind, owner: Oid) -> Vec<AclItem> {
     let granted =
         |grantee, privileges| AclItem { grantee, grantor: owner, privileges, grantable: Privileges::NONE };
     let public_privileges = Privileges::public_default(kind);
@@ -384,9 +386,9 @@ impl Catalog {
 
     /// Returns the privileges that a role has on all objects of a kind through `pg_read_all_data`
     /// and `pg_write_all_data`.
-    fn predefined_role_privileges(&self, role: Oid, kind: RelationKind) -> Privileges {
+    fn predefined_role_privileges(&self, role: Oid, kind: DescriptorKind) -> Privileges {
         let (reading, writing) = match kind {
-            RelationKind::Schema => (Privileges::USAGE, Privileges::USAGE),
+            DescriptorKind::Schema => (Privileges::USAGE, Privileges::USAGE),
             kind if kind.is_relation() => {
                 (Privileges::SELECT, Privileges::INSERT.union(Privileges::UPDATE).union(Privileges::DELETE))
             }
@@ -401,7 +403,7 @@ impl Catalog {
     /// default for its kind.
     pub fn initial_acl(&self, object: &ObjectHeader) -> Option<Vec<AclItem>> {
         let kind = match object.kind {
-            RelationKind::View | RelationKind::MaterializedView => RelationKind::Table,
+            DescriptorKind::View | DescriptorKind::MaterializedView => DescriptorKind::Table,
             kind => kind,
         };
         let defaults_in = |holder: Oid| {
@@ -443,7 +445,7 @@ mod tests {
     #[test]
     fn revoking_grant_option_cascades() {
         let read = Privileges::SELECT;
-        let mut acl = default_acl(RelationKind::Table, 10);
+        let mut acl = default_acl(DescriptorKind::Table, 10);
         grant(&mut acl, acl_item(100, 10, read, read));
         grant(&mut acl, acl_item(101, 100, read, read));
         grant(&mut acl, acl_item(102, 101, read, Privileges::NONE));
@@ -453,7 +455,8 @@ mod tests {
         revoke(&mut acl, revoked, true, 10, true).unwrap();
         assert_eq!(
             acl,
-            [default_acl(RelationKind::Table, 10), vec![acl_item(100, 10, read, Privileges::NONE)]].concat()
+            [default_acl(DescriptorKind::Table, 10), vec![acl_item(100, 10, read, Privileges::NONE)]]
+                .concat()
         );
         let back = acl_item(100, 101, read, read);
         assert!(is_circular(&all, back, 10) && !is_circular(&all, acl_item(102, 101, read, read), 10));
@@ -468,7 +471,7 @@ mod tests {
     #[test]
     fn acl_text_matches_postgresql() {
         let roles = Roles::default();
-        let acl = default_acl(RelationKind::Database, 10);
+        let acl = default_acl(DescriptorKind::Database, 10);
         let formatted: Vec<String> = acl.iter().map(|granted| granted.format(&roles)).collect();
         assert_eq!(formatted, ["=Tc/postgres", "postgres=CTc/postgres"]);
         let read = acl_item(99, 10, Privileges::SELECT.union(Privileges::INSERT), Privileges::SELECT);

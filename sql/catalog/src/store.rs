@@ -153,7 +153,7 @@ pub async fn scan_all(txn: &mut Txn, table: u32) -> Result<Vec<(u64, Bytes)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ColumnDesc, RelationKind, SequenceDesc, TableDesc, oids};
+    use crate::{ColumnDesc, DescriptorKind, SequenceDesc, TableDesc, oids};
     use cairn_sql_types::TypeKind;
 
     #[test]
@@ -164,7 +164,7 @@ mod tests {
                 id,
                 schema: oids::PUBLIC,
                 name: name.into(),
-                kind: RelationKind::Sequence,
+                kind: DescriptorKind::Sequence,
                 ..ObjectHeader::default()
             },
             sequence: Some(SequenceDesc::new(TypeKind::Int8, id, None)),

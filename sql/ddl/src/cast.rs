@@ -10,7 +10,7 @@ use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::cast;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{CastDesc, Catalog, Descriptor, ObjectHeader, RelationKind, TableDesc, oids};
+use cairn_sql_catalog::{CastDesc, Catalog, Descriptor, DescriptorKind, ObjectHeader, TableDesc, oids};
 use cairn_sql_expr::func::cast::all_casts;
 use cairn_sql_parser::ast::{CastContext, CastMethodSpec, CreateCast, DropCast, TypeName};
 use cairn_sql_planner::bind::Binder;
@@ -77,7 +77,8 @@ impl Ddl<'_> {
         if cast.context == CastContext::Implicit || cairn_sql_expr::func::cast(from, to).is_some() {
             self.check_cast_capture(types)?;
         }
-        let header = ObjectHeader::new(RelationKind::Cast, self.node.new_oid().await?, database, cast::NAME);
+        let header =
+            ObjectHeader::new(DescriptorKind::Cast, self.node.new_oid().await?, database, cast::NAME);
         let desc =
             Descriptor::from(CastDesc { header: header.owned_by(oids::POSTGRES_ROLE), definition: cast });
         self.check_dependency_privileges(&desc)?;

@@ -1,7 +1,7 @@
 //! The common implementation of DROP: finds the dependent objects, applies RESTRICT or CASCADE, and
 //! removes everything.
 //!
-//! The search follows the dependencies (`catalog/dependency.rs`) depth-first from the named
+//! The search follows the dependencies (`sql/catalog/src/dependency.rs`) depth-first from the named
 //! objects, newest dependent first. PostgreSQL's `findDependentObjects` does the same, so messages
 //! come in the same order.
 //!
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::dependency::{Dependency, DependencyType, ObjectRef, Part};
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{
-    Catalog, Descriptor, DroppedColumn, FIRST_USER_OID, IndexDesc, ObjectHeader, RelationKind, TableDesc,
+    Catalog, Descriptor, DescriptorKind, DroppedColumn, FIRST_USER_OID, IndexDesc, ObjectHeader, TableDesc,
     TypeDesc, TypeForm, oids,
 };
 use cairn_sql_parser::ast::{Drop, ObjectName};
@@ -75,7 +75,7 @@ fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<DropTarget> 
         }
         // A column can depend on a column or a routine only through its generation expression.
         let is_used_in_expression = matches!(object.part, Part::Column(_))
-            || catalog.get(object.object).is_some_and(|found| found.routine.is_some());
+            || catalog.get(object.object).is_some_and(|found| found.as_routine().is_some());
         // The object's own parts count as the oldest, even though TRUNCATE gives its indexes new
         // OIDs.
         found.sort_by_key(|(dependent, _)| {
@@ -151,7 +151,7 @@ fn creation_order(object: ObjectRef, is_expression: bool) -> (Oid, bool, Option<
 
 impl Ddl<'_> {
     /// Executes DROP for relations of one kind.
-    pub async fn drop_relations(&mut self, drop: &Drop, kind: RelationKind) -> Result<()> {
+    pub async fn drop_relations(&mut self, drop: &Drop, kind: DescriptorKind) -> Result<()> {
         // Resolve all names before dropping anything, so that errors refer to the objects that the
         // statement named.
         let mut roots = Vec::new();
@@ -186,7 +186,7 @@ impl Ddl<'_> {
     fn find_to_drop(
         &mut self,
         name: &ObjectName,
-        kind: RelationKind,
+        kind: DescriptorKind,
         if_exists: bool,
     ) -> Result<Option<Arc<TableDesc>>> {
         self.check_schema_usage(name.schema.as_deref())?;
@@ -223,7 +223,7 @@ impl Ddl<'_> {
         let targets = self.lock_drop_targets(roots).await?;
         self.report_dependents(&targets, cascade)?;
         let (before, parts) = (self.catalog(), by_object(&targets));
-        let is_cast = |id: &Oid| before.get(*id).is_some_and(|object| object.kind == RelationKind::Cast);
+        let is_cast = |id: &Oid| before.get(*id).is_some_and(|object| object.kind == DescriptorKind::Cast);
         let casts: Vec<Oid> = parts.keys().copied().filter(is_cast).collect();
         if !casts.is_empty() {
             let mut after = (*before).clone();
@@ -322,7 +322,7 @@ impl Ddl<'_> {
     /// Removes some parts of a locked object.
     async fn remove_parts(&mut self, old: &Descriptor, parts: &[Part]) -> Result<()> {
         if parts.iter().any(|part| matches!(part, Part::Column(_))) {
-            if old.kind == RelationKind::Type {
+            if old.kind == DescriptorKind::Type {
                 return Err(SqlError::unsupported("dropping a field of a composite type"));
             }
             self.check_no_pending_events(old)?;

@@ -1,5 +1,5 @@
 //! CREATE, ALTER and DROP EXTENSION. All extensions are built in, so these commands only maintain a
-//! descriptor (see `catalog/extension.rs`).
+//! descriptor (see `sql/catalog/src/descriptor/extension.rs`).
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use cairn_sql_catalog::descriptor::extension::{BUILT_IN, Extension};
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{Descriptor, ExtensionDesc, ObjectHeader, RelationKind};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ExtensionDesc, ObjectHeader};
 use cairn_sql_parser::ast::{AlterExtension, CreateExtension, DropExtension, ExtensionChange, ObjectName};
 use cairn_sql_types::{Result, SqlError, SqlState};
 
@@ -54,7 +54,7 @@ impl Ddl<'_> {
             return Err(SqlError::unsupported(format!("an extension in schema {name}")));
         }
         let (id, owner) = (self.node.new_oid().await?, self.acting.current.id);
-        let mut header = ObjectHeader::new(RelationKind::Extension, id, schema, name).owned_by(owner);
+        let mut header = ObjectHeader::new(DescriptorKind::Extension, id, schema, name).owned_by(owner);
         header.comments.insert(Part::Whole, available.comment.to_owned());
         self.put_object(ExtensionDesc { header }).await
     }

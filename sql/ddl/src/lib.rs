@@ -1,12 +1,10 @@
-//! Schema changes.
-//!
-//! Transactional DDL.
+//! Transactional schema changes (DDL).
 //!
 //! A schema change locks its objects exclusively, whereas other statements lock them in shared
 //! mode. It then reads the newest descriptor, refreshes the transaction past that descriptor's
 //! commit timestamp (invariant `catalog-freshness`), and writes new descriptors like ordinary rows.
 //! The transaction sees its own changes through [`SchemaChanges`], and its commit publishes them to
-//! the node's catalog cache. [`has_garbage`] later removes the data of dropped indexes.
+//! the node's catalog cache. [`garbage`] later removes the data of dropped indexes.
 //!
 //! Some changes, such as CREATE TRIGGER, do not affect how rows are read, so readers need neither
 //! wait nor refresh. These take the same weaker lock as in PostgreSQL ([`Ddl::strength`]).
@@ -53,7 +51,7 @@ use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::{Role, SessionRoles};
 use cairn_sql_catalog::rowenc::{NAME_LOCK, object_lock};
 use cairn_sql_catalog::shared_map::SharedMap;
-use cairn_sql_catalog::{Catalog, Descriptor, ObjectHeader, RelationKind, TableDesc, oids, store, system};
+use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, ObjectHeader, TableDesc, oids, store, system};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::foreign_key::DeferredEvent;
 use cairn_sql_exec::node::IndexBuildGuard;
@@ -100,7 +98,7 @@ pub struct SchemaChanges {
 }
 
 /// An index that exists in the catalog but has no entries yet for older rows (see
-/// [`concurrent_index`]).
+/// [`index::concurrent`]).
 #[derive(Clone, Debug)]
 pub struct PendingBackfill {
     /// The table's descriptor, including the index.
@@ -339,7 +337,7 @@ impl Ddl<'_> {
             // been dropped.
             object.header_mut().owner = self.role(self.acting.current.id)?.id;
         }
-        if object.grants.is_empty() && object.kind != RelationKind::Database {
+        if object.grants.is_empty() && object.kind != DescriptorKind::Database {
             let catalog = self.catalog();
             if catalog.get(object.id).is_none()
                 && let Some(acl) = catalog.initial_acl(&object)
@@ -614,7 +612,7 @@ impl Ddl<'_> {
 }
 
 fn is_table(relation: &TableDesc) -> bool {
-    relation.kind == RelationKind::Table
+    relation.kind == DescriptorKind::Table
 }
 
 fn wrong_object_type(kind: &str, name: &str) -> SqlError {

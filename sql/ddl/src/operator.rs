@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::operator::find_by_operands;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{Descriptor, ObjectHeader, OperatorDesc, RelationKind, oids};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, OperatorDesc, oids};
 use cairn_sql_expr::func::lookup_operator;
 use cairn_sql_parser::ast::{
     AlterOperator, CreateOperator, DropOperator, ObjectName, OperatorChange, OperatorName, OperatorSignature,
@@ -49,7 +49,7 @@ impl Ddl<'_> {
             operator.negator = Some(other);
         }
         self.claim_operator_name(schema, &symbol, &operands).await?;
-        let header = ObjectHeader::new(RelationKind::Operator, self.node.new_oid().await?, schema, &symbol);
+        let header = ObjectHeader::new(DescriptorKind::Operator, self.node.new_oid().await?, schema, &symbol);
         let desc = Descriptor::from(OperatorDesc { header, definition: operator });
         self.check_dependency_privileges(&desc)?;
         self.put_object(desc).await

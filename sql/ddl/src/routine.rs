@@ -7,7 +7,7 @@ use cairn_sql_catalog::descriptor::routine::find_by_signature;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_catalog::{
-    Descriptor, ObjectHeader, RelationKind, RoutineDefinition, RoutineDesc, TableDesc, oids,
+    Descriptor, DescriptorKind, ObjectHeader, RoutineDefinition, RoutineDesc, TableDesc, oids,
 };
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Volatility;
@@ -47,10 +47,10 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         for needed in object.dependencies() {
             match catalog.get(needed.referenced.object).map(|found| found.kind) {
-                Some(RelationKind::Routine) => {
+                Some(DescriptorKind::Routine) => {
                     self.check_privilege(needed.referenced.object, Privileges::EXECUTE)?
                 }
-                Some(RelationKind::Type) => {
+                Some(DescriptorKind::Type) => {
                     self.check_privilege(needed.referenced.object, Privileges::USAGE)?
                 }
                 _ => {}
@@ -73,7 +73,7 @@ impl Ddl<'_> {
             let same = find_by_signature(catalog.find_routines(schema, name), &routine.signature());
             let Some(old) = same.cloned() else {
                 let id = self.node.new_oid().await?;
-                let mut header = ObjectHeader::new(RelationKind::Routine, id, schema, name);
+                let mut header = ObjectHeader::new(DescriptorKind::Routine, id, schema, name);
                 let is_temporary = |of: Oid| catalog.get(of).is_some_and(|found| found.is_temporary());
                 let in_body = routine.sql_body.as_deref().map(objects_in_text).unwrap_or_default();
                 header.uses_temp_objects = routine.inputs().any(|arg| is_temporary(arg.ty.oid()))

@@ -2,7 +2,7 @@
 //! break a stored rule or routine body.
 
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::{Descriptor, NamedMember, RelationKind, RuleDesc, TableDesc};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, NamedMember, RuleDesc, TableDesc};
 use cairn_sql_parser::ast::{DropRule, RenameTriggerOrRule};
 use cairn_sql_planner::plan::NewRule;
 use cairn_sql_types::{Result, SqlError, SqlState};
@@ -117,7 +117,7 @@ impl Ddl<'_> {
         for (part, name) in lost {
             let renamed = ObjectRef { object: old.id, part };
             let is_affected = |used: &ObjectRef| match old.kind {
-                RelationKind::Schema => catalog.get(used.object).is_some_and(|used| used.schema == old.id),
+                DescriptorKind::Schema => catalog.get(used.object).is_some_and(|used| used.schema == old.id),
                 _ => *used == renamed,
             };
             let mut rules =

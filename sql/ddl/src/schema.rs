@@ -5,7 +5,7 @@ use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, grant};
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{Descriptor, ObjectHeader, RelationKind, SchemaDesc};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, SchemaDesc};
 use cairn_sql_parser::ast::{AlterSchema, CreateSchema, Drop, Ident, NamespaceChange, ObjectName, RoleName};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
@@ -147,8 +147,8 @@ impl Ddl<'_> {
         for name in names {
             let is_free = self.lock_name(schema, name).await?;
             // Tables and views have row types, so their names can also conflict with types.
-            let (catalog, is_relation) = (self.catalog(), object.kind != RelationKind::Type);
-            let is_typed = |found: &ObjectHeader| found.kind != RelationKind::Sequence;
+            let (catalog, is_relation) = (self.catalog(), object.kind != DescriptorKind::Type);
+            let is_typed = |found: &ObjectHeader| found.kind != DescriptorKind::Sequence;
             let is_relation_taken = is_relation && !is_free;
             let is_type = !is_relation_taken
                 && *name == object.name
@@ -190,7 +190,8 @@ impl Ddl<'_> {
             if !self.catalog().has_privs_of_role(current.id, owner.id) {
                 return Err(permission_denied(format!("must be member of role \"{}\"", owner.name)));
             }
-            if let Some(schema) = self.catalog().get(object.schema).filter(|s| s.kind == RelationKind::Schema)
+            if let Some(schema) =
+                self.catalog().get(object.schema).filter(|s| s.kind == DescriptorKind::Schema)
             {
                 let mut required = RequiredPrivileges::default();
                 required.add(0, schema.id, Privileges::CREATE);

@@ -1,11 +1,11 @@
-//! CREATE SEQUENCE and ALTER SEQUENCE. See `catalog/sequence.rs` for how a change replaces the
-//! sequence's counter.
+//! CREATE SEQUENCE and ALTER SEQUENCE. See `sql/catalog/src/descriptor/sequence.rs` for how a
+//! change replaces the sequence's counter.
 
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::sequence::{SequenceState, limits, set_position};
 use cairn_sql_catalog::session::CatalogSession;
-use cairn_sql_catalog::{ObjectHeader, RelationKind, SequenceDesc, TableDesc};
+use cairn_sql_catalog::{DescriptorKind, ObjectHeader, SequenceDesc, TableDesc};
 use cairn_sql_parser::ast::{
     AlterSequence, CreateSequence, Ident, ObjectName, SequenceChange, SequenceOptions,
 };
@@ -48,7 +48,7 @@ impl Ddl<'_> {
         unlogged: bool,
     ) -> Result<Arc<TableDesc>> {
         self.put(TableDesc {
-            header: ObjectHeader::new(RelationKind::Sequence, id, schema, name),
+            header: ObjectHeader::new(DescriptorKind::Sequence, id, schema, name),
             unlogged,
             next_attnum: 1,
             sequence: Some(sequence),

@@ -16,7 +16,7 @@ use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_object;
 use cairn_sql_catalog::rowenc::row::{RowLayout, xid_of};
 use cairn_sql_catalog::session::CatalogSession;
-use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor, RelationKind, TableDesc, TypeForm, store};
+use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor, DescriptorKind, TableDesc, TypeForm, store};
 use cairn_sql_exec::dml::load::CHUNK_BYTES;
 use cairn_sql_types::{Datum, Oid, Repr, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
@@ -104,7 +104,7 @@ impl Ddl<'_> {
         let (event_triggers, default_privileges) =
             (copy.event_triggers().to_vec(), copy.default_privileges().to_vec());
         self.put_object(DatabaseDesc { event_triggers, default_privileges, ..database }).await?;
-        if !objects.iter().any(|object| object.kind == RelationKind::Schema) {
+        if !objects.iter().any(|object| object.kind == DescriptorKind::Schema) {
             let schema = self.node.new_oid().await?;
             self.put_object(public(schema, id)).await?;
         }

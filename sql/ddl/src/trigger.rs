@@ -4,7 +4,7 @@
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::{RelationKind, TableDesc, TriggerDesc};
+use cairn_sql_catalog::{DescriptorKind, TableDesc, TriggerDesc};
 use cairn_sql_expr::func::TSVECTOR_UPDATE_TRIGGER;
 use cairn_sql_parser::ast::{
     CreateTrigger, DropTrigger, SetTriggerState, TriggerSelection, TriggerState, TriggerTiming,
@@ -20,7 +20,7 @@ fn invalid(message: impl Into<String>) -> SqlError {
 }
 
 pub(crate) fn supports_triggers(relation: &TableDesc) -> bool {
-    matches!(relation.kind, RelationKind::Table | RelationKind::View)
+    matches!(relation.kind, DescriptorKind::Table | DescriptorKind::View)
 }
 
 /// Checks that a trigger's options are valid together and for this relation.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::storage_option::{self, OptionTarget};
-use cairn_sql_catalog::{ColumnDesc, ObjectHeader, RelationKind, TableDesc};
+use cairn_sql_catalog::{ColumnDesc, DescriptorKind, ObjectHeader, TableDesc};
 use cairn_sql_parser::ast::{AlterAction, AlterTable, RefreshView, RowSecurity};
 use cairn_sql_planner::bind::merge_view_options;
 use cairn_sql_planner::plan::NewView;
@@ -51,7 +51,7 @@ impl Ddl<'_> {
                 (**old).clone()
             }
             None => TableDesc {
-                header: ObjectHeader::new(RelationKind::View, self.node.new_oid().await?, schema, name),
+                header: ObjectHeader::new(DescriptorKind::View, self.node.new_oid().await?, schema, name),
                 ..TableDesc::default()
             },
         };
@@ -86,8 +86,8 @@ impl Ddl<'_> {
         };
         let name = &found.name;
         match found.kind {
-            RelationKind::MaterializedView => {}
-            RelationKind::Table => {
+            DescriptorKind::MaterializedView => {}
+            DescriptorKind::Table => {
                 let message = format!("\"{name}\" is not a materialized view");
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }

@@ -1,6 +1,4 @@
-//! The executor, `COPY`, and automatic statistics.
-//!
-//! The query executor.
+//! The query executor, `COPY`, and automatic statistics.
 //!
 //! [`compile`] converts a physical plan into a [`PlanRef`] once: it compiles expressions into
 //! programs and resolves the storage layout of each table. A `PlanRef` is immutable and is shared

@@ -1,14 +1,17 @@
 //! Per-node state that statements use: the database, the catalog cache and identifier counters.
 //!
-//! The catalog is read once and kept. Changes that this node's sessions make are put into it when
-//! they have committed. Those of other nodes are counted by the leaseholder: while its
-//! [`CatalogVersion`] is the one under which the catalog was read, there were none. Whoever has
-//! locked an object compares them; a statement that reads without locking objects has its snapshot
-//! drawn under the watch ([`cairn_txn::Txn::expect_catalog_version`]); where something is not
-//! found, or the catalog itself is to be read, the leaseholder is asked
-//! ([`SqlNode::refresh_catalog`]). So it is for every statement that neither locks nor reads a
-//! table, unless that is known to go by no catalog and no role
-//! ([`cairn_sql_planner::plan::catalog_independent`]).
+//! The node reads the catalog once and caches it. It applies its own sessions' schema changes to
+//! the cache when they commit. To detect changes made by other nodes, it compares the leaseholder's
+//! [`CatalogVersion`] with the version at which it read the catalog (invariant
+//! `catalog-freshness`):
+//!
+//! - A statement that locks an object compares the versions after it has acquired the lock.
+//! - A statement that reads without object locks acquires its snapshot on condition that the
+//!   version is unchanged ([`cairn_txn::Txn::expect_catalog_version`]).
+//! - Any other statement requests the version from the leaseholder ([`ExecEnv::refresh_catalog`]),
+//!   unless it depends on neither the catalog nor the role
+//!   ([`cairn_sql_planner::plan::catalog_independent`]). So does a statement that fails to find a
+//!   name, or that reads the catalog itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

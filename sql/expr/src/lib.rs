@@ -1,7 +1,5 @@
 //! Typed expressions, their evaluation, and the built-in functions that need no catalog.
 //!
-//! Scalar expressions: the typed expression tree, and its compilation and evaluation.
-//!
 //! The binder produces a [`Scalar`], and the optimizer rewrites it. [`program`] compiles it once
 //! per plan. The point fast path and the batch executor run the same compiled program.
 

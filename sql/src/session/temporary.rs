@@ -1,5 +1,5 @@
 //! Lifetime of a session's temporary relations, from the first one to the end of the session. See
-//! also `ddl/temporary.rs`.
+//! also `sql/ddl/src/table/temporary.rs`.
 //!
 //! The storage of temporary relations is on the garbage list from the start. The session protects
 //! it with a lock held by a dedicated transaction. When the session ends or its node dies, the lock

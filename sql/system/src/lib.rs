@@ -1,6 +1,6 @@
 //! `pg_catalog`, `information_schema`, `cairn_internal`, and the functions that read the catalog.
 //!
-//! System views: `pg_catalog` and `information_schema`, computed from the descriptors on demand.
+//! The rows of `pg_catalog` and `information_schema` are computed from the descriptors on demand.
 //!
 //! Each file declares one view or a few related ones: the columns, which match PostgreSQL 15's in
 //! name and order, and a function that builds the rows from a [`CatalogSource`]. PostgreSQL's
@@ -15,7 +15,7 @@ use cairn_sql_catalog::role::Roles;
 use cairn_sql_catalog::system::{
     CatalogSource, Row, Rows, SequenceEntry, SystemView, all_views, register, schemas,
 };
-use cairn_sql_catalog::{Descriptor, ExtensionDesc, ObjectHeader, RelationKind, TableDesc, TypeDesc, oids};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ExtensionDesc, ObjectHeader, TableDesc, TypeDesc, oids};
 use cairn_sql_types::{Datum, Oid, TypeKind};
 
 /// Declares the module's `VIEW`, whose rows come from the module's `rows` function.
@@ -279,7 +279,7 @@ fn has_table_or_column_privilege(
 
 /// Returns the relations that are tables.
 fn tables(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
-    source.relations().into_iter().filter(|t| t.kind == RelationKind::Table).collect()
+    source.relations().into_iter().filter(|t| t.kind == DescriptorKind::Table).collect()
 }
 
 /// Returns the user-defined views.
@@ -289,7 +289,7 @@ fn views(source: &dyn CatalogSource) -> Vec<Arc<TableDesc>> {
 
 /// Returns the sequences with their parameters and state.
 fn sequences(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, SequenceEntry)> {
-    let sequences = source.relations().into_iter().filter(|t| t.kind == RelationKind::Sequence);
+    let sequences = source.relations().into_iter().filter(|t| t.kind == DescriptorKind::Sequence);
     sequences.filter_map(|t| source.sequence(t.id).map(|s| (t, s))).collect()
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::{
-    ColumnStorage, Identity, IndexColumn, IndexMethod, Inherited, RelationKind, TableDesc, TypeDesc, oids,
+    ColumnStorage, DescriptorKind, Identity, IndexColumn, IndexMethod, Inherited, TableDesc, TypeDesc, oids,
 };
 use cairn_sql_types::{Field, Oid, Type, TypeKind};
 
@@ -170,8 +170,8 @@ impl Relation {
 
 fn table_and_indexes(table: &Arc<TableDesc>) -> Vec<Relation> {
     let mut all = vec![match table.kind {
-        RelationKind::Sequence => Relation::Sequence(table.clone()),
-        RelationKind::View => Relation::UserView(table.clone()),
+        DescriptorKind::Sequence => Relation::Sequence(table.clone()),
+        DescriptorKind::View => Relation::UserView(table.clone()),
         _ => Relation::Table(table.clone()),
     }];
     let indexes = (0..table.indexes.len()).filter(|i| is_index_visible(table, &table.indexes[*i]));

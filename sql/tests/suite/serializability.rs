@@ -21,8 +21,8 @@
 //!   part.
 //!
 //! The server retries a transaction that loses a conflict, and lets the client continue if the
-//! retry gives the same results (`session/replay.rs`). The events that a client records must
-//! therefore hold for the last attempt, or the checker reports a violation.
+//! retry gives the same results (`sql/src/session/retry/mod.rs`). The events that a client records
+//! must therefore hold for the last attempt, or the checker reports a violation.
 //!
 //! The tests at the end of the file check that a single session commits what it reports as
 //! successful.

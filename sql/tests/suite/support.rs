@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::system::{self, SystemView};
 use cairn_sql_catalog::{
-    CatalogReader, ColumnDesc, IndexColumn, IndexDesc, ObjectHeader, RelationKind, TableDesc, oids,
+    CatalogReader, ColumnDesc, DescriptorKind, IndexColumn, IndexDesc, ObjectHeader, TableDesc, oids,
 };
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::{PlanSettings, Utility};
@@ -93,7 +93,7 @@ impl TestCatalog {
                         id,
                         schema: oids::PUBLIC,
                         name: new.name.name.clone(),
-                        kind: RelationKind::Table,
+                        kind: DescriptorKind::Table,
                         version: 1,
                         ..ObjectHeader::default()
                     },

@@ -8,7 +8,8 @@ use cairn_sql_catalog::system::{
     CatalogSource, Row, Rows, SequenceEntry, SessionEntry, SettingEntry, SystemView, all_views, lookup,
 };
 use cairn_sql_catalog::{
-    ColumnDesc, IndexColumn, IndexDesc, ObjectHeader, RelationKind, SchemaDesc, SequenceDesc, TableDesc, oids,
+    ColumnDesc, DescriptorKind, IndexColumn, IndexDesc, ObjectHeader, SchemaDesc, SequenceDesc, TableDesc,
+    oids,
 };
 use cairn_sql_expr::{EvalContext, ServiceRequest, SessionView, func};
 use cairn_sql_system::{constraint_oid, deparse};
@@ -50,7 +51,7 @@ fn index(id: u32, name: &str, columns: &[(usize, bool)], primary_key: bool, uniq
 fn table(
     id: u32,
     name: &str,
-    kind: RelationKind,
+    kind: DescriptorKind,
     columns: Vec<ColumnDesc>,
     indexes: Vec<IndexDesc>,
 ) -> Arc<TableDesc> {
@@ -80,7 +81,7 @@ impl CatalogSource for SampleCatalog {
             table(
                 16_384,
                 "accounts",
-                RelationKind::Table,
+                DescriptorKind::Table,
                 vec![
                     column("id", 1, TypeKind::Int4.into(), Some("nextval('accounts_id_seq'::regclass)")),
                     column("Owner", 2, varchar, None),
@@ -93,13 +94,14 @@ impl CatalogSource for SampleCatalog {
             table(
                 16_390,
                 "log",
-                RelationKind::Table,
+                DescriptorKind::Table,
                 vec![column("line", 1, TypeKind::Text.into(), None), hidden],
                 vec![index(16_391, "log_rowid", &[(1, false)], false, true)],
             ),
             Arc::new(TableDesc {
                 sequence: Some(SequenceDesc::new(TypeKind::Int4, 16_392, Some((16_384, 1)))),
-                ..(*table(16_392, "accounts_id_seq", RelationKind::Sequence, Vec::new(), Vec::new())).clone()
+                ..(*table(16_392, "accounts_id_seq", DescriptorKind::Sequence, Vec::new(), Vec::new()))
+                    .clone()
             }),
         ]
     }

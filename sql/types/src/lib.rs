@@ -1,6 +1,4 @@
-//! Errors, SQL types and values, column batches, and the interrupt and memory checks.
-//!
-//! SQL data types and values.
+//! SQL types and values, column batches, errors, and the interrupt and memory checks.
 //!
 //! [`Type`] is a SQL type with its type modifier, and [`Datum`] is a single value. The submodules
 //! implement input and output, comparison, hashing and index key encoding. The text and binary

@@ -5,8 +5,9 @@
 //! to commit the record ([`crate::leaseholder::commit::with_intents`]).
 //!
 //! An intent holds every value of its key that the transaction may still see
-//! ([`crate::state::buffer::ReadPoints`]). Rewriting keys that already have intents can therefore overflow
-//! a command, in which case the batch is split. All values of a single key must fit in one command.
+//! ([`crate::state::buffer::ReadPoints`]). Rewriting keys that already have intents can therefore
+//! overflow a command, in which case the batch is split. All values of a single key must fit in one
+//! command.
 //!
 //! Bulk writes bypass the buffer, and are stored as intent blocks if the leaseholder allows it
 //! ([`crate::leaseholder::commands::write_blocks`]).

@@ -3,8 +3,8 @@
 //! A referencing row needs only that its parent key exists at commit. The parent's value may
 //! change, and the key need not have existed at the transaction's snapshot. So the check reads the
 //! latest committed state, and the commit repeats it at the commit timestamp, at every isolation
-//! level ([`crate::leaseholder::commands::refresh`]). A transaction that deletes the key afterwards has a
-//! later timestamp and finds the referencing row.
+//! level ([`crate::leaseholder::commands::refresh`]). A transaction that deletes the key afterwards
+//! has a later timestamp and finds the referencing row.
 //!
 //! To make the two wait for each other instead of failing, the key's existence has a lock of its
 //! own. The referencing transaction takes it shared and the deleting one exclusively. Updates of

@@ -1,28 +1,15 @@
 //! The leaseholder side of transactions: the in-memory state of the node that holds a shard's
 //! lease, and the evaluation of requests into effects.
 //!
-//! - [`latch`]: orders reads and in-flight writes, and argues why no read is missed (read this
-//!   first)
-//! - [`slot`], [`timestamp_cache`]: the highest read timestamp of every key
-//! - [`last_write`]: the newest commit to each table and index; [`committers`]: the sessions of
-//!   recent commits
-//! - [`lock_table`]: row and object locks
-//! - [`intent_holder`]: transactions with intents, and how readers push them
-//! - [`snapshots`]: the snapshots that garbage collection must preserve
-//! - one file per request: [`admit`] and [`read`], [`lock`], [`release`], [`refresh`], [`commit`],
-//!   [`write_intents`], [`write_blocks`], [`commit_intents`], [`resolve`]
-//! - [`record`], [`recovery`]: transaction records, and their recovery under a new lease
-//! - [`serve`], [`remote_txn`]: requests from other nodes' gateways; [`fence`]: fencing of
-//!   unresponsive gateways
-//! - [`skip_locked_scan`]: scans for SKIP LOCKED
-//! - [`sequences`]: sequence counters
-//! - [`load`]: bulk loads into spans that are not visible yet
-//! - [`lifecycle`], [`resume`]: the lease lifecycle, and resuming transactions under a new lease
-//! - [`catalog_commits`], [`subscription`]: catalog versions and span subscriptions
-//! - [`ranges`]: commands and commits that span ranges; [`secondary_writes`]: their secondary
-//!   writes
-//! - [`keys`]: the shard's key spans; [`prepared`]: two-phase commit across shards;
-//!   [`parallel_commit`]: parallel commit; [`async_resolve`]: asynchronous intent resolution
+//! - [`concurrency`]: latches, the lock table and the timestamp cache. Read [`concurrency::latch`]
+//!   first: it argues why no read is missed.
+//! - [`commands`]: one file for each kind of request before the commit
+//! - [`commit`]: one-phase, multi-range and two-phase commit
+//! - [`intents`]: transactions with intents, how readers push them, and intent resolution
+//! - [`lease`]: the lease lifecycle, and recovery under a new lease
+//! - [`snapshot_registry`]: the snapshots that garbage collection must preserve
+//! - [`catalog_version`]: the counter of catalog changes
+//! - [`serve`], [`remote_txn`]: requests from other nodes' gateways
 //!
 //! The local gateway calls these functions directly; other gateways use RPCs ([`crate::rpc`]).
 //! There is one [`Leaseholder`] per shard and lease. Its state is organized by user key, regardless
@@ -260,7 +247,8 @@ impl Leaseholder {
         Timestamp(self.last_commit.load(Ordering::SeqCst))
     }
 
-    /// Returns the error for an ended lease, for cases in which a retry at this node cannot succeed.
+    /// Returns the error for an ended lease, for cases in which a retry at this node cannot
+    /// succeed.
     pub(crate) fn lease_ended(&self) -> TxnError {
         let node = self.store.identity().store;
         TxnError::Unavailable(UnavailableCause::NotLeaseholder { node, shard: self.shard_id })

@@ -5,12 +5,12 @@
 //! A [`crate::Txn`] belongs to a node's gateway, and the shard's leaseholder executes its requests.
 //! If both are on one node, the gateway calls [`crate::leaseholder::Leaseholder`] directly, without
 //! encoding or copying. Otherwise each such function has a message. The gateway
-//! ([`crate::gateway::participant::client`]) encodes it and passes it to an [`RpcClient`] (between nodes,
-//! [`rpc`]). The other side ([`crate::leaseholder::serve`]) decodes it, calls the same function and
-//! responds.
+//! ([`crate::gateway::participant::client`]) encodes it and passes it to an [`RpcClient`] (between
+//! nodes, [`endpoint`]). The other side ([`crate::leaseholder::serve`]) decodes it, calls the same
+//! function and responds.
 //!
-//! A leaseholder exists while its store holds the lease ([`crate::leaseholder::lease::lifecycle`]). A
-//! transaction that began at a local leaseholder fails when that lease ends. One that uses RPCs
+//! A leaseholder exists while its store holds the lease ([`crate::leaseholder::lease::lifecycle`]).
+//! A transaction that began at a local leaseholder fails when that lease ends. One that uses RPCs
 //! follows the lease, even back to its own node.
 //!
 //! A gateway locates the leaseholder through its own replica, the new leaseholder's
@@ -71,8 +71,9 @@
 //! Remote transactions survive a lease change if their gateway can report them to the next
 //! leaseholder ([`crate::leaseholder::lease::resume`]). Any other sequenced request for an unknown
 //! transaction fails with 40001, because its in-memory locks were lost. Slot versions
-//! ([`crate::leaseholder::concurrency::slot::SlotVersion`]) are valid only under the lease that issued them,
-//! which is sent along. Under another lease they are ignored and the engine is checked.
+//! ([`crate::leaseholder::concurrency::slot::SlotVersion`]) are valid only under the lease that
+//! issued them, which is sent along. Under another lease they are ignored and the engine is
+//! checked.
 //!
 //! # Time
 //!
@@ -101,7 +102,8 @@
 //! that it is unchanged ([`crate::leaseholder::catalog_version`],
 //! [`crate::Txn::expect_catalog_version`]). A gateway can also long-poll for commits to the
 //! subscribed span. That request waits for at most 30 s, and a new leaseholder answers it
-//! immediately ([`crate::leaseholder::commands::subscription`], [`crate::Db::wait_for_span_commit`]).
+//! immediately ([`crate::leaseholder::commands::subscription`],
+//! [`crate::Db::wait_for_span_commit`]).
 //!
 //! # Limits
 //!

@@ -9,10 +9,10 @@
 //! ([`crate::gateway::multi_shard`]). Lock keys outside any range belong to the first shard, except
 //! for locks on catalog objects ([`crate::gateway::catalog`]).
 //!
-//! A node maps keys to shards using its own replicas and range gossip ([`crate::survey`]). This
-//! information can be stale. A leaseholder knows its own keys exactly
-//! ([`crate::leaseholder::lease::keys`]), so it rejects a misrouted request and the transaction is
-//! retried.
+//! A node maps keys to shards using its own replicas and range gossip
+//! ([`crate::shards::range_gossip`]). This information can be stale. A leaseholder knows its own
+//! keys exactly ([`crate::leaseholder::lease::keys`]), so it rejects a misrouted request and the
+//! transaction is retried.
 
 pub(crate) mod admin;
 pub(crate) mod merge;

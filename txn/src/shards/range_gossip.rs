@@ -2,9 +2,9 @@
 //! it (invariant `descriptors-are-hints`). The results go into the range cache
 //! ([`cairn_raft::Store::cached_ranges`]).
 //!
-//! - Before it serves, a new leaseholder contacts all gateways ([`crate::leaseholder::lease::resume`]) and
-//!   sends its shard's range descriptors. A shard's keys change only between leases, so gateways
-//!   are normally up to date.
+//! - Before it serves, a new leaseholder contacts all gateways
+//!   ([`crate::leaseholder::lease::resume`]) and sends its shard's range descriptors. A shard's
+//!   keys change only between leases, so gateways are normally up to date.
 //! - A leaseholder that receives a request for keys it does not own rejects it and returns its
 //!   range cache.
 //! - A node that lacks replicas of some ranges polls the other nodes at startup and every second.

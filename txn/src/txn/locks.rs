@@ -140,7 +140,8 @@ impl Txn {
     ///
     /// Needed by callers that send no sequenced request for a long time, such as bulk loads, and so
     /// would not notice that their locks did not survive a lease change
-    /// ([`crate::leaseholder::lease::resume`]). Contacts the leaseholder at most a few times per second.
+    /// ([`crate::leaseholder::lease::resume`]). Contacts the leaseholder at most a few times per
+    /// second.
     pub async fn check_locks_held(&mut self) -> Result<(), TxnError> {
         self.check_locks(false).await
     }

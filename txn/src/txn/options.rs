@@ -25,8 +25,8 @@ pub struct TxnOptions {
     /// other transactions' snapshots if possible ([`crate::gateway::commit::early_conflict`]).
     pub is_strict: bool,
     /// Makes the transaction's locks survive the end of a lease on this node
-    /// ([`crate::leaseholder::lease::resume`]). It then uses RPCs even with a local leaseholder, which is
-    /// slower.
+    /// ([`crate::leaseholder::lease::resume`]). It then uses RPCs even with a local leaseholder,
+    /// which is slower.
     pub is_resumable: bool,
 }
 

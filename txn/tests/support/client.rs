@@ -133,7 +133,8 @@ impl Operation {
     }
 }
 
-/// As long as the prefix that the keys of a table share (see `leaseholder/last_write.rs`).
+/// As long as the prefix that the keys of a table share (see
+/// `leaseholder/concurrency/last_write.rs`).
 const TABLE: &str = "rows/";
 
 pub fn key(row: Row) -> Bytes {

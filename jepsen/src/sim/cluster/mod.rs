@@ -12,7 +12,7 @@
 //! response and all replicas must converge; then the workloads check the final state and their
 //! histories.
 //!
-//! In multi-shard runs, faults also target multi-shard commits between their steps ([`ambush`]).
+//! In multi-shard runs, faults also target multi-shard commits between their steps ([`targeted`]).
 //! Before the end, one coordinator is killed and stays down, and the other nodes must clean up its
 //! transactions within seconds.
 
@@ -729,7 +729,7 @@ impl ClusterRun<'_> {
                     let cede = async move {
                         drop(store.transfer_leadership(shard_id.unwrap_or(FIRST_RANGE), to).await)
                     };
-                    runtime.spawn("cede", Box::pin(cede));
+                    runtime.spawn("leadership transfer", Box::pin(cede));
                 }
             }
             ClusterFault::TransferRangeLeader { range, to } => {

@@ -368,7 +368,7 @@ impl SimCluster {
                 then();
             }
         };
-        runtime.spawn("cede", Box::pin(cede));
+        runtime.spawn("leadership transfer", Box::pin(cede));
     }
 
     /// Describes leftover transaction state in the memory or the engine of any running node.

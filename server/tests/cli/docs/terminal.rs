@@ -68,7 +68,8 @@ impl Terminal {
     /// Runs `command`, which must start an interactive psql. Returns what psql prints at startup.
     pub fn start_psql(&mut self, command: &str) -> Result<String, String> {
         self.quit_psql()?;
-        // With these options psql prints the prompt once it has connected, and then reads its input.
+        // With these options psql prints the prompt once it has connected, and then reads its
+        // input.
         self.send(&format!("{command} -c '\\echo {PSQL_PROMPT}' -f -; echo \"{SHELL_PROMPT}$?\""));
         self.read_until_prompt()
     }

@@ -12,7 +12,7 @@ use cairn_sql_types::Oid;
 
 use crate::dependency::Part;
 use crate::privilege::{AclItem, DefaultPrivileges, Privileges, default_acl};
-use crate::{Catalog, Descriptor, EventTriggerDesc, ObjectHeader, RelationKind, oids};
+use crate::{Catalog, Descriptor, DescriptorKind, EventTriggerDesc, ObjectHeader, oids};
 
 /// The descriptor of a schema.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub struct DatabaseDesc {
 impl SchemaDesc {
     /// Creates the descriptor of a schema in `database`.
     pub fn new(id: Oid, database: Oid, name: &str, owner: Oid) -> SchemaDesc {
-        let header = ObjectHeader::new(RelationKind::Schema, id, database, name).owned_by(owner);
+        let header = ObjectHeader::new(DescriptorKind::Schema, id, database, name).owned_by(owner);
         SchemaDesc { header, default_privileges: Vec::new(), is_initial: false }
     }
 }
@@ -57,7 +57,7 @@ impl DatabaseDesc {
     /// Creates the descriptor of a database with the default options.
     pub fn new(id: Oid, name: &str, owner: Oid) -> DatabaseDesc {
         DatabaseDesc {
-            header: ObjectHeader::new(RelationKind::Database, id, 0, name).owned_by(owner),
+            header: ObjectHeader::new(DescriptorKind::Database, id, 0, name).owned_by(owner),
             is_template: false,
             allows_connections: true,
             connection_limit: -1,
@@ -89,7 +89,7 @@ pub fn built_in() -> impl Iterator<Item = SchemaDesc> {
 
 /// Returns a schema ACL that grants USAGE to PUBLIC.
 fn acl_with_public_usage(owner: Oid) -> Vec<AclItem> {
-    let mut grants = default_acl(RelationKind::Schema, owner);
+    let mut grants = default_acl(DescriptorKind::Schema, owner);
     grants.push(AclItem {
         grantee: 0,
         grantor: owner,
@@ -111,7 +111,7 @@ pub fn public(id: Oid, database: Oid) -> SchemaDesc {
 /// Returns the databases and schemas of a newly bootstrapped cluster.
 pub(crate) fn initial() -> impl Iterator<Item = Descriptor> {
     // PUBLIC may connect to a template database, but not create temporary objects in it.
-    let mut template_acl = default_acl(RelationKind::Database, oids::POSTGRES_ROLE);
+    let mut template_acl = default_acl(DescriptorKind::Database, oids::POSTGRES_ROLE);
     template_acl[0].privileges = Privileges::CONNECT;
     let database = |id, name: &str, is_template, allows_connections| {
         let mut database = DatabaseDesc {
@@ -170,21 +170,21 @@ impl Catalog {
     /// Returns the OID of the database that contains an object.
     pub fn database_of(&self, object: &ObjectHeader) -> Oid {
         match object.kind {
-            RelationKind::Database => object.id,
-            RelationKind::Schema | RelationKind::Cast => object.schema,
+            DescriptorKind::Database => object.id,
+            DescriptorKind::Schema | DescriptorKind::Cast => object.schema,
             _ => self.get(object.schema).map_or(0, |schema| schema.schema),
         }
     }
 
     /// Returns whether an object belongs to `database` or is shared by all databases.
     fn is_visible_in(&self, found: &ObjectHeader, database: Oid) -> bool {
-        found.kind == RelationKind::Database || self.database_of(found) == database
+        found.kind == DescriptorKind::Database || self.database_of(found) == database
     }
 
     /// Returns whether an object can stay in the catalog of `database` without affecting it.
     /// Schemas of other databases can, because schemas are looked up by database.
     fn can_remain_in(&self, found: &ObjectHeader, database: Oid) -> bool {
-        found.kind == RelationKind::Schema || self.is_visible_in(found, database)
+        found.kind == DescriptorKind::Schema || self.is_visible_in(found, database)
     }
 
     /// Returns the catalog restricted to one database. Returns `None` if this catalog can be used
@@ -233,7 +233,10 @@ mod tests {
     use crate::TableDesc;
 
     fn table(id: Oid, schema: Oid, name: &str) -> TableDesc {
-        TableDesc { header: ObjectHeader::new(RelationKind::Table, id, schema, name), ..TableDesc::default() }
+        TableDesc {
+            header: ObjectHeader::new(DescriptorKind::Table, id, schema, name),
+            ..TableDesc::default()
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use cairn_sql_types::Oid;
 use crate::dependency::Part;
 use crate::privilege::{AclItem, DefaultPrivileges};
 use crate::{
-    CastDesc, DatabaseDesc, EventTriggerDesc, ExtensionDesc, OperatorDesc, RelationKind, RoutineDesc,
+    CastDesc, DatabaseDesc, DescriptorKind, EventTriggerDesc, ExtensionDesc, OperatorDesc, RoutineDesc,
     SchemaDesc, TableDesc, TypeDesc, oids,
 };
 
@@ -43,7 +43,7 @@ pub struct ObjectHeader {
     /// database.
     pub schema: Oid,
     pub name: String,
-    pub kind: RelationKind,
+    pub kind: DescriptorKind,
     /// Incremented by every change.
     pub version: u64,
     /// OID of the owning role. Zero in a new descriptor stands for the current role.
@@ -63,7 +63,7 @@ pub struct ObjectHeader {
 
 impl ObjectHeader {
     /// Creates the header of a new object in `schema`, without an owner.
-    pub fn new(kind: RelationKind, id: Oid, schema: Oid, name: &str) -> ObjectHeader {
+    pub fn new(kind: DescriptorKind, id: Oid, schema: Oid, name: &str) -> ObjectHeader {
         ObjectHeader { id, schema, name: name.to_owned(), kind, ..ObjectHeader::default() }
     }
 
@@ -207,12 +207,12 @@ macro_rules! descriptor_kinds {
 
 descriptor_kinds! {
     Relation(TableDesc), as_table,
-        [RelationKind::Table | RelationKind::View | RelationKind::MaterializedView | RelationKind::Sequence];
-    Type(TypeDesc), as_type, [RelationKind::Type];
-    Routine(RoutineDesc), as_routine, [RelationKind::Routine];
-    Operator(OperatorDesc), as_operator, [RelationKind::Operator];
-    Cast(CastDesc), as_cast, [RelationKind::Cast];
-    Extension(ExtensionDesc), as_extension, [RelationKind::Extension];
-    Schema(SchemaDesc), as_schema, [RelationKind::Schema];
-    Database(DatabaseDesc), as_database, [RelationKind::Database];
+        [DescriptorKind::Table | DescriptorKind::View | DescriptorKind::MaterializedView | DescriptorKind::Sequence];
+    Type(TypeDesc), as_type, [DescriptorKind::Type];
+    Routine(RoutineDesc), as_routine, [DescriptorKind::Routine];
+    Operator(OperatorDesc), as_operator, [DescriptorKind::Operator];
+    Cast(CastDesc), as_cast, [DescriptorKind::Cast];
+    Extension(ExtensionDesc), as_extension, [DescriptorKind::Extension];
+    Schema(SchemaDesc), as_schema, [DescriptorKind::Schema];
+    Database(DatabaseDesc), as_database, [DescriptorKind::Database];
 }

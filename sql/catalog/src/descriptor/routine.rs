@@ -12,7 +12,7 @@ use cairn_sql_parser::ast::ArgMode;
 use cairn_sql_types::{Oid, Type, TypeKind};
 
 use super::aggregate::AggregateDesc;
-use crate::{Bindings, ObjectHeader, RelationKind};
+use crate::{Bindings, DescriptorKind, ObjectHeader};
 
 /// The descriptor of a function, procedure or aggregate.
 #[derive(Clone, Debug)]
@@ -110,7 +110,7 @@ impl RoutineDesc {
     /// Creates a descriptor for a routine that is not in the catalog yet, so that its definition
     /// can be checked. It has no OID and no schema.
     pub fn unstored(name: &str, definition: RoutineDefinition) -> RoutineDesc {
-        RoutineDesc { header: ObjectHeader::new(RelationKind::Routine, 0, 0, name), definition }
+        RoutineDesc { header: ObjectHeader::new(DescriptorKind::Routine, 0, 0, name), definition }
     }
 
     /// Returns `function`, `procedure` or `aggregate`.

@@ -7,7 +7,7 @@
 
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
-use crate::{RelationKind, TableDesc};
+use crate::{DescriptorKind, TableDesc};
 
 /// The view-specific part of a descriptor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,11 +127,11 @@ impl ViewRelation {
 impl TableDesc {
     /// Returns whether this is a plain view. False for a materialized view.
     pub fn is_view(&self) -> bool {
-        self.kind == RelationKind::View
+        self.kind == DescriptorKind::View
     }
 
     /// Returns whether this is a table or a materialized view.
     pub fn has_rows(&self) -> bool {
-        matches!(self.kind, RelationKind::Table | RelationKind::MaterializedView)
+        matches!(self.kind, DescriptorKind::Table | DescriptorKind::MaterializedView)
     }
 }

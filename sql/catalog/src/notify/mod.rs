@@ -13,16 +13,17 @@
 //! # Delivery
 //!
 //! A node with listeners reads past its position whenever the leaseholder reports new commits
-//! ([`listeners`]). That report only affects latency: a new leaseholder responds at once, and a
-//! lost request is repeated. A lease transfer or a node failure between commit and delivery
-//! therefore loses nothing. Nothing is delivered twice, because the position advances in the same
-//! step as the delivery.
+//! (`sql/src/session/node/listeners.rs`). That report only affects latency: a new leaseholder
+//! responds at once, and a lost request is repeated. A lease transfer or a node failure between
+//! commit and delivery therefore loses nothing. Nothing is delivered twice, because the position
+//! advances in the same step as the delivery.
 //!
 //! # When LISTEN takes effect
 //!
 //! Before a transaction with LISTEN commits, its node reads the queue up to that moment. The new
 //! listener receives everything that commits later, including its own transaction. Sessions send
-//! pending notifications to their clients between transactions (`session/notify.rs`).
+//! pending notifications to their clients between transactions
+//! (`sql/src/session/commands/notify.rs`).
 //!
 //! # Retention
 //!

@@ -2,9 +2,9 @@
 //!
 //! As in a PostgreSQL tuple, columns are identified by attribute number. A row holds the attributes
 //! 1 to `natts` that existed when it was written. Columns added later are absent and read as
-//! [`ColumnDesc::missing`](crate::ColumnDesc), and dropped ones are skipped. Columns can
-//! therefore be added and dropped without rewriting rows. Primary key attributes that can be
-//! decoded exactly from the key are not stored again.
+//! [`ColumnDesc::missing`](crate::ColumnDesc), and dropped ones are skipped. Columns can therefore
+//! be added and dropped without rewriting rows. Primary key attributes that can be decoded exactly
+//! from the key are not stored again.
 //!
 //! | bytes | content |
 //! |---|---|

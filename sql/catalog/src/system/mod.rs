@@ -25,8 +25,8 @@ use crate::privilege::Privileges;
 use crate::role::{Roles, permission_denied};
 use crate::settings::SettingInfo;
 use crate::{
-    CastDesc, ColumnDesc, DatabaseDesc, ExtensionDesc, ObjectHeader, OperatorDesc, RelationKind, RoutineDesc,
-    SchemaDesc, SequenceDesc, TableDesc, TableStats, TypeDesc, oids,
+    CastDesc, ColumnDesc, DatabaseDesc, DescriptorKind, ExtensionDesc, ObjectHeader, OperatorDesc,
+    RoutineDesc, SchemaDesc, SequenceDesc, TableDesc, TableStats, TypeDesc, oids,
 };
 
 pub use view_cache::SystemViewCache;
@@ -107,7 +107,7 @@ pub static DESCRIPTORS: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
                 id: view.oid,
                 schema: if in_information_schema { oids::INFORMATION_SCHEMA } else { oids::PG_CATALOG },
                 name: view.name.to_owned(),
-                kind: RelationKind::View,
+                kind: DescriptorKind::View,
                 owner: oids::POSTGRES_ROLE,
                 ..ObjectHeader::default()
             },

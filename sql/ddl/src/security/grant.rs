@@ -12,7 +12,7 @@ use cairn_sql_catalog::privilege::{
 };
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::rowenc::large_object::LargeObjects;
-use cairn_sql_catalog::{Descriptor, ObjectHeader, PolicyDesc, RelationKind, RoutineDesc, TableDesc, oids};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, PolicyDesc, RoutineDesc, TableDesc, oids};
 use cairn_sql_parser::ast::{
     AlterDefaultPrivileges, Comment, CommentTarget, EventTriggerChange, EventTriggerStatement,
     GrantPrivileges, Ident, ObjectKind, ObjectName, ReassignOrDropOwned, RoleName, RoutineKind,
@@ -76,7 +76,7 @@ impl Ddl<'_> {
         for name in &grant.objects.names {
             if !grant.objects.in_schemas {
                 let object = self.find_object(kind, name)?;
-                if kind == ObjectKind::Sequence && object.kind != RelationKind::Sequence {
+                if kind == ObjectKind::Sequence && object.kind != DescriptorKind::Sequence {
                     return Err(wrong_object_type("sequence", &object.name));
                 }
                 found.push(object.id);
@@ -99,7 +99,7 @@ impl Ddl<'_> {
             }
             let is_target = |object: &&Arc<TableDesc>| {
                 object.schema == schema
-                    && (object.kind == RelationKind::Sequence) == (kind == ObjectKind::Sequence)
+                    && (object.kind == DescriptorKind::Sequence) == (kind == ObjectKind::Sequence)
             };
             found.extend(catalog.tables().filter(is_target).map(|object| object.id));
         }
@@ -115,7 +115,7 @@ impl Ddl<'_> {
     ) -> Result<Descriptor> {
         let mut changed = object.clone();
         // Error messages call views tables here.
-        let noun = if object.kind == RelationKind::Sequence || !object.kind.is_relation() {
+        let noun = if object.kind == DescriptorKind::Sequence || !object.kind.is_relation() {
             object.kind_noun()
         } else {
             "table"
@@ -207,18 +207,18 @@ impl Ddl<'_> {
     pub async fn alter_default_privileges(&mut self, alter: &AlterDefaultPrivileges) -> Result<()> {
         let (statement, grantees) = (&alter.grant, self.grantees(&alter.grant)?);
         let (kind, noun) = match statement.objects.kind {
-            ObjectKind::Sequence => (RelationKind::Sequence, "sequence"),
-            ObjectKind::Routine => (RelationKind::Routine, "function"),
-            ObjectKind::Type => (RelationKind::Type, "type"),
-            ObjectKind::Schema => (RelationKind::Schema, "schema"),
-            _ => (RelationKind::Table, "relation"),
+            ObjectKind::Sequence => (DescriptorKind::Sequence, "sequence"),
+            ObjectKind::Routine => (DescriptorKind::Routine, "function"),
+            ObjectKind::Type => (DescriptorKind::Type, "type"),
+            ObjectKind::Schema => (DescriptorKind::Schema, "schema"),
+            _ => (DescriptorKind::Table, "relation"),
         };
         let invalid_grant = |message: &'static str| Err(SqlError::new(SqlState::INVALID_GRANT, message));
         let (privileges, on_columns) = requested_privileges(statement, kind, noun)?;
         if !on_columns.is_empty() {
             return invalid_grant("default privileges cannot be set for columns");
         }
-        if kind == RelationKind::Schema && !alter.schemas.is_empty() {
+        if kind == DescriptorKind::Schema && !alter.schemas.is_empty() {
             return invalid_grant("cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS");
         }
         let (catalog, current) = (self.catalog(), self.acting.current.id);
@@ -286,7 +286,7 @@ impl Ddl<'_> {
         let (catalog, database) = (self.catalog(), self.database);
         // The catalog may also contain the schemas of other databases.
         let is_local = |object: &&Descriptor| {
-            object.kind == RelationKind::Database || catalog.database_of(object) == database
+            object.kind == DescriptorKind::Database || catalog.database_of(object) == database
         };
         let is_owned = |object: &&Descriptor| by.contains(&object.owner) && is_local(object);
         let triggers = catalog.get(database).into_iter().flat_map(Descriptor::event_triggers);
@@ -310,7 +310,7 @@ impl Ddl<'_> {
             }
             return Ok(());
         }
-        let dropped = catalog.all().filter(is_owned).filter(|object| object.kind != RelationKind::Database);
+        let dropped = catalog.all().filter(is_owned).filter(|object| object.kind != DescriptorKind::Database);
         let dropped = dropped.map(|object| ObjectRef::whole(object.id));
         let part =
             |trigger: &&EventTriggerDesc| ObjectRef { object: database, part: Part::Trigger(trigger.id) };
@@ -450,10 +450,10 @@ impl Ddl<'_> {
             CommentTarget::Object(kind, name) => {
                 let object = self.find_object(*kind, name)?;
                 let expected = match kind {
-                    ObjectKind::Table => RelationKind::Table,
-                    ObjectKind::View => RelationKind::View,
-                    ObjectKind::MaterializedView => RelationKind::MaterializedView,
-                    ObjectKind::Sequence => RelationKind::Sequence,
+                    ObjectKind::Table => DescriptorKind::Table,
+                    ObjectKind::View => DescriptorKind::View,
+                    ObjectKind::MaterializedView => DescriptorKind::MaterializedView,
+                    ObjectKind::Sequence => DescriptorKind::Sequence,
                     _ => object.kind,
                 };
                 if object.kind != expected {
@@ -537,7 +537,7 @@ impl Ddl<'_> {
         let before = catalog.get(new.id).map(|old| old.declared_types()).unwrap_or_default();
         for (_, ty) in new.declared_types().difference(&before) {
             // Every role may use the row type of a table.
-            if catalog.get(*ty).is_some_and(|found| found.kind == RelationKind::Type) {
+            if catalog.get(*ty).is_some_and(|found| found.kind == DescriptorKind::Type) {
                 self.check_privilege(*ty, Privileges::USAGE)?;
             }
         }
@@ -596,15 +596,15 @@ fn column_part(object: &Descriptor, name: &str) -> Result<Part> {
 }
 
 /// Returns the ACL from which ALTER DEFAULT PRIVILEGES starts. See [`DefaultPrivileges::acl`].
-fn base_default_acl(holder: &ObjectHeader, role: Oid, kind: RelationKind) -> Vec<AclItem> {
-    if holder.kind == RelationKind::Schema { Vec::new() } else { default_acl(kind, role) }
+fn base_default_acl(holder: &ObjectHeader, role: Oid, kind: DescriptorKind) -> Vec<AclItem> {
+    if holder.kind == DescriptorKind::Schema { Vec::new() } else { default_acl(kind, role) }
 }
 
 /// Returns the privileges that a statement names on the whole object and on columns. `noun` is the
 /// object kind for error messages.
 fn requested_privileges<'a>(
     statement: &'a GrantPrivileges,
-    kind: RelationKind,
+    kind: DescriptorKind,
     noun: &str,
 ) -> Result<(Privileges, Vec<(&'a Ident, Privileges)>)> {
     let all = Privileges::all_for(kind);

@@ -13,7 +13,7 @@ use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::DefaultPrivileges;
 use cairn_sql_catalog::role::{Membership, Role, SALT_BYTES, Verifier, permission_denied};
 use cairn_sql_catalog::rowenc::{ids, object_lock};
-use cairn_sql_catalog::{Descriptor, FIRST_USER_OID, ObjectHeader, RelationKind, oids, store};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, FIRST_USER_OID, ObjectHeader, oids, store};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_parser::ast::{GrantRole, Ident, Password, RoleName, RoleOptions, RoleStatement};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text};
@@ -133,7 +133,7 @@ impl Ddl<'_> {
             let triggers = object.event_triggers().iter().filter(|trigger| trigger.owner == role.id);
             let triggers = triggers.map(|trigger| ("owner of", Part::Trigger(trigger.id)));
             for (relation, part) in owned.into_iter().chain(policies).chain(triggers) {
-                let is_shared = object.kind == RelationKind::Database && part == Part::Whole;
+                let is_shared = object.kind == DescriptorKind::Database && part == Part::Whole;
                 if database != self.database && !is_shared {
                     *per_database.entry(database).or_default() += 1;
                 } else {
@@ -194,7 +194,7 @@ impl Ddl<'_> {
         };
         let creator = self.catalog().roles.get(defaults.role).map_or(String::new(), |role| role.name.clone());
         let location = match holder.kind {
-            RelationKind::Schema => format!(" in schema {}", holder.name),
+            DescriptorKind::Schema => format!(" in schema {}", holder.name),
             _ => String::new(),
         };
         let objects = defaults.kind_names().1;

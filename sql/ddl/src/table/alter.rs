@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, apply_reset, apply_set};
-use cairn_sql_catalog::{IndexDesc, IndexMethod, RelationKind, ReplicaIdentity, TableDesc};
+use cairn_sql_catalog::{DescriptorKind, IndexDesc, IndexMethod, ReplicaIdentity, TableDesc};
 use cairn_sql_parser::ast::{
     self, AlterAction, AlterObjectKind, AlterSequence, AlterTable, Constraint, Ident, KeyConstraint,
     ObjectName, SequenceChange,
@@ -96,9 +96,9 @@ impl Ddl<'_> {
         }
         if let Some(found) = found {
             let (noun, kind) = match alter.object_kind {
-                AlterObjectKind::View => ("view", Some(RelationKind::View)),
+                AlterObjectKind::View => ("view", Some(DescriptorKind::View)),
                 AlterObjectKind::MaterializedView => {
-                    ("materialized view", Some(RelationKind::MaterializedView))
+                    ("materialized view", Some(DescriptorKind::MaterializedView))
                 }
                 AlterObjectKind::Table | AlterObjectKind::Index | AlterObjectKind::Cluster => ("table", None),
             };
@@ -107,7 +107,7 @@ impl Ddl<'_> {
             if !renames_column && kind.is_some_and(|kind| kind != found.kind) {
                 return Err(wrong_object_type(noun, &found.name));
             }
-            if matches!(found.kind, RelationKind::View | RelationKind::MaterializedView) {
+            if matches!(found.kind, DescriptorKind::View | DescriptorKind::MaterializedView) {
                 self.check_owner(&found)?;
                 return self.alter_view(alter, found.id).await;
             }
@@ -292,7 +292,7 @@ impl Ddl<'_> {
     /// If ALTER TABLE names a sequence, returns the equivalent ALTER SEQUENCE action, if there is
     /// one.
     fn as_sequence_change(&self, alter: &AlterTable) -> Option<SequenceChange> {
-        self.find(&alter.name).filter(|found| found.kind == RelationKind::Sequence)?;
+        self.find(&alter.name).filter(|found| found.kind == DescriptorKind::Sequence)?;
         match alter.actions.as_slice() {
             [AlterAction::RenameTable(to)] => Some(SequenceChange::RenameTo(to.clone())),
             [AlterAction::SetUnlogged(unlogged)] => Some(SequenceChange::SetUnlogged(*unlogged)),

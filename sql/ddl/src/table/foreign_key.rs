@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{ForeignKeyDesc, IndexDesc, RelationKind, TableDesc};
+use cairn_sql_catalog::{DescriptorKind, ForeignKeyDesc, IndexDesc, TableDesc};
 use cairn_sql_exec::dml::foreign_key::TableKeyConstraints;
 use cairn_sql_parser::ast::{ForeignKey, Ident, ReferentialAction};
 use cairn_sql_planner::bind::TableChanges;
@@ -51,7 +51,7 @@ impl Ddl<'_> {
         let missing =
             || SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{}\" does not exist", new.table));
         let parent = self.find(&new.table).ok_or_else(missing)?;
-        if parent.kind != RelationKind::Table {
+        if parent.kind != DescriptorKind::Table {
             let message = format!("referenced relation \"{}\" is not a table", parent.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
         }

@@ -18,8 +18,8 @@ use cairn_sql_catalog::descriptor::sequence::nextval;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{
-    ColumnDesc, ColumnStorage, DeferredKey, IndexColumn, IndexDesc, IndexMethod, ObjectHeader, RelationKind,
-    TableDesc,
+    ColumnDesc, ColumnStorage, DeferredKey, DescriptorKind, IndexColumn, IndexDesc, IndexMethod,
+    ObjectHeader, TableDesc,
 };
 use cairn_sql_parser::ast::{ExclusionConstraint, Ident, KeyConstraint, TableLikeClause, Truncate};
 use cairn_sql_planner::bind::{MAX_INDEX_COLUMNS, check_column_name};
@@ -71,7 +71,7 @@ impl Ddl<'_> {
         check_column_count(new.columns.len())?;
         let id = self.node.new_oid().await?;
         let mut table = TableDesc {
-            header: ObjectHeader::new(RelationKind::Table, id, schema, name),
+            header: ObjectHeader::new(DescriptorKind::Table, id, schema, name),
             options: new.options.clone(),
             unlogged: new.unlogged,
             next_attnum: 1,
@@ -84,7 +84,7 @@ impl Ddl<'_> {
         };
         if let Some(view) = &new.view {
             self.lock_bound_objects(&new.uses).await?;
-            (table.kind, table.view) = (RelationKind::MaterializedView, Some(view.clone()));
+            (table.kind, table.view) = (DescriptorKind::MaterializedView, Some(view.clone()));
         }
         for column in &new.columns {
             check_column_name(&column.name)?;

@@ -1,7 +1,7 @@
 //! DDL for partitions: ATTACH and DETACH PARTITION, validation of bounds, and cloning of the
 //! partitioned table's indexes, foreign keys and row triggers to its partitions.
 //!
-//! See `catalog/inheritance.rs` for how DETACH CONCURRENTLY works.
+//! See `sql/catalog/src/descriptor/inheritance.rs` for how DETACH CONCURRENTLY works.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{Dependency, ObjectRef, Part};
-use cairn_sql_catalog::{Descriptor, RelationKind, TableDesc, TypeDesc, TypeForm};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, TableDesc, TypeDesc, TypeForm};
 use cairn_sql_parser::ast::{FieldChange, Ident, TypeName};
 use cairn_sql_types::{Datum, Oid, Record, Result, SqlError, SqlState, TypeKind};
 
@@ -185,7 +185,7 @@ impl Ddl<'_> {
                     }
                     format!("column \"{}.{}\" uses it", object.name, column.map_or("", |column| &column.name))
                 }
-                (_, Part::Whole) if object.kind == RelationKind::Table => {
+                (_, Part::Whole) if object.kind == DescriptorKind::Table => {
                     "it is the type of a typed table".to_owned()
                 }
                 _ => format!("\"{}\" uses it", object.name),

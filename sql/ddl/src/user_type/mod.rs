@@ -7,7 +7,7 @@ pub(crate) mod domain;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::{Descriptor, ObjectHeader, RelationKind, TypeDesc, TypeForm};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, TypeDesc, TypeForm};
 use cairn_sql_parser::ast::{
     AlterType, CreateType, Drop, Ident, LabelPosition, ObjectName, TypeChange, TypeDefinition,
 };
@@ -84,7 +84,8 @@ impl Ddl<'_> {
     }
 
     async fn put_type(&mut self, id: Oid, schema: Oid, name: &str, array: Oid, form: TypeForm) -> Result<()> {
-        let desc = TypeDesc { header: ObjectHeader::new(RelationKind::Type, id, schema, name), array, form };
+        let desc =
+            TypeDesc { header: ObjectHeader::new(DescriptorKind::Type, id, schema, name), array, form };
         desc.register_range_type();
         self.put_object(desc).await
     }

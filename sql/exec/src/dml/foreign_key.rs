@@ -95,7 +95,7 @@ pub struct ParentKeyChange {
     new: Option<Datum>,
 }
 
-/// The part of a [`Departure`] that is shared by the changes to one table.
+/// The part of a [`ParentKeyChange`] that is shared by the changes to one table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParentKeyInfo {
     /// The referenced table.

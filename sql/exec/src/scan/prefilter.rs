@@ -3,7 +3,7 @@
 //! In a large scan, most rows often fail a comparison between a column and a constant, or are
 //! rejected by a runtime filter. Such predicates can be tested on the encoded bytes in the storage
 //! buffer. A row is kept whenever the bytes are inconclusive. The surviving rows are checked
-//! against the scan's conditions again, in batches ([`crate::sieve`]).
+//! against the scan's conditions again, in batches ([`super::filter`]).
 
 use std::cmp::Ordering;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_catalog::operator_class::operator_class;
 use cairn_sql_catalog::{
-    ColumnDesc, INVERTED_GIST_OPS, Identity, IndexMethod, Inherited, ObjectHeader, RelationKind, TableDesc,
+    ColumnDesc, DescriptorKind, INVERTED_GIST_OPS, Identity, IndexMethod, Inherited, ObjectHeader, TableDesc,
 };
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{
@@ -562,7 +562,7 @@ impl Binder<'_> {
             let message = format!("cannot copy {direction} view \"{}\"", view.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint));
         }
-        let Some(table) = table.filter(|t| t.kind == RelationKind::Table) else {
+        let Some(table) = table.filter(|t| t.kind == DescriptorKind::Table) else {
             return Err(self.undefined_relation(name));
         };
         self.check_schema_usage(name.schema.as_deref(), table.schema, NO_POSITION)?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::view::validate_option;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{ColumnDesc, ObjectHeader, RelationKind, TableDesc, ViewDesc, ViewRelation};
+use cairn_sql_catalog::{ColumnDesc, DescriptorKind, ObjectHeader, TableDesc, ViewDesc, ViewRelation};
 use cairn_sql_parser::ast::{self, Ident, LockingClause, StorageOptions};
 use cairn_sql_parser::parse::parse_query;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
@@ -185,7 +185,7 @@ impl Binder<'_> {
         let desc = TableDesc {
             header: ObjectHeader {
                 name: new.name.name.clone(),
-                kind: RelationKind::View,
+                kind: DescriptorKind::View,
                 ..ObjectHeader::default()
             },
             columns: columns.clone(),

@@ -2,11 +2,12 @@
 //!
 //! It first applies rewrite rules and then makes cost-based choices. The passes, in order:
 //!
-//! 1. Predicate pushdown ([`pushdown`], which also uses [`simplify`] and [`semijoin`]).
-//! 2. Column pruning ([`prune`]).
-//! 3. Join ordering ([`join_order`]).
+//! 1. Predicate pushdown ([`rules::pushdown`], which also uses [`rules::simplify`] and
+//!    [`rules::semijoin`]).
+//! 2. Column pruning ([`rules::prune`]).
+//! 3. Join ordering ([`rules::join_order`]).
 //! 4. Physical planning ([`physical`]), which chooses access paths ([`access`]) and join methods
-//!    from the estimates in [`estimate`] and [`join_cardinality`].
+//!    from the estimates in [`cost`].
 //!
 //! Constants have already been folded by the binder.
 

@@ -1,5 +1,6 @@
 //! ANALYZE: computes a table's statistics from a sample of its rows and stores them in its
-//! descriptor. Also reports row changes to the table activity counters. See [`cairn_sql_exec::statistics`].
+//! descriptor. Also reports row changes to the table activity counters. See
+//! [`cairn_sql_exec::statistics`].
 
 use std::sync::Arc;
 

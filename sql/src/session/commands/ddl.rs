@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{CatalogReader, RelationKind, TriggerDesc};
+use cairn_sql_catalog::{CatalogReader, DescriptorKind, TriggerDesc};
 use cairn_sql_ddl::{Ddl, SchemaChanges};
 use cairn_sql_exec::dml::triggers::{TriggerCall, TriggerOp};
 use cairn_sql_expr::EvalContext;
@@ -275,16 +275,18 @@ async fn try_schema_change(
         Utility::CreateTable(new) => ddl.create_table(new).await.map(|table| {
             created = table.zip(new.query.clone()).filter(|_| !new.no_data);
         }),
-        Utility::DropTable(drop) => ddl.drop_relations(drop, RelationKind::Table).await,
+        Utility::DropTable(drop) => ddl.drop_relations(drop, DescriptorKind::Table).await,
         Utility::CreateView(new) => ddl.create_view(new).await,
-        Utility::DropView(drop) => ddl.drop_relations(drop, RelationKind::View).await,
-        Utility::DropMaterializedView(drop) => ddl.drop_relations(drop, RelationKind::MaterializedView).await,
+        Utility::DropView(drop) => ddl.drop_relations(drop, DescriptorKind::View).await,
+        Utility::DropMaterializedView(drop) => {
+            ddl.drop_relations(drop, DescriptorKind::MaterializedView).await
+        }
         Utility::RefreshView(refresh) => ddl.refresh_view(refresh).await.map(|view| refreshed = view),
         Utility::CreateIndex(new) => ddl.create_index(new).await,
         Utility::DropIndex(drop) => ddl.drop_indexes(drop).await,
         Utility::CreateSequence(new) => ddl.create_sequence(new).await,
         Utility::AlterSequence(alter) => ddl.alter_sequence(alter).await,
-        Utility::DropSequence(drop) => ddl.drop_relations(drop, RelationKind::Sequence).await,
+        Utility::DropSequence(drop) => ddl.drop_relations(drop, DescriptorKind::Sequence).await,
         Utility::CreateType { new, fields } => ddl.create_type(new, fields).await,
         Utility::AlterType(alter) => ddl.alter_type(alter).await,
         Utility::DropType(drop) => ddl.drop_types(drop, false).await,
@@ -354,7 +356,7 @@ async fn try_schema_change(
         None => ddl_command_tag(utility).to_owned(),
         Some((table, query)) => {
             let rows = match table.kind {
-                RelationKind::MaterializedView => Box::pin(fill_view(session, &table, Some(query))).await?,
+                DescriptorKind::MaterializedView => Box::pin(fill_view(session, &table, Some(query))).await?,
                 _ => fill_table(session, &table, &query, inputs).await?,
             };
             format!("SELECT {rows}")

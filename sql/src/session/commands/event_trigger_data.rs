@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::event_trigger::is_supported_tag;
-use cairn_sql_catalog::{Catalog, Descriptor, ObjectHeader, RelationKind, oids};
+use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, ObjectHeader, oids};
 use cairn_sql_parser::ast::CommandEvent;
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::keyword::quote_identifier;
@@ -31,31 +31,31 @@ struct EventObject {
 impl EventObject {
     fn new(object: &Descriptor, catalog: &Catalog) -> EventObject {
         let schema = match object.kind {
-            RelationKind::Schema | RelationKind::Extension | RelationKind::Cast => None,
+            DescriptorKind::Schema | DescriptorKind::Extension | DescriptorKind::Cast => None,
             _ if object.is_temporary() && !object.uses_temp_objects => Some("pg_temp".to_owned()),
             _ => Some(catalog.schema_name(object.schema).to_owned()),
         };
         let (class, kind) = match object.kind {
-            RelationKind::Type => (1247, "type"),
-            RelationKind::Routine => (1255, object.kind_noun()),
-            RelationKind::Schema => (2615, "schema"),
-            RelationKind::Extension => (3079, "extension"),
-            RelationKind::Operator => (2617, "operator"),
-            RelationKind::Cast => (2605, "cast"),
+            DescriptorKind::Type => (1247, "type"),
+            DescriptorKind::Routine => (1255, object.kind_noun()),
+            DescriptorKind::Schema => (2615, "schema"),
+            DescriptorKind::Extension => (3079, "extension"),
+            DescriptorKind::Operator => (2617, "operator"),
+            DescriptorKind::Cast => (2605, "cast"),
             kind => (1259, kind.noun()),
         };
         let types = object.as_routine().map(|routine| routine.definition.signature());
         let types = types.or_else(|| object.as_operator().map(|operator| operator.definition.operands()));
         let args: Vec<String> = types.iter().flatten().map(|kind| type_identity(*kind, catalog)).collect();
         let own = match object.kind {
-            RelationKind::Operator | RelationKind::Cast => object.name.clone(),
+            DescriptorKind::Operator | DescriptorKind::Cast => object.name.clone(),
             _ => quote_identifier(&object.name),
         };
         let shown = if types.is_some() { format!("{own}({})", args.join(",")) } else { own };
         let identity = schema.as_ref().map(|schema| format!("{}.{shown}", quote_identifier(schema)));
         let identity = identity.unwrap_or(shown);
         let path = match object.kind {
-            RelationKind::Type => vec![identity.clone()],
+            DescriptorKind::Type => vec![identity.clone()],
             _ => schema.iter().chain([&object.name]).cloned().collect(),
         };
         EventObject {
@@ -175,14 +175,14 @@ pub(crate) async fn fire_ddl_end_triggers(
 /// Returns rows for the created objects or, if there are none, for the altered ones.
 fn command_rows(touched: &[Oid], before: &Catalog, now: &Catalog, tag: &str) -> Vec<Vec<Datum>> {
     let is_reported =
-        |found: &&Descriptor| found.kind != RelationKind::Database && found.id != oids::TEMPORARY;
+        |found: &&Descriptor| found.kind != DescriptorKind::Database && found.id != oids::TEMPORARY;
     let objects = || touched.iter().filter_map(|id| now.get(*id)).filter(is_reported);
     let mut created: Vec<&Descriptor> = objects().filter(|object| before.get(object.id).is_none()).collect();
     // Sequences come before the tables that own them.
-    created.sort_by_key(|object| object.kind != RelationKind::Sequence);
+    created.sort_by_key(|object| object.kind != DescriptorKind::Sequence);
     let mut rows = Vec::new();
     for object in &created {
-        let is_implicit = object.kind == RelationKind::Sequence && tag != "CREATE SEQUENCE";
+        let is_implicit = object.kind == DescriptorKind::Sequence && tag != "CREATE SEQUENCE";
         rows.push(EventObject::new(object, now).into_command_row(if is_implicit {
             "CREATE SEQUENCE"
         } else {
@@ -225,7 +225,7 @@ fn dropped_rows(touched: &[Oid], before: &Catalog, now: &Catalog, tag: &str) -> 
             let named = EventObject::new(old, before);
             let is_original =
                 tag.strip_prefix("DROP ").is_some_and(|kind| kind.eq_ignore_ascii_case(named.kind))
-                    || tag == "DROP DOMAIN" && old.kind == RelationKind::Type;
+                    || tag == "DROP DOMAIN" && old.kind == DescriptorKind::Type;
             let is_part = old.as_table().and_then(|table| table.sequence.as_ref()?.owned_by).is_some();
             rows.push((!is_original, named.into_dropped_row(is_original, !is_original && !is_part)));
         }

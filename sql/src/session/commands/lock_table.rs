@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{CatalogReader, RelationKind, TableDesc};
+use cairn_sql_catalog::{CatalogReader, DescriptorKind, TableDesc};
 use cairn_sql_parser::ast::LockTable;
 use cairn_sql_planner::plan::privileges::missing_privilege;
 use cairn_sql_types::Oid;
@@ -31,7 +31,7 @@ struct TableLockOptions {
 
 /// Returns whether LOCK TABLE accepts this kind of relation.
 fn is_lockable(relation: &TableDesc) -> bool {
-    matches!(relation.kind, RelationKind::Table | RelationKind::View)
+    matches!(relation.kind, DescriptorKind::Table | DescriptorKind::View)
 }
 
 /// Executes LOCK TABLE. For a view, also locks the relations that its query reads.

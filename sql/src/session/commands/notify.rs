@@ -1,6 +1,6 @@
 //! The session side of LISTEN, UNLISTEN and NOTIFY. The actions are queued in the transaction, so
-//! that a rollback to a savepoint discards them, and are executed at commit. See [`cairn_sql_catalog::notify`]
-//! for delivery.
+//! that a rollback to a savepoint discards them, and are executed at commit. See
+//! [`cairn_sql_catalog::notify`] for delivery.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

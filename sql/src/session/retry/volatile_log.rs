@@ -1,9 +1,9 @@
 //! The volatile value log: records the sequence values, random numbers and clock readings that a
 //! statement consumes.
 //!
-//! When the transaction is retried (see [`crate::session::retry`]), the statement gets the same values
-//! again, so that it can produce the same response. Reusing sequence values is safe: the attempt
-//! that used them was rolled back, and no other session ever receives them.
+//! When the transaction is retried (see [`crate::session::retry`]), the statement gets the same
+//! values again, so that it can produce the same response. Reusing sequence values is safe: the
+//! attempt that used them was rolled back, and no other session ever receives them.
 
 use cairn_sql_types::Oid;
 

@@ -1,7 +1,7 @@
 //! Access privilege inquiry functions (`has_*_privilege`, `pg_has_role`) and ACL functions
 //! (`acldefault`, `aclexplode`).
 
-use cairn_sql_catalog::RelationKind;
+use cairn_sql_catalog::DescriptorKind;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, default_acl};
 use cairn_sql_expr::EvalContext;
@@ -25,13 +25,13 @@ fn acldefault(c: &EvalContext, kind: &Datum, owner: u32) -> Result<Datum> {
     };
     let list = match letter {
         b'c' => Vec::new(),
-        b'r' => default_acl(RelationKind::Table, owner),
-        b's' => default_acl(RelationKind::Sequence, owner),
-        b'd' => default_acl(RelationKind::Database, owner),
-        b'f' => default_acl(RelationKind::Routine, owner),
-        b'n' => default_acl(RelationKind::Schema, owner),
+        b'r' => default_acl(DescriptorKind::Table, owner),
+        b's' => default_acl(DescriptorKind::Sequence, owner),
+        b'd' => default_acl(DescriptorKind::Database, owner),
+        b'f' => default_acl(DescriptorKind::Routine, owner),
+        b'n' => default_acl(DescriptorKind::Schema, owner),
         // Languages have the same default as types: `USAGE` for `PUBLIC`.
-        b'T' | b'l' => default_acl(RelationKind::Type, owner),
+        b'T' | b'l' => default_acl(DescriptorKind::Type, owner),
         b'L' => owner_only(Privileges::SELECT.union(Privileges::UPDATE)),
         b't' => owner_only(Privileges::CREATE),
         b'F' | b'S' => owner_only(Privileges::USAGE),
@@ -248,19 +248,17 @@ macro_rules! has {
 }
 
 static ON_TABLES: [Builtin; 6] =
-    has!("has_table_privilege" resolve_relation check_object Privileges::all_for(RelationKind::Table));
+    has!("has_table_privilege" resolve_relation check_object Privileges::all_for(DescriptorKind::Table));
 static ON_ANY_COLUMNS: [Builtin; 6] =
     has!("has_any_column_privilege" resolve_relation check_any_column Privileges::ALL_ON_COLUMN);
-static ON_SEQUENCES: [Builtin; 6] =
-    has!("has_sequence_privilege" resolve_relation check_object Privileges::all_for(RelationKind::Sequence));
+static ON_SEQUENCES: [Builtin; 6] = has!("has_sequence_privilege" resolve_relation check_object Privileges::all_for(DescriptorKind::Sequence));
 static ON_SCHEMAS: [Builtin; 6] =
-    has!("has_schema_privilege" resolve_schema check_object Privileges::all_for(RelationKind::Schema));
-static ON_DATABASES: [Builtin; 6] =
-    has!("has_database_privilege" resolve_database check_object Privileges::all_for(RelationKind::Database));
+    has!("has_schema_privilege" resolve_schema check_object Privileges::all_for(DescriptorKind::Schema));
+static ON_DATABASES: [Builtin; 6] = has!("has_database_privilege" resolve_database check_object Privileges::all_for(DescriptorKind::Database));
 static ON_TYPES: [Builtin; 6] =
-    has!("has_type_privilege" resolve_type check_object Privileges::all_for(RelationKind::Type));
+    has!("has_type_privilege" resolve_type check_object Privileges::all_for(DescriptorKind::Type));
 static ON_FUNCTIONS: [Builtin; 6] =
-    has!("has_function_privilege" resolve_function check_object Privileges::all_for(RelationKind::Routine));
+    has!("has_function_privilege" resolve_function check_object Privileges::all_for(DescriptorKind::Routine));
 
 /// Defines the overloads of `has_column_privilege`, with and without a role argument.
 macro_rules! of_columns {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, default_acl};
 use cairn_sql_catalog::role::Roles;
-use cairn_sql_catalog::{Descriptor, RelationKind};
+use cairn_sql_catalog::{Descriptor, DescriptorKind};
 use cairn_sql_types::collation;
 
 use crate::cell::*;
@@ -124,7 +124,7 @@ impl PrivilegeViews<'_> {
     /// Returns the tables and views with their schema names.
     fn tables(&self) -> Vec<(Arc<TableDesc>, String)> {
         let mut relations = self.source.relations();
-        relations.retain(|table| matches!(table.kind, RelationKind::Table | RelationKind::View));
+        relations.retain(|table| matches!(table.kind, DescriptorKind::Table | DescriptorKind::View));
         let named = |table: Arc<TableDesc>| {
             let schema = self.source.schema_name(table.schema);
             (table, schema)
@@ -201,7 +201,7 @@ impl PrivilegeViews<'_> {
         let relations =
             self.source.relations().into_iter().filter(|table| table.has_rows() || table.is_view());
         let row_types =
-            relations.map(|table| (default_acl(RelationKind::Type, table.owner), Descriptor::from(table)));
+            relations.map(|table| (default_acl(DescriptorKind::Type, table.owner), Descriptor::from(table)));
         for (acl, ty) in composites.chain(row_types) {
             let schema = self.source.schema_name(ty.schema);
             let grant_rows = self.expand_acl(ty.owner, &acl, Privileges::USAGE);
@@ -252,7 +252,7 @@ impl PrivilegeViews<'_> {
         let domains = self.source.types().into_iter().filter(|ty| ty.domain().is_some());
         let domains = domains.map(|ty| (ty.acl(Part::Whole), Descriptor::from(ty), "DOMAIN"));
         let relations = self.source.relations().into_iter();
-        let sequences = relations.filter(|relation| relation.kind == RelationKind::Sequence);
+        let sequences = relations.filter(|relation| relation.kind == DescriptorKind::Sequence);
         // A sequence with the default ACL has no rows here.
         let sequences = sequences.filter_map(|sequence| {
             Some((sequence.grants.get(&Part::Whole)?.clone(), Descriptor::from(sequence), "SEQUENCE"))

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use cairn_sql_catalog::{ObjectHeader, RelationKind, TypeDesc, TypeForm, oids};
+use cairn_sql_catalog::{DescriptorKind, ObjectHeader, TypeDesc, TypeForm, oids};
 use cairn_sql_types::domain::{Domain, DomainCheck};
 use cairn_sql_types::{Oid, Type, TypeKind};
 
@@ -40,6 +40,6 @@ pub static STANDARD_DOMAINS: LazyLock<[TypeDesc; 5]> = LazyLock::new(|| {
 });
 
 fn descriptor(id: Oid, name: &str, domain: Domain) -> TypeDesc {
-    let header = ObjectHeader::new(RelationKind::Type, id, oids::INFORMATION_SCHEMA, name).owned_by(OWNER);
+    let header = ObjectHeader::new(DescriptorKind::Type, id, oids::INFORMATION_SCHEMA, name).owned_by(OWNER);
     TypeDesc { header, array: 0, form: TypeForm::Domain(domain) }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{Part, objects_in_text};
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{RelationKind, RoutineDesc, ViewRelation};
+use cairn_sql_catalog::{DescriptorKind, RoutineDesc, ViewRelation};
 
 use super::constraints::{self, TableConstraintKind};
 use crate::cell::*;
@@ -28,7 +28,7 @@ fn view_usages(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, Arc<TableDesc
     for view in crate::views(source) {
         for used in view.view.iter().flat_map(|view| &view.relations) {
             let found = source.relation(used.id).filter(|found| {
-                matches!(found.kind, RelationKind::Table | RelationKind::View)
+                matches!(found.kind, DescriptorKind::Table | DescriptorKind::View)
                     && source.has_privs_of_role(found.owner)
             });
             all.extend(found.map(|found| (Arc::clone(&view), found, used.clone())));

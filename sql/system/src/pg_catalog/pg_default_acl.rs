@@ -1,6 +1,6 @@
 //! `pg_default_acl`: ALTER DEFAULT PRIVILEGES.
 
-use cairn_sql_catalog::{Descriptor, RelationKind};
+use cairn_sql_catalog::{Descriptor, DescriptorKind};
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, acl_to_datum};
@@ -14,7 +14,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.databases().into_iter().find(|database| database.name == current);
     let holders = database.map(Descriptor::from).into_iter().chain(crate::descriptors(source.schemas()));
     let row = |holder: &Descriptor| {
-        let schema = if holder.kind == RelationKind::Schema { holder.id } else { 0 };
+        let schema = if holder.kind == DescriptorKind::Schema { holder.id } else { 0 };
         let rows = holder.default_privileges().iter().map(|defaults| {
             VIEW.row(&[
                 ("oid", oid(defaults.id)),

@@ -1,12 +1,12 @@
 //! `pg_depend`: the dependencies that pg_dump and other tools need in order to restore objects in a
 //! valid order. Cairn's own DROP does not read this view. It uses the descriptors
-//! (`catalog/dependency.rs`).
+//! (`sql/catalog/src/dependency.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{Dependency, DependencyType, Part, objects_in_text};
-use cairn_sql_catalog::{Descriptor, FIRST_USER_OID, RelationKind, RoutineDesc, TypeForm};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, FIRST_USER_OID, RoutineDesc, TypeForm};
 use cairn_sql_types::builtin::TYPES;
 use cairn_sql_types::domain::array_oid;
 
@@ -247,7 +247,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         add_member_rows(relation, &classes, &mut rows);
         let object = (RELATIONS, relation.id);
         rows.push(dep_row(object, (SCHEMAS, relation.schema), 0, b'n'));
-        if relation.kind != RelationKind::Sequence {
+        if relation.kind != DescriptorKind::Sequence {
             // The row type, which has the relation's OID, and its array type.
             let row = (TYPE_CATALOG, relation.id);
             rows.push(dep_row(row, object, 0, b'i'));

@@ -3,7 +3,7 @@
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::extension::BUILT_IN;
 use cairn_sql_catalog::system::lookup;
-use cairn_sql_catalog::{Descriptor, RelationKind};
+use cairn_sql_catalog::{Descriptor, DescriptorKind};
 
 use super::pg_extension::PLPGSQL;
 use crate::cell::*;
@@ -43,15 +43,15 @@ pub(crate) fn objects(source: &dyn CatalogSource) -> Vec<Descriptor> {
 }
 
 /// Returns the OID of the system catalog for objects of this kind.
-pub(crate) fn class_of(kind: RelationKind) -> u32 {
+pub(crate) fn class_of(kind: DescriptorKind) -> u32 {
     match kind {
-        RelationKind::Type => 1247,
-        RelationKind::Schema => 2615,
-        RelationKind::Routine => 1255,
-        RelationKind::Extension => 3079,
-        RelationKind::Operator => 2617,
-        RelationKind::Cast => 2605,
-        RelationKind::Database => PG_DATABASE,
+        DescriptorKind::Type => 1247,
+        DescriptorKind::Schema => 2615,
+        DescriptorKind::Routine => 1255,
+        DescriptorKind::Extension => 3079,
+        DescriptorKind::Operator => 2617,
+        DescriptorKind::Cast => 2605,
+        DescriptorKind::Database => PG_DATABASE,
         _ => 1259,
     }
 }
@@ -72,7 +72,7 @@ fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
                     (object.id, 1259, i32::from(table.map_or(*attnum, |table| table.client_attnum(*attnum))))
                 }
                 Part::Index(id) => (*id, 1259, 0),
-                Part::Constraint(position) if object.kind == RelationKind::Type => {
+                Part::Constraint(position) if object.kind == DescriptorKind::Type => {
                     (domain_constraint_oid(object.id, *position as usize - 1), 2606, 0)
                 }
                 Part::Constraint(id) => {

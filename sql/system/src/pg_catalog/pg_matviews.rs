@@ -1,6 +1,6 @@
 //! `pg_matviews`: materialized views with their definitions.
 
-use cairn_sql_catalog::RelationKind;
+use cairn_sql_catalog::DescriptorKind;
 use cairn_sql_planner::plan::print::Layout;
 
 use crate::cell::*;
@@ -13,7 +13,7 @@ view! {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let (roles, context) = (source.roles(), source.text());
     let relations = source.relations();
-    let views = relations.iter().filter(|table| table.kind == RelationKind::MaterializedView);
+    let views = relations.iter().filter(|table| table.kind == DescriptorKind::MaterializedView);
     let row = |view: &std::sync::Arc<TableDesc>| {
         let definition = deparse::view(source, view, &context, Layout::default());
         VIEW.row(&[

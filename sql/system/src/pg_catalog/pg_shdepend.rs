@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cairn_sql_catalog::dependency::Part;
-use cairn_sql_catalog::{FIRST_USER_OID, RelationKind};
+use cairn_sql_catalog::{DescriptorKind, FIRST_USER_OID};
 
 use super::pg_description::{PG_AUTHID, class_of, objects};
 use crate::cell::*;
@@ -25,9 +25,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     for object in objects(source)
         .into_iter()
         .chain(crate::descriptors(databases))
-        .filter(|object| object.kind != RelationKind::Cast)
+        .filter(|object| object.kind != DescriptorKind::Cast)
     {
-        let database = if object.kind == RelationKind::Database { 0 } else { current_oid };
+        let database = if object.kind == DescriptorKind::Database { 0 } else { current_oid };
         let class = class_of(object.kind);
         all.insert((database, class, object.id, 0, object.owner, b'o'));
         for (part, acl) in &object.grants {

@@ -1,7 +1,7 @@
 //! The `pg_stat_*` and `pg_statio_*` views of tables, indexes and sequences. Row changes and
 //! maintenance commands are counted, but reads are not.
 
-use cairn_sql_catalog::RelationKind;
+use cairn_sql_catalog::DescriptorKind;
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, Rows};
@@ -46,7 +46,7 @@ fn indexes(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
 
 fn sequences(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
     let relations = source.relations();
-    let sequences = relations.iter().filter(|relation| relation.kind == RelationKind::Sequence);
+    let sequences = relations.iter().filter(|relation| relation.kind == DescriptorKind::Sequence);
     sequences.map(|sequence| row(view, source, sequence, None)).collect()
 }
 

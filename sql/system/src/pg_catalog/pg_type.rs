@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use cairn_sql_catalog::system::DESCRIPTORS;
-use cairn_sql_catalog::{RelationKind, TypeForm};
+use cairn_sql_catalog::{DescriptorKind, TypeForm};
 use cairn_sql_expr::func::proc_oid;
 use cairn_sql_expr::func::support::{EXTENSION_PREFIXES, IO_FUNCTIONS};
 use cairn_sql_types::array::delimiter;
@@ -111,7 +111,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     }
     let relations = source.relations();
     let relations = relations.iter().map(|table| &**table).chain(DESCRIPTORS.values());
-    for table in relations.filter(|table| table.kind != RelationKind::Sequence) {
+    for table in relations.filter(|table| table.kind != DescriptorKind::Sequence) {
         let entry = TypeRow {
             kind: table.row_type(),
             name: &table.name,

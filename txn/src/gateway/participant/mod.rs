@@ -56,7 +56,8 @@ pub(crate) struct RequestContext<'a> {
     /// The catalog version that the leaseholder must have if this request acquires or moves the
     /// snapshot.
     pub(crate) expected_catalog: Option<CatalogVersion>,
-    /// Whether the request is a SKIP LOCKED scan ([`crate::leaseholder::commands::skip_locked_scan`]).
+    /// Whether the request is a SKIP LOCKED scan
+    /// ([`crate::leaseholder::commands::skip_locked_scan`]).
     pub(crate) is_skip_locked_scan: bool,
     /// Whether the snapshot must be above the clocks of all leaseholders ([`super::multi_shard`]).
     pub(crate) needs_global_snapshot: bool,

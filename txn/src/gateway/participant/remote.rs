@@ -121,8 +121,8 @@ impl RemoteParticipant {
         RemoteParticipant::with_handle(RemoteTxnHandle::new(client, options.session, options.lock_timeout))
     }
 
-    /// Creates the participant for a local transaction that becomes resumable ([`crate::gateway::lasting`]).
-    /// `response` came from `leaseholder`.
+    /// Creates the participant for a local transaction that becomes resumable
+    /// ([`crate::gateway::lasting`]). `response` came from `leaseholder`.
     pub(crate) fn from_local(
         handle: RemoteTxnHandle,
         leaseholder: &Arc<Leaseholder>,
@@ -987,8 +987,8 @@ impl RemoteParticipant {
 }
 
 /// Fails if the snapshot may miss commits that another shard has acknowledged, possibly a shard
-/// that the gateway does not know of ([`crate::gateway::sides`]). `at` is the read timestamp, or zero if
-/// this request acquired the snapshot.
+/// that the gateway does not know of ([`crate::gateway::sides`]). `at` is the read timestamp, or
+/// zero if this request acquired the snapshot.
 fn check_snapshot(ctx: &RequestContext<'_>, at: Timestamp, response: &Reply) -> Result<(), TxnError> {
     if !ctx.needs_global_snapshot {
         // The keys may have belonged to another shard when the snapshot was acquired. The statement

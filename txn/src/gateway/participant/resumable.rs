@@ -1,12 +1,12 @@
 //! Makes a local transaction resumable, so that it survives a lease change like a transaction of
 //! another node (invariant `survive-lease-transfer`).
 //!
-//! A transaction on the leaseholder's node starts with direct function calls ([`crate::gateway::here`]).
-//! That is fastest, but leaves no state from which the next leaseholder could resume it
-//! ([`crate::leaseholder::lease::resume`]). Most such transactions finish within a millisecond. If the
-//! client pauses, the transaction is converted between two operations, while the lease is still
-//! valid. Afterwards, both sides look as if it had always used RPCs, with one request that took all
-//! its locks and wrote its intents:
+//! A transaction on the leaseholder's node starts with direct function calls
+//! ([`crate::gateway::here`]). That is fastest, but leaves no state from which the next leaseholder
+//! could resume it ([`crate::leaseholder::lease::resume`]). Most such transactions finish within a
+//! millisecond. If the client pauses, the transaction is converted between two operations, while
+//! the lease is still valid. Afterwards, both sides look as if it had always used RPCs, with one
+//! request that took all its locks and wrote its intents:
 //!
 //! 1. The gateway requests a timestamp by RPC. This registers it with the leaseholder, and proves
 //!    that the lease was valid at that time: the locks were held until then, and the snapshot

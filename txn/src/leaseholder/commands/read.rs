@@ -1,8 +1,8 @@
 //! Evaluation of point reads and scans at the leaseholder.
 //!
 //! A read merges committed versions with the intents that it must see: the reader's own, and those
-//! of transactions that are committed but not resolved ([`crate::leaseholder::intents::holder`]). It checks
-//! intents before versions, so that a concurrent resolution cannot hide a key.
+//! of transactions that are committed but not resolved ([`crate::leaseholder::intents::holder`]).
+//! It checks intents before versions, so that a concurrent resolution cannot hide a key.
 
 use std::iter::Peekable;
 use std::ops::Range;

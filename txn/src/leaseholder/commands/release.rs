@@ -63,7 +63,8 @@ impl Leaseholder {
     /// This never needs to wait: no write of a locked key is in flight, and a large transaction has
     /// no intent on it even if it has some nearby. A transaction that commits at its snapshot
     /// therefore never waits after choosing that timestamp. That matters because the timestamp may
-    /// come from another clock and equal that of a writer here ([`crate::leaseholder::concurrency::latch`]).
+    /// come from another clock and equal that of a writer here
+    /// ([`crate::leaseholder::concurrency::latch`]).
     pub(crate) fn validate_observed(
         &self,
         key: &[u8],

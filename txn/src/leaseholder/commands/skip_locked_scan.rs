@@ -10,8 +10,9 @@
 //!
 //! - Such a commit is concurrent with the scan: its client is acknowledged only after the scan has
 //!   begun. The scan does wait for commits that were acknowledged earlier but are still latched
-//!   ([`LatchGuard::allow_ack`](crate::leaseholder::concurrency::latch::LatchGuard::allow_ack)). A job whose commit was
-//!   acknowledged is therefore found by any later scan, unless another worker has it.
+//!   ([`LatchGuard::allow_ack`](crate::leaseholder::concurrency::latch::LatchGuard::allow_ack)). A
+//!   job whose commit was acknowledged is therefore found by any later scan, unless another worker
+//!   has it.
 //! - All keys of a skipped commit are omitted, whether or not it is applied meanwhile, and all
 //!   other keys are read at the scan's timestamp. The result is a subset of that snapshot.
 //! - An index entry and its row are read one after the other. A commit that changes both in between

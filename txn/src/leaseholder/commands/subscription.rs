@@ -6,8 +6,8 @@
 //! once it is readable.
 //!
 //! Such a commit always takes the current time
-//! ([`Leaseholder::commit`](crate::leaseholder::Leaseholder::commit)), never a lower timestamp. A commit that
-//! starts after another has finished therefore has the later timestamp.
+//! ([`Leaseholder::commit`](crate::leaseholder::Leaseholder::commit)), never a lower timestamp. A
+//! commit that starts after another has finished therefore has the later timestamp.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

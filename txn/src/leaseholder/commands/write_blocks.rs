@@ -7,10 +7,11 @@
 //! excludes other writers ([`crate::leaseholder::concurrency::latch`]):
 //!
 //! - No other transaction has locks or intents in the span, except committed transactions that the
-//!   snapshot includes. Their intents are resolved first ([`crate::leaseholder::commit::with_intents`]).
+//!   snapshot includes. Their intents are resolved first
+//!   ([`crate::leaseholder::commit::with_intents`]).
 //! - Updated rows are unchanged since the snapshot, because nothing was committed to the table
-//!   after it ([`crate::leaseholder::concurrency::last_write`]). For inserted rows, one pass over the span shows that they
-//!   are absent.
+//!   after it ([`crate::leaseholder::concurrency::last_write`]). For inserted rows, one pass over
+//!   the span shows that they are absent.
 //! - The transaction itself has written nothing in the span.
 //!
 //! If a check fails, the rows get individual intents, which is only slower. That also happens to a

@@ -18,14 +18,16 @@
 //! 1. The anchor's range gets its new versions, the commit marker (invariant `apply-at-most-once`),
 //!    and a record that holds the *secondary writes* for the other ranges. The client is
 //!    acknowledged, and this range's latches are released.
-//! 2. The other ranges get their versions, batched with those of other commits ([`crate::leaseholder::debts`]).
+//! 2. The other ranges get their versions, batched with those of other commits
+//!    ([`crate::leaseholder::commit::roll_forward`]).
 //! 3. The record is removed, also in a batch.
 //!
 //! The keys of the secondary writes stay latched at the commit timestamp until step 2 is done.
 //! Readers and writers wait for them as for any in-flight write; the keys between them are
 //! unaffected (invariant `exact-intent-keys`). No intents are needed, because any leaseholder of
 //! these keys also has the record: **a new leaseholder rolls secondary writes forward before it
-//! serves** ([`crate::leaseholder::lease::recovery`]), and no range leaves the shard while any are pending.
+//! serves** ([`crate::leaseholder::lease::recovery`]), and no range leaves the shard while any are
+//! pending.
 //!
 //! Commits across shards do need intents; see [`crate::leaseholder::prepared`].
 

@@ -5,8 +5,9 @@
 //! resolution. An abort resolves the intents and removes the record. After a crash, pending means
 //! aborted.
 //!
-//! A small multi-shard commit starts with a *staging* record instead ([`crate::leaseholder::staging`]). A
-//! multi-range commit within one shard has a record but no intents ([`crate::leaseholder::ranges`]).
+//! A small multi-shard commit starts with a *staging* record instead
+//! ([`crate::leaseholder::staging`]). A multi-range commit within one shard has a record but no
+//! intents ([`crate::leaseholder::ranges`]).
 
 use bytes::Bytes;
 use cairn_kv::effects::{RawWrite, VersionWrite};

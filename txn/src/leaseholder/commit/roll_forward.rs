@@ -6,7 +6,8 @@
 //! one round of messages, like any other. The keys stay latched until then, and a request that
 //! waits for such a latch flushes the batch at once.
 //!
-//! The intent resolution of multi-shard commits uses the same batches ([`crate::leaseholder::endings`]).
+//! The intent resolution of multi-shard commits uses the same batches
+//! ([`crate::leaseholder::endings`]).
 //!
 //! Recovery recognizes a secondary write as applied if the key's newest version has its timestamp
 //! or a later one. A deletion may have been garbage-collected since. But thresholds wait for

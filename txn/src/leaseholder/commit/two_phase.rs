@@ -25,9 +25,9 @@
 //! # Atomic visibility
 //!
 //! A key is latched from before its leaseholder chooses a timestamp until its version is in place.
-//! A reader at or above the latch's timestamp waits ([`crate::leaseholder::concurrency::latch`]). A reader below it either
-//! came before the choice or is unaffected by the commit. Raising the timestamp releases the
-//! readers in between, which have not seen anything yet.
+//! A reader at or above the latch's timestamp waits ([`crate::leaseholder::concurrency::latch`]). A
+//! reader below it either came before the choice or is unaffected by the commit. Raising the
+//! timestamp releases the readers in between, which have not seen anything yet.
 //!
 //! A reader therefore never encounters such an intent. This holds across lease changes too:
 //! **before it serves, a new leaseholder latches the keys of all such intents, at their
@@ -80,10 +80,11 @@
 //!
 //! # Large transactions
 //!
-//! A transaction that outgrows memory writes intents while it runs ([`crate::leaseholder::commands::write_intents`]), at
-//! each shard that owns the keys. For these, preparing means fixing a timestamp above all readers
-//! that have pushed the transaction ([`crate::leaseholder::intents::holder`]). Validation raises that timestamp
-//! and has nothing more to write. The record is the usual one of a large transaction.
+//! A transaction that outgrows memory writes intents while it runs
+//! ([`crate::leaseholder::commands::write_intents`]), at each shard that owns the keys. For these,
+//! preparing means fixing a timestamp above all readers that have pushed the transaction
+//! ([`crate::leaseholder::intents::holder`]). Validation raises that timestamp and has nothing more
+//! to write. The record is the usual one of a large transaction.
 //!
 //! Until it has validated, a leaseholder may abort its part unilaterally, because the transaction
 //! cannot commit without its vote. A successor that finds such intents, and does not resume the

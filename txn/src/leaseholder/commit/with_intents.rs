@@ -2,8 +2,9 @@
 //!
 //! The commit fixes a timestamp, refreshes the reads, and proposes one small command: the committed
 //! record, plus the marker by which a resend is recognized. The client is then acknowledged, and
-//! reads treat the intents as versions ([`crate::leaseholder::intents::holder`]). Afterwards the intents are
-//! resolved span by span, in each span after those of earlier commits, and the record is removed.
+//! reads treat the intents as versions ([`crate::leaseholder::intents::holder`]). Afterwards the
+//! intents are resolved span by span, in each span after those of earlier commits, and the record
+//! is removed.
 //!
 //! From the record's proposal on, the work runs in its own task, so that a disconnecting client
 //! cannot interrupt it. The same holds for an abort.

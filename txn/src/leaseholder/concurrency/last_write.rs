@@ -3,10 +3,10 @@
 //!
 //! Keys are grouped by a short prefix that identifies the table or index. A commit records its
 //! timestamp here before it releases its latches or, if it has intents, before it is removed from
-//! [`crate::leaseholder::intents::holder`]. A refresh up to some timestamp checks here only after its span is
-//! recorded as read at that timestamp and all in-flight writes at or below it have finished
-//! ([`super::latch`]). Every commit up to that timestamp is then recorded, and every later one is
-//! above it.
+//! [`crate::leaseholder::intents::holder`]. A refresh up to some timestamp checks here only after
+//! its span is recorded as read at that timestamp and all in-flight writes at or below it have
+//! finished ([`super::latch`]). Every commit up to that timestamp is then recorded, and every later
+//! one is above it.
 //!
 //! Prefixes with the same hash share an entry. That is conservative: a false positive only costs a
 //! scan of the engine.

@@ -45,15 +45,15 @@
 //! refresh, and only for latch sets and large transactions with lower timestamps. Timestamps from
 //! the clock are distinct, and a timestamp between clock ticks is chosen again if another set is
 //! held at it. A writer that commits at its snapshot may share a timestamp with another writer, but
-//! it refreshes nothing and so never waits. [`crate::leaseholder::commands::release`] explains why it does not wait for
-//! its locked keys either.
+//! it refreshes nothing and so never waits. [`crate::leaseholder::commands::release`] explains why
+//! it does not wait for its locked keys either.
 //!
 //! # Special cases
 //!
-//! - A write of intent blocks ([`crate::leaseholder::commands::write_blocks`]) latches the whole *span* from its first to
-//!   its last key, against other writers only. Readers need not see this latch: either the intents
-//!   commit above a timestamp taken after their read, or they push the transaction
-//!   ([`crate::leaseholder::intents::holder`]).
+//! - A write of intent blocks ([`crate::leaseholder::commands::write_blocks`]) latches the whole
+//!   *span* from its first to its last key, against other writers only. Readers need not see this
+//!   latch: either the intents commit above a timestamp taken after their read, or they push the
+//!   transaction ([`crate::leaseholder::intents::holder`]).
 //! - A multi-shard commit holds latches at several leaseholders, first each at its own timestamp,
 //!   then all at the highest ([`LatchSet::raise`]). Waiters check again when it is raised.
 //!   [`crate::leaseholder::prepared`] explains why this cannot deadlock.

@@ -1,12 +1,14 @@
-//! Asynchronous, batched intent resolution after multi-shard commits ([`crate::leaseholder::prepared`]).
+//! Asynchronous, batched intent resolution after multi-shard commits
+//! ([`crate::leaseholder::prepared`]).
 //!
 //! Resolving each transaction separately would take as many Raft entries again as committing it,
 //! plus a request to every other shard. Correctness does not depend on *when* it happens: the keys
 //! stay latched until their versions are in place, and a new leaseholder finds the record and the
 //! intents. The work is therefore delayed and batched:
 //!
-//! 1. Local resolutions join the batch of secondary writes ([`crate::leaseholder::commit::roll_forward`]), with one
-//!    entry per range. At the anchor, the same entry marks staging records as committed.
+//! 1. Local resolutions join the batch of secondary writes
+//!    ([`crate::leaseholder::commit::roll_forward`]), with one entry per range. At the anchor, the
+//!    same entry marks staging records as committed.
 //! 2. Resolve requests for other shards are batched into one RPC per shard. A participant with
 //!    intents waits for that request, and asks the anchor only if it does not arrive.
 //!

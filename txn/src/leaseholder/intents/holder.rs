@@ -13,14 +13,14 @@
 //! # Committed but unresolved intents
 //!
 //! Once the transaction has committed, reads at or above the commit timestamp treat its intents as
-//! versions ([`crate::leaseholder::commands::read`]). They need not wait for resolution, which takes seconds for a million
-//! rows. This is correct because:
+//! versions ([`crate::leaseholder::commands::read`]). They need not wait for resolution, which
+//! takes seconds for a million rows. This is correct because:
 //!
 //! - A key with an intent has no newer version, since a writer has the intent resolved first
 //!   ([`super::unresolved`]). Only intent blocks can be written on top of committed intents
-//!   ([`crate::leaseholder::commands::write_blocks`]), and each of their keys is resolved after the intent below it. A
-//!   read therefore prefers the intent of the latest committed transaction, and falls back to
-//!   versions last.
+//!   ([`crate::leaseholder::commands::write_blocks`]), and each of their keys is resolved after the
+//!   intent below it. A read therefore prefers the intent of the latest committed transaction, and
+//!   falls back to versions last.
 //! - Each key's intent becomes a version atomically. A read checks intents before versions, so it
 //!   cannot miss both.
 //! - Some operations need *every* commit to exist as versions: raising GC thresholds, closing a

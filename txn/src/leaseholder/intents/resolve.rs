@@ -178,7 +178,7 @@ impl Leaseholder {
     /// apply them before the next lease.
     ///
     /// Their versions are secondary writes, which are filtered before each retry
-    /// ([`crate::leaseholder::debts`]). All other effects are idempotent.
+    /// ([`crate::leaseholder::commit::roll_forward`]). All other effects are idempotent.
     pub(crate) async fn propose_until_done(
         self: &Arc<Leaseholder>,
         mut effects: Effects,

@@ -4,8 +4,9 @@
 //! Every read and lock under the lease therefore concerned these keys, and no other leaseholder
 //! could change them meanwhile (invariant `confirm-reads`).
 //!
-//! A gateway may still ask for other keys, because range caches can be stale ([`crate::survey`]),
-//! even on this node. Every request is checked against the spans here.
+//! A gateway may still ask for other keys, because range caches can be stale
+//! ([`crate::shards::range_gossip`]), even on this node. Every request is checked against the spans
+//! here.
 
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;

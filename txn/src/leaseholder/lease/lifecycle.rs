@@ -317,7 +317,7 @@ pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
         let store = strong_db.store();
         if !is_gossiping && !store.ranges().cover_all_keys() {
             is_gossiping = true;
-            store.env().runtime.spawn("surveys", Box::pin(run_range_gossip(Weak::clone(&db))));
+            store.env().runtime.spawn("range gossip", Box::pin(run_range_gossip(Weak::clone(&db))));
         }
         let shards = strong_db.shards();
         if !is_reporting && shards.len() > 1 {

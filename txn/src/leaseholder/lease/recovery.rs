@@ -1,18 +1,18 @@
 //! Recovery of unfinished transactions when a lease begins.
 //!
-//! Secondary writes listed in records are rolled forward ([`crate::leaseholder::ranges`]). Apart from those, the
-//! intents show exactly where unfinished transactions wrote. One pass over the `lock` column family
-//! finds these transactions, and their records give the outcome; no record, or a pending one, means
-//! aborted. They are resolved by span in commit order, because intent blocks may lie on top of an
-//! earlier transaction's intents. Finally, the remaining records are removed.
+//! Secondary writes listed in records are rolled forward ([`crate::leaseholder::ranges`]). Apart
+//! from those, the intents show exactly where unfinished transactions wrote. One pass over the
+//! `lock` column family finds these transactions, and their records give the outcome; no record, or
+//! a pending one, means aborted. They are resolved by span in commit order, because intent blocks
+//! may lie on top of an earlier transaction's intents. Finally, the remaining records are removed.
 //!
 //! The pass does not read a block that is followed by another of the same transaction and table; it
 //! assumes that the block extends to the next. Its duration therefore depends on the number of
 //! entries, not of rows.
 //!
 //! Recovery does not wait for a large committed transaction. Reads treat its intents as versions
-//! ([`crate::leaseholder::intents::holder`]), as they did before, and it is resolved in the background. In a
-//! cluster, large transactions are also aborted in the background.
+//! ([`crate::leaseholder::intents::holder`]), as they did before, and it is resolved in the
+//! background. In a cluster, large transactions are also aborted in the background.
 //!
 //! After a lease change, gateways may resume transactions that have not committed
 //! ([`super::resume`]). Their intents are kept.
@@ -20,8 +20,8 @@
 //! Each shard scans only its own keys. Otherwise a node that takes over many shards would scan the
 //! remains of all shards' commits once per shard. If a transaction's anchor is in another shard,
 //! its intents are latched and that shard is asked for the outcome. If the anchor is here, other
-//! shards may still have intents and need the record ([`crate::leaseholder::prepared`]). The intents of a
-//! transaction with a staging record are latched too, until its outcome is determined
+//! shards may still have intents and need the record ([`crate::leaseholder::prepared`]). The
+//! intents of a transaction with a staging record are latched too, until its outcome is determined
 //! ([`crate::leaseholder::staging`]).
 
 use std::collections::{BTreeMap, BTreeSet};

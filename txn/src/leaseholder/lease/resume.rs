@@ -2,10 +2,10 @@
 //!
 //! A leaseholder's in-memory state is void once its lease ends. For a remote transaction
 //! ([`crate::rpc`]), that state is its locks and the versions observed under them. The gateway has
-//! a copy, built from the responses ([`crate::gateway::participant::open_txns`]). Before a new leaseholder
-//! serves anything, it asks every gateway for its open transactions and recreates them, so no other
-//! transaction can take their locks in between. Requests that were in flight are resent like any
-//! unanswered request, and find their transaction.
+//! a copy, built from the responses ([`crate::gateway::participant::open_txns`]). Before a new
+//! leaseholder serves anything, it asks every gateway for its open transactions and recreates them,
+//! so no other transaction can take their locks in between. Requests that were in flight are resent
+//! like any unanswered request, and find their transaction.
 //!
 //! A gateway that does not respond in time is skipped, and its transactions fail with 40001. So do
 //! local transactions of the old leaseholder, unless they are resumable

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::row_expression::replace_columns;
-use cairn_sql_catalog::{ColumnDesc, Inherited, RelationKind, RowExpression, TableDesc};
+use cairn_sql_catalog::{ColumnDesc, DescriptorKind, Inherited, RowExpression, TableDesc};
 use cairn_sql_parser::ast::{ColumnDef, CreateTable, ObjectName};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
@@ -166,7 +166,7 @@ impl Binder<'_> {
         }
         let is_temporary = table.temporary || table.name.schema.as_deref() == Some("pg_temp");
         let message = match (parent.is_temporary(), is_temporary) {
-            _ if parent.kind != RelationKind::Table => {
+            _ if parent.kind != DescriptorKind::Table => {
                 format!("inherited relation \"{name}\" is not a table or foreign table")
             }
             _ if !is_partition && parent.is_partitioned() => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::row_expression;
 use cairn_sql_catalog::{
-    ColumnDesc, DeferredKey, IndexDesc, IndexKey, IndexMethod, Inherited, RelationKind, RowExpression,
+    ColumnDesc, DeferredKey, DescriptorKind, IndexDesc, IndexKey, IndexMethod, Inherited, RowExpression,
     TableDesc,
 };
 use cairn_sql_parser::ast::{
@@ -82,7 +82,7 @@ impl Binder<'_> {
             return Err(self.undefined_relation(name));
         };
         self.check_schema_usage(name.schema.as_deref(), source.schema, name.position)?;
-        if source.kind == RelationKind::Sequence {
+        if source.kind == DescriptorKind::Sequence {
             let message = format!("relation \"{}\" is invalid in LIKE clause", source.name);
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
                 .detail("This operation is not supported for sequences.")

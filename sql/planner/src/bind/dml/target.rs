@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::{CheckOption, ColumnDesc, IndexDesc, RelationKind, TableDesc, TriggerDesc};
+use cairn_sql_catalog::{CheckOption, ColumnDesc, DescriptorKind, IndexDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{
     Distinct, Ident, ObjectName, PolicyCommand, Query, QueryBody, Select, TableRef, TriggerTiming,
@@ -264,7 +264,7 @@ impl Binder<'_> {
             let (select, name) = as_simple_view(query).map_err(rejection)?;
             let base = match self.lookup_relation(&name)? {
                 ResolvedRelation::Table(base)
-                    if matches!(base.kind, RelationKind::Table | RelationKind::View) =>
+                    if matches!(base.kind, DescriptorKind::Table | DescriptorKind::View) =>
                 {
                     base
                 }
@@ -502,7 +502,7 @@ impl Binder<'_> {
     pub(crate) fn lookup_target_relation(&self, name: &ObjectName) -> Result<Arc<TableDesc>> {
         // Try user relations first. System catalogs cannot be modified.
         if let Some(table) = self.catalog.table(name.schema.as_deref(), &name.name) {
-            if !matches!(table.kind, RelationKind::Table | RelationKind::View) {
+            if !matches!(table.kind, DescriptorKind::Table | DescriptorKind::View) {
                 let message = format!("cannot change {} \"{}\"", table.kind.noun(), table.name);
                 return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
             }

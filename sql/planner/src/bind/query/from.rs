@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::cache::RELATIONS_BY_OID;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::system::{SystemView, descriptor};
-use cairn_sql_catalog::{ColumnDesc, RelationKind, TableDesc, ViewDesc};
+use cairn_sql_catalog::{ColumnDesc, DescriptorKind, TableDesc, ViewDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{TABLESAMPLE, quote_literal};
 use cairn_sql_parser::ast::{
@@ -262,7 +262,7 @@ impl Binder<'_> {
             }
         }
         let sequence = self.catalog.table(name.schema.as_deref(), &name.name);
-        let sequence = sequence.filter(|found| found.kind == RelationKind::Sequence);
+        let sequence = sequence.filter(|found| found.kind == DescriptorKind::Sequence);
         let found = match sequence {
             Some(sequence) => ResolvedRelation::Table(sequence),
             None => self.lookup_relation(name)?,
@@ -280,7 +280,7 @@ impl Binder<'_> {
                     _ => system_scan(view),
                 }
             }
-            ResolvedRelation::Table(table) if table.kind == RelationKind::Sequence => {
+            ResolvedRelation::Table(table) if table.kind == DescriptorKind::Sequence => {
                 let plan = self.expand_view(&self.sequence_as_view(table), ref_name, name.position)?;
                 let relation = relation_of(&table.name, &plan.schema);
                 (plan, relation)
@@ -311,7 +311,9 @@ impl Binder<'_> {
             ResolvedRelation::Table(table) => Some(self.catalog.schema_name(table.schema)),
         };
         relation.row = match &found {
-            ResolvedRelation::Table(table) if table.kind != RelationKind::Sequence => Some(table.row_type()),
+            ResolvedRelation::Table(table) if table.kind != DescriptorKind::Sequence => {
+                Some(table.row_type())
+            }
             ResolvedRelation::Table(_) => None,
             ResolvedRelation::System(view) => descriptor(view.oid).map(TableDesc::row_type),
         };

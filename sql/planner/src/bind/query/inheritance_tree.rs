@@ -1,5 +1,5 @@
-//! Tables with all that inherit from them, and partitioned tables: see
-//! [`cairn_sql_catalog::inheritance_tree`].
+//! Binds a reference to a partitioned table, or to a table with all its descendants.
+//! [`cairn_sql_catalog::inheritance_tree`] defines the result.
 
 use std::sync::Arc;
 

@@ -25,8 +25,8 @@ enum DocumentValue {
     Plans(Vec<Fields>),
 }
 
-/// Formats a plan as a document. Nodes are numbered as in [`crate::optimize::explain()`]. `summary` holds the
-/// fields that follow the plan.
+/// Formats a plan as a document. Nodes are numbered as in [`crate::optimize::explain()`]. `summary`
+/// holds the fields that follow the plan.
 pub fn explain_document(
     node: &Node,
     format: ExplainFormat,
