@@ -107,7 +107,7 @@ fn detects_split_forgetting_reads() {
 
 #[test]
 fn detects_commands_routed_by_stale_descriptors() {
-    assert_detected_within(InjectedBug::StaleRanges, 40, &["Batch", "is lost", "is superseded"]);
+    assert_detected_within(InjectedBug::StaleRanges, 40, &["Batch", "is lost", "superseded version"]);
 }
 
 #[test]

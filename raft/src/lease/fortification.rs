@@ -191,7 +191,7 @@ mod tests {
             supported(&mut liveness, store, 1, 1, until);
         }
         fortification.update(&liveness);
-        assert_eq!(fortification.until(), Timestamp::ZERO, "supported, but followed by nobody");
+        assert_eq!(fortification.until(), Timestamp::ZERO, "supported, but no follower has acknowledged");
         let follows =
             |store| fortification.record_ack(store, FollowerAck { incarnation: 1, epoch: 1 }, &liveness);
         follows(2);

@@ -165,7 +165,7 @@ async fn decommission(links: &NodeConnector, host: &str, leaving: &[u64]) -> Res
         for node in leaving {
             let Some(status) = nodes.iter().find(|status| status.peer.node == *node) else { continue };
             if !status.peer.is_leaving {
-                return Err(Error::new(format!("node {node} stays: it has been recommissioned meanwhile")));
+                return Err(Error::new(format!("node {node} was recommissioned before it could be removed")));
             }
             let (is_removed, description) = decommission_progress(status, &nodes);
             all_removed &= is_removed;

@@ -349,10 +349,10 @@ mod tests {
         let dead = NodeStatus { peer: peer(2, 20), ..NodeStatus::default() };
         let left = NodeStatus { peer: peer(3, 30), ..NodeStatus::default() };
         let expected = "\
-node  address  sql address  live  membership      lease  replica  behind  uptime  version
-1     a:10     a:11         yes   active          yes    voter    0       1h1m    1.2
-2     a:20     a:21         no    active          no     learner  -       -       -
-3     a:30     a:31         no    decommissioned  no     -        -       -       -
+node  address  sql address  live  membership      lease  replica  lag  uptime  version
+1     a:10     a:11         yes   active          yes    voter    0    1h1m    1.2
+2     a:20     a:21         no    active          no     learner  -    -       -
+3     a:30     a:31         no    decommissioned  no     -        -    -       -
 ";
         assert_eq!(format_table(&[leader, dead, left]), expected);
     }
@@ -379,10 +379,10 @@ node  address  sql address  live  membership      lease  replica  behind  uptime
         let of_second = vec![replica(5, 1, VOTER, 0), replica(5, 2, VOTER, 4), replica(5, 3, LEARNER, 0)];
         let (second, third) = (node(2, vec![5], of_second), node(3, vec![], vec![]));
         let expected = "\
-node  address  sql address  live  membership       lease  replica            behind  uptime  version
-1                           yes   active           1      voter              0       0s
-2                           yes   active           1      voter in 1 of 2    7       0s
-3                           yes   decommissioning  0      learner in 1 of 2  0       0s
+node  address  sql address  live  membership       lease  replica            lag  uptime  version
+1                           yes   active           1      voter              0    0s
+2                           yes   active           1      voter in 1 of 2    7    0s
+3                           yes   decommissioning  0      learner in 1 of 2  0    0s
 ";
         assert_eq!(format_table(&[first.clone(), second, third.clone()]), expected);
         assert!(

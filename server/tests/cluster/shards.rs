@@ -254,7 +254,7 @@ async fn idle_local_transaction_survives_lease_transfers() {
     // transaction.
     let machine_stalled = || {
         let signs =
-            ["withdrew liveness support", "has not told of its transactions in time", "has fallen silent"];
+            ["withdrew liveness support", "timed out waiting for a gateway's", "an unresponsive gateway"];
         cluster.nodes.iter().any(|node| signs.iter().any(|sign| node.log().contains(sign)))
     };
     for node in [2, 3] {

@@ -324,7 +324,7 @@ pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
             shard.client.start_heartbeats();
             if shard.lease_task.try_claim() {
                 let task = track_lease(Weak::clone(&db), shard.id, store.lease_changes());
-                store.env().runtime.spawn("tenures", Box::pin(task));
+                store.env().runtime.spawn("lease_lifecycle", Box::pin(task));
             }
         }
         drop(strong_db);
