@@ -117,7 +117,7 @@ fn unsafe_or_invalid_addresses_are_rejected() {
         "--http-addr",
         "0.0.0.0:0",
     ]);
-    assert!(line.contains("--http-addr 0.0.0.0:0 would show") && line.contains("--insecure"), "{line}");
+    assert!(line.contains("--http-addr 0.0.0.0:0 would expose") && line.contains("--insecure"), "{line}");
     let line = start_error(&["--store", store.to_str().unwrap(), "--sql-addr", "nonsense"]);
     assert_eq!(line, "cairn: --sql-addr nonsense is not an address: HOST:PORT is expected");
     let address = format!("127.0.0.1:{}", free_port());

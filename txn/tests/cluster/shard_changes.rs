@@ -109,7 +109,7 @@ fn no_task_outlives_its_shard() {
         let leader = cluster.start_all().await;
         let check_tasks = async |shards: usize| {
             cluster.sleep_ms(2_000).await;
-            for name in ["tenures", "announcements"] {
+            for name in ["lease_lifecycle", "gateway heartbeats"] {
                 assert_eq!(cluster.running_tasks(name), shards * NODES, "{name}");
             }
         };
