@@ -62,6 +62,10 @@ pub fn startup(role: &str) -> Vec<u8> {
     message(0, format!("\0\x03\0\0user\0{role}\0database\0postgres\0\0").as_bytes()).split_off(1)
 }
 
+/// Errors in user input that PostgreSQL, and therefore Cairn, reports with SQLSTATE XX000.
+const POSTGRESQL_XX000: [&str; 4] =
+    ["Syntax error near", "Unexpected end of string", "unrecognized weight", "cannot have explicit members"];
+
 /// Sends complete messages in a new session, inside a transaction that is left uncommitted.
 /// Panics if the node reports an internal error or corruption (SQLSTATE class XX).
 pub fn run(messages: &[u8]) {
@@ -82,7 +86,8 @@ fn run_as(address: SocketAddr, role: &str, messages: &[u8]) {
         && let Some((body, after)) = after.split_at_checked(u32::from_be_bytes(*length) as usize - 4)
     {
         let is_internal = kind == b'E' && body.split(|&byte| byte == 0).any(|f| f.starts_with(b"CXX"));
-        assert!(!is_internal, "{}", body.escape_ascii());
+        let text = body.escape_ascii().to_string();
+        assert!(!is_internal || POSTGRESQL_XX000.iter().any(|known| text.contains(known)), "{text}");
         logged_in |= kind == b'Z';
         rest = after;
     }
