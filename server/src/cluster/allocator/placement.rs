@@ -9,7 +9,7 @@
 //! truncation. A node gets a new replica once it is reliably back.
 //!
 //! This applies to the first shard always, and to all shards in clusters of up to 3 nodes. In
-//! larger clusters the other shards have voters only; see [`crate::cluster::seats`].
+//! larger clusters the other shards have voters only; see [`crate::cluster::allocator`].
 //!
 //! **Voters are spread across localities.** Candidate sets are compared by their closest pair
 //! first, because one failure that takes out both loses the quorum. A vote moves between healthy

@@ -1,6 +1,6 @@
 //! The replica reconciler: a background loop that executes the decisions of
-//! [`placement`](super::placement) and [`shard_placement`](crate::cluster::seats), and transfers
-//! leases.
+//! [`placement`](super::placement) and [`shard_placement`](crate::cluster::allocator), and
+//! transfers leases.
 //!
 //! Each node reconciles the shards whose leases it holds (see [`Store::split_into_new_shard`]). It
 //! makes one change at a time. Any change may fail, in which case the next round plans again from

@@ -1,5 +1,5 @@
-//! Shard weights for the replica allocator ([`crate::cluster::seats`]). A weight combines a shard's
-//! replication load and its size.
+//! Shard weights for the replica allocator ([`crate::cluster::allocator`]). A weight combines a
+//! shard's replication load and its size.
 //!
 //! Moving a replica copies all of its data, so load is averaged over many minutes, rather than over
 //! seconds as for leases ([`super::lease_rebalancer`]). The leaseholder measures the weight and

@@ -341,7 +341,7 @@ impl Leaseholder {
         let locks = mvcc::locks(self.engine(), key, &end, MAX_LOCKS_PER_KEY)?;
         let mut others = locks.iter().filter(|lock| own.is_none_or(|own| own.identity.txn_id != lock.txn_id));
         // An unregistered transaction has either finished between the two checks, or has its keys
-        // latched ([`crate::leaseholder::prepared`]).
+        // latched ([`crate::leaseholder::commit::two_phase`]).
         match others.find_map(|lock| self.intent_holders.find(&lock.txn_id)) {
             Some(holder) => Ok(Some(holder)),
             None => self.block_of_other(key, own),

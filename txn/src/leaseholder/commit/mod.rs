@@ -16,12 +16,13 @@
 //!    because this transaction serializes before them.
 //! 5. Replicate the new versions, together with a marker by which a resent commit is recognized
 //!    (invariant `apply-at-most-once`). Keys in several ranges need more than one entry
-//!    ([`super::ranges`]).
+//!    ([`crate::leaseholder::commit::multi_range`]).
 //!
 //! A transaction that commits at its read timestamp needs no refresh. Locking reads aim for this
 //! case by advancing the snapshot past the versions that they find.
 //!
-//! A multi-shard commit runs the same steps in separate phases ([`super::prepared`]).
+//! A multi-shard commit runs the same steps in separate phases
+//! ([`crate::leaseholder::commit::two_phase`]).
 
 pub(crate) mod multi_range;
 pub mod parallel;

@@ -29,7 +29,7 @@
 //! serves** ([`crate::leaseholder::lease::recovery`]), and no range leaves the shard while any are
 //! pending.
 //!
-//! Commits across shards do need intents; see [`crate::leaseholder::prepared`].
+//! Commits across shards do need intents; see [`crate::leaseholder::commit::two_phase`].
 
 use std::sync::Arc;
 

@@ -6,8 +6,8 @@
 //! aborted.
 //!
 //! A small multi-shard commit starts with a *staging* record instead
-//! ([`crate::leaseholder::staging`]). A multi-range commit within one shard has a record but no
-//! intents ([`crate::leaseholder::ranges`]).
+//! ([`crate::leaseholder::commit::parallel`]). A multi-range commit within one shard has a record
+//! but no intents ([`crate::leaseholder::commit::multi_range`]).
 
 use bytes::Bytes;
 use cairn_kv::effects::{RawWrite, VersionWrite};

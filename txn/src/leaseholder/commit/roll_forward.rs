@@ -1,4 +1,5 @@
-//! Rolls forward the secondary writes of multi-range commits ([`crate::leaseholder::ranges`]).
+//! Rolls forward the secondary writes of multi-range commits
+//! ([`crate::leaseholder::commit::multi_range`]).
 //!
 //! The transaction is already committed: its record in the anchor range holds the writes for the
 //! other ranges. We batch them into one Raft entry per range, and those entries share a log record

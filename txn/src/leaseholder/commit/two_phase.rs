@@ -20,7 +20,7 @@
 //! If only one shard has writes, there are no intents and no record. If all participants have
 //! writes and the keys are few, the anchor writes intents too, together with a staging record. The
 //! client is then acknowledged after the second phase, which is usually combined with the first
-//! ([`crate::leaseholder::staging`]).
+//! ([`crate::leaseholder::commit::parallel`]).
 //!
 //! # Atomic visibility
 //!
@@ -285,7 +285,7 @@ pub enum PrepareMode {
     /// Give up if another transaction is in the way.
     NoWait,
     /// Like `NoWait`, and succeed only if the writes can commit at exactly this timestamp
-    /// ([`crate::leaseholder::staging`]).
+    /// ([`crate::leaseholder::commit::parallel`]).
     At(Timestamp),
 }
 

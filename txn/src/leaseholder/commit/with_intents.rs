@@ -9,7 +9,8 @@
 //! From the record's proposal on, the work runs in its own task, so that a disconnecting client
 //! cannot interrupt it. The same holds for an abort.
 //!
-//! A multi-shard commit runs the same steps in separate phases ([`crate::leaseholder::prepared`]).
+//! A multi-shard commit runs the same steps in separate phases
+//! ([`crate::leaseholder::commit::two_phase`]).
 
 use std::sync::Arc;
 

@@ -56,7 +56,7 @@
 //!   transaction ([`crate::leaseholder::intents::holder`]).
 //! - A multi-shard commit holds latches at several leaseholders, first each at its own timestamp,
 //!   then all at the highest ([`LatchSet::raise`]). Waiters check again when it is raised.
-//!   [`crate::leaseholder::prepared`] explains why this cannot deadlock.
+//!   [`crate::leaseholder::commit::two_phase`] explains why this cannot deadlock.
 //! - A multi-range commit applies some keys before others. A new set takes over the remaining keys,
 //!   at the same timestamp, before the first is released ([`LatchGuard::keep_only`]). A request
 //!   that has waited for a set must therefore check again.

@@ -1,5 +1,5 @@
 //! Asynchronous, batched intent resolution after multi-shard commits
-//! ([`crate::leaseholder::prepared`]).
+//! ([`crate::leaseholder::commit::two_phase`]).
 //!
 //! Resolving each transaction separately would take as many Raft entries again as committing it,
 //! plus a request to every other shard. Correctness does not depend on *when* it happens: the keys

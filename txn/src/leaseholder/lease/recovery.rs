@@ -1,10 +1,11 @@
 //! Recovery of unfinished transactions when a lease begins.
 //!
-//! Secondary writes listed in records are rolled forward ([`crate::leaseholder::ranges`]). Apart
-//! from those, the intents show exactly where unfinished transactions wrote. One pass over the
-//! `lock` column family finds these transactions, and their records give the outcome; no record, or
-//! a pending one, means aborted. They are resolved by span in commit order, because intent blocks
-//! may lie on top of an earlier transaction's intents. Finally, the remaining records are removed.
+//! Secondary writes listed in records are rolled forward
+//! ([`crate::leaseholder::commit::multi_range`]). Apart from those, the intents show exactly where
+//! unfinished transactions wrote. One pass over the `lock` column family finds these transactions,
+//! and their records give the outcome; no record, or a pending one, means aborted. They are
+//! resolved by span in commit order, because intent blocks may lie on top of an earlier
+//! transaction's intents. Finally, the remaining records are removed.
 //!
 //! The pass does not read a block that is followed by another of the same transaction and table; it
 //! assumes that the block extends to the next. Its duration therefore depends on the number of
@@ -20,9 +21,9 @@
 //! Each shard scans only its own keys. Otherwise a node that takes over many shards would scan the
 //! remains of all shards' commits once per shard. If a transaction's anchor is in another shard,
 //! its intents are latched and that shard is asked for the outcome. If the anchor is here, other
-//! shards may still have intents and need the record ([`crate::leaseholder::prepared`]). The
-//! intents of a transaction with a staging record are latched too, until its outcome is determined
-//! ([`crate::leaseholder::staging`]).
+//! shards may still have intents and need the record ([`crate::leaseholder::commit::two_phase`]).
+//! The intents of a transaction with a staging record are latched too, until its outcome is
+//! determined ([`crate::leaseholder::commit::parallel`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
