@@ -60,11 +60,11 @@ simulation: suite ## simulate 500 single-node seeds and 140 cluster seeds (43 wi
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 13 --nodes 5 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --spares 2 --twice 2 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 20 --resize --twice 2 --quiet
-	$(BUILT)/cairn-jepsen cluster --apart --seed 1 --seeds 20 --twice 2 --quiet
-	$(BUILT)/cairn-jepsen cluster --apart --seed 21 --seeds 7 --nodes 5 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster --apart --seed 31 --seeds 10 --spares 2 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster --multi-shard --seed 1 --seeds 20 --twice 2 --quiet
+	$(BUILT)/cairn-jepsen cluster --multi-shard --seed 21 --seeds 7 --nodes 5 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster --multi-shard --seed 31 --seeds 10 --spares 2 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster $(CATCH) --seed 1 --seeds 4 --twice 1 --quiet
-	$(BUILT)/cairn-jepsen cluster $(CATCH) --apart --seed 1 --seeds 6 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster $(CATCH) --multi-shard --seed 1 --seeds 6 --twice 1 --quiet
 
 jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS, GAP_MS); writes jepsen-out
 	.ci/cargo build --release -p cairn-jepsen
@@ -72,17 +72,17 @@ jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS,
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --resize --nodes 5 --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --resize --apart --spares 2 --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --resize --multi-shard --spares 2 --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --apart --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --together --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/together
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/apart
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --single-shard --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/single-shard
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/multi-shard
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/five
 
 jepsen-smoke: suite ## run a real three-node cluster with a few kills and pauses

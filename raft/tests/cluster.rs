@@ -297,7 +297,7 @@ fn leases_overlap_after_restart(seed: u64, faults: StoreTestingKnobs) -> bool {
 fn restarted_store_honors_its_earlier_support() {
     assert_eq!((0..20).find(|seed| leases_overlap_after_restart(*seed, StoreTestingKnobs::default())), None);
     for bug in [
-        StoreTestingKnobs { free_after_restart: true, ..StoreTestingKnobs::default() },
+        StoreTestingKnobs { vote_after_restart: true, ..StoreTestingKnobs::default() },
         StoreTestingKnobs { skip_support_sync: true, ..StoreTestingKnobs::default() },
     ] {
         let found = (0..40).find(|seed| leases_overlap_after_restart(*seed, bug));
@@ -441,7 +441,7 @@ fn leases_overlap_after_transfer(seed: u64, faults: StoreTestingKnobs) -> bool {
 #[test]
 fn leader_stops_serving_after_transfer() {
     assert_eq!((0..20).find(|seed| leases_overlap_after_transfer(*seed, StoreTestingKnobs::default())), None);
-    let bug = StoreTestingKnobs { serve_after_ceding: true, ..StoreTestingKnobs::default() };
+    let bug = StoreTestingKnobs { serve_during_transfer: true, ..StoreTestingKnobs::default() };
     assert!(
         (0..20).any(|seed| leases_overlap_after_transfer(seed, bug)),
         "the injected bug was not detected"

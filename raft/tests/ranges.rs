@@ -655,7 +655,7 @@ fn splits_under_faults_lose_no_write_and_keep_leases_exclusive() {
 
 #[test]
 fn detects_injected_lease_without_colocated_leaders() {
-    let faults = StoreTestingKnobs { lead_apart: true, ..StoreTestingKnobs::default() };
+    let faults = StoreTestingKnobs { lease_without_colocation: true, ..StoreTestingKnobs::default() };
     let found = (0..300).any(|seed| {
         let run = std::panic::AssertUnwindSafe(|| {
             let mut world = World::new(seed, faults);
@@ -863,7 +863,7 @@ fn shard_splits_under_faults_lose_no_write_and_keep_leases_exclusive() {
 
 #[test]
 fn detects_injected_lease_surviving_a_shard_split() {
-    let faults = StoreTestingKnobs { keep_lease_apart: true, ..StoreTestingKnobs::default() };
+    let faults = StoreTestingKnobs { keep_lease_at_shard_split: true, ..StoreTestingKnobs::default() };
     let found = (0..100).any(|seed| {
         let run = std::panic::AssertUnwindSafe(|| {
             let mut world = World::new(seed, faults);
@@ -975,7 +975,7 @@ fn lease_omits_joined_range(seed: u64, faults: StoreTestingKnobs) -> bool {
 #[test]
 fn lease_covers_ranges_that_joined_the_shard() {
     assert_eq!((0..30).find(|seed| lease_omits_joined_range(*seed, StoreTestingKnobs::default())), None);
-    let faults = StoreTestingKnobs { ignore_roll: true, ..StoreTestingKnobs::default() };
+    let faults = StoreTestingKnobs { ignore_lease_spans: true, ..StoreTestingKnobs::default() };
     assert!((0..60).any(|seed| lease_omits_joined_range(seed, faults)), "{faults:?} was not detected");
 }
 

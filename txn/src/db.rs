@@ -116,56 +116,56 @@ cairn_kv::bug_switches! {
         /// Keeps the first snapshot of a READ COMMITTED transaction for all its statements.
         pub one_snapshot: bool,
         /// Makes reads ignore committed but unresolved intents.
-        pub blind_to_unresolved: bool,
+        pub ignore_unresolved_intents: bool,
         /// Does not invalidate the tombstone span cache on writes.
-        pub deaf_gaps: bool,
+        pub stale_tombstone_cache: bool,
         /// Reads a key referenced by a foreign key like any other: once, at the snapshot, without a
         /// lock.
-        pub blind_references: bool,
+        pub unlocked_references: bool,
         /// Skips the duplicate key check of bulk inserts.
-        pub blind_bulk: bool,
+        pub no_bulk_unique_check: bool,
         /// Returns read results without confirming that the lease is still valid.
-        pub serve_after_tenure: bool,
+        pub serve_after_lease_loss: bool,
         /// Takes the snapshots of remote transactions from the gateway's clock.
-        pub own_snapshots: bool,
+        pub gateway_snapshots: bool,
         /// Offers transactions for resumption even though others may have held their locks in
         /// between.
-        pub resume_unsure: bool,
+        pub resume_with_lost_locks: bool,
         /// Makes only the first key of a multi-range commit visible.
-        pub half_commits: bool,
+        pub partial_commits: bool,
         /// Forgets earlier reads in a range created by a split.
         pub forget_reads_at_split: bool,
         /// Sends some commands to the first range regardless of splits
-        /// ([`cairn_raft::TestingKnobs::cross_splits`]).
+        /// ([`cairn_raft::StoreTestingKnobs::cross_splits`]).
         pub stale_ranges: bool,
         /// Does not check whether the commit of a resumed transaction took effect under an earlier
         /// lease.
-        pub resume_unasked: bool,
+        pub resume_without_outcome: bool,
         /// Continues a scan on local replicas without waiting for them to catch up.
-        pub read_behind: bool,
+        pub read_lagging_replica: bool,
         /// Does not check that a retried SQL transaction returns the same results as before.
-        pub blind_replay: bool,
+        pub unchecked_retry: bool,
         /// Serves remote requests for any key, including keys that have moved to another shard.
-        pub any_keys: bool,
+        pub serve_unowned_keys: bool,
         /// Trusts slot versions taken under a different lease.
-        pub old_stamps: bool,
+        pub stale_slot_versions: bool,
         /// Never cleans up the transactions of unresponsive gateways.
-        pub keep_the_dead: bool,
+        pub keep_dead_gateways: bool,
         /// Lets readers skip the intents of a multi-shard commit as if they had pushed it, without
         /// the anchor's knowledge.
         pub push_prepared: bool,
         /// Makes an anchor report a transaction without a record as aborted, yet lets it commit
         /// later.
-        pub answer_undecided: bool,
+        pub unrecorded_abort: bool,
         /// Uses a snapshot from one shard's leaseholder at any other, regardless of that one's
         /// clock.
-        pub one_clock: bool,
+        pub ignore_clock_skew: bool,
         /// Does not notify the other shards of a catalog commit.
-        pub unwarned_shards: bool,
+        pub no_catalog_notice: bool,
         /// Makes a participant that has lost its coordinator abort without asking the anchor.
-        pub abort_unasked: bool,
+        pub presume_abort: bool,
         /// Makes a participant that has lost its coordinator commit without asking the anchor.
-        pub commit_unasked: bool,
+        pub presume_commit: bool,
         /// Writes a staging transaction's intent or record even after reporting it as missing.
         pub late_intents: bool,
     }
@@ -333,7 +333,7 @@ impl Db {
         let others = client.peers().into_iter().filter(|node| !self.store.is_unresponsive(*node));
         for node in others {
             let (client, sender, request) = (Arc::clone(client), sender.clone(), request.clone());
-            let ask = async move {
+            let send = async move {
                 if let Some(ResponseBody::Broadcast(response)) =
                     client.call_node(node, RequestBody::Broadcast(request)).await
                 {
@@ -341,7 +341,7 @@ impl Db {
                     let _ = sender.send(response);
                 }
             };
-            self.store.env().runtime.spawn("broadcast request", Box::pin(ask));
+            self.store.env().runtime.spawn("broadcast request", Box::pin(send));
         }
         drop(sender);
         let mut all = Vec::new();
@@ -411,10 +411,10 @@ impl Db {
                 return response(Some(ResponseBody::WaitQueues(WaitQueues::from(self.wait_queues()))));
             }
             Some(Request {
-                shard_id: range, gateway, body: Some(RequestBody::ListOpenTxns(tell)), ..
+                shard_id: range, gateway, body: Some(RequestBody::ListOpenTxns(list)), ..
             }) => {
-                self.store.update_range_cache(tell.ranges.clone());
-                self.store.update_cached_lease(*range, tell.lease, gateway.node);
+                self.store.update_range_cache(list.ranges.clone());
+                self.store.update_cached_lease(*range, list.lease, gateway.node);
             }
             _ => {}
         }
@@ -422,11 +422,11 @@ impl Db {
         let Some(shard) = self.find_shard(shard_id) else {
             return not_leaseholder_response(&self.store, None);
         };
-        if let Some(Request { gateway, body: Some(RequestBody::ListOpenTxns(tell)), .. }) = &request {
+        if let Some(Request { gateway, body: Some(RequestBody::ListOpenTxns(list)), .. }) = &request {
             return shard.client.report_open_txns(
                 gateway.node,
-                tell.lease,
-                injected!(self.config.faults, resume_unsure),
+                list.lease,
+                injected!(self.config.faults, resume_with_lost_locks),
             );
         }
         let leaseholder = match shard.leaseholder() {

@@ -401,7 +401,7 @@ fn run_nemesis_with(
                     match (0..NODES).find(leads) {
                         // This injected bug needs an isolated leaseholder, which keeps serving. One
                         // that transfers its lease knows that the lease has ended.
-                        Some(leader) if faults.serve_after_tenure => {
+                        Some(leader) if faults.serve_after_lease_loss => {
                             cluster.isolate(leader);
                             // Its clients soon block in commits, so start new ones once another
                             // node leads.
@@ -497,8 +497,8 @@ fn is_detected(faults: TestingKnobs, multi_shard: bool) -> bool {
 #[test]
 fn detects_injected_bugs() {
     for faults in [
-        TestingKnobs { serve_after_tenure: true, ..TestingKnobs::default() },
-        TestingKnobs { own_snapshots: true, ..TestingKnobs::default() },
+        TestingKnobs { serve_after_lease_loss: true, ..TestingKnobs::default() },
+        TestingKnobs { gateway_snapshots: true, ..TestingKnobs::default() },
         TestingKnobs { no_validation: true, ..TestingKnobs::default() },
     ] {
         assert!(is_detected(faults, false), "{faults:?} was not detected");
@@ -509,8 +509,8 @@ fn detects_injected_bugs() {
 fn detects_injected_multi_shard_bugs() {
     for faults in [
         TestingKnobs { no_refresh: true, ..TestingKnobs::default() },
-        TestingKnobs { abort_unasked: true, ..TestingKnobs::default() },
-        TestingKnobs { commit_unasked: true, ..TestingKnobs::default() },
+        TestingKnobs { presume_abort: true, ..TestingKnobs::default() },
+        TestingKnobs { presume_commit: true, ..TestingKnobs::default() },
     ] {
         assert!(is_detected(faults, true), "{faults:?} was not detected");
     }

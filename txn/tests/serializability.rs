@@ -232,7 +232,7 @@ fn detects_ignored_unresolved_intents() {
     assert_detected(
         ALL_PLACEMENTS,
         Symptom::Any,
-        TestingKnobs { blind_to_unresolved: true, ..TestingKnobs::default() },
+        TestingKnobs { ignore_unresolved_intents: true, ..TestingKnobs::default() },
     );
 }
 
@@ -241,7 +241,7 @@ fn detects_stale_tombstone_span_cache() {
     assert_detected(
         ALL_PLACEMENTS,
         Symptom::Any,
-        TestingKnobs { deaf_gaps: true, ..TestingKnobs::default() },
+        TestingKnobs { stale_tombstone_cache: true, ..TestingKnobs::default() },
     );
 }
 
@@ -250,7 +250,7 @@ fn detects_partial_multi_range_commits() {
     assert_detected(
         &[Placement::Local],
         Symptom::Any,
-        TestingKnobs { half_commits: true, ..TestingKnobs::default() },
+        TestingKnobs { partial_commits: true, ..TestingKnobs::default() },
     );
 }
 

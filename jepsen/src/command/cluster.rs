@@ -36,7 +36,7 @@ pub struct ClusterArgs {
     spares: u64,
     /// Split ranges into several shards, which different nodes lead.
     #[arg(long)]
-    apart: bool,
+    multi_shard: bool,
     /// Let ranges split and merge automatically at tiny sizes, and also merge them manually.
     #[arg(long)]
     resize: bool,
@@ -120,7 +120,7 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
         leases.into_inner(),
         follower_reads.into_inner(),
     );
-    if args.apart && args.injected_bug.is_none() {
+    if args.multi_shard && args.injected_bug.is_none() {
         let (cross_shard, max_cleanup_ms) = (cross_shard.into_inner(), max_cleanup_ms.into_inner());
         println!(
             "{cross_shard}\na dead coordinator's transactions were cleaned up within {max_cleanup_ms} ms"
@@ -139,7 +139,7 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
 }
 
 fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
-    let base_plan = if args.apart { ClusterConfig::multi_shard } else { ClusterConfig::new };
+    let base_plan = if args.multi_shard { ClusterConfig::multi_shard } else { ClusterConfig::new };
     let mut plan = ClusterConfig {
         fault_ms: args.seconds * 1_000,
         injected_bug: args.injected_bug,
@@ -209,7 +209,7 @@ fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
             args.nodes,
             args.spares,
             args.seconds,
-            if args.apart { " --apart" } else { "" },
+            if args.multi_shard { " --multi-shard" } else { "" },
             if args.resize { " --resize" } else { "" },
             if args.stragglers { " --stragglers" } else { "" },
         );

@@ -16,7 +16,7 @@ pub struct RealArgs {
     /// Keep all ranges in one shard. Otherwise, with several nodes, tables are split into shards
     /// that different nodes lead.
     #[arg(long)]
-    together: bool,
+    single_shard: bool,
     /// Number of faults, injected one at a time.
     #[arg(long, default_value_t = 20)]
     faults: usize,
@@ -56,7 +56,7 @@ pub struct RealArgs {
 pub fn run(args: &RealArgs) -> ExitCode {
     let plan = RealConfig {
         nodes: args.nodes,
-        multi_shard: !args.together && args.nodes > 1,
+        multi_shard: !args.single_shard && args.nodes > 1,
         faults: args.faults,
         kinds: args.kinds.clone(),
         workloads: if args.probe_only { Vec::new() } else { args.workloads.clone() },

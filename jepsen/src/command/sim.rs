@@ -28,7 +28,7 @@ pub struct SimArgs {
     driver: Driver,
     /// Faults to inject in addition to crashes.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = NodeFault::ALL)]
-    misfortunes: Vec<NodeFault>,
+    node_faults: Vec<NodeFault>,
     /// Inject a bug, which at least one seed must detect.
     #[arg(long = "fault", value_enum)]
     injected_bug: Option<InjectedBug>,
@@ -80,7 +80,7 @@ fn run_seed(args: &SimArgs, seed: u64, totals: &SimTotals) {
         commits: args.commits,
         crashes: args.crashes,
         driver: args.driver,
-        faults: args.misfortunes.clone(),
+        faults: args.node_faults.clone(),
         injected_bug: args.injected_bug,
         print: args.trace,
         ..SimConfig::new(seed)

@@ -48,7 +48,7 @@ pub enum RealInjectedBug {
     /// Replicas campaign and vote regardless of the support that their stores have promised.
     IgnorePromises,
     /// A foreign key check reads the referenced key at its snapshot, without a lock.
-    BlindReferences,
+    UnlockedReferences,
 }
 
 impl RealInjectedBug {
@@ -57,7 +57,7 @@ impl RealInjectedBug {
         match self {
             RealInjectedBug::ServeBeyondSupport => hooks.store.faults.serve_beyond_support = true,
             RealInjectedBug::IgnorePromises => hooks.store.faults.ignore_promises = true,
-            RealInjectedBug::BlindReferences => hooks.txn_knobs.blind_references = true,
+            RealInjectedBug::UnlockedReferences => hooks.txn_knobs.unlocked_references = true,
         }
     }
 }

@@ -31,9 +31,9 @@ pub enum InjectedBug {
     /// READ COMMITTED transactions keep one snapshot.
     OneSnapshot,
     /// A bulk COPY does not check for existing keys.
-    BlindBulk,
+    NoBulkUniqueCheck,
     /// Reads skip intents that are committed but not yet resolved.
-    BlindToUnresolved,
+    IgnoreUnresolvedIntents,
     /// Only part of a multi-range commit becomes visible.
     HalfCommit,
     /// A range created by a split forgets earlier reads of its keys.
@@ -41,7 +41,7 @@ pub enum InjectedBug {
     /// Commands are routed with descriptors from before a split, and are accepted.
     StaleRanges,
     /// An automatic transaction retry does not verify that it returns the same results as before.
-    BlindReplay,
+    UncheckedRetry,
 }
 
 /// The faults that can be injected in addition to crashes.

@@ -68,11 +68,11 @@ fn enable_bug(injected_bug: InjectedBug, store: &mut StoreConfig, db: &mut DbCon
         InjectedBug::NoRefresh => db.faults.no_refresh = true,
         InjectedBug::NoTimestampCache => db.faults.no_timestamp_cache = true,
         InjectedBug::OneSnapshot => db.faults.one_snapshot = true,
-        InjectedBug::BlindBulk => db.faults.blind_bulk = true,
-        InjectedBug::BlindToUnresolved => db.faults.blind_to_unresolved = true,
-        InjectedBug::HalfCommit => db.faults.half_commits = true,
+        InjectedBug::NoBulkUniqueCheck => db.faults.no_bulk_unique_check = true,
+        InjectedBug::IgnoreUnresolvedIntents => db.faults.ignore_unresolved_intents = true,
+        InjectedBug::HalfCommit => db.faults.partial_commits = true,
         InjectedBug::ForgottenReads => db.faults.forget_reads_at_split = true,
         InjectedBug::StaleRanges => (db.faults.stale_ranges, store.faults.cross_splits) = (true, true),
-        InjectedBug::BlindReplay => db.faults.blind_replay = true,
+        InjectedBug::UncheckedRetry => db.faults.unchecked_retry = true,
     }
 }

@@ -75,13 +75,13 @@ fn detects_read_committed_reusing_one_snapshot() {
 #[test]
 fn detects_bulk_load_overwriting_rows() {
     // Detected by the load that overwrote a row, or by a check of the batch that lost it.
-    assert_detected_within(InjectedBug::BlindBulk, 10, &["caused no unique violation", "Batch"]);
+    assert_detected_within(InjectedBug::NoBulkUniqueCheck, 10, &["caused no unique violation", "Batch"]);
 }
 
 #[test]
 fn detects_reads_skipping_unresolved_intents() {
     assert_detected_within(
-        InjectedBug::BlindToUnresolved,
+        InjectedBug::IgnoreUnresolvedIntents,
         4,
         &["Batch", "lost update", "no serial order", "sum to"],
     );
@@ -113,7 +113,7 @@ fn detects_commands_routed_by_stale_descriptors() {
 #[test]
 fn detects_retry_with_different_results() {
     assert_detected_within(
-        InjectedBug::BlindReplay,
+        InjectedBug::UncheckedRetry,
         10,
         &["lost update", "no serial order", "snapshot changed", "sum to"],
     );

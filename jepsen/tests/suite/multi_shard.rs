@@ -110,7 +110,7 @@ const PARTIAL_TRANSFER_MESSAGES: [&str; 4] = ["sum to", "half a transaction", "i
 fn detects_aborting_intents_without_checking_the_record() {
     let faults = [(TargetedFault::OtherMoves, CommitPhase::Validated); 5];
     assert_detected(
-        ClusterInjectedBug::AbortUnasked,
+        ClusterInjectedBug::PresumeAbort,
         |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
         &PARTIAL_TRANSFER_MESSAGES,
     );
@@ -120,7 +120,7 @@ fn detects_aborting_intents_without_checking_the_record() {
 fn detects_recovery_that_commits_an_aborted_transaction() {
     let faults = [(TargetedFault::CoordinatorDies, CommitPhase::Validated); 2];
     assert_detected(
-        ClusterInjectedBug::CommitUnasked,
+        ClusterInjectedBug::PresumeCommit,
         |seed| three_shard_config(seed, Workload::Bank, &faults, FAILOVER_MS),
         &PARTIAL_TRANSFER_MESSAGES,
     );
@@ -130,7 +130,7 @@ fn detects_recovery_that_commits_an_aborted_transaction() {
 fn detects_commit_after_the_anchor_reported_no_record() {
     let faults = [(TargetedFault::OtherMoves, CommitPhase::Validated); 5];
     assert_detected(
-        ClusterInjectedBug::AnswerUndecided,
+        ClusterInjectedBug::UnrecordedAbort,
         |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
         &PARTIAL_TRANSFER_MESSAGES,
     );
@@ -149,7 +149,7 @@ fn detects_push_of_prepared_intents() {
 #[test]
 fn detects_missing_cleanup_of_a_dead_coordinator() {
     assert_detected(
-        ClusterInjectedBug::KeepTheDead,
+        ClusterInjectedBug::KeepDeadGateways,
         |seed| three_shard_config(seed, Workload::Bank, &[], 0),
         &["left behind"],
     );
@@ -197,7 +197,7 @@ fn detects_read_forgotten_on_savepoint_rollback() {
 
 #[test]
 fn detects_slot_version_from_an_earlier_lease() {
-    assert_bug_causes_failure(ClusterInjectedBug::OldStamps, |seed| {
+    assert_bug_causes_failure(ClusterInjectedBug::StaleSlotVersions, |seed| {
         let mut config =
             ClusterConfig { fault_ms: 1_500, ..three_shard_config(seed, Workload::Sequential, &[], 0) };
         let moves = (0..120)
@@ -209,7 +209,7 @@ fn detects_slot_version_from_an_earlier_lease() {
 
 #[test]
 fn detects_leaseholder_serving_keys_of_another_shard() {
-    assert_bug_causes_failure(ClusterInjectedBug::AnyKeys, |seed| {
+    assert_bug_causes_failure(ClusterInjectedBug::ServeUnownedKeys, |seed| {
         let slow = ClusterFault::SlowDisk { sync_ms: [20, 60, 200][seed as usize % 3] };
         let mut events = vec![
             event(0, 0, ClusterFault::TakeLease(0)),

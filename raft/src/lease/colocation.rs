@@ -219,7 +219,7 @@ impl RaftLoop {
         lease_range: RangeId,
         start: Timestamp,
     ) -> bool {
-        if injected!(inner.config.faults, lead_apart) {
+        if injected!(inner.config.faults, lease_without_colocation) {
             return true;
         }
         let is_held = |replica: &Replica| {
@@ -227,7 +227,7 @@ impl RaftLoop {
         };
         let mut others = self.shard_replicas(lease_range).filter(|replica| !replica.is_lease_range());
         let lease_spans =
-            self.lease_spans(lease_range).filter(|_| !injected!(inner.config.faults, ignore_roll));
+            self.lease_spans(lease_range).filter(|_| !injected!(inner.config.faults, ignore_lease_spans));
         others.all(is_held)
             && has_whole_shard(inner, lease_range, lease_spans)
             && lease_spans.is_none_or(|lease_spans| lease_spans.is_reflected_in(&inner.cached_ranges()))
@@ -262,7 +262,7 @@ impl RaftLoop {
             let reason = format!("lease {} is not in force here", lease.sequence);
             return Err(ProposeError::Unavailable(reason));
         }
-        if !injected!(inner.config.faults, keep_lease_apart) {
+        if !injected!(inner.config.faults, keep_lease_at_shard_split) {
             self.touch(lease_range).expect("the led replica exists").relinquish_lease();
             self.leadership_changed(inner, lease_range);
         }

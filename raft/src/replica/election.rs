@@ -98,7 +98,7 @@ pub(super) struct ElectionState {
     /// is supported, the replica neither campaigns nor votes for another store.
     following: Option<FollowedLeader>,
     /// Monotonic time of the last message from a leader.
-    heard_nanos: u64,
+    last_contact_nanos: u64,
     /// Monotonic time of the last membership query.
     last_query_nanos: u64,
     /// Monotonic time of the next planned campaign.
@@ -141,7 +141,7 @@ impl ElectionState {
 
     /// Carries over the promise from the instance of this replica that a snapshot replaces.
     pub(super) fn inherit_from(&mut self, previous: &ElectionState) {
-        (self.following, self.heard_nanos) = (previous.following, previous.heard_nanos);
+        (self.following, self.last_contact_nanos) = (previous.following, previous.last_contact_nanos);
     }
 }
 
@@ -151,7 +151,7 @@ impl Replica {
     /// never serve again in this term.
     pub(super) fn has_started_transfer(&self) -> bool {
         self.election.transfer.is_some_and(|transfer| transfer.term == self.raw.raft.term)
-            && !injected!(self.faults, serve_after_ceding)
+            && !injected!(self.faults, serve_during_transfer)
     }
 
     /// Returns the target of the leadership transfer in progress, if any.
@@ -206,7 +206,7 @@ impl Replica {
         self.election.transfer = Some(LeadershipTransfer { term: raft.term, to: store, until_nanos });
         log_event!(self, range, store, "started a leadership transfer");
         if let Some((_, fortification)) = &self.leadership
-            && !injected!(self.faults, serve_after_ceding)
+            && !injected!(self.faults, serve_during_transfer)
         {
             fortification.end();
         }
@@ -273,7 +273,7 @@ impl Replica {
         if injected!(self.faults, skip_support_sync) {
             return liveness.persisted_support_expired(now);
         }
-        injected!(self.faults, free_after_restart) || liveness.may_vote_after_restart(now)
+        injected!(self.faults, vote_after_restart) || liveness.may_vote_after_restart(now)
     }
 
     /// Returns whether this replica follows a leader whose store it still supports in the same
@@ -310,7 +310,7 @@ impl Replica {
         if supported.is_none() && known.is_some() {
             return false;
         }
-        self.election.heard_nanos = now.nanos;
+        self.election.last_contact_nanos = now.nanos;
         self.election.reset_timers();
         if known.is_none() {
             log_event!(self, range = self.range, leader = store, term, "follows");
@@ -395,7 +395,7 @@ impl Replica {
     ) -> Result<bool> {
         // A leader that was followed without support is trusted for one support duration after its
         // last message.
-        let silent = now.nanos >= self.election.heard_nanos + leader_timeout.as_nanos() as u64;
+        let silent = now.nanos >= self.election.last_contact_nanos + leader_timeout.as_nanos() as u64;
         let was_supported = self.election.following.is_some();
         let bound = self.is_bound_by_promise(liveness);
         let waits = priority != CampaignPriority::Immediate && !silent && !was_supported
@@ -472,8 +472,8 @@ impl Replica {
     /// Returns the monotonic time of the next membership query, unless a leader message arrives
     /// first.
     pub(super) fn next_membership_query(&self) -> u64 {
-        let request = self.election.last_query_nanos.saturating_sub(self.election.heard_nanos);
-        self.election.heard_nanos + (2 * request).max(MEMBERSHIP_QUERY_DELAY.as_nanos() as u64)
+        let request = self.election.last_query_nanos.saturating_sub(self.election.last_contact_nanos);
+        self.election.last_contact_nanos + (2 * request).max(MEMBERSHIP_QUERY_DELAY.as_nanos() as u64)
     }
 
     pub(crate) fn campaign(&mut self) -> Result<()> {

@@ -117,7 +117,7 @@ impl Replica {
         for QueuedProposal { payload, effects, reply } in queued {
             index += 1;
             entries.push(Entry { data: payload, ..Entry::default() });
-            if injected!(self.faults, answer_before_quorum) {
+            if injected!(self.faults, ack_before_quorum) {
                 reply.send(Ok(Applied { index }));
                 continue;
             }

@@ -33,7 +33,7 @@ struct IncomingSnapshot {
     table: Option<OpenSst>,
     /// Chunks that arrived out of order.
     out_of_order: BTreeMap<u64, Chunk>,
-    heard_nanos: u64,
+    last_contact_nanos: u64,
 }
 
 /// The SST file that is being written.
@@ -81,12 +81,12 @@ impl SnapshotReceiver {
                 is_complete,
                 table: None,
                 out_of_order: BTreeMap::new(),
-                heard_nanos: now,
+                last_contact_nanos: now,
             };
             self.ranges.insert(range, incoming);
         }
         let incoming = self.ranges.get_mut(&range).expect("the transfer was registered above");
-        incoming.heard_nanos = now;
+        incoming.last_contact_nanos = now;
         if let Some(chunk) = frame.chunk
             && chunk.sequence >= incoming.next
             && !incoming.is_complete
@@ -114,7 +114,7 @@ impl SnapshotReceiver {
 
     /// Deletes the staged files of inactive transfers.
     pub(super) fn discard_idle(&mut self, inner: &StoreInner, now: u64) -> Result<()> {
-        let idle = |incoming: &IncomingSnapshot| now >= incoming.heard_nanos + STAGING_TIMEOUT_NANOS;
+        let idle = |incoming: &IncomingSnapshot| now >= incoming.last_contact_nanos + STAGING_TIMEOUT_NANOS;
         for (range, _) in self.ranges.extract_if(.., |_, incoming| idle(incoming)) {
             discard(&*inner.engine, range, |of| inner.snapshot_queue.is_pinned(range, of))?;
         }

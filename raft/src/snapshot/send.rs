@@ -48,7 +48,7 @@ pub(super) struct SnapshotSender {
     positions: VecDeque<ChunkPosition>,
     /// The receiver's incarnation, or zero until it has reported its position.
     incarnation: u64,
-    heard_nanos: Option<u64>,
+    last_contact_nanos: Option<u64>,
     /// Time of the last transmission, retransmission or acknowledgement.
     last_activity_nanos: Option<u64>,
     /// Earliest time for the next chunk under the rate limit.
@@ -83,7 +83,7 @@ impl SnapshotSender {
             unacknowledged: VecDeque::new(),
             unacknowledged_bytes: 0,
             incarnation: 0,
-            heard_nanos: None,
+            last_contact_nanos: None,
             last_activity_nanos: None,
             pace_nanos: 0,
             outcome: None,
@@ -103,7 +103,7 @@ impl SnapshotSender {
         if let Some(staged) = self.outcome {
             return Ok(SendStatus::Ended { staged });
         }
-        let last_response = *self.heard_nanos.get_or_insert(now);
+        let last_response = *self.last_contact_nanos.get_or_insert(now);
         if self.job.cancelled.load(Ordering::Relaxed)
             || now >= last_response + RESPONSE_TIMEOUT.as_nanos() as u64
         {
@@ -144,7 +144,7 @@ impl SnapshotSender {
         }
         // Duplicate acknowledgements also reset the timer. On a slow link, resending a window takes
         // longer than [`RESEND_INTERVAL`] and would trigger further resends.
-        (self.heard_nanos, self.last_activity_nanos) = (Some(now), Some(now));
+        (self.last_contact_nanos, self.last_activity_nanos) = (Some(now), Some(now));
         if ack.refused || ack.staged {
             self.outcome = Some(ack.staged && !ack.refused);
             return;

@@ -143,7 +143,7 @@ cairn_kv::bug_switches! {
         /// before voting.
         pub skip_support_sync: bool,
         /// A proposal is acknowledged as soon as the leader has it, without a quorum.
-        pub answer_before_quorum: bool,
+        pub ack_before_quorum: bool,
         /// A closed timestamp takes effect before its log index is applied.
         pub close_early: bool,
         /// A restart ignores the durable HLC bound and the timestamps of replayed entries.
@@ -155,10 +155,10 @@ cairn_kv::bug_switches! {
         /// Replicas campaign and vote regardless of the support that their stores have granted.
         pub ignore_promises: bool,
         /// A restarted store votes immediately, ignoring the support granted before the restart.
-        pub free_after_restart: bool,
+        pub vote_after_restart: bool,
         /// A leader keeps serving after starting a leadership transfer, until it hears from the new
         /// leader.
-        pub serve_after_ceding: bool,
+        pub serve_during_transfer: bool,
         /// A new leader serves under the lease of an earlier term.
         pub lease_of_older_term: bool,
         /// A leader keeps using the voters from the start of its term for fortification.
@@ -173,11 +173,11 @@ cairn_kv::bug_switches! {
         /// A command applies even if a split has moved its keys to another range.
         pub cross_splits: bool,
         /// A store takes a shard's lease without leading the shard's other ranges.
-        pub lead_apart: bool,
+        pub lease_without_colocation: bool,
         /// A split that creates a shard does not end the old shard's lease.
-        pub keep_lease_apart: bool,
+        pub keep_lease_at_shard_split: bool,
         /// A store takes a shard's lease without knowing about ranges that have joined the shard.
-        pub ignore_roll: bool,
+        pub ignore_lease_spans: bool,
         /// The right-hand side of a merge keeps accepting commands.
         pub merge_unfrozen: bool,
         /// A store requests and installs a snapshot even if it overlaps other local replicas.

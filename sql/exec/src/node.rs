@@ -272,8 +272,8 @@ impl ExecEnv {
         // than it. If each asked for the watch while holding the lock, the last would wait one
         // round trip per earlier session after every lease change.
         let is_busy = self.refresh_lock.try_lock().is_err();
-        let asked = if is_busy { Some(self.db.fetch_catalog_version().await?) } else { None };
-        let is_current = || asked.is_some_and(|asked| asked <= self.watch());
+        let latest = if is_busy { Some(self.db.fetch_catalog_version().await?) } else { None };
+        let is_current = || latest.is_some_and(|latest| latest <= self.watch());
         if is_current() {
             return Ok(());
         }

@@ -254,10 +254,10 @@ impl CatalogSource for SessionCatalogSource {
             .any(|part| !catalog.privileges(role, table, part).intersection(Privileges::SELECT).is_empty())
     }
 
-    fn has_any_privilege(&self, object: &ObjectHeader, part: Part, rights: Privileges) -> bool {
+    fn has_any_privilege(&self, object: &ObjectHeader, part: Part, privileges: Privileges) -> bool {
         let SourceState { catalog, acting, .. } = self.depend_on(DependencyLevel::Environment);
         let role = acting.current.id;
-        let has = |part| !catalog.privileges(role, object, part).intersection(rights).is_empty();
+        let has = |part| !catalog.privileges(role, object, part).intersection(privileges).is_empty();
         // Built-in schemas have no ACL; every role may use them.
         is_built_in(object.id)
             || catalog.has_privs_of_role(role, object.owner)

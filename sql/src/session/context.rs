@@ -234,7 +234,7 @@ impl SessionContext {
         // Transaction-level locks are more frequent and need not outlive the SQL transaction, so
         // only session-level locks start out resumable.
         let is_resumable = matches!(wait, AsyncOp::Lock { transaction_level: false, .. });
-        self.node.db().begin(TxnOptions { lock_timeout: None, is_resumable, ..self.beside() })
+        self.node.db().begin(TxnOptions { lock_timeout: None, is_resumable, ..self.aux_txn_options() })
     }
 
     /// Returns the distinct process ids that `session` is waiting for. With `locks_only`, counts
@@ -327,7 +327,7 @@ impl SessionContext {
 impl SessionContext {
     /// Returns the options for auxiliary transactions, which share the session's lock timeout and
     /// cancellation.
-    pub(super) fn beside(&self) -> TxnOptions {
+    pub(super) fn aux_txn_options(&self) -> TxnOptions {
         TxnOptions {
             session: self.id.into(),
             cancel: self.cancel.clone(),
@@ -340,7 +340,7 @@ impl SessionContext {
 impl SessionView for SessionContext {
     fn provide(&self, request: &mut ServiceRequest<'_>) {
         request.provide_with::<Arc<dyn CatalogSource>>(|| Arc::new(SessionCatalogSource::new(self)));
-        request.provide_with::<TxnOptions>(|| self.beside());
+        request.provide_with::<TxnOptions>(|| self.aux_txn_options());
         request.provide_with::<Arc<Mutex<LargeObjectFds>>>(|| self.effects.lock().objects.clone());
     }
 
@@ -531,7 +531,7 @@ impl SessionView for SessionContext {
             self.release_sequences().await;
             let sequences: Vec<Sequence> =
                 self.catalog.tables().filter_map(|table| Some(table.sequence.as_ref()?.counter())).collect();
-            let positions = read_positions(self.node.db(), &self.beside(), &sequences).await?;
+            let positions = read_positions(self.node.db(), &self.aux_txn_options(), &sequences).await?;
             self.effects.lock().sequences.positions = positions;
             Ok(())
         })

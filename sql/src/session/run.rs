@@ -809,7 +809,7 @@ impl Session {
         if setvals.is_empty() {
             return Ok(());
         }
-        let options = self.derived().view.beside();
+        let options = self.derived().view.aux_txn_options();
         for (state, (sequence, position)) in setvals {
             let logged_at = Box::pin(set_position(self.node.db(), &options, &sequence, position)).await?;
             let own = &mut self.effects.lock().sequences;

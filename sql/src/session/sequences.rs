@@ -119,7 +119,7 @@ impl Reservation {
 impl SessionContext {
     /// Waits until [`SessionSequences::has_values`] holds for `count` values.
     pub(super) async fn reserve_values(&self, desc: &SequenceDesc, count: u64) -> Result<()> {
-        let (db, state, options) = (self.node.db(), desc.state_id, self.beside());
+        let (db, state, options) = (self.node.db(), desc.state_id, self.aux_txn_options());
         let sequence = desc.counter();
         loop {
             let missing = {

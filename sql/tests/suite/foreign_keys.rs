@@ -206,7 +206,7 @@ fn concurrent_transactions_leave_no_orphans() {
 
 #[test]
 fn detects_unlocked_foreign_key_checks() {
-    let faults = TestingKnobs { blind_references: true, ..TestingKnobs::default() };
+    let faults = TestingKnobs { unlocked_references: true, ..TestingKnobs::default() };
     let found = (0..60).filter(|seed| run(*seed, faults).1 > 0).count();
     println!("orphans in {found} of 60 seeds");
     assert!(found >= 10, "orphans in {found} seeds");

@@ -441,7 +441,7 @@ fn detects_missing_validation_of_locked_reads() {
 #[test]
 fn detects_retry_without_result_comparison() {
     let (cycles, reads) =
-        count_violations(TestingKnobs { blind_replay: true, ..TestingKnobs::default() }, 60);
+        count_violations(TestingKnobs { unchecked_retry: true, ..TestingKnobs::default() }, 60);
     assert!(cycles + reads >= 10, "cycles in {cycles} seeds, wrong reads in {reads}");
 }
 

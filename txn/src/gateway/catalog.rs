@@ -384,7 +384,7 @@ impl Txn {
         };
         Ok(CatalogNotification {
             spans,
-            writes_catalog: writes_catalog && !injected!(self.db.faults(), unwarned_shards),
+            writes_catalog: writes_catalog && !injected!(self.db.faults(), no_catalog_notice),
         })
     }
 }

@@ -67,7 +67,7 @@ impl Txn {
 
     /// Returns whether the snapshot can be used unchanged at every shard.
     pub(crate) fn is_snapshot_global(&self) -> bool {
-        self.needs_global_snapshot() || injected!(self.db.faults(), one_clock)
+        self.needs_global_snapshot() || injected!(self.db.faults(), ignore_clock_skew)
     }
 
     /// Makes the shard that owns `key` the current participant.

@@ -83,7 +83,7 @@ impl Txn {
         locks: Vec<Bytes>,
     ) -> Result<Vec<bool>, TxnError> {
         self.check_writable()?;
-        if injected!(self.db.config.faults, blind_references) {
+        if injected!(self.db.config.faults, unlocked_references) {
             let mut found = Vec::with_capacity(keys.len());
             let mut visit = |_: usize, value: Option<&[u8]>| {
                 found.push(value.is_some());

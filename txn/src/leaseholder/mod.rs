@@ -155,8 +155,11 @@ impl Leaseholder {
             Arc::new(TombstoneCache::new(config.tombstone_span_min_keys, config.tombstone_span_lag_micros))
         };
         let tombstone_spans = new_gaps();
-        let invalidated =
-            if injected!(config.faults, deaf_gaps) { new_gaps() } else { Arc::clone(&tombstone_spans) };
+        let invalidated = if injected!(config.faults, stale_tombstone_cache) {
+            new_gaps()
+        } else {
+            Arc::clone(&tombstone_spans)
+        };
         Leaseholder {
             cache: TimestampCache::new(Arc::clone(&slots), floor),
             last_writes: LastWrites::new(floor),

@@ -147,7 +147,8 @@ impl Leaseholder {
 
     /// Adds reads from a request to `set`.
     fn add_reads(&self, set: &mut ReadSet, reads: &rpc::Reads) {
-        let lease = if injected!(self.faults, old_stamps) { reads.lease } else { self.lease.sequence };
+        let lease =
+            if injected!(self.faults, stale_slot_versions) { reads.lease } else { self.lease.sequence };
         decode_reads(set, reads, lease, &self.slots);
     }
 
@@ -195,7 +196,7 @@ impl Leaseholder {
             return Err(malformed());
         };
         if self.keys.as_ref().is_some_and(|keys| !keys.contains_request(&body))
-            && !injected!(self.faults, any_keys)
+            && !injected!(self.faults, serve_unowned_keys)
         {
             // A range has moved to another shard, and the gateway does not know yet.
             return Ok(self.wrong_shard());
@@ -258,7 +259,7 @@ impl Leaseholder {
             RequestBody::QueryOutcome(query) => {
                 let identity = TxnIdentity::try_from(&query.identity)?;
                 self.block_one_round_commits(&identity.anchor);
-                if query.is_urgent && !injected!(self.faults, answer_undecided) {
+                if query.is_urgent && !injected!(self.faults, unrecorded_abort) {
                     self.quiesce_prepared(&identity.txn_id).await?;
                 }
                 return self.outcome_of(&identity).await.map(ResponseBody::TxnOutcome);
@@ -847,7 +848,7 @@ impl Leaseholder {
         let (isolation, read_ts) = (commit.level().into(), Timestamp(commit.read_ts));
         let identity = TxnIdentity::try_from(&commit.identity)?;
         let RemoteTxnState { locks, reads, is_resumed, .. } = ctx.state;
-        if commit.lease != self.lease.sequence && !injected!(self.faults, resume_unasked) {
+        if commit.lease != self.lease.sequence && !injected!(self.faults, resume_without_outcome) {
             // It may have been sent under an earlier lease and taken effect there.
             let found = self.find_commit_marker(&commit.identity).await?;
             if !*is_resumed || matches!(found, ResponseBody::Committed(_)) {

@@ -151,7 +151,8 @@ impl Txn {
     /// Returns whether the snapshot comes from a remote leaseholder, whose clock is above all
     /// commits that it has acknowledged.
     fn uses_remote_snapshot(&self) -> bool {
-        let is_from_clock = self.options.as_of.is_none() && !injected!(self.db.config.faults, own_snapshots);
+        let is_from_clock =
+            self.options.as_of.is_none() && !injected!(self.db.config.faults, gateway_snapshots);
         self.participants.current().participant.is_remote()
             && is_from_clock
             && (!self.db.is_multi_shard() || self.snapshot.is_pending && !self.needs_global_snapshot())

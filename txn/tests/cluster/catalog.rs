@@ -148,7 +148,7 @@ fn every_leaseholder_reports_a_schema_change() {
             && are_changes_detected(TestingKnobs::default(), 1)
     );
     assert!(!are_changes_detected(
-        TestingKnobs { unwarned_shards: true, ..TestingKnobs::default() },
+        TestingKnobs { no_catalog_notice: true, ..TestingKnobs::default() },
         default_buffer
     ));
 }

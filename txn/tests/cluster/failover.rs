@@ -910,7 +910,7 @@ fn resumed_transaction_commits_exactly_once() {
         let (taken, put) = run_producer_consumer(seed, TestingKnobs::default());
         assert_eq!(taken, put, "seed {seed}");
     }
-    let bug = TestingKnobs { resume_unasked: true, ..TestingKnobs::default() };
+    let bug = TestingKnobs { resume_without_outcome: true, ..TestingKnobs::default() };
     let is_detected = |seed: &u64| {
         let (taken, put) = run_producer_consumer(*seed, bug);
         taken != put
@@ -979,7 +979,7 @@ fn transaction_that_lost_its_locks_is_not_resumed() {
                 "seed {seed}"
             );
         }
-        let bug = TestingKnobs { resume_unsure: true, ..TestingKnobs::default() };
+        let bug = TestingKnobs { resume_with_lost_locks: true, ..TestingKnobs::default() };
         let is_detected = |seed| !writes_after_lost_locks(seed, is_contended, bug).is_empty();
         assert!((0..10).any(is_detected), "the injected bug was not detected");
     }

@@ -311,7 +311,7 @@ fn writes_after_partial_commit(faults: TestingKnobs) -> usize {
 #[test]
 fn a_staging_record_without_all_its_intents_commits_nothing() {
     assert_eq!(writes_after_partial_commit(TestingKnobs::default()), 0);
-    let faults = TestingKnobs { commit_unasked: true, ..TestingKnobs::default() };
+    let faults = TestingKnobs { presume_commit: true, ..TestingKnobs::default() };
     assert_eq!(writes_after_partial_commit(faults), 1, "the injected bug was not detected");
 }
 
@@ -412,7 +412,7 @@ fn snapshot_includes_writes_acknowledged_by_any_leaseholder() {
     for seed in 0..5 {
         assert!(!misses_acknowledged_write(seed, TestingKnobs::default()), "seed {seed}");
     }
-    let faults = TestingKnobs { one_clock: true, ..TestingKnobs::default() };
+    let faults = TestingKnobs { ignore_clock_skew: true, ..TestingKnobs::default() };
     assert!((0..5).any(|seed| misses_acknowledged_write(seed, faults)), "the injected bug was not detected");
 }
 

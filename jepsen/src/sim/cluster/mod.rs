@@ -61,7 +61,7 @@ pub enum ClusterInjectedBug {
     /// Log writes are acknowledged without a sync.
     NoSync,
     /// A commit is acknowledged before a quorum has it.
-    AnswerBeforeQuorum,
+    AckBeforeQuorum,
     /// A Raft snapshot omits the history column family.
     SnapshotWithoutHistory,
     /// A Raft snapshot is ingested without the marker that makes recovery redo the ingestion.
@@ -73,7 +73,7 @@ pub enum ClusterInjectedBug {
     /// After a restart, the hybrid logical clock starts from the wall clock alone.
     HlcBack,
     /// A transaction takes its snapshot timestamp from its gateway's clock.
-    OwnSnapshots,
+    GatewaySnapshots,
     /// Reads are not recorded in the timestamp cache.
     NoTimestampCache,
     /// Proposals are forwarded to the leader and applied under any lease.
@@ -81,7 +81,7 @@ pub enum ClusterInjectedBug {
     /// Commands are reproposed, and applied each time.
     ProposeTwice,
     /// A store takes a shard's lease even if other nodes lead some of its ranges.
-    LeadApart,
+    LeaseWithoutColocation,
     /// A Raft snapshot is installed even if other replicas of the store overlap its keys.
     OverlappingSnapshots,
     /// Commands are routed with descriptors from before a split, and are accepted.
@@ -90,13 +90,13 @@ pub enum ClusterInjectedBug {
     /// `--resize`.
     MergeUnfrozen,
     /// Only part of a multi-range commit becomes visible.
-    HalfCommits,
+    PartialCommits,
     /// A range created by a split forgets earlier reads of its keys.
     ForgottenReads,
     /// A long scan continues on the gateway's replica before that has caught up.
-    ReadBehind,
+    ReadLaggingReplica,
     /// A foreign key check reads the referenced key at its snapshot, without a lock.
-    BlindReferences,
+    UnlockedReferences,
     /// A transaction whose timestamp is pushed does not refresh its reads.
     NoRefresh,
     /// A commit does not validate that the versions that it locked or overwrites are still the
@@ -104,21 +104,21 @@ pub enum ClusterInjectedBug {
     NoValidation,
     /// A snapshot timestamp acquired at one shard's leaseholder is used at any other, regardless of
     /// that node's clock.
-    OneClock,
+    IgnoreClockSkew,
     /// Intents whose coordinator is lost are assumed to be aborted.
-    AbortUnasked,
+    PresumeAbort,
     /// Intents whose coordinator is lost are assumed to be committed.
-    CommitUnasked,
+    PresumeCommit,
     /// An anchor that has no transaction record yet reports that there will never be one.
-    AnswerUndecided,
+    UnrecordedAbort,
     /// Readers skip prepared intents as if they had pushed them.
     PushPrepared,
     /// A leaseholder serves keys that were split off into another shard.
-    AnyKeys,
+    ServeUnownedKeys,
     /// Slot versions obtained under an earlier lease are accepted.
-    OldStamps,
+    StaleSlotVersions,
     /// A leaseholder never cleans up the transactions of a dead gateway.
-    KeepTheDead,
+    KeepDeadGateways,
     /// A participant that reported an intent of a staging transaction as missing still writes it
     /// later.
     LateIntents,
@@ -386,38 +386,38 @@ fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) 
         None => {}
         Some(ClusterInjectedBug::ServeBeyondSupport) => store.faults.serve_beyond_support = true,
         Some(ClusterInjectedBug::NoSupportSync) => store.faults.skip_support_sync = true,
-        Some(ClusterInjectedBug::ForgetPromises) => store.faults.free_after_restart = true,
+        Some(ClusterInjectedBug::ForgetPromises) => store.faults.vote_after_restart = true,
         Some(ClusterInjectedBug::NoSync) => store.faults.skip_sync = true,
-        Some(ClusterInjectedBug::AnswerBeforeQuorum) => store.faults.answer_before_quorum = true,
+        Some(ClusterInjectedBug::AckBeforeQuorum) => store.faults.ack_before_quorum = true,
         Some(ClusterInjectedBug::SnapshotWithoutHistory) => store.faults.snapshot_without_history = true,
         Some(ClusterInjectedBug::NoRedoMarker) => store.faults.no_redo_marker = true,
         Some(ClusterInjectedBug::CloseEarly) => store.faults.close_early = true,
         Some(ClusterInjectedBug::TruncateEarly) => store.faults.truncate_before_flush = true,
         Some(ClusterInjectedBug::HlcBack) => store.faults.hlc_back_after_restart = true,
-        Some(ClusterInjectedBug::OwnSnapshots) => db.faults.own_snapshots = true,
+        Some(ClusterInjectedBug::GatewaySnapshots) => db.faults.gateway_snapshots = true,
         Some(ClusterInjectedBug::NoTimestampCache) => db.faults.no_timestamp_cache = true,
         Some(ClusterInjectedBug::ForwardProposals) => store.faults.forward_proposals = true,
         Some(ClusterInjectedBug::ProposeTwice) => store.faults.propose_twice = true,
-        Some(ClusterInjectedBug::LeadApart) => store.faults.lead_apart = true,
+        Some(ClusterInjectedBug::LeaseWithoutColocation) => store.faults.lease_without_colocation = true,
         Some(ClusterInjectedBug::OverlappingSnapshots) => store.faults.overlapping_snapshots = true,
         Some(ClusterInjectedBug::StaleRanges) => {
             (db.faults.stale_ranges, store.faults.cross_splits) = (true, true)
         }
         Some(ClusterInjectedBug::MergeUnfrozen) => store.faults.merge_unfrozen = true,
-        Some(ClusterInjectedBug::HalfCommits) => db.faults.half_commits = true,
-        Some(ClusterInjectedBug::ReadBehind) => db.faults.read_behind = true,
-        Some(ClusterInjectedBug::BlindReferences) => db.faults.blind_references = true,
+        Some(ClusterInjectedBug::PartialCommits) => db.faults.partial_commits = true,
+        Some(ClusterInjectedBug::ReadLaggingReplica) => db.faults.read_lagging_replica = true,
+        Some(ClusterInjectedBug::UnlockedReferences) => db.faults.unlocked_references = true,
         Some(ClusterInjectedBug::ForgottenReads) => db.faults.forget_reads_at_split = true,
         Some(ClusterInjectedBug::NoRefresh) => db.faults.no_refresh = true,
         Some(ClusterInjectedBug::NoValidation) => db.faults.no_validation = true,
-        Some(ClusterInjectedBug::OneClock) => db.faults.one_clock = true,
-        Some(ClusterInjectedBug::AbortUnasked) => db.faults.abort_unasked = true,
-        Some(ClusterInjectedBug::CommitUnasked) => db.faults.commit_unasked = true,
-        Some(ClusterInjectedBug::AnswerUndecided) => db.faults.answer_undecided = true,
+        Some(ClusterInjectedBug::IgnoreClockSkew) => db.faults.ignore_clock_skew = true,
+        Some(ClusterInjectedBug::PresumeAbort) => db.faults.presume_abort = true,
+        Some(ClusterInjectedBug::PresumeCommit) => db.faults.presume_commit = true,
+        Some(ClusterInjectedBug::UnrecordedAbort) => db.faults.unrecorded_abort = true,
         Some(ClusterInjectedBug::PushPrepared) => db.faults.push_prepared = true,
-        Some(ClusterInjectedBug::AnyKeys) => db.faults.any_keys = true,
-        Some(ClusterInjectedBug::OldStamps) => db.faults.old_stamps = true,
-        Some(ClusterInjectedBug::KeepTheDead) => db.faults.keep_the_dead = true,
+        Some(ClusterInjectedBug::ServeUnownedKeys) => db.faults.serve_unowned_keys = true,
+        Some(ClusterInjectedBug::StaleSlotVersions) => db.faults.stale_slot_versions = true,
+        Some(ClusterInjectedBug::KeepDeadGateways) => db.faults.keep_dead_gateways = true,
         Some(ClusterInjectedBug::LateIntents) => db.faults.late_intents = true,
         Some(ClusterInjectedBug::ForgetReleased) => db.faults.forget_released = true,
     }

@@ -136,7 +136,7 @@ impl Ddl<'_> {
             }
         }
         let actions_in =
-            |wanted_pass: AlterPass| alter.actions.iter().filter(move |action| pass(action) == wanted_pass);
+            |current: AlterPass| alter.actions.iter().filter(move |action| pass(action) == current);
         for action in actions_in(AlterPass::Drops) {
             self.alter_recursive(table, action, descendants).await?;
         }

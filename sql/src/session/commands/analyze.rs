@@ -103,7 +103,7 @@ pub(crate) async fn refresh_row_count(cx: &mut CommandContext<'_>, table: Oid) -
     let table = cx.current_catalog().table(table).filter(|table| !table.is_partitioned()).cloned();
     let Some(table) = table else { return Ok(()) };
     let Some(cached) = cx.node().statistics.newest(&table) else { return Ok(()) };
-    let options = TxnOptions { isolation: Isolation::ReadCommitted, ..cx.view().beside() };
+    let options = TxnOptions { isolation: Isolation::ReadCommitted, ..cx.view().aux_txn_options() };
     let mut counting = cx.node().db().begin(options);
     let rows = count_rows(&mut counting, &table).await;
     counting.rollback().await;
@@ -178,7 +178,7 @@ async fn sample_table(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>) -> Re
     };
     let target = cx.settings().number("default_statistics_target") as usize;
     let rng = cx.node().db().store().env().rng.clone();
-    let options = TxnOptions { isolation: Isolation::ReadCommitted, ..cx.view().beside() };
+    let options = TxnOptions { isolation: Isolation::ReadCommitted, ..cx.view().aux_txn_options() };
     let mut side_txn = cx.node().db().begin(options);
     let txn = cx.txn();
     for part in &parts {

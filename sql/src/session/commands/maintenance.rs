@@ -107,7 +107,7 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
     } else {
         let mut done = Vec::with_capacity(tables.len());
         for target in tables {
-            let options = cx.view().beside();
+            let options = cx.view().aux_txn_options();
             let mut txn = cx.node().db().begin(options);
             let outcome = vacuum_table(cx, &mut txn, &target, opts, sink).await;
             txn.rollback().await;

@@ -96,7 +96,7 @@ async fn lock_for_shard_change(view: &SessionContext, table: Oid) -> Result<Txn>
     let db = view.node.db();
     let (first, end) = SqlNode::object_lock_span();
     loop {
-        let mut txn = db.begin(TxnOptions { is_resumable: true, ..view.beside() });
+        let mut txn = db.begin(TxnOptions { is_resumable: true, ..view.aux_txn_options() });
         let locked = async {
             for lock in db.all_locks(&view.cancel).await? {
                 if lock.strength >= LockStrength::Share && first <= lock.key && lock.key < end {

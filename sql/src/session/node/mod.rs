@@ -119,9 +119,9 @@ impl SqlNode {
         let follower = run_delivery_task(Arc::downgrade(&node), node.listeners.changed());
         runtime.spawn("notifications", Box::pin(follower));
         node.wake_collector();
-        let asked = Arc::downgrade(&node);
+        let weak_node = Arc::downgrade(&node);
         node.db().set_broadcast_handler(Box::new(move |request| {
-            asked.upgrade().map_or_else(Bytes::new, |node| node.handle_sessions_request(request))
+            weak_node.upgrade().map_or_else(Bytes::new, |node| node.handle_sessions_request(request))
         }));
         Ok(node)
     }

@@ -626,7 +626,8 @@ impl Session {
             }
             if step.digest.is_some() {
                 let response = response_digest(sink, start, error.as_ref());
-                if is_sent && response != step.digest && !injected!(self.node.db().faults(), blind_replay) {
+                if is_sent && response != step.digest && !injected!(self.node.db().faults(), unchecked_retry)
+                {
                     return Err(None);
                 }
                 step.digest = response;

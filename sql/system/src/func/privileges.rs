@@ -239,8 +239,8 @@ macro_rules! has {
             &[$($arg),*],
             Bool,
             Body::Context(|c, $a| {
-                let (role, object, rights): (Option<&Datum>, &Datum, &Datum) = $given;
-                $how(c, role, $object(c, object)?, (text(rights), $known))
+                let (role, object, privileges): (Option<&Datum>, &Datum, &Datum) = $given;
+                $how(c, role, $object(c, object)?, (text(privileges), $known))
             }),
         )
         .stable()
@@ -275,8 +275,8 @@ macro_rules! of_columns {
             &[$($arg),*],
             Bool,
             Body::Context(|c, $a| {
-                let (role, table, column, rights): (Option<&Datum>, &Datum, &Datum, &Datum) = $given;
-                check_column(c, role, resolve_relation(c, table)?, column, text(rights))
+                let (role, table, column, privileges): (Option<&Datum>, &Datum, &Datum, &Datum) = $given;
+                check_column(c, role, resolve_relation(c, table)?, column, text(privileges))
             }),
         )
         .stable()

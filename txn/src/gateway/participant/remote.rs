@@ -455,8 +455,11 @@ impl RemoteParticipant {
                 let ResponseBody::Scan(mut rows) = response.body else { return Err(malformed()) };
                 let required = std::mem::take(&mut rows.applied);
                 if let Some(candidate) = candidate.filter(|_| !required.is_empty()) {
-                    let required =
-                        if injected!(ctx.db.config.faults, read_behind) { Vec::new() } else { required };
+                    let required = if injected!(ctx.db.config.faults, read_lagging_replica) {
+                        Vec::new()
+                    } else {
+                        required
+                    };
                     local_scan = Some(candidate.admitted(rows.read_ts, required));
                 }
                 rows

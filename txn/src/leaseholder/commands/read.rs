@@ -258,7 +258,7 @@ impl Leaseholder {
     /// this before reading versions.
     #[inline]
     fn unresolved_value(&self, key: &[u8], ts: Timestamp) -> Result<Option<BufferedValue>, TxnError> {
-        if self.intent_holders.is_empty() || injected!(self.faults, blind_to_unresolved) {
+        if self.intent_holders.is_empty() || injected!(self.faults, ignore_unresolved_intents) {
             return Ok(None);
         }
         for holder in self.intent_holders.committed(key, &next_key(key), ts).iter().rev() {
@@ -329,7 +329,7 @@ impl Leaseholder {
         row: &mut RowCallback<'_>,
     ) -> Result<ScanChunk, TxnError> {
         let mut unresolved = self.intent_holders.committed(start, end, read_ts);
-        if injected!(self.faults, blind_to_unresolved) {
+        if injected!(self.faults, ignore_unresolved_intents) {
             unresolved.clear();
         }
         // Resolution invalidates the tombstone span cache only after writing, so bypass the cache

@@ -89,7 +89,8 @@ impl Leaseholder {
         let mut fresh = false;
         if absent {
             let found = find_duplicate(self.engine(), rows)?;
-            if let (Some(duplicate), false) = (found.duplicate, injected!(self.faults, blind_bulk)) {
+            if let (Some(duplicate), false) = (found.duplicate, injected!(self.faults, no_bulk_unique_check))
+            {
                 self.confirm_lease(wait_policy.cancel).await?;
                 return Err(TxnError::Exists { key: duplicate });
             }

@@ -137,7 +137,7 @@ impl Leaseholder {
                 intent.seen_ts = earlier.seen_ts;
                 intent.fresh = earlier.fresh;
             }
-            if exists && !injected!(self.faults, blind_bulk) {
+            if exists && !injected!(self.faults, no_bulk_unique_check) {
                 self.confirm_lease(wait_policy.cancel).await?;
                 return Err(TxnError::Exists { key: write.key.clone() });
             }

@@ -127,7 +127,7 @@ impl Leaseholder {
     /// Determines whether a staging transaction has committed. Returns `None` if the lease ends
     /// first.
     async fn recover_status(&self, identity: &TxnIdentity, record: &TxnRecord) -> Option<bool> {
-        if injected!(self.faults, commit_unasked) {
+        if injected!(self.faults, presume_commit) {
             return Some(true);
         }
         while !self.has_lost_lease() && self.db.strong_count() > 0 {

@@ -139,10 +139,10 @@ impl Leaseholder {
         ReplicationResult { outcome, pending }: ReplicationResult,
     ) -> Result<Option<Arc<LatchSet>>, TxnError> {
         match outcome {
-            Ok(()) => Ok(pending.map(|owed| {
+            Ok(()) => Ok(pending.map(|secondary| {
                 let latch = latch.expect("a commit has latches");
                 let latched = Arc::clone(latch.set());
-                self.queue_secondary_writes(owed, latch);
+                self.queue_secondary_writes(secondary, latch);
                 latched
             })),
             Err(ProposeError::RangeKeyMismatch(_)) => {

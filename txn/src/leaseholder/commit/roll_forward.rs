@@ -138,7 +138,7 @@ impl Leaseholder {
         mut secondary_writes: Vec<(SecondaryWrites, LatchGuard)>,
     ) {
         let writes = secondary_writes.iter_mut().flat_map(|(pending, _)| std::mem::take(&mut pending.writes));
-        let writes = writes.filter(|_| !injected!(self.faults, half_commits)).collect();
+        let writes = writes.filter(|_| !injected!(self.faults, partial_commits)).collect();
         if let Err(error) = self.roll_forward(writes).await {
             tracing::info!(%error, "failed to apply secondary writes; leaving them to recovery");
             return secondary_writes.into_iter().for_each(|(_, latch)| latch.poison());

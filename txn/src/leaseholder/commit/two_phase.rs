@@ -731,7 +731,7 @@ impl Leaseholder {
     pub(crate) async fn outcome_of(&self, identity: &TxnIdentity) -> Result<TxnOutcome, TxnError> {
         let no_cancel = CancelToken::default();
         if let Some(prepared) = self.prepared.find(&identity.txn_id)
-            && !injected!(self.faults, answer_undecided)
+            && !injected!(self.faults, unrecorded_abort)
         {
             prepared.writes.latched().into_iter().for_each(LatchSet::mark_contended);
             self.await_end(&prepared).await?;
@@ -774,10 +774,10 @@ impl Leaseholder {
     /// Asks the anchor's leaseholder for the outcome, unless its resolve request arrives before the
     /// outcome is needed. Returns `None` if this lease ends first.
     async fn query_anchor(&self, prepared: &PreparedTxn) -> Option<TxnOutcome> {
-        if injected!(self.faults, abort_unasked) {
+        if injected!(self.faults, presume_abort) {
             return Some(TxnOutcome::default());
         }
-        if injected!(self.faults, commit_unasked) {
+        if injected!(self.faults, presume_commit) {
             return Some(TxnOutcome { commit_ts: prepared.writes.commits_at().0, ignored: Vec::new() });
         }
         // Do not wait for the resolve request in two cases: a recovered transaction may have ended
@@ -793,10 +793,10 @@ impl Leaseholder {
         let (identity, no_cancel) = (&prepared.identity, CancelToken::default());
         while !self.has_lost_lease() {
             let shard = self.db.upgrade().map(|db| db.shard(db.shard_id_of(&identity.anchor)))?;
-            let ask =
+            let query =
                 QueryOutcomeRequest { identity: identity.into(), is_urgent: prepared.ignored.is_none() };
-            let asked = shard.client.send_idempotent(None, RequestBody::QueryOutcome(ask), None, &no_cancel);
-            match self.while_leased(&no_cancel, asked).await {
+            let sent = shard.client.send_idempotent(None, RequestBody::QueryOutcome(query), None, &no_cancel);
+            match self.while_leased(&no_cancel, sent).await {
                 Ok(Ok(reply)) => {
                     if let ResponseBody::TxnOutcome(ended) = reply.body {
                         return Some(ended);

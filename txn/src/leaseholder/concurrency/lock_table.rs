@@ -138,12 +138,12 @@ struct KeyLocks {
 
 #[derive(Clone, Copy)]
 struct LockHolder {
-    who: Requester,
+    requester: Requester,
     strengths: StrengthSet,
 }
 
 struct QueuedRequest {
-    who: Requester,
+    requester: Requester,
     strength: LockStrength,
     /// Wakes the waiter, with the lock or with a deadlock.
     decided: oneshot::Sender<Result<(), DeadlockCycle>>,
@@ -221,9 +221,10 @@ impl LockTable {
         if is_new {
             entry.grant(by, LockStrength::Exclusive);
             // The intent's transaction may have queued for the key in the meantime.
-            if let Some(position) = entry.queue.iter().position(|request| request.who.owner == by.owner) {
+            if let Some(position) = entry.queue.iter().position(|request| request.requester.owner == by.owner)
+            {
                 let request = entry.queue.remove(position).expect("just found");
-                inner.waiting.remove(&request.who);
+                inner.waiting.remove(&request.requester);
                 let _ = request.decided.send(Ok(()));
             } else if held.is_empty() {
                 inner.discovered.entry(by.owner).or_default().push((key.clone(), hash));
@@ -259,7 +260,7 @@ impl LockTable {
     pub fn is_any_held_by_other(&self, owner: LockOwner, first: &Bytes, last: &Bytes) -> bool {
         let inner = self.inner.lock();
         let mut between = inner.entries.iter().filter(|entry| *first <= entry.key.0 && entry.key.0 <= *last);
-        between.any(|entry| entry.holders.iter().any(|hold| hold.who.owner != owner))
+        between.any(|entry| entry.holders.iter().any(|hold| hold.requester.owner != owner))
     }
 
     /// Returns whether a transaction of `node` blocks one of another node, on a row or on an object
@@ -350,13 +351,13 @@ impl LockTable {
             let _ = write!(text, "{}:", entry.key.0.escape_ascii());
             for hold in &entry.holders {
                 let held: Vec<&str> = hold.strengths.iter().map(abbreviation).collect();
-                let _ = write!(text, " {}={}", hold.who.session, held.join("+"));
+                let _ = write!(text, " {}={}", hold.requester.session, held.join("+"));
             }
             if !entry.queue.is_empty() {
                 text.push_str(" <-");
             }
             for request in &entry.queue {
-                let _ = write!(text, " {}={}", request.who.session, abbreviation(request.strength));
+                let _ = write!(text, " {}={}", request.requester.session, abbreviation(request.strength));
             }
             text.push('\n');
         }
@@ -383,7 +384,7 @@ fn abbreviation(strength: LockStrength) -> &'static str {
 /// just granted.
 pub struct LockWait {
     table: Arc<LockTable>,
-    who: Requester,
+    requester: Requester,
     key: Bytes,
     hash: KeyHash,
     strength: LockStrength,
@@ -418,17 +419,16 @@ impl Drop for LockWait {
             // The request was removed from the queue to break a deadlock.
             return;
         }
-        inner.waiting.remove(&self.who);
+        inner.waiting.remove(&self.requester);
         let Some(entry) = inner.find_mut(&self.key, self.hash) else { return };
-        let position = entry
-            .queue
-            .iter()
-            .position(|request| request.who.owner == self.who.owner && request.strength == self.strength);
+        let position = entry.queue.iter().position(|request| {
+            request.requester.owner == self.requester.owner && request.strength == self.strength
+        });
         if let Some(position) = position {
             entry.queue.remove(position);
         } else {
             // The lock was granted but the waiter is gone, so restore the previous strengths.
-            entry.downgrade(self.who.owner, self.before);
+            entry.downgrade(self.requester.owner, self.before);
         }
         inner.grant_waiters(&self.key, self.hash);
     }
@@ -436,15 +436,19 @@ impl Drop for LockWait {
 
 impl KeyLocks {
     fn grant(&mut self, requester: Requester, strength: LockStrength) {
-        match self.holders.iter_mut().find(|hold| hold.who.owner == requester.owner) {
+        match self.holders.iter_mut().find(|hold| hold.requester.owner == requester.owner) {
             Some(own) => own.strengths = own.strengths.strengthened(strength),
-            None => self.holders.push(LockHolder { who: requester, strengths: StrengthSet::of(strength) }),
+            None => {
+                self.holders.push(LockHolder { requester: requester, strengths: StrengthSet::of(strength) })
+            }
         }
     }
 
     /// Sets a holder's strengths, and returns whether they changed.
     fn downgrade(&mut self, owner: LockOwner, retained: StrengthSet) -> bool {
-        let Some(at) = self.holders.iter().position(|hold| hold.who.owner == owner) else { return false };
+        let Some(at) = self.holders.iter().position(|hold| hold.requester.owner == owner) else {
+            return false;
+        };
         if retained.is_empty() {
             self.holders.remove(at);
             return true;
@@ -453,26 +457,28 @@ impl KeyLocks {
     }
 
     fn held_by(&self, owner: LockOwner) -> StrengthSet {
-        let own = self.holders.iter().find(|hold| hold.who.owner == owner);
+        let own = self.holders.iter().find(|hold| hold.requester.owner == owner);
         own.map_or(StrengthSet::NONE, |own| own.strengths)
     }
 
     fn admits(&self, owner: LockOwner, strength: LockStrength) -> bool {
-        self.holders.iter().all(|hold| hold.who.owner == owner || !hold.strengths.conflicts_with(strength))
+        self.holders
+            .iter()
+            .all(|hold| hold.requester.owner == owner || !hold.strengths.conflicts_with(strength))
     }
 
     /// Returns whether a request of another node waits for `node`, which holds the lock or is ahead
     /// in an object's queue.
     fn is_blocked_by(&self, node: NodeId) -> bool {
-        let mut queue = self.queue.iter().map(|request| request.who.node);
-        let is_before = self.holders.iter().any(|hold| hold.who.node == node)
+        let mut queue = self.queue.iter().map(|request| request.requester.node);
+        let is_before = self.holders.iter().any(|hold| hold.requester.node == node)
             || self.is_object && queue.any(|requesting_node| requesting_node == node);
         is_before && queue.any(|requesting_node| requesting_node != node)
     }
 
     /// Returns the queue position after the pending upgrades, which are served in order too.
     fn front(&self) -> usize {
-        let is_holder = |request: &&QueuedRequest| !self.held_by(request.who.owner).is_empty();
+        let is_holder = |request: &&QueuedRequest| !self.held_by(request.requester.owner).is_empty();
         self.queue.iter().take_while(is_holder).count()
     }
 
@@ -494,10 +500,13 @@ impl Inner {
     /// Lists an entry's holders, then its queue.
     fn list(&self, entry: &KeyLocks) -> impl Iterator<Item = LockEntry> {
         let held = entry.holders.iter().flat_map(|hold| {
-            let session = if self.validated.contains(&hold.who.owner) { 0 } else { hold.who.session };
-            hold.strengths.iter().map(move |strength| (Requester { session, ..hold.who }, strength, true))
+            let session =
+                if self.validated.contains(&hold.requester.owner) { 0 } else { hold.requester.session };
+            hold.strengths
+                .iter()
+                .map(move |strength| (Requester { session, ..hold.requester }, strength, true))
         });
-        let queued = entry.queue.iter().map(|request| (request.who, request.strength, false));
+        let queued = entry.queue.iter().map(|request| (request.requester, request.strength, false));
         let listed = |(requester, strength, granted)| LockEntry {
             key: entry.key.0.clone(),
             requester,
@@ -526,11 +535,11 @@ impl Inner {
     ) -> Option<oneshot::Receiver<()>> {
         let mut last = None;
         for hold in &self.find(key, hash)?.holders {
-            if hold.who.owner != owner && hold.strengths.conflicts_with(strength) {
-                if !self.validated.contains(&hold.who.owner) {
+            if hold.requester.owner != owner && hold.strengths.conflicts_with(strength) {
+                if !self.validated.contains(&hold.requester.owner) {
                     return None;
                 }
-                last = Some(hold.who);
+                last = Some(hold.requester);
             }
         }
         let holder = last?;
@@ -605,7 +614,7 @@ impl Inner {
         let (decided, receiver) = oneshot::channel();
         let entry = self.entry(key, hash);
         let before = entry.held_by(requester.owner);
-        let request = QueuedRequest { who: requester, strength, decided };
+        let request = QueuedRequest { requester: requester, strength, decided };
         if front || !before.is_empty() {
             let at = entry.front();
             entry.queue.insert(at, request);
@@ -618,7 +627,7 @@ impl Inner {
         }
         let mut waiting = LockWait {
             table: Arc::clone(table),
-            who: requester,
+            requester: requester,
             key: key.clone(),
             hash,
             strength,
@@ -635,7 +644,7 @@ impl Inner {
         waiting.done = true;
         self.waiting.remove(&requester);
         let entry = self.find_mut(key, hash).expect("just entered");
-        let position = entry.queue.iter().position(|request| request.who.owner == requester.owner);
+        let position = entry.queue.iter().position(|request| request.requester.owner == requester.owner);
         entry.queue.remove(position.expect("just queued"));
         self.grant_waiters(key, hash);
         LockAttempt::Deadlock(deadlock)
@@ -657,14 +666,14 @@ impl Inner {
         while let Some(request) = entry.queue.get(at) {
             let strength = request.strength;
             if entry.is_object && before.conflicts_with(strength)
-                || !entry.admits(request.who.owner, strength)
+                || !entry.admits(request.requester.owner, strength)
             {
                 (at, before) = (at + 1, before.with(strength));
                 continue;
             }
             let request = entry.queue.remove(at).expect("the index is in bounds");
-            entry.grant(request.who, strength);
-            waiting.remove(&request.who);
+            entry.grant(request.requester, strength);
+            waiting.remove(&request.requester);
             // If the receiver is gone, its `Drop` is waiting for the mutex and will return the
             // lock.
             let _ = request.decided.send(Ok(()));

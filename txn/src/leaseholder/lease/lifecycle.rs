@@ -169,7 +169,7 @@ impl Leaseholder {
     #[inline]
     pub async fn confirm_read(&self, ts: Timestamp, cancel: &CancelToken) -> Result<(), TxnError> {
         if self.store.is_alone()
-            || injected!(self.faults, serve_after_tenure)
+            || injected!(self.faults, serve_after_lease_loss)
             || self.store.can_serve(self.shard_id, self.lease, ts)
         {
             return Ok(());
@@ -284,7 +284,7 @@ async fn monitor_gateways(leaseholder: Weak<Leaseholder>) {
     // Start with the short interval: resumed transactions may come from an unresponsive node.
     let mut interval = SUSPECT_CHECK_INTERVAL;
     while let Some(leaseholder) = next_tick(interval, &leaseholder).await {
-        if injected!(leaseholder.faults, keep_the_dead) {
+        if injected!(leaseholder.faults, keep_dead_gateways) {
             return;
         }
         let has_prepared = leaseholder.end_orphaned_prepared();

@@ -148,7 +148,7 @@ impl Leaseholder {
         let nanos = self.store.env().clock.monotonic_nanos();
         self.gateways.heartbeat(&heartbeat, &self.snapshots, nanos);
         // If the fence marker cannot be read, assume that the gateway is fenced.
-        if self.is_fenced(gateway).unwrap_or(true) && !injected!(self.faults, resume_unsure) {
+        if self.is_fenced(gateway).unwrap_or(true) && !injected!(self.faults, resume_with_lost_locks) {
             // The gateway does not know that it is fenced. Force a new incarnation, or it would
             // lose its transactions with every lease. It has none here yet.
             drop(self.gateways.expire(gateway));

@@ -75,10 +75,10 @@ fn main() {
     assert_eq!(diesel::insert_into(book::table).values(&books).execute(connection), Ok(2));
 
     let taken = diesel::insert_into(book::table).values(&books[..1]).execute(connection);
-    let Err(Error::DatabaseError(DatabaseErrorKind::UniqueViolation, told)) = taken else {
+    let Err(Error::DatabaseError(DatabaseErrorKind::UniqueViolation, info)) = taken else {
         panic!("expected a unique violation: {taken:?}")
     };
-    assert_eq!((told.table_name(), told.constraint_name()), (Some("book"), Some("book_title_key")));
+    assert_eq!((info.table_name(), info.constraint_name()), (Some("book"), Some("book_title_key")));
 
     let left = connection.transaction::<i64, Error, _>(|connection| {
         let one = book::table.filter(book::title.eq("One"));

@@ -534,11 +534,11 @@ impl Binder<'_> {
             // OUT arguments appear in the call but not in the signature.
             let Some(out) = out_argument_mask(routine, call) else { continue };
             let positional = args.len() - call.names.len();
-            let goes_in = |n: &usize| !out[*n];
+            let is_input = |n: &usize| !out[*n];
             let inputs: Vec<(Scalar, usize)> =
-                (0..args.len()).filter(goes_in).map(|n| args[n].clone()).collect();
+                (0..args.len()).filter(is_input).map(|n| args[n].clone()).collect();
             let names: Vec<Ident> = (positional..args.len())
-                .filter(goes_in)
+                .filter(is_input)
                 .map(|n| call.names[n - positional].clone())
                 .collect();
             let kinds: Vec<TypeKind> = inputs.iter().map(|(arg, _)| arg.ty().kind).collect();

@@ -38,7 +38,7 @@ impl Inner {
         let (key, hash) = self.waiting.keys.get(&owner)?;
         let entry = self.find(key, *hash)?;
         // Search from the back: usually it has just been queued.
-        let position = entry.queue.iter().rposition(|request| request.who.owner == owner)?;
+        let position = entry.queue.iter().rposition(|request| request.requester.owner == owner)?;
         Some((entry, position))
     }
 
@@ -61,12 +61,13 @@ impl Inner {
             let is_behind = std::ptr::eq(entry, own_entry) && own_position < position;
             let (strengths, waits_for_own) =
                 entry.transitive_strengths(position, is_behind.then_some(own_position));
-            let others = || entry.holders.iter().filter(move |hold| hold.who.owner != waiter);
+            let others = || entry.holders.iter().filter(move |hold| hold.requester.owner != waiter);
             if waits_for_own {
                 return Some(build_cycle(&reached, next - 1, false));
             }
             let own_hold = others().find(|hold| {
-                hold.strengths.conflicts_with_any(strengths) && self.is_same_party(&hold.who, &own.who)
+                hold.strengths.conflicts_with_any(strengths)
+                    && self.is_same_party(&hold.requester, &own.requester)
             });
             if let Some(hold) = own_hold {
                 return Some(build_cycle(&reached, next - 1, hold.strengths.conflicts_with(strength)));
@@ -75,8 +76,8 @@ impl Inner {
                 continue;
             }
             for hold in others().filter(|hold| hold.strengths.conflicts_with_any(strengths)) {
-                if let Some(other) = self.waiting.waiter_for(&hold.who)
-                    && (other == hold.who.owner || !self.may_have_ended(hold.who.owner))
+                if let Some(other) = self.waiting.waiter_for(&hold.requester)
+                    && (other == hold.requester.owner || !self.may_have_ended(hold.requester.owner))
                     && visited.insert(other)
                 {
                     reached.push((other, next - 1, hold.strengths.conflicts_with(strength)));
@@ -107,7 +108,8 @@ impl Inner {
     /// Moves a request ahead of all except lock upgrades. Returns its old and new position.
     fn move_to_front(&mut self, owner: LockOwner, key: &[u8], hash: super::KeyHash) -> (usize, usize) {
         let entry = self.find_mut(key, hash).expect("a waiter's key has an entry");
-        let from = entry.queue.iter().position(|request| request.who.owner == owner).expect("it is queued");
+        let from =
+            entry.queue.iter().position(|request| request.requester.owner == owner).expect("it is queued");
         let to = entry.front().min(from);
         let request = entry.queue.remove(from).expect("just found");
         entry.queue.insert(to, request);
@@ -123,9 +125,9 @@ impl Inner {
             let deadlock = self.describe_cycle(&cycle);
             let (key, hash): HashedKey = self.waiting.keys[&victim].clone();
             let entry = self.find_mut(&key, hash).expect("a waiter's key has an entry");
-            let position = entry.queue.iter().position(|request| request.who.owner == victim);
+            let position = entry.queue.iter().position(|request| request.requester.owner == victim);
             let request = entry.queue.remove(position.expect("it is queued")).expect("just found");
-            self.waiting.remove(&request.who);
+            self.waiting.remove(&request.requester);
             let _ = request.decided.send(Err(deadlock));
             self.grant_waiters(&key, hash);
         }
@@ -136,7 +138,7 @@ impl Inner {
         let requests = cycle.owners.iter().filter_map(|owner| {
             let (entry, position) = self.queue_position(*owner)?;
             let (key, request) = (entry.key.0.clone(), &entry.queue[position]);
-            Some(LockEntry { key, requester: request.who, strength: request.strength, granted: false })
+            Some(LockEntry { key, requester: request.requester, strength: request.strength, granted: false })
         });
         DeadlockCycle(requests.collect())
     }
@@ -147,12 +149,15 @@ impl KeyLocks {
     /// a lock which this one's owner already holds.
     fn find_blocked_predecessor(&self, position: usize) -> Option<LockOwner> {
         let request = &self.queue[position];
-        let own = self.holders.iter().find(|hold| self.is_object && hold.who.owner == request.who.owner)?;
+        let own = self
+            .holders
+            .iter()
+            .find(|hold| self.is_object && hold.requester.owner == request.requester.owner)?;
         let mut strengths = StrengthSet::of(request.strength);
         for other in self.queue.range(..position).rev() {
             if strengths.conflicts_with(other.strength) {
                 if own.strengths.conflicts_with(other.strength) {
-                    return Some(other.who.owner);
+                    return Some(other.requester.owner);
                 }
                 strengths = strengths.with(other.strength);
             }
