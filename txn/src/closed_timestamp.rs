@@ -1,4 +1,4 @@
-//! Advances closed timestamps at the leaseholder ([`cairn_raft::Complete`]).
+//! Advances closed timestamps at the leaseholder ([`cairn_raft::ClosedTimestamp`]).
 //!
 //! Closing a timestamp promises that nothing more will commit at or below it. A follower that has
 //! applied the log up to the accompanying index can then serve reads at that timestamp

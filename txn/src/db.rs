@@ -136,7 +136,7 @@ cairn_kv::bug_switches! {
         /// Forgets earlier reads in a range created by a split.
         pub forget_reads_at_split: bool,
         /// Sends some commands to the first range regardless of splits
-        /// ([`cairn_raft::TestingKnobs::cross_splits`]).
+        /// ([`cairn_raft::store::StoreTestingKnobs::cross_splits`]).
         pub stale_ranges: bool,
         /// Does not check whether the commit of a resumed transaction took effect under an earlier
         /// lease.

@@ -1,4 +1,5 @@
-//! Point lookups of many keys in ascending order, which adapt to how densely the keys lie.
+//! Looks up many keys in ascending order: with an iterator if they are close together, and with
+//! point lookups otherwise.
 
 use super::{Cf, Engine, EngineIter};
 use crate::Result;

@@ -11,10 +11,10 @@
 //!   applied everything committed in those ranges, and no other store can have committed anything
 //!   since.
 //! - The leaseholder needs no replicas of other shards. It uses the range cache
-//!   ([`crate::cached_ranges`]) to verify that it has all ranges of its own. A cached descriptor
-//!   that assigns a key to another shard is either correct or predates the key's move into this
-//!   shard, which the lease spans ([`LeaseSpans`]) reveal. The lease spans also show which keys
-//!   have left, if no other node is available to report their owner.
+//!   ([`crate::store::range_cache`]) to verify that it has all ranges of its own. A cached
+//!   descriptor that assigns a key to another shard is either correct or predates the key's move
+//!   into this shard, which the lease spans ([`LeaseSpans`]) reveal. The lease spans also show
+//!   which keys have left, if no other node is available to report their owner.
 //! - A store proposes commands to any range of the shard only while it holds the shard's lease and
 //!   has quorum support for it. Nothing in the shard can therefore change between the loss of that
 //!   lease and the time at which some store holds all leases again. Earlier proposals are then

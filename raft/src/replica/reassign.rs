@@ -130,8 +130,8 @@ impl Replica {
             lease_spans: Some(lease_spans),
             ..DescriptorUpdate::default()
         };
-        // The whole log is applied, so this entry can take the next index of the last lease,
-        // whichever replica held it.
+        // The whole log is applied, so this entry can use the next lease index of the last lease,
+        // even if another replica held that lease.
         let data = encode_descriptor_update(self.state.lease_sequence, self.state.lease_index + 1, &update);
         self.step_proposal(vec![Entry { data, ..Entry::default() }])
             .map_err(|e| Error::Io(format!("range {} could not propose its lease spans: {e}", self.range)))

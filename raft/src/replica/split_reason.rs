@@ -20,7 +20,7 @@ use crate::store::waiter::Reply;
 use crate::store::{ProposeError, StoreInner};
 
 impl Replica {
-    /// Applies a new split reason, and any change of shard or lease spans ([`super::regroup`]).
+    /// Applies a new split reason, and any change of shard or lease spans ([`super::reassign`]).
     pub(super) fn apply_descriptor_update(
         &mut self,
         update: DescriptorUpdate,

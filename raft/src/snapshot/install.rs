@@ -1,5 +1,6 @@
 //! Installs staged snapshots and removes replicas. The parent module lists the steps and their
-//! crash safety.
+//! crash safety. Before either operation, the store logs a *redo marker*, which makes recovery
+//! repeat the operation after a crash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

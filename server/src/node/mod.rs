@@ -2,7 +2,7 @@
 //!
 //! The listeners start first, so a node that is still joining its cluster, or whose cluster has no
 //! leader, can report to clients that it is starting up. The rest of the startup sequence runs in
-//! the background; see [`crate::opening`].
+//! the background; see [`startup`].
 
 pub mod layers;
 pub mod memory;

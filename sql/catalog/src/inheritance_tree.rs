@@ -3,8 +3,8 @@
 //!
 //! A partition key is handled like an index whose entries are partitions. Values use the index key
 //! encoding, so a bound is a span of encoded keys and a row is routed by binary search. Partition
-//! pruning reuses the conditions that select index spans ([`crate::exec::access`]). All column
-//! positions refer to the root, which is the table that the statement names.
+//! pruning reuses the conditions that select index spans (`sql/planner/src/plan/access.rs`). All
+//! column positions refer to the root, which is the table that the statement names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -22,8 +22,8 @@ pub struct TableStats {
     pub is_automatic: bool,
 }
 
-/// The newest statistics that the planner found for a descriptor. Not stored, and empty in a copy,
-/// because the copy may get other columns.
+/// The newest statistics that the planner found for a descriptor. They are not stored. A clone
+/// starts empty, because DDL may change the columns of the cloned descriptor.
 #[derive(Debug, Default)]
 pub struct PlannerStats(Mutex<Option<Arc<TableStats>>>);
 

@@ -202,7 +202,7 @@ impl Program {
     }
 
     /// Returns whether the expression calls user-defined routines that suspend its evaluation (see
-    /// [`crate::course`]).
+    /// [`crate::memo`]).
     #[inline]
     pub fn calls_routines(&self) -> bool {
         self.calls_routines

@@ -1,8 +1,8 @@
 //! Calls of user-defined routines in expressions.
 //!
 //! A routine runs statements of its own, so a call may have to wait. Evaluation suspends at the
-//! call, as it does at a subquery ([`crate::course`]). The caller has the session run the routine,
-//! and then restarts the evaluation.
+//! call, as it does at a subquery ([`crate::memo`]). The caller asks the session to run the
+//! routine, and then restarts the evaluation.
 
 use std::any::Any;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Selects the bootstrap rows that appear in Cairn's system catalogs.
+//! Selects which of PostgreSQL's built-in functions, operators, casts and aggregates
+//! ([`cairn_sql_types::bootstrap`]) appear in Cairn's system catalogs.
 //!
 //! A row is listed if Cairn implements the object in any way, or if it is a support function that
 //! another listed row refers to. Functions that PostgreSQL has only in extensions, or not at all,

@@ -154,7 +154,8 @@ pub struct TextContext {
     pub transaction_time: i64,
     /// Catalog lookups, if a catalog is available.
     pub names: Option<Arc<dyn ObjectNames>>,
-    /// Labels of enum types go by their places ([`crate::expr::readable`]).
+    /// True for stored expression text, which identifies an enum label by its sort position instead
+    /// of its name (`sql/expr/src/readable.rs`).
     pub is_stored: bool,
 }
 

@@ -14,7 +14,7 @@ use crate::{
     parse_text, write_text,
 };
 
-/// data_exception
+/// PostgreSQL's `data_exception` condition.
 const DATA_EXCEPTION: SqlState = SqlState(*b"22000");
 
 /// The lower and upper bound.

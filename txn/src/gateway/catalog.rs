@@ -45,11 +45,11 @@
 //! A shard can be split off at any time without the gateway's knowledge. A notification therefore
 //! names a span of *keys*, and a leaseholder rejects it unless it owns them all. Together, the
 //! spans cover the whole key space. A transaction with strong locks uses the spans from when it
-//! took the first such lock. No lock survives a shard's gaining keys ([`crate::apart`]), so success
-//! proves that no shard has been created since. Otherwise the commit fails, as it must, because the
-//! new shard may have granted weak locks. A shard created after the notification starts with a new
-//! lease. A gateway that knows of only one shard sends no notifications, and a leaseholder that
-//! knows better rejects its commit.
+//! took the first such lock. A shard that gains keys discards all its locks
+//! ([`crate::shards::admin`]), so success proves that no shard has been created since. Otherwise
+//! the commit fails, as it must, because the new shard may have granted weak locks. A shard created
+//! after the notification starts with a new lease. A gateway that knows of only one shard sends no
+//! notifications, and a leaseholder that knows better rejects its commit.
 //!
 //! # Costs
 //!

@@ -41,8 +41,8 @@ pub struct WritePredictor(AtomicU8);
 impl WritePredictor {
     const MAX_SCORE: u8 = 8;
 
-    /// A read without a write cancels this many reads with one, because it made others wait for
-    /// nothing.
+    /// Subtracted from the score when a read is not followed by a write. It outweighs a correct
+    /// prediction, because a wrong one makes other transactions wait needlessly.
     const MISS_PENALTY: u8 = 2;
 
     fn predicts_write(&self) -> bool {

@@ -1,6 +1,6 @@
-//! Counters that a transaction's user increments and that roll back with savepoints.
+//! Per-transaction counters. A rollback to a savepoint undoes the increments made after it.
 //!
-//! SQL counts changed rows with them. They are never sent to a leaseholder.
+//! The SQL layer uses them to count changed rows. The gateway never sends them to a leaseholder.
 
 use cairn_kv::mvcc::SeqNum;
 
@@ -9,7 +9,7 @@ use crate::Txn;
 /// Below this number of increments, merging them is not worth the time.
 const MIN_COMPACTION_LEN: usize = 64;
 
-/// An addition to a counter, numbered like a write.
+/// An addition to a counter, with the write sequence number at which it was made.
 pub(crate) struct Increment {
     pub(crate) seq: SeqNum,
     counter: u128,
@@ -32,7 +32,7 @@ impl Txn {
         self.increments.iter().map(|increment| (increment.counter, increment.amount))
     }
 
-    /// Merges increments of a counter that no rollback can separate.
+    /// Merges those increments of a counter that any rollback would keep or undo together.
     fn compact_increments(&mut self) {
         self.update_read_points();
         let points = &self.read_points.0;

@@ -31,7 +31,8 @@
 //! `clock-bound`).
 //!
 //! None of this depends on the gateway's range cache being current. Each response states whether
-//! other shards exist and when this shard last gained keys ([`super::there`]).
+//! other shards exist and when this shard last gained keys (`check_snapshot` in
+//! [`super::participant::remote`]).
 //!
 //! # Guarantees
 //!

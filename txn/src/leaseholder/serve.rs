@@ -2,7 +2,7 @@
 //!
 //! Each request is checked against the lease and the shard's keys, and then executed by the same
 //! functions that the local gateway calls. Sequenced requests run within their remote transaction
-//! ([`super::session`]), which orders and deduplicates them.
+//! ([`super::remote_txn`]), which orders and deduplicates them.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
 //! Buffered writes, their size limits, and the lower bound that they put on the commit timestamp.
+//! This file also has the methods that prepare a transaction for a bulk load.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +42,7 @@ impl Txn {
         }
         let hash = KeyHash::of(&key);
         self.update_read_points();
-        // A restart of the statement undoes only the writes above its start.
+        // A statement restart undoes only the writes with a sequence number above `start_seq`.
         assert!(
             self.write_seq > self.statement.start_seq,
             "a statement writes above its start (write-sequence-numbers)"

@@ -10,7 +10,7 @@ use crate::{LockEntry, UnavailableCause};
 /// The error of a transaction operation. The comments give the SQLSTATE that clients see.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TxnError {
-    /// A serialization conflict. [`crate::Txn::restart_statement`] or a retry of the whole
+    /// A serialization conflict. `cairn_txn::Txn::restart_statement` or a retry of the whole
     /// transaction may succeed (40001 if it reaches the client).
     #[error("{reason}")]
     Retry {
@@ -20,7 +20,7 @@ pub enum TxnError {
         /// The backend id of the conflicting session, if known.
         other_session: Option<u64>,
     },
-    /// [`crate::Txn::insert_new`] found a duplicate key.
+    /// `cairn_txn::Txn::insert_new` found a duplicate key.
     #[error("the key exists")]
     Exists { key: Bytes },
     /// This transaction was chosen to break a deadlock (40P01).
@@ -29,7 +29,7 @@ pub enum TxnError {
     /// `lock_timeout` expired (55P03).
     #[error("canceling statement due to lock timeout")]
     LockTimeout,
-    /// The statement's [`crate::CancelToken`] was set (57014).
+    /// The statement's `cairn_txn::CancelToken` was set (57014).
     #[error("canceling statement due to user request")]
     Canceled,
     /// The outcome of a commit is unknown (40003). It must not be retried.
@@ -49,8 +49,8 @@ pub enum TxnError {
     /// The request cannot be served at the moment (57P03 for most causes).
     #[error("{0}")]
     Unavailable(UnavailableCause),
-    /// The catalog version that a plan was built under ([`crate::Txn::expect_catalog_version`]) has
-    /// changed. The statement must be planned again.
+    /// The catalog version that a plan was built under (`cairn_txn::Txn::expect_catalog_version`)
+    /// has changed. The statement must be planned again.
     #[error("the catalog has changed")]
     StaleCatalog,
     /// The feature is not supported (0A000).

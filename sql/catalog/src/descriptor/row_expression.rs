@@ -3,7 +3,7 @@
 //!
 //! They are stored as SQL text that refers to columns as `"$n"`, where `n` is the attribute number,
 //! so renaming a column does not affect them. The binder binds the text once, before the planner or
-//! executor needs it ([`crate::bind::Binder::bind_table_expressions`]). All versions of the
+//! executor needs it (`Binder::bind_table_expressions`). All versions of the
 //! descriptor share the result.
 
 use std::sync::{Arc, OnceLock};

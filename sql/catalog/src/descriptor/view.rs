@@ -12,7 +12,7 @@ use crate::{DescriptorKind, TableDesc};
 /// The view-specific part of a descriptor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewDesc {
-    /// The query in stored form (see [`crate::plan::print`]).
+    /// The query in stored form (see `sql/planner/src/plan/print`).
     pub query: String,
     /// The relations that the query uses.
     pub relations: Vec<ViewRelation>,

@@ -1,4 +1,4 @@
-//! LISTEN and NOTIFY across nodes.
+//! LISTEN and NOTIFY across nodes. This file describes the design and defines the message type.
 //!
 //! # Ordering
 //!

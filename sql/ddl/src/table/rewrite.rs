@@ -1,7 +1,7 @@
 //! Table rewrites, for changes that give the rows a new primary key or new values.
 //!
 //! A rewrite builds all indexes, including the primary one, under new ids and puts the old ones on
-//! the garbage list.
+//! the garbage list ([`crate::garbage`]), so that their data is deleted later.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Spilling of rows to temporary files.
 //!
-//! An operator may hold up to `work_mem` of rows ([`Memory::limit`](crate::Memory::limit)). It
+//! An operator may hold up to `work_mem` of rows ([`crate::MemoryAccount::limit`]). It
 //! writes the excess to a [`TempFile`] as [`SpillRun`]s. A sort writes sorted runs and merges them.
 //! A hash operator splits its input into [`SpillPartitions`] that fit in memory and processes each
 //! as if it were the whole input.

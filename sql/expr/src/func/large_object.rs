@@ -1,5 +1,5 @@
 //! Signatures of the large object functions (`lo_*`). They read and write through the transaction
-//! and may wait, so the executor implements them in [`crate::exec::large_object`].
+//! and may wait, so the executor implements them in `sql/exec/src/large_object.rs`.
 
 use cairn_sql_types::TypeKind;
 use cairn_sql_types::builtin::{Bytea, Int4, Int8, Oid, Void};

@@ -1,9 +1,10 @@
 //! The abstract syntax tree (AST) of SQL statements.
 //!
-//! [`crate::parse`] produces the tree and [`crate::bind`] resolves it. Every node that an error can
-//! point to carries its byte offset in the whole query string. Operator chains are stored flat (see
-//! [`ExprKind::Chain`] and [`ExprKind::And`]), so the tree is only as deep as the text is nested.
-//! The parser limits that nesting, which makes it safe to walk and drop the tree recursively.
+//! [`crate::parse`] produces the tree and `sql/planner/src/bind` resolves it. Every node that an
+//! error can point to carries its byte offset in the whole query string. Operator chains are stored
+//! flat (see [`ExprKind::Chain`] and [`ExprKind::And`]), so the tree is only as deep as the text is
+//! nested. The parser limits that nesting, which makes it safe to walk and drop the tree
+//! recursively.
 
 mod define;
 mod event_trigger;

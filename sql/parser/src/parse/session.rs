@@ -1,5 +1,5 @@
 //! Parses utility statements: transaction control, SET and SHOW, EXPLAIN, prepared statements,
-//! cursors, VACUUM and ANALYZE, LISTEN and NOTIFY, and LOCK.
+//! cursors, VACUUM and ANALYZE, LISTEN and NOTIFY, DISCARD and LOCK.
 
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::interval::{self, field};

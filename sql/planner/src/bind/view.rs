@@ -25,7 +25,7 @@ use crate::plan::logical::Plan;
 use crate::plan::{NewView, PlanSettings, print};
 
 /// Maximum total nesting depth of the view texts being expanded. It is half the limit for a
-/// statement, whose own depth comes in addition.
+/// statement, because the depth of the referencing statement adds to it.
 const MAX_VIEW_DEPTH: usize = cairn_sql_parser::parse::MAX_DEPTH / 2;
 
 impl Binder<'_> {
@@ -122,7 +122,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Returns the relations as the current view, policy, rule or routine body knows them.
+    /// Returns the relation and column names stored with the view, policy, rule or routine body
+    /// that is being bound.
     fn stored_relations(&self) -> &[ViewRelation] {
         let relations = match self.view_stack.last() {
             Some(object) => object.view.as_ref().map(|view| view.relations.as_slice()),

@@ -85,7 +85,7 @@ async fn end_transaction(
         // AND CHAIN: the next transaction has the same modes.
         Some(modes) if chain => {
             session.begin(&modes, sink).await?;
-            // The journal has no BEGIN for this transaction, so it cannot be retried.
+            // The retry journal has no BEGIN for this transaction, so the session cannot retry it.
             session.journal.disable();
             Ok(())
         }

@@ -38,8 +38,8 @@ impl Session {
         self.txn.as_deref_mut().expect("checked above").unvalidated = Some(planned_with);
     }
 
-    /// Takes the scheduled revalidation, if any. `error` is the statement's error so far; one that
-    /// reveals nothing about the data needs no revalidation.
+    /// Takes the scheduled revalidation, if any. Returns `None` if the statement failed with an
+    /// `error` that reveals nothing about the data, such as a cancellation.
     pub(crate) fn take_revalidation(&mut self, error: Option<&SqlError>) -> Option<Arc<SessionContext>> {
         let planned_with = self.txn.as_deref_mut()?.unvalidated.take()?;
         let is_opaque = |error: &SqlError| {

@@ -12,7 +12,7 @@
 //! attempts leave nothing behind. The last attempt lies between the client's BEGIN and COMMIT, so
 //! the history is as strictly serializable as if the client had been slower. All other inputs stay
 //! the same: transaction and statement timestamps, settings, and volatile values
-//! ([`super::drawn`]).
+//! ([`volatile_log`]).
 //!
 //! The exception is notices, which the connection may send early ([`super::NoticeObserver`]): a
 //! client can see one that only an abandoned attempt raised.
@@ -68,8 +68,8 @@ const MAX_JOURNAL_BYTES: usize = 1 << 20;
 const RETAINED_CAPACITY: usize = 16;
 
 /// The SHA-256 of a response. It must be collision resistant: an attacker who could make two
-/// responses look alike could make another user's transaction commit based on false results. Most
-/// responses are shorter than the hash and are stored as they are.
+/// responses look alike could make another user's transaction commit based on false results. A
+/// response that is shorter than the hash, as most are, is stored unhashed.
 type Digest = SmallVec<[u8; SHA256_OUTPUT_LEN]>;
 
 /// The statements of the open transaction, recorded for a retry.

@@ -70,8 +70,8 @@ impl Session {
         Ok(before)
     }
 
-    /// Starts an outermost statement, so that retrying it does not undo earlier side effects. Does
-    /// nothing in a nested statement.
+    /// Marks the start of an outermost statement, so that a retry of it does not undo the side
+    /// effects of earlier statements. Does nothing in a nested statement.
     pub(in crate::session) async fn begin_outermost(&mut self) {
         if self.routines.is_nested() {
             return;

@@ -2,7 +2,7 @@
 //!
 //! Most `numeric` columns have a declared scale and few digits, and loops over this representation
 //! need no allocation. A column with mixed scales, NaN, infinities or too many digits uses
-//! [`Values::Any`](super::Values::Any) instead. Values cannot be rescaled, because each one's scale
+//! [`super::ColumnValues::Any`] instead. Values cannot be rescaled, because each one's scale
 //! determines how it is displayed.
 
 use std::cmp::Ordering;

@@ -1,7 +1,7 @@
 //! The `jsonpath` type: syntax tree and output of the SQL/JSON path language.
 //!
 //! A value is held as its canonical text, as PostgreSQL prints it, and is parsed again when used.
-//! Evaluation is in [`crate::func`].
+//! Evaluation is in `sql/expr/src/func/json/path.rs`.
 
 mod lex;
 mod parse;

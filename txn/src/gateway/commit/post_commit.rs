@@ -1,8 +1,9 @@
 //! Work that a commit finishes after the client has been acknowledged.
 //!
-//! A commit is certain once it is in the Raft log. Only the next reader or writer of its keys has
-//! to wait for it to be applied and for its latches to be released; the committing client does not.
-//! The session therefore receives that work as a future, and polls it after sending the
+//! This applies only if the range has a single voter and the gateway is the leaseholder. The commit
+//! is then certain once its entry is synced to the Raft log. Only the next reader or writer of its
+//! keys has to wait for it to be applied and for its latches to be released; the committing client
+//! does not. The session therefore receives that work as a future, and polls it after sending the
 //! acknowledgement. Using the same thread avoids a wake-up.
 //!
 //! The session must not make another request first, or it might wait for its own latches. If the

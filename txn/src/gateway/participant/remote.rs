@@ -122,7 +122,7 @@ impl RemoteParticipant {
     }
 
     /// Creates the participant for a local transaction that becomes resumable
-    /// ([`crate::gateway::lasting`]). `response` came from `leaseholder`.
+    /// ([`super::resumable`]). `response` came from `leaseholder`.
     pub(crate) fn from_local(
         handle: RemoteTxnHandle,
         leaseholder: &Arc<Leaseholder>,
@@ -987,8 +987,8 @@ impl RemoteParticipant {
 }
 
 /// Fails if the snapshot may miss commits that another shard has acknowledged, possibly a shard
-/// that the gateway does not know of ([`crate::gateway::sides`]). `at` is the read timestamp, or
-/// zero if this request acquired the snapshot.
+/// that the gateway does not know of ([`crate::gateway::multi_shard`]). `at` is the read timestamp,
+/// or zero if this request acquired the snapshot.
 fn check_snapshot(ctx: &RequestContext<'_>, at: Timestamp, response: &Reply) -> Result<(), TxnError> {
     if !ctx.needs_global_snapshot {
         // The keys may have belonged to another shard when the snapshot was acquired. The statement

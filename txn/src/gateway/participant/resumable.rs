@@ -2,7 +2,7 @@
 //! another node (invariant `survive-lease-transfer`).
 //!
 //! A transaction on the leaseholder's node starts with direct function calls
-//! ([`crate::gateway::here`]). That is fastest, but leaves no state from which the next leaseholder
+//! ([`super::local`]). That is fastest, but leaves no state from which the next leaseholder
 //! could resume it ([`crate::leaseholder::lease::resume`]). Most such transactions finish within a
 //! millisecond. If the client pauses, the transaction is converted between two operations, while
 //! the lease is still valid. Afterwards, both sides look as if it had always used RPCs, with one

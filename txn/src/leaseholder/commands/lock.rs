@@ -6,7 +6,7 @@
 //! [`Leaseholder::lock_skip_locked`] selects some rows out of many and makes no claim about the
 //! others, so any selection is correct. Below SERIALIZABLE the preceding scan is not validated
 //! ([`crate::Txn::set_skip_locked_scan`]), so workers that share a queue do not abort each other.
-//! [`crate::leaseholder::search`] describes that scan.
+//! [`super::skip_locked_scan`] describes that scan.
 //!
 //! A selected row is treated like any locked row: it is the newest version, it is recorded as
 //! observed under the lock, and the commit validates it (invariant `validate-locks`). If two

@@ -1,8 +1,11 @@
 //! Read refresh: proves that reads made at one timestamp are still valid at a later one.
 //!
-//! A refresh admits the read again at the later timestamp, so that no write can commit below it
-//! afterwards, and then checks for versions in between. Slot versions and last-write times usually
-//! avoid the engine lookup.
+//! The leaseholder records the read in the timestamp cache at the later timestamp, so that no write
+//! can commit below it afterwards, and then checks for versions in between. It can usually skip the
+//! engine lookup, because it counts the writes per key hash
+//! ([`crate::leaseholder::concurrency::slot`]) and knows when each index was last written
+//! ([`crate::leaseholder::concurrency::last_write`]). The validation of a commit's foreign key
+//! dependencies is also in this file.
 
 use cairn_kv::{Timestamp, injected, mvcc};
 
@@ -107,9 +110,9 @@ impl Leaseholder {
         self.confirm_read(upto, cancel).await
     }
 
-    /// Fails if a read made at `after` has changed up to `upto`. Unlike a refresh, success proves
-    /// nothing, because others may still write there. Waits for in-flight commits, which may
-    /// already have been acknowledged.
+    /// Fails if a read made at `after` has changed up to `upto`. Unlike a refresh, this does not
+    /// record the reads at `upto`, so another transaction may still commit below that timestamp.
+    /// Waits for in-flight commits, which may already have been acknowledged.
     pub async fn check_unchanged(
         &self,
         reads: &ReadSet,

@@ -8,7 +8,7 @@
 //! waits for such a latch flushes the batch at once.
 //!
 //! The intent resolution of multi-shard commits uses the same batches
-//! ([`crate::leaseholder::endings`]).
+//! ([`crate::leaseholder::intents::async_resolve`]).
 //!
 //! Recovery recognizes a secondary write as applied if the key's newest version has its timestamp
 //! or a later one. A deletion may have been garbage-collected since. But thresholds wait for

@@ -94,7 +94,7 @@ pub struct LatchSet {
     phase: AtomicU64,
     poisoned: AtomicBool,
     /// Whether the commit has certainly not been acknowledged. SKIP LOCKED scans then skip its keys
-    /// ([`crate::leaseholder::search`]).
+    /// ([`crate::leaseholder::commands::skip_locked_scan`]).
     is_unacknowledged: AtomicBool,
     released: AtomicBool,
     notify: Notify,

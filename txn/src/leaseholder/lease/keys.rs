@@ -22,8 +22,8 @@ use crate::rpc::{Reads, RequestBody, Span, Write};
 pub struct ShardKeys {
     /// Ascending and not adjacent.
     spans: Vec<(Bytes, Bytes)>,
-    /// The first object key, if there are any. Object keys belong to no range; gateways choose the
-    /// shard that locks them.
+    /// [`crate::DbConfig::object_keys_start`], if set. Keys from here on identify lockable objects,
+    /// such as tables. They belong to no range; gateways choose the shard that locks them.
     objects: Option<Bytes>,
 }
 

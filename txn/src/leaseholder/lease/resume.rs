@@ -17,7 +17,7 @@
 //! A gateway reports a transaction only if it is certain that the transaction held these locks
 //! until the previous lease ended. That requires a response under exactly that lease, recent enough
 //! that the gateway cannot have been expired, unless the log has a fence marker for it
-//! ([`crate::leaseholder::expire`]).
+//! ([`super::fence`]).
 //!
 //! Once it has reported, the gateway ignores responses under earlier leases. A request that the old
 //! leaseholder answered in the meantime is sent again to the new one.

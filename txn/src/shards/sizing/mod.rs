@@ -36,7 +36,7 @@ use crate::{DbConfig, TxnError};
 /// The policy for automatic splits and merges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitPolicy {
-    /// A range is split if its live rows exceed this size ([`cairn_kv::take_stats_deltas`]; default
+    /// A range is split if its live rows exceed this size ([`cairn_kv::stats`]; default
     /// 128 MiB).
     pub max_bytes: u64,
     /// Whether to split on a single-node cluster too (default false: multi-range commits cost more,

@@ -259,7 +259,8 @@ impl Binder<'_> {
             }
             let expr = &item.order.expr;
             if self.annotations.is_some() {
-                // `new_row_expression` keeps its own notes, but a stored statement needs them too.
+                // `new_row_expression` collects its annotations separately. Bind the expression
+                // here as well, so that the enclosing stored statement gets them too.
                 self.bind_over_row(expr, &table.name, named, visible_name, RowExprKind::IndexKey)?;
             }
             let bound = self.new_row_expression(expr, &table.name, named, RowExprKind::IndexKey)?;

@@ -585,8 +585,8 @@ fn aggregate_input_order(
 ) -> Result<Vec<SortKey>> {
     if call.within_group {
         if matches!(function, AggregateFunction::UserDefined(_)) {
-            // PostgreSQL does not sort either: there, only functions written in C can request the
-            // order.
+            // PostgreSQL does not sort the input of a user-defined ordered-set aggregate either.
+            // Only support functions written in C can access its sort order.
             return Ok(Vec::new());
         }
         // The sort expressions are the last arguments.

@@ -1,4 +1,5 @@
-//! EXPLAIN output in PostgreSQL's text format.
+//! Describes plan nodes for EXPLAIN, and prints the descriptions in PostgreSQL's text format.
+//! [`document`] prints them as JSON, YAML or XML.
 
 pub(crate) mod document;
 
