@@ -57,13 +57,13 @@ macro_rules! empty {
     };
 }
 
+mod bootstrap_filter;
 pub mod cairn_internal;
 mod cell;
 pub mod deparse;
 mod empty;
 mod func;
 mod information_schema;
-mod listed;
 mod pg_catalog;
 mod relation;
 

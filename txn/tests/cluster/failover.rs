@@ -753,7 +753,7 @@ fn remote_transaction_sees_entries_loaded_for_it() {
             let leader = cluster.start_all().await;
             let db = cluster.db((leader + 1 + seed as usize % 2) % NODES).expect("node is running");
             let mut txn = db.begin(options(Isolation::Serializable));
-            txn.expect_loads();
+            txn.prepare_bulk_load();
             let at = txn.read_ts().await.expect("a snapshot");
             let loads = async {
                 for part in 0..100 {

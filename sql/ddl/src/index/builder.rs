@@ -120,7 +120,7 @@ pub async fn begin_filling(
     // again, in a separate transaction, would wait for this one.
     let unmarked: Vec<Oid> = ids.iter().copied().filter(|id| !is_marked(id)).collect();
     begin_building(node, txn, changes, &unmarked).await?;
-    txn.expect_loads();
+    txn.prepare_bulk_load();
     let building = changes.building.iter().filter(|mark| ids.contains(&mark.index())).cloned().collect();
     Ok(BulkLoader::new(node.clone(), building))
 }

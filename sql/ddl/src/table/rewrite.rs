@@ -66,8 +66,8 @@ impl RewriteValues {
     }
 
     /// Remaps the fields of the composite values in a column.
-    pub fn reshape(&mut self, column: usize, ty: TypeKind, reshape: &Arc<FieldMapping>) {
-        self.converted.push((column, ConvertedValue::Reshaped(ty, reshape.clone())));
+    pub fn remap_fields(&mut self, column: usize, ty: TypeKind, mapping: &Arc<FieldMapping>) {
+        self.converted.push((column, ConvertedValue::Reshaped(ty, mapping.clone())));
     }
 
     /// Sets a column to an expression over the new row.
@@ -110,7 +110,7 @@ impl RewriteValues {
                 row[*column] = match converted {
                     ConvertedValue::Computed(program) => ddl.evaluate(program, &old_row).await?,
                     // The column has the same position in the old and the new table.
-                    ConvertedValue::Reshaped(ty, reshape) => reshape.convert(*ty, &old_row[*column]),
+                    ConvertedValue::Reshaped(ty, mapping) => mapping.convert(*ty, &old_row[*column]),
                 };
             }
             self.fill_added(ddl, &mut row, &mut allocated).await?;

@@ -115,7 +115,7 @@ impl Ddl<'_> {
             let mut values = RewriteValues::default();
             for (position, column) in table.columns.iter().enumerate() {
                 if self.contains_type(column.ty.kind, mapping.ty) {
-                    values.reshape(position, column.ty.kind, &mapping);
+                    values.remap_fields(position, column.ty.kind, &mapping);
                 }
             }
             let new = (*table).clone();

@@ -50,7 +50,7 @@ impl Session {
         std::mem::swap(&mut own.changes, changes);
     }
 
-    fn enter_nested(&mut self, is_frozen: bool) -> Result<OuterState> {
+    fn enter_nested(&mut self, uses_caller_snapshot: bool) -> Result<OuterState> {
         if self.routines.depth >= MAX_DEPTH {
             let hint = "Function calls and triggers are nested too deeply. Check for unbounded recursion.";
             return Err(
@@ -64,7 +64,7 @@ impl Session {
             statements: txn.statements,
             shared: txn.shared,
             savepoints: txn.savepoint_count(),
-            around: txn.txn.enter_statement(is_frozen),
+            around: txn.txn.enter_statement(uses_caller_snapshot),
         };
         (txn.statements, txn.shared) = (txn.statements.max(1), true);
         Ok(before)
@@ -162,7 +162,7 @@ impl Session {
 
     /// Runs a frame nested in the current statement, with the routine's own role and settings.
     pub(super) async fn run_nested(&mut self, frame: &mut Frame) -> Result<()> {
-        let before = self.enter_nested(frame.routine.is_frozen)?;
+        let before = self.enter_nested(frame.routine.uses_caller_snapshot)?;
         let has_context = |routine: &RoutineDefinition| routine.is_definer || !routine.settings.is_empty();
         let desc = frame.routine.desc.as_ref().filter(|desc| has_context(&desc.definition));
         let outcome = match desc.cloned() {

@@ -106,7 +106,7 @@ struct CompiledRoutine {
     is_trigger: bool,
     /// True for a STABLE or IMMUTABLE routine. Its statements use the calling statement's snapshot
     /// and cannot write.
-    is_frozen: bool,
+    uses_caller_snapshot: bool,
     /// The result type. `columns` holds its fields if it is a row type.
     result: Type,
     columns: Arc<[Field]>,

@@ -614,7 +614,7 @@ impl Session {
                 };
             }
             first = false;
-            if !routine.is_frozen {
+            if !routine.uses_caller_snapshot {
                 continue;
             }
             break;

@@ -104,7 +104,7 @@ impl Session {
         let plan = executable.plan.clone();
         if plan.changes_rows || plan.locks_rows {
             let verb = crate::session::run::query_command_name(&plan);
-            if frame.routine.is_frozen {
+            if frame.routine.uses_caller_snapshot {
                 let message = format!("{verb} is not allowed in a non-volatile function");
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }

@@ -6,7 +6,7 @@ use cairn_sql_catalog::{AggregateDesc, FunctionRef};
 use cairn_sql_expr::func::{BuiltinRoutine, all_aggregates, operator_oid};
 
 use crate::cell::*;
-use crate::{CatalogSource, Row, listed};
+use crate::{CatalogSource, Row, bootstrap_filter};
 
 view! {
     PG_CATALOG "pg_aggregate" 2600 { "aggfnoid" Regproc, "aggkind" InternalChar, "aggnumdirectargs" Int2, "aggtransfn" Regproc, "aggfinalfn" Regproc, "aggcombinefn" Regproc, "aggserialfn" Regproc, "aggdeserialfn" Regproc, "aggmtransfn" Regproc, "aggminvtransfn" Regproc, "aggmfinalfn" Regproc, "aggfinalextra" Bool, "aggmfinalextra" Bool, "aggfinalmodify" InternalChar, "aggmfinalmodify" InternalChar, "aggsortop" Oid, "aggtranstype" Oid, "aggtransspace" Int4, "aggmtranstype" Oid, "aggmtransspace" Int4, "agginitval" Text, "aggminitval" Text }
@@ -84,10 +84,10 @@ fn user_aggregate_row(id: u32, aggregate: &AggregateDesc) -> Row {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let bootstrap =
-        listed::aggregates().map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));
-    let builtin =
-        all_aggregates().filter(|(_, function)| listed::needs_own_row(BuiltinRoutine::Aggregate(function)));
+    let bootstrap = bootstrap_filter::aggregates()
+        .map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));
+    let builtin = all_aggregates()
+        .filter(|(_, function)| bootstrap_filter::needs_own_row(BuiltinRoutine::Aggregate(function)));
     let built_in = bootstrap.chain(builtin.map(|(id, _)| base_row(id, b'n', 0)));
     let routines = source.routines();
     let user_rows = routines

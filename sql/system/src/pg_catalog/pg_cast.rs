@@ -5,7 +5,7 @@ use cairn_sql_expr::func::cast::{CastMethod, all_casts};
 use cairn_sql_parser::ast::CastContext;
 
 use crate::cell::*;
-use crate::{CatalogSource, Row, listed};
+use crate::{CatalogSource, Row, bootstrap_filter};
 
 view! {
     PG_CATALOG "pg_cast" 2605 { "oid" Oid, "castsource" Oid, "casttarget" Oid, "castfunc" Oid, "castcontext" InternalChar, "castmethod" InternalChar }
@@ -37,8 +37,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("castmethod", letter(method)),
         ])
     });
-    let bootstrap =
-        listed::casts().map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));
+    let bootstrap = bootstrap_filter::casts()
+        .map(|bootstrap_row| with_bootstrap_row(&VIEW, VIEW.row(&[]), bootstrap_row));
     let extension_rows = all_casts()
         .filter(|(from, to, _)| from.is_extension() || to.is_extension())
         .enumerate()

@@ -6,7 +6,7 @@ use cairn_sql_catalog::descriptor::operator::{OperatorLink, find_linked};
 use cairn_sql_expr::func::{Builtin, Comparison, cairn_operators, operator_oid, proc_oid};
 
 use crate::cell::*;
-use crate::{CatalogSource, Row, listed};
+use crate::{CatalogSource, Row, bootstrap_filter};
 
 view! {
     PG_CATALOG "pg_operator" 2617 { "oid" Oid, "oprname" Name, "oprnamespace" Oid, "oprowner" Oid, "oprkind" InternalChar, "oprcanmerge" Bool, "oprcanhash" Bool, "oprleft" Oid, "oprright" Oid, "oprresult" Oid, "oprcom" Oid, "oprnegate" Oid, "oprcode" Regproc, "oprrest" Regproc, "oprjoin" Regproc }
@@ -49,8 +49,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 
 fn built_in() -> Vec<Row> {
     let base_row = VIEW.row(&[("oprnamespace", oid(PG_CATALOG_OID)), ("oprowner", oid(OWNER))]);
-    let bootstrap =
-        listed::operators().map(|operator| with_bootstrap_row(&VIEW, base_row.clone(), operator.row));
+    let bootstrap = bootstrap_filter::operators()
+        .map(|operator| with_bootstrap_row(&VIEW, base_row.clone(), operator.row));
     let oid_of = |other: Option<&Builtin>| {
         oid(other.and_then(|other| operator_oid(other.symbol, other.args)).unwrap_or(0))
     };

@@ -7,8 +7,8 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_expr::func::{BuiltinRoutine, Volatility, all_routines};
 use cairn_sql_parser::ast::ArgMode;
 
+use crate::bootstrap_filter::{self, needs_own_row};
 use crate::cell::*;
-use crate::listed::{self, needs_own_row};
 use crate::{CatalogSource, Row};
 
 view! {
@@ -36,7 +36,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 /// Returns the rows from PostgreSQL's bootstrap data. All of them are shown with the language
 /// `internal`.
 fn bootstrap_rows() -> impl Iterator<Item = Row> {
-    listed::functions().map(|function| {
+    bootstrap_filter::functions().map(|function| {
         let row = VIEW.row(&[
             ("pronamespace", oid(PG_CATALOG_OID)),
             ("proowner", oid(OWNER)),

@@ -2,8 +2,8 @@
 //! aggregates and types.
 //!
 //! Clients hard-code many of these OIDs, so Cairn must report the same ones.
-//! `sql/system/src/listed.rs` selects the rows that Cairn exposes. The data is parsed lazily, when
-//! a statement first queries the system catalogs.
+//! `sql/system/src/bootstrap_filter.rs` selects the rows that Cairn exposes. The data is parsed
+//! lazily, when a statement first queries the system catalogs.
 //!
 //! `regenerate.py` dumps the data files from a running PostgreSQL server. The files are
 //! tab-separated. Line 1 has the column names, line 2 has each column's default value, and every

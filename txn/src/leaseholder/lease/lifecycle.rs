@@ -239,8 +239,8 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
     // Collect them before recovery, which must leave their intents in place.
     let mut reported =
         if store.is_alone() { Vec::new() } else { db.collect_open_txns(shard, &leaseholder).await };
-    let roll = store.descriptor(shard.id).and_then(|shard_id| shard_id.lease_spans.clone());
-    if roll.is_some_and(|roll| roll.last_expanded_sequence == lease.sequence) {
+    let lease_spans = store.descriptor(shard.id).and_then(|range| range.lease_spans.clone());
+    if lease_spans.is_some_and(|spans| spans.last_expanded_sequence == lease.sequence) {
         // The shard has gained keys that the reported locks did not cover, so the leaseholder
         // resumes no transaction ([`crate::shards::admin`]).
         reported.clear();
