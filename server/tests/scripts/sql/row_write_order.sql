@@ -61,3 +61,12 @@ DELETE FROM parent;
 COMMIT;
 --! session main
 SELECT * FROM child;
+-- NOT NULL is checked first, then the CHECK constraints by name, even if one calls a function.
+CREATE FUNCTION is_positive(int) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RETURN coalesce($1 > 0, false); END $$;
+CREATE TABLE stock (n int NOT NULL, CONSTRAINT a CHECK (n <> -1), CONSTRAINT b CHECK (is_positive(n)), CONSTRAINT c CHECK (n NOT IN (-2, 9)));
+INSERT INTO stock VALUES (NULL);
+INSERT INTO stock VALUES (-1);
+INSERT INTO stock VALUES (-2);
+INSERT INTO stock VALUES (9);
+INSERT INTO stock VALUES (1);
+UPDATE stock SET n = NULL;

@@ -11,7 +11,7 @@
 //! 4. If an updated row now belongs to another partition, delete it and insert it there instead.
 //!    The insertion starts again at step 2. An inserted row must stay in its partition.
 //! 5. Check the row security policies.
-//! 6. Check the CHECK constraints that call user-defined functions.
+//! 6. If a CHECK constraint calls a user-defined function, check NOT NULL and CHECK constraints.
 //! 7. Lock the old row, and fail if a routine of this statement has changed it ([`RowLock`]).
 //! 8. Write the row and its index entries ([`TableWriter`]). The writer checks the remaining
 //!    constraints and WITH CHECK OPTION, and queues the foreign key and deferrable key checks.

@@ -41,9 +41,9 @@ pub struct TableWriter {
     key_columns: Vec<usize>,
     /// Position and expression of each generated column.
     generated: Vec<(usize, Program)>,
-    /// Name and condition of each CHECK constraint that calls no user-defined function.
+    /// Name and condition of each CHECK constraint, if none calls a user-defined function.
     checks: Vec<(String, Program)>,
-    /// The CHECK constraints that call user-defined functions. See
+    /// All CHECK constraints, if any of them calls a user-defined function. See
     /// [`TableWriter::check_routine_constraints`].
     routine_checks: Vec<(String, Program)>,
     /// View name and condition of each WITH CHECK OPTION.
@@ -196,7 +196,10 @@ impl TableWriter {
         let checks = rules.tables.get(&table.id).into_iter().flat_map(|rules| &rules.checks);
         let checks = checks.map(|(name, condition)| Ok((name.clone(), Program::compile(condition)?)));
         let checks = checks.collect::<Result<Vec<_>>>()?;
-        let (routine_checks, checks) = checks.into_iter().partition(|(_, check)| check.calls_routines());
+        // The constraints stay in one list, because they are checked in the order of their names.
+        let calls_routines = checks.iter().any(|(_, check)| check.calls_routines());
+        let (routine_checks, checks) =
+            if calls_routines { (checks, Vec::new()) } else { (Vec::new(), checks) };
         let key_constraints = TableKeyConstraints::new(&table, rules)?;
         let triggers = rules
             .tables
@@ -331,20 +334,26 @@ impl TableWriter {
         Ok(writer)
     }
 
-    /// Checks the NOT NULL, CHECK and partition constraints, except CHECK constraints that call
-    /// user-defined functions.
+    /// Checks the NOT NULL, CHECK and partition constraints. If a CHECK constraint calls a
+    /// user-defined function, [`TableWriter::check_routine_constraints`] handles the CHECK
+    /// constraints instead.
     pub fn check_row(&self, row: &[Datum], eval: &EvalContext) -> Result<()> {
-        for column in &self.not_null {
-            if row[*column].is_null() {
-                return Err(self.not_null_violation(*column, row, &eval.text));
-            }
-        }
+        self.check_not_null(row, eval)?;
         for (name, condition) in &self.checks {
             if matches!(condition.eval_row(eval, row)?, Datum::Bool(false)) {
                 return Err(self.check_violation(name, row, &eval.text));
             }
         }
         self.check_partition_bounds(row, eval)
+    }
+
+    fn check_not_null(&self, row: &[Datum], eval: &EvalContext) -> Result<()> {
+        for column in &self.not_null {
+            if row[*column].is_null() {
+                return Err(self.not_null_violation(*column, row, &eval.text));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the statement names a partition directly and the row is outside its bounds.
@@ -363,9 +372,14 @@ impl TableWriter {
         Err(error)
     }
 
-    /// Checks the CHECK constraints that call user-defined functions. The caller must do this
-    /// before it writes the row.
+    /// If a CHECK constraint calls a user-defined function, checks the NOT NULL constraints and
+    /// then all CHECK constraints, as PostgreSQL does. The caller must do this before it writes the
+    /// row.
     pub(super) async fn check_routine_constraints(&self, cx: &mut Context<'_>, row: &[Datum]) -> Result<()> {
+        if self.routine_checks.is_empty() {
+            return Ok(());
+        }
+        self.check_not_null(row, cx.eval)?;
         for (name, condition) in &self.routine_checks {
             if matches!(cx.evaluate(condition, row).await?, Datum::Bool(false)) {
                 return Err(self.check_violation(name, row, &cx.eval.text));
