@@ -86,3 +86,12 @@ SELECT lo_unlink(70001), lo_unlink(70005), lo_unlink(70009);
 SELECT lo_unlink(70001);
 SELECT count(*) FROM pg_largeobject_metadata;
 DROP ROLE ann;
+SELECT lo_create(70001);
+--! differs: large objects have no comments
+COMMENT ON LARGE OBJECT 70001 IS 'note';
+--! differs: privileges on large objects cannot be granted
+GRANT SELECT ON LARGE OBJECT 70001 TO PUBLIC;
+SELECT lo_unlink(70001);
+-- LARGE is not a reserved word.
+CREATE TABLE large (a int);
+GRANT SELECT ON large TO PUBLIC;

@@ -173,6 +173,10 @@ impl Parser<'_> {
             let objects = GrantObjects::named(ObjectKind::Routine, Vec::new());
             return Ok(GrantObjects { routine_kind, routines, ..objects });
         }
+        // `large` alone is a table name.
+        if self.eat_words(&["large", "object"])? {
+            return Err(SqlError::unsupported("GRANT ON LARGE OBJECT").at(position));
+        }
         let kind = match self.text().to_ascii_lowercase().as_str() {
             "table" => ObjectKind::Table,
             "sequence" => ObjectKind::Sequence,
@@ -180,7 +184,7 @@ impl Parser<'_> {
             "database" => ObjectKind::Database,
             "type" => ObjectKind::Type,
             "domain" => ObjectKind::Domain,
-            word @ ("language" | "tablespace" | "parameter" | "foreign" | "large") => {
+            word @ ("language" | "tablespace" | "parameter" | "foreign") => {
                 let what = format!("GRANT ON {}", word.to_uppercase());
                 return Err(SqlError::unsupported(what).at(position));
             }
@@ -271,6 +275,10 @@ impl Parser<'_> {
             (None, "cast") => {
                 let (from, to) = self.cast_types()?;
                 CommentTarget::Cast(Box::new([from, to]))
+            }
+            (None, "large") => {
+                self.expect_word("object")?;
+                return Err(SqlError::unsupported("COMMENT ON LARGE OBJECT").at(position));
             }
             (None, word)
                 if unsupported::is_unsupported_object(word) || matches!(word, "operator" | "rule") =>
