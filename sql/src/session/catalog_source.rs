@@ -564,15 +564,14 @@ impl ObjectNames for SessionCatalogSource {
         Some(self.names().display_name(found))
     }
 
-    fn routine(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
+    fn routine(&self, oid: u32) -> Option<(String, Vec<u32>)> {
         let found = self.0.catalog.routine(oid)?;
-        let signature = found.definition.signature();
-        Some((self.names().display_name(found), signature))
+        Some((self.names().display_name(found), found.definition.input_oids()))
     }
 
-    fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<TypeKind>)> {
+    fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<u32>)> {
         let found = self.names().routines(schema, name);
-        found.iter().map(|found| (found.id, found.definition.signature())).collect()
+        found.iter().map(|found| (found.id, found.definition.input_oids())).collect()
     }
 
     fn operator(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {

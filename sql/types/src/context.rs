@@ -53,13 +53,13 @@ pub trait ObjectNames: Send + Sync {
         let _ = (oid, value);
         Ok(())
     }
-    /// Returns the name and argument types of a user-defined routine.
-    fn routine(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
+    /// Returns the name and argument type OIDs of a user-defined routine.
+    fn routine(&self, oid: u32) -> Option<(String, Vec<u32>)> {
         let _ = oid;
         None
     }
-    /// Returns the OID and argument types of each user-defined routine with this name.
-    fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<TypeKind>)> {
+    /// Returns the OID and argument type OIDs of each user-defined routine with this name.
+    fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<u32>)> {
         let _ = (schema, name);
         Vec::new()
     }

@@ -6,12 +6,15 @@ use std::sync::{LazyLock, OnceLock};
 
 use crate::bootstrap::{self, BootstrapTable};
 use crate::keyword::quote_identifier;
-use crate::{Result, SqlError, SqlState, TextContext, TypeKind, name};
+use crate::{Result, SqlError, SqlState, TextContext, TypeKind};
 
 /// Returns the text form, or `None` if no function or operator has this OID.
 pub fn format(oid: u32, kind: TypeKind, context: &TextContext) -> Option<String> {
     if let Some((name, args)) = context.names.as_ref().and_then(|names| names.routine(oid)) {
-        let args: Vec<String> = args.into_iter().map(|kind| context.type_name(kind)).collect();
+        let type_name = |oid| {
+            context.domain_name(oid).or_else(|| context.type_of(oid).map(|kind| context.type_name(kind)))
+        };
+        let args = args.into_iter().map(type_name).collect::<Option<Vec<_>>>()?;
         return Some(if kind == TypeKind::Regproc { name } else { format!("{name}({})", args.join(",")) });
     }
     if let Some((name, args)) = context.names.as_ref().and_then(|names| names.operator(oid)) {
@@ -52,9 +55,7 @@ pub fn parse(text: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
         && let Some((name, before)) = parts.split_last()
     {
         let user_defined = names.routines_by_name(before.last().map(String::as_str), name);
-        let same_types =
-            |(_, types): &&(u32, Vec<TypeKind>)| types.iter().map(|kind| kind.oid()).eq(args.iter().copied());
-        if let Some((oid, _)) = user_defined.iter().find(same_types) {
+        if let Some((oid, _)) = user_defined.iter().find(|(_, types)| types == args) {
             return Ok(*oid);
         }
     }
@@ -98,11 +99,7 @@ pub fn parse(text: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
 fn parse_argument_types(text: &str, context: &TextContext) -> Result<Vec<u32>> {
     let type_names =
         text.split(',').map(str::trim).filter(|arg| !arg.is_empty() && !arg.eq_ignore_ascii_case("none"));
-    let kind = |arg: &str| match name::parse_type(arg, context.names.as_deref()) {
-        Some(ty) => Ok(ty.kind.oid()),
-        None => Err(SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{arg}\" does not exist"))),
-    };
-    type_names.map(kind).collect()
+    type_names.map(|name| crate::text::parse_type_oid(name, context)).collect()
 }
 
 /// Index of function or operator signatures for `regproc`, `regoper` and related types.

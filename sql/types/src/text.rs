@@ -362,6 +362,23 @@ pub fn split_name(input: &str) -> Option<Vec<String>> {
     }
 }
 
+/// Resolves a type name to its OID. A domain is not reduced to its base type.
+pub(crate) fn parse_type_oid(text: &str, context: &TextContext) -> Result<u32> {
+    let element = text.trim_end().strip_suffix("[]");
+    let domain = split_name(element.unwrap_or(text)).and_then(|parts| match parts.as_slice() {
+        [name] => context.names.as_ref()?.domain_by_name(None, name),
+        [schema, name] => context.names.as_ref()?.domain_by_name(Some(schema), name),
+        _ => None,
+    });
+    if let Some(domain) = domain {
+        return Ok(if element.is_some() { crate::domain::array_oid(domain) } else { domain });
+    }
+    match name::parse_type(text, context.names.as_deref()) {
+        Some(ty) => Ok(ty.oid()),
+        None => Err(SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{text}\" does not exist"))),
+    }
+}
+
 fn parse_oid_alias(input: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
     let text = input.trim_matches(BLANKS);
     if text == "-" && !matches!(kind, TypeKind::Regoper | TypeKind::Regoperator) {
@@ -375,19 +392,7 @@ fn parse_oid_alias(input: &str, kind: TypeKind, context: &TextContext) -> Result
         return regconfig::oid(text);
     }
     if kind == TypeKind::Regtype {
-        let element = text.trim_end().strip_suffix("[]");
-        let domain = split_name(element.unwrap_or(text)).and_then(|parts| match parts.as_slice() {
-            [name] => context.names.as_ref()?.domain_by_name(None, name),
-            [schema, name] => context.names.as_ref()?.domain_by_name(Some(schema), name),
-            _ => None,
-        });
-        if let Some(domain) = domain {
-            return Ok(if element.is_some() { crate::domain::array_oid(domain) } else { domain });
-        }
-        return match name::parse_type(text, context.names.as_deref()) {
-            Some(ty) => Ok(ty.oid()),
-            None => undefined(SqlState::UNDEFINED_OBJECT, format!("type \"{text}\" does not exist")),
-        };
+        return parse_type_oid(text, context);
     }
     if matches!(kind, TypeKind::Regprocedure | TypeKind::Regoper | TypeKind::Regoperator) {
         return regproc::parse(text, kind, context);

@@ -1388,11 +1388,11 @@ fn catalog_version_check_waits_for_in_flight_commits() {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum BlockedCommit {
     /// On the leaseholder's own node, which is cut off from the other replica.
-    OnLeaseholder,
+    Leaseholder,
     /// On a remote gateway that can still reach that leaseholder.
-    OnRemoteGateway,
+    RemoteGateway,
     /// On a gateway that is isolated from all nodes.
-    OnIsolatedGateway,
+    IsolatedGateway,
 }
 
 /// Replicas can be partitioned indefinitely. A client that waits for a commit must be able to
@@ -1400,7 +1400,7 @@ enum BlockedCommit {
 #[test]
 fn commit_without_a_quorum_waits_until_it_is_canceled() {
     for (seed, waits) in (0..6).flat_map(|seed| {
-        [BlockedCommit::OnLeaseholder, BlockedCommit::OnRemoteGateway, BlockedCommit::OnIsolatedGateway]
+        [BlockedCommit::Leaseholder, BlockedCommit::RemoteGateway, BlockedCommit::IsolatedGateway]
             .map(|w| (seed, w))
     }) {
         for max_buffer_bytes in [1, DbConfig::default().max_buffer_bytes] {
@@ -1409,14 +1409,14 @@ fn commit_without_a_quorum_waits_until_it_is_canceled() {
             let cluster = Cluster::with_initial_voters(seed, config, vec![vec![1, 2], vec![1, 2], vec![]]);
             cluster.run(async {
                 let leader = cluster.start_all().await;
-                let node = if waits == BlockedCommit::OnLeaseholder { leader } else { 2 };
+                let node = if waits == BlockedCommit::Leaseholder { leader } else { 2 };
                 let db = cluster.db(node).expect("node is running");
                 let cancel = CancelToken::default();
                 let mut txn = db.begin(TxnOptions { cancel: cancel.clone(), ..TxnOptions::default() });
                 assert_eq!(txn.get_for_update(b"a").await.expect("free"), None);
                 txn.put(bytes("a"), bytes("1")).await.expect("put");
                 let start_ms = cluster.now_ms();
-                if waits == BlockedCommit::OnIsolatedGateway {
+                if waits == BlockedCommit::IsolatedGateway {
                     cluster.isolate(node);
                 } else {
                     for (from, to) in [(0, 1), (1, 0)] {

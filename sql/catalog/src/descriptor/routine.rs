@@ -137,6 +137,11 @@ impl RoutineDefinition {
         self.inputs().map(|arg| arg.ty.kind).collect()
     }
 
+    /// Returns the declared types of the input arguments, with domains not reduced to base types.
+    pub fn input_oids(&self) -> Vec<Oid> {
+        self.inputs().map(|arg| arg.domain.unwrap_or(arg.ty.kind.oid())).collect()
+    }
+
     pub fn is_variadic(&self) -> bool {
         self.args.iter().any(|arg| arg.mode == ArgMode::Variadic)
     }

@@ -212,7 +212,7 @@ impl BatchDecoder {
     }
 
     /// Starts a batch with late materialization. Values are buffered in encoded form until
-    /// [`BatchBuilder::to_lazy_batch`].
+    /// [`BatchBuilder::take_lazy_batch`].
     pub fn start_lazy(&self, capacity: usize) -> BatchBuilder<'_> {
         let mut decoding = BatchBuilder { is_lazy: true, ..self.start(0) };
         if !self.value_columns.is_empty() {
@@ -291,7 +291,7 @@ impl BatchBuilder<'_> {
     }
 
     /// Returns the rows in a form that can be filtered before all columns are decoded.
-    pub fn to_lazy_batch(&mut self) -> Result<LazyBatch<'_>> {
+    pub fn take_lazy_batch(&mut self) -> Result<LazyBatch<'_>> {
         let columns = std::mem::take(&mut self.columns).into_iter().map(Arc::new).collect();
         Ok(LazyBatch {
             decoder: self.decoder,

@@ -301,7 +301,7 @@ impl<'a> ScanChunk<'a> {
         if self.filter.is_empty() {
             return self.builder.into_batch();
         }
-        let mut rows = self.builder.to_lazy_batch()?;
+        let mut rows = self.builder.take_lazy_batch()?;
         self.filter.filter_lazy(eval, &mut rows)?;
         rows.into_batch()
     }

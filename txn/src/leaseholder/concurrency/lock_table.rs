@@ -438,9 +438,7 @@ impl KeyLocks {
     fn grant(&mut self, requester: Requester, strength: LockStrength) {
         match self.holders.iter_mut().find(|hold| hold.requester.owner == requester.owner) {
             Some(own) => own.strengths = own.strengths.strengthened(strength),
-            None => {
-                self.holders.push(LockHolder { requester: requester, strengths: StrengthSet::of(strength) })
-            }
+            None => self.holders.push(LockHolder { requester, strengths: StrengthSet::of(strength) }),
         }
     }
 
@@ -614,7 +612,7 @@ impl Inner {
         let (decided, receiver) = oneshot::channel();
         let entry = self.entry(key, hash);
         let before = entry.held_by(requester.owner);
-        let request = QueuedRequest { requester: requester, strength, decided };
+        let request = QueuedRequest { requester, strength, decided };
         if front || !before.is_empty() {
             let at = entry.front();
             entry.queue.insert(at, request);
@@ -627,7 +625,7 @@ impl Inner {
         }
         let mut waiting = LockWait {
             table: Arc::clone(table),
-            requester: requester,
+            requester,
             key: key.clone(),
             hash,
             strength,
