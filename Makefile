@@ -17,7 +17,7 @@ GAP_MS ?= 1000
 # A workload whose clients catch errors. No seed selects it by default.
 CATCH := --workload catch,catch,catch,catch,catch,catch
 
-.PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy deny
+.PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy doc deny
 
 setup: ## install missing build and test dependencies
 	@.ci/setup
@@ -46,6 +46,10 @@ clippy: setup
 # Skips the advisories check, which needs network access to the advisory database.
 deny: setup ## check the licenses and sources of all dependencies
 	.ci/cargo deny --locked --workspace check licenses sources
+
+doc: setup ## build the API documentation, and fail on broken links
+	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
+		.ci/cargo doc --workspace --no-deps --lib --document-private-items
 
 test: suite ## run the test suite; `make check` adds the long simulations and smoke tests
 
@@ -100,7 +104,7 @@ bench-smoke: suite
 clients: setup build ## run the client compatibility tests, or those in CLIENTS
 	python3 server/clients/run.py $(CARGO_TARGET_DIR)/quick/cairn $(CLIENTS)
 
-check: fmt deny clippy test simulation bench-smoke jepsen-smoke ## everything that CI runs
+check: fmt deny clippy doc test simulation bench-smoke jepsen-smoke ## everything that CI runs
 
 crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'

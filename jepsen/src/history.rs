@@ -218,7 +218,7 @@ impl Recorder {
         }
     }
 
-    /// Sets the total number of commits that [`Recorder::enough`] waits for.
+    /// Sets the total number of commits that [`Recorder::wait_for_commit_target`] waits for.
     pub fn set_commit_target(&self, commits: u64) {
         self.commit_target.store(commits, Ordering::SeqCst);
     }

@@ -10,7 +10,7 @@
 //!   [`local_keys`].
 //! - [`mvcc`]: reads at a timestamp.
 //! - [`gc`] and [`thresholds`]: garbage collection of old versions.
-//! - [`env`]: the environment traits for time, randomness, tasks, files and the network.
+//! - [`mod@env`]: the environment traits for time, randomness, tasks, files and the network.
 //! - [`sim`]: a deterministic implementation of the environment, driven by a seed.
 
 pub mod effects;

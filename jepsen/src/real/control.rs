@@ -40,7 +40,7 @@ pub enum ControlCommand {
     Cut(NodeId, Direction),
     /// Restores all links.
     Heal,
-    /// Requests the [`Status`].
+    /// Requests the [`ProcessStatus`].
     Status,
 }
 

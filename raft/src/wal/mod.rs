@@ -1,7 +1,7 @@
 //! The store's Raft log, which is also its only write-ahead log (invariant `log-durability`).
 //!
-//! All ranges share the log. It is a sequence of [`segment`](segment)s, and only the last is
-//! written. Each sync writes one [`record`](record), and the next record is not written
+//! All ranges share the log. It is a sequence of [`segment`]s, and only the last is
+//! written. Each sync writes one [`record`], and the next record is not written
 //! until that sync completes.
 //!
 //! Recovery reads the live segments in order. If it finds an invalid record with a valid one after

@@ -2,7 +2,7 @@
 //! stored.
 //!
 //! Each descriptor reports the dependencies of its parts ([`Descriptor::dependencies`]), and stored
-//! SQL text refers to objects by OID ([`referenced`]). There is thus no separate table to keep
+//! SQL text refers to objects by OID. There is thus no separate table to keep
 //! consistent. A transaction that adds a reference to an object holds that object's lock until it
 //! commits, and DROP examines the descriptors while holding the same lock
 //! (`sql/ddl/src/dependents.rs`), so it cannot miss a new dependent.

@@ -1,6 +1,6 @@
 //! The query executor, `COPY`, and automatic statistics.
 //!
-//! [`compile`] converts a physical plan into a [`PlanRef`] once: it compiles expressions into
+//! [`compile()`] converts a physical plan into a [`PlanRef`] once: it compiles expressions into
 //! programs and resolves the storage layout of each table. A `PlanRef` is immutable and is shared
 //! through the plan cache. Each execution opens it into a tree of [`Operator`]s.
 //!

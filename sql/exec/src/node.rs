@@ -187,7 +187,7 @@ impl ExecEnv {
         &self.secret
     }
 
-    /// Fetches all locks from the leaseholders, for [`SqlNode::cached_locks`]. Returns a warning
+    /// Fetches all locks from the leaseholders, for [`Self::cached_locks`]. Returns a warning
     /// for each unreachable leaseholder.
     pub async fn refresh_locks(&self, cancel: &CancelToken) -> Result<Vec<String>> {
         let (locks, unreachable) = self.db.reachable_locks(cancel).await?;

@@ -132,7 +132,7 @@ pub struct Leaseholder {
 pub struct OwnWrites<'a> {
     pub latch: Option<&'a Arc<LatchSet>>,
     pub holder: Option<&'a Arc<IntentHolder>>,
-    /// Whether it may also hold latches at other shards ([`prepared`]).
+    /// Whether it may also hold latches at other shards ([`commit::two_phase`]).
     pub is_multi_shard: bool,
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_kv::Timestamp;
 
-/// Options for [`Db::begin`].
+/// Options for [`crate::Db::begin`].
 #[derive(Clone, Default)]
 pub struct TxnOptions {
     pub isolation: Isolation,

@@ -74,7 +74,8 @@ impl Txn {
     }
 
     /// Discards prefetched rows, because data is about to be bulk-loaded at this transaction's
-    /// snapshot ([`Db::load`]). The caller must not read that data until the load is complete.
+    /// snapshot ([`crate::Db::load`]). The caller must not read that data until the load is
+    /// complete.
     pub fn prepare_bulk_load(&mut self) {
         for remote in self.participants.remotes_mut() {
             remote.discard_prefetched();

@@ -45,7 +45,7 @@ impl Settings {
 }
 
 /// Stores `initial` (names and values) as the settings of a new cluster. Must run before
-/// [`SqlNode::open`], and does nothing if the cluster already has its settings.
+/// `SqlNode::open`, and does nothing if the cluster already has its settings.
 ///
 /// A store that has a catalog but no cluster settings dates from when SERIALIZABLE was the built-in
 /// default. Its applications may depend on that, so the level is stored instead of `initial`.

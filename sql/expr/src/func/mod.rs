@@ -1,9 +1,9 @@
 //! Built-in functions, operators, casts, aggregates, window functions and set-returning functions.
 //! `registry.rs` finds them by name or OID, and explains how to add one.
 //!
-//! An operator is a [`Builtin`] with a symbol, and a cast is a builtin found through [`cast`]. The
-//! binder resolves each call to one builtin, and the compiled expression calls its body. Names and
-//! signatures match PostgreSQL's, so overload resolution picks the same function.
+//! An operator is a [`Builtin`] with a symbol, and a cast is a builtin found through [`cast()`].
+//! The binder resolves each call to one builtin, and the compiled expression calls its body. Names
+//! and signatures match PostgreSQL's, so overload resolution picks the same function.
 
 pub mod aggregate;
 pub mod args;

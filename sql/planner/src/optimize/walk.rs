@@ -63,7 +63,7 @@ inputs! {
 }
 
 inputs! {
-    /// Like [`inputs`], with mutable references.
+    /// Like [`inputs()`], with mutable references.
     inputs_mut mut
 }
 

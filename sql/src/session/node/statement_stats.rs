@@ -2,7 +2,7 @@
 //!
 //! Statements that differ only in their constants share an entry. Each node keeps its own
 //! statistics in memory. A plan caches its entry (see
-//! [`Compiled`](crate::session::prepared::plan_cache::Compiled)), so recording an execution costs
+//! [`Compiled`]), so recording an execution costs
 //! two clock reads and an uncontended lock.
 
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Input of dates, times and timestamps, following PostgreSQL's `DecodeDateTime` and
 //! `DecodeTimeOnly` (manual appendix "Date/Time Input Interpretation").
 //!
-//! The text is first split into tokens (see [`super::tokenize`]). Each token is assigned to a date
-//! or time field based on its form and on the fields seen so far. The `DateStyle` field order
+//! The text is first split into tokens (see [`mod@super::tokenize`]). Each token is assigned to a
+//! date or time field based on its form and on the fields seen so far. The `DateStyle` field order
 //! resolves any remaining ambiguity. Setting a field twice is an error.
 
 use super::tokenize::{DateKeyword, DateToken, DateTokenKind, SpecialValue, UnitPrefix, tokenize};

@@ -20,7 +20,7 @@ pub(super) fn write(cents: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(format!(".{:02}", cents % 100).as_bytes());
 }
 
-/// Parses a plain number or the output of [`write`]. Parentheses denote a negative amount.
+/// Parses a plain number or the output of [`write()`]. Parentheses denote a negative amount.
 pub(super) fn parse(input: &str) -> Result<i64> {
     let out_of_range = || {
         let message = format!("value \"{input}\" is out of range for type money");

@@ -4,7 +4,7 @@
 //! While there is activity, a task of each leaseholder periodically checks how its ranges have
 //! grown ([`cairn_raft::Store::take_stats_deltas`]) and which keys commits write ([`load`]). A
 //! [`planner::RangePlanner`] decides what to do, without side effects. Sizes are updated as
-//! commands are applied, so a range is scanned ([`measure`]) only to find its middle, or if its
+//! commands are applied, so a range is scanned ([`size_scan`]) only to find its middle, or if its
 //! size matters and is uncertain.
 //!
 //! Data safety does not depend on this module: the store performs splits and merges, and
