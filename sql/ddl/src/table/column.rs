@@ -292,7 +292,7 @@ impl Ddl<'_> {
             return Err(if default.is_none() { error.hint(hint) } else { error });
         }
         let default = match default {
-            Some(expr) => self.bind(|binder| binder.default_text(column, found.ty, expr))?,
+            Some(expr) => self.bind(|binder| binder.default_text(column, found.ty, found.domain, expr))?,
             None => None,
         };
         let mut changed = table.clone();

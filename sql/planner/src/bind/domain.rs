@@ -94,7 +94,7 @@ impl Binder<'_> {
         let collation = specified.or_else(|| base_domain.as_ref()?.collation.clone());
         let column = Ident { name: new.name.name.clone(), position: new.name.position };
         let default = match &new.default {
-            Some(default) => self.default_text(&column, base, default)?,
+            Some(default) => self.default_text(&column, base, None, default)?,
             None => base_domain.and_then(|domain| domain.default),
         };
         let mut domain =

@@ -18,7 +18,7 @@ use cairn_sql_parser::ast::{
 };
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Category, Datum, Field, Type, TypeKind};
+use cairn_sql_types::{Category, Datum, Field, Oid, Type, TypeKind};
 
 use super::ddl::inherit::InheritedDefs;
 use super::ddl::like::CopiedDefs;
@@ -467,7 +467,7 @@ impl Binder<'_> {
             None => serial.map(|_| SequenceOptions::default()),
         };
         let default = match &column.default {
-            Some(expr) => self.default_text(&column.name, ty, expr)?,
+            Some(expr) => self.default_text(&column.name, ty, domain, expr)?,
             None => None,
         };
         Ok(NewColumn {
@@ -494,8 +494,15 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Binds a column default and returns the text to store. Returns `None` if the default is NULL.
-    pub fn default_text(&mut self, column: &Ident, ty: Type, expr: &Expr) -> Result<Option<String>> {
+    /// Binds a column default and returns the text to store. Returns `None` if the default is NULL,
+    /// unless the column's type is a domain: there, NULL overrides the default of the domain.
+    pub fn default_text(
+        &mut self,
+        column: &Ident,
+        ty: Type,
+        domain: Option<Oid>,
+        expr: &Expr,
+    ) -> Result<Option<String>> {
         if contains_column(expr) {
             return Err(SqlError::new(
                 SqlState::FEATURE_NOT_SUPPORTED,
@@ -506,7 +513,8 @@ impl Binder<'_> {
         let (value, text) = self.bind_default(expr, ty)?;
         let column = ColumnDesc { name: column.name.clone(), ty, ..ColumnDesc::default() };
         let value = self.coerce_default(value, &column, expr.position)?;
-        Ok((!matches!(value, Scalar::Const { value: Datum::Null, .. })).then_some(text))
+        let is_null = matches!(value, Scalar::Const { value: Datum::Null, .. });
+        Ok((!is_null || domain.is_some()).then_some(text))
     }
 
     /// Binds a default and returns it with the text to store. An unknown literal gets the type
