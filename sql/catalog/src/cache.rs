@@ -507,11 +507,11 @@ impl CatalogView {
         }
     }
 
-    /// Returns the display name of the type that has the same name as its extension. The type is in
-    /// the extension's schema. Returns `None` if the extension is not installed.
-    pub fn display_extension_type(&self, name: &str) -> Option<String> {
-        let schema = self.catalog.extensions().find(|extension| extension.name == name)?.schema;
-        Some(match self.path().any(|own| own == schema) {
+    /// Returns the display name of a type, function or operator class of an extension. It is in the
+    /// extension's schema. Returns `None` if the extension is not installed.
+    pub fn display_extension_member(&self, extension: &str, name: &str) -> Option<String> {
+        let schema = self.catalog.extensions().find(|found| found.name == extension)?.schema;
+        Some(match schema == oids::PG_CATALOG || self.path().any(|own| own == schema) {
             true => quote_identifier(name),
             false => self.qualified(schema, name),
         })

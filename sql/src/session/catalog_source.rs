@@ -11,6 +11,7 @@ use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::activity::Activity;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::descriptor::extension::Extension;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
 use cairn_sql_catalog::privilege::Privileges;
@@ -553,7 +554,7 @@ impl ObjectNames for SessionCatalogSource {
 
     fn type_name(&self, oid: u32) -> Option<String> {
         if let Some(kind) = TypeKind::from_oid(oid).filter(|kind| kind.is_extension()) {
-            return self.names().display_extension_type(kind.name());
+            return self.names().display_extension_member(kind.name(), kind.name());
         }
         let defined = self.defined_type(oid).filter(|ty| ty.id == oid).map(|ty| &ty.header);
         let found = defined.or_else(|| Some(&self.row_type_relation(oid)?.header))?;
@@ -567,6 +568,10 @@ impl ObjectNames for SessionCatalogSource {
     fn routine(&self, oid: u32) -> Option<(String, Vec<u32>)> {
         let found = self.0.catalog.routine(oid)?;
         Some((self.names().display_name(found), found.definition.input_oids()))
+    }
+
+    fn extension_function(&self, name: &str) -> Option<String> {
+        self.names().display_extension_member(Extension::of_function(name)?.name, name)
     }
 
     fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<u32>)> {

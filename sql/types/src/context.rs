@@ -58,6 +58,11 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         None
     }
+    /// Returns the display name of a function of an installed extension.
+    fn extension_function(&self, name: &str) -> Option<String> {
+        let _ = name;
+        None
+    }
     /// Returns the OID and argument type OIDs of each user-defined routine with this name.
     fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<u32>)> {
         let _ = (schema, name);

@@ -159,6 +159,14 @@ impl Extension {
         AVAILABLE.iter().find(|extension| extension.name == name)
     }
 
+    /// Finds the extension that provides a function.
+    pub fn of_function(name: &str) -> Option<&'static Extension> {
+        // `gen_random_uuid` is also a core function of PostgreSQL.
+        AVAILABLE
+            .iter()
+            .find(|extension| name != "gen_random_uuid" && matches_function(extension.functions, name))
+    }
+
     /// Returns the parts of an object that use this extension.
     fn parts_using(&self, dependent: &Descriptor) -> BTreeSet<Part> {
         let mut used: Vec<(Part, bool)> = Vec::new();

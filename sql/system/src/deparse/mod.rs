@@ -114,7 +114,11 @@ fn column(source: &dyn CatalogSource, table: &TableDesc, column: &IndexColumn, p
         text += &format!(" COLLATE {}", quote_identifier(collation));
     }
     if let Some(class) = column.explicit_opclass() {
-        text += &format!(" {class}");
+        let shown = match class.ends_with("_trgm_ops") {
+            true => source.reader().and_then(|reader| reader.display_extension_member("pg_trgm", class)),
+            false => None,
+        };
+        text += &format!(" {}", shown.as_deref().unwrap_or(class));
     }
     text + match (column.descending, column.nulls_first) {
         (false, false) => "",

@@ -33,6 +33,10 @@ impl Printer<'_> {
         });
         let shown = shown
             .or_else(|| self.annotations.types.get(&call.name.position).map(|(ty, _)| self.type_name(*ty)));
+        let shown = shown.or_else(|| match self.is_stored() {
+            true => None,
+            false => self.context.names.as_ref()?.extension_function(name),
+        });
         match (shown, call.name.schema.as_deref().filter(|s| self.is_stored() || *s != "pg_catalog")) {
             (Some(shown), _) => self.push(&shown),
             (None, Some(schema)) => {
