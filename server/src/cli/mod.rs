@@ -440,7 +440,7 @@ async fn serve(config: &NodeConfig) -> Result<()> {
         // Suggest a node from `--join` rather than this one. The other nodes may not have this node
         // in their join lists, and would then never learn that the cluster exists.
         let mut text = format!(
-            "Cairn {} waits for its cluster. To bootstrap a new cluster, run once:\n  cairn init --host {first}",
+            "Cairn {} is waiting for its cluster. To bootstrap a new cluster, run once:\n  cairn init --host {first}",
             crate::VERSION
         );
         if let Some(certs_dir) = &config.certs_dir {

@@ -632,7 +632,7 @@ async fn nodes_authenticate_each_other_by_certificate() {
     for (name, certs) in [("plain", None), ("stranger", Some(folder("foreign")))] {
         let foreign_node =
             Node::launch_with_certs(&folder(name), free_port(), free_port(), &[peer], certs.clone());
-        foreign_node.wait_for_output("waits for its cluster");
+        foreign_node.wait_for_output("is waiting for its cluster");
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(connect(foreign_node.sql_port).await.is_err(), "{name}");
         let refused = run_command(peer, certs.as_deref(), &["node", "status"]).unwrap_err();
