@@ -560,6 +560,21 @@ fn historical_reads_are_stable_until_gc() {
 }
 
 #[test]
+fn unpinned_historical_read_does_not_hold_back_garbage_collection() {
+    let world = World::new(9);
+    let db = world.open(DbConfig::default());
+    world.executor.run(async move {
+        set(&db, &[("a", "1")]).await;
+        let as_of = Some(db.now().await.expect("now"));
+        set(&db, &[("a", "2")]).await;
+        let mut txn = db.begin(TxnOptions { as_of, is_unpinned: true, ..TxnOptions::default() });
+        assert_eq!(get(&mut txn, "a").await.as_deref(), Some("1"));
+        db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
+        assert!(matches!(txn.get(b"a").await, Err(TxnError::SnapshotTooOld { .. })));
+    });
+}
+
+#[test]
 fn restarted_historical_statement_keeps_its_timestamp() {
     for isolation in [Isolation::Serializable, Isolation::RepeatableRead, Isolation::ReadCommitted] {
         let world = World::new(9);

@@ -212,7 +212,10 @@ async fn remove(node: &Arc<ExecEnv>, collectable: &[(Oid, Bytes)]) -> Result<Vec
 
 /// Reads the garbage list, at the timestamp `as_of` if given.
 async fn listed_at(node: &Arc<ExecEnv>, as_of: Option<Timestamp>) -> Result<Vec<(u64, Bytes)>> {
-    let mut txn = node.db().begin(TxnOptions { read_only: true, as_of, ..TxnOptions::default() });
+    // A pin at the GC threshold would keep a concurrent VACUUM from raising it.
+    let is_unpinned = as_of.is_some();
+    let mut txn =
+        node.db().begin(TxnOptions { read_only: true, as_of, is_unpinned, ..TxnOptions::default() });
     txn.begin_statement().await?;
     let listed = scan_all(&mut txn, ids::GARBAGE).await;
     txn.rollback().await;

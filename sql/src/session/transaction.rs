@@ -202,6 +202,7 @@ impl Session {
             isolation: effective_isolation(modes.isolation),
             read_only: modes.read_only,
             as_of: None,
+            is_unpinned: false,
             session: self.id as u64,
             cancel: self.cancel.clone(),
             lock_timeout: self.settings.timeout("lock_timeout"),

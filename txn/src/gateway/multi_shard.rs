@@ -108,7 +108,8 @@ impl Txn {
             let participant = Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options);
             self.participants.switch_to_new(ParticipantState::new(shard_id, participant, is_snapshot_valid));
         }
-        if self.participants.current().pin.is_none() && !self.snapshot.is_pending {
+        if self.participants.current().pin.is_none() && !self.snapshot.is_pending && !self.options.is_unpinned
+        {
             let read_ts = self.snapshot.read_ts;
             let pin = self.snapshot_registry().pin_at(read_ts);
             self.participants.current_mut().pin =

@@ -13,6 +13,9 @@ pub struct TxnOptions {
     pub read_only: bool,
     /// `AS OF SYSTEM TIME`: reads at this timestamp, read-only.
     pub as_of: Option<Timestamp>,
+    /// Only with `as_of`: does not hold back garbage collection. Any read may then fail with
+    /// [`crate::TxnError::SnapshotTooOld`], even if earlier ones succeeded.
+    pub is_unpinned: bool,
     /// The SQL session, named in conflict messages. Deadlock detection treats concurrent
     /// transactions of one session as a single party. Zero means no session.
     pub session: u64,

@@ -120,7 +120,7 @@ impl Txn {
                 return Err(TxnError::Unavailable(UnavailableCause::FutureTimestamp { as_of, now }));
             }
             // This can run a second time after a cursor's first read ([`Txn::leave_view`]).
-            if self.participants.current().pin.is_none() {
+            if self.participants.current().pin.is_none() && !self.options.is_unpinned {
                 let pin = self.snapshot_registry().pin_at(as_of);
                 let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: as_of, threshold })?;
                 self.participants.current_mut().pin = Some(pin);
