@@ -698,7 +698,8 @@ pub fn parse_timetz(input: &str, context: &TextContext) -> Result<(i64, i32)> {
         mask::DATE => (fields.days(), true),
         _ => return Err(DateTimeError::Syntax.into_sql_error(TYPE, input)),
     };
-    let local = days * MICROS_PER_DAY + fields.time();
+    // A Julian day can lie far outside the timestamp range. The date only selects the zone offset.
+    let local = days.clamp(-100_000_000, 100_000_000) * MICROS_PER_DAY + fields.time();
     let offset = match &fields.zone {
         Some(ZoneSpec::Rules(zone)) if !has_date_field => match timezone::fixed_offset(zone) {
             Some(offset) => offset,
