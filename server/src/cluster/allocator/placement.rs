@@ -442,7 +442,9 @@ mod tests {
         let replicas = [replica(1, Voter, true), replica(3, Learner, true), replica(5, Learner, true)];
         assert_eq!(nodes.learners_to_add(&replicas), [2]);
         assert_eq!(nodes.learners_to_remove(&replicas), [3, 5]);
-        assert_eq!(nodes.learners_to_remove(&[replica(3, Voter, true), replica(5, VoterIncoming, true)]), []);
+        assert!(
+            nodes.learners_to_remove(&[replica(3, Voter, true), replica(5, VoterIncoming, true)]).is_empty()
+        );
     }
 
     #[test]
