@@ -135,7 +135,7 @@ struct CertsDirArgs {
 /// Without --join, a new node bootstraps a single-node cluster that other nodes can join later.
 /// With --join, a new node joins the cluster of the listed nodes; the list may include the node
 /// itself. If that cluster does not exist yet, the node waits until `cairn init` bootstraps it. A
-/// node with an existing store already knows its peers.
+/// node with an existing store needs --join only if the addresses of its peers have changed too.
 ///
 /// Options are taken from the command line, then the environment, then the file named by --config,
 /// then the defaults. The keys in that file are the option names, such as
@@ -434,24 +434,17 @@ async fn serve(config: &NodeConfig) -> Result<()> {
             keyring.iter().for_each(|keyring| keyring.reload());
         }
     });
-    if node.is_waiting_for_cluster()
-        && let Some(first) = config.join.first()
-    {
-        // Suggest a node from `--join` rather than this one. The other nodes may not have this node
-        // in their join lists, and would then never learn that the cluster exists.
-        let mut text = format!(
-            "Cairn {} is waiting for its cluster. To bootstrap a new cluster, run once:\n  cairn init --host {first}",
-            crate::VERSION
-        );
-        if let Some(certs_dir) = &config.certs_dir {
-            text += &format!(" --certs-dir {}", certs_dir.display());
+    let startup = async {
+        tokio::select! {
+            biased;
+            serving = node.wait_until_serving() => serving,
+            () = print_waiting_advice(&node, config) => node.wait_until_serving().await,
         }
-        print_stdout(&(text + "\n"));
-    }
+    };
     let interrupted = tokio::select! {
         biased;
         () = signals.next() => true,
-        serving = node.wait_until_serving() => {
+        serving = startup => {
             serving?;
             print_banner(&node, config);
             false
@@ -474,6 +467,29 @@ async fn serve(config: &NodeConfig) -> Result<()> {
     }
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Tells the operator how to proceed if the node does not find a cluster to join.
+async fn print_waiting_advice(node: &Node, config: &NodeConfig) {
+    let Some(first) = config.join.first() else { return };
+    let unclaimed = node.check_address_is_unclaimed().await;
+    if !node.is_waiting_for_cluster() {
+        return;
+    }
+    let mut text = format!("Cairn {} is waiting for its cluster", crate::VERSION);
+    if let Err(reason) = unclaimed {
+        return print_stdout(&format!("{text}: {reason}\n"));
+    }
+    // Suggest a node from `--join` rather than this one. The other nodes may not have this node
+    // in their join lists, and would then never learn that the cluster exists.
+    text += &format!(
+        ". If the cluster exists, --join must name one of its running nodes.\n\
+         Only to create a new, empty cluster, run once:\n  cairn init --host {first}"
+    );
+    if let Some(certs_dir) = &config.certs_dir {
+        text += &format!(" --certs-dir {}", certs_dir.display());
+    }
+    print_stdout(&(text + "\n"));
 }
 
 fn install_signal_handler(kind: SignalKind) -> Result<Signal> {

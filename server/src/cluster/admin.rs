@@ -12,10 +12,10 @@ use super::message::{
     DecommissionRequest, DecommissionResponse, DrainRequest, DrainResponse, InitRequest, InitResponse,
     JoinRequest, JoinResponse, NodeStatus, Peer, StatusRequest, StatusResponse,
 };
-use super::{NodeStage, NodeState, format_cluster_id, registry, status};
+use super::{NodeStage, NodeState, discovery, format_cluster_id, registry, status};
 use crate::connection::registry::ShutdownPhase;
 use crate::proto::admin_client::AdminClient;
-use crate::proto::admin_server;
+use crate::proto::{AddressesRequest, AddressesResponse, admin_server};
 use crate::transport::{NodeConnector, dial};
 
 pub type AdminServer = admin_server::AdminServer<AdminService>;
@@ -83,6 +83,10 @@ impl admin_server::Admin for AdminService {
         }
         let response = JoinResponse { cluster: identity.cluster.to_vec().into(), node, peers };
         Ok(Response::new(response))
+    }
+
+    async fn addresses(&self, _: Request<AddressesRequest>) -> Result<Response<AddressesResponse>, Status> {
+        Ok(Response::new(discovery::known_addresses(&self.0)))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {

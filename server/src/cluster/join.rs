@@ -4,7 +4,8 @@
 //!
 //! Two waiting nodes must not bootstrap two clusters. A node that receives `cairn init` therefore
 //! first queries all listed nodes: every one must respond, and none may belong to a cluster or be
-//! bootstrapping one.
+//! bootstrapping one. A node that has lost its store must not bootstrap one either, whatever its
+//! `--join` list says; see [`check_address_is_unclaimed`].
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use tonic::Status;
 use super::message::{JoinRequest, Peer};
 use super::{FIRST_NODE, InitCommand, NodeStage, NodeState, admin, format_cluster_id};
 use crate::error::Result;
-use crate::transport::NodeIdentity;
+use crate::transport::{NodeIdentity, TcpTransport};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -25,6 +26,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// known peers.
 pub async fn join(
     state: &NodeState,
+    transport: &TcpTransport,
     addresses: &[String],
     init_requests: &mut mpsc::Receiver<InitCommand>,
 ) -> Result<(NodeIdentity, Vec<Peer>)> {
@@ -55,7 +57,7 @@ pub async fn join(
         };
         let Some(response) = init else { continue };
         state.set_stage(NodeStage::Bootstrapping);
-        match check_can_bootstrap(state, addresses).await {
+        match check_can_bootstrap(state, transport, addresses).await {
             Ok(()) => {
                 let identity = NodeIdentity { cluster: rand::random(), node: FIRST_NODE };
                 state.file.set_identity(identity)?;
@@ -74,6 +76,19 @@ pub async fn join(
     }
 }
 
+/// Fails if a running cluster has a member at the address of this node, which has no identity.
+///
+/// An empty directory does not show whether the node is new or has lost its store, but in the second
+/// case its former peers keep dialing it. The check cannot see peers that are down or cut off.
+pub async fn check_address_is_unclaimed(transport: &TcpTransport) -> Result<(), String> {
+    let Some(hello) = transport.wait_for_former_peer().await else { return Ok(()) };
+    Err(format!(
+        "node {} of an existing cluster expects node {} at this address, but the store is empty: check \
+         --store, or start with --join {} to join that cluster as a new node",
+        hello.from, hello.to, hello.address
+    ))
+}
+
 async fn request_join(state: &NodeState, address: &str) -> Result<(NodeIdentity, Vec<Peer>), Status> {
     let request = JoinRequest {
         token: state.file.token().to_vec().into(),
@@ -89,7 +104,11 @@ async fn request_join(state: &NodeState, address: &str) -> Result<(NodeIdentity,
 }
 
 /// Checks that no other node has bootstrapped the cluster or is about to.
-async fn check_can_bootstrap(state: &NodeState, addresses: &[String]) -> Result<(), Status> {
+async fn check_can_bootstrap(
+    state: &NodeState,
+    transport: &TcpTransport,
+    addresses: &[String],
+) -> Result<(), Status> {
     for address in addresses {
         let Ok(Ok(other)) = timeout(RPC_TIMEOUT, admin::node_status(&state.links, address)).await else {
             return Err(Status::unavailable(format!("no answer from {address}, which --join names")));
@@ -109,5 +128,5 @@ async fn check_can_bootstrap(state: &NodeState, addresses: &[String]) -> Result<
             )));
         }
     }
-    Ok(())
+    check_address_is_unclaimed(transport).await.map_err(Status::failed_precondition)
 }

@@ -8,6 +8,7 @@
 //! node has forgotten the votes and acknowledgements that it gave under that id.
 //!
 //! - [`join`] is the first step of a node started with `--join`.
+//! - [`discovery`] finds peers whose addresses have changed.
 //! - [`admin`] is the RPC service behind joining, `cairn init` and `cairn node`.
 //! - [`allocator::placement`] and [`allocator`] choose the nodes for replicas, and
 //!   [`allocator::lease_rebalancer`] those for leases.
@@ -17,6 +18,7 @@
 
 pub mod admin;
 pub mod allocator;
+pub mod discovery;
 pub mod join;
 pub mod message;
 pub mod node_file;
@@ -249,7 +251,7 @@ impl NodeState {
             return;
         }
         for peer in nodes.iter().filter(|peer| !before.contains(peer)) {
-            transport.connect(peer.node, &peer.rpc_address);
+            transport.connect_if_unreachable(peer.node, &peer.rpc_address);
         }
         self.file.set_peers(nodes);
         self.update_gateway_contacts();

@@ -338,6 +338,11 @@ impl Node {
             && self.state.stage() == NodeStage::Waiting
     }
 
+    /// See [`check_address_is_unclaimed`](crate::cluster::join::check_address_is_unclaimed).
+    pub async fn check_address_is_unclaimed(&self) -> Result<(), String> {
+        crate::cluster::join::check_address_is_unclaimed(&self.transport).await
+    }
+
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }

@@ -19,9 +19,9 @@ use tokio::time::timeout;
 
 use super::layers::{db_config, open_sql, retry_until_available};
 use crate::cluster::allocator::reconciler;
-use crate::cluster::message::{Member, Peer};
+use crate::cluster::message::Member;
 use crate::cluster::{
-    FIRST_NODE, InitCommand, NodeState, NodeStorage, admin, format_cluster_id, join, registry,
+    FIRST_NODE, InitCommand, NodeState, NodeStorage, admin, discovery, format_cluster_id, join, registry,
 };
 use crate::connection::readiness::Readiness;
 use crate::env::disk::DirectoryDisk;
@@ -62,10 +62,17 @@ impl NodeStartup {
         let state = Arc::clone(&self.state);
         let bootstrap_config = match state.file.identity() {
             Some(node_identity) => bootstrap_params(node_identity),
-            None if !self.is_new || self.config.join.is_empty() => BootstrapConfig::default(),
+            None if !self.is_new => BootstrapConfig::default(),
+            None if self.config.join.is_empty() => {
+                // No cluster can know a port that the system has just chosen.
+                if !self.config.rpc_addr.ends_with(":0") {
+                    join::check_address_is_unclaimed(&self.transport).await.map_err(Error::new)?;
+                }
+                BootstrapConfig::default()
+            }
             None => {
                 let (node_identity, peers) =
-                    join::join(&state, &self.config.join, &mut init_requests).await?;
+                    join::join(&state, &self.transport, &self.config.join, &mut init_requests).await?;
                 state.file.set_peers(peers);
                 bootstrap_params(node_identity)
             }
@@ -73,11 +80,12 @@ impl NodeStartup {
         // From here on, `cairn init` is rejected.
         drop(init_requests);
         let recorded_identity = state.file.identity();
-        let (engine, join_peers) = tokio::join!(
+        let (engine, join_check) = tokio::join!(
             open_engine(&self.config, self.data_dir),
-            probe_join_addresses(&self.config, &self.state.links, recorded_identity)
+            check_join_addresses(&self.config, &self.state.links, recorded_identity)
         );
-        let (engine, join_peers) = (engine?, join_peers?);
+        let engine = engine?;
+        join_check?;
         let _ = self.engine.set(Arc::clone(&engine));
         let path = self.config.store.clone();
         let cannot_open = |path: &Path, error| {
@@ -111,7 +119,8 @@ impl NodeStartup {
         }
         state.file.mark_store_created(node_identity)?;
         state.become_member(node_identity, Arc::clone(&self.transport));
-        join_peers.iter().for_each(|peer| self.transport.connect(peer.node, &peer.rpc_address));
+        env.runtime
+            .spawn("discovery", Box::pin(discovery::run(Arc::clone(&state), self.config.join.clone())));
 
         let open_error = |error: &dyn std::fmt::Display| {
             Error::new(format!("cannot open the database in {}: {error}", path.display()))
@@ -180,21 +189,19 @@ async fn open_engine(config: &NodeConfig, data: PathBuf) -> Result<Arc<RocksEngi
     Ok(Arc::new(engine))
 }
 
-/// Queries the `--join` addresses and returns the nodes that respond. Fails if one of them belongs
-/// to a different cluster. Returns nothing if this node has no identity yet.
-async fn probe_join_addresses(
+/// Fails if a node at one of the `--join` addresses belongs to a different cluster than this node.
+async fn check_join_addresses(
     config: &NodeConfig,
     links: &NodeConnector,
     node_identity: Option<NodeIdentity>,
-) -> Result<Vec<Peer>> {
-    let Some(node_identity) = node_identity else { return Ok(Vec::new()) };
+) -> Result<()> {
+    let Some(node_identity) = node_identity else { return Ok(()) };
     let probe = async |address: &String| match timeout(JOIN_PROBE_TIMEOUT, admin::node_status(links, address))
         .await
     {
         Ok(Ok(node)) => Some((address.clone(), node)),
         _ => None,
     };
-    let mut peers = Vec::new();
     for (address, node) in join_all(config.join.iter().map(probe)).await.into_iter().flatten() {
         let Ok(cluster) = node.cluster[..].try_into() else { continue };
         if cluster != node_identity.cluster {
@@ -206,9 +213,8 @@ async fn probe_join_addresses(
                 format_cluster_id(cluster)
             )));
         }
-        peers.push(node.peer);
     }
-    Ok(peers)
+    Ok(())
 }
 
 /// Returns the bootstrap parameters of a node's store. The first node creates the first replica;

@@ -72,6 +72,10 @@ const HANDSHAKE_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(250), Du
 /// Minimum and maximum delay between attempts to connect to a peer.
 const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 
+/// A peer that cannot reach this node dials it at least once in this time: the connect timeout and
+/// the longest backoff, with a margin.
+const REDIAL_WINDOW: Duration = Duration::from_millis(600);
+
 /// Interval between keepalive probes, and the time limit for each response. Without probes, TCP's
 /// exponential retransmission backoff would delay recovery after a partition heals.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
@@ -114,6 +118,8 @@ struct TransportState {
     peers: Mutex<Option<BTreeMap<NodeId, PeerConnection>>>,
     /// Notified when a peer is added or changes its address.
     peers_changed: Notify,
+    /// The latest hello that arrived before this node had an identity.
+    early_hello: watch::Sender<Hello>,
 }
 
 struct PeerConnection {
@@ -149,6 +155,7 @@ impl TcpTransport {
             incoming: Default::default(),
             peers: Mutex::new(Some(BTreeMap::new())),
             peers_changed: Notify::new(),
+            early_hello: watch::Sender::default(),
         });
         let (stopping, stop) = watch::channel(false);
         let (for_admin, sockets) = mpsc::channel(ADMIN_BACKLOG);
@@ -185,6 +192,21 @@ impl TcpTransport {
     pub fn connect(&self, node: NodeId, address: &str) {
         let identity = *self.shared.identity.get().expect("the identity is set before peers are added");
         self.shared.connect(identity, node, address);
+    }
+
+    /// Like [`TcpTransport::connect`], for an address that may be stale: keeps a working connection.
+    pub fn connect_if_unreachable(&self, node: NodeId, address: &str) {
+        if !self.peers().iter().any(|(peer, _, is_connected)| *peer == node && *is_connected) {
+            self.connect(node, address);
+        }
+    }
+
+    /// On a node without an identity, waits up to 600 ms for another node to dial it, and returns
+    /// that node's hello. The sender's cluster has a member that used to listen on this address.
+    pub(crate) async fn wait_for_former_peer(&self) -> Option<Hello> {
+        let mut hellos = self.shared.early_hello.subscribe();
+        timeout(REDIAL_WINDOW, hellos.changed()).await.ok()?.ok()?;
+        Some(hellos.borrow().clone())
     }
 
     /// Removes a peer until it connects again. Does nothing if it connected recently, because it
@@ -257,6 +279,7 @@ impl TransportState {
     /// peer.
     fn validate_hello(&self, hello: &Hello) -> Result<(NodeIdentity, Option<&IncomingChannel>), String> {
         let Some(identity) = self.identity.get() else {
+            self.early_hello.send_replace(hello.clone());
             return Err("this node has no identity yet".into());
         };
         if hello.cluster[..] != identity.cluster {

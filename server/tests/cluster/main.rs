@@ -1,6 +1,7 @@
 //! End-to-end tests of clusters of real `cairn` processes, through SQL connections and the command
 //! line.
 
+mod addresses;
 mod auto_split;
 mod decommission;
 mod process;
