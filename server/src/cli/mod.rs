@@ -22,7 +22,7 @@ use crate::cluster::format_cluster_id;
 use crate::debug;
 use crate::debug::stopped::StoppedNode;
 use crate::error::{Error, Result, describe_io_error};
-use crate::node::memory::{MIN_BUDGET, default_budget};
+use crate::node::memory::{MIN_BUDGET, default_budget, default_cache_size};
 use crate::node::{Node, NodeConfig, TestHooks};
 use crate::tls::{Keyring, create};
 use crate::transport::{NodeConnector, NodeIdentity};
@@ -203,11 +203,12 @@ struct StartArgs {
     )]
     insecure: Option<bool>,
 
-    /// Size of the block cache, such as 512MiB or 4GiB [default: 256MiB]
+    /// Size of the block cache, such as 512MiB or 4GiB [default: a quarter of the available memory]
     #[arg(long, value_name = "SIZE", env = "CAIRN_CACHE_SIZE", hide_env_values = true, value_parser = parse_bytes)]
     cache_size: Option<usize>,
 
-    /// Memory budget for all SQL statements together [default: a quarter of the available memory]
+    /// Memory budget for all SQL statements together [default: a quarter of the memory that the
+    /// block cache leaves]
     #[arg(long, value_name = "SIZE", env = "CAIRN_MAX_SQL_MEMORY", hide_env_values = true, value_parser = parse_bytes)]
     max_sql_memory: Option<usize>,
 
@@ -393,7 +394,10 @@ fn start(args: StartArgs) -> Result<()> {
         http_addr: http_addr.filter(|addr| addr != "none"),
         certs_dir: args.certs_dir.or(file.certs_dir),
         insecure: args.insecure.or(file.insecure).unwrap_or(defaults.insecure),
-        cache_bytes: args.cache_size.or(file.cache_size.map(|size| size.0)).unwrap_or(defaults.cache_bytes),
+        cache_bytes: args
+            .cache_size
+            .or(file.cache_size.map(|size| size.0))
+            .unwrap_or_else(default_cache_size),
         max_connections: args.max_connections.or(file.max_connections).unwrap_or(defaults.max_connections),
         superuser_reserved_connections: args
             .superuser_reserved_connections

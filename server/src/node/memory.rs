@@ -1,5 +1,5 @@
 //! Measures the heap for the SQL memory budget ([`cairn_sql_types::memory`]), and chooses the
-//! default budget.
+//! default sizes of the budget and the block cache.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::fs::read_to_string;
@@ -54,15 +54,25 @@ fn counted(block: *mut u8, size: usize) -> *mut u8 {
     block
 }
 
+/// Returns the default size of the block cache in bytes: a quarter of the memory available to the
+/// process. The operating system's page cache holds the same blocks, compressed, in what is left.
+pub fn default_cache_size() -> usize {
+    available_memory() / 4
+}
+
 /// Returns the default budget in bytes: a quarter of the memory available to the process, after the
 /// block cache. A buffer that doubles just below the budget briefly takes three times the budget,
 /// and RocksDB's memtables and the thread stacks need room as well.
 pub fn default_budget(cache_bytes: usize) -> usize {
+    (available_memory().saturating_sub(cache_bytes) / 4).max(MIN_BUDGET)
+}
+
+/// Returns the lowest limit on the process's memory, in bytes.
+fn available_memory() -> usize {
     // These count reserved address space, of which stacks and allocator arenas leave much unused.
     let rlimits = [Resource::As, Resource::Data].map(|resource| Some(getrlimit(resource).current? / 2));
     let limit = [physical_memory(), cgroup_limit()].into_iter().chain(rlimits).flatten().min();
-    let limit = usize::try_from(limit.unwrap_or(FALLBACK_LIMIT)).unwrap_or(usize::MAX);
-    (limit.saturating_sub(cache_bytes) / 4).max(MIN_BUDGET)
+    usize::try_from(limit.unwrap_or(FALLBACK_LIMIT)).unwrap_or(usize::MAX)
 }
 
 fn physical_memory() -> Option<u64> {

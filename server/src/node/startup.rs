@@ -36,6 +36,9 @@ const JOIN_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bytes of disk space that temporary files must leave free for the log and the data.
 const RESERVED_DISK_BYTES: u64 = 1 << 30;
 
+/// Maximum number of concurrent flushes and compactions, which share one disk with the log.
+const MAX_BACKGROUND_JOBS: usize = 8;
+
 /// The inputs of the startup sequence.
 pub struct NodeStartup {
     pub config: NodeConfig,
@@ -181,7 +184,13 @@ impl NodeStartup {
 }
 
 async fn open_engine(config: &NodeConfig, data: PathBuf) -> Result<Arc<RocksEngine>> {
-    let options = RocksOptions { cache_bytes: config.cache_bytes, ..RocksOptions::default() };
+    // This count respects the affinity mask and the CPU quota of the control group. With 2 jobs, a
+    // flush need not wait for a compaction.
+    let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    let background_jobs = (cores / 2).clamp(2, MAX_BACKGROUND_JOBS) as i32;
+    tracing::debug!(cores, background_jobs, cache_mib = config.cache_bytes >> 20, "sized the storage engine");
+    let options =
+        RocksOptions { cache_bytes: config.cache_bytes, background_jobs, ..RocksOptions::default() };
     let engine = tokio::task::spawn_blocking(move || RocksEngine::open(&data, &options))
         .await
         .map_err(|_| Error::new("opening the store panicked"))?
