@@ -28,6 +28,8 @@ enum Command {
     Cluster(command::cluster::ClusterArgs),
     /// Run a cluster of real processes with injected faults, workloads and an availability probe.
     Real(command::real::RealArgs),
+    /// Perform the operator guide's runbooks on real processes under the bank workload.
+    Drill(command::drill::DrillArgs),
     /// Run one node of a real cluster. It reads control commands from standard input.
     #[command(hide = true)]
     Node(command::node::NodeArgs),
@@ -38,6 +40,7 @@ fn main() -> ExitCode {
         Command::Sim(arguments) => command::sim::run(&arguments),
         Command::Cluster(arguments) => command::cluster::run(&arguments),
         Command::Real(arguments) => command::real::run(&arguments),
+        Command::Drill(arguments) => command::drill::run(&arguments),
         Command::Node(arguments) => command::node::run(&arguments),
     }
 }

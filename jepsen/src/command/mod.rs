@@ -1,6 +1,7 @@
 //! The subcommands of `cairn-jepsen`: their arguments and output.
 
 pub mod cluster;
+pub mod drill;
 pub mod node;
 pub mod real;
 pub mod sim;

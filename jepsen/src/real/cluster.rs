@@ -151,11 +151,16 @@ impl ProcessCluster {
 
     /// Starts a node's process.
     pub fn launch(&mut self, index: usize) -> Result<(), String> {
-        let is_cluster = self.nodes.len() > 1;
         // List only the nodes up to this one. The first node bootstraps the cluster and must not
         // wait for the others.
+        self.launch_joining(index, index + 1)
+    }
+
+    /// Starts a node's process with the first `join_count` nodes in its `--join` list.
+    pub fn launch_joining(&mut self, index: usize, join_count: usize) -> Result<(), String> {
+        let is_cluster = self.nodes.len() > 1;
         let join_addresses: Vec<String> =
-            self.nodes[..=index].iter().map(|node| node.location.rpc.to_string()).collect();
+            self.nodes[..join_count].iter().map(|node| node.location.rpc.to_string()).collect();
         let node = &mut self.nodes[index];
         let failed = |error: io::Error| format!("cannot start node {}: {error}", index + 1);
         let log = OpenOptions::new().create(true).append(true).open(&node.location.log).map_err(failed)?;
@@ -252,6 +257,23 @@ impl ProcessCluster {
     /// Sends SIGKILL.
     pub fn kill(&mut self, index: usize) {
         self.nodes[index].process = None;
+    }
+
+    /// Kills a node and deletes its store.
+    pub fn wipe(&mut self, index: usize) -> Result<(), String> {
+        self.kill(index);
+        let store = &self.nodes[index].location.store;
+        fs::remove_dir_all(store).map_err(|error| format!("cannot remove {}: {error}", store.display()))
+    }
+
+    /// Kills a node and assigns it new addresses.
+    pub fn change_addresses(&mut self, index: usize) -> Result<(), String> {
+        self.kill(index);
+        let location = &mut self.nodes[index].location;
+        for address in [&mut location.sql, &mut location.rpc] {
+            *address = free_address().map_err(|error| format!("no free port: {error}"))?;
+        }
+        Ok(())
     }
 
     /// Sends SIGSTOP.

@@ -10,12 +10,13 @@
 //! sockets ([`clients`], [`connection`]), a [`probe`] writes through every node at a fixed rate
 //! regardless of the responses, and [`ranges`] splits ranges and transfers leases. At the end,
 //! [`run`] heals all faults and checks the histories. The [`timeline`] logs when each event
-//! happened.
+//! happened. A [`drill`] follows an operator's runbook instead of injecting random faults.
 
 pub mod clients;
 pub mod cluster;
 pub mod connection;
 pub mod control;
+pub mod drill;
 pub mod fault;
 pub mod injector;
 pub mod nemesis;

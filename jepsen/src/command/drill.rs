@@ -1,0 +1,38 @@
+//! `cairn-jepsen drill`: performs the operator guide's runbooks on real clusters under load.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use cairn_jepsen::real::drill::{self, Runbook};
+use clap::ValueEnum;
+
+#[derive(clap::Args)]
+pub struct DrillArgs {
+    /// Runbooks to perform [default: all]
+    #[arg(value_enum)]
+    runbooks: Vec<Runbook>,
+    /// Seed for choosing statements.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Directory for logs and stores. Stores are kept only after a failure.
+    #[arg(long, default_value = "jepsen-out/drill")]
+    out: PathBuf,
+}
+
+#[tokio::main(worker_threads = 2)]
+pub async fn run(args: &DrillArgs) -> ExitCode {
+    let runbooks = if args.runbooks.is_empty() { Runbook::value_variants() } else { &args.runbooks };
+    let mut exit_code = ExitCode::SUCCESS;
+    for runbook in runbooks {
+        let value = runbook.to_possible_value().expect("no runbook is hidden");
+        let name = value.get_name();
+        match drill::run(*runbook, &args.out.join(name), args.seed).await {
+            Ok(summary) => println!("ok      {name}: {summary}"),
+            Err(error) => {
+                println!("FAILED  {name}: {error}");
+                exit_code = ExitCode::FAILURE;
+            }
+        }
+    }
+    exit_code
+}
