@@ -28,6 +28,7 @@ pub mod readiness;
 pub mod registry;
 mod startup;
 pub mod thread;
+mod thread_memory;
 pub(crate) mod unauthenticated;
 mod watch;
 

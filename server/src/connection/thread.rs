@@ -21,6 +21,8 @@ use rustix::process::{Resource, getrlimit};
 use tokio::runtime::Builder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::thread_memory::ThreadMemory;
+
 /// Stack size of a connection thread. Only the pages in use occupy memory. Statements nest deeply,
 /// especially in debug builds, where 2 MiB was not enough.
 pub(crate) const STACK_BYTES: usize = 8 << 20;
@@ -71,10 +73,13 @@ impl ConnectionThreads {
         connection: F,
     ) -> io::Result<impl Future<Output = ()> + Send + use<F>> {
         start_interrupt_timer()?;
+        let memory = Arc::new(ThreadMemory::register());
+        let (on_wakeup, watched) = (Arc::clone(&memory), Arc::clone(&memory));
         let runtime = Builder::new_current_thread()
             .enable_all()
             .max_io_events_per_tick(MAX_IO_EVENTS)
             .on_thread_park(release_permit)
+            .on_thread_unpark(move || on_wakeup.record_wakeup())
             .build()?;
         let slot = CpuPermit { permits: Arc::clone(&self.permits), held: None };
         let (stop, stopped) = oneshot::channel::<()>();
@@ -88,6 +93,7 @@ impl ConnectionThreads {
                     biased;
                     () = connection => {}
                     _ = stopped => {}
+                    () = memory.release_when_idle() => {}
                 }
             });
             TURN.set(None);
@@ -95,8 +101,12 @@ impl ConnectionThreads {
         };
         std::thread::Builder::new().name("cairn-sql".into()).stack_size(STACK_BYTES).spawn(run)?;
         Ok(async move {
-            // Always returns an error: the thread signals its exit by dropping the sender.
-            let _ = ended.await;
+            tokio::select! {
+                biased;
+                // Always returns an error: the thread signals its exit by dropping the sender.
+                _ = ended => {}
+                () = watched.watch() => {}
+            }
             drop(stop);
         })
     }

@@ -67,9 +67,14 @@ impl Node {
 
     /// Returns the peak resident memory of the process in KiB.
     pub fn memory_peak_kb(&self) -> u64 {
+        self.memory_kb("VmHWM:")
+    }
+
+    /// Returns the field of `/proc/PID/status` that starts with `label`, in KiB.
+    pub fn memory_kb(&self, label: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a Linux process");
-        peak.trim().trim_end_matches(" kB").parse().unwrap()
+        let value = status.lines().find_map(|line| line.strip_prefix(label)).expect("a Linux process");
+        value.trim().trim_end_matches(" kB").parse().unwrap()
     }
 
     /// Sends SIGTERM and checks that the node exits cleanly.
