@@ -4,6 +4,7 @@
 
 pub mod config;
 pub mod demo;
+mod generate;
 mod node;
 
 use std::io::{self, IsTerminal, Write};
@@ -81,6 +82,9 @@ enum Command {
     /// Inspect the store of a stopped node without modifying it.
     #[command(subcommand)]
     Debug(DebugCommand),
+    /// Generate man pages and shell completions.
+    #[command(subcommand)]
+    Generate(generate::GenerateCommand),
     /// Print the version.
     Version,
 }
@@ -351,6 +355,7 @@ pub fn main() -> ExitCode {
             build_runtime().and_then(|runtime| runtime.block_on(demo(nodes.into())))
         }
         Command::Debug(command) => run_debug(command),
+        Command::Generate(command) => generate::run(command),
         Command::Version => {
             println!("cairn {}", crate::VERSION);
             Ok(())
