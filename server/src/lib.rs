@@ -9,7 +9,7 @@
 //! - [`connection`] implements the PostgreSQL wire protocol.
 //! - [`transport`] carries messages between nodes, and [`tls`] secures both kinds of connection.
 //! - [`cluster`] manages cluster membership and the placement of replicas and leases.
-//! - [`http`] serves health checks and metrics.
+//! - [`http`] serves health checks, metrics and the web console.
 //! - [`debug`] inspects the store of a stopped node.
 
 pub mod cli;

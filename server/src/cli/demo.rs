@@ -24,7 +24,7 @@ impl Demo {
                 store: demo.temp_dir.path().join(number.to_string()),
                 sql_addr: "127.0.0.1:0".into(),
                 rpc_addr: "127.0.0.1:0".into(),
-                http_addr: None,
+                http_addr: Some("127.0.0.1:0".into()),
                 // The first node bootstraps the cluster.
                 join: demo.nodes.first().map(|node| node.rpc_address().to_owned()).into_iter().collect(),
                 cache_bytes: (128 << 20) / count.max(1),

@@ -186,8 +186,8 @@ struct StartArgs {
     #[arg(long, value_name = "NAME=VALUE", env = "CAIRN_BOOTSTRAP_SETTING", hide_env_values = true)]
     bootstrap_setting: Option<Vec<String>>,
 
-    /// Listen address for /health and /metrics, or "none" to disable them [default:
-    /// 127.0.0.1:26434]
+    /// Listen address for the web console, health checks and metrics, or "none" to disable them
+    /// [default: 127.0.0.1:26434]
     #[arg(long, value_name = "HOST:PORT", env = "CAIRN_HTTP_ADDR", hide_env_values = true)]
     http_addr: Option<String>,
 
@@ -537,6 +537,8 @@ fn print_banner(node: &Node, config: &NodeConfig) {
     text += &format!("  SQL      {}\n  RPC      {}\n", node.sql_addr(), node.rpc_address());
     if let Some(http) = node.http_addr() {
         text += &format!("  HTTP     http://{http}/metrics\n");
+        let scheme = if config.certs_dir.is_some() { "https" } else { "http" };
+        text += &format!("  console  {scheme}://{http}/\n");
     }
     let mut connect = psql_command(node.sql_addr());
     if let Some(certs) = config.certs_dir.as_ref().filter(|_| !config.insecure) {
@@ -607,6 +609,7 @@ async fn demo(count: usize) -> Result<()> {
     }
     if let Some(node) = demo.nodes().first() {
         text += &format!("  status  cairn node status --host {}\n", node.rpc_address());
+        text.extend(node.http_addr().map(|http| format!("  console http://{http}/\n")));
     }
     print_stdout(&text);
     let failed =

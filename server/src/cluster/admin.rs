@@ -14,8 +14,11 @@ use super::message::{
 };
 use super::{NodeStage, NodeState, discovery, format_cluster_id, registry, status};
 use crate::connection::registry::ShutdownPhase;
+use crate::http::metrics::Metrics;
 use crate::proto::admin_client::AdminClient;
-use crate::proto::{AddressesRequest, AddressesResponse, admin_server};
+use crate::proto::{
+    AddressesRequest, AddressesResponse, SqlMetricsRequest, SqlMetricsResponse, admin_server,
+};
 use crate::transport::{NodeConnector, dial};
 
 pub type AdminServer = admin_server::AdminServer<AdminService>;
@@ -87,6 +90,16 @@ impl admin_server::Admin for AdminService {
 
     async fn addresses(&self, _: Request<AddressesRequest>) -> Result<Response<AddressesResponse>, Status> {
         Ok(Response::new(discovery::known_addresses(&self.0)))
+    }
+
+    async fn sql_metrics(
+        &self,
+        _: Request<SqlMetricsRequest>,
+    ) -> Result<Response<SqlMetricsResponse>, Status> {
+        let sql = self.0.sql_metrics.get().ok_or_else(|| Status::unavailable("the node is starting up"))?;
+        let mut metrics = Metrics::new();
+        sql.register(metrics.registry());
+        Ok(Response::new(SqlMetricsResponse { text: metrics.text() }))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
@@ -210,6 +223,12 @@ pub async fn node_status(links: &NodeConnector, address: &str) -> Result<NodeSta
     let response = AdminClient::new(dial(links, address).await?).status(request).await;
     let response = response.map_err(|status| explain_transport_error(links, status))?.into_inner();
     response.nodes.into_iter().next().ok_or_else(|| Status::internal("the response has no node status"))
+}
+
+/// Fetches the SQL metrics of the node at `address`, in the OpenMetrics text format.
+pub async fn sql_metrics(links: &NodeConnector, address: &str) -> Result<String, Status> {
+    let response = AdminClient::new(dial(links, address).await?).sql_metrics(SqlMetricsRequest {}).await;
+    Ok(response.map_err(|status| explain_transport_error(links, status))?.into_inner().text)
 }
 
 /// Fetches the status of all nodes from the node at `address`.

@@ -165,7 +165,7 @@ pub fn replicas_on(node: u64, nodes: &[NodeStatus]) -> Vec<&ReplicaStatus> {
 }
 
 /// Returns the value of the `membership` column.
-fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
+pub fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
     let has_left = all_shards_reported(nodes) && replicas_on(node.peer.node, nodes).is_empty();
     match (node.peer.is_leaving, node.is_draining) {
         (true, _) if has_left => "decommissioned",

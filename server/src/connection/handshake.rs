@@ -21,7 +21,7 @@ use super::startup::{self, StartupParams, StartupRequest};
 use crate::tls::{Certificates, Keyring, NODE_COMMON_NAME, Stream};
 
 /// First byte of a TLS handshake record. It identifies a direct TLS connection, without SSLRequest.
-const TLS_HANDSHAKE_RECORD: u8 = 0x16;
+pub(crate) const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 
 /// The security configuration for accepting clients.
 #[derive(Clone, Default)]
@@ -34,12 +34,12 @@ pub struct Handshake {
 
 impl Handshake {
     /// Whether a client at `peer` may log in as a role that has no password without authenticating.
-    fn trusts(&self, peer: SocketAddr) -> bool {
+    pub(crate) fn trusts(&self, peer: SocketAddr) -> bool {
         self.insecure || self.keyring.is_none() && peer.ip().to_canonical().is_loopback()
     }
 
     /// Whether a client at `peer` may connect without TLS.
-    fn allows_plaintext(&self, peer: SocketAddr) -> bool {
+    pub(crate) fn allows_plaintext(&self, peer: SocketAddr) -> bool {
         self.insecure || peer.ip().to_canonical().is_loopback()
     }
 
@@ -161,7 +161,7 @@ async fn read_startup(
 }
 
 /// Converts a socket address to a SQL `inet` and a port.
-fn to_inet_and_port(address: SocketAddr) -> (Inet, u16) {
+pub(crate) fn to_inet_and_port(address: SocketAddr) -> (Inet, u16) {
     let inet = match address.ip().to_canonical() {
         IpAddr::V4(v4) => Inet::new(false, 32, v4.to_bits().into()),
         IpAddr::V6(v6) => Inet::new(true, 128, v6.to_bits()),

@@ -145,7 +145,7 @@ impl<C: SessionFactory + Clone> Listener<C> {
 }
 
 /// Serves a session until its connection closes.
-async fn serve<B, R, W>(
+pub(super) async fn serve<B, R, W>(
     mut session: B,
     startup_params: StartupParams,
     reader: Reader<R>,

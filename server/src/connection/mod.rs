@@ -20,6 +20,7 @@ pub mod backend;
 mod frontend;
 pub mod handshake;
 mod idle;
+pub mod in_process;
 pub mod listener;
 mod notice_relay;
 mod output;

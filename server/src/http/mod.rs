@@ -4,6 +4,7 @@
 //! duration, and a [`SocketPool`] bounds the number of connections. `axum::serve` offers none of
 //! these limits, so we accept the connections ourselves.
 
+pub mod console;
 pub(crate) mod metrics;
 
 use std::sync::Arc;
@@ -19,7 +20,9 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
+use tower::Layer;
 
+use self::console::Console;
 use crate::connection::unauthenticated::SocketPool;
 
 /// Maximum size of the request line and headers. hyper does not allow a lower limit.
@@ -37,14 +40,15 @@ pub trait StatusProvider: Send + Sync + 'static {
 }
 
 /// Accepts and serves connections. Never returns.
-pub async fn serve(listener: TcpListener, status: Arc<dyn StatusProvider>) {
-    let router = router(status);
+pub async fn serve(listener: TcpListener, status: Arc<dyn StatusProvider>, console: Arc<Console>) {
+    let router = router(status).merge(console.router());
     let mut pool = SocketPool::for_http();
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let slot = pool.admit(peer.ip()).await;
-                tokio::spawn(slot.run(serve_connection(stream, router.clone())));
+                let connection = serve_connection(stream, router.clone(), Arc::clone(&console));
+                tokio::spawn(slot.run(timeout(REQUEST_TIMEOUT, connection)));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection");
@@ -54,15 +58,16 @@ pub async fn serve(listener: TcpListener, status: Arc<dyn StatusProvider>) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, router: Router) {
+async fn serve_connection(stream: TcpStream, router: Router, console: Arc<Console>) {
+    let Ok((stream, client)) = console.accept(stream).await else { return };
     let connection = http1::Builder::new()
         .keep_alive(false)
         // Respond to a client that closes its sending side after the request, as `nc` does.
         .half_close(true)
         .max_buf_size(MAX_REQUEST_BYTES)
         .title_case_headers(true)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    let _ = timeout(REQUEST_TIMEOUT, connection).await;
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(client.layer(router)));
+    let _ = connection.await;
 }
 
 fn router(status: Arc<dyn StatusProvider>) -> Router {
@@ -117,14 +122,15 @@ mod tests {
     async fn each_connection_gets_one_response() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, Arc::new(Draining)));
+        let root = tempfile::tempdir().unwrap();
+        tokio::spawn(serve(listener, Arc::new(Draining), Console::for_tests(root.path())));
         for (request, status, header, body) in [
             ("GET /health?verbose", 503, "Content-Type: text/plain", "draining\n"),
             ("HEAD /health", 503, "Content-Length: 9", ""),
             ("GET /metrics", 200, "Content-Type: application/openmetrics-text", "# EOF\n"),
-            ("GET /", 404, "Content-Type: text/plain", "try /health or /metrics\n"),
+            ("GET /other", 404, "Content-Type: text/plain", "try /health or /metrics\n"),
             ("POST /health", 405, "Content-Type: text/plain", "only GET and HEAD are supported\n"),
-            ("POST /", 405, "Content-Type: text/plain", "only GET and HEAD are supported\n"),
+            ("POST /other", 405, "Content-Type: text/plain", "only GET and HEAD are supported\n"),
         ] {
             let mut stream = TcpStream::connect(address).await.unwrap();
             stream.write_all(format!("{request} HTTP/1.1\r\n\r\n").as_bytes()).await.unwrap();

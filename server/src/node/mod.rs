@@ -153,6 +153,8 @@ pub struct Node {
     _rpc_thread: DedicatedRuntime,
     /// Runs TLS handshakes and authentication, so that a flood of logins cannot delay other tasks.
     _login_thread: DedicatedRuntime,
+    /// Runs the HTTP server, which has TLS handshakes and logins too.
+    _http_thread: DedicatedRuntime,
 }
 
 impl Node {
@@ -187,7 +189,6 @@ impl Node {
         } else {
             BindPolicy::LoopbackOnly(UNAUTHENTICATED_ACCESS_ERROR)
         };
-        // HTTP is never encrypted, but it exposes no user data.
         let http_policy =
             if is_safe { BindPolicy::AnyAddress } else { BindPolicy::LoopbackOnly(EXPOSED_METRICS_ERROR) };
         let sql_socket = bind("SQL", "--sql-addr", &config.sql_addr, access_policy).await?;
@@ -231,6 +232,7 @@ impl Node {
             NodeState::new(file, rpc_address.clone(), sql_address, links.clone(), clients, config);
         let rpc_thread = DedicatedRuntime::start("cairn-rpc")?;
         let login_thread = DedicatedRuntime::start("cairn-login")?;
+        let http_thread = DedicatedRuntime::start("cairn-http")?;
         let transport = {
             let _entered = rpc_thread.enter();
             let socket = rpc_socket.into_std().and_then(TcpListener::from_std);
@@ -244,6 +246,7 @@ impl Node {
             runtime.spawn("certificates", Box::pin(async move { keyring.watch().await }));
         }
         let handshake = Handshake { keyring, insecure: config.insecure };
+        let console = http::console::Console::new(Arc::clone(&state), readiness.clone(), handshake.clone());
         let listener = Listener::new(
             readiness.clone(),
             Arc::clone(&registry),
@@ -262,7 +265,10 @@ impl Node {
             readiness: readiness.clone(),
             engine: Arc::clone(&engine),
         };
-        let http_listener = http_socket.map(|socket| tokio::spawn(http::serve(socket, Arc::new(status))));
+        let http_listener = http_socket.map(|socket| {
+            let _entered = http_thread.enter();
+            tokio::spawn(http::serve(socket, Arc::new(status), console))
+        });
         let startup_task = NodeStartup {
             config: config.clone(),
             hooks,
@@ -295,6 +301,7 @@ impl Node {
             directory,
             _rpc_thread: rpc_thread,
             _login_thread: login_thread,
+            _http_thread: http_thread,
         })
     }
 
@@ -551,7 +558,7 @@ const UNAUTHENTICATED_ACCESS_ERROR: &str = "would let anyone in who reaches this
     (`cairn cert create-ca`, then `cairn cert create-node HOST`) and pass their directory as --certs-dir, use a \
     loopback address, or pass --insecure if the network is trusted";
 
-const EXPOSED_METRICS_ERROR: &str = "would expose the node's metrics to anyone who reaches this machine: pass --certs-dir, \
+const EXPOSED_METRICS_ERROR: &str = "would expose the node's metrics and console to anyone who reaches this machine: pass --certs-dir, \
     use a loopback address, or pass --insecure if the network is trusted";
 
 /// Length of the accept queue. When a node dies, its clients' connection pools all reconnect at

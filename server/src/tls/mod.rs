@@ -10,7 +10,7 @@ mod keyring;
 mod stream;
 
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -53,6 +53,8 @@ pub enum NodeProtocol {
 pub struct Certificates {
     /// For SQL clients. A client certificate is optional.
     for_clients: Arc<ServerConfig>,
+    /// The same for HTTP clients.
+    for_http: Arc<ServerConfig>,
     /// For incoming node connections. A certificate is required.
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
@@ -128,6 +130,7 @@ impl Certificates {
             .map_err(|error| unusable(&certificate, &error))?;
         Ok(Certificates {
             for_clients: server(false, &[SQL_ALPN])?,
+            for_http: server(false, &[b"http/1.1"])?,
             for_nodes: server(true, &NODE_ALPN)?,
             to_nodes: Arc::new(to_nodes),
             binding_hash,
@@ -152,6 +155,11 @@ impl Certificates {
             ));
         }
         Ok(stream)
+    }
+
+    /// Performs the TLS handshake with an HTTP client.
+    pub async fn accept_http(&self, stream: TcpStream) -> io::Result<Stream> {
+        Stream::accept(&self.for_http, stream).await
     }
 
     /// Performs the TLS handshake on an incoming connection, and verifies that the peer is a node.
@@ -215,7 +223,10 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
     let metadata = std::fs::metadata(path).map_err(|error| unreadable(path, pem::Error::Io(error)))?;
-    if metadata.permissions().mode() & 0o077 != 0 {
+    // As in PostgreSQL, root may share a key with the server's group. Kubernetes mounts secrets so.
+    let is_shared_by_root = metadata.uid() == 0 && !rustix::process::geteuid().is_root();
+    let forbidden_bits = if is_shared_by_root { 0o037 } else { 0o077 };
+    if metadata.mode() & forbidden_bits != 0 {
         return Err(Error::new(format!(
             "others than its owner can read {}: chmod 600 it, and if they may have, make another",
             path.display()

@@ -2,6 +2,7 @@
 //! a man in the middle.
 
 mod clients;
+mod console;
 mod idle_memory;
 mod interceptor;
 mod limits;

@@ -40,6 +40,13 @@ pub struct ConnectionSecurity {
     pub certificate_role: Option<String>,
 }
 
+impl ConnectionSecurity {
+    /// Returns true if the client must know the password to log in as `user`.
+    pub fn needs_password(&self, user: &str, credentials: &Credentials) -> bool {
+        self.certificate_role.as_deref() != Some(user) && (credentials.has_password || !self.is_trusted)
+    }
+}
+
 /// Authenticates the client as `user`. Returns false if the client disconnected, and an error if
 /// authentication failed.
 pub async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
@@ -49,17 +56,20 @@ pub async fn authenticate<S: AsyncRead + AsyncWrite + Unpin>(
     credentials: Credentials,
     rng: &dyn Rng,
 ) -> Result<bool> {
-    if security.certificate_role.as_deref() == Some(user) || security.is_trusted && !credentials.has_password
-    {
+    if !security.needs_password(user, &credentials) {
         return Ok(true);
     }
     let Some(proof) = run_scram(stream, security, credentials, rng).await? else { return Ok(false) };
     let Some(server_message) = proof else {
-        sleep(FAILURE_DELAY).await;
-        let message = format!("password authentication failed for user \"{user}\"");
-        return Err(SqlError::new(SqlState::INVALID_PASSWORD, message));
+        return Err(reject_password(user).await);
     };
     Ok(send(stream, &Authentication::SASLFinal(server_message.into())).await)
+}
+
+/// Returns the error for a wrong password, after a delay.
+pub async fn reject_password(user: &str) -> SqlError {
+    sleep(FAILURE_DELAY).await;
+    SqlError::new(SqlState::INVALID_PASSWORD, format!("password authentication failed for user \"{user}\""))
 }
 
 /// Runs the SCRAM exchange. Returns `None` if the client disconnected, `Some(None)` if its proof is

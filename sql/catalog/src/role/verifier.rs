@@ -15,9 +15,11 @@ use ring::{digest, hmac, pbkdf2};
 /// PostgreSQL's default.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("4096 is not zero");
 
-/// Limit on the iteration count of a supplied verifier. The server never iterates it, but a larger
-/// count would stall clients.
+/// Limit on the iteration count of a supplied verifier. A larger count would stall clients.
 const MAX_ITERATIONS: u32 = 100_000_000;
+
+/// Limit on the iterations that the server computes itself. Any role can choose its own verifier.
+const MAX_SERVER_ITERATIONS: u32 = 1_000_000;
 
 /// Salt length of new verifiers, as in PostgreSQL. A supplied verifier may have another.
 pub const SALT_BYTES: usize = 16;
@@ -38,12 +40,23 @@ pub struct Verifier {
 impl Verifier {
     /// Derives a verifier from a password.
     pub fn new(password: &str, salt: [u8; SALT_BYTES]) -> Verifier {
+        Verifier::derive(password, &salt, ITERATIONS)
+    }
+
+    /// Checks a cleartext password, for clients that cannot use SCRAM. No password matches a
+    /// verifier of more than 1,000,000 iterations.
+    pub fn matches_password(&self, password: &str) -> bool {
+        self.iterations.get() <= MAX_SERVER_ITERATIONS
+            && Verifier::derive(password, &self.salt, self.iterations).stored_key == self.stored_key
+    }
+
+    fn derive(password: &str, salt: &[u8], iterations: NonZeroU32) -> Verifier {
         // If SASLprep fails, use the password as it is. Clients do the same.
         let prepared = stringprep::saslprep(password).unwrap_or(password.into());
         let mut salted = Key::default();
-        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &salt, prepared.as_bytes(), &mut salted);
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, prepared.as_bytes(), &mut salted);
         Verifier {
-            iterations: ITERATIONS,
+            iterations,
             salt: salt.into(),
             stored_key: hash(&sign(&salted, b"Client Key")),
             server_key: sign(&salted, b"Server Key"),

@@ -1,0 +1,80 @@
+import { chartCard } from '../chart.js';
+import { loadCluster, samples, votersOf } from '../cluster.js';
+import { badge, element, tableCard } from '../dom.js';
+import { duration, number, sum } from '../format.js';
+
+export const title = 'Overview';
+
+const CHARTS = [
+  {
+    title: 'Throughput',
+    note: 'per second, including commits',
+    format: number,
+    lines: [['statements', 'Statements', 'good'], ['retries', 'Retries', 'warn'], ['errors', 'Errors', 'bad']],
+  },
+  {
+    title: 'Latency',
+    note: 'per statement',
+    format: duration,
+    lines: [['p99', '99th percentile', 'info'], ['p50', 'Median', 'good']],
+  },
+];
+
+export function mount(root, signal) {
+  const [health, tiles, charts] = [element('div'), element('div.tiles'), element('div.charts')];
+  root.append(health, tiles, charts);
+  const chartUpdates = CHARTS.map(chart => chartCard(charts, chart, signal));
+  const updateNodes = tableCard(root, 'Nodes');
+  return async () => {
+    const cluster = await loadCluster();
+    const { nodes, shards, shardCount, availableCount } = cluster;
+    const [tone, summary] = assess(cluster);
+    health.replaceChildren(element(`p.notice.${tone}`, summary));
+    tiles.replaceChildren(
+      tile('Live nodes', `${nodes.filter(node => node.is_live).length} of ${nodes.length}`),
+      tile('Available shards', `${availableCount} of ${shardCount}`),
+      tile('Statements per second', number(samples.at(-1).statements)),
+      tile('99th percentile latency', duration(samples.at(-1).p99)),
+      tile('Sessions', number(sum(nodes.map(node => node.sessions)))),
+    );
+    chartUpdates.forEach(update => update(samples));
+    updateNodes(nodeColumns(shards), nodes);
+  };
+}
+
+const tile = (label, value) => element('div.card', element('span.muted', label), element('strong', value));
+
+function assess({ nodes, shards, shardCount, availableCount }) {
+  const missing = shardCount - availableCount;
+  if (missing) return ['bad', `Unavailable: no quorum or no leaseholder for ${missing} of ${shardCount} shards.`];
+  const impaired = nodes.filter(node => stateOf(node) !== 'active');
+  if (impaired.length) {
+    const list = impaired.map(node => `node ${node.id} is ${stateOf(node)}`).join(', ');
+    return ['warn', `Degraded: ${list}. All shards are available.`];
+  }
+  return shards.every(shard => votersOf(shard).filter(voter => !voter.needs_snapshot).length >= 3)
+    ? ['good', 'Healthy: all shards are available, and can survive the loss of a node.']
+    : ['info', 'All shards are available, but need three voting replicas to survive the loss of a node.'];
+}
+
+function stateOf(node) {
+  if (!node.is_live) return 'unreachable';
+  return node.is_serving ? node.membership : 'starting';
+}
+
+function nodeColumns(shards) {
+  const replicas = node => shards.flatMap(shard => shard.replicas).filter(replica => replica.node === node.id);
+  const ifLive = cell => node => (node.is_live ? cell(node) : null);
+  return [
+    ['Node', node => node.id],
+    ['State', node => badge(stateOf(node), { active: 'good', unreachable: 'bad' }[stateOf(node)] ?? 'warn')],
+    ['SQL address', node => node.sql_address],
+    ['Locality', node => node.locality || null],
+    ['Leases', node => shards.filter(shard => shard.leaseholder === node.id).length, 'number'],
+    ['Replicas', node => replicas(node).length, 'number'],
+    ['Lag (entries)', ifLive(node => number(sum(replicas(node).map(replica => replica.lag)))), 'number'],
+    ['Sessions', ifLive(node => number(node.sessions)), 'number'],
+    ['Uptime', ifLive(node => duration(node.uptime_seconds)), 'number'],
+    ['Version', ifLive(node => node.version), 'number'],
+  ];
+}

@@ -1,0 +1,43 @@
+import { view } from '../api.js';
+import { loadCluster } from '../cluster.js';
+import { badge, code, element, tableCard } from '../dom.js';
+import { number } from '../format.js';
+
+export const title = 'Shards';
+
+export function mount(root) {
+  const warning = element('p.notice.bad');
+  root.append(warning);
+  const note = 'Keys are shown for shards with a replica on this node';
+  const update = tableCard(root, 'Placement', note, 'No shard has a leaseholder.');
+  return async () => {
+    const [{ nodes, shards, shardCount }, ranges] = await Promise.all([loadCluster(), view('ranges')]);
+    const missing = shardCount - shards.length;
+    warning.textContent = missing ? `Not shown: ${missing} of ${shardCount} shards, which have no leaseholder.` : '';
+    update([
+      ['Shard', shard => shard.id],
+      ['Keys', shard => spans(ranges.filter(range => range.shard_id === shard.id))],
+      ...nodes.map(node => [`Node ${node.id}`, shard => replicaOn(node, shard)]),
+    ], shards);
+  };
+}
+
+/** Joins adjacent ranges, which are in key order. */
+function spans(ranges) {
+  const joined = [];
+  for (const range of ranges) {
+    if (joined.at(-1)?.end_key === range.start_key) joined.at(-1).end_key = range.end_key;
+    else joined.push({ ...range });
+  }
+  return code(joined.map(span => element('div', `${span.start_key ?? '(first)'} → ${span.end_key ?? '(last)'}`)));
+}
+
+function replicaOn(node, shard) {
+  const replica = shard.replicas.find(replica => replica.node === node.id);
+  if (!replica) return null;
+  if (!node.is_live) return badge(`${replica.role}, unreachable`, 'bad');
+  if (replica.needs_snapshot) return badge(`${replica.role}, needs snapshot`, 'warn');
+  if (shard.leaseholder === node.id) return badge('leaseholder', 'good');
+  const role = badge(replica.role, replica.role === 'learner' ? 'muted' : 'info');
+  return [role, element('small.muted', ` lag ${number(replica.lag)}`)];
+}
