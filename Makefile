@@ -37,6 +37,22 @@ run: build ## start a durable single node on 127.0.0.1:26432
 release: tools ## build the binary for benchmarks: up to 50% faster, but slower to compile
 	.ci/cargo build --release -p cairn-server
 
+.PHONY: dist dist-test console-test drill
+
+dist: release ## write a tarball and a Debian package to target/dist
+	server/deploy/dist.sh $(CARGO_TARGET_DIR)/release/cairn target/dist
+
+dist-test: dist ## as root: install, run and remove the package in a chroot
+	server/deploy/test-package.sh target/dist/*.deb
+
+console-test: setup build ## test the web console in Chromium; writes screenshots to target/console
+	npm install --no-save --prefix target/console playwright-core@1
+	NODE_PATH=target/console/node_modules node server/tests/console/browser.cjs $(CARGO_TARGET_DIR)/quick/cairn target/console
+
+drill: setup ## perform all runbooks, or those in RUNBOOKS, on real clusters under load
+	.ci/cargo build --release -p cairn-jepsen
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen drill $(RUNBOOKS)
+
 fmt:
 	.ci/cargo fmt --all -- --check
 
@@ -91,6 +107,7 @@ jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS,
 
 jepsen-smoke: suite ## run a real three-node cluster with a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
+	$(BUILT)/cairn-jepsen drill new-addresses lost-store --out $(CARGO_TARGET_DIR)/drill-smoke
 
 bench: setup release ## compare with PostgreSQL 15; writes docs/benchmarks; for BENCH options see server/bench/bench.py --help
 	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
