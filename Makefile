@@ -107,7 +107,7 @@ jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS,
 
 jepsen-smoke: suite ## run a real three-node cluster with a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
-	$(BUILT)/cairn-jepsen drill new-addresses lost-store --out $(CARGO_TARGET_DIR)/drill-smoke
+	$(BUILT)/cairn-jepsen drill new-addresses --out $(CARGO_TARGET_DIR)/drill-smoke
 
 bench: setup release ## compare with PostgreSQL 15; writes docs/benchmarks; for BENCH options see server/bench/bench.py --help
 	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)

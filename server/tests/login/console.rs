@@ -116,6 +116,8 @@ async fn a_role_sees_only_what_sql_shows_it() {
         assert!(postgres.json(path).to_string().contains("payroll"), "{path}");
         assert!(!ann.json(path).to_string().contains("payroll"), "{path}");
     }
+    assert_eq!(postgres.json("/api/views/jobs")["columns"][0], "job_id");
+    assert_eq!(ann.request("/api/views/jobs").0, 403);
     let cluster = postgres.json("/api/cluster");
     assert_eq!(cluster["shards"][0]["leaseholder"], 1);
     assert!(cluster["nodes"][0]["metrics"].as_str().unwrap().contains("cairn_sql_execution_seconds_count"));
