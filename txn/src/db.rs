@@ -72,6 +72,8 @@ pub struct DbConfig {
     pub catalog_span: Option<(Bytes, Bytes)>,
     /// The span whose commits gateways can wait for ([`Db::wait_for_span_commit`]).
     pub subscribed_span: Option<(Bytes, Bytes)>,
+    /// The span that stores durable history pins ([`crate::history_pin`]).
+    pub history_pin_span: Option<(Bytes, Bytes)>,
     /// Number of rows that a scan fetches from a remote leaseholder first (default 64). The
     /// remainder is read from local replicas once they have caught up.
     pub remote_scan_rows: u32,
@@ -184,6 +186,7 @@ impl Default for DbConfig {
             catalog_locks: None,
             catalog_span: None,
             subscribed_span: None,
+            history_pin_span: None,
             remote_scan_rows: 64,
             resolve_lag_micros: 0,
             tombstone_span_min_keys: 64,

@@ -94,7 +94,9 @@ async fn raise(
     let gc = if target.gc.is_zero() {
         Timestamp::ZERO
     } else {
-        leaseholder.snapshots.raise_gc_threshold(target.gc)
+        let db = leaseholder.db.upgrade().ok_or_else(|| leaseholder.lease_ended())?;
+        let allowed = crate::history_pin::max_gc_threshold(db).await?;
+        leaseholder.snapshots.raise_gc_threshold(target.gc.min(allowed))
     };
     leaseholder.raise_gc_threshold(gc);
     stop_commits_until(leaseholder, gc.max(target.tombstone)).await?;

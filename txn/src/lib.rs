@@ -19,6 +19,7 @@ pub mod closed_timestamp;
 pub mod db;
 pub mod gateway;
 pub mod gc;
+pub mod history_pin;
 pub mod leaseholder;
 mod proto;
 pub mod rpc;
