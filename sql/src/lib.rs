@@ -11,8 +11,13 @@
 //!
 //! [`cairn_sql_types`] and [`cairn_sql_expr`] provide values, expressions and built-in functions.
 //! [`cairn_sql_system`] provides the system views.
+//! [`jobs`] runs long work in the background, such as that of [`backup`].
 
+pub mod backup;
+mod cipher;
+pub mod jobs;
 mod proto;
 pub mod session;
 
+pub use cairn_sql_parser::parse::redact;
 pub use cairn_sql_types::{Result, SqlError, SqlState};

@@ -103,7 +103,7 @@ impl Default for Catalog {
 
 impl Catalog {
     /// Returns a catalog without even the initial databases and schemas.
-    pub(crate) fn empty() -> Catalog {
+    pub fn empty() -> Catalog {
         Catalog {
             version: 0,
             roles: Roles::default(),

@@ -778,6 +778,15 @@ fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDes
 
 /// Decodes a descriptor. Fails with `DATA_CORRUPTED` if it is malformed or its format is too new.
 pub fn decode(bytes: &[u8]) -> Result<Descriptor> {
+    decode_unregistered(bytes).inspect(|object| {
+        if let Some(ty) = object.as_type() {
+            ty.register_range_type();
+        }
+    })
+}
+
+/// Like [`decode`], but leaves [`TypeDesc::register_range_type`] to the caller.
+pub fn decode_unregistered(bytes: &[u8]) -> Result<Descriptor> {
     let mut stored = StoredTable::decode(bytes).map_err(|e| corrupt(&e.to_string()))?;
     if stored.format > FORMAT {
         return Err(SqlError::new(
@@ -795,11 +804,7 @@ pub fn decode(bytes: &[u8]) -> Result<Descriptor> {
         | DescriptorKind::Sequence
         | DescriptorKind::View
         | DescriptorKind::MaterializedView => decode_relation(header, stored)?.into(),
-        DescriptorKind::Type => {
-            let ty = decode_definition(header, stored.definition.ok_or_else(missing)?)?;
-            ty.register_range_type();
-            ty.into()
-        }
+        DescriptorKind::Type => decode_definition(header, stored.definition.ok_or_else(missing)?)?.into(),
         DescriptorKind::Routine => {
             RoutineDesc { header, definition: stored.routine.ok_or_else(missing)?.try_into()? }.into()
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_sql_types::{Result, SqlError, SqlState};
-use cairn_txn::{Db, TxnOptions};
+use cairn_txn::{Db, Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use crate::rowenc::ids;
@@ -69,6 +69,8 @@ pub struct Counter {
     range: Mutex<(u64, u64)>,
     refill: tokio::sync::Mutex<()>,
     allocated_at: AtomicU64,
+    /// A reserved block that starts below this number must not be used.
+    floor: AtomicU64,
 }
 
 impl Counter {
@@ -82,6 +84,7 @@ impl Counter {
             range: Mutex::new((0, 0)),
             refill: tokio::sync::Mutex::new(()),
             allocated_at: AtomicU64::new(0),
+            floor: AtomicU64::new(0),
         }
     }
 
@@ -90,11 +93,16 @@ impl Counter {
         Timestamp(self.allocated_at.load(Ordering::SeqCst))
     }
 
+    /// Stops handing out numbers below `floor`. The stored counter must have reached it.
+    pub fn raise_floor(&self, floor: u64) {
+        self.floor.fetch_max(floor, Ordering::SeqCst);
+    }
+
     /// Takes `n` consecutive numbers from the reserved block and returns the first. Returns `None`
     /// if too few remain.
     pub fn try_take(&self, n: u64) -> Option<u64> {
         let mut range = self.range.lock();
-        (range.1 - range.0 >= n).then(|| {
+        (range.1 - range.0 >= n && range.0 >= self.floor.load(Ordering::SeqCst)).then(|| {
             range.0 += n;
             range.0 - n
         })
@@ -112,12 +120,7 @@ impl Counter {
             }
             let count = self.block.max(n);
             let (from, to) = update_key(db, &TxnOptions::default(), &self.key, &mut |value| {
-                let next = match value {
-                    None => self.first,
-                    Some(bytes) => u64::from_le_bytes(bytes.try_into().map_err(|_| {
-                        SqlError::new(SqlState::DATA_CORRUPTED, "stored counter is malformed")
-                    })?),
-                };
+                let next = value.map_or(Ok(self.first), decode)?;
                 let end = next + count;
                 Ok((Bytes::copy_from_slice(&end.to_le_bytes()), (next, end)))
             })
@@ -129,12 +132,39 @@ impl Counter {
     }
 }
 
+/// Reads one of the [`counters`]. Returns 0 if it has never been written.
+pub async fn read(txn: &mut Txn, counter: u64) -> Result<u64> {
+    txn.get(&system_key(ids::COUNTERS, counter)).await?.as_deref().map_or(Ok(0), decode)
+}
+
+/// Locks one of the [`counters`], raises it to at least `floor`, and then adds `count`. Returns
+/// its previous value, or 0 if it had none.
+pub async fn advance(txn: &mut Txn, counter: u64, floor: u64, count: u64) -> Result<u64> {
+    let key = system_key(ids::COUNTERS, counter);
+    let previous = txn.get_newest(&key).await?.as_deref().map_or(Ok(0), decode)?;
+    txn.put(key, Bytes::copy_from_slice(&(previous.max(floor) + count).to_le_bytes())).await?;
+    Ok(previous)
+}
+
+fn decode(stored: &[u8]) -> Result<u64> {
+    let malformed = |_| SqlError::new(SqlState::DATA_CORRUPTED, "stored counter is malformed");
+    stored.try_into().map(u64::from_le_bytes).map_err(malformed)
+}
+
 /// Keys in the system table of counters.
 pub mod counters {
     pub const FORMAT: u64 = 0;
     pub const OIDS: u64 = 1;
     pub const ROW_IDS: u64 = 2;
     pub const SECRET: u64 = 3;
+    /// Restored tables may contain any row id below this one.
+    pub const ROW_ID_FLOOR: u64 = 20;
+    /// The number of jobs ever created.
+    pub const JOBS: u64 = 21;
+    /// The number of schedules ever created.
+    pub const SCHEDULES: u64 = 22;
+    /// The time of the latest successful backup, in microseconds since the Unix epoch.
+    pub const LAST_BACKUP: u64 = 23;
 }
 
 /// Returns the key of the catalog's format version, which the first node to open a store writes.

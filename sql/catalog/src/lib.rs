@@ -275,8 +275,7 @@ pub struct TableDesc {
     pub estimated_rows: EstimatedRows,
     /// See [`TableDesc::statistics`].
     pub planner_stats: PlannerStats,
-    /// Storage parameters, such as `fillfactor=70`. They appear in the system catalogs but have no
-    /// effect.
+    /// Storage parameters, such as `fillfactor=70`. Most only appear in the system catalogs.
     pub options: Vec<String>,
     /// UNLOGGED. It shows in the catalog and restricts foreign keys; the data stays durable.
     pub unlogged: bool,

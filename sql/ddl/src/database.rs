@@ -313,6 +313,6 @@ fn undefined_database(name: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_CATALOG_NAME, format!("database \"{name}\" does not exist"))
 }
 
-fn duplicate_database(name: &str) -> SqlError {
+pub(crate) fn duplicate_database(name: &str) -> SqlError {
     SqlError::new(SqlState(*b"42P04"), format!("database \"{name}\" already exists"))
 }

@@ -20,6 +20,7 @@ pub mod index;
 mod large_object;
 mod nesting;
 mod operator;
+pub mod restore;
 mod routine;
 mod rule;
 mod schema;
@@ -347,6 +348,12 @@ impl Ddl<'_> {
         }
         if let Some(table) = object.as_table_mut().filter(|table| table.is_partitioned()) {
             table.partition_fk_names = self.assign_partition_fk_names(table);
+        }
+        if let Some(table) = object.as_table_mut().filter(|table| !table.options.is_empty()) {
+            if let Some(old) = self.catalog().table(table.id) {
+                table.follow_ttl_column(old);
+            }
+            table.row_ttl()?;
         }
         self.check_names_in_rules(&object)?;
         self.check_named_members(&object)?;

@@ -24,16 +24,28 @@ use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
 use crate::Ddl;
 use crate::dependents::roles_in;
 
-/// An index of the template that is to be copied.
-struct TemplateIndex {
-    index: Oid,
+/// An index whose entries are to be copied under new OIDs.
+pub(crate) struct TemplateIndex {
+    pub(crate) index: Oid,
     /// Set if the entries are rows that contain composite values, which must be re-encoded.
     rows: Option<RowLayout>,
 }
 
 impl TemplateIndex {
+    /// Describes the index at `position` of `table`, whose renumbered descriptor is `copy`.
+    pub(crate) fn new(table: &TableDesc, copy: &TableDesc, position: usize) -> TemplateIndex {
+        let has_records = table.columns.iter().any(|column| is_composite(column.ty.kind));
+        let rows = (position == 0 && has_records).then(|| RowLayout::new(copy));
+        TemplateIndex { index: table.indexes[position].id, rows }
+    }
+
+    /// Returns whether [`TemplateIndex::copy_value`] can change a value.
+    pub(crate) fn changes_values(&self) -> bool {
+        self.rows.is_some()
+    }
+
     /// Returns an entry's value as it is to be stored in the copy.
-    fn copy_value(&self, key: &[u8], value: &[u8], renumbering: &Renumbering) -> Result<Bytes> {
+    pub(crate) fn copy_value(&self, key: &[u8], value: &[u8], renumbering: &Renumbering) -> Result<Bytes> {
         let Some(layout) = &self.rows else { return Ok(Bytes::copy_from_slice(value)) };
         let (mut row, mut out) = (Vec::new(), Vec::new());
         layout.decode(key, value, &mut row)?;
@@ -81,10 +93,8 @@ impl Ddl<'_> {
         for object in &objects {
             let copy = renumbering.copy(object)?;
             if let Some((table, copy)) = object.as_table().zip(copy.as_table()) {
-                let has_records = table.columns.iter().any(|column| is_composite(column.ty.kind));
-                for (position, (to, from)) in copy.indexes.iter().zip(&table.indexes).enumerate() {
-                    let rows = (position == 0 && has_records).then(|| RowLayout::new(copy));
-                    indexes.insert(to.id, TemplateIndex { index: from.id, rows });
+                for (position, to) in copy.indexes.iter().enumerate() {
+                    indexes.insert(to.id, TemplateIndex::new(table, copy, position));
                 }
                 if let Some((from, to)) = table.sequence.as_ref().zip(copy.sequence.as_ref()) {
                     copy_position(self.node.db(), (&mut *reader, from), (&mut *self.txn, to)).await?;
@@ -156,11 +166,8 @@ fn index_scan(index: Oid) -> Scan {
 
 /// Fails if a table stores values that would still refer to the template's objects in the copy.
 async fn check_copyable(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) -> Result<()> {
-    let has_oid_columns = table.columns.iter().any(|column| has_unmapped_oids(catalog, column.ty.kind))
-        || table.row_expressions().any(|expression| has_unmapped_oids(catalog, expression.ty.kind));
-    // Partition bounds are stored values too.
-    let parts = table.partition_key.as_ref().map_or(&[][..], |key| key.columns.as_slice());
-    let mut found_oids = parts.iter().any(|part| may_contain_oids(catalog, part.ty(table).kind));
+    let has_oid_columns = rows_store_oids(catalog, table);
+    let mut found_oids = bounds_store_oids(catalog, table);
     let mut rest = table.indexes.first().filter(|_| has_oid_columns).map(|rows| index_scan(rows.id));
     while let Some(scan) = rest.take().filter(|_| !found_oids) {
         let mut on_row = |_: &[u8], _: &[u8]| {
@@ -177,6 +184,18 @@ async fn check_copyable(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) 
         .detail(
             "This applies to regclass and similar types, and to composite values used as range or partition bounds.",
         ))
+}
+
+/// Returns whether a table's rows or index entries can contain OIDs that a copy does not renumber.
+pub(crate) fn rows_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
+    table.columns.iter().any(|column| has_unmapped_oids(catalog, column.ty.kind))
+        || table.row_expressions().any(|expression| has_unmapped_oids(catalog, expression.ty.kind))
+}
+
+/// Like [`rows_store_oids`], for the bounds of a table's partitions.
+pub(crate) fn bounds_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
+    let parts = table.partition_key.as_ref().map_or(&[][..], |key| key.columns.as_slice());
+    parts.iter().any(|part| may_contain_oids(catalog, part.ty(table).kind))
 }
 
 /// Returns whether values of a type contain OIDs of database objects that

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_sql_catalog::counter::{Counter, counters, format_key, update_key};
+use cairn_sql_catalog::counter::{self, Counter, counters, format_key, update_key};
 use cairn_sql_catalog::descriptor::sequence::{Sequences, SuspensionGuard};
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::store::{self, system_key};
@@ -136,7 +136,7 @@ impl ExecEnv {
             Ok((secret.clone(), secret))
         })
         .await?;
-        let (mut catalog, _) = load_catalog(&db).await?;
+        let (mut catalog, ..) = load_catalog(&db).await?;
         catalog.version = 1;
         Ok(Arc::new(ExecEnv {
             started: db.store().env().clock.wall_micros(),
@@ -361,7 +361,8 @@ impl ExecEnv {
     /// installing it, if the cached version is no longer `before`: the load may have missed that
     /// change.
     async fn reload(&self, watch: CatalogVersion, before: u64) -> Result<bool> {
-        let (mut loaded, read_at) = load_catalog(&self.db).await?;
+        let (mut loaded, row_id_floor, read_at) = load_catalog(&self.db).await?;
+        self.raise_row_id_floor(row_id_floor);
         let mut slot = self.catalog.write();
         if slot.version != before {
             return Ok(false);
@@ -416,6 +417,12 @@ impl ExecEnv {
         }
     }
 
+    /// Discards this node's reserved row ids below `floor`, which a restored table may contain.
+    /// Must precede the table's publication in the cache (invariant `restored-row-ids`).
+    pub fn raise_row_id_floor(&self, floor: u64) {
+        self.row_ids.raise_floor(floor);
+    }
+
     /// Marks an index as being built until the returned guard is dropped.
     pub fn begin_index_build(self: &Arc<ExecEnv>, index: Oid) -> IndexBuildGuard {
         self.building.lock().insert(index);
@@ -463,12 +470,13 @@ impl Drop for IndexBuildGuard {
     }
 }
 
-/// Loads the current catalog from storage. Also returns the read timestamp.
-async fn load_catalog(db: &Arc<Db>) -> Result<(Catalog, Timestamp)> {
+/// Loads the current catalog from storage. Also returns the row id floor and the read timestamp.
+async fn load_catalog(db: &Arc<Db>) -> Result<(Catalog, u64, Timestamp)> {
     let mut txn = db.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
     let loaded = async {
         txn.begin_statement().await?;
-        Ok((store::load(&mut txn).await?, txn.read_ts().await?))
+        let catalog = store::load(&mut txn).await?;
+        Ok((catalog, counter::read(&mut txn, counters::ROW_ID_FLOOR).await?, txn.read_ts().await?))
     };
     let loaded = loaded.await;
     txn.rollback().await;

@@ -295,13 +295,12 @@ impl CatalogSource for SessionCatalogSource {
             .map(|(pid, s)| SessionEntry {
                 pid: pid as i32,
                 is_hidden: !sees_all && !is_own(&s.user),
+                query: s.visible_query(),
                 user: s.user,
                 database: s.database,
                 application: s.application,
                 connection: s.connection,
                 state: s.state,
-                query: s.query[..s.query.floor_char_boundary(super::node::cluster_sessions::MAX_QUERY_BYTES)]
-                    .to_owned(),
                 backend_start: s.started as i64 - EPOCH_UNIX_MICROS,
                 xact_start: time(s.xact_start),
                 query_start: time(s.query_start),

@@ -199,10 +199,10 @@ impl Session {
         Ok(Some(Arc::new(Compiled::new(planned, version)?)))
     }
 
-    /// Evaluates the AS OF SYSTEM TIME clause of BEGIN.
-    pub(super) fn evaluate_begin_as_of(&mut self, expr: &Expr) -> Result<Timestamp> {
+    /// Evaluates the AS OF SYSTEM TIME clause of a `statement` that takes no parameters.
+    pub(super) fn evaluate_constant_as_of(&mut self, expr: &Expr, statement: &str) -> Result<Timestamp> {
         let time = self.evaluate_as_of(expr)?;
-        time.ok_or_else(|| SqlError::unsupported("AS OF SYSTEM TIME with parameters in BEGIN"))
+        time.ok_or_else(|| SqlError::unsupported(format!("AS OF SYSTEM TIME with parameters in {statement}")))
     }
 
     /// Converts an AS OF SYSTEM TIME value to a timestamp. An interval is relative to the

@@ -79,6 +79,7 @@ pub use node::cluster_sessions::SessionSignal;
 pub use node::metrics::SqlMetrics;
 pub use node::{SessionEntry, SqlNode};
 pub use notice_queue::NoticeObserver;
+pub(crate) use routine::statement::CollectingSink;
 
 /// Severity of a notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -239,6 +240,8 @@ pub struct Session {
     session_changes: SchemaChanges,
     /// Owner of the running SECURITY DEFINER routine. The session acts as this role.
     definer: Option<Oid>,
+    /// The input of the running INSERT or CREATE TABLE AS, if its query is a historical read.
+    historical_rows: Option<commands::historical_source::HistoricalRows>,
     /// The roles to restore after the executor has switched to another, innermost last.
     saved_roles: Vec<SavedIdentity>,
     /// Protects the rows of temporary tables from garbage collection.
@@ -272,6 +275,17 @@ impl Session {
         let login = node.check_login(&client.user)?;
         let database = if client.database.is_empty() { &client.user } else { &client.database };
         let database = node.check_connect(database, &login)?;
+        Session::with_login(node, id, client, login, database)
+    }
+
+    /// Starts a session without checking that the role may log in or connect, as jobs do.
+    pub(crate) fn with_login(
+        node: &Arc<SqlNode>,
+        id: u32,
+        client: ClientInfo,
+        login: Arc<Role>,
+        database: Arc<DatabaseDesc>,
+    ) -> Result<Session> {
         let mut settings = Settings::with_cluster_defaults(&client.user, &node.catalog().roles);
         if node.offline_notice().is_some() {
             settings.set_internal("in_hot_standby", "on");
@@ -316,9 +330,21 @@ impl Session {
                 waits_for: None,
             },
         );
+        Ok(Session::assemble(node, id, login, database, settings, cancel, recent_writes))
+    }
+
+    fn assemble(
+        node: &Arc<SqlNode>,
+        id: u32,
+        login: Arc<Role>,
+        database: Arc<DatabaseDesc>,
+        settings: Settings,
+        cancel: CancelToken,
+        recent_writes: Arc<RecentWrites>,
+    ) -> Session {
         let reported = ReportedSettings::new(&settings);
         let notifications = Notifications::new(database.id);
-        Ok(Session {
+        Session {
             node: node.clone(),
             id,
             login,
@@ -346,12 +372,13 @@ impl Session {
             temp_space: Arc::default(),
             session_changes: SchemaChanges::default(),
             definer: None,
+            historical_rows: None,
             saved_roles: Vec::new(),
             temp_guard: None,
             notifications,
             defers_post_commit: false,
             post_commit: None,
-        })
+        }
     }
 
     /// Returns the settings to report at startup with ParameterStatus.

@@ -80,17 +80,7 @@ impl Session {
             let work = StatementToRun { is_simple: true, statement, text, compiled, params, formats };
             return run_utility(self, work, sink, last).await;
         }
-        let prepared = Prepared {
-            statement: Some(statement),
-            text,
-            original_text: None,
-            declared_types: Vec::new(),
-            types: Vec::new(),
-            inferred: Default::default(),
-            columns: None,
-            compiled: Default::default(),
-            origin: None,
-        };
+        let prepared = Prepared::unnamed(statement, text);
         let (tag, _) = self.run_query(&compiled, &prepared, Arc::new([]), FetchOptions::ALL, sink).await?;
         // Commit before sending CommandComplete.
         if last && self.txn.as_ref().is_some_and(|t| !t.explicit) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_sql_catalog::descriptor::sequence::set_position;
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_exec::copy::Format;
-use cairn_sql_exec::{Context, ExecState, MemoryAccount, Operator};
+use cairn_sql_exec::{Context, MemoryAccount, Operator};
 use cairn_sql_expr::{EvalContext, SessionView};
 use cairn_sql_parser::parse;
 use cairn_sql_planner::plan::{PlannedStatement, QueryKind, QueryPlan};
@@ -537,7 +537,7 @@ impl Session {
         }
         let mut running = Box::new(RunningQuery {
             compiled: compiled.clone(),
-            operator: executable.root.open(&ExecState::default()),
+            operator: executable.root.open(&self.exec_state()),
             eval,
             memory: self.memory(),
             ready: Default::default(),

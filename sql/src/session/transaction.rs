@@ -288,7 +288,8 @@ impl Session {
 
     /// Applies the modes of SET TRANSACTION or BEGIN.
     pub(super) async fn set_modes(&mut self, modes: &TransactionModes) -> Result<()> {
-        let as_of = modes.as_of.as_ref().map(|expr| self.evaluate_begin_as_of(expr)).transpose()?;
+        let as_of =
+            modes.as_of.as_ref().map(|expr| self.evaluate_constant_as_of(expr, "BEGIN")).transpose()?;
         let Some(txn) = self.txn.as_mut() else { return Ok(()) };
         let reject = |message: &str| Err(SqlError::new(SqlState::ACTIVE_TRANSACTION, message.to_owned()));
         if self.node.offline_notice().is_some() && modes.read_only == Some(false) {

@@ -13,6 +13,7 @@ mod expressions_against_postgresql;
 mod fingerprint;
 mod foreign_keys;
 mod index_conditions;
+mod jobs;
 mod limits;
 mod locks;
 mod long_transactions;

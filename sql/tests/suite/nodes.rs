@@ -30,6 +30,7 @@ pub fn config() -> DbConfig {
         catalog_locks,
         catalog_span,
         subscribed_span,
+        history_pin_span: Some(SqlNode::history_pin_span()),
         contention_wait_micros: 500_000,
         ..DbConfig::default()
     }

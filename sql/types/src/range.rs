@@ -76,10 +76,10 @@ static USER_RANGE_TYPES: RwLock<Vec<[TypeKind; 3]>> = RwLock::new(Vec::new());
 /// Registers a user-defined range type, given as `[subtype, range type, multirange type]`.
 pub fn register_user_type(types: [TypeKind; 3]) {
     let mut user_types = USER_RANGE_TYPES.write();
-    match user_types.iter_mut().find(|entry| entry[1] == types[1]) {
-        Some(entry) => *entry = types,
-        None => user_types.push(types),
-    }
+    // Reading the backup of another cluster can leave entries whose OIDs this cluster uses later.
+    let is_reused = |kind: &TypeKind| types[1..].iter().any(|new| new.oid() == kind.oid());
+    user_types.retain(|entry| !entry[1..].iter().any(is_reused));
+    user_types.push(types);
 }
 
 /// Returns `[subtype, range type, multirange type]` for a range or multirange type.

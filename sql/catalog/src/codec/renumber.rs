@@ -1,4 +1,4 @@
-//! Copies descriptors under new OIDs, for CREATE DATABASE … TEMPLATE.
+//! Copies descriptors under new OIDs, for CREATE DATABASE … TEMPLATE and RESTORE.
 //!
 //! Renumbering works on the stored form, in which every OID is a plain number and no expression is
 //! bound.
@@ -92,7 +92,8 @@ impl Renumbering {
         }
     }
 
-    fn map_kind(&self, kind: TypeKind) -> TypeKind {
+    /// Returns the type under its new OID.
+    pub fn map_kind(&self, kind: TypeKind) -> TypeKind {
         let (mut oid, (mut partner, representation)) = (kind.oid(), kind.to_stored());
         self.map_oids([&mut oid, &mut partner]);
         TypeKind::from_stored(oid, partner, representation).unwrap_or(kind)

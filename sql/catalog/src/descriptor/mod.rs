@@ -14,6 +14,7 @@ pub mod operator;
 pub mod policy;
 pub mod routine;
 pub mod row_expression;
+pub mod row_ttl;
 pub(crate) mod rule;
 pub mod sequence;
 pub mod storage_option;

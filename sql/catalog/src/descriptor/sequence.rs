@@ -127,6 +127,12 @@ pub async fn copy_position(
     (reader, from): (&mut Txn, &SequenceDesc),
     (writer, to): (&mut Txn, &SequenceDesc),
 ) -> Result<()> {
+    let position = snapshot_position(db, reader, from).await?;
+    Ok(writer.put(to.counter().key, position.encode()).await?)
+}
+
+/// Returns a position after every value of a sequence that `reader`'s snapshot can contain.
+pub async fn snapshot_position(db: &Db, reader: &mut Txn, from: &SequenceDesc) -> Result<SequenceState> {
     let from = from.counter();
     let stored = from.decode(reader.get(&from.key).await?.as_deref())?;
     let response = db.sequence(&from, Operation::Read(()), reader.cancel_token()).await?;
@@ -134,7 +140,7 @@ pub async fn copy_position(
     // write.
     let is_in_snapshot = response.logged_at <= reader.read_ts().await?.0;
     let exact = response.block.filter(|_| is_in_snapshot).map(|block| block.position);
-    Ok(writer.put(to.counter().key, exact.unwrap_or(stored).encode()).await?)
+    Ok(exact.unwrap_or(stored))
 }
 
 /// Returns the current positions of `sequences`, by [`SequenceDesc::state_id`].

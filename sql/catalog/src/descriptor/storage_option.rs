@@ -1,5 +1,6 @@
-//! Storage parameters, such as `WITH (fillfactor = 70)`. They cannot affect query results, so Cairn
-//! validates them, stores them and shows them in the system catalogs.
+//! Storage parameters, such as `WITH (fillfactor = 70)`. PostgreSQL's cannot affect query results,
+//! so Cairn validates them, stores them and shows them in the system catalogs. [`super::row_ttl`]
+//! interprets Cairn's own.
 
 use cairn_sql_types::{Result, SqlError, SqlState};
 
@@ -18,6 +19,8 @@ enum OptionType {
     Real(f64, f64),
     /// `auto` or a Boolean.
     Auto,
+    /// Checked together with the table, when its descriptor is stored.
+    Text,
 }
 
 const INT_MAX: i64 = i32::MAX as i64;
@@ -25,7 +28,7 @@ const FACTOR: OptionType = OptionType::Real(0.0, 100.0);
 /// The type of the `n_distinct` column options.
 const DISTINCT: OptionType = OptionType::Real(-1.0, f64::MAX);
 
-/// PostgreSQL's storage parameters for tables.
+/// The storage parameters for tables: PostgreSQL's, and those of row TTL.
 const TABLE_OPTIONS: &[(&str, OptionType)] = &[
     ("autovacuum_analyze_scale_factor", FACTOR),
     ("autovacuum_analyze_threshold", OptionType::Integer(0, INT_MAX)),
@@ -46,6 +49,10 @@ const TABLE_OPTIONS: &[(&str, OptionType)] = &[
     ("log_autovacuum_min_duration", OptionType::Integer(-1, INT_MAX)),
     ("parallel_workers", OptionType::Integer(0, 1024)),
     ("toast_tuple_target", OptionType::Integer(128, 8160)),
+    ("ttl_column", OptionType::Text),
+    ("ttl_expire_after", OptionType::Text),
+    ("ttl_job_interval", OptionType::Text),
+    ("ttl_paused", OptionType::Bool),
     ("user_catalog_table", OptionType::Bool),
     ("vacuum_index_cleanup", OptionType::Auto),
     ("vacuum_truncate", OptionType::Bool),
@@ -115,7 +122,7 @@ pub fn validate(target: OptionTarget, options: &[(String, String)]) -> Result<Ve
                 return Err(invalid_parameter(format!("invalid value for enum option \"{name}\": {value}"))
                     .detail("Valid values are \"on\", \"off\", and \"auto\"."));
             }
-            OptionType::Bool | OptionType::Auto => {}
+            OptionType::Bool | OptionType::Auto | OptionType::Text => {}
             OptionType::Integer(min, max) => {
                 let number: i64 = value.parse().map_err(|_| invalid("integer"))?;
                 if !(*min..=*max).contains(&number) {

@@ -263,6 +263,12 @@ impl LargeObjects<'_> {
     }
 }
 
+/// Returns the owner if the entry with this key is an object's metadata, and `None` for a page.
+/// The value of a metadata entry is the owner's OID in big-endian bytes.
+pub fn entry_owner(key: &[u8], value: &[u8]) -> Result<Option<Oid>> {
+    (decode_page_key(key)?.1 == METADATA_PAGE).then(|| decode_owner(value)).transpose()
+}
+
 fn malformed() -> SqlError {
     SqlError::new(SqlState::DATA_CORRUPTED, "a stored large object is malformed")
 }

@@ -61,6 +61,14 @@ pub mod ids {
     pub const TABLE_ACTIVITY: u32 = 8;
     /// Results of automatic ANALYZE, by table OID.
     pub const TABLE_STATISTICS: u32 = 9;
+    /// Unfinished jobs, by ID.
+    pub const JOBS: u32 = 20;
+    /// Schedules that start jobs, by ID. Adjacent to the jobs, so that one span covers both.
+    pub const SCHEDULES: u32 = 21;
+    /// Finished jobs, by ID.
+    pub const JOB_HISTORY: u32 = 22;
+    /// History pins ([`cairn_txn::history_pin`]), by job ID.
+    pub const HISTORY_PINS: u32 = 23;
 }
 
 /// Maximum size of an encoded row. A row must fit in one command (invariant `command-size-limit`).

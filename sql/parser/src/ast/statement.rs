@@ -100,6 +100,7 @@ pub enum Statement {
     /// `None` for SHOW ALL.
     Show(Option<String>),
     ShowRanges(TableOrIndex),
+    Job(Box<super::JobStatement>),
     /// `None` for RESET ALL.
     Reset(Option<String>),
     Explain(Box<Explain>),

@@ -17,6 +17,8 @@
 //! - Names and value expressions are passed back to it. They are the only recursive part of the
 //!   grammar, so [`MAX_DEPTH`](super::MAX_DEPTH) bounds the recursion here too.
 
+mod job;
+
 use cairn_sql_types::error::{Result, SqlError};
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
@@ -88,6 +90,9 @@ impl<'p, 'a> AdminParser<'p, 'a> {
     }
 
     fn parse_statement(&mut self) -> AdminResult<Statement> {
+        if let Some(statement) = self.parse_job_statement()? {
+            return Ok(Statement::Job(Box::new(statement)));
+        }
         match self.parser.expect_one_of_keywords(&[Keyword::ALTER, Keyword::SHOW])? {
             Keyword::SHOW => self.parse_show_ranges(),
             _ if self.parser.parse_keyword(Keyword::RANGE) => self.parse_relocate_lease(),
@@ -204,6 +209,7 @@ fn convert_token(kind: TokenKind, text: &str) -> Token {
         (TokenKind::Punctuation, "(") => Token::LParen,
         (TokenKind::Punctuation, ")") => Token::RParen,
         (TokenKind::Punctuation, ",") => Token::Comma,
+        (TokenKind::Operator, "=") => Token::Eq,
         (TokenKind::Operator, "+") => Token::Plus,
         (TokenKind::Operator, "-") => Token::Minus,
         _ => Token::Char(char::REPLACEMENT_CHARACTER),

@@ -34,6 +34,7 @@ mod normalize;
 mod partition;
 mod policy;
 mod query;
+mod redact;
 mod role;
 mod routine;
 mod rule;
@@ -57,6 +58,7 @@ use view::IntoClause;
 
 pub use fingerprint::{Fingerprint, fingerprint, strip_type_suffix};
 pub use normalize::normalize_query;
+pub use redact::redact;
 
 /// Maximum nesting of parentheses, subqueries and prefix operators. In an unoptimized build, each
 /// level takes up to 4 KiB of stack in the parser and in the binder. Sessions run on 2 MiB stacks.
@@ -80,11 +82,13 @@ pub struct ParsedStatement {
 /// string.
 pub fn parse(sql: &str) -> Result<Vec<ParsedStatement>> {
     interrupt::catch(|| parse_statements(Parser::new(sql)?))
+        .map_err(|error| redact::redact_syntax_error(sql, error))
 }
 
 /// Like [`parse`], but rejects names that are qualified with a database other than `database`.
 pub fn parse_in(database: &str, sql: &str) -> Result<Vec<ParsedStatement>> {
     interrupt::catch(|| parse_statements(Parser { database: Some(database), ..Parser::new(sql)? }))
+        .map_err(|error| redact::redact_syntax_error(sql, error))
 }
 
 fn parse_statements(mut parser: Parser<'_>) -> Result<Vec<ParsedStatement>> {
@@ -521,6 +525,9 @@ impl<'a> Parser<'a> {
             return Err(self.unexpected());
         }
         let word = self.text().to_ascii_lowercase();
+        if self.at_job_statement(&word)? {
+            return self.admin_statement(self.token);
+        }
         match word.as_str() {
             "select" | "values" | "table" => {
                 let query = self.query()?;

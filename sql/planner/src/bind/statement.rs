@@ -227,6 +227,7 @@ impl Binder<'_> {
             Statement::Fetch(fetch) => Utility::Fetch(fetch.clone()),
             Statement::Close(name) => Utility::Close(name.clone()),
             Statement::Discard(target) => Utility::Discard(*target),
+            Statement::Job(statement) => Utility::Job(statement.clone()),
             Statement::Checkpoint => Utility::Checkpoint,
             Statement::Listen(channel) => Utility::Listen(channel.clone()),
             Statement::Unlisten(channel) => Utility::Unlisten(channel.clone()),

@@ -107,6 +107,10 @@ pub enum Utility {
     SplitAt(ast::SplitAt),
     RelocateLease(ast::RelocateLease),
     ShowRanges(ast::TableOrIndex),
+    Job(Box<ast::JobStatement>),
+    /// INSERT or CREATE TABLE AS whose query reads AS OF SYSTEM TIME. The session plans its two
+    /// parts when it runs, each against its own catalog.
+    HistoricalSource,
     /// SHOW; `None`: ALL.
     Show(Option<String>),
     /// RESET; `None`: ALL.

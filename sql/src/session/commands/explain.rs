@@ -65,6 +65,9 @@ async fn explain_lines(
             (plan, params)
         }
     };
+    if plan.as_of.is_some() && plan.changes_rows {
+        return Err(SqlError::unsupported("EXPLAIN of a write that reads AS OF SYSTEM TIME"));
+    }
     if !options.analyze {
         return Ok(match options.document {
             Some(format) => {

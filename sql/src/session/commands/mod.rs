@@ -23,6 +23,8 @@ mod event_trigger_data;
 pub(crate) mod execute;
 mod explain;
 pub(crate) mod fill;
+pub(crate) mod historical_source;
+pub(crate) mod job;
 mod lock_table;
 mod maintenance;
 pub(crate) mod notify;
@@ -97,8 +99,10 @@ async fn execute_utility(
         session.try_commit(false).await?;
     }
     session.flush_notices(sink);
-    // The query behind EXECUTE has already been counted.
-    if !matches!(utility, Utility::Prepare { .. } | Utility::Execute(_) | Utility::Deallocate(_)) {
+    // The query behind EXECUTE, or behind an INSERT of historical rows, has already been counted.
+    if !matches!(utility, Utility::Prepare { .. } | Utility::Execute(_) | Utility::Deallocate(_))
+        && !tag.starts_with("INSERT")
+    {
         let rows = tag.strip_prefix("SELECT ").or_else(|| tag.strip_prefix("FETCH "));
         session.record_utility_stats(&text, started, rows.and_then(|rows| rows.parse().ok()).unwrap_or(0));
     }
@@ -152,6 +156,8 @@ async fn dispatch(
         Utility::Notify(message) => notify::notify(session.notify_queue(), message),
         Utility::Do(_) | Utility::Call { .. } => call::call(session, utility, &work, sink).await,
         Utility::Discard(target) => discard::discard(session, *target).await,
+        Utility::Job(statement) => Box::pin(job::execute(session, statement, &work, sink)).await,
+        Utility::HistoricalSource => Box::pin(historical_source::execute(session, work, sink)).await,
         Utility::Checkpoint => checkpoint::checkpoint(cx).await,
         Utility::LockTable(lock) => lock_table::lock_table(cx, lock).await,
         Utility::Vacuum(vacuum) => maintenance::vacuum(cx, vacuum, sink).await,

@@ -81,7 +81,7 @@ impl SessionProto {
             user: session.user.clone(),
             database: session.database.clone(),
             application: session.application.clone(),
-            query: session.query[..session.query.floor_char_boundary(MAX_QUERY_BYTES)].to_owned(),
+            query: session.visible_query(),
             state: session.state.to_owned(),
             started: session.started,
             xact_start: session.xact_start,

@@ -1,6 +1,7 @@
 //! SQL metrics that a node exports at `/metrics`.
 
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
@@ -11,6 +12,8 @@ pub struct SqlMetrics {
     pub(crate) execution: Histogram,
     /// Number of those messages that ended in an error.
     pub(crate) errors: Counter,
+    /// The time of the cluster's latest backup in seconds since the Unix epoch, or 0.
+    pub last_backup: Gauge,
     /// Number of automatic transaction retries after a conflict.
     pub txn_retries: Counter,
     /// Number of automatic single-statement retries.
@@ -24,6 +27,7 @@ impl Default for SqlMetrics {
         SqlMetrics {
             execution,
             errors: Counter::default(),
+            last_backup: Gauge::default(),
             txn_retries: Counter::default(),
             statement_retries: Counter::default(),
         }
@@ -35,6 +39,13 @@ impl SqlMetrics {
         let help = "Simple queries, Executes, and Syncs that commit";
         registry.register_with_unit("sql_execution", help, Unit::Seconds, self.execution.clone());
         registry.register("sql_errors", "Executions that ended in an error", self.errors.clone());
+        let help = "Unix time of the data in the cluster's latest successful backup, or 0";
+        registry.register_with_unit(
+            "backup_last_success_timestamp",
+            help,
+            Unit::Seconds,
+            self.last_backup.clone(),
+        );
         let help = "Automatic transaction retries after a conflict";
         registry.register("sql_txn_retries", help, self.txn_retries.clone());
         let help = "Automatic single-statement retries";

@@ -48,6 +48,8 @@ pub struct SqlNode {
     pub max_connections: OnceLock<usize>,
     /// How many of those slots only superusers may take.
     pub reserved_connections: OnceLock<usize>,
+    /// Set by [`crate::jobs::start`].
+    pub(crate) job_env: OnceLock<Arc<dyn crate::jobs::JobEnv>>,
 }
 
 impl Deref for SqlNode {
@@ -65,7 +67,7 @@ pub struct SessionEntry {
     pub database: String,
     pub application: String,
     pub connection: Option<Arc<ConnectionInfo>>,
-    /// The running or most recent statement.
+    /// The running or most recent statement. Other sessions see [`SessionEntry::visible_query`].
     pub query: Arc<str>,
     /// `active`, `idle`, `idle in transaction`, `idle in transaction (aborted)`.
     pub state: &'static str,
@@ -89,6 +91,14 @@ pub struct SessionEntry {
     pub(super) waits_for: Option<Arc<AwaitedTxns>>,
 }
 
+impl SessionEntry {
+    /// Returns the start of the statement, without its secrets.
+    pub fn visible_query(&self) -> String {
+        let text = crate::redact(&self.query);
+        text[..text.floor_char_boundary(cluster_sessions::MAX_QUERY_BYTES)].to_owned()
+    }
+}
+
 impl SqlNode {
     pub(super) async fn open_with(
         db: Arc<Db>,
@@ -109,6 +119,7 @@ impl SqlNode {
             reload: OnceLock::new(),
             max_connections: OnceLock::new(),
             reserved_connections: OnceLock::new(),
+            job_env: OnceLock::new(),
         });
         let collector = Arc::downgrade(&node.env);
         let runtime = node.db().store().env().runtime.clone();
@@ -155,6 +166,12 @@ impl SqlNode {
     /// Returns the key span of the notification queue. Gateways subscribe to commits in it.
     pub fn notification_span() -> (Bytes, Bytes) {
         let (start, end) = (index_prefix(ids::NOTIFICATIONS), index_end(ids::NOTIFICATIONS));
+        (Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end))
+    }
+
+    /// Returns the key span of the history pins that jobs hold.
+    pub fn history_pin_span() -> (Bytes, Bytes) {
+        let (start, end) = (index_prefix(ids::HISTORY_PINS), index_end(ids::HISTORY_PINS));
         (Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end))
     }
 

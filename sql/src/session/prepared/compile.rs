@@ -20,6 +20,7 @@ use cairn_sql_types::{Datum, Type};
 
 use super::plan_cache::{Compiled, PlanCache, PlanKey};
 use crate::Result;
+use crate::session::commands::historical_source::has_historical_source;
 use crate::session::context::SessionContext;
 use crate::session::identity::resolve_roles;
 use crate::session::{DerivedState, Session};
@@ -142,7 +143,7 @@ impl Session {
             enable_hashjoin: self.settings.flag("enable_hashjoin"),
             enable_nestloop: self.settings.flag("enable_nestloop"),
             values: None,
-            variables: None,
+            variables: self.historical_variables(),
             role: self.derived().view.acting.current.id,
             row_security: match self.settings.flag("row_security") {
                 true => RowSecurity::Enforced,
@@ -248,6 +249,9 @@ impl Session {
         types: &[Option<Type>],
         params: &Arc<[Datum]>,
     ) -> Result<PlannedStatement> {
+        if has_historical_source(statement) {
+            return Ok(PlannedStatement::Utility(Box::new(plan::Utility::HistoricalSource)));
+        }
         let values = self.eval_context(params.clone(), 0);
         let settings = PlanSettings { values: Some(Arc::new(values)), ..self.plan_settings() };
         let view = &self.derived().view;

@@ -35,6 +35,7 @@ impl Session {
             Utility::Show(Some(name)) => Some(vec![text_column(Settings::canonical_name(name))]),
             Utility::Show(None) => Some(["name", "setting", "description"].map(text_column).to_vec()),
             Utility::ShowRanges(_) => Some(crate::session::commands::ranges::columns()),
+            Utility::Job(statement) => crate::session::commands::job::columns(statement),
             Utility::Explain { options, .. } => Some(vec![plan_column(*options)]),
             Utility::Fetch(fetch) if !fetch.is_move => {
                 self.cursors.columns(&fetch.cursor.name).map(|(columns, _)| columns.to_vec())

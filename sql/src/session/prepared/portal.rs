@@ -103,6 +103,21 @@ pub struct RunningQuery {
 }
 
 impl Prepared {
+    /// Wraps a statement that runs once, without parameters.
+    pub(crate) fn unnamed(statement: Arc<Statement>, text: Arc<str>) -> Prepared {
+        Prepared {
+            statement: Some(statement),
+            text,
+            original_text: None,
+            declared_types: Vec::new(),
+            types: Vec::new(),
+            inferred: Default::default(),
+            columns: None,
+            compiled: Default::default(),
+            origin: None,
+        }
+    }
+
     /// Fails if a new plan's result columns differ from those reported to the client.
     pub(crate) fn check_columns(&self, compiled: &Compiled) -> Result<()> {
         let (Some(before), PlannedStatement::Query(plan)) = (&self.columns, &compiled.planned) else {

@@ -16,7 +16,7 @@ mod frame;
 mod prepare;
 mod rows;
 mod run;
-mod statement;
+pub(super) mod statement;
 mod value;
 
 use std::collections::BTreeMap;

@@ -369,7 +369,7 @@ pub struct CollectingSink {
     pub columns: Option<Arc<[Field]>>,
     pub rows: Vec<Vec<Datum>>,
     notices: Vec<(Severity, SqlError)>,
-    tag: String,
+    pub tag: String,
 }
 
 impl CollectingSink {

@@ -109,7 +109,7 @@ impl fmt::Display for KeyDescription {
 }
 
 /// Names of the internal system tables, by index id. They are not visible in SQL.
-const SYSTEM: [(Oid, &str); 8] = [
+const SYSTEM: [(Oid, &str); 12] = [
     (ids::ROLES, "system.roles"),
     (ids::DESCRIPTORS, "system.descriptors"),
     (ids::COUNTERS, "system.counters"),
@@ -118,6 +118,10 @@ const SYSTEM: [(Oid, &str); 8] = [
     (ids::NODES, "system.nodes"),
     (ids::TABLE_ACTIVITY, "system.table_activity"),
     (ids::TABLE_STATISTICS, "system.table_statistics"),
+    (ids::JOBS, "system.jobs"),
+    (ids::SCHEDULES, "system.schedules"),
+    (ids::JOB_HISTORY, "system.job_history"),
+    (ids::HISTORY_PINS, "system.history_pins"),
 ];
 
 impl StoreObjects {

@@ -1,0 +1,54 @@
+//! Processes several segments at once, so that scans, compression and transfers overlap.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use cairn_kv::env::{Runtime, blocking};
+use cairn_txn::{TxnError, UnavailableCause};
+use tokio::sync::oneshot;
+
+use crate::Result;
+
+/// Maximum number of tasks in flight. Each holds a few copies of one segment in memory.
+const MAX_IN_FLIGHT: usize = 6;
+
+/// Concurrent tasks whose results are taken in the order in which they were started.
+pub struct Pipeline<T> {
+    runtime: Arc<dyn Runtime>,
+    in_flight: VecDeque<oneshot::Receiver<Result<T>>>,
+}
+
+impl<T: Send + 'static> Pipeline<T> {
+    pub fn new(runtime: &Arc<dyn Runtime>) -> Pipeline<T> {
+        Pipeline { runtime: runtime.clone(), in_flight: VecDeque::new() }
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.in_flight.len() < MAX_IN_FLIGHT
+    }
+
+    pub fn start(&mut self, task: impl Future<Output = Result<T>> + Send + 'static) {
+        let (sender, receiver) = oneshot::channel();
+        self.runtime.spawn("backup segment", Box::pin(async move { drop(sender.send(task.await)) }));
+        self.in_flight.push_back(receiver);
+    }
+
+    /// Waits for the oldest task. Returns `None` if there is none.
+    pub async fn take(&mut self) -> Result<Option<T>> {
+        let Some(oldest) = self.in_flight.pop_front() else { return Ok(None) };
+        oldest.await.map_err(|_| TxnError::Unavailable(UnavailableCause::NodeStopping))?.map(Some)
+    }
+
+    /// Waits for the remaining tasks and discards their results.
+    pub async fn drain(&mut self) {
+        while !matches!(self.take().await, Ok(None)) {}
+    }
+}
+
+/// Runs CPU-bound work outside the runtime's worker threads.
+pub async fn compute<T: Send + 'static>(
+    runtime: &dyn Runtime,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    blocking(runtime, "backup encoding", move || Ok(work())).await.map_err(TxnError::Storage)?
+}

@@ -1,0 +1,283 @@
+//! The restore job: loads a backup into indexes that no descriptor refers to, and then publishes
+//! all objects in the transaction that ends the job.
+//!
+//! A bulk load does not check the job's claim, and one that has failed may still be applied later.
+//! Each attempt therefore loads the unfinished indexes under new OIDs, and makes the previous ones
+//! garbage (invariant `restore-fresh-indexes`). The job's checkpoint owns the others until the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::FIRST_USER_OID;
+use cairn_sql_catalog::counter::{self, counters};
+use cairn_sql_catalog::rowenc::key::index_prefix;
+use cairn_sql_catalog::rowenc::large_object::{entry_owner, storage_index_id};
+use cairn_sql_ddl::garbage::{self, GarbageReason};
+use cairn_sql_ddl::restore::{
+    IndexRewriter, ReservedOids, RestorePlan, RestoreScope, Selection, decode_catalog,
+};
+use cairn_sql_exec::dml::load::CHUNK_BYTES;
+use cairn_sql_types::Oid;
+use cairn_txn::{Db, Isolation, Txn, TxnOptions};
+
+use super::pipeline::{Pipeline, compute};
+use super::repository::Repository;
+use super::{entries, open_job_repository};
+use crate::jobs::owner::{CheckpointTimer, Claim, JobHandler};
+use crate::jobs::store;
+use crate::proto::{
+    BackupContents, JobProgress, JobRecord, OidRange, RestoreCheckpoint, RestorePayload, Segment,
+};
+use crate::{Result, SqlError, SqlState};
+
+pub struct RestoreJob;
+
+impl JobHandler for RestoreJob {
+    fn resume<'a>(&self, claim: &'a Claim, job: &'a JobRecord) -> BoxFuture<'a, Result<()>> {
+        Box::pin(resume(claim, job))
+    }
+
+    fn clean_up<'a>(&self, _: &'a Claim, job: &'a JobRecord) -> BoxFuture<'a, Result<Vec<Oid>>> {
+        Box::pin(async move { Ok(store::decode::<RestoreCheckpoint>(&job.checkpoint)?.reserved().indexes) })
+    }
+}
+
+async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
+    let node = &claim.node;
+    let payload: RestorePayload = job.spec.decode_payload(node)?;
+    let repository = open_job_repository(node, &payload.repository).await?;
+    let contents: BackupContents = repository.read_message(&payload.manifest.contents).await?;
+    node.refresh_catalog(&claim.stop).await?;
+    let source = decode_catalog(&contents.descriptors, &contents.roles, &node.catalog())?;
+    let mut restore = Restore {
+        claim,
+        repository,
+        contents,
+        selection: Arc::new(Selection::new(source, payload.scope())?),
+        checkpoint: store::decode(&job.checkpoint)?,
+        progress: JobProgress { backup_time: payload.manifest.micros(), ..job.progress },
+    };
+    restore.reserve_oids().await?;
+    let plan = restore.plan()?;
+    let mut pipeline = Pipeline::new(&restore.repository.runtime);
+    let loaded = restore.load_indexes(&plan, &mut pipeline).await;
+    // A load that ended after its index was collected would never be removed.
+    pipeline.drain().await;
+    loaded?;
+    restore.publish(&plan).await?;
+    tracing::info!(job = job.id, description = job.spec.description, "finished a restore");
+    Ok(())
+}
+
+/// One attempt to restore.
+struct Restore<'a> {
+    claim: &'a Claim,
+    repository: Repository,
+    contents: BackupContents,
+    selection: Arc<Selection>,
+    checkpoint: RestoreCheckpoint,
+    progress: JobProgress,
+}
+
+impl Restore<'_> {
+    /// Reserves new OIDs for the unfinished indexes and, in the first attempt, for all objects.
+    async fn reserve_oids(&mut self) -> Result<()> {
+        let (node, checkpoint) = (&self.claim.node, &mut self.checkpoint);
+        let objects = if checkpoint.first_oid == 0 { self.selection.oids() } else { Vec::new() };
+        let remaining = self.selection.indexes().len() - checkpoint.loaded_count();
+        let (floor, count) =
+            (self.contents.next_oid.max(FIRST_USER_OID.into()), (objects.len() + remaining) as u64);
+        let mut txn = store::begin(node).await?;
+        let unallocated = counter::advance(&mut txn, counters::OIDS, floor, count).await?;
+        let Ok(end) = i32::try_from(unallocated.max(floor) + count).map(i32::cast_unsigned) else {
+            return Err(SqlError::new(SqlState::PROGRAM_LIMIT, "out of object identifiers"));
+        };
+        if checkpoint.first_oid == 0 {
+            checkpoint.first_oid = end - count as Oid;
+            checkpoint.keeps_original_oids =
+                objects.iter().all(|oid| *oid < FIRST_USER_OID || u64::from(*oid) >= unallocated);
+            checkpoint.matched = flatten(&self.selection.check_target(&node.catalog())?);
+            // Inserts do not check hidden row ids for duplicates (invariant `restored-row-ids`).
+            counter::advance(&mut txn, counters::ROW_IDS, self.contents.next_row_id.max(1), 0).await?;
+            counter::advance(&mut txn, counters::ROW_ID_FLOOR, self.contents.next_row_id, 0).await?;
+        }
+        for index in checkpoint.loading.start..checkpoint.loading.end {
+            garbage::list(&mut txn, index, GarbageReason::Dropped).await?;
+        }
+        checkpoint.loading = OidRange { start: end - remaining as Oid, end };
+        self.claim.save_in(&mut txn, &*checkpoint, self.progress).await?;
+        txn.commit().await?;
+        node.raise_row_id_floor(self.contents.next_row_id);
+        Ok(())
+    }
+
+    fn plan(&self) -> Result<RestorePlan> {
+        let node = &self.claim.node;
+        let plan = RestorePlan::new(&self.selection, &self.checkpoint.reserved(), &node.catalog())?;
+        if flatten(&plan.matched) != self.checkpoint.matched {
+            let message = "an object that the table needs was replaced during the restore";
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
+        }
+        let is_same_cluster = self.repository.header.cluster[..] == node.db().store().identity().cluster;
+        plan.check_stored_oids(is_same_cluster, &|index| {
+            self.contents.segments_of(index).is_ok_and(|all| all.iter().any(|segment| segment.base.is_some()))
+        })?;
+        Ok(plan)
+    }
+
+    async fn load_indexes(&mut self, plan: &RestorePlan, pipeline: &mut Pipeline<()>) -> Result<()> {
+        let (node, rewriters) = (&self.claim.node, plan.index_rewriters()?);
+        let (mut loaded, mut pending) = (Vec::<&Segment>::new(), Vec::<&Segment>::new());
+        for (position, index) in self.selection.indexes().into_iter().enumerate() {
+            let list = if position < self.checkpoint.loaded_count() { &mut loaded } else { &mut pending };
+            list.extend(self.contents.segments_of(index)?);
+        }
+        self.progress.rows = loaded.iter().map(|segment| segment.rows).sum();
+        self.progress.bytes = loaded.iter().map(|segment| segment.bytes()).sum();
+        let total_bytes = self.progress.bytes + pending.iter().map(|segment| segment.bytes()).sum::<u64>();
+        let (mut timer, mut started) = (CheckpointTimer::start(node), 0);
+        for segment in &pending {
+            self.claim.check()?;
+            while pipeline.has_room()
+                && let Some(next) = pending.get(started)
+            {
+                let rewriter = rewriters[&next.index].clone();
+                pipeline.start(load_segment(
+                    node.db().clone(),
+                    self.repository.clone(),
+                    rewriter,
+                    (*next).clone(),
+                ));
+                started += 1;
+            }
+            pipeline.take().await?;
+            self.progress.rows += segment.rows;
+            self.progress.bytes += segment.bytes();
+            self.progress.fraction = self.progress.bytes as f64 / total_bytes.max(1) as f64;
+            if segment.end.is_empty() {
+                self.checkpoint.finish_index();
+            }
+            if timer.is_due(node) {
+                self.claim.save(&self.checkpoint, self.progress).await?;
+            }
+        }
+        self.claim.save(&self.checkpoint, self.progress).await
+    }
+
+    async fn publish(&self, plan: &RestorePlan) -> Result<()> {
+        let (node, cancel) = (&self.claim.node, self.claim.stop.clone());
+        let mut txn = node.db().begin(TxnOptions {
+            isolation: Isolation::ReadCommitted,
+            cancel,
+            ..TxnOptions::default()
+        });
+        txn.begin_statement().await?;
+        let owners = self.write_large_objects(plan, &mut txn).await?;
+        let positions: BTreeMap<Oid, Bytes> = self
+            .contents
+            .sequences
+            .iter()
+            .map(|position| (position.sequence, position.state.clone()))
+            .collect();
+        let (changes, warnings) =
+            plan.write(node, &mut txn, &self.checkpoint.reserved(), &positions, owners).await?;
+        // Heartbeats have changed the job's row since the last snapshot.
+        txn.begin_statement().await?;
+        self.claim.succeed(&mut txn, self.progress, warnings).await?;
+        node.commit_changes(&mut txn, &changes).await.map(drop)
+    }
+
+    /// Writes the large objects and returns their owners in the backup. They cannot be bulk loaded,
+    /// because their keys derive from the OID of the database, which may be in use.
+    async fn write_large_objects(&self, plan: &RestorePlan, txn: &mut Txn) -> Result<BTreeSet<Oid>> {
+        let mut owners = BTreeSet::new();
+        for database in self.selection.databases() {
+            let prefix = index_prefix(storage_index_id(plan.new_oid(database)));
+            for segment in self.contents.segments_of(storage_index_id(database))? {
+                let mut rows: Vec<(Bytes, Bytes)> = Vec::new();
+                entries::for_each(
+                    &self.repository.read_segment(segment).await?,
+                    segment.span(),
+                    |key, value| {
+                        let key = [&prefix[..], key].concat();
+                        let owner = entry_owner(&key, value)?;
+                        owners.extend(owner);
+                        let value = owner.map_or_else(
+                            || value.to_vec(),
+                            |owner| plan.new_role(owner).to_be_bytes().to_vec(),
+                        );
+                        rows.push((key.into(), value.into()));
+                        Ok(())
+                    },
+                )?;
+                if !rows.is_empty() {
+                    txn.insert_new(rows).await?;
+                }
+            }
+        }
+        Ok(owners)
+    }
+}
+
+async fn load_segment(
+    db: Arc<Db>,
+    repository: Repository,
+    rewriter: Arc<IndexRewriter>,
+    segment: Segment,
+) -> Result<()> {
+    let entries = repository.read_segment(&segment).await?;
+    let rewrite = move || {
+        let (mut loads, mut load, mut scratch) = (Vec::new(), Vec::new(), Vec::new());
+        entries::for_each(&entries, segment.span(), |key, value| {
+            if !load.is_empty() && load.len() + key.len() + value.len() > CHUNK_BYTES {
+                loads.push(std::mem::take(&mut load));
+            }
+            rewriter.pack(key, value, &mut scratch, &mut load)
+        })?;
+        loads.extend(Some(load).filter(|load| !load.is_empty()));
+        Ok(loads)
+    };
+    for load in compute(&*repository.runtime, rewrite).await? {
+        db.load(load.into(), false, None).await?;
+    }
+    Ok(())
+}
+
+fn flatten(pairs: &BTreeMap<Oid, Oid>) -> Vec<Oid> {
+    pairs.iter().flat_map(|(old, new)| [*old, *new]).collect()
+}
+
+impl RestorePayload {
+    pub(super) fn scope(&self) -> RestoreScope {
+        let (source, name) = (self.source, self.name.clone());
+        match self.database {
+            Some(database) => RestoreScope::Table { source, name, database },
+            None if source == 0 => RestoreScope::Cluster,
+            None => RestoreScope::Database { source, name },
+        }
+    }
+}
+
+impl RestoreCheckpoint {
+    fn reserved(&self) -> ReservedOids {
+        let indexes =
+            self.loaded.iter().chain([&self.loading]).flat_map(|range| range.start..range.end).collect();
+        ReservedOids { first: self.first_oid, keeps_originals: self.keeps_original_oids, indexes }
+    }
+
+    fn loaded_count(&self) -> usize {
+        self.loaded.iter().map(|range| (range.end - range.start) as usize).sum()
+    }
+
+    /// Records that all loads into the first unfinished index have been acknowledged.
+    fn finish_index(&mut self) {
+        let index = self.loading.start;
+        self.loading.start += 1;
+        match self.loaded.last_mut().filter(|range| range.end == index) {
+            Some(range) => range.end += 1,
+            None => self.loaded.push(OidRange { start: index, end: index + 1 }),
+        }
+    }
+}

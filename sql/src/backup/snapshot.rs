@@ -1,0 +1,140 @@
+//! Reads the data of a backup: the catalog and the index entries at one timestamp.
+//!
+//! These are ordinary historical reads, which wait for commits in flight and see committed intents.
+//! Copying the engine's files would miss both. Each read is its own transaction, so a lease change
+//! repeats only that read. The job's history pin keeps the versions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_sql_catalog::counter::{self, counters};
+use cairn_sql_catalog::descriptor::sequence::snapshot_position;
+use cairn_sql_catalog::role::Role;
+use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_end, index_prefix};
+use cairn_sql_catalog::rowenc::large_object;
+use cairn_sql_catalog::{Descriptor, codec};
+use cairn_sql_types::Oid;
+use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
+
+use super::{entries, undefined_database};
+use crate::Result;
+use crate::jobs::store::retry_conflicts;
+use crate::proto::{BackupContents, Segment, SequencePosition};
+use crate::session::SqlNode;
+
+/// A cluster or one database at a timestamp.
+pub struct Snapshot {
+    node: Arc<SqlNode>,
+    pub timestamp: u64,
+    objects: Vec<Descriptor>,
+    roles: Vec<Bytes>,
+    /// The indexes to export, and whether each holds the rows of a table.
+    pub indexes: BTreeMap<Oid, bool>,
+}
+
+impl Snapshot {
+    /// Returns a timestamp above every commit that any shard has acknowledged.
+    pub async fn acquire_timestamp(node: &SqlNode) -> Result<u64> {
+        let options =
+            TxnOptions { isolation: Isolation::RepeatableRead, read_only: true, ..TxnOptions::default() };
+        let mut txn = node.db().begin(options);
+        txn.begin_statement().await?;
+        Ok(txn.read_ts().await?.0)
+    }
+
+    /// Reads the catalog. Fails with 3D000 if `database` did not exist at the timestamp.
+    pub async fn open(node: &Arc<SqlNode>, timestamp: u64, database: Option<&str>) -> Result<Snapshot> {
+        let catalog = node.catalog_at(Timestamp(timestamp)).await?;
+        let mut objects: Vec<Descriptor> = catalog.all().cloned().collect();
+        let mut roles: Vec<Role> = catalog.roles.iter().map(|role| Role::clone(role)).collect();
+        match database {
+            Some(name) => {
+                let database = catalog.database_named(name).ok_or_else(|| undefined_database(name))?.id;
+                objects.retain(|object| catalog.database_of(object) == database);
+                // The backup of one database must not reveal the password verifiers of the cluster.
+                roles.iter_mut().for_each(|role| *role = Role::new(role.id, &role.name));
+            }
+            None => roles.push(catalog.roles.cluster().clone()),
+        }
+        let mut indexes = BTreeMap::new();
+        for object in &objects {
+            let own = object.as_table().into_iter().flat_map(|table| &table.indexes);
+            indexes.extend(own.enumerate().map(|(position, index)| (index.id, position == 0)));
+            indexes.extend(
+                object.as_database().map(|database| (large_object::storage_index_id(database.id), false)),
+            );
+        }
+        let roles = roles.iter().map(|role| role.encode().into()).collect();
+        Ok(Snapshot { node: node.clone(), timestamp, objects, roles, indexes })
+    }
+
+    pub fn database_names(&self) -> Vec<String> {
+        self.objects
+            .iter()
+            .filter_map(Descriptor::as_database)
+            .map(|database| database.name.clone())
+            .collect()
+    }
+
+    /// Returns everything but the segments. The counters and sequence positions cover all values in
+    /// the rows (invariant `commit-after-allocation`).
+    pub async fn read_contents(&self) -> Result<BackupContents> {
+        let mut txn = self.begin().await?;
+        let mut contents = BackupContents {
+            roles: self.roles.clone(),
+            next_row_id: counter::read(&mut txn, counters::ROW_IDS).await?,
+            next_oid: counter::read(&mut txn, counters::OIDS).await?,
+            ..BackupContents::default()
+        };
+        for object in &self.objects {
+            contents.descriptors.push(codec::encode(object)?.into());
+            if let Some(sequence) = object.as_table().and_then(|table| table.sequence.as_ref()) {
+                let state = snapshot_position(self.node.db(), &mut txn, sequence).await?.encode();
+                contents.sequences.push(SequencePosition { sequence: object.id, state });
+            }
+        }
+        Ok(contents)
+    }
+
+    /// Reads the entries in the span of `wanted`, and stops early after `max_bytes`. Returns the
+    /// span that was read with its row count, and the encoded entries.
+    pub async fn read_segment(&self, wanted: &Segment, max_bytes: usize) -> Result<(Segment, Vec<u8>)> {
+        retry_conflicts(&self.node, move || self.try_read_segment(wanted.clone(), max_bytes)).await
+    }
+
+    async fn try_read_segment(&self, mut segment: Segment, max_bytes: usize) -> Result<(Segment, Vec<u8>)> {
+        let prefix = index_prefix(segment.index);
+        let start = [&prefix[..], &segment.start].concat().into();
+        let end = match segment.end.is_empty() {
+            true => index_end(segment.index).to_vec(),
+            false => [&prefix[..], &segment.end].concat(),
+        };
+        let (mut txn, mut scan) = (self.begin().await?, Scan { start, end: end.into(), reverse: false });
+        let (mut encoded, mut count, mut first_omitted) = (Vec::new(), 0, None);
+        while first_omitted.is_none() {
+            let mut on_entry = |key: &[u8], value: &[u8]| {
+                if encoded.len() >= max_bytes {
+                    first_omitted = Some(Bytes::copy_from_slice(&key[PREFIX_LEN..]));
+                    return false;
+                }
+                entries::push(&mut encoded, &key[PREFIX_LEN..], Some(value));
+                count += 1;
+                true
+            };
+            let Some(next) = txn.scan(&scan, &mut on_entry).await? else { break };
+            scan.start = next;
+        }
+        segment.end = first_omitted.unwrap_or(segment.end);
+        segment.rows = if self.indexes[&segment.index] { count } else { 0 };
+        Ok((segment, encoded))
+    }
+
+    async fn begin(&self) -> Result<Txn> {
+        let as_of = Some(Timestamp(self.timestamp));
+        let mut txn = self.node.db().begin(TxnOptions { read_only: true, as_of, ..TxnOptions::default() });
+        txn.begin_statement().await?;
+        Ok(txn)
+    }
+}

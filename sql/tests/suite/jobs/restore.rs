@@ -1,0 +1,114 @@
+//! What a restore creates, in the same cluster and in another one.
+
+use super::storage::MemoryStorage;
+use super::{connect, with_cluster};
+use crate::nodes::with_nodes;
+
+const SHOP: &str = "
+    CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TYPE pair AS (n int, m mood)
+    CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * 2'
+    CREATE TABLE customers (id int PRIMARY KEY); INSERT INTO customers VALUES (1)
+    CREATE TABLE orders (id serial PRIMARY KEY, customer int REFERENCES customers, p pair) PARTITION BY RANGE (id)
+    CREATE TABLE orders_low PARTITION OF orders FOR VALUES FROM (0) TO (2)
+    CREATE TABLE rest PARTITION OF orders DEFAULT; CREATE INDEX ON orders (twice(id))
+    INSERT INTO orders (customer, p) VALUES (1, (1, 'sad')), (1, (2, 'glad'))
+    CREATE VIEW moods AS SELECT (p).m FROM orders; GRANT SELECT ON moods TO staff
+    CREATE TABLE log AS SELECT 'old' AS line; SELECT lo_from_bytea(77, 'blob')";
+
+const CHECK_SHOP: &str = "
+    SELECT id, p::text FROM orders WHERE twice(id) = 4 => 2|(2,glad)
+    SELECT m::text FROM moods ORDER BY moods.m => sad,glad
+    INSERT INTO orders (customer) VALUES (1) RETURNING id => 3
+    DELETE FROM customers => 23503
+    INSERT INTO log VALUES ('new'); SELECT line FROM log ORDER BY 1 => new,old
+    SELECT encode(lo_get(77), 'escape'), lomowner::regrole::text FROM pg_largeobject_metadata => blob|ann
+    SELECT relacl::text FROM pg_class WHERE relname = 'moods' => {ann=arwdDxt/ann,staff=r/ann}";
+
+/// Returns storage with a backup of a whole cluster in `all`, and of its database `shop` in `one`.
+fn back_up_shop() -> MemoryStorage {
+    let storage = MemoryStorage::default();
+    with_cluster(1, &storage, async |node, mut admin, _| {
+        admin
+            .script(
+                "CREATE ROLE staff; CREATE ROLE ann LOGIN PASSWORD 'secret' IN ROLE staff
+             CREATE DATABASE shop OWNER ann
+             ALTER ROLE ann IN DATABASE shop SET work_mem = '7MB'
+             ALTER SYSTEM SET lock_timeout = '9s'
+             DROP SCHEMA public; CREATE SCHEMA app; CREATE TABLE app.names (r regclass PRIMARY KEY)
+             INSERT INTO app.names VALUES ('app.names')",
+            )
+            .await;
+        connect(&node, "ann", "shop").script(SHOP).await;
+        admin.script("BACKUP INTO 'all'\nBACKUP DATABASE shop INTO 'one'").await;
+    });
+    storage
+}
+
+#[test]
+fn a_new_cluster_gets_databases_roles_and_settings() {
+    with_cluster(2, &back_up_shop(), async |node, mut admin, _| {
+        admin.script(
+            "RESTORE FROM 'one' => 42704
+             RESTORE FROM 'all'
+             SELECT r::text FROM app.names => app.names
+             SELECT count(*) FROM pg_namespace WHERE nspname = 'public' => 0
+             SELECT rolpassword IS NOT NULL, pg_has_role(oid, 'staff', 'member') FROM pg_authid WHERE rolname = 'ann' => t|t
+             RESTORE FROM 'all' => 55000
+             RESTORE DATABASE shop FROM 'all' => 42P04
+             RESTORE DATABASE postgres FROM 'all' WITH (new_name = 'p') => 0A000
+             BACKUP INTO 'all' => 55000",
+        ).await;
+        let mut ann = connect(&node, "ann", "shop");
+        ann.script(CHECK_SHOP).await;
+        ann.script("SHOW work_mem => 7MB\nSHOW lock_timeout => 9s").await;
+    });
+}
+
+#[test]
+fn a_database_is_renumbered_and_its_row_ids_are_not_reused() {
+    let storage = back_up_shop();
+    with_nodes(2, async move |_, nodes| {
+        nodes.iter().for_each(|node| storage.start_jobs(node));
+        // The second node reserves the same first row ids and OIDs as the original cluster did.
+        connect(&nodes[1], "postgres", "postgres")
+            .sql("CREATE ROLE other; CREATE ROLE staff; CREATE TABLE t (v int)")
+            .await;
+        let first = nodes[1].new_row_ids(1).await.unwrap();
+        let mut admin = connect(&nodes[0], "postgres", "postgres");
+        admin
+            .script(
+                "RESTORE DATABASE shop FROM 'one' WITH (new_name = 'copy')
+             SELECT rolcanlogin, rolpassword FROM pg_authid WHERE rolname = 'ann' => f|NULL",
+            )
+            .await;
+        assert!(admin.last_job().await.contains("role \"ann\" was created"));
+        nodes[1].refresh_catalog(&Default::default()).await.unwrap();
+        assert!(nodes[1].new_row_ids(1).await.unwrap() > first + 1000);
+        connect(&nodes[1], "postgres", "copy").script(CHECK_SHOP).await;
+    });
+}
+
+#[test]
+fn a_table_uses_the_existing_types_and_loses_external_foreign_keys() {
+    with_cluster(2, &back_up_shop(), async |_, mut admin, _| {
+        admin.script(
+            "RESTORE TABLE orders FROM 'all' => 42P01
+             RESTORE TABLE moods FROM 'all' WITH (from_database = 'shop') => 42809
+             RESTORE TABLE rest FROM 'all' WITH (from_database = 'shop') => 0A000
+             CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * 2'
+             CREATE TYPE mood AS ENUM ('glad', 'sad'); CREATE TYPE pair AS (n int, m mood)
+             RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop') => 42704
+             DROP TYPE pair; DROP TYPE mood
+             CREATE TYPE mood AS ENUM ('sad', 'glad', 'new'); CREATE TYPE pair AS (n int, m mood)
+             RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop')
+             RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop') => 42P07
+             RESTORE TABLE public.orders FROM 'all' WITH (from_database = 'shop', new_name = 'o')
+             INSERT INTO o (customer) VALUES (99) RETURNING id => 3
+             SELECT tableoid::regclass::text, p::text FROM o ORDER BY id => o_low|(1,sad),rest1|(2,glad),rest1|NULL
+             SELECT nextval('orders_id_seq'), nextval('o_id_seq') => 3|4
+             DROP FUNCTION twice => 2BP01
+             DROP TABLE orders; SELECT count(*) FROM o => 3",
+        ).await;
+        assert!(admin.last_job().await.contains("foreign key \"orders_customer_fkey\""));
+    });
+}

@@ -1,0 +1,68 @@
+//! Row TTL.
+
+use super::storage::MemoryStorage;
+use super::{sleep_ms, with_cluster};
+
+#[test]
+fn expiry_honors_foreign_keys_and_runs_triggers_as_the_owner() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin
+            .script(
+                "CREATE ROLE app; GRANT CREATE ON SCHEMA public TO app; SET ROLE app
+             CREATE TABLE t (a text, id int UNIQUE, \"At\" timestamptz, PRIMARY KEY (a, id))
+             INSERT INTO t SELECT 'it''s', g, now() - interval '2h' FROM generate_series(1, 150) g
+             INSERT INTO t VALUES ('', 200, now() - interval '30min'), ('', 201, NULL)
+             CREATE TABLE keeps (id int REFERENCES t (id)); INSERT INTO keeps VALUES (5)
+             CREATE TABLE follows (id int REFERENCES t (id) ON DELETE CASCADE); INSERT INTO follows VALUES (6)
+             CREATE TABLE log (who name)
+             CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS \
+                 'BEGIN RESET ROLE; INSERT INTO log VALUES (current_user); RETURN OLD; END'
+             CREATE TRIGGER f BEFORE DELETE ON t FOR EACH ROW EXECUTE FUNCTION f()
+             ALTER TABLE t SET (ttl_column = 'At', ttl_expire_after = '1h'); RESET ROLE
+             BEGIN; UPDATE t SET \"At\" = now() WHERE id = 7",
+            )
+            .await;
+        // The job finds row 7 expired, and waits for its lock.
+        sleep_ms(&node, 1500).await;
+        admin.sql("COMMIT").await;
+        let job = admin.wait_for_job(&node, "succeeded").await;
+        assert!(
+            job.ends_with("|148|0|NULL|could not delete 1 of the expired rows (SQLSTATE 23503)"),
+            "{job}"
+        );
+        admin
+            .script(
+                "SELECT id FROM t ORDER BY id => 5,7,200,201
+             TABLE follows =>
+             SELECT who, count(*) FROM log GROUP BY 1 => app|148
+             SELECT count(*) FROM pg_stat_activity => 1",
+            )
+            .await;
+    });
+}
+
+#[test]
+fn parameters_follow_the_table_and_a_restore_pauses_them() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin
+            .script(
+                "CREATE TABLE t (at int) WITH (ttl_column = 'at') => 42804
+             CREATE TABLE t (at date) WITH (ttl_column = 'other') => 42703
+             CREATE TABLE t (at date) WITH (ttl_expire_after = '1d') => 22023
+             CREATE TABLE t (at date) WITH (ttl_column = 'at', ttl_expire_after = '-1d') => 22023
+             CREATE TEMP TABLE t (at date) WITH (ttl_column = 'at') => 0A000
+             CREATE TABLE t (at timestamp) WITH (ttl_column = 'at', ttl_job_interval = '5s')
+             ALTER TABLE t DROP at => 42703
+             ALTER TABLE t RENAME at TO expires; INSERT INTO t VALUES (now() + interval '10s'), ('infinity')
+             BACKUP INTO 'b'
+             RESTORE TABLE t FROM 'b' WITH (new_name = 'r')",
+            )
+            .await;
+        sleep_ms(&node, 20_000).await;
+        admin
+            .script("TABLE t => infinity\nSELECT count(*) FROM r => 2\nALTER TABLE r RESET (ttl_paused)")
+            .await;
+        sleep_ms(&node, 3000).await;
+        admin.script("TABLE r => infinity").await;
+    });
+}
