@@ -2,6 +2,7 @@
 //!
 //! Doc comments on the clap types in this file are the `--help` text.
 
+mod backup;
 pub mod config;
 pub mod demo;
 mod generate;
@@ -67,6 +68,9 @@ enum Command {
     /// Inspect, drain and decommission the nodes of a running cluster.
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Create, list, verify and restore backups.
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// Create certificates for --certs-dir.
     #[command(subcommand)]
     Cert(CertCommand),
@@ -348,6 +352,10 @@ pub fn main() -> ExitCode {
         Command::Node(command) => {
             let certs_dir = command.certs_dir().map(Path::to_owned);
             run_admin_command(certs_dir.as_deref(), |links| async move { node::run(command, &links).await })
+        }
+        Command::Backup(command) => {
+            let certs_dir = command.certs_dir().map(Path::to_owned);
+            run_admin_command(certs_dir.as_deref(), |links| async move { backup::run(command, &links).await })
         }
         Command::Cert(command) => create_certificate(command),
         Command::Demo { nodes, log_level } => {

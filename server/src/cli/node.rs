@@ -68,10 +68,10 @@ pub enum NodeCommand {
 pub struct HostArgs {
     /// RPC address of any node in the cluster.
     #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_HOST)]
-    host: String,
+    pub(super) host: String,
     /// Directory with a node certificate, if the cluster uses TLS.
     #[arg(long, value_name = "DIR", env = "CAIRN_CERTS_DIR", hide_env_values = true)]
-    certs_dir: Option<PathBuf>,
+    pub(super) certs_dir: Option<PathBuf>,
 }
 
 impl NodeCommand {

@@ -17,7 +17,8 @@ use crate::connection::registry::ShutdownPhase;
 use crate::http::metrics::Metrics;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::{
-    AddressesRequest, AddressesResponse, SqlMetricsRequest, SqlMetricsResponse, admin_server,
+    AddressesRequest, AddressesResponse, JobId, JobStatus, SqlMetricsRequest, SqlMetricsResponse,
+    StartBackupRequest, StartRestoreRequest, admin_server,
 };
 use crate::transport::{NodeConnector, dial};
 
@@ -137,6 +138,18 @@ impl admin_server::Admin for AdminService {
         Ok(Response::new(DecommissionResponse {}))
     }
 
+    async fn start_backup(&self, request: Request<StartBackupRequest>) -> Result<Response<JobId>, Status> {
+        super::backup::start_backup(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn start_restore(&self, request: Request<StartRestoreRequest>) -> Result<Response<JobId>, Status> {
+        super::backup::start_restore(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_job(&self, request: Request<JobId>) -> Result<Response<JobStatus>, Status> {
+        super::backup::job_status(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
     async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {
         let state = &self.0;
         if !reconciler::can_drain(state).await {
@@ -240,7 +253,7 @@ pub async fn cluster_status(links: &NodeConnector, address: &str) -> Result<Vec<
 
 /// Replaces the unhelpful message of a transport error (a status that has a source) with a likely
 /// cause. If this side has no certificates, the usual cause is that the other side requires them.
-fn explain_transport_error(links: &NodeConnector, status: Status) -> Status {
+pub(crate) fn explain_transport_error(links: &NodeConnector, status: Status) -> Status {
     if std::error::Error::source(&status).is_none() {
         return status;
     }

@@ -18,6 +18,7 @@
 
 pub mod admin;
 pub mod allocator;
+pub(crate) mod backup;
 pub mod discovery;
 pub mod join;
 pub mod message;
@@ -81,6 +82,8 @@ pub struct NodeState {
     storage: OnceLock<NodeStorage>,
     /// Set once the SQL layer is open.
     pub sql_metrics: OnceLock<SqlMetrics>,
+    /// The SQL layer, once it runs jobs.
+    pub job_node: OnceLock<std::sync::Weak<cairn_sql::session::SqlNode>>,
     peers: Mutex<Vec<Peer>>,
     is_decommissioning: AtomicBool,
     lease_transfer_lock: tokio::sync::Mutex<()>,
@@ -158,6 +161,7 @@ impl NodeState {
             transport: OnceLock::new(),
             storage: OnceLock::new(),
             sql_metrics: OnceLock::new(),
+            job_node: OnceLock::new(),
             peers: Mutex::default(),
             is_decommissioning: AtomicBool::new(false),
             lease_transfer_lock: tokio::sync::Mutex::default(),

@@ -2,6 +2,8 @@
 //! entropy, and tokio as the task runtime. The production disk is in [`disk`].
 
 pub mod disk;
+pub mod jobs;
+pub mod object_storage;
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;

@@ -54,6 +54,7 @@ pub fn db_config() -> DbConfig {
         catalog_locks: Some(SqlNode::object_lock_span()),
         catalog_span: Some(SqlNode::catalog_span()),
         subscribed_span: Some(SqlNode::notification_span()),
+        history_pin_span: Some(SqlNode::history_pin_span()),
         contention_wait_micros: 500_000,
         ..DbConfig::default()
     }

@@ -171,6 +171,8 @@ impl NodeStartup {
         if let Some(keyring) = state.links.0.clone() {
             sql.on_reload(Box::new(move || keyring.reload()));
         }
+        cairn_sql::jobs::start(&sql, crate::env::jobs::SystemJobEnv::current());
+        let _ = state.job_node.set(Arc::downgrade(&sql));
         let clients = Arc::clone(&state.sessions);
         sql.on_cancel(Box::new(move |session, key| clients.cancel_local(session, key)));
         let weak_sql = Arc::downgrade(&sql);

@@ -1,6 +1,7 @@
 //! Tests of the command line: the error messages that a user sees, certificate management,
 //! `cairn debug`, and the documentation.
 
+mod backup;
 mod cairn;
 mod debug_open;
 mod docs;

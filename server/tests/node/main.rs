@@ -681,7 +681,7 @@ async fn historical_reads_use_the_historical_catalog() {
     assert_eq!(state(client.query(&timed, &[&dropped]).await.unwrap_err()), "42P01");
     assert_eq!(simple("SELECT * FROM t").await.unwrap(), "x=new; ");
     let create_as = format!("CREATE TABLE u AS SELECT * FROM t AS OF SYSTEM TIME '{first}'");
-    assert_eq!(state(simple(&create_as).await.unwrap_err()), "0A000");
+    assert_eq!(client.execute(&create_as, &[]).await.unwrap(), 2);
     // VACUUM removes only the history that is older than the retention period.
     client.batch_execute("VACUUM").await.unwrap();
     assert_eq!(simple(&format!("SELECT a FROM t AS OF SYSTEM TIME '{first}'")).await.unwrap(), "a=1; a=2; ");

@@ -1,0 +1,54 @@
+//! The production environment of jobs.
+
+use std::sync::Arc;
+
+use cairn_kv::env::BoxFuture;
+use cairn_sql::backup::ObjectStorage;
+use cairn_sql::jobs::JobEnv;
+use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_types::interrupt;
+use cairn_txn::{CancelToken, TxnError};
+use tokio::runtime::Handle;
+
+use super::object_storage;
+use crate::connection::thread::ConnectionThreads;
+
+/// Gives jobs real object storage, and a thread for each of their sessions.
+pub struct SystemJobEnv {
+    runtime: Handle,
+    threads: ConnectionThreads,
+}
+
+impl SystemJobEnv {
+    /// Creates an environment that sends storage requests on the caller's tokio runtime.
+    pub fn current() -> Arc<SystemJobEnv> {
+        Arc::new(SystemJobEnv { runtime: Handle::current(), threads: ConnectionThreads::default() })
+    }
+}
+
+impl JobEnv for SystemJobEnv {
+    fn open_storage(&self, url: &str) -> Result<Arc<dyn ObjectStorage>> {
+        object_storage::open(url, self.runtime.clone())
+    }
+
+    fn run_session(
+        &self,
+        cancel: CancelToken,
+        session: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<()>> {
+        let thread = self.threads.start(async move {
+            interrupt::set_source(Box::new(move || {
+                if cancel.is_canceled() { Err(TxnError::Canceled.into()) } else { Ok(()) }
+            }));
+            session.await;
+        });
+        Box::pin(async move {
+            thread
+                .map_err(|error| {
+                    SqlError::new(SqlState::IO_ERROR, format!("could not start a thread: {error}"))
+                })?
+                .await;
+            Ok(())
+        })
+    }
+}

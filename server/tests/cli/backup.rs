@@ -1,0 +1,96 @@
+//! Backups of real processes to a directory. Set `CAIRN_TEST_S3` to a URL such as
+//! `s3://bucket/PREFIX?endpoint=…` to use an S3 server instead; the test replaces `PREFIX`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::{Duration, Instant};
+
+use crate::cairn::run;
+use crate::process::{Node, free_port, psql};
+
+#[test]
+fn a_backup_survives_a_kill_and_restores_into_a_new_cluster() {
+    let root = tempfile::tempdir().unwrap();
+    let url = match std::env::var("CAIRN_TEST_S3") {
+        Ok(url) => url.replace("PREFIX", &format!("test-{}", rand::random::<u64>())),
+        Err(_) => format!("file://{}/my backups", root.path().display()),
+    };
+    let passphrase = root.path().join("passphrase");
+    fs::write(&passphrase, "hunter2\n").unwrap();
+    let backup = |args: &[&str]| {
+        let (success, stdout, stderr) =
+            run(&[&["backup"], args, &[&url, "--passphrase-file", passphrase.to_str().unwrap()]].concat());
+        assert!(success, "{stdout}{stderr}");
+        stdout
+    };
+    let (store, host) = (root.path().join("first"), format!("127.0.0.1:{}", free_port()));
+    let node = Node::start(&store, &[]);
+    psql(
+        &node,
+        &[
+            "CREATE TABLE t AS SELECT g AS id, repeat(md5(g::text), 500) AS v FROM generate_series(1, 1000) g",
+            &format!("BACKUP INTO '{url}' WITH (passphrase = 'hunter2', detached)"),
+        ],
+    );
+    node.kill();
+    let (node, start) = (Node::start(&store, &["--rpc-addr", &host]), Instant::now());
+    while let jobs = psql(&node, &["SHOW JOBS"])
+        && !jobs.contains("succeeded")
+    {
+        assert!(start.elapsed() < Duration::from_secs(120), "{jobs}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    psql(&node, &["DELETE FROM t WHERE id > 990"]);
+    assert!(backup(&["create", "--host", &host, "--retention", "0s"]).contains(": 990 rows"));
+    node.kill();
+    let listed = backup(&["list"]);
+    assert!(listed.lines().count() == 2 && listed.contains("incremental"), "{listed}");
+    assert!(backup(&["verify"]).ends_with(": ok\n"));
+
+    let host = format!("127.0.0.1:{}", free_port());
+    let node = Node::start(&root.path().join("second"), &["--rpc-addr", &host]);
+    backup(&["restore", "--host", &host]);
+    backup(&["restore", "--host", &host, "--database", "postgres", "--table", "t", "--new-name", "u"]);
+    assert!(
+        psql(&node, &["SELECT count(*) FROM t JOIN u USING (id) WHERE t.v = repeat(md5(id::text), 500)"])
+            .contains("990")
+    );
+}
+
+#[test]
+fn verify_names_a_damaged_object() {
+    let root = tempfile::tempdir().unwrap();
+    let (node, directory) = (Node::start(&root.path().join("store"), &[]), root.path().join("backups"));
+    let url = format!("file://{}", directory.display());
+    psql(&node, &["CREATE TABLE t AS SELECT 1", &format!("BACKUP INTO '{url}'")]);
+    assert_eq!(fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o700);
+    let data = fs::read_dir(directory.join("data")).unwrap().next().unwrap().unwrap().path();
+    for object in fs::read_dir(data).unwrap() {
+        let path = object.unwrap().path();
+        let intact = fs::read(&path).unwrap();
+        fs::write(&path, &intact[1..]).unwrap();
+        let (success, stdout, _) = run(&["backup", "verify", &url]);
+        assert!(!success && stdout.contains(&format!("{}\" is damaged", path.display())), "{stdout}");
+        fs::write(&path, intact).unwrap();
+    }
+}
+
+#[test]
+fn errors_do_not_quote_credentials() {
+    let unreachable = format!(
+        "s3://b/p?endpoint=http://127.0.0.1:{}&access_key_id=hunter1&secret_access_key=hunter2",
+        free_port()
+    );
+    for (url, expected) in [
+        ("s3://key:hunter2@b/p", "invalid backup URL"),
+        ("s3://b/p&secret_access_key=hunter2", "invalid backup URL"),
+        ("s3://b/p?secret_access_key=a&hunter2", "parameter 2 is unknown"),
+        ("s3://b/p?endpoint=http://key:hunter2@host", "the endpoint must"),
+        ("file://relative/hunter2", "absolute path"),
+        ("gs://b?key=hunter2", "not supported"),
+        (unreachable.as_str(), "could not access \"s3://b/p\""),
+    ] {
+        let (success, _, stderr) = run(&["backup", "list", url]);
+        assert!(!success && stderr.contains(expected) && !stderr.contains("hunter"), "{url}: {stderr}");
+    }
+}
