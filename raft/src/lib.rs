@@ -15,6 +15,7 @@
 //! - `lease`: leases derived from that support, leader colocation and closed timestamps.
 //! - `snapshot`: catching up a replica with a snapshot.
 //! - [`debug`]: inspection of a stopped store.
+//! - [`trace`]: spans for distributed tracing.
 
 pub mod command;
 pub mod debug;
@@ -25,6 +26,7 @@ mod proto;
 mod replica;
 mod snapshot;
 pub mod store;
+pub mod trace;
 pub mod wal;
 
 pub use command::SplitReason;

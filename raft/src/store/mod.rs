@@ -540,6 +540,7 @@ impl Store {
         }
         let payload = encode_command(lease.sequence, &effects);
         let clock = &*self.inner.env.clock;
+        let _span = crate::child_span!("raft.propose", range, bytes);
         let began = clock.monotonic_nanos();
         let outcome = self
             .inner
@@ -561,6 +562,7 @@ impl Store {
         &self,
         commands: Vec<(RangeId, Lease, Effects)>,
     ) -> Vec<Result<Applied, ProposeError>> {
+        let _span = crate::child_span!("raft.propose", commands = commands.len());
         let works = commands.into_iter().map(|(range, lease, effects)| {
             let payload = encode_command(lease.sequence, &effects);
             move |reply| WorkItem::Propose { range, lease, payload, effects, reply }
