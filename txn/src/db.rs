@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use crate::gateway::catalog::CoveredVersions;
 use crate::gateway::commit::hook::CommitHook;
 use crate::gateway::contention_queue::ContentionQueues;
+use crate::gateway::disk_full::DiskFullState;
 use crate::gateway::participant::client::{
     LeaseholderClient, LeaseholderHint, RemoteTxnHandle, not_leaseholder_response,
 };
@@ -31,6 +32,7 @@ use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::lock_table::LockEntry;
 use crate::leaseholder::lease::lifecycle;
 use crate::leaseholder::lease::resume::ReportedTxn;
+use crate::monitoring::LockWaitCounters;
 use crate::rpc::convert::malformed;
 use crate::rpc::endpoint::RpcEndpoint;
 use crate::rpc::inline_tasks::InlineSpawner;
@@ -229,6 +231,8 @@ pub struct Db {
     pub(crate) contention_queues: Arc<ContentionQueues>,
     broadcast_handler: OnceLock<BroadcastHandler>,
     pub(crate) commit_hook: OnceLock<CommitHook>,
+    pub(crate) lock_waits: LockWaitCounters,
+    pub(crate) disk_full: DiskFullState,
 }
 
 /// Handles a [`Db::broadcast`] from another node. Must not block.
@@ -307,6 +311,8 @@ impl Db {
             contention_queues: Arc::default(),
             broadcast_handler: OnceLock::new(),
             commit_hook: OnceLock::new(),
+            lock_waits: LockWaitCounters::default(),
+            disk_full: DiskFullState::default(),
         }))
     }
 
@@ -522,6 +528,7 @@ impl Db {
         others: bool,
         at: Option<Timestamp>,
     ) -> Result<(), TxnError> {
+        self.check_disk_space(None)?;
         let others_upto = if others { self.now().await? } else { Timestamp::ZERO };
         for (shard_id, load) in self.split_load_by_shard(BulkLoad { ts: 0, entries })? {
             let shard = self.shard(shard_id);

@@ -21,6 +21,7 @@ pub mod gateway;
 pub mod gc;
 pub mod history_pin;
 pub mod leaseholder;
+pub mod monitoring;
 mod proto;
 pub mod rpc;
 pub mod sequence;

@@ -84,9 +84,13 @@ async fn wait_until_victim(db: &Db, session_id: SessionId) -> DeadlockCycle {
     }
 }
 
-/// Fetches the wait queues of all shards concurrently, and searches for a cycle through the given
-/// session.
+/// Searches the wait queues of all shards for a cycle through the given session.
 async fn find_cycle(db: &Db, session_id: SessionId, timeout: Duration) -> Option<WaitCycle> {
+    WaitCycle::shortest_through(session_id, &all_wait_queues(db, timeout).await)
+}
+
+/// Fetches the wait queues of all shards concurrently. Returns one list per shard.
+pub(crate) async fn all_wait_queues(db: &Db, timeout: Duration) -> Vec<Vec<LockEntry>> {
     let mut tables = LockTables::new();
     let mut by_node: BTreeMap<Option<NodeId>, Vec<Arc<Shard>>> = BTreeMap::new();
     for shard in db.shards() {
@@ -99,8 +103,7 @@ async fn find_cycle(db: &Db, session_id: SessionId, timeout: Duration) -> Option
     let requests = by_node.into_iter().map(|(node, shards)| fetch_wait_queues(db, node, shards, timeout));
     let response = join_all(requests).await;
     tables.extend(response.into_iter().flatten());
-    let tables: Vec<_> = tables.into_values().collect();
-    WaitCycle::shortest_through(session_id, &tables)
+    tables.into_values().collect()
 }
 
 /// Fetches the wait queues of some shards from `node`, their presumed leaseholder, and then asks

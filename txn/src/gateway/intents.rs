@@ -219,6 +219,7 @@ impl Txn {
             // Leave the buffer as it is.
             return Ok(());
         }
+        self.db.check_disk_space(rows.last().map(|(key, _)| &key[..]))?;
         assert!(rows.is_sorted_by(|a, b| a.0 < b.0), "keys must be ascending and distinct");
         for (key, value) in rows {
             check_size(key, value.as_ref().map_or(0, Bytes::len))?;

@@ -12,6 +12,7 @@
 //! - [`catalog`]: catalog locks and catalog versions across shards
 //! - [`snapshots`]: protects long-lived snapshots from garbage collection in all shards
 //! - [`contention_queue`]: contention queues for read-modify-write transactions
+//! - [`disk_full`]: refuses writes while a node is short of disk space
 //! - [`counters`]: counters that roll back with savepoints
 
 pub(crate) mod catalog;
@@ -19,6 +20,7 @@ pub mod commit;
 pub mod contention_queue;
 pub(crate) mod counters;
 pub(crate) mod deadlock;
+pub mod disk_full;
 pub mod follower;
 pub mod intents;
 pub(crate) mod multi_shard;

@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::{BoxFuture, Channel, Env};
+use cairn_raft::{child_span, trace};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -274,7 +275,12 @@ impl RpcEndpoint {
             served.calls.insert(call, request.len());
         }
         let in_progress = ServedCallGuard { calls: Arc::clone(self), call };
-        let (response, mode) = prepare_request(server, request);
+        let (mut response, mode) = prepare_request(server, request);
+        if let Some(propagator) = trace::propagator().filter(|_| !frame.traceparent.is_empty()) {
+            let span = tracing::info_span!(target: trace::TARGET, "rpc.serve", otel.kind = "server", node = self.node);
+            propagator.set_parent(&span, &frame.traceparent);
+            response = trace::within(span, response);
+        }
         let task = async move {
             let response = Frame::of_call(FrameKind::Response, call_id, response.await);
             let calls = Arc::clone(&in_progress.calls);
@@ -292,10 +298,10 @@ impl RpcEndpoint {
     async fn call_local(&self, request: Bytes) -> Result<Bytes, CallError> {
         let server = self.server().ok_or_else(|| CallError::NotSent("the node is stopping".into()))?;
         let ((sender, response), (served, mode)) = (oneshot::channel(), prepare_request(server, request));
-        let task = Box::pin(async move {
+        let task = trace::inherit(Box::pin(async move {
             // The caller may be gone.
             let _ = sender.send(served.await);
-        });
+        }));
         if mode == ExecutionMode::Worker {
             self.env.runtime.spawn("request", task);
         } else {
@@ -317,7 +323,11 @@ impl RpcEndpoint {
         }
         let _guard = PendingCallGuard { calls: self, call: call_id.1 };
         loop {
-            self.send(node, Frame::of_call(FrameKind::Request, call_id, request.clone()));
+            let traceparent = trace::current_traceparent();
+            self.send(
+                node,
+                Frame { traceparent, ..Frame::of_call(FrameKind::Request, call_id, request.clone()) },
+            );
             match events.recv().await.expect("the sender stays registered during the call") {
                 CallEvent::Response(response) => return Ok(response),
                 CallEvent::Unknown => {}
@@ -408,7 +418,8 @@ impl RpcClient for RpcEndpoint {
         if node == self.node {
             Box::pin(self.call_local(request))
         } else {
-            Box::pin(self.call_remote(node, request))
+            let span = child_span!("rpc.call", otel.kind = "client", node, bytes = request.len());
+            trace::within(span, Box::pin(self.call_remote(node, request)))
         }
     }
 }

@@ -586,7 +586,7 @@ impl Leaseholder {
         let guards = prepared.claim_for_commit().ok_or_else(leaseholder_changed)?;
         let (sender, outcome) = oneshot::channel();
         let task = commit_anchor(Arc::clone(self), Arc::clone(prepared), guards, remote_spans, sender);
-        self.store.env().runtime.spawn("multi-shard commit", Box::pin(task));
+        self.store.env().runtime.spawn("multi-shard commit", cairn_raft::trace::inherit(Box::pin(task)));
         let outcome = self.await_commit_outcome(prepared.writes_catalog, cancel, outcome).await?;
         outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
     }

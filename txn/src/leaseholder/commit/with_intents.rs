@@ -102,7 +102,8 @@ impl Leaseholder {
             let respond = |outcome| drop(sender.send(outcome));
             commit_and_resolve(&leaseholder, &holder, decision, guards, respond).await;
         };
-        self.store.env().runtime.spawn("commit of a large transaction", Box::pin(task));
+        let task = cairn_raft::trace::inherit(Box::pin(task));
+        self.store.env().runtime.spawn("commit of a large transaction", task);
         let outcome = self.await_commit_outcome(writes_catalog, wait_policy.cancel, outcome).await?;
         outcome.unwrap_or_else(|_| Err(TxnError::Ambiguous("the node is stopping".into())))
     }
