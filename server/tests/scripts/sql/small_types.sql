@@ -9,6 +9,7 @@ SELECT '92233720368547758.07'::money + '0.01'::money;
 SELECT 'abc'::money;
 
 SELECT '16/B374D848'::pg_lsn - '16/B374D800', '0/FF'::pg_lsn + 16, '0/1'::pg_lsn < '1/0', '0x10'::xid8, '-1'::xid8, '010'::xid;
+SELECT pg_lsn('0/A'), pg_lsn(10);
 SELECT pg_visible_in_snapshot('14', s), pg_snapshot_xmin(s), s FROM (VALUES ('12:20:14,15'::pg_snapshot)) v(s);
 SELECT '31:12:'::pg_snapshot;
 SELECT '08002b:0102030405'::macaddr8, '08:00:2b:01:02:03'::macaddr::macaddr8, macaddr8_set7bit('00:34:56:ab:cd:ef'), ~ '00:00:00:00:00:00:00:ff'::macaddr8;

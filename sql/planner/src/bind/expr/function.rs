@@ -251,6 +251,13 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<Scalar> {
         let given: Vec<TypeKind> = args.iter().map(|(a, _)| a.ty().kind).collect();
+        // As in PostgreSQL, `pg_lsn('0/0')` is a cast even though a function has the type's name.
+        if let [(Scalar::Const { .. }, _)] = args[..]
+            && given == [TypeKind::Unknown]
+            && let Some(kind) = self.called_type(Some("pg_catalog"), name, &args)
+        {
+            return self.type_call(kind, name, args, position);
+        }
         let candidates: Vec<_> = lookup_function(name)
             .iter()
             .filter_map(|b| Some((*b, expand_signature(b.args, b.variadic, given.len())?)))
