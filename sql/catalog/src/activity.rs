@@ -1,4 +1,4 @@
-//! Per-table counters of changed rows and maintenance runs.
+//! Per-table counters of scans, changed rows and maintenance runs.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,10 @@ use cairn_sql_types::{Datum, Oid};
 use cairn_txn::Txn;
 
 use crate::TableDesc;
-pub use crate::proto::Activity;
+pub use crate::proto::{Activity, ScanCount};
+
+/// The [`ScanCount::index`] of sequential scans.
+pub const SEQUENTIAL: Oid = 0;
 
 /// A table and its current storage. TRUNCATE and table rewrites replace the storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +67,12 @@ impl Activity {
             0 => Datum::Null,
             _ => Datum::Timestamp(micros as i64 - EPOCH_UNIX_MICROS),
         };
+        let indexed = self.scans.iter().filter(|count| count.index != SEQUENTIAL);
         match name {
+            "seq_scan" => Datum::Int8(self.scans_of(SEQUENTIAL).scans),
+            "seq_tup_read" => Datum::Int8(self.scans_of(SEQUENTIAL).rows),
+            "idx_scan" => Datum::Int8(indexed.map(|count| count.scans).sum()),
+            "idx_tup_fetch" => Datum::Int8(indexed.map(|count| count.rows).sum()),
             "n_tup_ins" => Datum::Int8(self.inserted),
             "n_tup_upd" => Datum::Int8(self.updated),
             "n_tup_del" => Datum::Int8(self.deleted),
@@ -80,6 +88,11 @@ impl Activity {
             "n_tup_hot_upd" | "n_dead_tup" | "autovacuum_count" => Datum::Int8(0),
             _ => Datum::Null,
         }
+    }
+
+    /// Returns the reads through an index, or through [`SEQUENTIAL`] scans.
+    pub fn scans_of(&self, index: Oid) -> ScanCount {
+        self.scans.iter().find(|count| count.index == index).copied().unwrap_or_default()
     }
 
     /// Resets the row count if it belongs to other storage.
@@ -105,6 +118,15 @@ impl Activity {
         self.changed_at = self.changed_at.max(delta.changed_at);
         self.last_analyze = self.last_analyze.max(delta.last_analyze);
         self.last_vacuum = self.last_vacuum.max(delta.last_vacuum);
+        for added in &delta.scans {
+            match self.scans.iter_mut().find(|count| count.index == added.index) {
+                Some(count) => {
+                    count.scans += added.scans;
+                    count.rows += added.rows;
+                }
+                None => self.scans.push(*added),
+            }
+        }
     }
 }
 
@@ -124,8 +146,10 @@ impl ActivityDeltas {
         let mut sum = base.for_storage(key.storage);
         for (_, delta) in self.0.range(TableKey { storage: 0, ..key }..=TableKey { storage: Oid::MAX, ..key })
         {
-            sum.add(&delta.for_storage(key.storage));
+            sum.add(&delta.clone().for_storage(key.storage));
         }
+        let exists = |id: Oid| id == SEQUENTIAL || table.indexes.iter().any(|index| index.id == id);
+        sum.scans.retain(|count| exists(count.index));
         sum
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::role::{Role, check_signal, permission_denied};
 use cairn_sql_catalog::rowenc::{large_object, object_lock};
-use cairn_sql_catalog::settings::{SettingContext, Settings, flatten};
+use cairn_sql_catalog::settings::{Settings, flatten};
 use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor};
 use cairn_sql_parser::ast::{
     AlterDatabase, CreateDatabase, DatabaseChange, DatabaseOptions, DropDatabase, Ident, NamespaceChange,
@@ -167,13 +167,6 @@ impl Ddl<'_> {
         Settings::check_cluster_setting(name, value.as_deref())?;
         row.settings.retain(|(_, other, _)| other != name);
         row.settings.extend(value.map(|value| (0, name.to_owned(), value)));
-        // PostgreSQL also updates open sessions when it reloads its configuration.
-        if Settings::context(name) != Some(SettingContext::Cluster) {
-            self.notice(
-                SqlState::SUCCESS,
-                format!("the new value of \"{name}\" applies to new sessions only"),
-            );
-        }
         self.put_role(row).await
     }
 

@@ -25,6 +25,7 @@ use crate::dml::modify::{Assignments, apply_assignments, assigned_columns};
 use crate::dml::pipeline::{OldRow, RowLock, delete_row, insert_row, update_row};
 use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
 use crate::operator::limit::eval_row_count;
+use crate::statistics::scans::ScanCounter;
 
 /// A compiled plan for the point fast path.
 pub enum PointPlan {
@@ -50,6 +51,7 @@ pub struct PointBuffers {
 pub struct PointRead {
     layout: Arc<TableLayout>,
     access: AccessPlan,
+    counter: ScanCounter,
     decoder: RowDecoder,
     filter: Option<Program>,
     exprs: Option<Vec<Program>>,
@@ -63,6 +65,7 @@ pub struct PointUpdate {
     writer: TableWriter,
     foreign_keys: Option<Arc<ForeignKeyChecks>>,
     access: AccessPlan,
+    counter: ScanCounter,
     filter: Option<Program>,
     assignments: Assignments,
     returning: Option<Vec<Program>>,
@@ -73,6 +76,7 @@ pub struct PointDelete {
     writer: TableWriter,
     foreign_keys: Option<Arc<ForeignKeyChecks>>,
     access: AccessPlan,
+    counter: ScanCounter,
     filter: Option<Program>,
     returning: Option<Vec<Program>>,
 }
@@ -210,8 +214,10 @@ impl PointPlan {
         let Op::TableScan { table, access, columns, .. } = &scan.op else { return Ok(None) };
         let layout = Arc::new(TableLayout::new(table));
         let decoder = RowDecoder::new(table, &layout, columns);
+        let access = AccessPlan::new(access)?;
         Ok(Some(PointPlan::Read(PointRead {
-            access: AccessPlan::new(access)?,
+            counter: ScanCounter::new(table, &access),
+            access,
             decoder,
             filter: conjunction(filters)?,
             exprs: exprs.map(Program::compile_all).transpose()?,
@@ -247,6 +253,7 @@ impl PointPlan {
         Ok(Some(PointPlan::Update(PointUpdate {
             writer: TableWriter::for_statement(table.clone(), rules, operation)?,
             foreign_keys: ForeignKeyChecks::new(rules)?,
+            counter: ScanCounter::new(table, &access),
             access,
             filter,
             assignments,
@@ -260,6 +267,7 @@ impl PointPlan {
         Ok(Some(PointPlan::Delete(PointDelete {
             writer: TableWriter::new(table.clone(), rules)?,
             foreign_keys: ForeignKeyChecks::new(rules)?,
+            counter: ScanCounter::new(table, &access),
             access,
             filter,
             returning: compile_optional(returning)?,
@@ -350,7 +358,9 @@ impl PointRead {
         if txn_continues && cx.txn.predict_write(key, &self.write_predictor) {
             Box::pin(cx.txn.wait_in_contention_queue()).await?;
         }
-        let Some(value) = cx.txn.get(key).await? else { return Ok(0) };
+        let value = cx.txn.get(key).await?;
+        self.counter.add(cx.node, 1, value.is_some().into());
+        let Some(value) = value else { return Ok(0) };
         self.decoder.decode(&self.layout, key, &value, row)?;
         if let Some(filter) = &self.filter
             && !filter.is_true(cx.eval, row)?
@@ -373,7 +383,7 @@ impl PointRead {
 async fn lock_row(
     cx: &mut Context<'_>,
     writer: &TableWriter,
-    access: &AccessPlan,
+    (access, counter): (&AccessPlan, &ScanCounter),
     filter: Option<&Program>,
     strength: LockStrength,
     key: &mut Vec<u8>,
@@ -383,7 +393,9 @@ async fn lock_row(
     if !access.encode_point_key(&writer.layout, cx.eval, &[], key)? {
         return Ok(false);
     }
-    let Some(value) = cx.txn.get_locked(key, strength).await? else { return Ok(false) };
+    let value = cx.txn.get_locked(key, strength).await?;
+    counter.add(cx.node, 1, value.is_some().into());
+    let Some(value) = value else { return Ok(false) };
     writer.layout.row.decode(&key[PREFIX_LEN..], &value, row)?;
     row.push(Datum::Null);
     match filter {
@@ -401,7 +413,8 @@ impl PointUpdate {
     ) -> Result<u64> {
         let PointBuffers { key, row, out } = buffers;
         let strength = self.writer.update_lock_strength(assigned_columns(&self.assignments));
-        if !lock_row(cx, &self.writer, &self.access, self.filter.as_ref(), strength, key, row).await? {
+        let access = (&self.access, &self.counter);
+        if !lock_row(cx, &self.writer, access, self.filter.as_ref(), strength, key, row).await? {
             return Ok(0);
         }
         let width = self.writer.table.columns.len();
@@ -429,7 +442,8 @@ impl PointDelete {
     ) -> Result<u64> {
         let PointBuffers { key, row, out } = buffers;
         let strength = LockStrength::Exclusive;
-        if !lock_row(cx, &self.writer, &self.access, self.filter.as_ref(), strength, key, row).await? {
+        let access = (&self.access, &self.counter);
+        if !lock_row(cx, &self.writer, access, self.filter.as_ref(), strength, key, row).await? {
             return Ok(0);
         }
         let width = self.writer.table.columns.len();

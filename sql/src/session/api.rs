@@ -12,6 +12,7 @@ use cairn_sql_catalog::system::inspect::InspectedStore;
 use cairn_sql_exec::copy::Format;
 use cairn_txn::Db;
 
+use super::monitoring::Execution;
 use super::{Credentials, Outcome, ResultSink, Session, SqlNode};
 use crate::{Result, SqlError};
 
@@ -46,7 +47,10 @@ impl Session {
         sql: &'a str,
         sink: &'a mut dyn ResultSink,
     ) -> BoxFuture<'a, Result<Outcome>> {
-        Box::pin(self.on_query(sql, sink))
+        if self.reload_settings() {
+            sink.set_statement_timeout(self.statement_timeout());
+        }
+        self.observer(Execution::Query(sql)).observe(Box::pin(self.on_query(sql, sink)))
     }
 
     /// Handles a Parse message.
@@ -56,6 +60,7 @@ impl Session {
         sql: &'a str,
         parameter_types: &'a [u32],
     ) -> BoxFuture<'a, Result<()>> {
+        self.reload_settings();
         Box::pin(self.on_parse(name, sql, parameter_types))
     }
 
@@ -69,6 +74,7 @@ impl Session {
         parameters: &'a [Option<Bytes>],
         result_formats: &'a [Format],
     ) -> BoxFuture<'a, Result<()>> {
+        self.reload_settings();
         Box::pin(self.on_bind(portal, statement, parameter_formats, parameters, result_formats))
     }
 
@@ -97,7 +103,7 @@ impl Session {
         max_rows: u32,
         sink: &'a mut dyn ResultSink,
     ) -> BoxFuture<'a, Result<Outcome>> {
-        Box::pin(self.on_execute(portal, max_rows, sink))
+        self.observer(Execution::Portal(portal)).observe(Box::pin(self.on_execute(portal, max_rows, sink)))
     }
 
     /// Handles a FunctionCall message as a separate statement. Returns the encoded result, or
@@ -116,18 +122,18 @@ impl Session {
     /// Handles a Sync message: commits the implicit transaction, or rolls it back if `failed`. A
     /// conflict at commit is retried transparently if no response has been sent yet.
     pub fn sync<'a>(&'a mut self, failed: bool, sink: &'a mut dyn ResultSink) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.on_sync(failed, sink))
+        self.observer(Execution::Continuation).observe(Box::pin(self.on_sync(failed, sink)))
     }
 
     /// Handles a CopyData message. Chunks need not end at row boundaries.
     pub fn copy_data<'a>(&'a mut self, data: &'a [u8]) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.on_copy_data(data))
+        self.observer(Execution::Continuation).observe(Box::pin(self.on_copy_data(data)))
     }
 
     /// Handles a CopyDone message. In the simple protocol, continues with the rest of the query
     /// string.
     pub fn copy_done<'a>(&'a mut self, sink: &'a mut dyn ResultSink) -> BoxFuture<'a, Result<Outcome>> {
-        Box::pin(self.on_copy_done(sink))
+        self.observer(Execution::Continuation).observe(Box::pin(self.on_copy_done(sink)))
     }
 
     /// Handles a CopyFail message and returns the error to send.

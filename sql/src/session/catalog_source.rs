@@ -18,6 +18,7 @@ use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::{Roles, SessionRoles};
 use cairn_sql_catalog::rowenc::size;
 use cairn_sql_catalog::settings::Settings;
+use cairn_sql_catalog::system::database_stats::DatabaseStats;
 use cairn_sql_catalog::system::statement_stats::StatementCounters;
 use cairn_sql_catalog::system::{
     CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
@@ -357,6 +358,22 @@ impl CatalogSource for SessionCatalogSource {
 
     fn statistics(&self, table: &TableDesc) -> Option<Arc<TableStats>> {
         self.0.node.statistics.newest(table)
+    }
+
+    fn collect_scans(&self) {
+        self.0.node.statistics.collect_scans();
+    }
+
+    fn database_stats(&self, database: Oid) -> Arc<DatabaseStats> {
+        self.depend_on(DependencyLevel::Volatile).node.statistics.database(database)
+    }
+
+    fn temp_files(&self) -> Result<Vec<(String, u64)>> {
+        let disk = &self.depend_on(DependencyLevel::Volatile).node.db().store().env().temporary;
+        // A file may be removed after it was listed.
+        let with_size =
+            |name: String| disk.open(&name, false).and_then(|file| file.len()).ok().map(|size| (name, size));
+        Ok(disk.list().map_err(cairn_txn::TxnError::Storage)?.into_iter().filter_map(with_size).collect())
     }
 
     fn activity(&self, table: &TableDesc) -> Activity {

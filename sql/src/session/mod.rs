@@ -18,6 +18,7 @@ mod function_call;
 mod historical_read;
 mod identity;
 mod invoker;
+mod monitoring;
 mod node;
 mod notice_queue;
 pub(crate) mod prepared;
@@ -39,9 +40,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::DatabaseDesc;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::settings::Settings;
+use cairn_sql_catalog::{DatabaseDesc, oids};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_exec::copy::{CopyIn, Format};
 use cairn_sql_exec::point::PointBuffers;
@@ -62,6 +63,7 @@ use commands::cursor::Cursors;
 use commands::notify::{Notifications, NotifyQueue};
 use context::{SessionContext, SessionEffects};
 use identity::{SavedIdentity, apply_default_settings, check_identity, resolve_roles};
+use monitoring::Monitoring;
 use node::listeners::Notification;
 use prepared::plan_cache::{Compiled, PlanCache};
 use prepared::portal::Portal;
@@ -202,6 +204,9 @@ pub struct Session {
     login: Arc<Role>,
     database: Arc<DatabaseDesc>,
     settings: Settings,
+    /// The catalog version whose cluster settings were last applied.
+    settings_version: u64,
+    monitoring: Monitoring,
     cancel: CancelToken,
     txn: Option<Box<Transaction>>,
     statements: PreparedStatements,
@@ -299,6 +304,11 @@ impl Session {
         let retention = node.db().history_retention().as_secs_f64();
         settings.set_internal("cairn.history_retention", &format!("{retention}s"));
         let catalog = node.catalog();
+        if let Some(directory) = node.data_directory.get()
+            && (login.is_superuser || catalog.roles.inherits(login.id, oids::READ_ALL_SETTINGS))
+        {
+            settings.set_internal("data_directory", directory);
+        }
         apply_default_settings(&mut settings, &login, &database, &catalog.roles);
         for (name, value) in &client.settings {
             check_identity(&settings, &login, &catalog.roles, name, Some(value))?;
@@ -330,7 +340,9 @@ impl Session {
                 waits_for: None,
             },
         );
-        Ok(Session::assemble(node, id, login, database, settings, cancel, recent_writes))
+        let session = Session::assemble(node, id, login, database, settings, cancel, recent_writes);
+        session.log_connection();
+        Ok(session)
     }
 
     fn assemble(
@@ -344,12 +356,15 @@ impl Session {
     ) -> Session {
         let reported = ReportedSettings::new(&settings);
         let notifications = Notifications::new(database.id);
+        let stats = node.statistics.database(database.id);
         Session {
             node: node.clone(),
             id,
             login,
             database,
             settings,
+            settings_version: 0,
+            monitoring: Monitoring::start(stats.clone(), node.db().store().env().clock.monotonic_nanos()),
             cancel,
             txn: None,
             statements: PreparedStatements::default(),
@@ -369,7 +384,7 @@ impl Session {
             has_advisory: false,
             scratch: PointBuffers::default(),
             routines: RoutineState::default(),
-            temp_space: Arc::default(),
+            temp_space: Arc::new(TempSpace::new(stats)),
             session_changes: SchemaChanges::default(),
             definer: None,
             historical_rows: None,
@@ -474,7 +489,8 @@ impl Session {
         self.portals.remove("");
         let started = self.monotonic_nanos();
         let outcome = self.run_query_string(sql, sink).await;
-        self.record_metrics(started, outcome.is_err());
+        self.record_execution(started, outcome.is_err(), Some(sql));
+        self.monitoring.statement = (!matches!(outcome, Ok(Outcome::Done))).then(|| sql.into());
         if outcome.is_err() {
             self.flush_notices(sink);
             self.batch = QueryString::default();
@@ -515,6 +531,9 @@ impl Session {
         self.run_post_commit().await;
         self.report_active(sql.into());
         let outcome = self.prepare(name, sql, parameter_types).await;
+        if outcome.is_err() {
+            self.monitoring.statement = Some(sql.into());
+        }
         self.after_message(outcome).await
     }
 
@@ -528,6 +547,9 @@ impl Session {
     ) -> Result<()> {
         let outcome =
             self.bind_portal(portal, statement, parameter_formats, parameters, result_formats).await;
+        if outcome.is_err() {
+            self.monitoring.statement = self.statements.get(statement).map(|prepared| prepared.text.clone());
+        }
         self.after_message(outcome).await
     }
 
@@ -565,12 +587,16 @@ impl Session {
         let started = self.monotonic_nanos();
         if let Some(portal) = self.portals.get(portal) {
             self.report_active(portal.prepared.text.clone());
+            self.monitoring.statement = Some(portal.prepared.text.clone());
+            if let Some(statement) = portal.prepared.statement.as_deref().filter(|_| portal.is_fresh()) {
+                self.log_statement(statement, &portal.prepared.text);
+            }
         }
         self.begin_execute(portal, max_rows);
         let start = sink.mark();
         let outcome = self.execute_portal(portal, max_rows, sink).await;
         let outcome = self.end_step(outcome, start, sink).await;
-        self.record_metrics(started, outcome.is_err());
+        self.record_execution(started, outcome.is_err(), None);
         if let Some(txn) = &mut self.txn {
             // All statements up to the next Sync share this transaction.
             txn.shared = true;
@@ -585,11 +611,15 @@ impl Session {
     }
 
     /// Records the latency and outcome of an execution that started at monotonic time `started`.
-    fn record_metrics(&self, started: u64, failed: bool) {
-        let metrics = self.node.metrics();
-        metrics.execution.observe((self.monotonic_nanos() - started) as f64 * 1e-9);
+    /// `sql` is the text of a simple query.
+    fn record_execution(&self, started: u64, failed: bool, sql: Option<&str>) {
+        let (metrics, nanos) = (self.node.metrics(), self.monotonic_nanos() - started);
+        metrics.execution.observe(nanos as f64 * 1e-9);
+        self.monitoring.stats.active_micros.add(nanos / 1000);
         if failed {
             metrics.errors.inc();
+        } else {
+            self.log_duration(nanos, sql);
         }
     }
 
@@ -631,7 +661,7 @@ impl Session {
                 };
                 let outcome = self.after_message(outcome).await;
                 if let Some(started) = started {
-                    self.record_metrics(started, outcome.is_err());
+                    self.record_execution(started, outcome.is_err(), None);
                 }
                 outcome
             }
@@ -641,6 +671,9 @@ impl Session {
             }
             (false, _) => Ok(()),
         };
+        if outcome.is_ok() {
+            self.monitoring.statement = None;
+        }
         if self.txn.is_none() {
             self.portals.clear();
         }
@@ -697,6 +730,7 @@ impl Session {
         *self.advisory.lock().await = AdvisoryLocks::default();
         self.node.listeners().unregister(self.id);
         self.node.unregister(self.id);
+        self.log_disconnection();
     }
 
     /// Returns the queue for LISTEN and NOTIFY actions. Begins a transaction unless one is open.

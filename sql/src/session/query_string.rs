@@ -49,6 +49,7 @@ impl Session {
                 sink.set_statement_timeout(self.statement_timeout());
             }
             let item = SimpleStatement { statement, text: self.batch.text[text].into() };
+            self.log_statement(&item.statement, &item.text);
             self.begin_step(Some(RetryAction::Item(item.clone())));
             let start = sink.mark();
             let outcome = self.run_simple(&item, self.batch.is_done(), sink).await;

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use super::commands::context::CommandContext;
 use super::commands::current_of::bind_current_of;
 use super::commands::set::change_setting;
+use super::monitoring::StatementClass;
 use super::prepared::plan_cache::{Compiled, Executable, PlanKey};
 use super::prepared::portal::{PortalState, Prepared, RunningQuery};
 use super::retry::{RecordedQuery, RetryAction};
@@ -187,6 +188,7 @@ impl Session {
         }
         let original_text: Arc<str> = sql.into();
         self.report_active(original_text.clone());
+        self.log_statement_as(if plan.changes_rows { StatementClass::Mod } else { StatementClass::All }, sql);
         let prepared = Prepared {
             statement: statement.map(Arc::new),
             text: fingerprint,
@@ -245,6 +247,9 @@ impl Session {
         let now = self.node.db().store().env().clock.wall_micros();
         self.node.update_session(self.id, |entry| {
             entry.query = text;
+            if entry.state.starts_with("idle in transaction") {
+                self.monitoring.stats.idle_in_transaction_micros.add(now.saturating_sub(entry.state_change));
+            }
             entry.state = "active";
             (entry.query_start, entry.state_change) = (now, now);
             if entry.xact_start == 0 {

@@ -417,10 +417,14 @@ impl Session {
                     self.commit_temporary(&txn.changes);
                 }
                 report_row_changes(&self.node, &self.effects, &self.session_changes.temporary, &txn.txn);
+                self.count_commit(&txn.txn);
                 self.settings.commit();
                 self.journal.disable();
             }
-            Err(_) => self.settings.restore(&txn.saved),
+            Err(_) => {
+                self.count_rollback();
+                self.settings.restore(&txn.saved);
+            }
         }
         if has_ddl && self.temp_guard.is_some() {
             Box::pin(self.release_temporary_roles()).await;
@@ -477,6 +481,7 @@ impl Session {
     /// Rolls back the open transaction, if any.
     pub(super) async fn rollback(&mut self) {
         if let Some(mut txn) = self.txn.take() {
+            self.count_rollback();
             self.end_portals();
             self.journal.disable();
             txn.txn.rollback().await;

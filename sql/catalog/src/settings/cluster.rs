@@ -7,7 +7,8 @@ use cairn_sql_types::Result;
 use cairn_txn::{Db, Txn, TxnOptions};
 
 use super::definition::DEFINITIONS;
-use super::{SettingContext, Settings, cannot_change, find, is_identity_setting, unknown_setting};
+use super::value::parse_with_previous;
+use super::{DEFAULTS, SettingContext, Settings, cannot_change, find, is_identity_setting, unknown_setting};
 use crate::counter::format_key;
 use crate::role::{CLUSTER_SETTINGS_ROW, Role, Roles};
 use crate::rowenc::ids;
@@ -17,13 +18,47 @@ impl Settings {
     /// Returns the built-in defaults for `user`, overridden by the cluster settings.
     pub fn with_cluster_defaults(user: &str, roles: &Roles) -> Settings {
         let mut settings = Settings::new(user);
-        for (_, name, value) in &roles.cluster().settings {
-            // A value that another version accepted must not prevent logins.
-            if let Err(error) = settings.assign(name, Some(value), false) {
-                tracing::warn!(setting = name, %error, "ignored an invalid cluster setting");
+        settings.apply_cluster_settings(roles);
+        settings
+    }
+
+    /// Applies changed cluster settings to an open session, which must be between transactions.
+    /// Values from more specific sources stay in effect. Returns whether anything may have changed.
+    pub fn reload(&mut self, roles: &Roles) -> bool {
+        if *self.cluster == roles.cluster().settings[..] {
+            return false;
+        }
+        // The client has already encoded its next message.
+        for values in [&mut self.session, &mut self.initial] {
+            Arc::make_mut(values).overridden.extend(find("client_encoding"));
+        }
+        self.apply_cluster_settings(roles);
+        true
+    }
+
+    fn apply_cluster_settings(&mut self, roles: &Roles) {
+        let new = &roles.cluster().settings;
+        let old = std::mem::replace(&mut self.cluster, new[..].into());
+        for (_, name, _) in old.iter().chain(new) {
+            let Some(index) = find(name) else { continue };
+            let mut value = DEFAULTS.builtin[index].clone();
+            if let Some((.., text)) = new.iter().rfind(|(_, other, _)| other == name) {
+                match parse_with_previous(&DEFINITIONS[index], text, &value.text, false) {
+                    Ok(parsed) => value = parsed,
+                    // A value that another version accepted must not prevent logins.
+                    Err(error) => {
+                        tracing::warn!(setting = name, %error, "ignored an invalid cluster setting")
+                    }
+                }
+            }
+            for values in [&mut self.session, &mut self.initial] {
+                if !values.overridden.contains(&index) {
+                    Arc::make_mut(values).builtin[index] = value.clone();
+                }
             }
         }
-        settings
+        self.current = self.session.clone();
+        self.generation += 1;
     }
 
     /// Checks that `name` can be set for the cluster and that `value`, if given, is valid.

@@ -220,6 +220,12 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         "Whether the server retries after conflicts. Turn off to test client retry logic.",
     ),
     setting(
+        "cairn.trace_sample_rate",
+        "0.01",
+        SettingKind::Real(1.0),
+        "Fraction of statements that are traced, if the node exports traces.",
+    ),
+    setting(
         "check_function_bodies",
         "on",
         SettingKind::Bool,
@@ -234,11 +240,23 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         ]),
         "Lowest level of messages sent to the client.",
     ),
+    setting(
+        "data_directory",
+        "",
+        SettingKind::Fixed,
+        "Directory of the store; empty for roles without pg_read_all_settings.",
+    ),
     reported(
         "DateStyle",
         "ISO, MDY",
         SettingKind::DateStyle,
         "Display format of dates and field order of ambiguous input.",
+    ),
+    setting(
+        "deadlock_timeout",
+        "1s",
+        SettingKind::Int(1, i32::MAX as i64, Unit::Millis),
+        "Wait after which log_lock_waits logs. Deadlock detection does not depend on it.",
     ),
     setting(
         "default_statistics_target",
@@ -312,6 +330,42 @@ static IMPLEMENTED: &[SettingDefinition] = &[
     setting("lc_numeric", "C", SettingKind::Only("C"), "Format of numbers."),
     setting("lc_time", "C", SettingKind::Only("C"), "Format of dates."),
     setting("lock_timeout", "0", MILLIS, "Maximum time to wait for a lock."),
+    setting("log_connections", "off", SettingKind::Bool, "Whether successful logins are logged."),
+    setting("log_disconnections", "off", SettingKind::Bool, "Whether the end of each session is logged."),
+    setting("log_duration", "off", SettingKind::Bool, "Whether the duration of each statement is logged."),
+    setting(
+        "log_error_verbosity",
+        "default",
+        SettingKind::EnumExcept(&["terse", "default", "verbose"], "verbose"),
+        "With terse, logged errors have no detail, hint or context.",
+    ),
+    setting(
+        "log_lock_waits",
+        "off",
+        SettingKind::Bool,
+        "Whether lock waits longer than deadlock_timeout are logged.",
+    ),
+    setting(
+        "log_min_duration_statement",
+        "-1",
+        SettingKind::Int(-1, i32::MAX as i64, Unit::Millis),
+        "Duration from which a statement is logged as slow; -1 means never.",
+    ),
+    setting(
+        "log_min_error_statement",
+        "error",
+        SettingKind::Enum(&[
+            "debug5", "debug4", "debug3", "debug2", "debug1", "info", "notice", "warning", "error", "log",
+            "fatal", "panic",
+        ]),
+        "Lowest severity of errors that are logged with their statement.",
+    ),
+    setting(
+        "log_statement",
+        "none",
+        SettingKind::Enum(&["none", "ddl", "mod", "all"]),
+        "Statements that are logged before they run: none, ddl, mod or all.",
+    ),
     setting(
         "maintenance_work_mem",
         "64MB",
@@ -409,14 +463,21 @@ static IMPLEMENTED: &[SettingDefinition] = &[
 ];
 
 /// Parameters that have one value for the whole cluster.
-static CLUSTER_ONLY: &[&str] =
-    &["autovacuum", "autovacuum_analyze_scale_factor", "autovacuum_analyze_threshold", "autovacuum_naptime"];
+static CLUSTER_ONLY: &[&str] = &[
+    "autovacuum",
+    "autovacuum_analyze_scale_factor",
+    "autovacuum_analyze_threshold",
+    "autovacuum_naptime",
+    "log_connections",
+    "log_disconnections",
+];
 
-/// Parameters that only superusers can change, as in PostgreSQL 15.
+/// Parameters that only superusers can change. For PostgreSQL's parameters, as in version 15.
 static SUPERUSER_ONLY: &[&str] = &[
     "allow_in_place_tablespaces",
     "allow_system_table_mods",
     "backtrace_functions",
+    "cairn.trace_sample_rate",
     "commit_delay",
     "compute_query_id",
     "deadlock_timeout",
@@ -484,20 +545,14 @@ static SINGLE_VALUED: &[(&str, &str)] = &[
     ("jit_dump_bitcode", "off"),
     ("lo_compat_privileges", "off"),
     ("local_preload_libraries", ""),
-    ("log_duration", "off"),
     ("log_executor_stats", "off"),
-    ("log_error_verbosity", "default"),
-    ("log_lock_waits", "off"),
     ("log_min_duration_sample", "-1"),
-    ("log_min_duration_statement", "-1"),
-    ("log_min_error_statement", "panic"),
     ("log_min_messages", "warning"),
-    ("log_parameter_max_length", "-1"),
+    ("log_parameter_max_length", "0"),
     ("log_parameter_max_length_on_error", "0"),
     ("log_parser_stats", "off"),
     ("log_planner_stats", "off"),
     ("log_replication_commands", "off"),
-    ("log_statement", "none"),
     ("log_statement_sample_rate", "1"),
     ("log_statement_stats", "off"),
     ("log_temp_files", "-1"),
@@ -568,7 +623,6 @@ static IGNORED: &[(&str, &str, SettingKind)] = &[
     ("cpu_operator_cost", "0.0025", COST),
     ("cpu_tuple_cost", "0.01", COST),
     ("cursor_tuple_fraction", "0.1", SettingKind::Real(1.0)),
-    ("deadlock_timeout", "1s", SettingKind::Int(1, i32::MAX as i64, Unit::Millis)),
     ("default_toast_compression", "pglz", SettingKind::Enum(&["pglz", "lz4"])),
     ("effective_cache_size", "4GB", SettingKind::Int(1, i32::MAX as i64, Unit::Pages)),
     ("effective_io_concurrency", "1", SettingKind::Int(0, 1000, Unit::None)),

@@ -22,7 +22,7 @@ use cairn_sql_parser::ast::{Isolation, TransactionModes};
 use cairn_sql_types::context::{DateOrder, DateStyle, IntervalStyle, TextContext};
 use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use hashbrown::HashMap;
 
 use crate::role::permission_denied;
@@ -38,6 +38,9 @@ pub use value::parse_bool;
 struct SettingValues {
     /// Indexed like [`DEFINITIONS`].
     builtin: Vec<ParsedSetting>,
+    /// Indexes of the values that take precedence over the cluster settings, because they come from
+    /// the database, the role, a startup option or SET.
+    overridden: BTreeSet<usize>,
     /// User-defined settings. As in PostgreSQL, their names contain a dot.
     custom: BTreeMap<String, Arc<str>>,
 }
@@ -117,6 +120,8 @@ pub struct Settings {
     session: Arc<SettingValues>,
     /// The values at session start, which RESET restores.
     initial: Arc<SettingValues>,
+    /// The cluster settings that were last applied.
+    cluster: Arc<[(Oid, String, String)]>,
     /// Incremented on every change, so that derived state can be cached.
     generation: u64,
     /// Custom settings that the session has ever set. They show as empty if they have no value.
@@ -134,6 +139,7 @@ impl Settings {
             current: values.clone(),
             session: values.clone(),
             initial: values,
+            cluster: Arc::default(),
             generation: 0,
             named: Arc::default(),
             modes: Arc::default(),
@@ -154,6 +160,9 @@ impl Settings {
 
     /// Records the current values as those of session start.
     pub fn set_initial(&mut self) {
+        if self.current.overridden != self.session.overridden {
+            Arc::make_mut(&mut self.current).overridden.clone_from(&self.session.overridden);
+        }
         self.initial = self.current.clone();
         self.session = self.current.clone();
     }
@@ -272,6 +281,7 @@ impl Settings {
             return self.set_custom(name, value, local);
         };
         let definition = &DEFINITIONS[index];
+        let is_override = value.is_some() || self.initial.overridden.contains(&index);
         let value = match value {
             None => self.initial.builtin[index].clone(),
             Some(text) => parse_with_previous(definition, text, &self.current.builtin[index].text, false)?,
@@ -279,7 +289,12 @@ impl Settings {
         self.generation += 1;
         Arc::make_mut(&mut self.current).builtin[index] = value.clone();
         if !local {
-            Arc::make_mut(&mut self.session).builtin[index] = value;
+            let session = Arc::make_mut(&mut self.session);
+            session.builtin[index] = value;
+            match is_override {
+                true => session.overridden.insert(index),
+                false => session.overridden.remove(&index),
+            };
         }
         Ok(())
     }
@@ -501,7 +516,7 @@ impl Settings {
 static DEFAULTS: LazyLock<Arc<SettingValues>> = LazyLock::new(|| {
     let builtin =
         DEFINITIONS.iter().map(|d| parse(d, d.default, true).expect("defaults are valid")).collect();
-    Arc::new(SettingValues { builtin, custom: BTreeMap::new() })
+    Arc::new(SettingValues { builtin, overridden: BTreeSet::new(), custom: BTreeMap::new() })
 });
 
 /// Maps each canonical name to its index in [`DEFINITIONS`].
@@ -509,7 +524,7 @@ static POSITIONS: LazyLock<HashMap<&'static str, usize>> =
     LazyLock::new(|| DEFINITIONS.iter().enumerate().map(|(position, d)| (d.name, position)).collect());
 
 /// Settings that are read for every message or transaction.
-const FREQUENT: [&str; 10] = [
+const FREQUENT: [&str; 14] = [
     "plan_cache_mode",
     "cairn.retry_conflicts",
     "statement_timeout",
@@ -520,6 +535,10 @@ const FREQUENT: [&str; 10] = [
     "default_transaction_isolation",
     "default_transaction_read_only",
     "default_transaction_deferrable",
+    "log_duration",
+    "log_lock_waits",
+    "log_min_duration_statement",
+    "log_statement",
 ];
 
 /// Looks up a name in [`POSITIONS`]. For a frequent setting the compiler resolves the comparison,

@@ -2,6 +2,7 @@
 //!
 //! The views themselves are defined in `cairn-sql-system`, which calls [`register`].
 
+pub mod database_stats;
 pub mod inspect;
 pub mod statement_stats;
 mod view_cache;
@@ -15,6 +16,7 @@ use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, Result, TextContext, TypeKind};
 use cairn_txn::LockEntry;
 
+use self::database_stats::DatabaseStats;
 use self::inspect::{ColumnFilters, InspectedStore, StoreRows};
 use self::statement_stats::{StatementCounters, StatementKey};
 use crate::activity::Activity;
@@ -419,6 +421,16 @@ pub trait CatalogSource: Send + Sync {
     /// Returns the newer of a table's manual and automatic statistics.
     fn statistics(&self, table: &TableDesc) -> Option<Arc<TableStats>> {
         table.stats.clone()
+    }
+    /// Brings the scan counters of tables and databases up to date.
+    fn collect_scans(&self) {}
+    /// Returns this node's counters for a database.
+    fn database_stats(&self, _database: Oid) -> Arc<DatabaseStats> {
+        Arc::default()
+    }
+    /// Returns the names and sizes in bytes of this node's temporary files.
+    fn temp_files(&self) -> Result<Vec<(String, u64)>> {
+        Ok(Vec::new())
     }
     /// Returns a table's activity counters.
     fn activity(&self, _table: &TableDesc) -> Activity {

@@ -22,6 +22,7 @@ use super::hash::{NO_ROW, join_rows};
 use crate::scan::decode::{BatchDecoder, scan_column_kind};
 use crate::scan::index_cursor::IndexCursor;
 use crate::scan::{dangling_entry_error, fetch_keys, read_row};
+use crate::statistics::scans::ScanCounter;
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
 /// Maximum number of matches to collect before fetching their rows.
@@ -38,6 +39,7 @@ pub struct LookupJoinPlan {
     decoder: BatchDecoder,
     is_index_only: bool,
     residual: Option<Program>,
+    counter: ScanCounter,
 }
 
 impl LookupJoinPlan {
@@ -56,7 +58,8 @@ impl LookupJoinPlan {
         let is_index_only = index_decoder.is_some();
         let decoder = index_decoder.unwrap_or_else(|| BatchDecoder::for_rows(table, &layout, columns));
         let kinds = columns.iter().map(|c| scan_column_kind(table, *c)).collect();
-        LookupJoinPlan { kind, left, layout, access, kinds, decoder, is_index_only, residual }
+        let counter = ScanCounter::new(table, &access);
+        LookupJoinPlan { kind, left, layout, access, kinds, decoder, is_index_only, residual, counter }
     }
 }
 
@@ -264,6 +267,7 @@ impl LookupBatch {
             }
             self.fetch(plan, cx).await?
         };
+        plan.counter.add(cx.node, 0, left.len());
         let mut right: Vec<u32> = (0..left.len() as u32).collect();
         if let Some(residual) = &plan.residual {
             let pairs = join_rows(&self.batch, &left, &columns, &plan.kinds, &right);
@@ -316,6 +320,7 @@ impl Operator for LookupJoin {
             loop {
                 let Some(probe) = &mut self.probe else {
                     let Some(batch) = self.left.next(cx).await? else { return Ok(None) };
+                    plan.counter.add(cx.node, batch.len(), 0);
                     self.probe = Some(LookupBatch::new(batch.compact()));
                     continue;
                 };

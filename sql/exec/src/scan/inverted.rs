@@ -44,6 +44,7 @@ impl InvertedIndexScan {
     async fn find_matches(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let plan = &self.plan;
         if self.terms.is_none() {
+            plan.counter.add(cx.node, 1, 0);
             let cursor = IndexCursor::open(&plan.access, &plan.layout, cx.eval, &[])?;
             let term = |cursor| PostingCursor { cursor, buffered: VecDeque::new() };
             self.terms = Some(cursor.split().into_iter().map(term).collect());
@@ -116,6 +117,7 @@ impl Operator for InvertedIndexScan {
                 }
                 let (mut batch, fetched) = fetch_rows(cx, &self.matches, &self.decoder, LOOKUP_ROWS).await?;
                 self.matches.drain(..fetched);
+                self.plan.counter.add(cx.node, 0, batch.len());
                 self.plan.filter.filter(cx.eval, &mut batch)?;
                 if !batch.is_empty() {
                     return Ok(Some(batch));

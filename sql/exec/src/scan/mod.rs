@@ -34,6 +34,7 @@ use self::inverted::InvertedIndexScan;
 use self::parallel::{KeySample, ParallelScan, ParallelScanStep, ScanPipeline};
 use self::prefilter::PrefilterPass;
 use self::runtime_filter::RuntimeFilter;
+use crate::statistics::scans::ScanCounter;
 use crate::{Context, ExecState, Operator, Plan};
 
 /// Maximum rows per chunk. This is several batches, because each chunk opens new storage iterators.
@@ -68,6 +69,7 @@ pub struct ScanPlan {
     method: ScanMethod,
     pub(crate) filter: ScanFilter,
     limit: Option<u64>,
+    counter: ScanCounter,
 }
 
 impl ScanPlan {
@@ -89,7 +91,7 @@ impl ScanPlan {
                 None => ScanMethod::Lookup(row_decoder()),
             }
         };
-        ScanPlan { layout, access, method, filter, limit }
+        ScanPlan { counter: ScanCounter::new(table, &access), layout, access, method, filter, limit }
     }
 }
 
@@ -138,13 +140,16 @@ impl Operator for TableScan {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             if self.cursor.is_none() {
+                self.plan.counter.add(cx.node, 1, 0);
                 self.cursor = Some(IndexCursor::open(&self.plan.access, &self.plan.layout, cx.eval, &[])?);
             }
             let cursor = self.cursor.as_mut().expect("the cursor was opened above");
             loop {
                 cx.check_cancel()?;
                 if let Some(parallel) = &mut self.parallel {
-                    match parallel.next().await? {
+                    let step = parallel.next().await?;
+                    self.plan.counter.add(cx.node, 0, parallel.take_rows_read());
+                    match step {
                         ParallelScanStep::Rows(batch) => return Ok(Some(batch)),
                         ParallelScanStep::Fallback(rest) => cursor.restore_span(rest),
                         ParallelScanStep::End => {}
@@ -170,6 +175,7 @@ impl Operator for TableScan {
                             let mut chunk = ScanChunk::new(decoder, &self.filter, wanted as usize);
                             cursor.visit(cx, &mut |key, value| chunk.add(key, value)).await?;
                             let (rows, before) = (chunk.rows(), self.scanned);
+                            plan.counter.add(cx.node, 0, rows);
                             self.scanned += rows.max(chunk.bytes() >> 10);
                             batch = chunk.finish(cx.eval)?;
                             if before < LARGE_SCAN_ROWS && self.scanned >= LARGE_SCAN_ROWS {
@@ -191,6 +197,7 @@ impl Operator for TableScan {
                 }
                 if let ScanMethod::Lookup(decoder) = &plan.method {
                     batch = self.pending.fetch(cx, decoder, plan.limit.is_some()).await?;
+                    plan.counter.add(cx.node, 0, batch.len());
                     self.filter.filter(cx.eval, &mut batch)?;
                 }
                 if !batch.is_empty() {

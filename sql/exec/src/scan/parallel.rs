@@ -82,6 +82,8 @@ struct SegmentQueue {
     /// Only this many segments at the front of the queue may be read.
     read_ahead: usize,
     next_id: u64,
+    /// See [`ParallelScan::take_rows_read`].
+    rows_read: usize,
     /// Set when the leader has dropped the scan.
     is_closed: bool,
 }
@@ -132,6 +134,7 @@ impl ParallelScan {
             segments: [ScanSegment::Unclaimed(span.clone(), sample)].into(),
             read_ahead: (workers + 1) * SEGMENTS_PER_TASK,
             next_id: 0,
+            rows_read: 0,
             is_closed: false,
         };
         let shared = Arc::new(ParallelScanState {
@@ -147,6 +150,11 @@ impl ParallelScan {
             shared.runtime.spawn("parallel scan", Box::pin(run_worker(shared.clone())));
         }
         Ok(Some(ParallelScan { shared, remaining: span.clone() }))
+    }
+
+    /// Returns the number of rows, before filtering, in the segments finished since the last call.
+    pub fn take_rows_read(&self) -> usize {
+        std::mem::take(&mut self.shared.queue.lock().rows_read)
     }
 
     /// Returns the next step. Must not be called again after any result other than rows.
@@ -295,6 +303,7 @@ impl ParallelScanState {
             .position(is_claimed_segment)
             .expect("a claimed segment stays in the queue until it has been read");
         queue.segments[position] = ScanSegment::Done(batches);
+        queue.rows_read += rows;
         let last = rest.as_ref().unwrap_or(&span.end).clone();
         let read = KeySample { first: span.start, last, rows };
         if let Some(start) = rest {

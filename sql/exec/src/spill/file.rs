@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_kv::env::{Disk, DiskFile};
+use cairn_sql_catalog::system::database_stats::DatabaseStats;
 use cairn_sql_types::{Result, SqlError, SqlState};
 
 use crate::Context;
@@ -11,9 +12,20 @@ use crate::Context;
 /// File name prefix of temporary files.
 const PREFIX: &str = "spill-";
 
-/// The total size in bytes of a session's temporary files.
+/// Accounts for a session's temporary files.
 #[derive(Debug, Default)]
-pub struct TempSpace(AtomicU64);
+pub struct TempSpace {
+    /// Total size of the files that exist.
+    bytes: AtomicU64,
+    stats: Arc<DatabaseStats>,
+}
+
+impl TempSpace {
+    /// Creates an account that also counts its files in `stats`.
+    pub fn new(stats: Arc<DatabaseStats>) -> TempSpace {
+        TempSpace { bytes: AtomicU64::new(0), stats }
+    }
+}
 
 /// A temporary file shared by several runs. Each run appends blocks and records their offsets. The
 /// file is removed when the last reference is dropped.
@@ -51,7 +63,7 @@ impl TempFile {
     pub fn append(&self, bytes: &[u8]) -> Result<u64> {
         let len = bytes.len() as u64;
         let offset = self.end.fetch_add(len, Ordering::Relaxed);
-        if self.space.0.fetch_add(len, Ordering::Relaxed) + len > self.limit {
+        if self.space.bytes.fetch_add(len, Ordering::Relaxed) + len > self.limit {
             return Err(SqlError::new(
                 SqlState::CONFIGURATION_LIMIT,
                 format!("temporary file size exceeds temp_file_limit ({}kB)", self.limit / 1024),
@@ -72,7 +84,9 @@ impl TempFile {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        self.space.0.fetch_sub(*self.end.get_mut(), Ordering::Relaxed);
+        self.space.stats.temp_files.add(1);
+        self.space.stats.temp_bytes.add(*self.end.get_mut());
+        self.space.bytes.fetch_sub(*self.end.get_mut(), Ordering::Relaxed);
         if let Err(error) = self.disk.remove(&self.name) {
             tracing::warn!(%error, "failed to remove temporary file; it will be removed at the next startup");
         }

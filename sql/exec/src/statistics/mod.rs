@@ -10,6 +10,7 @@
 //! whichever result is newer.
 
 pub mod sample;
+pub(crate) mod scans;
 mod store;
 pub mod worker;
 
@@ -18,10 +19,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_sql_catalog::activity::{Activity, ActivityDeltas};
+use cairn_sql_catalog::system::database_stats::DatabaseStats;
 use cairn_sql_catalog::{TableDesc, TableStats};
 use cairn_sql_types::Oid;
 use parking_lot::{Mutex, RwLock};
 
+use scans::ScanRegistry;
 use store::AutoStats;
 
 /// A node's cache of the two system tables, and the activity that it has not stored yet.
@@ -32,6 +35,8 @@ pub struct StatisticsCache {
     stored: Mutex<BTreeMap<Oid, Activity>>,
     automatic: RwLock<BTreeMap<Oid, AutoStats>>,
     generation: AtomicU64,
+    scans: Mutex<ScanRegistry>,
+    databases: Mutex<BTreeMap<Oid, Arc<DatabaseStats>>>,
 }
 
 impl StatisticsCache {
@@ -39,8 +44,13 @@ impl StatisticsCache {
     /// appear after about twice `autovacuum_naptime`.
     pub fn activity(&self, table: &TableDesc) -> Activity {
         let pending = self.pending.lock();
-        let stored = self.stored.lock().get(&table.id).copied().unwrap_or_default();
+        let stored = self.stored.lock().get(&table.id).cloned().unwrap_or_default();
         pending.added_to(stored, table)
+    }
+
+    /// Returns this node's counters for a database.
+    pub fn database(&self, database: Oid) -> Arc<DatabaseStats> {
+        self.databases.lock().entry(database).or_default().clone()
     }
 
     /// Returns the newer of a table's manual and automatic statistics.

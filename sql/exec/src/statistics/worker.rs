@@ -102,6 +102,7 @@ impl Worker {
     async fn run_round(&mut self, node: &ExecEnv) -> Result<()> {
         self.flush(node).await?;
         reload(node).await?;
+        node.statistics.databases.lock().retain(|database, _| node.catalog().get(*database).is_some());
         if !node.db().has_lease() {
             return Ok(());
         }
@@ -185,11 +186,12 @@ impl Worker {
 /// Moves the pending deltas into the cached counters, so that readers see no change, and returns
 /// them.
 fn take_pending(node: &ExecEnv) -> ActivityDeltas {
+    node.statistics.collect_scans();
     let mut pending = node.statistics.pending.lock();
     let (mut stored, catalog) = (node.statistics.stored.lock(), node.catalog());
     for table in pending.tables().into_iter().filter_map(|table| catalog.table(table)) {
         let activity = stored.entry(table.id).or_default();
-        *activity = pending.added_to(*activity, table);
+        *activity = pending.added_to(std::mem::take(activity), table);
     }
     std::mem::take(&mut *pending)
 }

@@ -899,6 +899,8 @@ pub struct Vacuum {
     pub freeze: bool,
     pub verbose: bool,
     pub skip_locked: bool,
+    /// Also removes the history that is within the retention period.
+    pub purge_history: bool,
 }
 
 /// COPY.

@@ -410,6 +410,7 @@ impl Parser<'_> {
                     "freeze" => vacuum.freeze = p.option_bool()?,
                     "verbose" => vacuum.verbose = p.option_bool()?,
                     "skip_locked" => vacuum.skip_locked = p.option_bool()?,
+                    "purge_history" => vacuum.purge_history = p.option_bool()?,
                     // Ignored: these options apply only to PostgreSQL's storage.
                     "disable_page_skipping" | "process_toast" | "truncate" => {
                         p.option_bool()?;

@@ -73,6 +73,11 @@ impl AccessPlan {
         })
     }
 
+    /// Returns whether this reads the primary index without any condition.
+    pub fn is_sequential(&self) -> bool {
+        self.index == 0 && self.prefix.is_empty() && self.conditions.is_empty()
+    }
+
     /// Returns the search mode if this is an inverted index scan. Each span then contains the
     /// entries of one term, ordered by primary key.
     pub fn search(&self) -> Option<SearchStrategy> {

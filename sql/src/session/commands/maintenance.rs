@@ -12,7 +12,7 @@ use cairn_sql_catalog::rowenc::{key, object_lock};
 use cairn_sql_catalog::{CatalogReader, IndexDesc, TableDesc};
 use cairn_sql_ddl::garbage;
 use cairn_sql_parser::ast::{Analyze, Ident, Vacuum, VacuumRelation};
-use cairn_txn::{LockStrength, Txn, TxnError};
+use cairn_txn::{LockStrength, Txn, TxnError, unless_canceled};
 
 use super::analyze::{analyze_table, refresh_row_count, report_activity};
 use super::context::CommandContext;
@@ -57,6 +57,12 @@ pub(crate) async fn vacuum(
 ) -> Result<String> {
     check_not_in_recovery(cx.node(), "VACUUM")?;
     cx.check_not_in_block("VACUUM")?;
+    if vacuum.purge_history {
+        cx.view().acting.require_superuser("must be superuser to purge history")?;
+        if !vacuum.tables.is_empty() {
+            return Err(SqlError::unsupported("PURGE_HISTORY with a table list"));
+        }
+    }
     run_maintenance(cx, MaintenanceCommand::Vacuum(vacuum), MAX_RETRIES, sink).await?;
     Ok("VACUUM".into())
 }
@@ -97,7 +103,16 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
             .iter()
             .filter(|_| vacuum.verbose)
             .for_each(|target| report_verbose(cx, "vacuuming", &target.table, sink));
-        cx.node().db().vacuum(&[(Bytes::new(), Bytes::new())], cx.cancel()).await?;
+        if vacuum.purge_history {
+            // Remove dropped tables first, because compacting them needs space that may be missing.
+            // Collecting a span without keys only raises the threshold.
+            let no_keys = (Bytes::new(), Bytes::from_static(&[0]));
+            cx.node().db().collect_garbage(&[no_keys], cx.cancel()).await?;
+            unless_canceled(cx.cancel(), Box::pin(garbage::collect(cx.node().env()))).await??;
+            cx.node().db().collect_all_garbage(cx.cancel()).await?;
+        } else {
+            cx.node().db().vacuum(&[(Bytes::new(), Bytes::new())], cx.cancel()).await?;
+        }
         // If this is canceled, the node's background collector finishes the work.
         tokio::select! {
             biased;

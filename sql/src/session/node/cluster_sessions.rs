@@ -131,7 +131,7 @@ impl SqlNode {
     /// Returns the sessions of all other nodes by process id. Each node applies `signal` before it
     /// responds.
     pub async fn fetch_remote_sessions(&self, signal: Option<SessionSignal>) -> BTreeMap<u32, SessionEntry> {
-        let request = SessionsRequest { signal, last_write: None }.encode_to_vec();
+        let request = SessionsRequest { signal, ..Default::default() }.encode_to_vec();
         let responses = self.db().broadcast(request.into()).await.into_iter();
         let sessions = responses
             .filter_map(|response| SessionsResponse::decode(response).ok())
@@ -145,7 +145,7 @@ impl SqlNode {
         if let Some(change) = self.local_last_write(&lookup) {
             return Some(change);
         }
-        let request = SessionsRequest { signal: None, last_write: Some(lookup) }.encode_to_vec();
+        let request = SessionsRequest { last_write: Some(lookup), ..Default::default() }.encode_to_vec();
         let responses = tokio::select! {
             biased;
             responses = self.db().broadcast(request.into()) => responses,
@@ -162,9 +162,13 @@ impl SqlNode {
 
     /// Handles an encoded [`SessionsRequest`] from another node.
     pub(crate) fn handle_sessions_request(&self, request: Bytes) -> Bytes {
-        let Ok(SessionsRequest { signal, last_write }) = SessionsRequest::decode(request) else {
+        let Ok(SessionsRequest { signal, last_write, full_node }) = SessionsRequest::decode(request) else {
             return Bytes::new();
         };
+        if let Some(node) = full_node {
+            self.refuse_user_writes(node);
+            return Bytes::new();
+        }
         if let Some(lookup) = last_write {
             return SessionsResponse { sessions: Vec::new(), last_write: self.local_last_write(&lookup) }
                 .encode_to_vec()

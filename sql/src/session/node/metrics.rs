@@ -14,6 +14,9 @@ pub struct SqlMetrics {
     pub(crate) errors: Counter,
     /// The time of the cluster's latest backup in seconds since the Unix epoch, or 0.
     pub last_backup: Gauge,
+    pub(crate) commits: Counter,
+    pub(crate) rollbacks: Counter,
+    pub(crate) deadlocks: Counter,
     /// Number of automatic transaction retries after a conflict.
     pub txn_retries: Counter,
     /// Number of automatic single-statement retries.
@@ -28,6 +31,9 @@ impl Default for SqlMetrics {
             execution,
             errors: Counter::default(),
             last_backup: Gauge::default(),
+            commits: Counter::default(),
+            rollbacks: Counter::default(),
+            deadlocks: Counter::default(),
             txn_retries: Counter::default(),
             statement_retries: Counter::default(),
         }
@@ -46,6 +52,9 @@ impl SqlMetrics {
             Unit::Seconds,
             self.last_backup.clone(),
         );
+        registry.register("sql_commits", "SQL transactions committed", self.commits.clone());
+        registry.register("sql_rollbacks", "SQL transactions rolled back", self.rollbacks.clone());
+        registry.register("sql_deadlocks", "Deadlocks reported to clients", self.deadlocks.clone());
         let help = "Automatic transaction retries after a conflict";
         registry.register("sql_txn_retries", help, self.txn_retries.clone());
         let help = "Automatic single-statement retries";

@@ -1,6 +1,7 @@
 //! What the sessions of a node share.
 
 pub(crate) mod cluster_sessions;
+mod disk_full;
 pub mod listeners;
 pub(crate) mod metrics;
 pub mod statement_stats;
@@ -50,6 +51,8 @@ pub struct SqlNode {
     pub reserved_connections: OnceLock<usize>,
     /// Set by [`crate::jobs::start`].
     pub(crate) job_env: OnceLock<Arc<dyn crate::jobs::JobEnv>>,
+    /// The path of the node's store.
+    pub data_directory: OnceLock<String>,
 }
 
 impl Deref for SqlNode {
@@ -120,6 +123,7 @@ impl SqlNode {
             max_connections: OnceLock::new(),
             reserved_connections: OnceLock::new(),
             job_env: OnceLock::new(),
+            data_directory: OnceLock::new(),
         });
         let collector = Arc::downgrade(&node.env);
         let runtime = node.db().store().env().runtime.clone();

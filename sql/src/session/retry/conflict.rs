@@ -93,6 +93,7 @@ impl Session {
     /// Fails the transaction and returns the error for the client. Adds a DETAIL to conflicts and
     /// deadlocks.
     pub(crate) async fn fail_with(&mut self, mut error: SqlError) -> SqlError {
+        self.record_failure(&error);
         if let Some(cycle) = error.fields_mut().cycle.take() {
             let describer = self.key_describer();
             error = error.detail(
@@ -110,7 +111,7 @@ impl Session {
         }
     }
 
-    fn key_describer(&mut self) -> KeyDescriber {
+    pub(crate) fn key_describer(&mut self) -> KeyDescriber {
         let derived = self.derived();
         let (catalog, text) = (derived.view.catalog.clone(), derived.text.clone());
         KeyDescriber { catalog, text, current: derived.view.acting.current.clone() }
@@ -126,7 +127,7 @@ impl Session {
 }
 
 /// Describes keys to a role, and hides the values that the role may not read.
-struct KeyDescriber {
+pub(crate) struct KeyDescriber {
     catalog: Arc<Catalog>,
     text: Arc<TextContext>,
     current: Arc<Role>,
@@ -159,7 +160,7 @@ impl KeyDescriber {
 
     /// Describes a lock table key. Returns `None` if it matches no object in this database's
     /// catalog.
-    fn describe_lock(&self, key: &[u8]) -> Option<String> {
+    pub(crate) fn describe_lock(&self, key: &[u8]) -> Option<String> {
         let (&space, rest) = key.split_first()?;
         match space {
             EXISTENCE_LOCK => self.describe_lock(rest),

@@ -30,6 +30,8 @@ use crate::{Result, SqlError};
 
 /// A fragment that is ready to run.
 pub struct PreparedFragment {
+    /// The source text, for the log.
+    pub text: Arc<str>,
     /// The program, for an expression that needs no plan.
     pub program: Option<Program>,
     /// Otherwise, the statement and its latest plan.
@@ -266,6 +268,7 @@ impl Session {
                 self.check_privileges(&binder.required_privileges)?;
                 let program = Some(Program::compile(&value)?);
                 return Ok(PreparedFragment {
+                    text: fragment.text.clone(),
                     program,
                     statement: None,
                     param_types: None,
@@ -276,6 +279,7 @@ impl Session {
         }
         let compiled = Mutex::new(self.plan_nested(&statement, Some(variables), &[])?);
         Ok(PreparedFragment {
+            text: fragment.text.clone(),
             program: None,
             statement: Some((statement, compiled)),
             param_types: None,
@@ -287,12 +291,14 @@ impl Session {
     /// Prepares a dynamic (EXECUTE) statement with the given parameter types.
     pub(super) fn prepare_dynamic(
         &mut self,
+        text: &str,
         statement: Statement,
         types: &[Option<Type>],
     ) -> Result<PreparedFragment> {
         let compiled = Mutex::new(self.plan_nested(&statement, None, types)?);
         let (param_types, environment) = (Some(types.to_vec()), self.derived().environment.clone());
         Ok(PreparedFragment {
+            text: text.into(),
             program: None,
             statement: Some((statement, compiled)),
             param_types,
@@ -309,6 +315,7 @@ impl Session {
         let compiled = Mutex::new(self.plan_nested(&statement, Some(variables), &[])?);
         let environment = self.derived().environment.clone();
         Ok(PreparedFragment {
+            text: text.into(),
             program: None,
             statement: Some((statement, compiled)),
             param_types: None,

@@ -402,7 +402,7 @@ impl Session {
                 let mut statements = statements.map_err(|error| add_statement_context(error, &text))?;
                 let last = statements.pop();
                 for parsed in statements {
-                    let prepared = self.prepare_dynamic(parsed.statement, &types)?;
+                    let prepared = self.prepare_dynamic(&text[parsed.text], parsed.statement, &types)?;
                     let opened = self.open_statement(frame, 0, &prepared, params.clone(), false).await;
                     let (mut rows, _) = opened.map_err(|error| add_statement_context(error, &text))?;
                     while self.next_row(&mut rows).await?.is_some() {}
@@ -411,7 +411,7 @@ impl Session {
                 if let (true, Statement::Query(query)) = (is_cursor, &mut last.statement) {
                     query.is_cursor = true;
                 }
-                let prepared = self.prepare_dynamic(last.statement, &types);
+                let prepared = self.prepare_dynamic(&text[last.text], last.statement, &types);
                 let prepared = prepared.map_err(|error| add_statement_context(error, &text))?;
                 let opened = self.open_statement(frame, 0, &prepared, params, is_cursor).await;
                 opened.map_err(|error| add_statement_context(error, &text))

@@ -66,6 +66,7 @@ impl Session {
             compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
         }
         if let PlannedStatement::Utility(utility) = &compiled.planned {
+            self.log_statement(statement, &prepared_fragment.text);
             match &**utility {
                 Utility::CreateTable(new) if new.query.is_some() && new.view.is_none() => {
                     return Ok((
@@ -173,7 +174,7 @@ impl Session {
             let params = execute_arguments(self, execute, &compiled, &prepared.types).await?;
             let statement = prepared.statement.as_deref().expect("a planned statement is not empty").clone();
             let types: Vec<_> = prepared.types.iter().copied().map(Some).collect();
-            let prepared_fragment = self.prepare_dynamic(statement, &types)?;
+            let prepared_fragment = self.prepare_dynamic(&prepared.text, statement, &types)?;
             self.open_statement(frame, 0, &prepared_fragment, params, true).await
         })
     }

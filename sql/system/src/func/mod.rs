@@ -6,6 +6,7 @@ mod information_schema;
 mod privileges;
 mod session;
 mod table_activity;
+mod temp_files;
 
 use cairn_sql_expr::func::RoutineList;
 
@@ -16,7 +17,7 @@ pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(index_property::LISTS),
     RoutineList::Scalar(table_activity::LISTS),
     RoutineList::Scalar(information_schema::LISTS),
-    RoutineList::Table(&[catalog::SETS, privileges::SETS]),
+    RoutineList::Table(&[catalog::SETS, privileges::SETS, temp_files::SETS]),
 ];
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! `pg_stat_database` and `pg_stat_database_conflicts`. Only the number of sessions is tracked.
-//! Untracked counters are NULL.
+//! `pg_stat_database` and `pg_stat_database_conflicts`. The counters cover this node since it
+//! started. Those of blocks and checksums, and `sessions_abandoned`, are NULL.
 
 use cairn_sql_catalog::DatabaseDesc;
+use cairn_sql_catalog::system::database_stats::StatCounter;
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, Rows};
@@ -11,15 +12,36 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    source.collect_scans();
     let (databases, sessions) = (source.databases(), source.sessions());
+    let count = |counter: &StatCounter| Datum::Int8(counter.get() as i64);
+    let millis = |micros: &StatCounter| Datum::Float8(micros.get() as f64 / 1e3);
     databases
         .iter()
         .map(|database| {
             let present = sessions.iter().filter(|session| session.database == database.name).count();
+            let stats = source.database_stats(database.id);
             VIEW.row(&[
                 ("datid", oid(database.id)),
                 ("datname", name(&database.name)),
                 ("numbackends", int4(present as i32)),
+                ("xact_commit", count(&stats.xact_commit)),
+                ("xact_rollback", count(&stats.xact_rollback)),
+                ("tup_returned", count(&stats.tup_returned)),
+                ("tup_fetched", count(&stats.tup_fetched)),
+                ("tup_inserted", count(&stats.tup_inserted)),
+                ("tup_updated", count(&stats.tup_updated)),
+                ("tup_deleted", count(&stats.tup_deleted)),
+                ("temp_files", count(&stats.temp_files)),
+                ("temp_bytes", count(&stats.temp_bytes)),
+                ("deadlocks", count(&stats.deadlocks)),
+                ("sessions", count(&stats.sessions)),
+                ("sessions_fatal", count(&stats.sessions_fatal)),
+                ("sessions_killed", count(&stats.sessions_killed)),
+                ("session_time", millis(&stats.session_micros)),
+                ("active_time", millis(&stats.active_micros)),
+                ("idle_in_transaction_time", millis(&stats.idle_in_transaction_micros)),
+                ("stats_reset", Datum::Timestamp(source.started())),
                 // Conflicts with recovery occur only on a PostgreSQL standby.
                 ("conflicts", Datum::Int8(0)),
             ])

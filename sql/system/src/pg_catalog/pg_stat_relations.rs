@@ -1,5 +1,5 @@
-//! The `pg_stat_*` and `pg_statio_*` views of tables, indexes and sequences. Row changes and
-//! maintenance commands are counted, but reads are not.
+//! The `pg_stat_*` and `pg_statio_*` views of tables, indexes and sequences. Scans, row changes and
+//! maintenance commands are counted, but block reads are not.
 
 use cairn_sql_catalog::DescriptorKind;
 
@@ -31,11 +31,13 @@ counted! { STAT_USER_INDEXES "pg_stat_user_indexes" 12192 indexes { "relid" Oid,
 counted! { STAT_USER_TABLES "pg_stat_user_tables" 12161 tables { "relid" Oid, "schemaname" Name, "relname" Name, "seq_scan" Int8, "seq_tup_read" Int8, "idx_scan" Int8, "idx_tup_fetch" Int8, "n_tup_ins" Int8, "n_tup_upd" Int8, "n_tup_del" Int8, "n_tup_hot_upd" Int8, "n_live_tup" Int8, "n_dead_tup" Int8, "n_mod_since_analyze" Int8, "n_ins_since_vacuum" Int8, "last_vacuum" TimestampTz, "last_autovacuum" TimestampTz, "last_analyze" TimestampTz, "last_autoanalyze" TimestampTz, "vacuum_count" Int8, "autovacuum_count" Int8, "analyze_count" Int8, "autoanalyze_count" Int8 } }
 
 fn tables(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
+    source.collect_scans();
     let tables = source.relations();
     tables.iter().filter(|table| table.has_rows()).map(|table| row(view, source, table, None)).collect()
 }
 
 fn indexes(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
+    source.collect_scans();
     let mut rows = Vec::new();
     for table in source.relations() {
         let indexes = table.indexes.iter().filter(|index| is_index_visible(&table, index));
@@ -53,12 +55,21 @@ fn sequences(view: &SystemView, source: &dyn CatalogSource) -> Vec<Row> {
 /// Builds the row for a relation or, if `index` is given, for one of its indexes.
 fn row(view: &SystemView, source: &dyn CatalogSource, table: &TableDesc, index: Option<(u32, &str)>) -> Row {
     let activity = source.activity(table);
+    let has_index = table.indexes.iter().any(|index| is_index_visible(table, index));
     let cell = |(column, _): &(&str, TypeKind)| match (*column, index) {
         ("relid", _) => oid(table.id),
         ("schemaname", _) => name(&crate::schema_name(source, table.schema)),
         ("relname", _) => name(&table.name),
         ("indexrelid", Some((id, _))) => oid(id),
         ("indexrelname", Some((_, index_name))) => name(index_name),
+        ("seq_scan" | "seq_tup_read" | "idx_scan" | "idx_tup_read" | "idx_tup_fetch", _)
+            if table.is_temporary() =>
+        {
+            Datum::Null
+        }
+        ("idx_scan", Some((id, _))) => Datum::Int8(activity.scans_of(id).scans),
+        ("idx_tup_read" | "idx_tup_fetch", Some((id, _))) => Datum::Int8(activity.scans_of(id).rows),
+        ("idx_scan" | "idx_tup_fetch", None) if !has_index => Datum::Null,
         (counter, _) => activity.column(counter),
     };
     view.columns.iter().map(cell).collect()
