@@ -164,7 +164,8 @@ class CairnCluster(Peer):
 
     def run_cli(self, *command):
         done = subprocess.run([self.binary, *command, "--host", self.nodes[0].rpc], capture_output=True, text=True)
-        if done.returncode != 0:
+        # `node status` prints its table and then fails if the node is not ready.
+        if done.returncode != 0 and "is not ready" not in done.stderr:
             sys.exit(f"cairn {command}: {done.stderr}")
         return done.stdout
 

@@ -10,6 +10,7 @@
 //! - [`transport`] carries messages between nodes, and [`tls`] secures both kinds of connection.
 //! - [`cluster`] manages cluster membership and the placement of replicas and leases.
 //! - [`http`] serves health checks, metrics and the web console.
+//! - [`monitoring`] probes the node's health, and writes its log and traces.
 //! - [`debug`] inspects the store of a stopped node.
 
 pub mod cli;
@@ -19,6 +20,7 @@ pub mod debug;
 pub mod env;
 pub mod error;
 pub mod http;
+pub mod monitoring;
 pub mod node;
 mod proto;
 pub mod tls;

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use crate::cli::{LogLevel, Switch};
 use crate::error::{Error, Result, describe_io_error};
+use crate::monitoring::log::LogFormat;
 
 /// Options of `cairn start` read from a file. The keys are the flag names.
 #[derive(Debug, Default, Deserialize)]
@@ -54,6 +55,12 @@ pub struct ConfigFile {
     pub shard_max_size: Option<ByteSize>,
     /// `--log-level`
     pub log_level: Option<LogLevel>,
+    /// `--log-format`
+    pub log_format: Option<LogFormat>,
+    /// `--otlp-endpoint`
+    pub otlp_endpoint: Option<String>,
+    /// `--disk-reserve`
+    pub disk_reserve: Option<ByteSize>,
 }
 
 impl ConfigFile {

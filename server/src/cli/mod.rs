@@ -8,7 +8,7 @@ pub mod demo;
 mod generate;
 mod node;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,6 +24,8 @@ use crate::cluster::format_cluster_id;
 use crate::debug;
 use crate::debug::stopped::StoppedNode;
 use crate::error::{Error, Result, describe_io_error};
+use crate::monitoring::log::{self, LogFormat};
+use crate::monitoring::trace::TraceExporter;
 use crate::node::memory::{MIN_BUDGET, default_budget, default_cache_size};
 use crate::node::{Node, NodeConfig, TestHooks};
 use crate::tls::{Keyring, create};
@@ -265,6 +267,20 @@ struct StartArgs {
     #[arg(long, value_name = "LEVEL", env = "CAIRN_LOG_LEVEL", hide_env_values = true)]
     log_level: Option<LogLevel>,
 
+    /// Format of the log [default: text]
+    #[arg(long, value_name = "FORMAT", env = "CAIRN_LOG_FORMAT", hide_env_values = true)]
+    log_format: Option<LogFormat>,
+
+    /// Export traces to this OpenTelemetry collector (OTLP over gRPC), such as
+    /// `http://127.0.0.1:4317`
+    #[arg(long, value_name = "URL", env = "CAIRN_OTLP_ENDPOINT", hide_env_values = true)]
+    otlp_endpoint: Option<String>,
+
+    /// Refuse writes in the whole cluster while this node has less free disk space [default: 1GiB,
+    /// or half of the file system if that is less]
+    #[arg(long, value_name = "SIZE", env = "CAIRN_DISK_RESERVE", hide_env_values = true, value_parser = parse_bytes)]
+    disk_reserve: Option<usize>,
+
     /// Configuration file in TOML format
     #[arg(long, value_name = "FILE", env = "CAIRN_CONFIG", hide_env_values = true)]
     config: Option<PathBuf>,
@@ -286,7 +302,7 @@ pub enum LogLevel {
     Error,
     /// Also conditions that need an operator's attention.
     Warn,
-    /// Also node-level events.
+    /// Also node-level events, SQL errors, and what the log_* parameters select.
     Info,
     /// Also per-connection events.
     Debug,
@@ -423,6 +439,7 @@ fn start(args: StartArgs) -> Result<()> {
             .unwrap_or(defaults.history_retention),
         range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),
         shard_max_bytes: args.shard_max_size.or(file.shard_max_size.map(|size| size.0)),
+        disk_reserve_bytes: args.disk_reserve.or(file.disk_reserve.map(|size| size.0)),
     };
     if config.history_retention > MAX_HISTORY_RETENTION {
         let seconds = config.history_retention.as_secs();
@@ -438,8 +455,18 @@ fn start(args: StartArgs) -> Result<()> {
         return Err(Error::new(format!("--max-sql-memory must be at least {}MiB", MIN_BUDGET >> 20)));
     }
     cairn_sql_types::memory::set_budget(budget);
-    log_to_stderr(args.log_level.or(file.log_level).unwrap_or(LogLevel::Info));
-    run_node(serve(&config))
+    let log_level = args.log_level.or(file.log_level).unwrap_or(LogLevel::Info);
+    let log_format = args.log_format.or(file.log_format).unwrap_or_default();
+    let otlp_endpoint = args.otlp_endpoint.or(file.otlp_endpoint);
+    run_node(async {
+        let exporter = otlp_endpoint.as_deref().map(TraceExporter::start).transpose()?;
+        start_logging(log_level, log_format, exporter.as_ref());
+        serve(&config).await?;
+        if let Some(exporter) = exporter {
+            exporter.stop();
+        }
+        Ok(())
+    })
 }
 
 async fn serve(config: &NodeConfig) -> Result<()> {
@@ -681,6 +708,10 @@ fn run_admin_command<F: Future<Output = Result<()>>>(
 
 /// Sends log events and panic messages to standard error.
 pub fn log_to_stderr(level: LogLevel) {
+    start_logging(level, LogFormat::Text, None);
+}
+
+fn start_logging(level: LogLevel, format: LogFormat, exporter: Option<&TraceExporter>) {
     let level = match level {
         LogLevel::Error => tracing::Level::ERROR,
         LogLevel::Warn => tracing::Level::WARN,
@@ -688,13 +719,7 @@ pub fn log_to_stderr(level: LogLevel) {
         LogLevel::Debug => tracing::Level::DEBUG,
         LogLevel::Trace => tracing::Level::TRACE,
     };
-    tracing_subscriber::fmt()
-        .with_max_level(level)
-        .with_writer(io::stderr)
-        .with_ansi(io::stderr().is_terminal())
-        // Otherwise a failed log write is reported on standard error, which fails too and panics.
-        .log_internal_errors(false)
-        .init();
+    log::install(level, format, exporter);
     // A session's panic is caught by its connection. This hook logs where it occurred.
     std::panic::set_hook(Box::new(|panic| {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
@@ -702,9 +727,9 @@ pub fn log_to_stderr(level: LogLevel) {
         let backtrace = std::backtrace::Backtrace::capture();
         match backtrace.status() {
             std::backtrace::BacktraceStatus::Captured => {
-                tracing::error!(location, message, "panicked\n{backtrace}");
+                tracing::error!(location, reason = message, "panicked\n{backtrace}");
             }
-            _ => tracing::error!(location, message, "panicked"),
+            _ => tracing::error!(location, reason = message, "panicked"),
         }
     }));
 }

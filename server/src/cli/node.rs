@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -26,7 +26,15 @@ const MAX_FAILED_POLLS: u32 = 100;
 pub enum NodeCommand {
     /// Print a table of all nodes: addresses, liveness, decommissioning state, leases and
     /// replication progress.
-    Status(HostArgs),
+    ///
+    /// Exits with 1 if the node at --host is not ready to serve clients.
+    Status {
+        /// Format of the output.
+        #[arg(long, value_name = "FORMAT", default_value = "table")]
+        format: StatusFormat,
+        #[command(flatten)]
+        host: HostArgs,
+    },
     /// Close a node's client sessions, within 10 seconds, and transfer its leases.
     ///
     /// The node keeps running and its replicas keep voting, so the data is as safe as before. It
@@ -63,6 +71,12 @@ pub enum NodeCommand {
     },
 }
 
+#[derive(Clone, Copy, ValueEnum)]
+pub enum StatusFormat {
+    Table,
+    Json,
+}
+
 // The node to connect to. Not a doc comment, because that would appear in every command's help.
 #[derive(Args)]
 pub struct HostArgs {
@@ -76,7 +90,7 @@ pub struct HostArgs {
 
 impl NodeCommand {
     pub fn certs_dir(&self) -> Option<&Path> {
-        let (NodeCommand::Status(host)
+        let (NodeCommand::Status { host, .. }
         | NodeCommand::Drain { host, .. }
         | NodeCommand::Decommission { host, .. }
         | NodeCommand::Recommission { host, .. }) = self;
@@ -86,10 +100,7 @@ impl NodeCommand {
 
 pub async fn run(command: NodeCommand, links: &NodeConnector) -> Result<()> {
     match command {
-        NodeCommand::Status(HostArgs { host, .. }) => {
-            print_stdout(&status::format_table(&fetch_statuses(links, &host).await?));
-            Ok(())
-        }
+        NodeCommand::Status { format, host } => print_status(links, &host.host, format).await,
         NodeCommand::Drain { node, host } => drain(links, &host.host, node).await,
         NodeCommand::Decommission { nodes, host } => decommission(links, &host.host, &nodes).await,
         NodeCommand::Recommission { nodes, host: HostArgs { host, .. } } => {
@@ -103,6 +114,19 @@ pub async fn run(command: NodeCommand, links: &NodeConnector) -> Result<()> {
             }
             Ok(())
         }
+    }
+}
+
+async fn print_status(links: &NodeConnector, host: &str, format: StatusFormat) -> Result<()> {
+    let nodes = fetch_statuses(links, host).await?;
+    print_stdout(&match format {
+        StatusFormat::Table => status::format_table(&nodes),
+        StatusFormat::Json => status::format_json(&nodes),
+    });
+    let own = admin::node_status(links, host).await.map_err(|status| rpc_error(host, &status))?;
+    match own.unready_reason {
+        None => Ok(()),
+        Some(reason) => Err(Error::new(format!("{host}: the node is not ready: {reason}"))),
     }
 }
 

@@ -40,6 +40,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tonic::Status;
 
 use crate::connection::registry::SessionRegistry;
+use crate::monitoring::health::Health;
 use crate::node::NodeConfig;
 use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 use message::{Peer, ShardWeight};
@@ -75,6 +76,7 @@ pub struct NodeState {
     pub weights: Mutex<Vec<ShardWeight>>,
     /// Starts the next round of [`allocator::reconciler`] immediately.
     pub wake_reconciler: Notify,
+    pub health: Health,
     stage: watch::Sender<NodeStage>,
     /// Forwards `cairn init` to the startup task while it waits for a cluster.
     init: mpsc::Sender<InitCommand>,
@@ -152,6 +154,7 @@ impl NodeState {
             loads: Mutex::default(),
             weights: Mutex::default(),
             wake_reconciler: Notify::new(),
+            health: Health::default(),
             stage: watch::Sender::new(if config.join.is_empty() {
                 NodeStage::Bootstrapping
             } else {

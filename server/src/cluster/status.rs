@@ -13,6 +13,7 @@ use super::allocator::reconciler::leased_shards;
 use super::message::{NodeStatus, Peer, ReplicaStatus};
 use super::{NodeStage, NodeState, admin, registry};
 use crate::connection::registry::ShutdownPhase;
+use crate::monitoring::health::unready_reason;
 
 /// A node that does not respond within this time is reported as not live.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -79,6 +80,7 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
         loads,
         shard_count,
         weights,
+        unready_reason: unready_reason(node_state).map(str::to_owned),
     }
 }
 
@@ -265,6 +267,38 @@ pub fn format_table(nodes: &[NodeStatus]) -> String {
         text.push('\n');
     }
     text
+}
+
+/// Formats the output of `cairn node status --format json`: an array with one object per node.
+pub fn format_json(nodes: &[NodeStatus]) -> String {
+    let replica = |replica: &ReplicaStatus| {
+        serde_json::json!({
+            "shard_id": replica.shard_id,
+            "role": replica.role,
+            "lag": replica.lag,
+            "needs_snapshot": replica.needs_snapshot,
+        })
+    };
+    let node = |node: &NodeStatus| {
+        let reason = if node.is_live { node.unready_reason.as_deref() } else { Some("unreachable") };
+        let replicas: Vec<_> = replicas_on(node.peer.node, nodes).into_iter().map(replica).collect();
+        serde_json::json!({
+            "node": (node.peer.node != 0).then_some(node.peer.node),
+            "address": node.peer.rpc_address,
+            "sql_address": node.peer.sql_address,
+            "locality": node.peer.locality,
+            "live": node.is_live,
+            "ready": reason.is_none(),
+            "unready_reason": reason,
+            "membership": (node.peer.node != 0).then(|| membership(node, nodes)),
+            "leases": node.leased_shards,
+            "replicas": replicas,
+            "sessions": node.is_live.then_some(node.sessions),
+            "uptime_seconds": node.is_live.then_some(node.uptime_seconds),
+            "version": node.is_live.then_some(&node.version),
+        })
+    };
+    format!("{:#}\n", nodes.iter().map(node).collect::<serde_json::Value>())
 }
 
 fn format_uptime(seconds: u64) -> String {

@@ -37,6 +37,7 @@ pub trait Backend: Send + 'static {
     fn notifications(&mut self, _sink: &mut dyn ResultSink) {}
     fn observe_notices(&mut self, _observer: Arc<dyn NoticeObserver>) {}
     fn defer_post_commit(&mut self) {}
+    fn log_error(&mut self, _error: &SqlError, _is_fatal: bool) {}
     fn run_post_commit(&mut self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
@@ -127,6 +128,10 @@ impl Backend for Session {
 
     fn defer_post_commit(&mut self) {
         Session::defer_post_commit(self);
+    }
+
+    fn log_error(&mut self, error: &SqlError, is_fatal: bool) {
+        Session::log_error(self, error, is_fatal);
     }
 
     async fn run_post_commit(&mut self) {

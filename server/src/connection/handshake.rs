@@ -89,8 +89,7 @@ impl Handshake {
                 Some((stream, startup_params, registration))
             }
             Err(error) => {
-                tracing::info!(%peer, %error, "rejected a client");
-                refuse(stream, &error).await;
+                refuse(stream, peer, &error).await;
                 None
             }
         }
@@ -169,8 +168,10 @@ pub(crate) fn to_inet_and_port(address: SocketAddr) -> (Inet, u16) {
     (inet, address.port())
 }
 
-/// Sends a FATAL error to a client that gets no session, and closes the connection.
-pub async fn refuse(stream: Stream, error: &SqlError) {
+/// Logs and sends a FATAL error to a client that gets no session, and closes the connection.
+pub async fn refuse(stream: Stream, peer: SocketAddr, error: &SqlError) {
+    // The message contains names from the client. As a string field, it is escaped.
+    tracing::info!(target: "sql", %peer, sqlstate = error.state().as_str(), error = error.message(), "rejected a client");
     close_with(stream, &output::encode_fatal(error)).await;
 }
 

@@ -111,8 +111,9 @@ impl<C: SessionFactory + Clone> Listener<C> {
             Some(Ok(None)) | None => return,
             Some(Err(_)) => return tracing::debug!(%peer, "authentication timed out"),
         };
-        let session =
-            stream.detach().map(|stream| Box::pin(self.run_session(stream, startup_params, registration)));
+        let session = stream
+            .detach()
+            .map(|stream| Box::pin(self.run_session(stream, peer, startup_params, registration)));
         match session.and_then(|session| self.threads.start(session)) {
             Ok(ended) => ended.await,
             Err(error) => tracing::warn!(%peer, %error, "cannot start a session thread"),
@@ -122,6 +123,7 @@ impl<C: SessionFactory + Clone> Listener<C> {
     fn run_session(
         &self,
         stream: DetachedStream,
+        peer: SocketAddr,
         startup_params: StartupParams,
         registration: Registration,
     ) -> impl Future<Output = ()> + Send + use<C> {
@@ -134,7 +136,7 @@ impl<C: SessionFactory + Clone> Listener<C> {
             let handle = registration.handle();
             let session = match sql.connect(handle.id(), ClientInfo::clone(&startup_params.client)) {
                 Ok(session) => session,
-                Err(error) => return refuse(stream, &error).await,
+                Err(error) => return refuse(stream, peer, &error).await,
             };
             // One stream type for TLS and plaintext, so that the message loop is instantiated only
             // once.

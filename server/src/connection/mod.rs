@@ -150,6 +150,9 @@ where
                 Err(close_reason) => break close_reason,
             }
         };
+        if let CloseReason::Fatal(error) = &close_reason {
+            self.session.log_error(error, true);
+        }
         self.session.close().await;
         close_reason
     }
@@ -473,6 +476,7 @@ where
     }
 
     fn report(&mut self, error: &SqlError) {
+        self.session.log_error(error, false);
         let statement = std::str::from_utf8(&self.statement).unwrap_or_default();
         self.output.error("ERROR", error, statement);
     }

@@ -17,10 +17,6 @@ impl Readiness {
         let _ = self.0.set(sql);
     }
 
-    pub fn is_ready(&self) -> bool {
-        self.0.get().is_some()
-    }
-
     fn sql(&self) -> Result<&Arc<SqlNode>> {
         let starting = || SqlError::new(SqlState::CANNOT_CONNECT_NOW, "the database system is starting up");
         self.0.get().ok_or_else(starting)

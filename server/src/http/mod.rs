@@ -1,4 +1,4 @@
-//! The HTTP/1.1 server for `/health` and `/metrics`.
+//! The HTTP/1.1 server for `/health`, `/ready` and `/metrics`.
 //!
 //! Its clients are not authenticated, so each connection serves one request of limited size and
 //! duration, and a [`SocketPool`] bounds the number of connections. `axum::serve` offers none of
@@ -33,8 +33,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Supplies the content of the HTTP endpoints.
 pub trait StatusProvider: Send + Sync + 'static {
-    /// Returns a short reason if the node refuses new sessions, or `None` if it accepts them.
+    /// Returns a short reason if the node cannot serve clients, or `None` if it is ready.
     fn unavailable_reason(&self) -> Option<&'static str>;
+    /// Returns whether the node needs a restart.
+    fn has_failed(&self) -> bool;
     /// Returns the node's metrics in the OpenMetrics text format.
     fn metrics(&self) -> String;
 }
@@ -74,13 +76,18 @@ fn router(status: Arc<dyn StatusProvider>) -> Router {
     // A `get` route also serves HEAD.
     Router::new()
         .route("/health", get(get_health))
+        .route("/ready", get(get_ready))
         .route("/metrics", get(get_metrics))
         .fallback(reject)
         .method_not_allowed_fallback(reject)
         .with_state(status)
 }
 
-async fn get_health(State(status): State<Arc<dyn StatusProvider>>) -> (StatusCode, String) {
+async fn get_health(State(status): State<Arc<dyn StatusProvider>>) -> (StatusCode, &'static str) {
+    if status.has_failed() { (StatusCode::SERVICE_UNAVAILABLE, "failed\n") } else { (StatusCode::OK, "ok\n") }
+}
+
+async fn get_ready(State(status): State<Arc<dyn StatusProvider>>) -> (StatusCode, String) {
     match status.unavailable_reason() {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
@@ -113,6 +120,10 @@ mod tests {
             Some("draining")
         }
 
+        fn has_failed(&self) -> bool {
+            false
+        }
+
         fn metrics(&self) -> String {
             "# EOF\n".to_owned()
         }
@@ -125,8 +136,9 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         tokio::spawn(serve(listener, Arc::new(Draining), Console::for_tests(root.path())));
         for (request, status, header, body) in [
-            ("GET /health?verbose", 503, "Content-Type: text/plain", "draining\n"),
-            ("HEAD /health", 503, "Content-Length: 9", ""),
+            ("GET /health", 200, "Content-Type: text/plain", "ok\n"),
+            ("GET /ready?verbose", 503, "Content-Type: text/plain", "draining\n"),
+            ("HEAD /ready", 503, "Content-Length: 9", ""),
             ("GET /metrics", 200, "Content-Type: application/openmetrics-text", "# EOF\n"),
             ("GET /other", 404, "Content-Type: text/plain", "try /health or /metrics\n"),
             ("POST /health", 405, "Content-Type: text/plain", "only GET and HEAD are supported\n"),

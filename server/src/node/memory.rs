@@ -75,13 +75,13 @@ fn available_memory() -> usize {
     usize::try_from(limit.unwrap_or(FALLBACK_LIMIT)).unwrap_or(usize::MAX)
 }
 
-fn physical_memory() -> Option<u64> {
+pub(crate) fn physical_memory() -> Option<u64> {
     // SAFETY: `sysconf` has no preconditions.
     let read = |name| u64::try_from(unsafe { libc::sysconf(name) }).ok();
     read(libc::_SC_PHYS_PAGES)?.checked_mul(read(libc::_SC_PAGESIZE)?)
 }
 
-fn cgroup_limit() -> Option<u64> {
+pub(crate) fn cgroup_limit() -> Option<u64> {
     lowest_cgroup_limit(&read_to_string("/proc/self/cgroup").ok()?, Path::new("/sys/fs/cgroup"))
 }
 

@@ -28,12 +28,13 @@ use crate::connection::MessageBudget;
 use crate::connection::handshake::Handshake;
 use crate::connection::listener::Listener;
 use crate::connection::readiness::Readiness;
-use crate::connection::registry::{SessionRegistry, ShutdownPhase};
+use crate::connection::registry::SessionRegistry;
 use crate::connection::thread::{ConnectionThreads, STACK_BYTES};
 use crate::env::{SystemRng, TokioRuntime};
 use crate::error::{Error, Result, describe_io_error};
 use crate::http;
 use crate::http::metrics::Metrics;
+use crate::monitoring::{self, health};
 use crate::tls::Keyring;
 use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 use startup::NodeStartup;
@@ -86,6 +87,9 @@ pub struct NodeConfig {
     /// Split threshold for the shards that this node leads. `None` uses the default of
     /// [`cairn_txn::SplitPolicy`].
     pub shard_max_bytes: Option<usize>,
+    /// Free disk space below which the cluster refuses writes. `None` chooses it from the size of
+    /// the file system.
+    pub disk_reserve_bytes: Option<usize>,
     /// How long garbage collection and VACUUM keep old row versions.
     pub history_retention: Duration,
 }
@@ -110,6 +114,7 @@ impl Default for NodeConfig {
             lease_rebalancing: true,
             range_max_bytes: None,
             shard_max_bytes: None,
+            disk_reserve_bytes: None,
             history_retention: Duration::from_micros(cairn_txn::DbConfig::default().gc_ttl_micros),
         }
     }
@@ -259,12 +264,7 @@ impl Node {
             tokio::spawn(listener.serve(sql_socket, stopped))
         };
         let engine = Arc::new(OnceLock::new());
-        let status = HttpStatus {
-            state: Arc::clone(&state),
-            registry,
-            readiness: readiness.clone(),
-            engine: Arc::clone(&engine),
-        };
+        let status = HttpStatus { state: Arc::clone(&state), registry, engine: Arc::clone(&engine) };
         let http_listener = http_socket.map(|socket| {
             let _entered = http_thread.enter();
             tokio::spawn(http::serve(socket, Arc::new(status), console))
@@ -465,27 +465,25 @@ impl Drop for DedicatedRuntime {
     }
 }
 
-/// Supplies `/health` and `/metrics` for a node.
+/// Supplies `/health`, `/ready` and `/metrics` for a node.
 struct HttpStatus {
     state: Arc<NodeState>,
     registry: Arc<SessionRegistry>,
-    readiness: Readiness,
     engine: Arc<OnceLock<Arc<RocksEngine>>>,
 }
 
 impl http::StatusProvider for HttpStatus {
     fn unavailable_reason(&self) -> Option<&'static str> {
-        let failed = self.state.storage().is_some_and(|opened| opened.store.failure().is_some());
-        match self.registry.phase() {
-            _ if failed => Some("failed"),
-            ShutdownPhase::Serving if self.readiness.is_ready() => None,
-            ShutdownPhase::Serving => Some("starting"),
-            ShutdownPhase::Draining | ShutdownPhase::Killed => Some("draining"),
-        }
+        health::unready_reason(&self.state)
+    }
+
+    fn has_failed(&self) -> bool {
+        health::has_failed(&self.state)
     }
 
     fn metrics(&self) -> String {
         let mut metrics = Metrics::new();
+        monitoring::metrics::register(&self.state, &mut metrics);
         metrics.gauge(
             "uptime_seconds",
             "Seconds since the node was started",

@@ -27,14 +27,13 @@ use crate::connection::readiness::Readiness;
 use crate::env::disk::DirectoryDisk;
 use crate::env::{SystemClock, SystemRng, TokioRuntime};
 use crate::error::{Error, Result, describe_io_error};
+use crate::monitoring::disk::{self, DiskSpace};
+use crate::monitoring::health;
 use crate::node::{NodeConfig, TestHooks, store_error};
 use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 
 /// How long a node with an existing store waits for the status of each `--join` address.
 const JOIN_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Bytes of disk space that temporary files must leave free for the log and the data.
-const RESERVED_DISK_BYTES: u64 = 1 << 30;
 
 /// Maximum number of concurrent flushes and compactions, which share one disk with the log.
 const MAX_BACKGROUND_JOBS: usize = 8;
@@ -97,9 +96,11 @@ impl NodeStartup {
         let disk = DirectoryDisk::open(&self.log_dir)
             .map_err(|error| cannot_open(&self.log_dir, error))?
             .with_direct_io();
+        let reserve = self.config.disk_reserve_bytes.map(|bytes| bytes as u64);
+        let space = DiskSpace::measure(&path, reserve).map_err(|error| cannot_open(&path, error))?;
         let temporary = DirectoryDisk::open(&self.temp_dir)
             .map_err(|error| cannot_open(&self.temp_dir, error))?
-            .with_reserved_space(RESERVED_DISK_BYTES);
+            .with_reserved_space(space.temp_file_reserve());
         let env = Env {
             clock: apply_hook(self.hooks.clock, Arc::new(SystemClock::default())),
             rng: Arc::new(SystemRng),
@@ -151,6 +152,11 @@ impl NodeStartup {
         bootstrap.await.map_err(|error| open_error(&error.message()))?;
         let sql = open_sql(&db).await.map_err(|error| open_error(&error.message()))?;
         let _ = state.sql_metrics.set(sql.metrics().clone());
+        let directory = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+        let _ = sql.data_directory.set(directory.display().to_string());
+        let watch_disk = disk::watch(Arc::clone(&state), Arc::clone(&sql), directory, reserve);
+        env.runtime.spawn("disk space", Box::pin(watch_disk));
+        env.runtime.spawn("health", Box::pin(health::run(Arc::clone(&state), Arc::clone(&sql))));
         let member = Member { peer: state.peer(), token: state.file.token().to_vec().into() };
         let announced = retry_until_available(&db, || registry::register_self(&db, &member)).await;
         let (node, cluster) = (node_identity.node, format_cluster_id(node_identity.cluster));

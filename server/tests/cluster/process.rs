@@ -121,8 +121,9 @@ impl Node {
 
     /// Starts the node's process, on the same addresses as before.
     pub fn relaunch(&mut self, join: &[u16]) {
-        let mut command = cairn(&["start", "--http-addr", "none", "--store"]);
-        command.arg(&self.store);
+        let mut command = cairn(&["start", "--store"]);
+        // A variable, so that a test's own option takes precedence.
+        command.arg(&self.store).env("CAIRN_HTTP_ADDR", "none");
         command.args(["--sql-addr", &format!("127.0.0.1:{}", self.sql_port)]);
         command.args(["--rpc-addr", &self.rpc_address()]);
         command.args(["--dead-node-timeout", "2s"]);
@@ -283,7 +284,12 @@ impl Cluster {
     /// Runs `cairn node status` against the first running node.
     pub fn status(&self) -> Vec<NodeStatus> {
         let node = self.nodes.iter().find(|node| node.child.is_some()).expect("at least one node is running");
-        let table = node.run_command(&["node", "status"]).unwrap();
+        let mut command = cairn(&["node", "status", "--host", &node.rpc_address()]);
+        let output =
+            command.envs(node.certs.iter().map(|certs| ("CAIRN_CERTS_DIR", certs))).output().unwrap();
+        // For a node that is not ready, the command prints the table and then fails.
+        assert!(!output.stdout.is_empty(), "{output:?}");
+        let table = String::from_utf8(output.stdout).unwrap();
         table.lines().skip(1).map(NodeStatus::parse).collect()
     }
 

@@ -9,6 +9,7 @@ pub mod settings;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 pub use self::port::free_port;
@@ -16,6 +17,8 @@ pub use self::port::free_port;
 /// A node in a child process, which is killed on drop.
 pub struct Node {
     child: Child,
+    /// Collects the log. The node would block if nothing read it.
+    log: Option<JoinHandle<String>>,
     pub port: u16,
     /// The output that the node printed at startup.
     pub announcement: String,
@@ -49,18 +52,22 @@ impl Node {
         command.args(flags).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         #[expect(clippy::zombie_processes, reason = "a Node waits when it is stopped or dropped")]
         let mut child = command.spawn().unwrap();
+        let mut stderr = child.stderr.take().unwrap();
+        let log = std::thread::spawn(move || {
+            let mut log = String::new();
+            let _ = stderr.read_to_string(&mut log);
+            log
+        });
         let mut lines = BufReader::new(child.stdout.take().unwrap());
         let mut announcement = String::new();
         loop {
             let before = announcement.len();
             lines.read_line(&mut announcement).unwrap();
             if announcement.len() == before {
-                let mut error = String::new();
-                child.stderr.take().unwrap().read_to_string(&mut error).unwrap();
-                panic!("the node did not start: {error}");
+                panic!("the node did not start: {}", log.join().unwrap());
             }
             if announcement[before..].contains("connect ") {
-                return Node { child, port, announcement };
+                return Node { child, log: Some(log), port, announcement };
             }
         }
     }
@@ -89,8 +96,7 @@ impl Node {
                 None => std::thread::sleep(Duration::from_millis(5)),
             }
         };
-        let mut log = String::new();
-        self.child.stderr.take().unwrap().read_to_string(&mut log).unwrap();
+        let log = self.log.take().unwrap().join().unwrap();
         assert!(status.success(), "{log}");
     }
 

@@ -1,0 +1,108 @@
+//! Decides whether a node is ready for clients, and samples the state of the cluster for metrics.
+//!
+//! Background tasks do the probing. A request for `/ready` or `/metrics` only reads their results,
+//! so it responds at once and an unauthenticated client causes no traffic between nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use cairn_kv::env::NodeId;
+use cairn_sql::session::SqlNode;
+use cairn_txn::CancelToken;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::disk::DiskSpace;
+use crate::cluster::{NodeStage, NodeState, status};
+use crate::connection::registry::ShutdownPhase;
+
+/// A shard that does not confirm its lease within this time is unavailable. A failover is much
+/// shorter. Together with [`PROBE_INTERVAL`] and the expiry of the lease, this stays below 5 s.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Pause between two probes of the catalog's shard.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Pause between two samples of all shards.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Pause between two checks for catalog changes, which include those of ALTER SYSTEM.
+const CATALOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The latest results of the node's background probes.
+#[derive(Default)]
+pub struct Health {
+    is_catalog_unavailable: AtomicBool,
+    pub(super) unavailable_shards: AtomicU64,
+    /// Log entries that each node lacks, over the shards that this node leads.
+    pub(super) replica_lag: Mutex<BTreeMap<NodeId, u64>>,
+    pub(super) disk: Mutex<DiskSpace>,
+}
+
+/// Returns why the node cannot serve clients, or `None` if it is ready.
+///
+/// Of the shards, only the catalog's counts, because no client can log in without it. Any other
+/// shard is unavailable through all nodes alike, and the remaining data must stay reachable.
+pub fn unready_reason(state: &NodeState) -> Option<&'static str> {
+    Some(match state.stage() {
+        _ if has_failed(state) => "failed",
+        NodeStage::Decommissioned(_) => "decommissioned",
+        _ if state.sessions.phase() != ShutdownPhase::Serving => "draining",
+        NodeStage::Waiting if state.file.identity().is_none() => "waiting for a cluster",
+        NodeStage::Serving(_) if state.health.is_catalog_unavailable.load(Ordering::Relaxed) => {
+            "no quorum for the catalog"
+        }
+        NodeStage::Serving(_) => return None,
+        _ => "starting",
+    })
+}
+
+/// Returns whether the store has failed, after which only a restart helps.
+pub fn has_failed(state: &NodeState) -> bool {
+    state.storage().is_some_and(|opened| opened.store.failure().is_some())
+}
+
+/// Keeps `state.health` and the node's cluster settings current. Never returns.
+pub async fn run(state: Arc<NodeState>, sql: Arc<SqlNode>) {
+    tokio::join!(probe_catalog(&state.health, &sql), sample_shards(&state, &sql), follow_catalog(&sql));
+}
+
+async fn probe_catalog(health: &Health, sql: &SqlNode) {
+    loop {
+        let is_unavailable = !sql.db().is_first_shard_available(PROBE_TIMEOUT).await;
+        match (health.is_catalog_unavailable.swap(is_unavailable, Ordering::Relaxed), is_unavailable) {
+            (false, true) => tracing::warn!("became unready: no quorum for the catalog"),
+            (true, false) => tracing::info!("regained a quorum for the catalog"),
+            _ => {}
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+async fn sample_shards(state: &NodeState, sql: &SqlNode) {
+    loop {
+        let unavailable = sql.db().count_unavailable_shards(PROBE_TIMEOUT).await;
+        state.health.unavailable_shards.store(unavailable as u64, Ordering::Relaxed);
+        let mut lag: BTreeMap<NodeId, u64> = BTreeMap::new();
+        for replica in status::local_status(state).await.replicas {
+            *lag.entry(replica.node).or_default() += replica.lag;
+        }
+        *state.health.replica_lag.lock() = lag;
+        sleep(SAMPLE_INTERVAL).await;
+    }
+}
+
+/// A statement notices a new catalog only while it runs, which is too late for settings such as
+/// `log_statement`.
+async fn follow_catalog(sql: &SqlNode) {
+    loop {
+        sleep(CATALOG_INTERVAL).await;
+        if !sql.db().store().is_alone()
+            && let Err(error) = sql.refresh_catalog(&CancelToken::default()).await
+        {
+            tracing::debug!(%error, "could not refresh the catalog; will retry");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The metrics for availability, resources and lock waits.
+
+use std::sync::atomic::Ordering;
+use std::time::UNIX_EPOCH;
+
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
+use super::health::unready_reason;
+use crate::cluster::NodeState;
+use crate::http::metrics::Metrics;
+use crate::node::memory;
+
+/// Adds the current values to `metrics`.
+pub fn register(state: &NodeState, metrics: &mut Metrics) {
+    metrics.gauge(
+        "ready",
+        "1 if /ready reports that the node can serve clients",
+        unready_reason(state).is_none().into(),
+    );
+    metrics.gauge("sessions_limit", "Maximum number of SQL sessions", state.sessions.limit() as u64);
+    if let Some(bytes) = resident_bytes() {
+        metrics.gauge("memory_resident_bytes", "Resident memory of the process", bytes);
+    }
+    if let Some(bytes) = [memory::physical_memory(), memory::cgroup_limit()].into_iter().flatten().min() {
+        metrics.gauge("memory_limit_bytes", "Memory of the machine or the control group", bytes);
+    }
+    let expiry = state.links.0.as_ref().map_or(UNIX_EPOCH, |keyring| keyring.current().valid_until());
+    metrics.gauge(
+        "certificate_expiry_timestamp_seconds",
+        "Unix time at which the node certificate expires; 0 without TLS",
+        expiry.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+    );
+    let Some(db) = state.storage().map(|opened| &opened.db) else { return };
+
+    let disk = *state.health.disk.lock();
+    metrics.gauge("disk_capacity_bytes", "Size of the file system of the store", disk.capacity);
+    metrics.gauge("disk_available_bytes", "Free space on the file system of the store", disk.available);
+    metrics.gauge("disk_reserve_bytes", "Free space below which writes are refused", disk.reserve);
+    let help = "1 if this node refuses writes because some node is short of disk space";
+    metrics.gauge("writes_refused", help, db.is_refusing_writes().into());
+
+    let help = "Shards for which this node reaches no leaseholder with a quorum";
+    metrics.gauge("shards_unavailable", help, state.health.unavailable_shards.load(Ordering::Relaxed));
+    let lag = Family::<Vec<(&str, u64)>, Gauge>::default();
+    // The metric exists even on a node without leases.
+    lag.get_or_create(&vec![("node", db.node())]).set(0);
+    for (node, entries) in state.health.replica_lag.lock().iter() {
+        lag.get_or_create(&vec![("node", *node)]).set(*entries as i64);
+    }
+    let help = "Log entries that the node in the label lacks, in the shards that this node leads";
+    metrics.registry().register("replica_lag_entries", help, lag);
+
+    let waits = db.lock_waits();
+    metrics.counter(
+        "lock_waits",
+        "Lock requests that had to wait on this node",
+        waits.started.load(Ordering::Relaxed),
+    );
+    metrics.gauge(
+        "lock_waiters",
+        "Lock requests that are waiting on this node",
+        waits.waiting.load(Ordering::Relaxed),
+    );
+    let seconds = waits.total_micros.load(Ordering::Relaxed) as f64 / 1e6;
+    metrics.registry().register(
+        "lock_wait_seconds",
+        "Duration of finished lock waits",
+        ConstCounter::new(seconds),
+    );
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(size.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
+}

@@ -1,0 +1,7 @@
+//! Monitoring of a running node: readiness, disk space, the log and the export of traces.
+
+pub mod disk;
+pub mod health;
+pub mod log;
+pub(crate) mod metrics;
+pub mod trace;
