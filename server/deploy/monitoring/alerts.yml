@@ -1,0 +1,106 @@
+# Prometheus alert rules for Cairn. Test changes with `promtool test rules alerts_test.yml`.
+groups:
+  - name: cairn
+    rules:
+      - alert: CairnNodeDown
+        expr: up{job=~"cairn.*"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not respond."
+
+      - alert: CairnNodeNotReady
+        expr: cairn_ready == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve clients. Its /ready endpoint gives the reason."
+
+      - alert: CairnShardUnavailable
+        expr: max by (job) (cairn_shards_unavailable) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A shard has no reachable leaseholder. Restart or reconnect its nodes."
+
+      - alert: CairnReplicaLagging
+        expr: sum by (job, node) (cairn_replica_lag_entries) > 10000
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} is not keeping up with replication."
+
+      - alert: CairnDiskSpaceLow
+        expr: (cairn_disk_available_bytes - cairn_disk_reserve_bytes) / cairn_disk_capacity_bytes < 0.15
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has less than 15% of its disk left above the reserve."
+
+      - alert: CairnDiskFull
+        expr: cairn_disk_available_bytes < cairn_disk_reserve_bytes
+        labels:
+          severity: critical
+        annotations:
+          summary: "The cluster refuses writes because the disk of {{ $labels.instance }} is full."
+
+      - alert: CairnDiskSlow
+        expr: rate(cairn_log_sync_seconds_sum[5m]) / rate(cairn_log_sync_seconds_count[5m]) > 0.05
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Log syncs on {{ $labels.instance }} take more than 50 ms on average."
+
+      - alert: CairnMemoryHigh
+        expr: cairn_memory_resident_bytes / cairn_memory_limit_bytes > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 90% of its memory."
+
+      - alert: CairnSessionsHigh
+        expr: cairn_sessions / cairn_sessions_limit > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 90% of --max-connections."
+
+      - alert: CairnLockContention
+        expr: cairn_lock_waiters > 10
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Many requests wait for locks on {{ $labels.instance }}. Find the blockers with pg_blocking_pids."
+
+      - alert: CairnBackupTooOld
+        expr: time() - max by (job) (cairn_backup_last_success_timestamp_seconds > 0) > 26 * 3600
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The last successful backup is more than 26 hours old."
+
+      - alert: CairnBackupMissing
+        expr: max by (job) (cairn_backup_last_success_timestamp_seconds) == 0
+        for: 26h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster has never been backed up."
+
+      - alert: CairnCertificateExpiring
+        expr: (cairn_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires in less than 14 days."
