@@ -4,6 +4,7 @@
 mod addresses;
 mod auto_split;
 mod decommission;
+mod monitoring;
 mod process;
 mod shards;
 
