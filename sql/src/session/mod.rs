@@ -341,6 +341,7 @@ impl Session {
             },
         );
         let session = Session::assemble(node, id, login, database, settings, cancel, recent_writes);
+        session.monitoring.stats.sessions.add(1);
         session.log_connection();
         Ok(session)
     }
@@ -364,7 +365,7 @@ impl Session {
             database,
             settings,
             settings_version: 0,
-            monitoring: Monitoring::start(stats.clone(), node.db().store().env().clock.monotonic_nanos()),
+            monitoring: Monitoring::new(stats.clone(), node.db().store().env().clock.monotonic_nanos()),
             cancel,
             txn: None,
             statements: PreparedStatements::default(),

@@ -32,9 +32,7 @@ pub(super) struct Monitoring {
 }
 
 impl Monitoring {
-    /// Counts a new session in `stats`.
-    pub fn start(stats: Arc<DatabaseStats>, started_nanos: u64) -> Monitoring {
-        stats.sessions.add(1);
+    pub fn new(stats: Arc<DatabaseStats>, started_nanos: u64) -> Monitoring {
         Monitoring { stats, statement: None, span: None, started_nanos }
     }
 }
