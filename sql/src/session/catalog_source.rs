@@ -4,8 +4,8 @@
 //! The source tracks what each lookup depended on. That determines whether the rows of a system
 //! view can be cached, and whether other sessions can share them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::activity::Activity;
@@ -19,6 +19,7 @@ use cairn_sql_catalog::role::{Roles, SessionRoles};
 use cairn_sql_catalog::rowenc::size;
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_catalog::system::database_stats::DatabaseStats;
+use cairn_sql_catalog::system::inspect::ColumnFilters;
 use cairn_sql_catalog::system::statement_stats::StatementCounters;
 use cairn_sql_catalog::system::{
     CatalogSource, CursorEntry, PreparedEntry, SequenceEntry, SessionEntry, SettingEntry, StatementEntry,
@@ -65,6 +66,8 @@ struct SourceState {
     dependency: Arc<AtomicU8>,
     /// Generation of the automatic statistics when this source was created.
     statistics_generation: u64,
+    /// See [`CatalogSource::offer_filters`].
+    filters: OnceLock<ColumnFilters>,
 }
 
 /// What a lookup depends on, and so how long its result stays valid. Each level includes the
@@ -109,6 +112,7 @@ impl SessionCatalogSource {
             environment: view.environment.clone(),
             dependency: Arc::new(AtomicU8::new(DependencyLevel::Catalog as u8)),
             statistics_generation: view.node.statistics.generation(),
+            filters: OnceLock::new(),
         }))
     }
 
@@ -148,6 +152,18 @@ impl CatalogSource for SessionCatalogSource {
         }
         let is_for_all = self.0.dependency.load(Ordering::Relaxed) == DependencyLevel::Catalog as u8;
         self.0.catalog.views.put(view, (!is_for_all).then(|| self.0.environment.clone()), rows);
+    }
+
+    fn offer_filters(&self, view: Oid, filters: ColumnFilters) {
+        if !filters.0.is_empty() && self.0.catalog.views.allows_partial_build(view) {
+            self.0.filters.set(filters).expect("each scan has its own source");
+        }
+    }
+
+    fn required_value(&self, column: &str) -> Option<Datum> {
+        let (_, value) = self.0.filters.get()?.0.iter().find(|(name, _)| *name == column)?;
+        self.depend_on(DependencyLevel::Volatile);
+        Some(value.clone())
     }
 
     fn relations(&self) -> Vec<Arc<TableDesc>> {

@@ -64,6 +64,7 @@ pub mod deparse;
 mod empty;
 mod func;
 mod information_schema;
+mod key_filter;
 mod pg_catalog;
 mod relation;
 

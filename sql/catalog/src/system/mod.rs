@@ -301,6 +301,16 @@ pub trait CatalogSource: Send + Sync {
     fn cache_view(&self, view: Oid, rows: Batch) {
         let _ = (view, rows);
     }
+    /// Offers the equality conditions of a scan to the function that builds the rows of `view`.
+    fn offer_filters(&self, view: Oid, filters: ColumnFilters) {
+        let _ = (view, filters);
+    }
+    /// Returns the value that the scan requires in a column of the view, if one was offered. The
+    /// caller may then omit rows with other values, and the result is not cached.
+    fn required_value(&self, column: &str) -> Option<Datum> {
+        let _ = column;
+        None
+    }
     /// Returns the catalog as the binder sees it, if available.
     fn reader(&self) -> Option<CatalogView> {
         None

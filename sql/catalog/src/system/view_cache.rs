@@ -2,7 +2,8 @@
 //!
 //! Client tools query the same views repeatedly, join them, and use them in correlated subqueries.
 //! Each view is therefore built once per catalog version as a columnar batch, and then scanned like
-//! a table.
+//! a table. Migrations alternate between DDL and lookups, though, so the first lookups by name or
+//! OID in a version build only the rows that they ask for.
 //!
 //! A view that also depends on the session's *environment* (role, search path and output formats)
 //! is cached per environment. Views whose contents can change without DDL are not cached.
@@ -17,6 +18,9 @@ use parking_lot::Mutex;
 /// Size limit of the cache. When it would be exceeded, the whole cache is cleared.
 const MAX_BYTES: usize = 32 << 20;
 
+/// Number of lookups in a view after which building and caching all its rows is the cheaper way.
+const MAX_PARTIAL_BUILDS: u32 = 16;
+
 /// Cached views, keyed by OID and environment. The environment is `None` if the contents are the
 /// same for all sessions. A clone starts empty, because the catalog is cloned only in order to
 /// change it.
@@ -28,6 +32,8 @@ struct ViewCacheState {
     bytes: usize,
     statistics_generation: u64,
     views: BTreeMap<(Oid, Option<Arc<str>>), Batch>,
+    /// The number of lookups in each view that missed the cache.
+    lookups: BTreeMap<Oid, u32>,
 }
 
 impl Clone for SystemViewCache {
@@ -51,6 +57,14 @@ impl SystemViewCache {
         let views = &self.0.lock().views;
         let shared = views.get(&(view, None));
         shared.or_else(|| views.get(&(view, Some(environment.clone())))).cloned()
+    }
+
+    /// Counts a lookup that missed the cache. Returns true if it should build only its own rows.
+    pub fn allows_partial_build(&self, view: Oid) -> bool {
+        let mut cache = self.0.lock();
+        let lookups = cache.lookups.entry(view).or_default();
+        *lookups = (*lookups + 1) % (MAX_PARTIAL_BUILDS + 1);
+        *lookups > 0
     }
 
     /// Caches the contents of a view, unless they alone exceed the size limit.

@@ -11,7 +11,7 @@ use cairn_sql_catalog::system::inspect::{ColumnFilters, StoreRows};
 use cairn_sql_catalog::system::{CatalogSource, Row, Rows, SystemView};
 use cairn_sql_expr::{Program, Scalar};
 use cairn_sql_types::batch::{Batch, Column, ColumnValues};
-use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
 use cairn_txn::TxnError;
 
 use crate::large_object::LargeObjectScan;
@@ -50,8 +50,12 @@ impl SystemScanPlan {
                 }
                 _ => return None,
             };
-            let is_constant = matches!(value, Scalar::Const { .. } | Scalar::Param { .. });
-            (function.symbol == "=" && is_constant).then(|| (view.columns[columns[column]].0, value))
+            let is_constant = value.is_row_independent() && !value.is_volatile();
+            // Values of these types can be equal without being identical.
+            let is_exact =
+                !function.args.iter().any(|kind| matches!(*kind, TypeKind::Bpchar | TypeKind::Citext));
+            (function.symbol == "=" && is_constant && is_exact)
+                .then(|| (view.columns[columns[column]].0, value))
         });
         let hints = hints.map(|(column, value)| Ok((column, Program::compile(value)?)));
         let oid_key = conjuncts.iter().find_map(oid_key);
@@ -121,10 +125,7 @@ impl Operator for SystemScan {
                             self.scan_large_objects(cx, object_scan).await?
                         }
                         (SystemScanState::New, Rows::Store(open)) => {
-                            let values = self.plan.equality_hints.iter();
-                            let values =
-                                values.map(|(column, value)| Ok((*column, value.eval_row(cx.eval, &[])?)));
-                            let hints = ColumnFilters(values.collect::<Result<_>>()?);
+                            let hints = self.hints(cx);
                             let inspected = cx.node.inspected().clone();
                             self.scan_store(cx, move || open(&inspected, &hints)).await?
                         }
@@ -159,6 +160,14 @@ fn catalog(cx: &Context<'_>) -> Result<Arc<dyn CatalogSource>> {
 }
 
 impl SystemScan {
+    /// Evaluates the equality hints. The filter reports an error in one if a row reaches it.
+    fn hints(&self, cx: &Context<'_>) -> ColumnFilters {
+        let hints = self.plan.equality_hints.iter();
+        ColumnFilters(
+            hints.filter_map(|(column, value)| Some((*column, value.eval_row(cx.eval, &[]).ok()?))).collect(),
+        )
+    }
+
     async fn scan_catalog(
         &mut self,
         cx: &mut Context<'_>,
@@ -183,6 +192,7 @@ impl SystemScan {
             // Include the sessions on other nodes.
             source.fetch_remote_sessions().await;
         }
+        source.offer_filters(view.oid, self.hints(cx));
         let rows = interrupt::catch(|| Ok(rows(&*source)))?;
         if !source.is_cacheable() {
             return Ok(rows_to_batch(view, &self.plan.columns, &rows));

@@ -8,6 +8,7 @@ use cairn_sql_catalog::{Identity, SequenceDesc};
 
 use super::data_type::{column_type, type_cells};
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::relation::{Relation, RelationColumn, relations};
 use crate::{CatalogSource, Row, deparse};
 
@@ -29,9 +30,10 @@ struct ColumnRowNames<'a> {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let by_name = KeyFilter::on(source, "table_name");
     let (database, types) = (source.database(), source.types());
     let mut rows = Vec::new();
-    for relation in relations(source) {
+    for relation in relations(source).into_iter().filter(|r| by_name.accepts_name(r.name())) {
         let updatable = match &relation {
             Relation::Table(table) if table.view.is_some() => continue,
             Relation::Table(table) => vec![true; table.columns.len()],

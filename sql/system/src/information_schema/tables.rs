@@ -1,6 +1,7 @@
 //! `information_schema.tables`: tables and system views.
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::relation::{Relation, relations};
 use crate::{CatalogSource, Row, deparse};
 
@@ -9,9 +10,10 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let by_name = KeyFilter::on(source, "table_name");
     let (database, types) = (source.database(), source.types());
     let mut rows = Vec::new();
-    for relation in relations(source) {
+    for relation in relations(source).into_iter().filter(|r| by_name.accepts_name(r.name())) {
         let kind = match relation {
             Relation::Table(ref table) if table.view.is_some() => continue,
             Relation::Table(ref table) | Relation::UserView(ref table)

@@ -4,6 +4,7 @@ use cairn_sql_catalog::Identity;
 use cairn_sql_catalog::dependency::Part;
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::relation::{Relation, RelationColumn, relations};
 use crate::{CatalogSource, Row};
 
@@ -12,8 +13,9 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let by_relation = KeyFilter::on(source, "attrelid");
     let (mut rows, roles) = (Vec::new(), source.roles());
-    for relation in relations(source) {
+    for relation in relations(source).into_iter().filter(|r| by_relation.accepts_oid(r.oid())) {
         let grants = |column: &RelationColumn| match &relation {
             Relation::Table(table) | Relation::UserView(table) => {
                 crate::acl_cell(&roles, table, Part::Column(column.number))

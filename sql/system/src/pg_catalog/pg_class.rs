@@ -10,6 +10,7 @@ use cairn_sql_catalog::role::Roles;
 
 use crate::cell::*;
 use crate::deparse::partition::format_bound;
+use crate::key_filter::KeyFilter;
 use crate::relation::{Relation, relations};
 use crate::{CatalogSource, Row};
 
@@ -18,6 +19,8 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let by_oid = KeyFilter::on(source, "oid");
+    let by_name = KeyFilter::on(source, "relname");
     let roles = source.roles();
     let tables = source.relations();
     let parent_indexes =
@@ -38,7 +41,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         }
         row
     };
-    relations(source).iter().map(row).collect()
+    let is_wanted =
+        |relation: &&Relation| by_oid.accepts_oid(relation.oid()) && by_name.accepts_name(relation.name());
+    relations(source).iter().filter(is_wanted).map(row).collect()
 }
 
 /// Returns a table's `relhastriggers`. PostgreSQL enforces foreign keys with triggers, so clients

@@ -3,6 +3,7 @@
 use cairn_sql_catalog::{ObjectHeader, ReferentialAction};
 
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -70,8 +71,9 @@ fn action(action: ReferentialAction) -> Datum {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let by_table = KeyFilter::on(source, "conrelid");
     let mut rows = Vec::new();
-    for table in source.relations() {
+    for table in source.relations().into_iter().filter(|table| by_table.accepts_oid(table.id)) {
         for index in table.indexes.iter().filter(|i| i.primary_key || i.constraint) {
             let keys: Vec<i16> = index.positions().map(|position| table.columns[position].attnum).collect();
             let kind = match index.deferred_key {

@@ -9,6 +9,7 @@ use cairn_sql_parser::ast::ArgMode;
 
 use crate::bootstrap_filter::{self, needs_own_row};
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -18,9 +19,12 @@ view! {
 const INTERNAL_LANGUAGE: u32 = 12;
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let by_oid = KeyFilter::on(source, "oid");
+    let by_name = KeyFilter::on(source, "proname");
     static BUILT_IN: OnceLock<Vec<Row>> = OnceLock::new();
     let (routines, roles) = (source.routines(), source.roles());
-    let routines = routines.iter().map(|desc| {
+    let is_wanted = |id: u32, name: &str| by_oid.accepts_oid(id) && by_name.accepts_name(name);
+    let routines = routines.iter().filter(|desc| is_wanted(desc.id, &desc.name)).map(|desc| {
         let mut row = routine_row(desc);
         VIEW.set(&mut row, &[("proacl", crate::acl_cell(&roles, desc, Part::Whole))]);
         row
@@ -28,6 +32,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     BUILT_IN
         .get_or_init(|| bootstrap_rows().chain(cairn_rows()).collect())
         .iter()
+        .filter(|row| {
+            row[0].as_i64().zip(row[1].as_str()).is_none_or(|(id, name)| is_wanted(id as u32, name))
+        })
         .cloned()
         .chain(routines)
         .collect()

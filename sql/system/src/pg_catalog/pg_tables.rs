@@ -2,6 +2,7 @@
 
 use super::pg_class::has_triggers;
 use crate::cell::*;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -9,10 +10,12 @@ view! {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let by_name = KeyFilter::on(source, "tablename");
     let roles = source.roles();
     let tables = crate::tables(source);
     tables
         .iter()
+        .filter(|t| by_name.accepts_name(&t.name))
         .map(|t| {
             VIEW.row(&[
                 ("schemaname", name(&crate::schema_name(source, t.schema))),

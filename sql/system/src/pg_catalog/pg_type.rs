@@ -14,6 +14,7 @@ use cairn_sql_types::{Category, Repr, bootstrap};
 
 use crate::cell::*;
 use crate::deparse::expression;
+use crate::key_filter::KeyFilter;
 use crate::{CatalogSource, Row};
 
 view! {
@@ -33,8 +34,11 @@ struct TypeRow<'a> {
 }
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let by_oid = KeyFilter::on(source, "oid");
+    let by_name = KeyFilter::on(source, "typname");
     let mut rows = Vec::new();
-    for info in TYPES {
+    let is_wanted = |kind: TypeKind, name: &str| by_oid.accepts_oid(kind.oid()) && by_name.accepts_name(name);
+    for info in TYPES.iter().filter(|info| is_wanted(info.kind, info.name)) {
         let pseudo = info.category == Category::Pseudo || info.name == "unknown";
         rows.push(row(&TypeRow {
             kind: info.kind,
@@ -120,10 +124,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             class: b'c',
             relation: table.id,
         };
-        rows.push(row(&entry));
-        rows.extend(table.row_type().array().map(|array| {
+        rows.extend(is_wanted(entry.kind, entry.name).then(|| row(&entry)));
+        rows.extend(table.row_type().array().and_then(|array| {
             let name = format!("_{}", table.name);
-            row(&TypeRow { kind: array, name: &name, class: b'b', relation: 0, ..entry })
+            is_wanted(array, &name)
+                .then(|| row(&TypeRow { kind: array, name: &name, class: b'b', relation: 0, ..entry }))
         }));
     }
     rows.sort_by_key(|r| r[0].as_i64());
