@@ -13,9 +13,10 @@ use cairn_sql_types::hstore::{Hstore, Pair};
 use cairn_sql_types::jsonb::{self, JsonbRef, JsonbValue};
 use cairn_sql_types::key::put_key;
 use cairn_sql_types::text_search::{TsQueryExpr, TsVectorData};
-use cairn_sql_types::{Datum, TypeKind};
+use cairn_sql_types::{Datum, TypeKind, jsonpath};
 use ring::digest::{Context, Digest, SHA256};
 
+use super::jsonpath_terms::{existence_terms, predicate_terms};
 use crate::{JSONB_PATH_OPS, TRIGRAM_OPS};
 
 /// Maximum length of a term that is stored without hashing.
@@ -27,7 +28,7 @@ const ANY: u8 = 0;
 /// A top-level object key or array string, as tested by `?`.
 const KEY: u8 = 1;
 /// A scalar with the path of object keys that leads to it. Arrays are not part of the path.
-const LEAF: u8 = 2;
+pub(super) const LEAF: u8 = 2;
 /// An array element.
 const ELEMENT: u8 = 3;
 /// The hash of a long term.
@@ -83,6 +84,10 @@ pub enum SearchStrategy {
     Element,
     /// `@@`: matches a text search query.
     Matches,
+    /// `@?`: a JSON path returns an item.
+    PathExists,
+    /// `@@`: a JSON path predicate is true.
+    PathMatches,
     /// `~~` (LIKE).
     Like,
     /// `~~*` (ILIKE).
@@ -94,6 +99,8 @@ impl SearchStrategy {
     pub fn for_operator(symbol: &str, column: TypeKind) -> Option<SearchStrategy> {
         Some(match (symbol, column.is_array()) {
             ("@@", false) if column == TypeKind::TsVector => SearchStrategy::Matches,
+            ("@?", false) if column == TypeKind::Jsonb => SearchStrategy::PathExists,
+            ("@@", false) if column == TypeKind::Jsonb => SearchStrategy::PathMatches,
             ("~~", false) => SearchStrategy::Like,
             ("~~*", false) => SearchStrategy::ILike,
             ("@>", _) | ("=", true) => SearchStrategy::Contains,
@@ -127,7 +134,8 @@ impl SearchStrategy {
             SearchStrategy::AnyKey => "?|",
             SearchStrategy::AllKeys => "?&",
             SearchStrategy::Element => "=",
-            SearchStrategy::Matches => "@@",
+            SearchStrategy::Matches | SearchStrategy::PathMatches => "@@",
+            SearchStrategy::PathExists => "@?",
             SearchStrategy::Like => "~~",
             SearchStrategy::ILike => "~~*",
         }
@@ -242,7 +250,7 @@ fn for_each_leaf_term(
     }
 }
 
-fn leaf_term(node: JsonbRef<'_>, path: &[u8], hash: Option<&Context>) -> Vec<u8> {
+pub(super) fn leaf_term(node: JsonbRef<'_>, path: &[u8], hash: Option<&Context>) -> Vec<u8> {
     let mut value = Vec::new();
     jsonb::put_key(node, &mut value);
     match hash {
@@ -296,6 +304,13 @@ pub fn extract_query_terms(value: &Datum, kind: TypeKind, search: SearchStrategy
             },
             _ => BTreeSet::new(),
         },
+        (SearchStrategy::PathExists | SearchStrategy::PathMatches, path) => {
+            let extract =
+                if search == SearchStrategy::PathExists { existence_terms } else { predicate_terms };
+            let path = path.as_str().and_then(|path| jsonpath::parse_cached(path).ok());
+            let terms = path.and_then(|path| extract(&path.root, None));
+            terms.unwrap_or_else(|| vec![vec![ANY]]).into_iter().collect()
+        }
         (SearchStrategy::Like | SearchStrategy::ILike, Datum::Text(pattern)) => {
             trigram_terms(like_pattern_trigrams(pattern)).collect()
         }
@@ -315,4 +330,9 @@ pub fn extract_query_terms(value: &Datum, kind: TypeKind, search: SearchStrategy
         }
     }
     found
+}
+
+/// Returns whether a query value has no specific terms, so that a search visits every row.
+pub fn searches_all_rows(value: &Datum, kind: TypeKind, search: SearchStrategy) -> bool {
+    extract_query_terms(value, kind, search).contains(&[ANY][..])
 }

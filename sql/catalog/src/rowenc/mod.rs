@@ -14,6 +14,7 @@ use cairn_sql_types::Oid;
 
 pub mod entry_batch;
 pub mod inverted;
+mod jsonpath_terms;
 pub mod key;
 pub mod large_object;
 pub mod layout;
