@@ -668,6 +668,7 @@ async fn demo(count: usize) -> Result<()> {
 /// the log. More workers would only add needless wakeups.
 pub fn build_runtime() -> Result<tokio::runtime::Runtime> {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    cairn_sql_exec::parallel::set_cpus(cores);
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores + 1)
         .thread_name("cairn")

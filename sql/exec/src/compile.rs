@@ -43,6 +43,7 @@ use crate::operator::row_order::{Effects, RowByRowPlan};
 use crate::operator::set_op::SetOpPlan;
 use crate::operator::sort::{SortColumn, SortKeyProgram, SortPlan};
 use crate::operator::values::ValuesPlan;
+use crate::parallel::morsel::allows_read_ahead;
 use crate::scan::ScanPlan;
 use crate::scan::filter::ScanFilter;
 use crate::scan::function::{FunctionScanPlan, FunctionSource};
@@ -97,7 +98,7 @@ fn compile_shared(scalar: &Option<Scalar>) -> Result<Option<Arc<Program>>> {
     Ok(compile_optional(scalar)?.map(Arc::new))
 }
 
-fn compile_slots(slots: &[(usize, Scalar)]) -> Result<Vec<(usize, Program)>> {
+pub(crate) fn compile_slots(slots: &[(usize, Scalar)]) -> Result<Vec<(usize, Program)>> {
     slots.iter().map(|(slot, scalar)| Ok((*slot, Program::compile(scalar)?))).collect()
 }
 
@@ -397,6 +398,7 @@ impl Compiler<'_> {
             })),
             Op::HashJoin { kind, left, right, left_keys, right_keys, residual } => {
                 Arc::new(Arc::new(HashJoinPlan {
+                    is_parallel: allows_read_ahead(left) && !residual.iter().any(Scalar::is_volatile),
                     kind: *kind,
                     left: self.compile_node(left)?,
                     right: self.compile_node(right)?,
@@ -440,6 +442,11 @@ impl Compiler<'_> {
                 on: compile_optional(on)?,
             })),
             Op::Aggregate { input, keys, calls, empty_sets, is_sorted } => {
+                let is_pure = |scalar: &Scalar| !scalar.is_volatile() && !scalar.calls_routines();
+                let is_parallel = keys.iter().all(is_pure)
+                    && calls
+                        .iter()
+                        .all(|call| !call.function.calls_routines() && call.scalars().all(is_pure));
                 let calls = calls.iter().map(compile_aggregate_call).collect::<Result<_>>()?;
                 let keys = Program::compile_all(keys)?;
                 let (empty_sets, is_sorted) = (empty_sets.clone(), *is_sorted);
@@ -453,6 +460,7 @@ impl Compiler<'_> {
                     keys,
                     calls,
                     totals: empty_sets,
+                    is_parallel,
                     is_sorted,
                 }))
             }

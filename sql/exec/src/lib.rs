@@ -18,6 +18,7 @@ mod join;
 pub mod large_object;
 pub mod node;
 mod operator;
+pub mod parallel;
 mod partitions;
 pub mod point;
 mod proto;

@@ -30,6 +30,7 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::{CancelToken, CatalogVersion, Db, LockEntry, Txn, TxnOptions, unless_canceled};
 use parking_lot::{Mutex, RwLock};
 
+use crate::parallel::WorkerPool;
 use crate::spill;
 use crate::statistics::StatisticsCache;
 
@@ -89,6 +90,7 @@ pub struct ExecEnv {
     oids: Counter,
     row_ids: Counter,
     pub sequences: Sequences,
+    pub workers: WorkerPool,
     /// Activity counters and automatic statistics of tables.
     pub statistics: StatisticsCache,
     /// Indexes being built. They are on the garbage list in case the node dies, but must not be
@@ -150,6 +152,7 @@ impl ExecEnv {
             oids: Counter::new(system_key(ids::COUNTERS, counters::OIDS), FIRST_USER_OID as u64, 64),
             row_ids: Counter::new(system_key(ids::COUNTERS, counters::ROW_IDS), 1, 1 << 20),
             sequences: Sequences::default(),
+            workers: WorkerPool::default(),
             statistics: StatisticsCache::default(),
             building: Mutex::default(),
             garbage_notify: Arc::new(tokio::sync::Notify::new()),

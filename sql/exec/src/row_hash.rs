@@ -61,6 +61,12 @@ impl RowHashTable {
         (row, true)
     }
 
+    /// Finds or inserts all rows of another table. Returns their numbers in this one.
+    pub fn add_all(&mut self, other: &RowHashTable) -> Vec<usize> {
+        let columns: Vec<&Column> = other.columns.iter().collect();
+        other.hashes.iter().enumerate().map(|(i, hash)| self.find_or_add(&columns, i, *hash).0).collect()
+    }
+
     /// Returns the approximate memory usage in bytes. It is recomputed only after the row count has
     /// grown by an eighth.
     pub fn memory(&mut self) -> usize {

@@ -383,9 +383,9 @@ static IMPLEMENTED: &[SettingDefinition] = &[
     ),
     setting(
         "max_parallel_workers_per_gather",
-        "2",
+        "8",
         SettingKind::Int(0, 1024, Unit::None),
-        "Maximum number of parallel workers per scan.",
+        "Maximum number of parallel workers per operator; at most one per CPU is used.",
     ),
     setting(
         "plan_cache_mode",

@@ -8,13 +8,14 @@
 //! Arguments of DISTINCT aggregates spill in the same way. An aggregate with its own ORDER BY
 //! buffers its arguments and processes them at the end, after sorting.
 
+mod partial;
 pub(crate) mod state;
 
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
-use cairn_sql_expr::Program;
 use cairn_sql_expr::func::aggregate::SortDirection;
+use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::batch::{BATCH_ROWS, Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
@@ -22,6 +23,7 @@ use self::state::{AggregateImpl, GroupStates};
 use crate::context::MIN_UNSPILLABLE_BYTES;
 use crate::operator::distinct::Distinct;
 use crate::operator::sort::{SortColumn, sort_operator};
+use crate::parallel::TASK_ROWS;
 use crate::row_hash::{RowHashTable, hash_rows};
 use crate::spill::{BufferScan, MAX_SPILL_DEPTH, RowBuffer, RunScan, SpillPartitions, SpillRun};
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
@@ -53,6 +55,8 @@ pub struct AggregatePlan {
     /// Whether the rows of each group are adjacent in the input, so that a group is complete when
     /// the next one starts.
     pub is_sorted: bool,
+    /// Whether workers may evaluate the keys and arguments.
+    pub is_parallel: bool,
 }
 
 struct Aggregation {
@@ -125,6 +129,29 @@ struct StateMemoryTracker {
 /// count. If there are no group numbers, all rows belong to group 0.
 pub type AggregateInput = (Vec<u32>, Vec<Arc<Column>>, usize);
 
+impl CompiledAggregate {
+    /// Evaluates the arguments for a dense batch. `group_of` is empty if there is only one group.
+    fn evaluate_input(&self, batch: &Batch, group_of: &[u32], eval: &EvalContext) -> Result<AggregateInput> {
+        // The rows that pass the FILTER clause, if there is one.
+        let filtered = match &self.filter {
+            None => None,
+            Some(filter) => {
+                let selected = filter.select(eval, batch)?;
+                let mut part = batch.clone();
+                part.selection = Some(selected.clone());
+                Some((part.compact(), selected))
+            }
+        };
+        let (input, group_ids) = match &filtered {
+            None => (batch, group_of.to_vec()),
+            Some((part, _)) if group_of.is_empty() => (part, Vec::new()),
+            Some((part, selected)) => (part, selected.iter().map(|i| group_of[*i as usize]).collect()),
+        };
+        let args = self.args.iter().map(|p| p.eval(eval, input)).collect::<Result<Vec<_>>>()?;
+        Ok((group_ids, args, input.rows))
+    }
+}
+
 impl AggregateCallState {
     fn new(call: &CompiledAggregate) -> AggregateCallState {
         let types: Vec<Type> = call.args.iter().map(Program::ty).collect();
@@ -154,6 +181,16 @@ impl AggregateCallState {
             distinct,
             ordered,
         }
+    }
+
+    async fn consume(&mut self, mut input: AggregateInput, cx: &mut Context<'_>) -> Result<()> {
+        if let Some(seen) = &mut self.distinct {
+            input = seen.deduplicate(input, cx)?;
+        }
+        if input.2 > 0 {
+            self.update(&input, cx).await?;
+        }
+        Ok(())
     }
 
     async fn update(&mut self, update: &AggregateInput, cx: &mut Context<'_>) -> Result<()> {
@@ -341,40 +378,19 @@ impl Aggregation {
         let groups = if plan.keys.is_empty() { 1 } else { self.groups.len() };
         for (call, state) in plan.calls.iter().zip(&mut self.states) {
             state.groups.resize(groups);
-            // The rows that pass the FILTER clause, if there is one.
-            let filtered = match &call.filter {
-                None => None,
-                Some(filter) => {
-                    let selected = filter.select(cx.eval, &batch)?;
-                    let mut part = batch.clone();
-                    part.selection = Some(selected.clone());
-                    Some((part.compact(), selected))
-                }
-            };
-            let (input, group_ids) = match &filtered {
-                None => (&batch, group_of.clone()),
-                Some((part, _)) if plan.keys.is_empty() => (part, Vec::new()),
-                Some((part, selected)) => (part, selected.iter().map(|i| group_of[*i as usize]).collect()),
-            };
-            let args = call.args.iter().map(|p| p.eval(cx.eval, input)).collect::<Result<Vec<_>>>()?;
-            let mut update = (group_ids, args, input.rows);
-            if let Some(seen) = &mut state.distinct {
-                update = seen.deduplicate(update, cx)?;
-            }
-            if update.2 > 0 {
-                state.update(&update, cx).await?;
-            }
+            let input = call.evaluate_input(&batch, &group_of, cx.eval)?;
+            state.consume(input, cx).await?;
         }
-        if self.rows >= self.measure_at {
-            self.measure_at = self.rows + self.rows / 8;
-            self.check_memory(cx)?;
-        }
-        Ok(())
+        self.check_memory(cx)
     }
 
     /// Starts spilling if the groups exceed `work_mem`, and charges further growth to the memory
     /// account.
     fn check_memory(&mut self, cx: &Context<'_>) -> Result<()> {
+        if self.rows < self.measure_at {
+            return Ok(());
+        }
+        self.measure_at = self.rows + self.rows / 8;
         let states = self.states.iter().map(|s| s.groups.memory()).sum::<usize>();
         let (bytes, limit) = (self.groups.memory() + states, cx.memory.limit());
         let can_spill = !self.plan.keys.is_empty() && !self.plan.is_sorted && self.level < MAX_SPILL_DEPTH;
@@ -459,7 +475,11 @@ impl Operator for Aggregation {
             if !self.done {
                 while let Some(batch) = self.input.next(cx).await? {
                     cx.check_cancel()?;
+                    let was_small = self.rows < TASK_ROWS;
                     self.consume(batch.compact(), cx).await?;
+                    if was_small && self.rows >= TASK_ROWS && Box::pin(self.consume_in_parallel(cx)).await? {
+                        break;
+                    }
                 }
                 for state in &mut self.states {
                     self.reserved_bytes += state.finish(cx).await?;

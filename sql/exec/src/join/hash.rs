@@ -13,16 +13,14 @@ use cairn_sql_expr::Program;
 use cairn_sql_planner::plan::physical::JoinKind;
 use cairn_sql_types::batch::{BATCH_ROWS, Batch, Bitmap, Column};
 use cairn_sql_types::{Result, TypeKind};
-use hashbrown::HashTable;
 
-use crate::row_hash::{MaterializedRows, count_fitting_pairs, hash_rows, materialize};
+use super::hash_table::{JoinHashTable, ProbeStep};
+use crate::parallel::TASK_ROWS;
+use crate::parallel::morsel::MorselMap;
+use crate::row_hash::{MaterializedRows, hash_rows, materialize};
 use crate::scan::runtime_filter::{KeyBloomFilter, RuntimeFilter, RuntimeFilterKind};
 use crate::spill::{MAX_SPILL_DEPTH, RunScan, SpillPartitions, SpillRun};
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
-
-/// Number of matching pairs at which probing of a batch pauses. Without a limit, duplicate keys
-/// could produce a quadratic number of pairs at once.
-const MAX_PENDING_PAIRS: usize = 64 * BATCH_ROWS;
 
 pub struct HashJoinPlan {
     pub kind: JoinKind,
@@ -36,17 +34,20 @@ pub struct HashJoinPlan {
     pub right_keys: Vec<Program>,
     /// The remaining join condition, evaluated on the left columns followed by the right columns.
     pub residual: Option<Program>,
+    /// Whether workers may probe left rows ahead of the consumer.
+    pub is_parallel: bool,
 }
 
 struct HashJoin {
     plan: Arc<HashJoinPlan>,
     left: Box<dyn Operator>,
     right: Box<dyn Operator>,
-    hash_table: Option<JoinHashTable>,
-    /// The rows of the current probe batch that have not been probed yet.
-    unprobed: Option<Batch>,
-    /// Matches that have not been returned yet.
-    pending: Option<MatchedPairs>,
+    hash_table: Option<Arc<JoinHashTable>>,
+    /// The left rows that have been read but not returned, in input order.
+    steps: VecDeque<ProbeStep>,
+    /// The number of left rows that were read without workers.
+    left_rows: usize,
+    parallel: Option<MorselMap<Vec<ProbeStep>>>,
     left_done: bool,
     /// The next build row to check when returning unmatched right rows.
     next_unmatched: usize,
@@ -81,26 +82,6 @@ struct MultiPassState {
     final_scan: Option<RunScan>,
 }
 
-struct JoinHashTable {
-    rows: MaterializedRows,
-    keys: Vec<Arc<Column>>,
-    /// The first row of each key's chain.
-    table: HashTable<u32>,
-    hashes: Vec<u64>,
-    /// For each row, the next row with the same key, or [`NO_ROW`].
-    next: Vec<u32>,
-    matched: Vec<bool>,
-}
-
-/// Matches of a probe batch, as parallel lists of left and right row numbers. [`NO_ROW`] on the
-/// right stands for a row of NULLs.
-struct MatchedPairs {
-    batch: Batch,
-    left: Vec<u32>,
-    right: Vec<u32>,
-    from: usize,
-}
-
 /// A row number that means "no row". In join output it stands for a row of NULLs.
 pub const NO_ROW: u32 = u32::MAX;
 
@@ -110,53 +91,9 @@ impl Plan for Arc<HashJoinPlan> {
     }
 }
 
-impl JoinHashTable {
-    fn new(plan: &HashJoinPlan, mut rows: MaterializedRows, cx: &Context<'_>) -> Result<JoinHashTable> {
-        let columns = std::mem::take(&mut rows.columns).into_iter().map(Arc::new).collect();
-        let batch = Batch::new(columns, rows.rows);
-        let keys = plan.right_keys.iter().map(|p| p.eval(cx.eval, &batch)).collect::<Result<Vec<_>>>()?;
-        let key_columns: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
-        let hashes = hash_rows(&key_columns, rows.rows);
-        let mut table: HashTable<u32> = HashTable::with_capacity(rows.rows);
-        let mut next = vec![NO_ROW; rows.rows];
-        // Insert in reverse, so that each chain is in input order.
-        for row in (0..rows.rows).rev() {
-            if key_columns.iter().any(|k| k.is_null(row)) {
-                continue;
-            }
-            let equal = |other: &u32| {
-                hashes[*other as usize] == hashes[row]
-                    && key_columns.iter().all(|k| k.compare_rows(row, k, *other as usize).is_eq())
-            };
-            match table.find_mut(hashes[row], equal) {
-                Some(head) => next[row] = std::mem::replace(head, row as u32),
-                None => {
-                    table.insert_unique(hashes[row], row as u32, |r| hashes[*r as usize]);
-                }
-            }
-        }
-        let matched = match plan.kind {
-            JoinKind::Right | JoinKind::Full => vec![false; rows.rows],
-            _ => Vec::new(),
-        };
-        drop(key_columns);
-        rows.columns = batch.columns.into_iter().map(Arc::unwrap_or_clone).collect();
-        Ok(JoinHashTable { rows, keys, table, hashes, next, matched })
-    }
-
-    fn find(&self, keys: &[&Column], i: usize, hash: u64) -> u32 {
-        if keys.iter().any(|k| k.is_null(i)) {
-            return NO_ROW;
-        }
-        let equal = |row: &u32| {
-            self.hashes[*row as usize] == hash
-                && self
-                    .keys
-                    .iter()
-                    .zip(keys)
-                    .all(|(build_key, k)| build_key.compare_rows(*row as usize, k, i).is_eq())
-        };
-        self.table.find(hash, equal).copied().unwrap_or(NO_ROW)
+impl HashJoinPlan {
+    pub(super) fn is_semi_or_anti(&self) -> bool {
+        matches!(self.kind, JoinKind::Semi | JoinKind::Anti)
     }
 }
 
@@ -208,8 +145,9 @@ impl HashJoin {
             left,
             right,
             hash_table: None,
-            unprobed: None,
-            pending: None,
+            steps: VecDeque::new(),
+            left_rows: 0,
+            parallel: None,
             left_done: false,
             next_unmatched: 0,
             level: 0,
@@ -217,10 +155,6 @@ impl HashJoin {
             partitions: None,
             multi_pass: None,
         }
-    }
-
-    fn is_semi_or_anti(&self) -> bool {
-        matches!(self.plan.kind, JoinKind::Semi | JoinKind::Anti)
     }
 
     /// Builds the hash table from as many right rows as fit in memory. If they do not all fit and
@@ -246,7 +180,7 @@ impl HashJoin {
         if is_complete && self.level == 0 {
             self.push_build_keys(&hash_table);
         }
-        self.hash_table = Some(hash_table);
+        self.hash_table = Some(Arc::new(hash_table));
         Ok(())
     }
 
@@ -355,65 +289,48 @@ impl HashJoin {
         Ok(None)
     }
 
-    /// Probes the hash table with a batch and applies the residual condition. If there are too many
-    /// matches, saves the rest of the batch in `unprobed`.
-    fn probe(&mut self, batch: Batch, cx: &mut Context<'_>) -> Result<MatchedPairs> {
-        let (plan, is_semi_or_anti) = (self.plan.clone(), self.is_semi_or_anti());
-        let build = self.hash_table.as_mut().expect("built before probing");
-        let keys = plan.left_keys.iter().map(|p| p.eval(cx.eval, &batch)).collect::<Result<Vec<_>>>()?;
-        let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
-        let hashes = hash_rows(&keys, batch.rows);
-        let (mut left, mut right) = (Vec::new(), Vec::new());
-        let mut probed = batch.rows;
-        for (i, hash) in hashes.into_iter().enumerate() {
-            if left.len() >= MAX_PENDING_PAIRS {
-                probed = i;
-                self.unprobed = Some(crate::operator::limit::slice(batch.clone(), i, batch.rows).compact());
-                break;
-            }
-            let mut row = build.find(&keys, i, hash);
-            let stop_at_first =
-                plan.residual.is_none() && matches!(plan.kind, JoinKind::Semi | JoinKind::Anti);
-            while row != NO_ROW {
-                left.push(i as u32);
-                right.push(row);
-                row = if stop_at_first { NO_ROW } else { build.next[row as usize] };
-            }
-        }
-        if let Some(residual) = &plan.residual {
-            let mut passed = (Vec::new(), Vec::new());
-            let mut from = 0;
-            while from < left.len() {
-                cx.check_cancel()?;
-                let to = left.len().min(from + 4 * BATCH_ROWS);
-                let (l, r) = (&left[from..to], &right[from..to]);
-                let fitting = count_fitting_pairs(&batch.columns, l, &build.rows.columns, r);
-                let (l, r) = (&l[..fitting], &r[..fitting]);
-                let pairs = join_rows(&batch, l, &build.rows.columns, plan.right.kinds(), r);
-                for i in residual.select(cx.eval, &pairs)? {
-                    passed.0.push(l[i as usize]);
-                    passed.1.push(r[i as usize]);
-                }
-                from += fitting;
-            }
-            (left, right) = passed;
-        }
-        if !build.matched.is_empty() {
-            for row in &right {
-                build.matched[*row as usize] = true;
-            }
-        }
-        let (left, right) = match &mut self.multi_pass {
-            None => apply_join_kind(plan.kind, probed, left, right),
+    /// Probes the hash table with a dense batch on the session's thread.
+    fn probe(&mut self, batch: Batch, cx: &Context<'_>) -> Result<()> {
+        let build = self.hash_table.as_ref().expect("built before probing");
+        let mut pairs = build.probe(&self.plan, batch, cx.eval, &|| cx.check_cancel())?;
+        let is_semi_or_anti = self.plan.is_semi_or_anti();
+        match &mut self.multi_pass {
+            None => pairs.apply_join_kind(self.plan.kind),
             // Results that depend on all matches of a left row are deferred until after the last
             // pass.
             Some(multi_pass) => {
-                left.iter().for_each(|row| multi_pass.matched.set(multi_pass.next_row + *row as usize));
-                multi_pass.next_row += probed;
-                if is_semi_or_anti { Default::default() } else { (left, right) }
+                pairs.left.iter().for_each(|row| multi_pass.matched.set(multi_pass.next_row + *row as usize));
+                multi_pass.next_row += pairs.probed;
+                if is_semi_or_anti {
+                    (pairs.left, pairs.right) = Default::default();
+                }
             }
+        }
+        self.steps.push_front(ProbeStep::Matched(pairs));
+        Ok(())
+    }
+
+    /// Queues the next left rows. Workers probe them once the left side has turned out to be large.
+    async fn read_left(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        if let Some(parallel) = &mut self.parallel {
+            match parallel.next(&mut *self.left, cx).await? {
+                Some(steps) => self.steps.extend(steps),
+                None => (self.parallel, self.left_done) = (None, true),
+            }
+            return Ok(());
+        }
+        let Some(batch) = self.left.next(cx).await? else {
+            self.left_done = true;
+            return Ok(());
         };
-        Ok(MatchedPairs { batch, left, right, from: 0 })
+        let was_small = self.left_rows < TASK_ROWS;
+        self.left_rows += batch.len();
+        if was_small && self.left_rows >= TASK_ROWS && self.plan.is_parallel && self.multi_pass.is_none() {
+            let (plan, build) = (self.plan.clone(), self.hash_table.clone().expect("built before probing"));
+            self.parallel = MorselMap::new(cx, move |morsel, eval| build.probe_morsel(&plan, morsel, eval));
+        }
+        self.steps.push_back(ProbeStep::Unprobed(batch));
+        Ok(())
     }
 }
 
@@ -466,7 +383,6 @@ pub fn apply_join_kind(kind: JoinKind, rows: usize, left: Vec<u32>, right: Vec<u
 impl Operator for HashJoin {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            let is_semi_or_anti = self.is_semi_or_anti();
             loop {
                 if self.partitions.is_none() && self.hash_table.is_none() {
                     self.build(cx).await?;
@@ -474,39 +390,35 @@ impl Operator for HashJoin {
                 if self.partitions.is_some() {
                     return self.next_from_partitions(cx).await;
                 }
-                cx.yield_now().await?;
-                if let Some(pairs) = &mut self.pending {
-                    let to = pairs.left.len().min(pairs.from + 4 * BATCH_ROWS);
-                    let (left, right) = (&pairs.left[pairs.from..to], &pairs.right[pairs.from..to]);
-                    if !left.is_empty() {
-                        let build = self.hash_table.as_ref().expect("built before probing");
-                        let columns = if is_semi_or_anti { &[][..] } else { &build.rows.columns[..] };
-                        let fitting = count_fitting_pairs(&pairs.batch.columns, left, columns, right);
-                        let (left, right) = (&left[..fitting], &right[..fitting]);
-                        let batch = join_rows(&pairs.batch, left, columns, self.plan.right.kinds(), right);
-                        pairs.from += fitting;
-                        return Ok(Some(batch));
-                    }
-                    self.pending = None;
+                // The step that queued these rows has just yielded.
+                if matches!(self.steps.front(), Some(ProbeStep::Unprobed(_) | ProbeStep::Joined(_))) {
+                    cx.check_cancel()?;
+                } else {
+                    cx.yield_now().await?;
                 }
-                if let Some(rest) = self.unprobed.take() {
-                    let pairs = self.probe(rest, cx)?;
-                    self.pending = Some(pairs);
+                let build = self.hash_table.as_ref().expect("built before probing");
+                if let Some(step) = self.steps.pop_front() {
+                    match step {
+                        ProbeStep::Unprobed(batch) => self.probe(batch.compact(), cx)?,
+                        ProbeStep::Matched(mut pairs) => {
+                            if let Some(batch) = pairs.next_batch(&self.plan, build) {
+                                self.steps.push_front(ProbeStep::Matched(pairs));
+                                return Ok(Some(batch));
+                            }
+                            if let Some(rest) = pairs.into_unprobed() {
+                                self.steps.push_front(rest);
+                            }
+                        }
+                        ProbeStep::Joined(batch) => return Ok(Some(batch)),
+                    }
                     continue;
                 }
                 if !self.left_done {
-                    match self.left.next(cx).await? {
-                        Some(batch) => {
-                            let pairs = self.probe(batch.compact(), cx)?;
-                            self.pending = Some(pairs);
-                        }
-                        None => self.left_done = true,
-                    }
+                    self.read_left(cx).await?;
                     continue;
                 }
-                let build = self.hash_table.as_ref().expect("built before probing");
                 if let JoinKind::Right | JoinKind::Full = self.plan.kind {
-                    let unmatched = (self.next_unmatched..build.rows.rows).filter(|r| !build.matched[*r]);
+                    let unmatched = (self.next_unmatched..build.rows.rows).filter(|r| !build.has_matched(*r));
                     let rows: Vec<u32> = unmatched.take(BATCH_ROWS).map(|r| r as u32).collect();
                     if let Some(last) = rows.last() {
                         self.next_unmatched = *last as usize + 1;

@@ -1,5 +1,6 @@
 //! Join operators: hash join, lookup join and nested-loop join.
 
 pub(crate) mod hash;
+mod hash_table;
 pub(crate) mod lookup;
 pub(crate) mod nested_loop;

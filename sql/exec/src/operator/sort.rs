@@ -10,8 +10,9 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::Program;
 use cairn_sql_types::batch::{BATCH_ROWS, Batch, Column};
-use cairn_sql_types::{Result, TypeKind, interrupt};
+use cairn_sql_types::{Result, TypeKind};
 
+use super::sample_sort::sorted_order;
 use super::sorted_merge::{SortedMerge, fan_in};
 use crate::row_hash::{MaterializedRows, count_fitting_pairs};
 use crate::scan::runtime_filter::{RuntimeFilter, RuntimeFilterKind, TopNBound};
@@ -135,7 +136,7 @@ impl Sort {
                 continue;
             }
             let rows = buffered.into_batch();
-            let mut order = interrupt::catch(|| Ok(self.sorted_order(&rows)))?;
+            let mut order = sorted_order(&self.columns, &rows, cx).await?;
             order.truncate(limit.unwrap_or(usize::MAX));
             if done && runs.is_empty() {
                 return Ok(SortOutput::Memory { rows, order, next: 0 });
@@ -181,16 +182,6 @@ impl Sort {
             columns: vec![first.index],
         });
         Some(bound)
-    }
-
-    /// Returns the row numbers in stable sorted order.
-    fn sorted_order(&self, rows: &Batch) -> Vec<u32> {
-        let mut order: Vec<u32> = (0..rows.rows as u32).collect();
-        order.sort_by(|a, b| {
-            interrupt::checkpoint();
-            compare_sort_keys(&self.columns, rows, *a as usize, rows, *b as usize)
-        });
-        order
     }
 }
 

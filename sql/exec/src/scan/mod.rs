@@ -226,9 +226,7 @@ async fn start_parallel_scan(
     if plan.access.reverse || plan.limit.is_some() || pipeline.filter.is_volatile() {
         return Ok(None);
     }
-    let limit =
-        |name| cx.eval.session.setting(name).and_then(|value| value.parse::<usize>().ok()).unwrap_or(0);
-    let workers = limit("max_parallel_workers_per_gather").min(limit("max_parallel_workers"));
+    let workers = crate::parallel::max_workers(cx.eval);
     let Some(rest) = cursor.current_span().filter(|_| workers > 0) else { return Ok(None) };
     let sample = KeySample { first, last: rest.start.clone(), rows };
     let parallel = ParallelScan::start((cx.txn, cx.node), cx.eval, pipeline, rest, sample, workers).await?;

@@ -18,7 +18,7 @@ use cairn_kv::env::Runtime;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
 use cairn_sql_types::batch::Batch;
-use cairn_sql_types::{Result, SqlState, interrupt};
+use cairn_sql_types::{Result, SqlState};
 use cairn_txn::{Scan, SpanReader, Txn};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -27,6 +27,7 @@ use super::ScanChunk;
 use super::decode::BatchDecoder;
 use super::filter::ScanFilter;
 use crate::ExecEnv;
+use crate::parallel::run_with_time_limit;
 
 /// Target number of rows per segment.
 const SEGMENT_ROWS: usize = 16_384;
@@ -37,9 +38,6 @@ const MAX_SEGMENT_BYTES: usize = 4 << 20;
 
 /// Read-ahead per task, in segments. Includes segments that have been read but not yet consumed.
 const SEGMENTS_PER_TASK: usize = 3;
-
-/// Interrupt polls, normally one per [`interrupt::TICK`], after which a worker abandons a chunk.
-const MAX_WORKER_POLLS: u32 = 5;
 
 /// The leader's handle to a parallel scan. Dropping it stops the workers.
 pub struct ParallelScan {
@@ -336,12 +334,7 @@ impl ParallelScanState {
         if !is_worker {
             return Ok((next, chunk.finish(&self.eval)?));
         }
-        let mut polls = 0;
-        let time_limit = Box::new(move || {
-            polls += 1;
-            if polls > MAX_WORKER_POLLS { Err(cairn_txn::TxnError::Canceled.into()) } else { Ok(()) }
-        });
-        Ok((next, interrupt::catch_on_worker(time_limit, || chunk.finish(&self.eval))?))
+        Ok((next, run_with_time_limit(|| chunk.finish(&self.eval))?))
     }
 }
 
