@@ -19,6 +19,7 @@ use crate::descriptor::namespace;
 use crate::descriptor::operator::find_by_operands;
 use crate::descriptor::routine::find_by_signature;
 use crate::inheritance_tree::InheritanceTree;
+use crate::read_set::{Lookup, record};
 use crate::role::Roles;
 use crate::shared_map::SharedMap;
 use crate::system::{self, SystemView, SystemViewCache};
@@ -37,6 +38,8 @@ fn compare_name(schema: Oid, name: &str) -> impl Fn(&QualifiedName) -> Ordering 
 
 /// All descriptors at one version. To change it, clone it (which is cheap), modify the clone and
 /// publish the clone atomically.
+///
+/// Every accessor that reads one of the maps must record its lookup (see [`crate::read_set`]).
 #[derive(Clone, Debug)]
 pub struct Catalog {
     /// Incremented by every change that this node sees. Not stored.
@@ -84,6 +87,7 @@ impl Clone for InheritanceCache {
 
 impl InheritanceCache {
     pub fn get(&self, table: Oid) -> Option<Arc<InheritanceTree>> {
+        record(|| Lookup::Descendants(table));
         self.0.lock().get(&table).cloned()
     }
 
@@ -126,6 +130,7 @@ impl Catalog {
 
     /// Finds an object of any kind by OID.
     pub fn get(&self, id: Oid) -> Option<&Descriptor> {
+        record(|| Lookup::Object(id));
         self.objects.get(&id)
     }
 
@@ -151,11 +156,13 @@ impl Catalog {
 
     /// Finds a relation in a schema, a schema in a database or, if `container` is 0, a database.
     pub(crate) fn find_object(&self, container: Oid, name: &str) -> Option<&Descriptor> {
+        record(|| Lookup::Name(container, name.into()));
         self.objects.get(self.names.find(compare_name(container, name))?)
     }
 
     /// Finds a user-defined type by schema and name.
     pub fn find_type(&self, schema: Oid, name: &str) -> Option<&Arc<TypeDesc>> {
+        record(|| Lookup::Name(schema, name.into()));
         self.types.get(self.type_names.find(compare_name(schema, name))?)
     }
 
@@ -166,6 +173,7 @@ impl Catalog {
 
     /// Returns all user-defined routines in OID order.
     pub fn routines(&self) -> impl Iterator<Item = &Arc<RoutineDesc>> {
+        record(|| Lookup::Everything);
         let mut ids: Vec<Oid> = self.routine_names.values().flatten().copied().collect();
         ids.sort_unstable();
         ids.into_iter().filter_map(|id| self.routine(id))
@@ -173,12 +181,14 @@ impl Catalog {
 
     /// Returns the routines with this name in a schema.
     pub fn find_routines(&self, schema: Oid, name: &str) -> impl Iterator<Item = &Arc<RoutineDesc>> {
+        record(|| Lookup::Name(schema, name.into()));
         let ids = self.routine_names.find(compare_name(schema, name));
         ids.into_iter().flatten().filter_map(|id| self.routine(*id))
     }
 
     /// Returns all user-defined operators in OID order.
     pub fn operators(&self) -> impl Iterator<Item = &Arc<OperatorDesc>> {
+        record(|| Lookup::Operators);
         let mut ids: Vec<Oid> = self.operator_names.values().flatten().copied().collect();
         ids.sort_unstable();
         ids.into_iter().filter_map(|id| self.operator(id))
@@ -186,6 +196,7 @@ impl Catalog {
 
     /// Returns the user-defined operators with this symbol in a schema.
     pub fn find_operators(&self, schema: Oid, symbol: &str) -> impl Iterator<Item = &Arc<OperatorDesc>> {
+        record(|| Lookup::Name(schema, symbol.into()));
         let ids = self.operator_names.find(compare_name(schema, symbol));
         ids.into_iter().flatten().filter_map(|id| self.operator(*id))
     }
@@ -193,31 +204,37 @@ impl Catalog {
     /// Returns whether any user-defined operator exists. This is a fast check, made for every
     /// operator in a statement.
     pub fn has_operators(&self) -> bool {
+        record(|| Lookup::Operators);
         !self.operator_names.is_empty()
     }
 
     /// Returns all user-defined casts, ordered by source and target type.
     pub fn casts(&self) -> impl Iterator<Item = &Arc<CastDesc>> {
+        record(|| Lookup::Casts);
         self.casts.values().filter_map(|id| self.get(*id)?.as_cast())
     }
 
     /// Finds the user-defined cast between two types.
     pub fn cast(&self, from: TypeKind, to: TypeKind) -> Option<&Arc<CastDesc>> {
+        record(|| Lookup::Casts);
         self.objects.get(self.casts.get(&(from.oid(), to.oid()))?)?.as_cast()
     }
 
     /// Returns all user-defined types in OID order.
     pub fn types(&self) -> impl Iterator<Item = &Arc<TypeDesc>> {
+        record(|| Lookup::Everything);
         self.types.iter().filter(|(oid, ty)| ty.id == **oid).map(|(_, ty)| ty)
     }
 
     /// Returns the objects of all kinds in OID order.
     pub fn all(&self) -> impl Iterator<Item = &Descriptor> {
+        record(|| Lookup::Everything);
         self.objects.values()
     }
 
     /// Finds a user-defined type by its own OID or by the OID of its array type.
     pub fn user_type(&self, oid: Oid) -> Option<&TypeDesc> {
+        record(|| Lookup::Object(oid));
         self.types.get(&oid).map(|ty| &**ty)
     }
 
@@ -237,6 +254,7 @@ impl Catalog {
 
     /// Returns the direct children or partitions of a table, in OID order.
     pub fn children(&self, id: Oid) -> impl Iterator<Item = &Arc<TableDesc>> {
+        record(|| Lookup::Descendants(id));
         self.children.get(&id).into_iter().flatten().filter_map(|child| self.table(*child))
     }
 
@@ -280,6 +298,7 @@ impl Catalog {
 
     /// Finds an index by schema and name. Returns its table and its position in that table.
     pub fn find_index(&self, schema: Oid, name: &str) -> Option<(&Arc<TableDesc>, usize)> {
+        record(|| Lookup::Name(schema, name.into()));
         let table = self.table(*self.index_names.find(compare_name(schema, name))?)?;
         Some((table, table.indexes.iter().position(|index| index.name == name)?))
     }
@@ -293,6 +312,7 @@ impl Catalog {
     /// Returns, in OID order, the objects that may depend on `object` or on one of its parts.
     /// Containment in a schema or database does not count.
     pub fn possible_dependents(&self, object: Oid) -> &[Oid] {
+        record(|| Lookup::Everything);
         let dependents = self.dependents.get_or_init(|| {
             let mut dependents = SharedMap::default();
             self.all().for_each(|dependent| add_dependent(&mut dependents, dependent));
@@ -621,6 +641,11 @@ pub fn historical_version(ts: Timestamp) -> u64 {
 }
 
 impl Catalog {
+    /// Returns whether this catalog is neither historical nor changed by a session.
+    pub(crate) fn is_published(&self) -> bool {
+        self.version >> 62 == 0
+    }
+
     /// Returns whether this is the catalog of a historical read.
     pub fn is_historical(&self) -> bool {
         self.version >= historical_version(Timestamp::ZERO)

@@ -25,6 +25,7 @@ pub mod notify;
 pub mod operator_class;
 pub mod privilege;
 mod proto;
+pub mod read_set;
 pub mod role;
 mod row_type;
 pub mod rowenc;

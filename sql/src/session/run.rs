@@ -135,15 +135,14 @@ impl Session {
         text.clone()
     }
 
-    /// Runs a simple query through the plan cached for its fingerprint, with its constants as
+    /// Returns the generic plan for the fingerprint of a simple query, with its constants as
     /// parameters. Returns `None` if the query does not qualify and must be parsed and planned as
     /// written.
-    pub(super) async fn run_fingerprint(
+    pub(super) async fn prepare_fingerprint(
         &mut self,
         sql: &str,
-        sink: &mut dyn ResultSink,
-    ) -> Result<Option<Outcome>> {
-        let Some(fingerprinted) = parse::fingerprint(sql) else { return Ok(None) };
+    ) -> Option<(Arc<Compiled>, Prepared, Arc<[Datum]>)> {
+        let fingerprinted = parse::fingerprint(sql)?;
         let declared_types: Vec<Option<Type>> = fingerprinted
             .constants
             .iter()
@@ -155,44 +154,37 @@ impl Session {
             types: declared_types.iter().map(|t| t.map_or(0, Type::oid)).collect(),
             environment: self.derived().environment.clone(),
         };
-        let version = self.derived().version;
-        let (compiled, statement) = match self.cached_plan(&key, version) {
+        let (compiled, statement) = match self.cached_plan(&key) {
             Some(compiled) => (compiled, None),
             None => {
                 // An error position would refer to the fingerprint. Let the original text produce
                 // the error.
                 let parsed = parse::parse_one_in(&self.database.name, &fingerprint);
-                let Ok(Some(parsed)) = parsed else { return Ok(None) };
+                let Ok(Some(parsed)) = parsed else { return None };
                 match Box::pin(self.compile_statement(&parsed.statement, &declared_types, Some(key))).await {
                     Ok(compiled) => (compiled, Some(parsed.statement)),
-                    Err(_) => return Ok(None),
+                    Err(_) => return None,
                 }
             }
         };
-        let PlannedStatement::Query(plan) = &compiled.planned else { return Ok(None) };
+        let PlannedStatement::Query(plan) = &compiled.planned else { return None };
         if plan.as_of.is_some() || plan.parameter_types.len() != fingerprinted.constants.len() {
-            return Ok(None);
+            return None;
         }
         let text = self.derived().text.clone();
         let mut params = Vec::with_capacity(fingerprinted.constants.len());
         for ((kind, value), ty) in fingerprinted.constants.into_iter().zip(&plan.parameter_types) {
             params.push(match (kind, &value) {
                 (TypeKind::Unknown | TypeKind::Numeric, Datum::Text(input)) => {
-                    match interrupt::catch(|| parse_text(input, Type::new(ty.kind), &text)) {
-                        Ok(value) => value,
-                        Err(_) => return Ok(None),
-                    }
+                    interrupt::catch(|| parse_text(input, Type::new(ty.kind), &text)).ok()?
                 }
                 _ => value,
             });
         }
-        let original_text: Arc<str> = sql.into();
-        self.report_active(original_text.clone());
-        self.log_statement_as(if plan.changes_rows { StatementClass::Mod } else { StatementClass::All }, sql);
         let prepared = Prepared {
             statement: statement.map(Arc::new),
             text: fingerprint,
-            original_text: Some(original_text),
+            original_text: Some(sql.into()),
             declared_types,
             types: plan.parameter_types.clone(),
             inferred: Default::default(),
@@ -200,7 +192,19 @@ impl Session {
             compiled: Default::default(),
             origin: None,
         };
-        let params: Arc<[Datum]> = params.into();
+        Some((compiled, prepared, params.into()))
+    }
+
+    /// Runs a simple query through the plan cache. Returns `None` if it has no usable fingerprint.
+    pub(super) async fn run_fingerprint(
+        &mut self,
+        sql: &str,
+        sink: &mut dyn ResultSink,
+    ) -> Result<Option<Outcome>> {
+        let Some((compiled, prepared, params)) = self.prepare_fingerprint(sql).await else { return Ok(None) };
+        self.report_active(prepared.original_text.clone().expect("the query has a fingerprint"));
+        let changes_rows = compiled.planned.query().is_some_and(|plan| plan.changes_rows);
+        self.log_statement_as(if changes_rows { StatementClass::Mod } else { StatementClass::All }, sql);
         self.begin_step(None);
         let start = sink.mark();
         let outcome = self.run_planned(&compiled, &prepared, &params, sink).await;
@@ -286,7 +290,7 @@ impl Session {
         fetch: FetchOptions<'_>,
         sink: &mut dyn ResultSink,
     ) -> Result<(Option<String>, PortalState)> {
-        let mut compiled = self.choose_plan(compiled, prepared, &params);
+        let mut compiled = self.choose_plan(compiled, prepared, &params)?;
         self.begin_outermost().await;
         let mark = sink.mark();
         let mut tries = 0;
@@ -428,7 +432,7 @@ impl Session {
                     self.schedule_revalidation(executable);
                     break;
                 }
-                *compiled = Box::pin(self.replan_stale(prepared)).await?;
+                *compiled = Box::pin(self.replan_stale(prepared, params)).await?;
                 plans += 1;
             }
         }
@@ -484,7 +488,7 @@ impl Session {
     }
 
     /// Replans a statement whose plan predates a schema change.
-    async fn replan_stale(&mut self, prepared: &Prepared) -> Result<Arc<Compiled>> {
+    async fn replan_stale(&mut self, prepared: &Prepared, params: &Arc<[Datum]>) -> Result<Arc<Compiled>> {
         if let Some(sql) = &prepared.original_text {
             // The constants were parsed with the old types and enum labels too, so plan the
             // original text and ignore the parameter values.
@@ -492,13 +496,14 @@ impl Session {
             return self.compile_statement(&parsed.statement, &[], None).await;
         }
         let statement = prepared.statement.as_deref().expect("it was planned before");
-        let mut compiled = self.compile_statement(statement, &prepared.declared_types, None).await?;
+        let key = (!params.is_empty()).then(|| prepared.plan_key(&self.derived().environment));
+        let mut compiled = self.compile_statement(statement, &prepared.declared_types, key).await?;
         if !prepared.has_same_param_types(&compiled) {
             self.check_inferred(prepared, &compiled)?;
             compiled = self.compile_with_types(statement, &prepared.types).await?;
         }
         prepared.check_columns(&compiled)?;
-        Ok(compiled)
+        self.choose_plan(&compiled, prepared, params)
     }
 
     async fn execute_query(

@@ -203,7 +203,8 @@ const PREDEFINED: [(Oid, &str); 14] = [
 /// All roles at one catalog version.
 #[derive(Clone, Debug)]
 pub struct Roles {
-    by_id: BTreeMap<Oid, Arc<Role>>,
+    /// Shared, because every cached plan keeps the roles that it was made for.
+    by_id: Arc<BTreeMap<Oid, Arc<Role>>>,
     /// See [`CLUSTER_SETTINGS_ROW`].
     cluster: Arc<Role>,
     /// Commit timestamp of the last change to any role, like
@@ -220,7 +221,7 @@ impl Default for Roles {
             Role { member_of: of.map(|of| (*of, membership)).collect(), ..Role::new(*id, name) }
         });
         let built_in = predefined.chain([Role::postgres()]);
-        let by_id = built_in.map(|role| (role.id, Arc::new(role))).collect();
+        let by_id = Arc::new(built_in.map(|role| (role.id, Arc::new(role))).collect());
         Roles { by_id, cluster: Arc::new(Role::new(CLUSTER_SETTINGS_ROW, "")), changed_at: Timestamp::ZERO }
     }
 }
@@ -250,12 +251,12 @@ impl Roles {
         if role.id == CLUSTER_SETTINGS_ROW {
             self.cluster = role;
         } else {
-            self.by_id.insert(role.id, role);
+            Arc::make_mut(&mut self.by_id).insert(role.id, role);
         }
     }
 
     pub fn remove(&mut self, id: Oid) {
-        self.by_id.remove(&id);
+        Arc::make_mut(&mut self.by_id).remove(&id);
     }
 
     /// Returns whether both have the same roles and cluster settings, ignoring `changed_at`.

@@ -37,6 +37,22 @@ pub fn strip_type_suffix(text: &str) -> &str {
     appended.filter(|(_, type_codes)| type_codes.chars().all(is_type_code)).map_or(text, |(text, _)| text)
 }
 
+/// Returns the text that follows the keyword and the options of a valid EXPLAIN statement.
+pub fn strip_explain(sql: &str) -> Option<&str> {
+    let (mut end, mut in_options) = (0, false);
+    loop {
+        let token = lex::scan(sql, end).ok().filter(|token| token.kind != TokenKind::End)?;
+        match sql[token.start..token.end].to_ascii_lowercase().as_str() {
+            "(" => in_options = true,
+            ")" => in_options = false,
+            "explain" | "analyze" | "analyse" | "verbose" => {}
+            _ if in_options => {}
+            _ => return Some(&sql[token.start..]),
+        }
+        end = token.end;
+    }
+}
+
 /// Computes the fingerprint of a single SELECT, INSERT, UPDATE or DELETE. Returns `None` for other
 /// statements, for multiple statements, for text that already has parameters, and if there is no
 /// constant to extract.

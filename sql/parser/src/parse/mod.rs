@@ -56,7 +56,7 @@ use crate::ast::{Expr, ExprKind, Ident, ObjectName, Query, Statement, TypeName};
 use lex::{Token, TokenKind};
 use view::IntoClause;
 
-pub use fingerprint::{Fingerprint, fingerprint, strip_type_suffix};
+pub use fingerprint::{Fingerprint, fingerprint, strip_explain, strip_type_suffix};
 pub use normalize::normalize_query;
 pub use redact::redact;
 

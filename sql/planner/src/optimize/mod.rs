@@ -20,7 +20,9 @@ mod point;
 pub(crate) mod rules;
 pub(crate) mod walk;
 
+pub(crate) use access::TableColumns;
 pub use access::implication::implies;
+pub(crate) use access::implication::implies_with;
 pub use cost::{has_outgrown, refresh_table_estimate, table_rows};
 pub use explain::document::{Measurements, explain_document};
 pub use explain::explain;

@@ -63,6 +63,14 @@ pub struct Span {
 
 impl AccessPlan {
     pub fn new(access: &AccessPath) -> Result<AccessPlan> {
+        if access.conditions.iter().any(|condition| condition.column_range().0 < access.prefix.len()) {
+            // The span builder must see the prefix to decide a condition that mentions its columns.
+            let mut access = access.clone();
+            let equality =
+                |(column, value)| KeyCondition::Compare { column, comparison: Comparison::Eq, value };
+            access.conditions.extend(access.prefix.drain(..).enumerate().map(equality));
+            return AccessPlan::new(&access);
+        }
         Ok(AccessPlan {
             index: access.index,
             prefix: Program::compile_all(&access.prefix)?,

@@ -7,14 +7,17 @@
 
 pub mod access;
 pub mod aggregate;
+pub mod assumptions;
 pub mod catalog_independent;
 pub mod choice;
 mod constraints;
 pub mod logical;
+mod parameter_folding;
 pub mod physical;
 pub mod print;
 pub mod privileges;
 pub mod spans;
+mod stable_calls;
 mod utility;
 pub mod variables;
 
@@ -67,8 +70,11 @@ pub struct PlanSettings {
     pub enable_hashjoin: bool,
     pub enable_nestloop: bool,
     /// Context for evaluating parameters and stable expressions in estimates, if their values are
-    /// known. The plan is also correct for other values.
+    /// known.
     pub values: Option<Arc<EvalContext>>,
+    /// Receives what the plan assumes about `values`. Without that record, a plan that was made
+    /// with parameter values must not run with other ones.
+    pub assumptions: Option<Arc<assumptions::AssumptionRecorder>>,
     /// For a statement in a routine: the variables in scope.
     pub variables: Option<Arc<Variables>>,
     /// The current role, for row-level security.
@@ -118,6 +124,7 @@ impl Default for PlanSettings {
             enable_hashjoin: true,
             enable_nestloop: true,
             values: None,
+            assumptions: None,
             variables: None,
             role: 0,
             row_security: RowSecurity::default(),
@@ -201,6 +208,9 @@ pub struct QueryPlan {
     pub parameter_types: Vec<Type>,
     /// Number of slots of the execution context that correlated subqueries use.
     pub slots: usize,
+    /// Slots that the executor sets before the plan starts, with their expressions. These call
+    /// user-defined functions.
+    pub initial_slots: Vec<(usize, Scalar)>,
     /// Set if the plan can run on the point fast path.
     pub fast_path: Option<FastPathKind>,
     /// AS OF SYSTEM TIME, as an expression without columns. A text value is an interval (`-10s`) or
@@ -313,7 +323,7 @@ fn finish_plan(
     mut binder: Binder<'_>,
     catalog: &dyn CatalogReader,
     kind: QueryKind,
-    plan: logical::Plan,
+    mut plan: logical::Plan,
     settings: &PlanSettings,
     is_catalog_independent: bool,
 ) -> Result<PlannedStatement> {
@@ -347,6 +357,9 @@ fn finish_plan(
     let mut sequences: Vec<Oid> = sequences.iter().filter_map(SequenceRef::constant).collect();
     sequences.sort_unstable();
     sequences.dedup();
+    let initial_slots = stable_calls::hoist_stable_calls(&mut plan, slots);
+    let slots = slots + initial_slots.len();
+    parameter_folding::fold_parameters(&mut plan, settings);
     let root = optimize(plan, settings, slots);
     let mut slots = slots.max(crate::optimize::slot_count(&root));
     constraints.policies = Vec::with_capacity(policies.len());
@@ -358,7 +371,7 @@ fn finish_plan(
             subplan
         }));
     }
-    let fast_path = classify_point_plan(&root).filter(|_| as_of.is_none());
+    let fast_path = classify_point_plan(&root).filter(|_| as_of.is_none() && initial_slots.is_empty());
     let hidden: usize = row_locators.iter().map(|locator| locator.columns).sum();
     let mut columns = root.schema[..root.schema.len() - hidden].to_vec();
     for OutputColumn { source: (table, attnum), .. } in &mut columns {
@@ -372,6 +385,7 @@ fn finish_plan(
         root,
         parameter_types,
         slots,
+        initial_slots,
         fast_path,
         as_of,
         locks_rows,

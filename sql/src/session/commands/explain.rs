@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use cairn_sql_exec::{ExecState, NodeStats};
+use cairn_sql_expr::deparse::deparse;
 use cairn_sql_expr::readable::readable;
 use cairn_sql_parser::ast::ExplainFormat;
+use cairn_sql_parser::parse;
 use cairn_sql_planner::optimize::{self, Measurements};
+use cairn_sql_planner::plan::physical::{Node, Op, children};
 use cairn_sql_planner::plan::{ExplainOptions, PlannedStatement, QueryPlan, Utility};
 use cairn_sql_types::{Datum, interrupt};
 
 use super::execute::{execute_arguments, resolve_execute};
 use crate::session::prepared::describe::plan_column;
-use crate::session::prepared::plan_cache::Executable;
+use crate::session::prepared::plan_cache::{Compiled, Executable};
 use crate::session::{ResultSink, Session, StatementToRun};
 use crate::{Result, SqlError, SqlState};
 
@@ -23,7 +26,10 @@ pub(super) async fn explain(
     work: &StatementToRun,
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
-    let lines = explain_lines(session, planned, options, &work.params).await?;
+    let lines = match Box::pin(differing_cached_plan(session, planned, work)).await? {
+        Some((cached, params)) => explain_lines(session, &cached.planned, options, &params).await?,
+        None => explain_lines(session, planned, options, &work.params).await?,
+    };
     Box::pin(session.apply_effects()).await?;
     let context = session.derived().text.clone();
     let columns = [plan_column(options)];
@@ -34,6 +40,43 @@ pub(super) async fn explain(
         sink.row(&[Datum::text(readable(&line, &context))], &columns, &[]);
     }
     Ok("EXPLAIN".into())
+}
+
+/// Returns the plan and the parameters with which the explained statement would run if the client
+/// sent it alone. Returns `None` if `planned` reads and joins the tables in the same way. That plan
+/// is the more useful one to show, because it has the constants and their estimates.
+async fn differing_cached_plan(
+    session: &mut Session,
+    planned: &PlannedStatement,
+    work: &StatementToRun,
+) -> Result<Option<(Arc<Compiled>, Arc<[Datum]>)>> {
+    let PlannedStatement::Query(plan) = planned else { return Ok(None) };
+    // A cached plan lists all partitions, and prunes them when it runs.
+    let is_comparable = work.is_simple
+        && !session.batch.is_multi_statement
+        && !session.routines.is_nested()
+        && !session.derived().view.catalog.is_historical()
+        && plan.inheritance_trees.is_empty();
+    let Some(sql) = parse::strip_explain(&work.text).filter(|_| is_comparable) else { return Ok(None) };
+    let Some((generic, prepared, params)) = session.prepare_fingerprint(sql).await else { return Ok(None) };
+    let cached = session.choose_plan(&generic, &prepared, &params)?;
+    let differs = cached.planned.query().is_some_and(|cached| !has_same_shape(&cached.root, &plan.root));
+    Ok(differs.then_some((cached, params)))
+}
+
+/// Returns whether two plans have the same operators and use the same indexes in the same way.
+fn has_same_shape(a: &Node, b: &Node) -> bool {
+    let access = |node: &Node| match &node.op {
+        Op::TableScan { table, access, .. } | Op::LookupJoin { table, access, .. } => {
+            Some((table.id, access.index, access.prefix.len(), access.conditions.len(), access.reverse))
+        }
+        _ => None,
+    };
+    let (left, right) = (children(a), children(b));
+    std::mem::discriminant(&a.op) == std::mem::discriminant(&b.op)
+        && access(a) == access(b)
+        && left.len() == right.len()
+        && left.into_iter().zip(right).all(|(a, b)| has_same_shape(a, b))
 }
 
 /// Returns the output lines of EXPLAIN. With ANALYZE, runs the plan first.
@@ -58,7 +101,7 @@ async fn explain_lines(
             };
             let (prepared, compiled) = resolve_execute(session, execute).await?;
             let params = execute_arguments(session, execute, &compiled, &prepared.types).await?;
-            executed = session.choose_plan(&compiled, &prepared, &params);
+            executed = session.choose_plan(&compiled, &prepared, &params)?;
             let PlannedStatement::Query(plan) = &executed.planned else {
                 unreachable!("only queries are executed")
             };
@@ -112,10 +155,14 @@ async fn explain_lines(
 /// Formats a plan as text lines. `meters` is indexed in the order in which [`optimize::explain`]
 /// visits the operators.
 fn explain_text(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[NodeStats]>) -> Vec<String> {
-    optimize::explain(&plan.root, options.costs, options.verbose, &|number| match meters {
+    let mut lines = optimize::explain(&plan.root, options.costs, options.verbose, &|number| match meters {
         None => String::new(),
         Some(meters) => format_meter(meters.get(number).copied(), options.timing),
-    })
+    });
+    for (slot, value) in &plan.initial_slots {
+        lines.push(format!("InitPlan: $outer{slot} = {}", deparse(value, &|_| String::new())));
+    }
+    lines
 }
 
 /// Formats a plan as a structured document. `millis` is the total execution time.
@@ -157,6 +204,6 @@ fn format_meter(meter: Option<NodeStats>, timing: bool) -> String {
     }
 }
 
-fn count_nodes(node: &cairn_sql_planner::plan::physical::Node) -> usize {
-    1 + cairn_sql_planner::plan::physical::children(node).into_iter().map(count_nodes).sum::<usize>()
+fn count_nodes(node: &Node) -> usize {
+    1 + children(node).into_iter().map(count_nodes).sum::<usize>()
 }

@@ -85,6 +85,9 @@ async fn execute_utility(
             .query()
             .map_or(Ok(()), |query| session.check_privileges(&query.required_privileges))?;
     }
+    if !work.params.is_empty() && compiled.planned.query().is_some() && !session.routines.is_nested() {
+        compiled = session.customize_utility(compiled, &work)?;
+    }
     let utility = utility_of(&compiled).ok_or_else(|| SqlError::new(SqlState::INTERNAL, "not a utility"))?;
     let (text, started) = (work.text.clone(), session.monotonic_nanos());
     let tag = match utility {

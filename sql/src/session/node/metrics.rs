@@ -17,6 +17,8 @@ pub struct SqlMetrics {
     pub(crate) commits: Counter,
     pub(crate) rollbacks: Counter,
     pub(crate) deadlocks: Counter,
+    /// Number of query plans made, generic or custom.
+    pub plans: Counter,
     /// Number of automatic transaction retries after a conflict.
     pub txn_retries: Counter,
     /// Number of automatic single-statement retries.
@@ -34,6 +36,7 @@ impl Default for SqlMetrics {
             commits: Counter::default(),
             rollbacks: Counter::default(),
             deadlocks: Counter::default(),
+            plans: Counter::default(),
             txn_retries: Counter::default(),
             statement_retries: Counter::default(),
         }
@@ -55,6 +58,7 @@ impl SqlMetrics {
         registry.register("sql_commits", "SQL transactions committed", self.commits.clone());
         registry.register("sql_rollbacks", "SQL transactions rolled back", self.rollbacks.clone());
         registry.register("sql_deadlocks", "Deadlocks reported to clients", self.deadlocks.clone());
+        registry.register("sql_plans", "Query plans made, as opposed to reused", self.plans.clone());
         let help = "Automatic transaction retries after a conflict";
         registry.register("sql_txn_retries", help, self.txn_retries.clone());
         let help = "Automatic single-statement retries";

@@ -10,11 +10,13 @@ use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::read_set::CatalogReadSet;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_parser::ast::Statement;
+use cairn_sql_planner::plan::assumptions::{AssumptionRecorder, Assumptions};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
-use cairn_sql_planner::plan::{self, PlanSettings, PlannedStatement, RowSecurity};
+use cairn_sql_planner::plan::{self, PlanSettings, PlannedStatement, RowSecurity, Variables};
 use cairn_sql_types::memory::thread_balance;
 use cairn_sql_types::{Datum, Type};
 
@@ -143,6 +145,7 @@ impl Session {
             enable_hashjoin: self.settings.flag("enable_hashjoin"),
             enable_nestloop: self.settings.flag("enable_nestloop"),
             values: None,
+            assumptions: None,
             variables: self.historical_variables(),
             role: self.derived().view.acting.current.id,
             row_security: match self.settings.flag("row_security") {
@@ -182,25 +185,38 @@ impl Session {
         types: &[Option<Type>],
         key: Option<&PlanKey>,
     ) -> Result<Arc<Compiled>> {
-        let version = self.derived().version;
-        if let Some(key) = key
-            && let Some(compiled) = self.cached_plan(key, version)
-        {
+        if let Some(compiled) = key.and_then(|key| self.cached_plan(key)) {
             return Ok(compiled);
         }
-        let none: Arc<[Datum]> = Arc::new([]);
-        let before = thread_balance();
-        let planned = self.plan_with_params(statement, types, &none)?;
-        if let Some(query) = planned.query() {
-            self.check_privileges(&query.required_privileges)?;
-        }
-        let cacheable = matches!(planned, PlannedStatement::Query(_));
-        let compiled = Arc::new(Compiled::new(planned, version)?);
-        compiled.size_check.confirm(self.monotonic_nanos());
-        if let Some(key) = key
-            && let Some(plans) = self.plan_cache_for(version).filter(|_| cacheable)
+        let view = self.derived().view.clone();
+        let (version, before) = (view.catalog.version, thread_balance());
+        let mut compile = || -> Result<_> {
+            let (planned, assumptions) = self.plan_with_params(statement, types, &Arc::default(), None)?;
+            if let Some(query) = planned.query() {
+                self.check_privileges(&query.required_privileges)?;
+            }
+            let compiled = Compiled::new(planned, version)?;
+            compiled.size_check.confirm(self.monotonic_nanos());
+            Ok((compiled, assumptions))
+        };
+        let Some(key) = key.filter(|key| key.environment == view.environment) else {
+            return Ok(Arc::new(compile()?.0));
+        };
+        let (outcome, reads) = CatalogReadSet::record(&view.catalog, compile);
+        let (compiled, assumptions) = outcome?;
+        let compiled = Arc::new(compiled.with_custom_plans(assumptions, &key.environment));
+        // If the catalog has changed meanwhile, the read set may describe another version than
+        // the planner saw.
+        if compiled.query.is_some()
+            && self.derived().version == version
+            && let Some(plans) = self.plan_cache_for(version)
         {
-            plans.put(key.clone(), compiled.clone(), (thread_balance() - before).max(0).cast_unsigned());
+            plans.put(
+                key.clone(),
+                compiled.clone(),
+                reads,
+                (thread_balance() - before).max(0).cast_unsigned(),
+            );
         }
         Ok(compiled)
     }
@@ -225,10 +241,7 @@ impl Session {
         types: &[Type],
     ) -> Result<Arc<Compiled>> {
         let given: Vec<Option<Type>> = types.iter().copied().map(Some).collect();
-        let compiled = self.compile_statement(statement, &given, None).await?;
-        // Disable custom plans: they are built from the statement alone, without these types.
-        compiled.plan_choice.force_generic();
-        Ok(compiled)
+        self.compile_statement(statement, &given, None).await
     }
 
     /// Fails if the current role lacks a required privilege in the current catalog.
@@ -241,21 +254,34 @@ impl Session {
         required.check_bound(&present, &view.catalog, role)
     }
 
-    /// Plans a statement against the cached catalog. Uses the given parameter values, if any, for
-    /// estimates.
+    /// Plans a statement against the cached catalog. `params` is empty for a generic plan.
+    /// `variables` is set for a statement in a routine.
     pub(crate) fn plan_with_params(
         &mut self,
         statement: &Statement,
         types: &[Option<Type>],
         params: &Arc<[Datum]>,
-    ) -> Result<PlannedStatement> {
-        if has_historical_source(statement) {
-            return Ok(PlannedStatement::Utility(Box::new(plan::Utility::HistoricalSource)));
+        variables: Option<Arc<Variables>>,
+    ) -> Result<(PlannedStatement, Assumptions)> {
+        if !self.routines.is_nested() && variables.is_none() && has_historical_source(statement) {
+            let utility = Box::new(plan::Utility::HistoricalSource);
+            return Ok((PlannedStatement::Utility(utility), Assumptions::default()));
         }
+        let variables = variables.or_else(|| self.historical_variables());
+        let recorder = Arc::new(AssumptionRecorder::default());
         let values = self.eval_context(params.clone(), 0);
-        let settings = PlanSettings { values: Some(Arc::new(values)), ..self.plan_settings() };
+        let settings = PlanSettings {
+            values: Some(Arc::new(values)),
+            assumptions: Some(recorder.clone()),
+            variables,
+            ..self.plan_settings()
+        };
         let view = &self.derived().view;
         let view = CatalogView { catalog: view.catalog.clone(), search_path: view.search_path.clone() };
-        plan::plan(statement, &view, types, &settings)
+        let planned = plan::plan(statement, &view, types, &settings)?;
+        if planned.query().is_some() {
+            self.node.metrics().plans.inc();
+        }
+        Ok((planned, recorder.take()))
     }
 }

@@ -1,12 +1,13 @@
 //! Compiled plans and the plan cache.
 //!
 //! A node has one cache shared by its sessions. A session with uncommitted schema changes or
-//! temporary relations uses a private one. A cache holds plans for one catalog version and is
-//! emptied when a plan for a newer version arrives.
+//! temporary relations uses a private one. A plan survives a catalog change if the lookups that
+//! produced it still have the same results. A full cache evicts the least recently used statement.
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use cairn_sql_catalog::read_set::CatalogReadSet;
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::system::Rows;
 use cairn_sql_catalog::{Catalog, TableDesc};
@@ -17,15 +18,14 @@ use cairn_sql_planner::plan::physical::{Assignment, Node, Op, RowSource, WindowC
 use cairn_sql_planner::plan::{PlannedStatement, QueryPlan, Utility};
 use cairn_sql_types::{Oid, Type};
 use cairn_txn::LockStrength;
-use hashbrown::HashMap;
-use parking_lot::Mutex;
+use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::plan_choice::{PlanChoice, PlannedSizes};
 use crate::Result;
 use crate::session::node::statement_stats::StatementStatsEntry;
 
-/// Maximum number of cached plans. A full cache is emptied completely, because plans are cheap to
-/// rebuild.
+/// Maximum number of cached statements.
 const CAPACITY: usize = 4096;
 
 /// Everything that a plan depends on, other than the catalog.
@@ -43,11 +43,11 @@ pub struct PlanKey {
 pub struct Compiled {
     pub planned: PlannedStatement,
     /// The executable form of a query; `None` for a utility statement.
-    pub query: Option<Executable>,
-    /// The catalog version used for planning.
+    pub query: Option<Arc<Executable>>,
+    /// The catalog version for which the plan is known to be valid.
     pub version: u64,
-    /// State of the choice between this generic plan and custom plans.
-    pub plan_choice: PlanChoice,
+    /// Set in a generic plan if some parameter values need custom plans.
+    pub plan_choice: Option<PlanChoice>,
     /// Detects when the tables have outgrown the plan.
     pub size_check: PlannedSizes,
     /// The statement statistics entry. Set on first execution.
@@ -109,10 +109,11 @@ impl Executable {
         let is_local = !has_objects && (plan.is_catalog_independent || reads_store);
         let needs_catalog_check = !is_local && tables.iter().all(|table| table.is_view());
         let calls = plan.constraints.calls_routines()
+            || !plan.initial_slots.is_empty()
             || calls_routines(&plan.root)
             || policy_subqueries().any(|subquery| calls_routines(&subquery.subplan));
         Ok(Executable {
-            root: compile(&plan.root, &plan.constraints)?,
+            root: compile(&plan.root, &plan.constraints)?.with_initial_slots(&plan.initial_slots)?,
             direct: if calls || policy_subqueries().next().is_some() { None } else { PointPlan::new(plan)? },
             calls_routines: calls,
             tables,
@@ -234,18 +235,23 @@ impl Compiled {
     /// Compiles a statement that was planned at catalog version `version`.
     pub fn new(planned: PlannedStatement, version: u64) -> Result<Compiled> {
         let query = match &planned {
-            PlannedStatement::Query(plan) => Some(Executable::new(plan)?),
+            PlannedStatement::Query(plan) => Some(Arc::new(Executable::new(plan)?)),
             PlannedStatement::Utility(_) => None,
         };
-        let size_check = query.as_ref().map_or_else(PlannedSizes::default, PlannedSizes::new);
-        Ok(Compiled {
-            planned,
-            query,
+        let size_check = query.as_deref().map_or_else(PlannedSizes::default, PlannedSizes::new);
+        Ok(Compiled { planned, query, version, plan_choice: None, size_check, stats_entry: OnceLock::new() })
+    }
+
+    /// Returns the same plan for a catalog version in which its dependencies are unchanged.
+    pub(super) fn at_version(&self, version: u64) -> Compiled {
+        Compiled {
+            planned: self.planned.clone(),
+            query: self.query.clone(),
             version,
-            plan_choice: PlanChoice::default(),
-            size_check,
-            stats_entry: OnceLock::new(),
-        })
+            plan_choice: self.plan_choice.as_ref().map(|choice| choice.at_version(version)),
+            size_check: self.size_check.unconfirmed(),
+            stats_entry: self.stats_entry.clone(),
+        }
     }
 
     pub fn parameter_types(&self) -> &[Type] {
@@ -262,49 +268,98 @@ impl Compiled {
     }
 }
 
-#[derive(Default)]
-pub struct PlanCache {
-    plans: Mutex<CachedPlans>,
-}
+/// Generic plans by statement. Plans may hold large constants and outlive their session, so the
+/// cache is limited to an eighth of the memory budget.
+pub struct PlanCache(Mutex<CachedPlans>);
 
-/// The cached plans, all for one catalog version.
-#[derive(Default)]
 struct CachedPlans {
-    version: u64,
-    by_key: HashMap<PlanKey, Arc<Compiled>>,
-    /// Memory of the plans that were added since the cache was last emptied.
+    by_key: LruCache<PlanKey, CacheEntry>,
+    /// The memory of all entries.
     bytes: usize,
 }
 
+struct CacheEntry {
+    generic: Arc<Compiled>,
+    reads: Arc<CatalogReadSet>,
+    /// The memory of the key and the generic plan.
+    generic_bytes: usize,
+    /// The memory of the custom plans, as of the last update.
+    custom_bytes: usize,
+}
+
+impl Default for PlanCache {
+    fn default() -> PlanCache {
+        PlanCache(Mutex::new(CachedPlans { by_key: LruCache::unbounded(), bytes: 0 }))
+    }
+}
+
 impl PlanCache {
-    /// Returns the cached plan for `key` at this catalog version.
-    pub fn get(&self, key: &PlanKey, version: u64) -> Option<Arc<Compiled>> {
-        let plans = self.plans.lock();
-        if plans.version == version { plans.by_key.get(key).cloned() } else { None }
+    /// Returns the plan for `key`, if it is valid in `catalog`. `role` is the key's current role.
+    pub fn get(&self, key: &PlanKey, catalog: &Catalog, role: Oid) -> Option<Arc<Compiled>> {
+        let (old, reads) = {
+            let mut plans = self.0.lock();
+            let entry = plans.by_key.get(key)?;
+            if entry.generic.version == catalog.version {
+                return Some(entry.generic.clone());
+            }
+            (entry.generic.clone(), entry.reads.clone())
+        };
+        // Callers do not check privileges after a hit, so they are checked once per version here.
+        let required = &old.planned.query()?.required_privileges;
+        if !reads.is_unchanged_in(catalog) || required.check(catalog, role).is_err() {
+            return None;
+        }
+        let new = Arc::new(old.at_version(catalog.version));
+        self.update(key, &old, &new);
+        Some(new)
     }
 
-    /// Keeps a plan that occupies `bytes`. Plans may hold large constants and outlive their
-    /// session, so the cache is limited to an eighth of the memory budget.
-    pub fn put(&self, key: PlanKey, compiled: Arc<Compiled>, bytes: usize) {
-        let (bytes, max_bytes) =
-            (bytes + key.text.len() + key.environment.len(), cairn_sql_types::memory::budget() / 8);
-        let mut plans = self.plans.lock();
-        if compiled.version < plans.version || bytes > max_bytes {
+    /// Adds a generic plan that occupies `bytes` and depends on `reads`.
+    pub fn put(&self, key: PlanKey, generic: Arc<Compiled>, reads: CatalogReadSet, bytes: usize) {
+        let generic_bytes = bytes + key.text.len() + key.environment.len();
+        if generic_bytes > max_bytes() {
             return;
         }
-        let mut evicted = HashMap::new();
-        if compiled.version > plans.version
-            || plans.by_key.len() >= CAPACITY
-            || plans.bytes + bytes > max_bytes
-        {
-            plans.bytes = 0;
-            evicted = std::mem::take(&mut plans.by_key);
-            plans.version = compiled.version;
-        }
-        plans.by_key.insert(key, compiled);
-        plans.bytes += bytes;
-        // Release the lock before dropping the evicted plans.
-        drop(plans);
-        drop(evicted);
+        let entry = CacheEntry { generic, reads: Arc::new(reads), generic_bytes, custom_bytes: 0 };
+        let mut plans = self.0.lock();
+        let replaced = plans.by_key.put(key, entry);
+        plans.bytes = plans.bytes + generic_bytes - replaced.as_ref().map_or(0, CacheEntry::bytes);
+        evict(plans);
     }
+
+    /// Replaces the plan for `key` if it is still `old`, and counts the custom plans of `new`.
+    pub(super) fn update(&self, key: &PlanKey, old: &Arc<Compiled>, new: &Arc<Compiled>) {
+        let custom_bytes = new.plan_choice.as_ref().map_or(0, PlanChoice::bytes);
+        let mut plans = self.0.lock();
+        let Some(entry) = plans.by_key.get_mut(key).filter(|entry| Arc::ptr_eq(&entry.generic, old)) else {
+            return;
+        };
+        entry.generic = new.clone();
+        let before = std::mem::replace(&mut entry.custom_bytes, custom_bytes);
+        plans.bytes = plans.bytes + custom_bytes - before;
+        evict(plans);
+    }
+}
+
+impl CacheEntry {
+    fn bytes(&self) -> usize {
+        self.generic_bytes + self.custom_bytes
+    }
+}
+
+fn max_bytes() -> usize {
+    cairn_sql_types::memory::budget() / 8
+}
+
+/// Evicts entries until the cache is within its limits. Frees them after releasing the lock.
+fn evict(mut plans: MutexGuard<'_, CachedPlans>) {
+    let mut evicted = Vec::new();
+    while (plans.by_key.len() > CAPACITY || plans.bytes > max_bytes())
+        && let Some((_, entry)) = plans.by_key.pop_lru()
+    {
+        plans.bytes -= entry.bytes();
+        evicted.push(entry);
+    }
+    drop(plans);
+    drop(evicted);
 }

@@ -118,6 +118,12 @@ impl Prepared {
         }
     }
 
+    /// Returns the statement's key in the plan cache.
+    pub(crate) fn plan_key(&self, environment: &Arc<str>) -> PlanKey {
+        let types = self.declared_types.iter().map(|t| t.map_or(0, Type::oid)).collect();
+        PlanKey { text: self.text.clone(), types, environment: environment.clone() }
+    }
+
     /// Fails if a new plan's result columns differ from those reported to the client.
     pub(crate) fn check_columns(&self, compiled: &Compiled) -> Result<()> {
         let (Some(before), PlannedStatement::Query(plan)) = (&self.columns, &compiled.planned) else {
@@ -264,11 +270,7 @@ impl Session {
         {
             return Ok(Some(compiled.clone()));
         }
-        let key = PlanKey {
-            text: prepared.text.clone(),
-            types: prepared.declared_types.iter().map(|t| t.map_or(0, Type::oid)).collect(),
-            environment: environment.clone(),
-        };
+        let key = prepared.plan_key(&environment);
         let mut compiled = self.compile_statement(statement, &prepared.declared_types, Some(key)).await?;
         if !prepared.has_same_param_types(&compiled) {
             self.check_inferred(prepared, &compiled)?;

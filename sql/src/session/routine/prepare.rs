@@ -18,7 +18,7 @@ use cairn_sql_planner::plan::variables::{TransitionTableRef, Variable, Variables
 use cairn_sql_planner::plan::{self, with_limits};
 use cairn_sql_planner::plpgsql::sql::as_simple_expression;
 use cairn_sql_planner::plpgsql::{Slot, compile_called, compile_inline, trigger_variables};
-use cairn_sql_types::{Oid, Type, TypeKind};
+use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 use cairn_txn::Savepoint;
 use parking_lot::Mutex;
 
@@ -349,11 +349,34 @@ impl Session {
         param_types: &[Option<Type>],
     ) -> Result<Arc<Compiled>> {
         let types = variables.as_ref().map_or(param_types, |variables| &variables.types[..]);
-        let view = self.catalog_view();
-        let settings = self.plan_settings().with_variables(variables.clone());
+        let (version, environment) = (self.derived().version, self.derived().environment.clone());
         with_limits(|| {
-            let planned = plan::plan(statement, &view, types, &settings)?;
-            Ok(Arc::new(Compiled::new(planned, view.catalog.version)?))
+            let (planned, assumptions) =
+                self.plan_with_params(statement, types, &Arc::default(), variables.clone())?;
+            Ok(Arc::new(Compiled::new(planned, version)?.with_custom_plans(assumptions, &environment)))
+        })
+    }
+
+    /// Returns the plan of a fragment for the current values of its parameters.
+    pub(super) fn choose_fragment_plan(
+        &mut self,
+        (frame, scope): (&Frame, usize),
+        prepared: &PreparedFragment,
+        mut generic: Arc<Compiled>,
+        params: &Arc<[Datum]>,
+    ) -> Result<Arc<Compiled>> {
+        let (statement, _) = prepared.statement.as_ref().expect("the fragment is a statement");
+        // A running routine keeps its plans after unrelated DDL, but custom plans can only be added
+        // to a generic plan of the current version.
+        if generic.plan_choice.is_some() && generic.version != self.derived().version {
+            generic = self.replan_fragment(frame, scope, prepared)?;
+        }
+        self.choose_plan_with(&generic, params, false, |session| match &prepared.param_types {
+            Some(types) => session.plan_with_params(statement, types, params, None),
+            None => {
+                let variables = Arc::new(session.variables(frame, scope));
+                session.plan_with_params(statement, &variables.types, params, Some(variables.clone()))
+            }
         })
     }
 

@@ -65,6 +65,7 @@ impl Session {
         if !self.has_current_estimates(&compiled) {
             compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
         }
+        compiled = self.choose_fragment_plan((&*frame, scope), prepared_fragment, compiled, &params)?;
         if let PlannedStatement::Utility(utility) = &compiled.planned {
             self.log_statement(statement, &prepared_fragment.text);
             match &**utility {

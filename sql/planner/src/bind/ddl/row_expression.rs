@@ -147,6 +147,7 @@ impl Binder<'_> {
         PlanSettings {
             text: Arc::new(self.settings.text.stored()),
             values: None,
+            assumptions: None,
             variables: None,
             detached: Vec::new(),
             ..*self.settings

@@ -464,7 +464,11 @@ pub fn usable_conditions(
 ) -> (Vec<usize>, usize) {
     let (mut used, mut prefix_len, mut keys) = (Vec::new(), first, 1.0);
     loop {
-        let starts_here = |f: &IndexQual| f.condition.column_range().0 == prefix_len;
+        let starts_here = |f: &IndexQual| {
+            // A row comparison may also mention columns that equalities have already fixed.
+            let (start, end) = f.condition.column_range();
+            start.max(first) == prefix_len && end >= first
+        };
         let on_column: Vec<usize> =
             (0..quals.len()).filter(|i| quals[*i].as_ref().is_some_and(starts_here)).collect();
         let values = |i: &usize| {

@@ -17,7 +17,6 @@ use super::cost::{DEFAULT_ROWS, Estimator, row_width, table_rows, usable_stats};
 use super::rules::simplify;
 use crate::plan::physical::{AccessPath, KeyCondition, Node, Op};
 use crate::plan::{OutputColumn, PlanSettings};
-use implication::implies_with;
 use index_conditions::{IndexQual, IndexQualMatcher, has_unique_match, usable_conditions};
 
 /// Cost of fetching a row through a secondary index entry. Measured on 300,000 rows: a fetch takes
@@ -154,15 +153,22 @@ pub fn match_index(
         let predicate =
             simplify::normalize_conjuncts(vec![columns.to_row_expr(predicate.to_scalar(table)?)?]);
         let predicate = [conjunction(predicate.collect())?];
-        if !implies_with(values, predicates, &predicate[0]) {
+        if !settings.assume_implication(predicates, &predicate[0]) {
             return None;
         }
         fraction = estimator.selectivity(&predicate[0]);
-        used.extend((0..predicates.len()).filter(|p| implies_with(values, &predicate, &predicates[*p])));
+        used.extend(
+            (0..predicates.len()).filter(|p| settings.assume_implication(&predicate, &predicates[*p])),
+        );
     }
     let finder = IndexQualMatcher::new(columns, desc, is_bound, &settings.text);
     if desc.is_inverted() {
-        let selectivity = |n: usize| estimator.selectivity(&predicates[n]);
+        let selectivity = |n: usize| match &predicates[n] {
+            path @ Scalar::Call { function, .. } if matches!(function.symbol, "@?" | "@@") => {
+                estimator.index_selectivity(path)
+            }
+            other => estimator.selectivity(other),
+        };
         let found = (0..predicates.len()).filter_map(|n| Some((n, finder.find_terms(&predicates[n])?)));
         let (best, condition) = found.min_by(|(a, _), (b, _)| selectivity(*a).total_cmp(&selectivity(*b)))?;
         let access = AccessPath {
@@ -252,6 +258,7 @@ pub fn best_scan(
     required: &RequiredProperties,
     settings: &PlanSettings,
 ) -> OrderedNode {
+    settings.assume_selectivities(table, columns, &predicates);
     let is_bound = |s: &Scalar| s.is_row_independent() && !s.is_volatile();
     let rows = table_rows(table);
     let row = TableColumns { table, columns, offset: 0 };

@@ -5,10 +5,12 @@
 //! in a custom plan (`session::plan_choice`). Otherwise PostgreSQL's default selectivities apply.
 
 pub(crate) mod join_cardinality;
+mod unseen_values;
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, searches_all_rows};
 use cairn_sql_catalog::statistics::{ColumnStats, StatsValues};
 use cairn_sql_catalog::system::{CatalogSource, Rows, SystemView};
 use cairn_sql_catalog::{IndexDesc, TableDesc, TableStats};
@@ -100,6 +102,14 @@ pub struct Estimator<'a> {
     pub values: Option<&'a EvalContext>,
 }
 
+/// One end of a range condition.
+struct RangeBound {
+    /// `None` if the value is unknown.
+    value: Option<Datum>,
+    /// The selectivity of this end alone.
+    fraction: f64,
+}
+
 /// A table column with its statistics.
 struct ColumnEstimator<'a> {
     table: &'a TableDesc,
@@ -142,6 +152,9 @@ impl ColumnEstimator<'_> {
             return *fraction;
         }
         let common: f64 = values.common.iter().map(|(_, fraction)| fraction).sum();
+        if values.bounds.is_empty() && common + self.null_fraction() > 1.0 - 1e-6 {
+            return self.unseen_value_selectivity(values);
+        }
         let others = distinct_values(self.table, self.column) - values.common.len() as f64;
         (1.0 - self.null_fraction() - common).max(0.0) / others.max(1.0)
     }
@@ -214,37 +227,51 @@ impl<'a> Estimator<'a> {
     pub fn conjunction_selectivity<'s>(&self, predicates: impl IntoIterator<Item = &'s Scalar>) -> f64 {
         let mut selectivity = 1.0;
         // Lower and upper bounds on the same expression are not independent, so pair them up.
-        let mut ranges: Vec<(&Scalar, Option<f64>, Option<f64>, f64)> = Vec::new();
+        let mut ranges: Vec<(&Scalar, Option<RangeBound>, Option<RangeBound>)> = Vec::new();
         for predicate in predicates {
             match self.range_bound(predicate) {
-                Some((value, is_lower, fraction, nulls)) => {
+                Some((value, is_lower, bound)) => {
                     let found = ranges.iter().position(|(other, ..)| is_same_sort_key(other, value));
                     let at = found.unwrap_or_else(|| {
-                        ranges.push((value, None, None, nulls));
+                        ranges.push((value, None, None));
                         ranges.len() - 1
                     });
                     let side = if is_lower { &mut ranges[at].1 } else { &mut ranges[at].2 };
-                    *side = Some(side.map_or(fraction, |column_stats| column_stats.min(fraction)));
+                    if side.as_ref().is_none_or(|other| bound.fraction < other.fraction) {
+                        *side = Some(bound);
+                    }
                 }
                 None => selectivity *= self.selectivity(predicate),
             }
         }
-        for (_, lower, upper, nulls) in ranges {
-            selectivity *= match (lower, upper) {
-                (Some(lower), Some(upper)) if lower == DEFAULT_INEQ_SEL && upper == DEFAULT_INEQ_SEL => {
-                    DEFAULT_RANGE_INEQ_SEL
-                }
-                (Some(lower), Some(upper)) => (lower + upper + nulls - 1.0).max(1e-6),
-                (Some(one), None) | (None, Some(one)) => one,
-                (None, None) => 1.0,
-            };
+        for (operand, lower, upper) in ranges {
+            selectivity *= self.range_selectivity(operand, lower, upper);
         }
         selectivity
     }
 
+    fn range_selectivity(
+        &self,
+        operand: &Scalar,
+        lower: Option<RangeBound>,
+        upper: Option<RangeBound>,
+    ) -> f64 {
+        let column = self.column_estimator(operand);
+        let nulls = column.as_ref().map_or(0.0, ColumnEstimator::null_fraction);
+        let sampled = match [&lower, &upper].map(|bound| bound.as_ref().map(|bound| bound.fraction)) {
+            [Some(lower), Some(upper)] if lower == DEFAULT_INEQ_SEL && upper == DEFAULT_INEQ_SEL => {
+                DEFAULT_RANGE_INEQ_SEL
+            }
+            [Some(lower), Some(upper)] => (lower + upper + nulls - 1.0).max(1e-6),
+            [Some(one), None] | [None, Some(one)] => one,
+            [None, None] => 1.0,
+        };
+        sampled.max(column.and_then(|column| column.unseen_range_selectivity(lower, upper)).unwrap_or(0.0))
+    }
+
     /// If the predicate is an inequality, returns the bounded expression, whether it is a lower
-    /// bound, its selectivity, and the expression's NULL fraction.
-    fn range_bound<'s>(&self, predicate: &'s Scalar) -> Option<(&'s Scalar, bool, f64, f64)> {
+    /// bound, and the bound.
+    fn range_bound<'s>(&self, predicate: &'s Scalar) -> Option<(&'s Scalar, bool, RangeBound)> {
         let Scalar::Call { function, args, .. } = predicate else { return None };
         let [left, right] = args.as_slice() else { return None };
         let comparison = function.comparison()?;
@@ -261,16 +288,16 @@ impl<'a> Estimator<'a> {
             Comparison::Lt | Comparison::Le => false,
             Comparison::Eq | Comparison::Ne => return None,
         };
-        let fraction = match self.value(value) {
+        let value = self.value(value);
+        let fraction = match &value {
             Some(Datum::Null) => 0.0,
             Some(value) => column_stats
                 .as_ref()
-                .and_then(|k| k.ineq_selectivity(comparison, &value))
+                .and_then(|k| k.ineq_selectivity(comparison, value))
                 .unwrap_or(DEFAULT_INEQ_SEL),
             None => DEFAULT_INEQ_SEL,
         };
-        let nulls = column_stats.map_or(0.0, |column_stats| column_stats.null_fraction());
-        Some((comparison_column(side).unwrap_or(side), is_lower, fraction, nulls))
+        Some((comparison_column(side).unwrap_or(side), is_lower, RangeBound { value, fraction }))
     }
 
     fn equality(&self, column: &Scalar, value: &Scalar) -> Option<f64> {
@@ -326,6 +353,7 @@ impl<'a> Estimator<'a> {
     fn call_selectivity(&self, predicate: &Scalar, function: &'static Builtin, args: &[Scalar]) -> f64 {
         let [left, right] = args else { return DEFAULT_INEQ_SEL };
         match function.comparison() {
+            Some(Comparison::Eq) if is_same_sort_key(left, right) => 1.0,
             Some(Comparison::Eq) => match (self.equality(left, right), self.equality(right, left)) {
                 (Some(a), Some(b)) => a.min(b),
                 (Some(a), None) | (None, Some(a)) => a,
@@ -334,9 +362,14 @@ impl<'a> Estimator<'a> {
             Some(Comparison::Ne) => {
                 1.0 - self.equality(left, right).or(self.equality(right, left)).unwrap_or(DEFAULT_EQ_SEL)
             }
-            Some(_) => self.range_bound(predicate).map_or(DEFAULT_INEQ_SEL, |(_, _, fraction, _)| fraction),
+            Some(_) => self.range_bound(predicate).map_or(DEFAULT_INEQ_SEL, |(operand, is_lower, bound)| {
+                match is_lower {
+                    true => self.range_selectivity(operand, Some(bound), None),
+                    false => self.range_selectivity(operand, None, Some(bound)),
+                }
+            }),
             None if matches!(function.symbol, "~~" | "~~*" | "~" | "~*" | "^@")
-                || matches!(function.symbol, "@>" | "<@" | "&&" | "?" | "?|" | "?&" | "@@") =>
+                || matches!(function.symbol, "@>" | "<@" | "&&" | "?" | "?|" | "?&" | "@@" | "@?") =>
             {
                 let found =
                     self.value(right).zip(self.column_estimator(left)).and_then(|(value, column_stats)| {
@@ -363,14 +396,22 @@ impl<'a> Estimator<'a> {
         match predicate {
             Scalar::Or(items) => items.iter().map(|p| self.index_selectivity(p)).sum::<f64>().min(1.0),
             Scalar::And(items) => items.iter().map(|p| self.index_selectivity(p)).fold(1.0, f64::min),
-            Scalar::Call { function, args, .. } => match (function.symbol, args.as_slice()) {
-                ("~~" | "~" | "^@", [column, pattern]) => {
-                    self.prefix_selectivity(column, function.symbol, pattern)
-                }
-                _ => self.selectivity(predicate),
-            },
-            _ => self.selectivity(predicate),
+            _ => self.pattern_selectivity(predicate).unwrap_or_else(|| self.selectivity(predicate)),
         }
+    }
+
+    /// If the predicate matches a pattern, returns the selectivity of the pattern's fixed prefix.
+    /// Returns 1 for a JSON path from which an index can extract no terms.
+    pub fn pattern_selectivity(&self, predicate: &Scalar) -> Option<f64> {
+        let Scalar::Call { function, args, .. } = predicate else { return None };
+        if let [document, path] = args.as_slice()
+            && let Some(search @ (SearchStrategy::PathExists | SearchStrategy::PathMatches)) =
+                SearchStrategy::for_operator(function.symbol, document.ty().kind)
+        {
+            return searches_all_rows(&self.value(path)?, path.ty().kind, search).then_some(1.0);
+        }
+        let ("~~" | "~" | "^@", [column, pattern]) = (function.symbol, args.as_slice()) else { return None };
+        Some(self.prefix_selectivity(column, function.symbol, pattern))
     }
 
     fn prefix_selectivity(&self, column: &Scalar, symbol: &str, pattern: &Scalar) -> f64 {
