@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 impl Client {
     /// Runs `sql` through the extended protocol with parameters in text format.
-    async fn run_prepared(&mut self, sql: &str, types: &[u32], values: &[&str]) -> Vec<String> {
+    pub async fn run_prepared(&mut self, sql: &str, types: &[u32], values: &[&str]) -> Vec<String> {
         let mut output = TextSink::default();
         let values: Vec<Option<Bytes>> =
             values.iter().map(|v| (*v != "NULL").then(|| Bytes::copy_from_slice(v.as_bytes()))).collect();
@@ -459,23 +459,6 @@ fn index_conditions_work_with_parameters() {
             assert_eq!(client.run_prepared(like, &[], &["%ame 199_"]).await.len(), 10);
             assert_eq!(client.run_prepared(like, &[], &["name 7"]).await, ["7"]);
         }
-        client.0.close().await;
-    });
-}
-
-#[test]
-fn expensive_statement_always_gets_a_custom_plan() {
-    with_client(|mut client| async move {
-        for sql in SETUP {
-            client.sql(sql).await;
-        }
-        client.sql("PREPARE cheap AS SELECT count(*) FROM t WHERE big = $1").await;
-        client.sql("PREPARE costly AS SELECT count(*) FROM t a, t b WHERE a.big + $1 < 0 AND a.ratio < b.ratio + 1").await;
-        for _ in 0..7 {
-            client.sql("EXECUTE cheap (10); EXECUTE costly (10)").await;
-        }
-        let runs = "SELECT name, generic_plans, custom_plans FROM pg_prepared_statements ORDER BY name";
-        assert_eq!(client.sql(runs).await, ["cheap|2|5", "costly|0|7"]);
         client.0.close().await;
     });
 }

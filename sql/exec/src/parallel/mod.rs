@@ -39,7 +39,8 @@ pub fn set_cpus(cpus: usize) {
 /// A node's limit on concurrent workers.
 pub struct WorkerPool {
     permits: Arc<Semaphore>,
-    tasks: AtomicU64,
+    submitted: AtomicU64,
+    completed: AtomicU64,
 }
 
 /// Tasks whose results are consumed in order. Dropping the queue discards the remaining tasks.
@@ -71,14 +72,23 @@ struct QueueState<T> {
 
 impl Default for WorkerPool {
     fn default() -> WorkerPool {
-        WorkerPool { permits: Arc::new(Semaphore::new(CPUS.load(Relaxed))), tasks: AtomicU64::new(0) }
+        WorkerPool {
+            permits: Arc::new(Semaphore::new(CPUS.load(Relaxed))),
+            submitted: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
+        }
     }
 }
 
 impl WorkerPool {
+    /// Returns the number of tasks that operators have submitted.
+    pub fn submitted_tasks(&self) -> u64 {
+        self.submitted.load(Relaxed)
+    }
+
     /// Returns the number of tasks that workers, as opposed to leaders, have completed.
     pub fn completed_tasks(&self) -> u64 {
-        self.tasks.load(Relaxed)
+        self.completed.load(Relaxed)
     }
 }
 
@@ -116,6 +126,7 @@ impl<T: Send + 'static> TaskQueue<T> {
 
     /// Adds a task, and starts another worker if the limits allow it.
     pub fn submit(&mut self, node: &Arc<ExecEnv>, task: impl Fn(&EvalContext) -> Result<T> + Send + 'static) {
+        node.workers.submitted.fetch_add(1, Relaxed);
         let mut state = self.shared.state.lock();
         let number = state.consumed + state.results.len();
         state.waiting.push_back((number, Box::new(task)));
@@ -194,7 +205,7 @@ fn run_one_task<T>(shared: &SharedQueue<T>, pool: &WorkerPool) -> bool {
         }
         result => {
             shared.state.lock().complete(number, result);
-            pool.tasks.fetch_add(1, Relaxed);
+            pool.completed.fetch_add(1, Relaxed);
         }
     }
     shared.progress.notify_one();

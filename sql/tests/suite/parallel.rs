@@ -1,0 +1,52 @@
+//! Parallel hash joins, aggregation and sorts must return the rows of serial execution, in the same
+//! order.
+
+use cairn_sql::SqlState;
+
+use crate::nodes::{Client, with_node};
+
+const SETUP: &str = "CREATE TABLE big (id int PRIMARY KEY, k int, n numeric, f float8);
+    INSERT INTO big SELECT g, nullif(g * 7919 % 1009, 5), g % 97 * 0.25, 1 / g::float8
+    FROM generate_series(1, 52000) g;
+    CREATE TABLE small AS SELECT g AS id, g % 700 * 2 AS k, repeat('x', 300) AS wide FROM generate_series(1, 1000) g";
+
+const QUERIES: &[&str] = &[
+    "SELECT k % 7, count(*), sum(n), avg(id), sum(f), min(n), count(DISTINCT k), max(id) FILTER (WHERE k = 3) FROM big GROUP BY 1",
+    "SELECT k + id / 30000 * 500, sum(id), array_agg(id) FROM big GROUP BY 1",
+    "SELECT sum(n), count(k), sum(f) FILTER (WHERE id > 40000), sum(n) FILTER (WHERE id < 0) FROM big",
+    // The arguments are too large for workers, so the leader takes over.
+    "SELECT count(DISTINCT repeat(k::text, 50)) FROM big",
+    "SELECT id FROM big ORDER BY k % 3 DESC",
+    "SELECT b.id, s.id FROM big b FULL JOIN small s ON b.k = s.k AND b.id > s.id * 50",
+    // The output of a morsel exceeds its limit.
+    "SELECT b.id, s.id, octet_length(wide) + b.id FROM big b JOIN small s USING (k)",
+    "SELECT id FROM big b WHERE NOT EXISTS (SELECT FROM small s WHERE s.k = b.k)",
+];
+
+#[test]
+fn parallel_results_equal_serial_results() {
+    with_node(1, |_, node| async move {
+        let (mut parallel, mut serial) = (Client::new(&node, 1), Client::new(&node, 2));
+        parallel.sql(SETUP).await;
+        parallel.sql("SET default_statistics_target = 5; ANALYZE").await;
+        serial.sql("SET max_parallel_workers_per_gather = 0").await;
+        let tasks = || node.env().workers.submitted_tasks();
+        for query in QUERIES {
+            let before = tasks();
+            let expected = serial.sql(query).await;
+            assert_eq!(tasks(), before, "{query} used workers");
+            assert!(parallel.sql(query).await == expected, "{query} differs");
+            assert!(tasks() > before, "{query} used no workers");
+        }
+        assert!(node.env().workers.completed_tasks() > 0);
+        let error = parallel.run("SELECT sum(1 / (id - 45000)) FROM big").await.unwrap_err();
+        assert_eq!(error.state(), SqlState::DIVISION_BY_ZERO);
+
+        // The groups start to spill while morsels are pending.
+        let spills =
+            "SELECT count(*), sum(c), sum(s), count(a + b + d + e) FROM (SELECT count(*) c, sum(id) s,
+            max(n) a, min(n) b, avg(n) d, sum(n) e FROM big GROUP BY greatest(id, 17000)) groups";
+        parallel.sql("SET work_mem = '4MB'").await;
+        assert_eq!(parallel.sql(spills).await, ["35001|52000|1352026000|35001"]);
+    });
+}
