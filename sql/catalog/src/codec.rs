@@ -14,6 +14,7 @@ mod policy;
 mod renumber;
 mod routine;
 mod rule;
+mod statistics;
 
 pub use renumber::Renumbering;
 
@@ -53,7 +54,8 @@ use crate::{
 /// - 6: aggregates, operators and casts
 /// - 7: event triggers
 /// - 8: exclusion operators other than `=` and `&&`, and arrays of domains
-pub const FORMAT: u32 = 8;
+/// - 9: statistics objects
+pub const FORMAT: u32 = 9;
 
 /// Set for a deferrable unique constraint or an exclusion constraint.
 const FLAG_DEFERRED_KEY: u32 = 1;
@@ -86,6 +88,7 @@ impl From<&TableStats> for StoredStats {
                     fractions: c.common.iter().map(|(_, fraction)| *fraction).collect(),
                 })
                 .collect(),
+            groups: stats.groups.iter().map(Into::into).collect(),
             collected_at: stats.collected_at,
             is_automatic: stats.is_automatic,
         }
@@ -105,6 +108,7 @@ impl From<StoredStats> for TableStats {
                     ColumnStats::from_stored(c.distinct, c.null_fraction, common, c.histogram)
                 })
                 .collect(),
+            groups: s.groups.into_iter().map(Into::into).collect(),
             collected_at: s.collected_at,
             is_automatic: s.is_automatic,
         }
@@ -234,6 +238,7 @@ fn encode_relation(table: &TableDesc, common: StoredTable) -> Result<StoredTable
         partition_key: table.partition_key.as_ref().map(|key| encode_key(key, table)),
         bound: table.bound.as_ref().map(encode_bound).transpose()?,
         policies: table.policies.iter().map(StoredPolicy::from).collect(),
+        statistics_objects: table.statistics_objects.iter().map(Into::into).collect(),
         row_security: table.row_security,
         forces_row_security: table.forces_row_security,
         rules: table.rules.iter().map(StoredRule::from).collect(),
@@ -262,6 +267,7 @@ fn encode_part(part: Part) -> StoredPart {
         Part::Array => (6, 0),
         Part::Policy(id) => (7, id),
         Part::Rule(id) => (8, id),
+        Part::Statistics(id) => (9, id),
     };
     StoredPart { kind, number }
 }
@@ -277,6 +283,7 @@ fn decode_part(stored: StoredPart) -> Result<Part> {
         6 => Part::Array,
         7 => Part::Policy(stored.number),
         8 => Part::Rule(stored.number),
+        9 => Part::Statistics(stored.number),
         _ => return Err(corrupt("unknown part of an object")),
     })
 }
@@ -438,6 +445,7 @@ fn required_format(object: &Descriptor) -> u32 {
 
 fn required_relation_format(table: &TableDesc) -> u32 {
     match table {
+        _ if !table.statistics_objects.is_empty() => 9,
         _ if table.indexes.iter().flat_map(|index| &index.columns).any(has_operator) => 8,
         _ if table.columns.iter().filter_map(|column| column.domain).any(|domain| split_oid(domain).1) => 8,
         _ if !table.rules.is_empty() => 5,
@@ -949,6 +957,11 @@ fn decode_relation(header: ObjectHeader, stored: StoredTable) -> Result<TableDes
         partition_key,
         bound: stored.bound.map(PartitionBound::try_from).transpose()?,
         policies: stored.policies.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        statistics_objects: stored
+            .statistics_objects
+            .into_iter()
+            .map(TryInto::try_into)
+            .collect::<Result<_>>()?,
         row_security: stored.row_security,
         forces_row_security: stored.forces_row_security,
         rules: stored.rules.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,

@@ -34,6 +34,7 @@ pub enum Part {
     Trigger(Oid),
     Policy(Oid),
     Rule(Oid),
+    Statistics(Oid),
     /// The array type of a type.
     Array,
 }
@@ -237,6 +238,14 @@ impl TableDesc {
             deps.extend(text_deps(&check.condition, dependent));
         }
         self.add_trigger_deps(deps);
+        for object in &self.statistics_objects {
+            let dependent = Part::Statistics(object.id);
+            let on_column = |attnum: &i16| Dependency::auto(dependent, self.part_ref(Part::Column(*attnum)));
+            deps.extend(object.columns.iter().map(on_column));
+            if object.schema != self.schema {
+                deps.push(Dependency::normal(dependent, ObjectRef::whole(object.schema)));
+            }
+        }
         for policy in &self.policies {
             let dependent = Part::Policy(policy.id);
             deps.push(Dependency::auto(dependent, self.part_ref(Part::Whole)));

@@ -70,6 +70,14 @@ impl CatalogView {
                 let rule = table.rules.iter().find(|rule| rule.id == id);
                 format!("rule {} on {whole}", rule.map_or("", |rule| &rule.name))
             }
+            Part::Statistics(id) => {
+                let object = table.statistics_objects.iter().find(|object| object.id == id);
+                let name = object.map(|object| match self.find_statistics(None, &object.name) {
+                    Some((_, first)) if first.id == id => object.name.clone(),
+                    _ => format!("{}.{}", self.catalog.schema_name(object.schema), object.name),
+                });
+                format!("statistics object {}", name.unwrap_or_default())
+            }
             Part::Policy(id) => {
                 let policy = table.policies.iter().find(|policy| policy.id == id);
                 format!("policy {} on {whole}", policy.map_or("", |policy| &policy.name))

@@ -68,6 +68,7 @@ pub use descriptor::policy::PolicyDesc;
 pub use descriptor::routine::{RoutineDefinition, RoutineDesc};
 pub use descriptor::row_expression::RowExpression;
 pub use descriptor::rule::RuleDesc;
+pub use descriptor::statistics::StatisticsDesc;
 pub use descriptor::trigger::TriggerDesc;
 pub use descriptor::user_type::{TypeDesc, TypeForm};
 pub use descriptor::view::{CheckOption, ViewColumn, ViewDesc, ViewRelation};
@@ -322,6 +323,8 @@ pub struct TableDesc {
     pub forces_row_security: bool,
     /// Policies, sorted by name.
     pub policies: Vec<PolicyDesc>,
+    /// Statistics objects, in creation order.
+    pub statistics_objects: Vec<StatisticsDesc>,
     /// See [`TableDesc::row_fields`].
     pub row_fields: row_type::RowFields,
     /// Like [`ObjectHeader::changed_at`], for the latest version that changed how rows are read. A

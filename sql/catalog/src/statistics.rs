@@ -16,6 +16,8 @@ pub struct TableStats {
     pub row_bytes: u64,
     /// Indexed by column position.
     pub columns: Vec<ColumnStats>,
+    /// One entry per statistics object that the table had when it was analyzed.
+    pub groups: Vec<ColumnGroupStats>,
     /// When the table was sampled, in microseconds since the Unix epoch; zero if unknown.
     pub collected_at: u64,
     /// Whether automatic ANALYZE collected them.
@@ -127,6 +129,41 @@ impl ColumnStats {
                 common: self.common.iter().filter_map(|(text, f)| Some((parse(text)?, *f))).collect(),
                 bounds: self.histogram.iter().map(parse).collect::<Option<_>>().unwrap_or_default(),
             }
+        })
+    }
+}
+
+/// Statistics of the columns of a statistics object.
+#[derive(Clone, Debug, Default)]
+pub struct ColumnGroupStats {
+    /// Attribute numbers, in ascending order.
+    pub columns: Vec<i16>,
+    /// The number of distinct combinations for each subset of `columns`. Bit `i` of the index stands
+    /// for `columns[i]`. Empty if they were not collected.
+    pub distinct: Vec<f64>,
+    /// The most common combinations without NULLs, as text, with their frequencies.
+    pub common: Vec<(Vec<String>, f64)>,
+    values: OnceLock<Vec<(Vec<Datum>, f64)>>,
+}
+
+impl ColumnGroupStats {
+    pub fn new(columns: Vec<i16>, distinct: Vec<f64>, common: Vec<(Vec<String>, f64)>) -> ColumnGroupStats {
+        ColumnGroupStats { columns, distinct, common, values: OnceLock::new() }
+    }
+
+    /// Returns the common combinations as values of the table's column types. Omits those that
+    /// fail to parse.
+    pub fn values(&self, table: &TableDesc) -> &[(Vec<Datum>, f64)] {
+        self.values.get_or_init(|| {
+            let context = TextContext::default();
+            let parse = |texts: &[String]| -> Option<Vec<Datum>> {
+                let value = |(i, attnum): (usize, &i16)| {
+                    let kind = table.columns[table.position_of(*attnum)?].ty.kind;
+                    parse_text(texts.get(i)?, Type::new(kind), &context).ok()
+                };
+                self.columns.iter().enumerate().map(value).collect()
+            };
+            self.common.iter().filter_map(|(texts, fraction)| Some((parse(texts)?, *fraction))).collect()
         })
     }
 }

@@ -137,9 +137,12 @@ fn covers(whole: ObjectRef, column: ObjectRef) -> bool {
 /// its generation expression.
 fn creation_order(object: ObjectRef, is_expression: bool) -> (Oid, bool, Option<i16>, Reverse<Part>) {
     let id = match object.part {
-        Part::Constraint(id) | Part::Index(id) | Part::Trigger(id) | Part::Policy(id) | Part::Rule(id) => {
-            id.max(object.object)
-        }
+        Part::Constraint(id)
+        | Part::Index(id)
+        | Part::Trigger(id)
+        | Part::Policy(id)
+        | Part::Statistics(id)
+        | Part::Rule(id) => id.max(object.object),
         Part::Whole | Part::Column(_) | Part::Default(_) | Part::Array => object.object,
     };
     let generated = match object.part {
@@ -464,6 +467,7 @@ fn relation_without_parts(old: &TableDesc, parts: &[Part]) -> (TableDesc, Vec<In
     new.foreign_keys.retain(|key| !is_constraint(key.id));
     new.triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
     new.policies.retain(|policy| !parts.contains(&Part::Policy(policy.id)));
+    new.statistics_objects.retain(|object| !parts.contains(&Part::Statistics(object.id)));
     new.rules.retain(|rule| !parts.contains(&Part::Rule(rule.id)));
     for column in &mut new.columns {
         column.default = column.default.take().filter(|_| !parts.contains(&Part::Default(column.attnum)));

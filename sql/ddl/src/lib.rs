@@ -26,6 +26,7 @@ mod rule;
 mod schema;
 mod security;
 mod sequence;
+mod statistics;
 mod table;
 mod template;
 mod trigger;

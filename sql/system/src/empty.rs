@@ -8,7 +8,6 @@ empty! { PG_PUBLICATION PG_CATALOG "pg_publication" 6104 { "oid" Oid, "pubname" 
 empty! { PG_PUBLICATION_REL PG_CATALOG "pg_publication_rel" 6106 { "oid" Oid, "prpubid" Oid, "prrelid" Oid, "prqual" PgNodeTree, "prattrs" Int2Vector } }
 empty! { PG_PUBLICATION_NAMESPACE PG_CATALOG "pg_publication_namespace" 6237 { "oid" Oid, "pnpubid" Oid, "pnnspid" Oid } }
 empty! { PG_PUBLICATION_TABLES PG_CATALOG "pg_publication_tables" 12068 { "pubname" Name, "schemaname" Name, "tablename" Name, "attnames" NameArray, "rowfilter" Text } }
-empty! { PG_STATISTIC_EXT PG_CATALOG "pg_statistic_ext" 3381 { "oid" Oid, "stxrelid" Oid, "stxname" Name, "stxnamespace" Oid, "stxowner" Oid, "stxstattarget" Int4, "stxkeys" Int2Vector, "stxkind" CharArray, "stxexprs" PgNodeTree } }
 empty! { PG_STATISTIC_EXT_DATA PG_CATALOG "pg_statistic_ext_data" 3429 { "stxoid" Oid, "stxdinherit" Bool, "stxdndistinct" Bytea, "stxddependencies" Bytea, "stxdmcv" Bytea, "stxdexpr" Text } }
 empty! { PG_FOREIGN_TABLE PG_CATALOG "pg_foreign_table" 3118 { "ftrelid" Oid, "ftserver" Oid, "ftoptions" TextArray } }
 empty! { PG_FOREIGN_SERVER PG_CATALOG "pg_foreign_server" 1417 { "oid" Oid, "srvname" Name, "srvowner" Oid, "srvfdw" Oid, "srvtype" Text, "srvversion" Text, "srvacl" AclitemArray, "srvoptions" TextArray } }
@@ -72,7 +71,6 @@ pub(crate) static VIEWS: &[&SystemView] = &[
     &PG_PUBLICATION_REL,
     &PG_PUBLICATION_NAMESPACE,
     &PG_PUBLICATION_TABLES,
-    &PG_STATISTIC_EXT,
     &PG_STATISTIC_EXT_DATA,
     &PG_FOREIGN_TABLE,
     &PG_FOREIGN_SERVER,

@@ -94,6 +94,7 @@ static VIEWS: &[&SystemView] = &[
     &pg_catalog::pg_proc::VIEW,
     &pg_catalog::pg_trigger::VIEW,
     &pg_catalog::pg_rules::VIEW,
+    &pg_catalog::pg_statistic_ext::VIEW,
     &pg_catalog::pg_policy::VIEW,
     &pg_catalog::pg_policy::PG_POLICIES,
     &pg_catalog::pg_operator::VIEW,

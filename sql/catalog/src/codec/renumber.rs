@@ -28,6 +28,7 @@ impl Renumbering {
             all.extend(table.foreign_keys.iter().map(|key| key.id));
             all.extend(table.triggers.iter().map(|trigger| trigger.id));
             all.extend(table.policies.iter().map(|policy| policy.id));
+            all.extend(table.statistics_objects.iter().map(|object| object.id));
             all.extend(table.rules.iter().map(|rule| rule.id));
             all.extend(table.sequence.iter().map(|sequence| sequence.state_id));
         }
@@ -132,6 +133,9 @@ impl Renumbering {
         stored.triggers.iter_mut().for_each(|trigger| trigger.renumber(self));
         stored.event_triggers.iter_mut().for_each(|trigger| trigger.renumber(self));
         stored.policies.iter_mut().for_each(|policy| policy.renumber(self));
+        self.map_oids(
+            stored.statistics_objects.iter_mut().flat_map(|object| [&mut object.id, &mut object.schema]),
+        );
         stored.rules.iter_mut().for_each(|rule| rule.renumber(self));
         self.map_oids(stored.default_privileges.iter_mut().map(|defaults| &mut defaults.id));
         stored.comments.iter_mut().try_for_each(|comment| self.map_part(&mut comment.part))?;
@@ -188,6 +192,7 @@ impl Renumbering {
             | Part::Index(id)
             | Part::Trigger(id)
             | Part::Policy(id)
+            | Part::Statistics(id)
             | Part::Rule(id) => {
                 self.map_oid(id);
             }

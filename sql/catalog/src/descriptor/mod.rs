@@ -17,6 +17,7 @@ pub mod row_expression;
 pub mod row_ttl;
 pub(crate) mod rule;
 pub mod sequence;
+pub mod statistics;
 pub mod storage_option;
 pub mod trigger;
 pub mod user_type;

@@ -491,6 +491,7 @@ impl Ddl<'_> {
                 })?;
                 Ok(ObjectRef { object: table.id, part: Part::Trigger(trigger.id) })
             }
+            CommentTarget::Statistics(name) => self.owned_statistics(name),
             CommentTarget::Policy { name, on } => {
                 let table = self.find_relation(on)?;
                 let policy = table.policies.iter().find(|policy| policy.name == name.name);

@@ -150,6 +150,11 @@ impl Ddl<'_> {
         if !new.likes.is_empty() {
             let mut changed = (*table).clone();
             new.likes.iter().for_each(|(like, source)| copy_like_attributes(&mut changed, like, source));
+            for (like, source) in &new.likes {
+                if like.statistics {
+                    self.copy_statistics(source, &mut changed, like.comments).await?;
+                }
+            }
             table = self.put(changed).await?;
         }
         Ok(Some(table))

@@ -9,6 +9,7 @@
 //! fail open transactions. Its results have a system table of their own, and the planner uses
 //! whichever result is newer.
 
+mod column_group;
 pub mod sample;
 pub(crate) mod scans;
 mod store;

@@ -111,6 +111,7 @@ impl Sample {
     /// Computes the statistics of `table`. `collected_at` is in microseconds since the Unix epoch.
     pub fn into_stats(mut self, table: &TableDesc, collected_at: u64) -> TableStats {
         let rows = self.seen as f64;
+        let groups = super::column_group::compute_all(table, &self.rows, rows, self.target);
         let mut columns = Vec::with_capacity(table.columns.len());
         for column in table.columns.iter().rev() {
             let mut stats = if column.hidden {
@@ -131,6 +132,7 @@ impl Sample {
             rows,
             row_bytes: self.bytes / self.seen.max(1),
             columns,
+            groups,
             collected_at,
             is_automatic: false,
         }
@@ -192,10 +194,8 @@ fn compute_column_stats(mut values: Vec<Datum>, rows: f64, ty: Type, target: usi
     }
     let (sampled, distinct) = (values.len() as f64, runs.len() as f64);
     let singletons = runs.iter().filter(|(_, count)| *count == 1).count() as f64;
-    // The Haas-Stokes estimator "Duj1", which PostgreSQL also uses.
     let rows = (rows * (1.0 - nulls)).max(sampled);
-    let estimate =
-        (sampled * distinct / (sampled - singletons + singletons * sampled / rows)).clamp(distinct, rows);
+    let estimate = estimate_distinct(sampled, distinct, singletons, rows);
     let all_seen = singletons == 0.0 || sampled == rows;
     // As in PostgreSQL, a count that likely grows with the table is stored as a negative fraction
     // of the rows.
@@ -228,4 +228,10 @@ fn compute_column_stats(mut values: Vec<Datum>, rows: f64, ty: Type, target: usi
     // The values are stored as text, which for nested records can exceed any memory budget.
     interrupt::catch(|| Ok(ColumnStats::new(n_distinct, nulls, StatsValues { common, bounds }, ty)))
         .unwrap_or_else(|_| ColumnStats::new(n_distinct, nulls, StatsValues::default(), ty))
+}
+
+/// Estimates the distinct values among `rows` rows. The `sampled` rows had `distinct` values, of
+/// which `singletons` occurred once. This is the Haas-Stokes estimator "Duj1", as in PostgreSQL.
+pub(super) fn estimate_distinct(sampled: f64, distinct: f64, singletons: f64, rows: f64) -> f64 {
+    (sampled * distinct / (sampled - singletons + singletons * sampled / rows)).clamp(distinct, rows)
 }

@@ -94,6 +94,7 @@ pub struct Comment {
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum CommentTarget {
+    Statistics(ObjectName),
     Object(ObjectKind, ObjectName),
     Column(ObjectName, Ident),
     /// A table constraint or a domain constraint.

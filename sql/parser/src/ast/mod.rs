@@ -20,6 +20,7 @@ mod role;
 mod routine;
 mod rule;
 mod statement;
+mod statistics;
 mod unsupported;
 mod user_type;
 
@@ -37,6 +38,7 @@ pub use role::*;
 pub use routine::*;
 pub use rule::*;
 pub use statement::*;
+pub use statistics::*;
 pub use unsupported::*;
 pub use user_type::*;
 

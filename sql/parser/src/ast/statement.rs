@@ -57,6 +57,7 @@ pub enum Statement {
     CreatePolicy(Box<CreatePolicy>),
     AlterPolicy(Box<AlterPolicy>),
     DropPolicy(DropPolicy),
+    Statistics(Box<super::StatisticsStatement>),
     Do(Box<DoBlock>),
     Call(Box<FunctionCall>),
     CreateExtension(CreateExtension),
@@ -344,6 +345,8 @@ pub struct TableLikeClause {
     pub storage: bool,
     /// INCLUDING COMPRESSION.
     pub compression: bool,
+    /// INCLUDING STATISTICS.
+    pub statistics: bool,
 }
 
 /// REFRESH MATERIALIZED VIEW.

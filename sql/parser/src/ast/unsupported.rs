@@ -47,7 +47,6 @@ kinds! {
     ["language"], "DROP LANGUAGE", "language", ["c", "internal", "plpgsql", "sql"];
     ["publication"], "DROP PUBLICATION", "publication", [];
     ["server"], "DROP SERVER", "server", [];
-    ["statistics"], "DROP STATISTICS", "statistics object", [];
     ["subscription"], "DROP SUBSCRIPTION", "subscription", [];
     ["tablespace"], "DROP TABLESPACE", "tablespace", ["pg_default", "pg_global"];
     ["text", "search", "configuration"], "DROP TEXT SEARCH CONFIGURATION", "text search configuration", ["english", "simple"];

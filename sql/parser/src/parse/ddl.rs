@@ -82,6 +82,9 @@ impl Parser<'_> {
         if self.eat_word("policy")? {
             return self.create_policy();
         }
+        if self.eat_word("statistics")? {
+            return self.create_statistics();
+        }
         if self.eat_word("database")? {
             return self.create_database();
         }
@@ -255,6 +258,7 @@ impl Parser<'_> {
             comments: false,
             storage: false,
             compression: false,
+            statistics: false,
         };
         loop {
             let including = self.eat_word("including")?;
@@ -265,7 +269,7 @@ impl Parser<'_> {
             match what.as_str() {
                 "all" => {
                     (like.defaults, like.constraints, like.indexes) = (including, including, including);
-                    (like.generated, like.identity) = (including, including);
+                    (like.generated, like.identity, like.statistics) = (including, including, including);
                     (like.comments, like.storage, like.compression) = (including, including, including);
                 }
                 "defaults" => like.defaults = including,
@@ -276,8 +280,7 @@ impl Parser<'_> {
                 "comments" => like.comments = including,
                 "storage" => like.storage = including,
                 "compression" => like.compression = including,
-                // Nothing to copy: Cairn has no extended statistics objects.
-                "statistics" => {}
+                "statistics" => like.statistics = including,
                 _ => return Err(self.unexpected()),
             }
             self.advance()?;
@@ -670,6 +673,9 @@ impl Parser<'_> {
         if self.eat_word("policy")? {
             return self.drop_policy();
         }
+        if self.eat_word("statistics")? {
+            return self.drop_statistics();
+        }
         if self.eat_word("extension")? {
             return self.drop_extension();
         }
@@ -812,6 +818,9 @@ impl Parser<'_> {
         }
         if self.eat_word("policy")? {
             return self.alter_policy();
+        }
+        if self.eat_word("statistics")? {
+            return self.alter_statistics();
         }
         if self.eat_word("extension")? {
             return self.alter_extension();

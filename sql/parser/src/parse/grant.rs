@@ -249,6 +249,7 @@ impl Parser<'_> {
         let target = match (kind, word.as_str()) {
             (Some(kind), _) => CommentTarget::Object(kind, self.object_name()?),
             (None, "role") => CommentTarget::Role(self.role_name()?),
+            (None, "statistics") => CommentTarget::Statistics(self.object_name()?),
             (None, "column") => {
                 let (table, column) = self.qualified_column()?;
                 CommentTarget::Column(table, column)

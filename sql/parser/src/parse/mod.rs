@@ -40,6 +40,7 @@ mod routine;
 mod rule;
 mod session;
 mod special;
+mod statistics;
 mod types;
 mod unsupported;
 mod user_type;

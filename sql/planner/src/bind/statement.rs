@@ -127,6 +127,7 @@ impl Binder<'_> {
             Statement::DropUnsupported(drop) => Utility::DropAbsent(drop.clone()),
             Statement::CreatePolicy(create) => Utility::CreatePolicy(create.clone()),
             Statement::AlterPolicy(alter) => Utility::AlterPolicy(alter.clone()),
+            Statement::Statistics(statement) => Utility::Statistics(statement.clone()),
             Statement::DropPolicy(drop) => Utility::DropPolicy(drop.clone()),
             Statement::Do(block) => Utility::Do(block.clone()),
             Statement::Call(call) => {

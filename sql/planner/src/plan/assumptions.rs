@@ -157,6 +157,9 @@ impl PlanSettings {
                 None => groups.push((used, vec![predicate.clone()])),
             }
         }
+        if groups.len() > 1 && !table.statistics_objects.is_empty() {
+            groups.push((Vec::new(), predicates.to_vec()));
+        }
         for (_, predicates) in groups.into_iter().filter(|(_, group)| group.iter().any(varies)) {
             self.assume(Probe::Rows { table: table.clone(), columns: columns.to_vec(), predicates });
         }

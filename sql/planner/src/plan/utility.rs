@@ -70,6 +70,7 @@ pub enum Utility {
     CreatePolicy(Box<ast::CreatePolicy>),
     AlterPolicy(Box<ast::AlterPolicy>),
     DropPolicy(ast::DropPolicy),
+    Statistics(Box<ast::StatisticsStatement>),
     CreateExtension(ast::CreateExtension),
     AlterExtension(ast::AlterExtension),
     DropExtension(ast::DropExtension),

@@ -325,6 +325,7 @@ async fn try_schema_change(
         Utility::CreatePolicy(create) => ddl.create_policy(create).await,
         Utility::AlterPolicy(alter) => ddl.alter_policy(alter).await,
         Utility::DropPolicy(drop) => ddl.drop_policy(drop).await,
+        Utility::Statistics(statement) => ddl.change_statistics(statement).await,
         Utility::Truncate(truncate) => ddl.truncate(truncate).await,
         Utility::Reindex(reindex) => ddl.reindex(reindex).await,
         Utility::Role(statement) => ddl.change_roles(statement, &text).await,
@@ -437,7 +438,9 @@ fn ddl_lock_strength(utility: &Utility) -> LockStrength {
             alter.actions.iter().map(of_action).max().unwrap_or(LockStrength::SchemaChange)
         }
         Utility::CreateTrigger(_) => LockStrength::ShareRowExclusive,
-        Utility::GrantRights(_) | Utility::Comment(_) => LockStrength::ShareUpdateExclusive,
+        Utility::GrantRights(_) | Utility::Comment(_) | Utility::Statistics(_) => {
+            LockStrength::ShareUpdateExclusive
+        }
         _ => LockStrength::SchemaChange,
     }
 }
@@ -510,6 +513,7 @@ pub(crate) fn ddl_command_tag(utility: &Utility) -> &'static str {
         Utility::CreatePolicy(_) => "CREATE POLICY",
         Utility::AlterPolicy(_) => "ALTER POLICY",
         Utility::DropPolicy(_) => "DROP POLICY",
+        Utility::Statistics(statement) => statement.tag(),
         Utility::GrantRights(grant) if grant.is_grant => "GRANT",
         Utility::GrantRights(_) => "REVOKE",
         Utility::DefaultRights(_) => "ALTER DEFAULT PRIVILEGES",

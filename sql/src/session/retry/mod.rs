@@ -304,6 +304,7 @@ fn is_repeatable(statement: &Statement) -> bool {
             | S::CreatePolicy(_)
             | S::AlterPolicy(_)
             | S::DropPolicy(_)
+            | S::Statistics(_)
             | S::GrantPrivileges(_)
             | S::AlterDefaultPrivileges(_)
             | S::Comment(_)

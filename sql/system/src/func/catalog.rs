@@ -20,7 +20,7 @@ use cairn_sql_types::{
 };
 
 use crate::deparse::{self, partition, routine};
-use crate::pg_catalog::pg_rules;
+use crate::pg_catalog::{pg_rules, pg_statistic_ext};
 use crate::{Relation, find_relation, is_visible};
 
 const OID: TypeKind = TypeKind::Oid;
@@ -597,12 +597,23 @@ static DEFINITIONS: &[Builtin] = &[
         }),
     )
     .stable(),
-    // Relations have no files of their own, and Cairn has no extended statistics or tablespace
-    // directories.
+    Builtin::new(
+        "pg_get_statisticsobjdef",
+        &[OID],
+        Text,
+        Body::Context(|c, a| text_or_null(pg_statistic_ext::definition(&*catalog_source(c)?, oid(&a[0])))),
+    )
+    .stable(),
+    Builtin::new(
+        "pg_get_statisticsobjdef_columns",
+        &[OID],
+        Text,
+        Body::Context(|c, a| text_or_null(pg_statistic_ext::column_list(&*catalog_source(c)?, oid(&a[0])))),
+    )
+    .stable(),
+    // Relations have no files of their own, and Cairn has no tablespace directories.
     null!("pg_relation_filenode"(Regclass) -> OID),
     null!("pg_relation_filepath"(Regclass) -> Text),
-    null!("pg_get_statisticsobjdef"(OID) -> Text),
-    null!("pg_get_statisticsobjdef_columns"(OID) -> Text),
     null!("pg_tablespace_location"(OID) -> Text),
     Builtin::new(
         "obj_description",
@@ -654,7 +665,16 @@ static VISIBILITY: &[Builtin] = &[
     )
     .stable(),
     yes!("pg_collation_is_visible"(OID)),
-    yes!("pg_statistics_obj_is_visible"(OID)),
+    Builtin::new(
+        "pg_statistics_obj_is_visible",
+        &[OID],
+        Bool,
+        Body::Context(|c, a| {
+            Ok(pg_statistic_ext::is_visible(&*catalog_source(c)?, oid(&a[0]))
+                .map_or(Datum::Null, Datum::Bool))
+        }),
+    )
+    .stable(),
     yes!("pg_conversion_is_visible"(OID)),
     yes!("pg_opclass_is_visible"(OID)),
     yes!("pg_opfamily_is_visible"(OID)),

@@ -52,6 +52,7 @@ pub(crate) mod pg_stat_database;
 pub(crate) mod pg_stat_relations;
 pub(crate) mod pg_stat_ssl;
 pub(crate) mod pg_stat_statements;
+pub(crate) mod pg_statistic_ext;
 pub(crate) mod pg_stats;
 pub(crate) mod pg_tables;
 pub(crate) mod pg_tablespace;

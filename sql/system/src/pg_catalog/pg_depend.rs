@@ -31,6 +31,7 @@ const OPERATORS: u32 = 2617;
 const CASTS: u32 = 2605;
 const TRIGGERS: u32 = 2620;
 const POLICIES: u32 = 3256;
+const STATISTICS: u32 = 3381;
 
 /// Builds a row for a dependency on a relation or, if `column` is not 0, on one of its columns.
 fn relation_dep_row(object: (u32, u32), relation: u32, column: i16, kind: u8) -> Row {
@@ -187,8 +188,14 @@ fn add_constraint_rows(
     }
 }
 
-/// Adds the dependencies of a relation's triggers, policies and rules.
+/// Adds the dependencies of a relation's triggers, policies, rules and statistics objects.
 fn add_member_rows(relation: &Arc<TableDesc>, classes: &ObjectClasses, rows: &mut Vec<Row>) {
+    for object in &relation.statistics_objects {
+        let on_column =
+            |attnum: &i16| dep_row((STATISTICS, object.id), (RELATIONS, relation.id), *attnum, b'a');
+        rows.extend(object.columns.iter().map(on_column));
+        rows.push(dep_row((STATISTICS, object.id), (SCHEMAS, object.schema), 0, b'n'));
+    }
     if relation.triggers.is_empty() && relation.policies.is_empty() && relation.rules.is_empty() {
         return;
     }

@@ -82,6 +82,7 @@ fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
                 }
                 Part::Trigger(id) => (*id, 2620, 0),
                 Part::Policy(id) => (*id, 3256, 0),
+                Part::Statistics(id) => (*id, 3381, 0),
                 Part::Rule(id) => (*id, 2618, 0),
                 Part::Default(_) | Part::Array => continue,
             };

@@ -191,6 +191,7 @@ pub fn match_index(
         reverse: false,
         unique: false,
     };
+    let mut equalities = Vec::new();
     for n in 0..desc.columns.len() {
         let equal = found.iter().position(|f| match f {
             Some(IndexQual { condition: KeyCondition::Compare { column, comparison, value }, .. }) => {
@@ -208,8 +209,9 @@ pub fn match_index(
         if exact {
             used.push(predicate);
         }
-        fraction *= estimator.selectivity(&predicates[predicate]);
+        equalities.push(&predicates[predicate]);
     }
+    fraction *= estimator.conjunction_selectivity(equalities);
     access.unique = desc.unique && access.prefix.len() == desc.columns.len();
     if access.unique {
         return Some(IndexMatch { access, used, fraction: 1.0 / table_rows(table) });

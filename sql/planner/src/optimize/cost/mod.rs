@@ -4,6 +4,7 @@
 //! selectivity of a comparison with a known value. Parameters and stable expressions count as known
 //! in a custom plan (`session::plan_choice`). Otherwise PostgreSQL's default selectivities apply.
 
+mod column_groups;
 pub(crate) mod join_cardinality;
 mod unseen_values;
 
@@ -225,7 +226,8 @@ impl<'a> Estimator<'a> {
 
     /// Returns the selectivity of the conjunction of `predicates`.
     pub fn conjunction_selectivity<'s>(&self, predicates: impl IntoIterator<Item = &'s Scalar>) -> f64 {
-        let mut selectivity = 1.0;
+        let predicates: Vec<&Scalar> = predicates.into_iter().collect();
+        let mut selectivity = self.correlation(predicates.iter().copied());
         // Lower and upper bounds on the same expression are not independent, so pair them up.
         let mut ranges: Vec<(&Scalar, Option<RangeBound>, Option<RangeBound>)> = Vec::new();
         for predicate in predicates {
