@@ -113,7 +113,12 @@ bench: setup release ## compare with PostgreSQL 15; writes docs/benchmarks; for 
 	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
 	python3 server/bench/chart.py
 
+.PHONY: cliffs
+cliffs: setup $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see server/bench/cliffs.py --help
+	python3 server/bench/cliffs.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(CLIFFS)
+
 bench-smoke: suite
+	python3 server/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --nodes 3
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --limits

@@ -1,0 +1,141 @@
+#!/usr/bin/env python3
+"""Searches for queries on which Cairn is far slower than PostgreSQL. Run by `make cliffs`.
+
+Both servers load the same skewed, indexed data and run the same random queries (orm_queries.py).
+Each query shape runs with several sets of values, as literals or as a prepared statement, so a plan
+that is cached for unsuitable values shows up too. A cliff is a query that takes more than 10 ms and
+10 times as long as on PostgreSQL, in the best of 3 runs.
+
+Fails if any rows differ, or if more than 1 query in 1,000 is a cliff. --smoke compares only rows.
+"""
+
+import argparse
+import collections
+import itertools
+import os
+import random
+import re
+import subprocess
+import sys
+import tempfile
+
+import orm_queries
+from peers import Cairn, Postgres, progress, run_in_parallel
+
+CLIFF_RATIO = 10
+CLIFF_MILLISECONDS = 10
+RUNS = 3
+END_MARK = "end of response"
+
+Response = collections.namedtuple("Response", "lines milliseconds")
+
+
+class Session:
+    """A psql process, which also measures the time of each statement."""
+
+    def __init__(self, peer):
+        command = ["psql", "-XqAt", "-P", "null=NULL", "-v", "VERBOSITY=sqlstate", *peer.connection()]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        self.name = peer.name
+        self.process = subprocess.Popen(command, text=True, env=os.environ | {"LC_ALL": "C"}, **pipes)
+        self.process.stdin.write("\\timing on\n")
+
+    def run(self, sql):
+        """Returns the rows of one statement, or a line with its SQLSTATE."""
+        self.process.stdin.write(f"{sql};\n\\echo {END_MARK}\n")
+        self.process.stdin.flush()
+        lines = []
+        while (line := self.process.stdout.readline()) != END_MARK + "\n":
+            if not line:
+                sys.exit(f"{self.name} closed the connection during {sql}: {lines}")
+            lines.append(line.rstrip("\n"))
+        return Response(lines[:-1], float(re.match(r"Time: ([\d.]+) ms", lines[-1])[1]))
+
+    def execute(self, sql):
+        """Runs a statement that must succeed without output."""
+        if lines := self.run(sql).lines:
+            sys.exit(f"{self.name}: {sql}: {lines}")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--cairn", required=True, help="path of a release build of cairn")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="default: a new one")
+    parser.add_argument("--queries", type=int, default=5_000)
+    parser.add_argument("--orders", type=int, default=200_000, help="rows in the main table")
+    parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="a setting for Cairn's session")
+    parser.add_argument("--rows-only", action="store_true", help="ignore the times")
+    parser.add_argument("--smoke", action="store_true", help="compare the rows of a few queries on small tables")
+    args = parser.parse_args()
+    if args.smoke:
+        args.seed, args.queries, args.orders, args.rows_only = 1, 200, 2_000, True
+    with tempfile.TemporaryDirectory(prefix="cairn-cliffs-") as root:
+        os.chmod(root, 0o755)
+        peers = [Postgres(root), Cairn(root, args.cairn)]
+        try:
+            for peer in peers:
+                peer.start()
+            progress(f"seed {args.seed}: loading {args.orders:,} orders")
+            run_in_parallel(peers, lambda peer: peer.psql(*orm_queries.setup(args.orders)))
+            counts = search(args, [Session(peer) for peer in peers])
+        finally:
+            for peer in peers:
+                peer.stop()
+    print(f"seed {args.seed}: {args.queries} queries, " + ", ".join(f"{n} {what}" for what, n in counts.items()))
+    sys.exit(counts["different"] > 0 or counts["cliffs"] > args.queries // 1_000)
+
+
+def search(args, sessions):
+    """Runs the queries, prints the findings, and returns their numbers."""
+    postgres, cairn = sessions
+    for setting in args.set:
+        cairn.execute("SET {} = '{}'".format(*setting.split("=", 1)))
+    for session in sessions:
+        session.execute(f"SET statement_timeout = '{0 if args.rows_only else 10}s'")
+    counts = {"different": 0, "cliffs": 0, "timed out on PostgreSQL": 0}
+    queries = orm_queries.generate(random.Random(args.seed), args.orders)
+    prepared = None
+    for prepare, sql in itertools.islice(queries, args.queries):
+        if prepare and prepare != prepared:
+            prepared = prepare
+            for session in sessions:
+                session.execute("DEALLOCATE ALL")
+                session.execute(prepare)
+        expected = postgres.run(sql)
+        if has_timed_out(expected):
+            counts["timed out on PostgreSQL"] += 1
+            continue
+        if any(line.startswith("ERROR") for line in expected.lines):
+            sys.exit(f"invalid query: {prepare} {sql}: {expected.lines}")
+        found = cairn.run(sql)
+        if found.lines != expected.lines and not has_timed_out(found):
+            counts["different"] += 1
+            pairs = itertools.zip_longest(expected.lines, found.lines)
+            title = "PostgreSQL returned {!r}, Cairn {!r}".format(*next((a, b) for a, b in pairs if a != b))
+        elif not args.rows_only and (slow := confirm_cliff(cairn, sql, found, expected.milliseconds)):
+            counts["cliffs"] += 1
+            title = f"{slow:.1f} ms, PostgreSQL {expected.milliseconds:.1f} ms"
+        else:
+            continue
+        print(f"-- {title}", *(f"{text};" for text in (prepare, sql) if text), sep="\n")
+        print(*cairn.run(f"EXPLAIN {sql}").lines, "", sep="\n", flush=True)
+    return counts
+
+
+def has_timed_out(response):
+    return response.lines == ["ERROR:  57014"]
+
+
+def confirm_cliff(cairn, sql, first, baseline):
+    """Returns Cairn's best time in milliseconds if every run is too slow, and otherwise None."""
+    if has_timed_out(first):
+        return first.milliseconds
+    limit, best = max(CLIFF_MILLISECONDS, CLIFF_RATIO * baseline), first.milliseconds
+    for _ in range(RUNS - 1):
+        if best > limit:
+            best = min(best, cairn.run(sql).milliseconds)
+    return best if best > limit else None
+
+
+if __name__ == "__main__":
+    main()
