@@ -101,6 +101,8 @@ pub struct IndexMatch {
     pub used: Vec<usize>,
     /// Estimated fraction of the table's rows that the scan reads.
     pub fraction: f64,
+    /// Whether the prefix has a value that ANALYZE has not seen, which makes `fraction` a guess.
+    has_unseen_value: bool,
 }
 
 impl IndexMatch {
@@ -125,7 +127,8 @@ impl IndexMatch {
 pub fn prefer_longest(table: &TableDesc, matches: Vec<IndexMatch>) -> Vec<IndexMatch> {
     let (has_stats, rows) = (usable_stats(table).is_some(), table_rows(table));
     let is_beaten = |m: &IndexMatch| {
-        (!has_stats || rows * m.fraction < 1.0) && matches.iter().any(|other| other.is_longer_than(m))
+        (!has_stats || m.has_unseen_value || rows * m.fraction < 1.0)
+            && matches.iter().any(|other| other.is_longer_than(m))
     };
     let beaten: Vec<bool> = matches.iter().map(is_beaten).collect();
     matches.into_iter().zip(beaten).filter(|(_, is_beaten)| !is_beaten).map(|(m, _)| m).collect()
@@ -179,7 +182,12 @@ pub fn match_index(
             reverse: false,
             unique: false,
         };
-        return Some(IndexMatch { access, used, fraction: fraction * selectivity(best) });
+        return Some(IndexMatch {
+            access,
+            used,
+            fraction: fraction * selectivity(best),
+            has_unseen_value: false,
+        });
     }
     let kind = |column: usize| finder.kind(column);
     let mut found: Vec<Option<IndexQual>> = predicates.iter().map(|p| finder.find(p)).collect();
@@ -214,7 +222,7 @@ pub fn match_index(
     fraction *= estimator.conjunction_selectivity(equalities);
     access.unique = desc.unique && access.prefix.len() == desc.columns.len();
     if access.unique {
-        return Some(IndexMatch { access, used, fraction: 1.0 / table_rows(table) });
+        return Some(IndexMatch { access, used, fraction: 1.0 / table_rows(table), has_unseen_value: false });
     }
     let (usable, known) = usable_conditions(&found, access.prefix.len(), &kind);
     let ranges = usable
@@ -237,7 +245,12 @@ pub fn match_index(
             fraction *= searched;
         }
     }
-    Some(IndexMatch { access, used, fraction })
+    let has_unseen_value = desc
+        .columns
+        .iter()
+        .zip(&access.prefix)
+        .any(|(part, value)| part.column().is_some_and(|column| estimator.is_unseen(column, value)));
+    Some(IndexMatch { access, used, fraction, has_unseen_value })
 }
 
 /// Returns true if the index entries contain all of `columns`.

@@ -153,7 +153,7 @@ impl ColumnEstimator<'_> {
             return *fraction;
         }
         let common: f64 = values.common.iter().map(|(_, fraction)| fraction).sum();
-        if values.bounds.is_empty() && common + self.null_fraction() > 1.0 - 1e-6 {
+        if self.lists_all_values(values) {
             return self.unseen_value_selectivity(values);
         }
         let others = distinct_values(self.table, self.column) - values.common.len() as f64;

@@ -5,13 +5,33 @@
 //! beat every other index.
 
 use cairn_sql_catalog::statistics::StatsValues;
+use cairn_sql_expr::Scalar;
 
-use super::{ColumnEstimator, RangeBound, compare_approx, table_rows, to_scalar};
+use super::{ColumnEstimator, Estimator, RangeBound, compare_approx, table_rows, to_scalar};
 
 /// Limit on these estimates. It is low enough that an index scan still beats a full scan.
 const MAX_UNSEEN_SELECTIVITY: f64 = 0.02;
 
+impl Estimator<'_> {
+    /// Returns whether a value is known to be missing from the sample of a table column.
+    pub fn is_unseen(&self, column: usize, value: &Scalar) -> bool {
+        let Some(row) = self.row else { return false };
+        let column = ColumnEstimator { table: row.table, column, stats: row.table.statistics() };
+        let Some(values) = column.values().filter(|values| column.lists_all_values(values)) else {
+            return false;
+        };
+        self.value(value)
+            .is_some_and(|value| values.common.iter().all(|(seen, _)| compare_approx(seen, &value).is_ne()))
+    }
+}
+
 impl ColumnEstimator<'_> {
+    /// Returns whether every sampled value is among the most common ones.
+    pub(super) fn lists_all_values(&self, values: &StatsValues) -> bool {
+        let common: f64 = values.common.iter().map(|(_, fraction)| fraction).sum();
+        common + self.null_fraction() > 1.0 - 1e-6
+    }
+
     /// Returns the selectivity of a value that is missing from a list of all sampled values.
     pub(super) fn unseen_value_selectivity(&self, values: &StatsValues) -> f64 {
         values.common.iter().map(|(_, fraction)| *fraction).fold(self.unknown_selectivity(), f64::min)
