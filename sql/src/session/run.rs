@@ -151,6 +151,7 @@ impl Session {
         let fingerprint: Arc<str> = fingerprinted.text.into();
         let key = PlanKey {
             text: fingerprint.clone(),
+            is_prepare_body: false,
             types: declared_types.iter().map(|t| t.map_or(0, Type::oid)).collect(),
             environment: self.derived().environment.clone(),
         };
@@ -496,7 +497,9 @@ impl Session {
             return self.compile_statement(&parsed.statement, &[], None).await;
         }
         let statement = prepared.statement.as_deref().expect("it was planned before");
-        let key = (!params.is_empty()).then(|| prepared.plan_key(&self.derived().environment));
+        // The text of other statements, such as a cursor's query, does not identify them.
+        let uses_cache = prepared.compiled.lock().is_some();
+        let key = uses_cache.then(|| prepared.plan_key(&self.derived().environment));
         let mut compiled = self.compile_statement(statement, &prepared.declared_types, key).await?;
         if !prepared.has_same_param_types(&compiled) {
             self.check_inferred(prepared, &compiled)?;

@@ -207,3 +207,16 @@ fn full_cache_evicts_the_least_recently_used_statement() {
         assert_eq!(node.metrics().plans.get() - before, 4202);
     });
 }
+
+#[test]
+fn prepare_statement_is_not_mistaken_for_its_query() {
+    with_node(1, |_, node| async move {
+        for id in 1..3 {
+            let mut client = Client::new(&node, id);
+            assert!(client.run_prepared("PREPARE p AS SELECT 7", &[], &[]).await.is_empty());
+            assert_eq!(client.sql("EXECUTE p").await, ["7"]);
+            client.sql("DO $$BEGIN PREPARE a AS SELECT 1; PREPARE b AS SELECT 2; END$$").await;
+            assert_eq!(client.sql("EXECUTE a; EXECUTE b").await, ["1", "2"]);
+        }
+    });
+}

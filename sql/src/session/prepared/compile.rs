@@ -208,6 +208,8 @@ impl Session {
         // If the catalog has changed meanwhile, the read set may describe another version than
         // the planner saw.
         if compiled.query.is_some()
+            // A PREPARE inside a routine has no text.
+            && !key.text.is_empty()
             && self.derived().version == version
             && let Some(plans) = self.plan_cache_for(version)
         {

@@ -33,6 +33,8 @@ const CAPACITY: usize = 4096;
 pub struct PlanKey {
     /// The statement text or its fingerprint.
     pub text: Arc<str>,
+    /// Whether `text` is a PREPARE statement, and the plan is for the query in it.
+    pub is_prepare_body: bool,
     /// OIDs of the declared parameter types; 0 means unspecified.
     pub types: Vec<u32>,
     /// The search path, roles and planner settings, encoded as one string.

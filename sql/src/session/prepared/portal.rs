@@ -121,7 +121,8 @@ impl Prepared {
     /// Returns the statement's key in the plan cache.
     pub(crate) fn plan_key(&self, environment: &Arc<str>) -> PlanKey {
         let types = self.declared_types.iter().map(|t| t.map_or(0, Type::oid)).collect();
-        PlanKey { text: self.text.clone(), types, environment: environment.clone() }
+        let is_prepare_body = self.origin.as_ref().is_some_and(|origin| origin.from_sql);
+        PlanKey { text: self.text.clone(), is_prepare_body, types, environment: environment.clone() }
     }
 
     /// Fails if a new plan's result columns differ from those reported to the client.
