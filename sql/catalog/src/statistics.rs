@@ -138,8 +138,8 @@ impl ColumnStats {
 pub struct ColumnGroupStats {
     /// Attribute numbers, in ascending order.
     pub columns: Vec<i16>,
-    /// The number of distinct combinations for each subset of `columns`. Bit `i` of the index stands
-    /// for `columns[i]`. Empty if they were not collected.
+    /// The number of distinct combinations for each subset of `columns`. Bit `i` of the index
+    /// stands for `columns[i]`. Empty if they were not collected.
     pub distinct: Vec<f64>,
     /// The most common combinations without NULLs, as text, with their frequencies.
     pub common: Vec<(Vec<String>, f64)>,

@@ -13,6 +13,7 @@ use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::{Catalog, FIRST_USER_OID, TableDesc};
 use cairn_txn::DbConfig;
 
+use crate::nodes::{Client, with_node};
 use crate::sink::BigintSink;
 use crate::world::{SeededRng, TestRuntime, World};
 
@@ -173,4 +174,18 @@ fn concurrent_ddl_leaves_no_dangling_references() {
     }
     println!("{succeeded} statements of {seeds} seeds");
     assert!(succeeded > seeds * CLIENTS * 5, "only {succeeded} succeeded");
+}
+
+#[test]
+fn copied_statistics_object_is_in_the_schema_of_its_own_database() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TABLE t (a int, b int); CREATE STATISTICS s ON a, b FROM t").await;
+        client.sql("CREATE DATABASE copied TEMPLATE postgres").await;
+        let catalog = node.catalog();
+        assert_eq!(
+            catalog.tables().filter(|table| table.statistics_objects[0].schema == table.schema).count(),
+            2
+        );
+    });
 }

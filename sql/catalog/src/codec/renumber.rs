@@ -133,9 +133,10 @@ impl Renumbering {
         stored.triggers.iter_mut().for_each(|trigger| trigger.renumber(self));
         stored.event_triggers.iter_mut().for_each(|trigger| trigger.renumber(self));
         stored.policies.iter_mut().for_each(|policy| policy.renumber(self));
-        self.map_oids(
-            stored.statistics_objects.iter_mut().flat_map(|object| [&mut object.id, &mut object.schema]),
-        );
+        for object in &mut stored.statistics_objects {
+            self.map_oid(&mut object.id);
+            self.map_object_oid(&mut object.schema);
+        }
         stored.rules.iter_mut().for_each(|rule| rule.renumber(self));
         self.map_oids(stored.default_privileges.iter_mut().map(|defaults| &mut defaults.id));
         stored.comments.iter_mut().try_for_each(|comment| self.map_part(&mut comment.part))?;

@@ -217,7 +217,11 @@ fn rename_relations(copies: &mut BTreeMap<Oid, Descriptor>, root: Oid, new_name:
             format!("{}{suffix}", &stem[..stem.floor_char_boundary(MAX_NAME_BYTES - suffix.len())])
         });
         names
-            .find(|name| !is_name_taken(target, schema, name) && chosen.insert((schema, name.clone())))
+            .find(|name| {
+                !is_name_taken(target, schema, name)
+                    && target.find_statistics(schema, name).is_none()
+                    && chosen.insert((schema, name.clone()))
+            })
             .expect("some numeric suffix is unused")
     };
     for (id, copy) in copies {
@@ -226,6 +230,9 @@ fn rename_relations(copies: &mut BTreeMap<Oid, Descriptor>, root: Oid, new_name:
         table.name = if *id == root { new_name.to_owned() } else { choose(schema, &table.name) };
         for index in table.indexes.iter_mut().filter(|index| !index.name.is_empty()) {
             index.name = choose(schema, &index.name);
+        }
+        for object in &mut table.statistics_objects {
+            object.name = choose(object.schema, &object.name);
         }
     }
 }
