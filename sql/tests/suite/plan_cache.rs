@@ -6,8 +6,8 @@ use cairn_sql::session::SqlNode;
 
 use crate::nodes::{Client, with_node, with_nodes};
 
-/// Runs a test on a table in which 4 of 2,000 rows are open. The order of a query's rows reveals its
-/// plan, because the index on `at` returns descending ids and all others ascending ones.
+/// Runs a test on a table in which 4 of 2,000 rows are open. The order of a query's rows reveals
+/// its plan, because the index on `at` returns descending ids and all others ascending ones.
 fn with_payments<F: Future<Output = ()> + Send + 'static>(test: fn(Arc<SqlNode>, Client) -> F) {
     with_node(1, move |_, node| async move {
         let mut client = Client::new(&node, 1);

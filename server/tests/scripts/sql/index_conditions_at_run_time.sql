@@ -12,6 +12,7 @@ CREATE FUNCTION twice(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN 
 CREATE FUNCTION fails() RETURNS int STABLE LANGUAGE plpgsql AS $$ BEGIN RAISE 'called'; END $$;
 SET shop.buyer = 7;
 SELECT c, plan_of('SELECT * FROM sales WHERE ' || c) ~ 'by_buyer' FROM unnest(ARRAY['buyer = me()', 'buyer = twice(me()) + 1', 'buyer IN (me(), 3)', 'buyer = me() OR buyer = 3', 'buyer BETWEEN me() AND twice(4)', 'twice(buyer) = me()']) c;
+SELECT strpos(plan_of('SELECT * FROM sales WHERE buyer = me()'), 'me()') > 0;
 SELECT id, me() FROM sales WHERE buyer = twice(me()) + 1 ORDER BY id;
 SELECT cents FROM sales WHERE id = me();
 SELECT count(*) FROM sales WHERE CASE WHEN id < 0 THEN buyer = fails() END;

@@ -1,9 +1,9 @@
 //! Evaluates calls of stable user-defined functions once, before the plan starts.
 //!
-//! The binder puts each call into an operator that runs for every row, so `tenant = current_tenant()`
-//! cannot be an index condition. If a filter compares a row with such a call, and the call does not
-//! depend on the row, this pass replaces it with a slot of the execution context. Column pruning
-//! then removes the operator.
+//! The binder puts each call into an operator that runs for every row, so
+//! `tenant = current_tenant()` cannot be an index condition. If a filter compares a row with such a
+//! call, and the call does not depend on the row, this pass replaces it with a slot of the
+//! execution context. Column pruning then removes the operator.
 //!
 //! The function runs even if no row reaches the filter. It also does in PostgreSQL, which calls it
 //! to estimate the comparison. Calls inside CASE stay where they are.

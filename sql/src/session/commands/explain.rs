@@ -160,7 +160,8 @@ fn explain_text(plan: &QueryPlan, options: ExplainOptions, meters: Option<&[Node
         Some(meters) => format_meter(meters.get(number).copied(), options.timing),
     });
     for (slot, value) in &plan.initial_slots {
-        lines.push(format!("InitPlan: $outer{slot} = {}", deparse(value, &|_| String::new())));
+        lines.push(format!("InitPlan (returns $outer{slot})"));
+        lines.push(format!("  Expression: {}", deparse(value, &|_| String::new())));
     }
     lines
 }

@@ -265,7 +265,7 @@ impl Session {
         params: &Arc<[Datum]>,
         variables: Option<Arc<Variables>>,
     ) -> Result<(PlannedStatement, Assumptions)> {
-        if !self.routines.is_nested() && variables.is_none() && has_historical_source(statement) {
+        if !self.routines.is_nested() && has_historical_source(statement) {
             let utility = Box::new(plan::Utility::HistoricalSource);
             return Ok((PlannedStatement::Utility(utility), Assumptions::default()));
         }

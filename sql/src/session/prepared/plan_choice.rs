@@ -3,7 +3,8 @@
 //! The generic plan is made without the parameter values. The best plan can depend on them: on how
 //! common a value is, how wide a range is, or whether an optional filter applies. Every plan
 //! therefore lists its [`Assumptions`], and an execution runs the first plan whose assumptions hold
-//! for its values. If there is none, the session makes a custom plan and keeps it for similar values.
+//! for its values. If there is none, the session makes a custom plan and keeps it for similar
+//! values.
 //!
 //! PostgreSQL decides after 5 executions whether to look at the values at all. Here sessions share
 //! plans, so that would let one client's values determine the plan for all others.
