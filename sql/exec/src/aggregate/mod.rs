@@ -22,6 +22,7 @@ use cairn_sql_types::{Datum, Result, Type, TypeKind};
 use self::state::{AggregateImpl, GroupStates};
 use crate::context::MIN_UNSPILLABLE_BYTES;
 use crate::operator::distinct::Distinct;
+use crate::operator::limit::slice;
 use crate::operator::sort::{SortColumn, sort_operator};
 use crate::parallel::TASK_ROWS;
 use crate::row_hash::{RowHashTable, hash_rows};
@@ -74,6 +75,8 @@ struct Aggregation {
     reserved_bytes: usize,
     done: bool,
     next_group: usize,
+    /// For sorted input: the first rows of the group that follows those in `groups`.
+    next_group_rows: Option<Batch>,
     /// Recursion depth: the number of times the input has been partitioned.
     level: u32,
     /// Spill files for the rows of groups that do not fit in memory.
@@ -333,6 +336,7 @@ impl Aggregation {
             reserved_bytes: 0,
             done: false,
             next_group: 0,
+            next_group_rows: None,
             level,
             spill: None,
             pending_partitions: Vec::new().into_iter(),
@@ -406,40 +410,45 @@ impl Aggregation {
 
     /// Returns the next complete groups of a sorted input.
     async fn next_sorted_groups(&mut self, cx: &mut Context<'_>) -> Result<Option<Batch>> {
-        while !self.done {
-            let Some(batch) = self.input.next(cx).await? else {
-                self.done = true;
-                break;
-            };
-            cx.check_cancel()?;
-            self.consume(batch.compact(), cx).await?;
-            let last = self.groups.len().saturating_sub(1);
-            if last <= self.next_group {
-                continue;
+        if self.next_group == self.groups.len() && !self.done {
+            cx.memory.release(std::mem::take(&mut self.reserved_bytes));
+            self.groups = RowHashTable::new(&self.plan.keys.iter().map(|p| p.ty().kind).collect::<Vec<_>>());
+            self.states = self.plan.calls.iter().map(AggregateCallState::new).collect();
+            (self.next_group, self.rows, self.measure_at) = (0, 0, 0);
+            self.consume_complete_groups(cx).await?;
+            for state in &mut self.states {
+                self.reserved_bytes += state.finish(cx).await?;
             }
-            let complete = self.emit_groups(last, cx).await?;
-            if self.next_group == last {
-                self.discard_emitted_groups()?;
-            }
-            return Ok(complete);
         }
         self.emit_groups(self.groups.len(), cx).await
     }
 
-    /// Discards the groups that have been returned and keeps only the last, incomplete one.
-    fn discard_emitted_groups(&mut self) -> Result<()> {
-        let last = self.next_group;
-        let key: Vec<Column> = self.groups.columns.iter().map(|c| c.gather(&[last as u32])).collect();
-        let key: Vec<&Column> = key.iter().collect();
-        let mut groups = RowHashTable::new(&key.iter().map(|column| column.kind()).collect::<Vec<_>>());
-        groups.find_or_add(&key, 0, hash_rows(&key, 1)[0]);
-        for (call, state) in self.plan.calls.iter().zip(&mut self.states) {
-            let mut next = AggregateCallState::new(call);
-            next.groups.resize(1);
-            next.groups.copy_group_from(&state.groups, last)?;
-            *state = next;
+    /// Consumes sorted input until at least one group is complete, and stops between two groups.
+    async fn consume_complete_groups(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        if let Some(batch) = self.next_group_rows.take() {
+            self.consume(batch, cx).await?;
         }
-        (self.groups, self.next_group) = (groups, 0);
+        while let Some(batch) = self.input.next(cx).await? {
+            cx.check_cancel()?;
+            let batch = batch.compact();
+            let Some(last) = batch.rows.checked_sub(1) else { continue };
+            let keys = Program::eval_all(&self.plan.keys, cx.eval, &batch)?;
+            let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
+            let differs = |row: &usize| keys.iter().any(|key| key.compare_rows(*row, key, last).is_ne());
+            let last_start = (0..last).rfind(differs).map_or(0, |row| row + 1);
+            let continues =
+                || self.rows == 0 || self.groups.find(&keys, 0, hash_rows(&keys, batch.rows)[0]).is_some();
+            if last_start == 0 && continues() {
+                self.consume(batch, cx).await?;
+                continue;
+            }
+            self.next_group_rows = Some(slice(batch.clone(), last_start, last + 1).compact());
+            if last_start > 0 {
+                self.consume(slice(batch, 0, last_start).compact(), cx).await?;
+            }
+            return Ok(());
+        }
+        self.done = true;
         Ok(())
     }
 

@@ -180,16 +180,6 @@ impl GroupStates {
         }
     }
 
-    /// Initializes group 0 from the state of `group` in `from`.
-    pub fn copy_group_from(&mut self, from: &GroupStates, group: usize) -> Result<()> {
-        match (self, from) {
-            (GroupStates::BuiltIn(accumulator), GroupStates::BuiltIn(from)) => {
-                accumulator.merge(0, &from.partial_state(group))
-            }
-            _ => unreachable!("sorted aggregation is planned only for built-in aggregates"),
-        }
-    }
-
     /// Announces the number of rows in each group, before the rows are supplied in sorted order.
     pub fn set_group_sizes(&mut self, sizes: &[u64]) {
         if let GroupStates::BuiltIn(accumulator) = self {
