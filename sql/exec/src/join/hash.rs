@@ -179,6 +179,9 @@ impl HashJoin {
         let hash_table = JoinHashTable::new(&self.plan, rows, cx)?;
         if is_complete && self.level == 0 {
             self.push_build_keys(&hash_table);
+            // Without build rows, these joins return nothing, so the probe side need not run.
+            self.left_done = hash_table.rows.rows == 0
+                && matches!(self.plan.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
         }
         self.hash_table = Some(Arc::new(hash_table));
         Ok(())

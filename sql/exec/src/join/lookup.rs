@@ -21,6 +21,7 @@ use cairn_sql_types::{Datum, Result, TypeKind};
 use super::hash::{NO_ROW, join_rows};
 use crate::scan::decode::{BatchDecoder, scan_column_kind};
 use crate::scan::index_cursor::IndexCursor;
+use crate::scan::runtime_filter::RuntimeFilter;
 use crate::scan::{dangling_entry_error, fetch_keys, read_row};
 use crate::statistics::scans::ScanCounter;
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
@@ -334,5 +335,14 @@ impl Operator for LookupJoin {
                 }
             }
         })
+    }
+
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        let width = self.plan.left.kinds().len();
+        if !self.plan.residual.as_ref().is_some_and(Program::is_volatile)
+            && let Some(filter) = filter.remap(|column| (column < width).then_some(column))
+        {
+            self.left.push_runtime_filter(&filter);
+        }
     }
 }
