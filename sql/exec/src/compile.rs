@@ -420,7 +420,8 @@ impl Compiler<'_> {
                     _ => None,
                 };
                 let subquery = self.compile_subplan(subplan, slots, kind)?;
-                let (row_at_a_time, ty) = (may_block(subplan), kinds[kinds.len() - 1]);
+                let is_observed = *has_effects && !slots.is_empty() && self.ancestor_effects.is_unknown;
+                let (row_at_a_time, ty) = (may_block(subplan) || is_observed, kinds[kinds.len() - 1]);
                 let memoize = !has_effects && !slots.is_empty() && left.is_none();
                 Arc::new(Arc::new(ApplyPlan { input, subquery, left, row_at_a_time, memoize, ty }))
             }

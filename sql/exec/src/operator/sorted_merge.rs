@@ -21,6 +21,9 @@ pub struct SortedMerge {
     sources: Vec<MergeSource>,
     /// A min-heap of the indexes of the sources that still have rows, ordered by their current row.
     heap: Vec<usize>,
+    /// Size of the next batch. It starts small and doubles, because a LIMIT may need only a few
+    /// rows.
+    batch_rows: usize,
 }
 
 struct MergeSource {
@@ -70,7 +73,8 @@ impl SortedMerge {
             }
         }
         let heap = (0..sources.len()).collect();
-        let mut merge = SortedMerge { kinds: kinds.clone(), keys: keys.clone(), sources, heap };
+        let mut merge =
+            SortedMerge { kinds: kinds.clone(), keys: keys.clone(), sources, heap, batch_rows: 16 };
         (0..merge.heap.len() / 2).rev().for_each(|position| merge.sift_down(position));
         Ok(merge)
     }
@@ -126,7 +130,7 @@ impl SortedMerge {
     /// Selects rows for the next batch. Returns false if the source at the top of the heap must
     /// read another batch first.
     fn select_rows(&mut self, selection: &mut MergeSelection) -> bool {
-        while selection.rows.len() < BATCH_ROWS && selection.bytes < BATCH_BYTES {
+        while selection.rows.len() < self.batch_rows && selection.bytes < BATCH_BYTES {
             let Some(&first) = self.heap.first() else { break };
             let source = &mut self.sources[first];
             if selection.batch_of_source[first] == usize::MAX {
@@ -150,7 +154,7 @@ impl SortedMerge {
         let mut selection = MergeSelection {
             batches: Vec::new(),
             batch_of_source: vec![usize::MAX; self.sources.len()],
-            rows: Vec::with_capacity(BATCH_ROWS),
+            rows: Vec::with_capacity(self.batch_rows),
             bytes: 0,
         };
         while !self.select_rows(&mut selection) {
@@ -160,6 +164,7 @@ impl SortedMerge {
             }
             self.sift_down(0);
         }
+        self.batch_rows = (self.batch_rows * 2).min(BATCH_ROWS);
         let MergeSelection { batches, rows, .. } = selection;
         if rows.is_empty() {
             return Ok(None);

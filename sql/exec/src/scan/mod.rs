@@ -158,10 +158,15 @@ impl Operator for TableScan {
                 }
                 let plan = &self.plan;
                 // Under a LIMIT, decode only the rows needed, plus a margin if a filter may reject
-                // some.
+                // some. If the parent reads on, the batches grow.
                 let wanted = match plan.limit {
                     Some(limit) if self.filter.is_empty() && limit > self.returned => limit - self.returned,
-                    Some(limit) => limit.saturating_sub(self.returned).saturating_mul(4).max(64),
+                    Some(limit) => limit
+                        .saturating_sub(self.returned)
+                        .saturating_mul(4)
+                        .max(self.returned)
+                        .max(self.scanned as u64)
+                        .max(64),
                     None => u64::MAX,
                 };
                 let mut batch = Batch::default();
