@@ -2,11 +2,13 @@
 //!
 //! Each line that begins with `>` is a statement. CREATE TABLE and CREATE INDEX change the script's
 //! catalog. Any other statement is planned and printed in EXPLAIN format, with its parameter and
-//! column types.
+//! column types. `DISABLE rules` sets the optimizer rules that are off for the following
+//! statements.
 
 use std::error::Error;
 use std::fmt::Write as _;
 
+use cairn_sql_catalog::settings::OptimizerRules;
 use cairn_sql_parser::parse::parse;
 use cairn_sql_planner::optimize::explain;
 use cairn_sql_planner::plan::{PlanSettings, PlannedStatement, plan};
@@ -47,6 +49,10 @@ impl goldenscript::Runner for Runner {
     ) -> Result<String, Box<dyn Error>> {
         let sql = command.name.as_str();
         let mut out = String::new();
+        if let Some(rules) = sql.strip_prefix("DISABLE") {
+            self.settings.disabled_rules = OptimizerRules::parse(rules).ok_or("unknown rule")?;
+            return Ok(out);
+        }
         match self.statement(sql, &mut out) {
             Ok(()) => {}
             Err(error) => {

@@ -24,6 +24,8 @@ pub enum SettingKind {
     Encoding,
     /// A comma-separated list of names.
     List,
+    /// A comma-separated list of optimizer rules.
+    OptimizerRules,
     /// A role name. The session checks that it exists and may be assumed.
     Role,
     /// Only this value is accepted.
@@ -207,6 +209,12 @@ static IMPLEMENTED: &[SettingDefinition] = &[
     ),
     setting("block_size", "8192", SettingKind::Fixed, "Page size in bytes, the unit of `relpages`."),
     setting("bytea_output", "hex", SettingKind::Enum(&["escape", "hex"]), "Output format of bytea."),
+    setting(
+        "cairn.disabled_optimizer_rules",
+        "",
+        SettingKind::OptimizerRules,
+        "Optimizer rules that the planner does not apply, separated by commas.",
+    ),
     setting(
         "cairn.history_retention",
         "600s",

@@ -11,6 +11,7 @@
 
 mod cluster;
 mod definition;
+mod optimizer_rule;
 mod value;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use value::{ParsedSetting, parse, parse_with_previous, split_names, time_zone};
 
 pub use cluster::bootstrap;
 pub use definition::SettingContext;
+pub use optimizer_rule::{OptimizerRule, OptimizerRules};
 pub use value::parse_bool;
 
 #[derive(Clone, Debug, PartialEq)]

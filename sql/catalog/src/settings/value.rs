@@ -116,6 +116,13 @@ pub fn parse_with_previous(
             split_names(text).ok_or_else(|| invalid(name, text).detail("List syntax is invalid."))?;
             value(text, 0)
         }
+        SettingKind::OptimizerRules => match super::OptimizerRules::parse(text) {
+            Some(rules) => value(text, rules.0),
+            None => {
+                let names = super::OptimizerRule::NAMES.join(", ");
+                Err(invalid(name, text).hint(format!("Available values: {names}.")))
+            }
+        },
         SettingKind::TimeZone => match time_zone(text) {
             Some(zone) => value(&zone_name(&zone, text), 0),
             None => Err(invalid(name, text)),

@@ -28,8 +28,37 @@ fn cannot_leak(scalar: &Scalar) -> bool {
             operator.comparison().is_some() && cannot_leak(left) && cannot_leak(array)
         }
         Scalar::Call { function, args, .. } if function.comparison().is_some() => all(args),
-        // A cast from `date` or `timestamp` can fail with an out-of-range error.
-        _ => comparison_column(scalar)
-            .is_some_and(|column| !matches!(column.ty().kind, TypeKind::Date | TypeKind::Timestamp)),
+        _ => comparison_column(scalar).is_some_and(|column| {
+            // These casts can fail with an out-of-range error.
+            !matches!(
+                (column.ty().kind, scalar.ty().kind),
+                (TypeKind::Date | TypeKind::Timestamp, _)
+                    | (_, TypeKind::Int2)
+                    | (TypeKind::Int8, TypeKind::Int4)
+            )
+        }),
+    }
+}
+
+/// Returns true if an expression may be evaluated on rows that the query as written would not
+/// evaluate it on: it has no side effects, and fails at most for values at the limits of a type.
+/// This is not sufficient to cross a security barrier.
+pub fn is_safe_to_speculate(scalar: &Scalar) -> bool {
+    let is_safe_operator = match scalar {
+        Scalar::Call { function, args, ty, .. } => match (function.symbol, args.as_slice()) {
+            ("+" | "-" | "*", _) => ty.kind == TypeKind::Numeric,
+            ("~~" | "~~*" | "!~~" | "!~~*", [_, pattern]) => pattern.is_row_independent(),
+            (_, [operand]) if operand.ty().kind == TypeKind::Date => comparison_column(scalar).is_some(),
+            _ => function.comparison().is_some() || matches!(function.name, "lower" | "upper"),
+        },
+        Scalar::AnyArray { .. } | Scalar::Array { .. } | Scalar::Routine { .. } | Scalar::Subquery { .. } => {
+            false
+        }
+        Scalar::Let { .. } => return scalar.inline_let().is_some_and(|body| is_safe_to_speculate(&body)),
+        _ => true,
+    };
+    match is_safe_operator {
+        true => scalar.children().into_iter().all(is_safe_to_speculate),
+        false => is_leakproof(scalar),
     }
 }

@@ -2,21 +2,24 @@
 //!
 //! It first applies rewrite rules and then makes cost-based choices. The passes, in order:
 //!
-//! 1. Predicate pushdown ([`rules::pushdown`], which also uses [`rules::simplify`] and
-//!    [`rules::semijoin`]).
-//! 2. Column pruning ([`rules::prune`]).
-//! 3. Join ordering ([`rules::join_order`]).
-//! 4. Physical planning ([`physical`]), which chooses access paths ([`access`]) and join methods
-//!    from the estimates in [`cost`].
+//! 1. Column positions are replaced with ids ([`columns`]).
+//! 2. Predicate pushdown ([`rules::pushdown`]), which also turns subqueries into joins.
+//! 3. Select lists move above LIMIT ([`rules::late_projection`]).
+//! 4. Column pruning ([`rules::prune`]), which also removes unused joins.
+//! 5. Physical planning ([`physical`]), which chooses access paths ([`access`]) and the order and
+//!    methods of joins ([`join`]) from the estimates in [`cost`].
 //!
 //! Constants have already been folded by the binder.
 
 mod access;
+mod columns;
 pub(crate) mod cost;
 mod explain;
+mod join;
 mod leakproof;
 mod physical;
 mod point;
+mod properties;
 pub(crate) mod rules;
 pub(crate) mod walk;
 
@@ -29,8 +32,6 @@ pub use explain::explain;
 pub use point::classify_point_plan;
 pub use walk::height;
 
-use std::cell::Cell;
-
 use cairn_sql_catalog::session::CatalogSession;
 
 use crate::plan::PlanSettings;
@@ -40,7 +41,9 @@ use crate::plan::physical::{Node, Op};
 /// Returns the number of correlation slots that a plan needs in the execution context.
 pub fn slot_count(node: &Node) -> usize {
     let own_slots = match &node.op {
-        Op::LateralJoin { slots, .. } => slots.iter().map(|(slot, _)| slot + 1).max(),
+        Op::LateralJoin { slots, .. } | Op::Apply { slots, .. } => {
+            slots.iter().map(|(slot, _)| slot + 1).max()
+        }
         _ => None,
     };
     crate::plan::physical::children(node).into_iter().map(slot_count).chain(own_slots).max().unwrap_or(0)
@@ -53,14 +56,12 @@ pub fn optimize(plan: Plan, settings: &PlanSettings, first_free_slot: usize) -> 
     if let Some(source) = settings.values.as_ref().and_then(|values| values.session.catalog()) {
         cost::refresh_estimates(&plan, &*source);
     }
-    let plan = rules::pushdown::push_down(plan, Vec::new());
-    let all = (0..schema.len()).collect();
-    let (plan, _) = rules::prune::prune_exactly(plan, &all);
-    let plan = rules::join_order::reorder(plan);
-    let next_slot = Cell::new(walk::first_free_slot(&plan).max(first_free_slot));
-    let mut node = physical::PhysicalPlanner { settings, next_slot }
-        .build(plan, &access::RequiredProperties::default())
-        .node;
-    node.schema = schema;
-    node
+    let first_free_slot = walk::first_free_slot(&plan).max(first_free_slot);
+    let cx = &columns::Context::new(settings);
+    let plan = columns::assign_ids(cx, plan);
+    let output = plan.schema.clone();
+    let plan = rules::pushdown::push_down(cx, plan, Vec::new());
+    let plan = rules::late_projection::apply(cx, plan);
+    let plan = rules::prune::prune_exactly(cx, plan, &output);
+    Node { schema, ..physical::PhysicalPlanner::new(cx, first_free_slot).build_node(&plan) }
 }

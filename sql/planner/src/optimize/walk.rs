@@ -10,7 +10,7 @@ use crate::plan::physical::{RowSource, WindowCallee};
 macro_rules! inputs {
     ($(#[$doc:meta])* $name:ident $($mut:tt)?) => {
         $(#[$doc])*
-        pub fn $name(plan: & $($mut)? Plan) -> Vec<& $($mut)? Plan> {
+        pub fn $name<C>(plan: & $($mut)? Plan<C>) -> Vec<& $($mut)? Plan<C>> {
             match & $($mut)? plan.op {
                 Op::Values { .. }
                 | Op::Scan { .. }
@@ -37,13 +37,13 @@ macro_rules! inputs {
                 Op::Apply { input, subplan, .. } => vec![input, subplan],
                 Op::Append { inputs } => inputs.into_iter().collect(),
                 Op::Insert { input, on_conflict, .. } => {
-                    let mut all: Vec<& $($mut)? Plan> = vec![input];
+                    let mut all: Vec<& $($mut)? Plan<C>> = vec![input];
                     let branches = on_conflict.into_iter().flat_map(|conflict| & $($mut)? conflict.subqueries);
                     all.extend(branches.map(|branch| & $($mut)? branch.subplan));
                     all
                 }
                 Op::Conditional { input, subqueries, .. } => {
-                    let mut all: Vec<& $($mut)? Plan> = vec![input];
+                    let mut all: Vec<& $($mut)? Plan<C>> = vec![input];
                     all.extend(subqueries.into_iter().map(|branch| & $($mut)? branch.subplan));
                     all
                 }
@@ -68,13 +68,18 @@ inputs! {
 }
 
 /// Calls `visit` for every scan of CTE `number` in the plan.
-pub fn for_each_cte_scan(plan: &mut Plan, number: usize, visit: &mut dyn FnMut(&mut Plan)) {
+pub fn for_each_cte_scan<C>(plan: &mut Plan<C>, number: usize, visit: &mut dyn FnMut(&mut Plan<C>)) {
     if matches!(&plan.op, Op::CteScan { number: n, .. } if *n == number) {
         return visit(plan);
     }
     for input in inputs_mut(plan) {
         for_each_cte_scan(input, number, visit);
     }
+}
+
+/// Returns true if `test` holds for any operator of the plan.
+pub fn any_operator<C>(plan: &Plan<C>, test: fn(&Op<C>) -> bool) -> bool {
+    test(&plan.op) || inputs(plan).into_iter().any(|input| any_operator(input, test))
 }
 
 /// Returns the number of operators in a plan.
@@ -89,7 +94,7 @@ pub fn height(plan: &Plan) -> usize {
 
 /// Returns true if the number of times a plan runs is observable: it calls volatile or blocking
 /// functions, locks rows, or modifies them.
-pub fn has_effects(plan: &Plan) -> bool {
+pub fn has_effects<C>(plan: &Plan<C>) -> bool {
     let mut volatile = false;
     for_each_scalar(plan, &mut |s| volatile |= s.is_volatile());
     volatile || has_operator_effects(plan)
@@ -98,10 +103,7 @@ pub fn has_effects(plan: &Plan) -> bool {
 /// Returns whether a plan reads tables and calls functions whose effects may survive a failure of
 /// the statement, such as `setval` or `pg_advisory_lock`.
 pub fn reads_with_side_effects(plan: &Plan) -> bool {
-    fn any(plan: &Plan, test: fn(&Op) -> bool) -> bool {
-        test(&plan.op) || inputs(plan).into_iter().any(|input| any(input, test))
-    }
-    let mut has_effects = any(plan, |op| match op {
+    let mut has_effects = any_operator(plan, |op| match op {
         Op::FunctionScan { sources, .. } => {
             sources.iter().any(|source| matches!(source, RowSource::Blocking { .. }))
         }
@@ -109,7 +111,7 @@ pub fn reads_with_side_effects(plan: &Plan) -> bool {
     });
     for_each_scalar(plan, &mut |scalar| has_effects |= scalar.is_volatile());
     has_effects
-        && any(plan, |op| {
+        && any_operator(plan, |op| {
             matches!(op, Op::Scan { .. } | Op::TreeScan { .. } | Op::Insert { on_conflict: Some(_), .. })
         })
 }
@@ -132,7 +134,7 @@ pub fn needs_fresh_privileges(plan: &Plan) -> bool {
     found
 }
 
-fn has_operator_effects(plan: &Plan) -> bool {
+fn has_operator_effects<C>(plan: &Plan<C>) -> bool {
     let waits = |source: &RowSource| match source {
         RowSource::Blocking { .. } => true,
         RowSource::Routine { called, .. } => called.volatility() == Volatility::Volatile,
@@ -149,7 +151,7 @@ fn has_operator_effects(plan: &Plan) -> bool {
 
 /// Returns true if a plan uses user-defined aggregates. As in PostgreSQL, they are planned as if
 /// their functions had no side effects, although they may.
-pub fn has_defined_aggregates(plan: &Plan) -> bool {
+pub fn has_defined_aggregates<C>(plan: &Plan<C>) -> bool {
     let own = match &plan.op {
         Op::Aggregate { calls, .. } => {
             calls.iter().any(|call| matches!(call.function, AggregateFunction::UserDefined(_)))
@@ -163,7 +165,7 @@ pub fn has_defined_aggregates(plan: &Plan) -> bool {
 }
 
 /// Returns true if an operator modifies rows.
-pub fn modifies_rows(op: &Op) -> bool {
+pub fn modifies_rows<C>(op: &Op<C>) -> bool {
     matches!(op, Op::Insert { .. } | Op::Update { .. } | Op::Delete { .. } | Op::Merge { .. })
 }
 
@@ -182,7 +184,15 @@ pub fn first_free_slot(plan: &Plan) -> usize {
 }
 
 /// Calls `visit` for each expression of the plan and its inputs.
-pub fn for_each_scalar(plan: &Plan, visit: &mut impl FnMut(&Scalar)) {
+pub fn for_each_scalar<C>(plan: &Plan<C>, visit: &mut impl FnMut(&Scalar)) {
+    for_each_own_scalar(plan, visit);
+    for input in inputs(plan) {
+        for_each_scalar(input, visit);
+    }
+}
+
+/// Calls `visit` for each expression of the plan's root operator.
+pub fn for_each_own_scalar<C>(plan: &Plan<C>, visit: &mut impl FnMut(&Scalar)) {
     match &plan.op {
         Op::Values { rows } => rows.iter().flatten().for_each(&mut *visit),
         Op::FunctionScan { sources, .. } => {
@@ -239,8 +249,5 @@ pub fn for_each_scalar(plan: &Plan, visit: &mut impl FnMut(&Scalar)) {
         | Op::With { .. }
         | Op::CteScan { .. }
         | Op::LockRows { .. } => {}
-    }
-    for input in inputs(plan) {
-        for_each_scalar(input, visit);
     }
 }

@@ -1,7 +1,10 @@
 //! Logical plans: the binder's output, which the optimizer rewrites.
 //!
-//! Expressions refer to columns by position in the input row. A table scan returns all columns,
-//! then the row's key and `xmin`. The optimizer removes unused columns.
+//! In the binder's plans, the schema lists [`OutputColumn`]s, and expressions refer to columns by
+//! position in the input row. The optimizer replaces both with column ids (`optimize::columns`).
+//!
+//! A table scan returns all columns, then the row's key and `xmin`. The optimizer removes unused
+//! columns.
 
 use std::sync::Arc;
 
@@ -20,9 +23,9 @@ use super::physical::{
 
 /// A logical operator with its output columns.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub op: Op,
-    pub schema: Vec<OutputColumn>,
+pub struct Plan<C = OutputColumn> {
+    pub op: Op<C>,
+    pub schema: Vec<C>,
 }
 
 /// How an [`Op::Apply`] combines its input row with the subplan's rows.
@@ -58,18 +61,18 @@ impl From<Subquery> for ApplyKind {
 
 /// A materialized CTE, which is computed once for all references.
 #[derive(Clone, Debug)]
-pub struct LogicalCte {
+pub struct LogicalCte<C = OutputColumn> {
     /// Id within the statement, by which scans refer to it.
     pub number: usize,
     pub name: Arc<str>,
-    pub plan: Plan,
+    pub plan: Plan<C>,
     pub timing: CteTiming,
 }
 
 /// Logical operators. See the physical operators of the same names for their semantics.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
-pub enum Op {
+pub enum Op<C = OutputColumn> {
     Values {
         rows: Vec<Vec<Scalar>>,
     },
@@ -92,74 +95,73 @@ pub enum Op {
         ordinality: bool,
     },
     Filter {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         predicates: Vec<Scalar>,
     },
     Project {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         exprs: Vec<Scalar>,
     },
-    /// A security barrier: conditions that could leak row contents are not pushed below it. It is
-    /// removed after predicate pushdown.
+    /// A security barrier: conditions that could leak row contents are not pushed below it.
     Barrier {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
     },
     Join {
         kind: JoinKind,
-        left: Box<Plan>,
-        right: Box<Plan>,
+        left: Box<Plan<C>>,
+        right: Box<Plan<C>>,
         on: Vec<Scalar>,
     },
     LateralJoin {
         kind: JoinKind,
-        left: Box<Plan>,
-        right: Box<Plan>,
+        left: Box<Plan<C>>,
+        right: Box<Plan<C>>,
         slots: Vec<(usize, Scalar)>,
         on: Vec<Scalar>,
     },
     Apply {
-        input: Box<Plan>,
-        subplan: Box<Plan>,
+        input: Box<Plan<C>>,
+        subplan: Box<Plan<C>>,
         slots: Vec<(usize, Scalar)>,
         kind: Subquery,
     },
     Conditional {
-        input: Box<Plan>,
-        subqueries: Vec<LazySubquery<Plan>>,
+        input: Box<Plan<C>>,
+        subqueries: Vec<LazySubquery<Plan<C>>>,
         value: Scalar,
     },
     Aggregate {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         keys: Vec<Scalar>,
         calls: Vec<AggregateCall>,
         empty_sets: Vec<i32>,
     },
     Sort {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         keys: Vec<SortKey>,
     },
     Limit {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         limit: Option<Scalar>,
         offset: Option<Scalar>,
         ties: Vec<Scalar>,
     },
     Distinct {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         on: Vec<Scalar>,
     },
     Append {
-        inputs: Vec<Plan>,
+        inputs: Vec<Plan<C>>,
     },
     SetOp {
-        left: Box<Plan>,
-        right: Box<Plan>,
+        left: Box<Plan<C>>,
+        right: Box<Plan<C>>,
         except: bool,
         all: bool,
     },
     /// The input is sorted by `partition` and `order`.
     Window {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         partition: Vec<Scalar>,
         order: Vec<SortKey>,
         calls: Vec<WindowCall>,
@@ -168,48 +170,46 @@ pub enum Op {
     /// as the CTE `number`.
     Recursive {
         number: usize,
-        first: Box<Plan>,
-        next: Box<Plan>,
+        first: Box<Plan<C>>,
+        next: Box<Plan<C>>,
         distinct: bool,
     },
     With {
-        tables: Vec<LogicalCte>,
-        input: Box<Plan>,
+        tables: Vec<LogicalCte<C>>,
+        input: Box<Plan<C>>,
     },
     CteScan {
         number: usize,
         name: Arc<str>,
         columns: Vec<usize>,
-        /// Estimated row count, set once the CTE has been planned.
-        rows: f64,
     },
     Insert {
         table: Arc<TableDesc>,
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         values: Vec<Scalar>,
-        on_conflict: Option<OnConflict<Plan>>,
+        on_conflict: Option<OnConflict<Plan<C>>>,
         returning: Option<Vec<Scalar>>,
         view_checks: Box<[(String, Scalar)]>,
     },
     Update {
         table: Arc<TableDesc>,
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         assignments: Vec<Assignment>,
         returning: Option<Vec<Scalar>>,
         view_checks: Box<[(String, Scalar)]>,
     },
     Delete {
         table: Arc<TableDesc>,
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         returning: Option<Vec<Scalar>>,
     },
     Merge {
         table: Arc<TableDesc>,
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         clauses: Vec<MergeClause>,
     },
     LockRows {
-        input: Box<Plan>,
+        input: Box<Plan<C>>,
         table: Arc<TableDesc>,
         key_column: usize,
         strength: RowLock,
@@ -217,20 +217,20 @@ pub enum Op {
     },
 }
 
-impl Plan {
+impl<C: Clone> Plan<C> {
     /// Returns a plan that produces one row with no columns.
-    pub fn single_row() -> Plan {
+    pub fn single_row() -> Plan<C> {
         Plan { op: Op::Values { rows: vec![Vec::new()] }, schema: Vec::new() }
     }
 
     /// Adds an [`Op::Barrier`] on top of the plan.
-    pub fn behind_barrier(self) -> Plan {
+    pub fn behind_barrier(self) -> Plan<C> {
         let schema = self.schema.clone();
         Plan { op: Op::Barrier { input: Box::new(self) }, schema }
     }
 
     /// Adds a filter on top of the plan, unless `predicates` is empty.
-    pub fn filter(self, predicates: Vec<Scalar>) -> Plan {
+    pub fn filter(self, predicates: Vec<Scalar>) -> Plan<C> {
         if predicates.is_empty() {
             return self;
         }

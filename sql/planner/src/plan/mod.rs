@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TABLE_OID_ATTNUM};
 use cairn_sql_catalog::role::Roles;
+use cairn_sql_catalog::settings::OptimizerRules;
 use cairn_sql_catalog::{CatalogReader, TableDesc};
 use cairn_sql_expr::{EvalContext, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_parser::ast::{Execute, Expr, Statement};
@@ -67,6 +68,8 @@ pub struct PlanSettings {
     /// the method expensive.
     pub enable_seqscan: bool,
     pub enable_indexscan: bool,
+    /// `cairn.disabled_optimizer_rules`.
+    pub disabled_rules: OptimizerRules,
     pub enable_hashjoin: bool,
     pub enable_nestloop: bool,
     /// Context for evaluating parameters and stable expressions in estimates, if their values are
@@ -121,6 +124,7 @@ impl Default for PlanSettings {
             text: Arc::default(),
             enable_seqscan: true,
             enable_indexscan: true,
+            disabled_rules: OptimizerRules::default(),
             enable_hashjoin: true,
             enable_nestloop: true,
             values: None,

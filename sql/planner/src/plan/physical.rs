@@ -323,7 +323,7 @@ pub enum Op {
         columns: Vec<usize>,
         /// Over the output columns.
         filter: Option<Scalar>,
-        /// Maximum number of rows that the parent needs, if known.
+        /// Number of rows after which the parent probably stops. It only affects batch sizes.
         limit: Option<u64>,
     },
     /// Reads a system view. Output: `columns` of it.

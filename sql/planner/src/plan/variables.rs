@@ -51,7 +51,7 @@ impl TransitionTableRef {
     /// Builds the plan that scans the table.
     pub fn scan(&self) -> Plan {
         let columns = (0..self.schema.len()).collect();
-        let op = Op::CteScan { number: self.number, name: self.name.clone(), columns, rows: 100.0 };
+        let op = Op::CteScan { number: self.number, name: self.name.clone(), columns };
         Plan { op, schema: self.schema.clone() }
     }
 }

@@ -80,12 +80,13 @@ impl Session {
                 ["enable_seqscan", "enable_indexscan", "enable_hashjoin", "enable_nestloop", "row_security"];
             let flags = flags.iter().map(|flag| self.settings.flag(flag)).chain([self.settings.is_replica()]);
             let flags: String = flags.map(|is_on| if is_on { '1' } else { '0' }).collect();
+            let rules = self.settings.disabled_optimizer_rules();
             let detached = self.detached_partitions(catalog.detach_pending());
             // The planner parses constants, so the formats and the time zone are part of the key.
             // So are the role ids: privileges are not checked again on a cache hit, so a new role
             // that reuses a name must not get the old role's plans.
             let environment = format!(
-                "{}\0{}\0{flags}{detached:?}\0{} {}\0{} {}\0{text:?}",
+                "{}\0{}\0{flags}{rules:?}{detached:?}\0{} {}\0{} {}\0{text:?}",
                 self.database.id,
                 search_path.join("\0"),
                 acting.current.id,
@@ -144,6 +145,7 @@ impl Session {
             enable_indexscan: self.settings.flag("enable_indexscan"),
             enable_hashjoin: self.settings.flag("enable_hashjoin"),
             enable_nestloop: self.settings.flag("enable_nestloop"),
+            disabled_rules: self.settings.disabled_optimizer_rules(),
             values: None,
             assumptions: None,
             variables: self.historical_variables(),

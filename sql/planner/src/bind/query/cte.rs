@@ -73,7 +73,7 @@ impl CteEntry {
             return Err(SqlError::new(SqlState::INVALID_RECURSION, message).at(position));
         }
         let columns = (0..self.schema.len()).collect();
-        let op = Op::CteScan { number: self.number, name: self.name.clone(), columns, rows: 0.0 };
+        let op = Op::CteScan { number: self.number, name: self.name.clone(), columns };
         Ok(Plan { op, schema: self.schema.clone() })
     }
 }

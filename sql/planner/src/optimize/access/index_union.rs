@@ -1,7 +1,5 @@
-//! Plans that collect keys, deduplicate them, and then look up the rows.
-//!
-//! This covers an OR whose branches use different indexes (like PostgreSQL's BitmapOr), and a
-//! semi-join that is driven by the keys of its subquery.
+//! Plans an OR whose branches use different indexes (like PostgreSQL's BitmapOr). The plan collects
+//! primary keys, deduplicates them, and then looks up the rows.
 
 use std::sync::Arc;
 
@@ -9,12 +7,12 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::{Type, TypeKind};
 
-use super::{OrderedNode, RequiredProperties, conjuncts};
+use super::{RequiredProperties, best_scan, conjuncts};
 use crate::bind::equality_operator;
-use crate::optimize::physical::PhysicalPlanner;
+use crate::optimize::join::lookup::Lookup;
+use crate::optimize::physical::{PhysicalPlanner, project_node};
 use crate::plan::OutputColumn;
-use crate::plan::logical::{self, Plan};
-use crate::plan::physical::{JoinKind, Node, Op};
+use crate::plan::physical::{Node, Op};
 
 pub(crate) fn column_ref(index: usize, ty: Type) -> Scalar {
     Scalar::Column { index, ty }
@@ -28,7 +26,7 @@ pub(crate) fn equality_expr(left: Scalar, right: Scalar) -> Option<Scalar> {
 }
 
 /// Returns true if a plan reads its tables only through key conditions, without a full scan.
-pub(crate) fn avoids_full_scan(node: &Node) -> bool {
+fn avoids_full_scan(node: &Node) -> bool {
     match &node.op {
         Op::TableScan { access, .. } => access.is_keyed(),
         Op::LookupJoin { .. } => true,
@@ -89,8 +87,8 @@ impl PhysicalPlanner<'_> {
         }
         let others = predicates.iter().enumerate().filter(|(i, _)| *i != n);
         on.extend(others.map(|(_, p)| p.clone().shifted(key.len())));
-        let scan = Plan { op: logical::Op::Scan { table: table.clone(), columns: all }, schema: row };
-        let joined = self.lookup_join(JoinKind::Inner, &keys, &scan, &on)?;
+        let joined =
+            Lookup::new(self.cx.settings, (table, &all), key.len(), &[], &on)?.inner_join(keys, &row);
         Some(drop_leading_columns(joined, key.len(), schema))
     }
 
@@ -120,40 +118,11 @@ impl PhysicalPlanner<'_> {
         let predicates = conjuncts(vec![predicate]);
         let keys = schema[..key.len()].to_vec();
         let exprs = keys.iter().enumerate().map(|(i, c)| column_ref(i, c.ty)).collect();
-        let scan = Plan { op: logical::Op::Scan { table: table.clone(), columns: read }, schema };
-        let input = Box::new(scan.filter(predicates));
-        let OrderedNode { node, .. } = self.build(
-            Plan { op: logical::Op::Project { input, exprs }, schema: keys },
-            &RequiredProperties::default(),
-        );
-        Some(node)
-    }
-
-    /// Plans a semi-join in reverse: looks up the left rows for each distinct key of the right
-    /// side. The join must have only equality conditions.
-    pub(crate) fn reversed_semi_join(
-        &self,
-        left: &Plan,
-        right: &Node,
-        left_keys: &[Scalar],
-        right_keys: &[Scalar],
-    ) -> Option<Node> {
-        let name =
-            |i: usize| OutputColumn { name: format!("key{i}"), ty: right_keys[i].ty(), source: (0, 0) };
-        let schema: Vec<OutputColumn> = (0..right_keys.len()).map(name).collect();
-        let (rows, cost) = (right.rows, right.cost + right.rows * 0.01);
-        let op = Op::Project { input: Box::new(right.clone()), exprs: right_keys.to_vec() };
-        let keys = Node { op, schema: schema.clone(), rows, cost };
-        let op = Op::Distinct { input: Box::new(keys), on: Vec::new() };
-        let keys = Node { op, schema, rows, cost: cost + rows * 0.01 };
-        let width = right_keys.len();
-        let on = left_keys
-            .iter()
-            .enumerate()
-            .map(|(i, l)| equality_expr(column_ref(i, right_keys[i].ty()), l.clone().shifted(width)))
-            .collect::<Option<Vec<_>>>()?;
-        let joined = self.lookup_join(JoinKind::Inner, &keys, left, &on)?;
-        Some(drop_leading_columns(joined, width, &left.schema))
+        let union = self.index_union(table, &read, &schema, &predicates);
+        let scan =
+            best_scan(table, &read, &schema, predicates, &RequiredProperties::default(), self.cx.settings)
+                .node;
+        Some(project_node(union.filter(|union| union.cost < scan.cost).unwrap_or(scan), exprs, keys))
     }
 }
 

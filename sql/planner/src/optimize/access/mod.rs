@@ -21,7 +21,7 @@ use index_conditions::{IndexQual, IndexQualMatcher, has_unique_match, usable_con
 
 /// Cost of fetching a row through a secondary index entry. Measured on 300,000 rows: a fetch takes
 /// 4 to 5 µs, and a sequential read takes 0.36 µs, which has cost 0.02.
-const ROW_FETCH_COST: f64 = 0.3;
+pub const ROW_FETCH_COST: f64 = 0.3;
 
 /// A sort order of rows.
 pub type SortOrder = Vec<OrderedColumn>;
@@ -254,7 +254,7 @@ pub fn match_index(
 }
 
 /// Returns true if the index entries contain all of `columns`.
-fn covers(table: &TableDesc, index: &IndexDesc, columns: &[usize]) -> bool {
+pub fn covers(table: &TableDesc, index: &IndexDesc, columns: &[usize]) -> bool {
     let primary = &table.indexes[0];
     !index.is_inverted()
         && columns.iter().all(|c| {

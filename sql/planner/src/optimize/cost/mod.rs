@@ -4,8 +4,9 @@
 //! selectivity of a comparison with a known value. Parameters and stable expressions count as known
 //! in a custom plan (`session::plan_choice`). Otherwise PostgreSQL's default selectivities apply.
 
+mod cardinality;
 mod column_groups;
-pub(crate) mod join_cardinality;
+pub(crate) mod operators;
 mod unseen_values;
 
 use std::cmp::Ordering;

@@ -7,6 +7,7 @@ use cairn_sql_catalog::rowenc::inverted::SearchStrategy;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::deparse::{deparse, format_in_list};
 
+use super::cost::operators::startup_cost;
 use super::cost::row_width;
 use crate::plan::OutputColumn;
 use crate::plan::physical::{
@@ -78,26 +79,6 @@ pub fn column_name(schema: &[OutputColumn], index: usize) -> String {
             name => cairn_sql_types::keyword::quote_identifier(name),
         },
         _ => format!("column{}", index + 1),
-    }
-}
-
-/// Returns the cost incurred before the first row is returned.
-pub fn startup_cost(node: &Node) -> f64 {
-    match &node.op {
-        Op::Sort { input, .. } => input.cost + (node.cost - input.cost) * 0.9,
-        Op::Aggregate { input, is_sorted: false, .. } => input.cost,
-        Op::HashJoin { left, right, .. } => startup_cost(left) + right.cost,
-        Op::TableScan { access, .. } if access.is_keyed() => 0.3_f64.min(node.cost),
-        Op::Project { input, .. }
-        | Op::Filter { input, .. }
-        | Op::Limit { input, .. }
-        | Op::LockRows { input, .. }
-        | Op::Window { input, .. }
-        | Op::With { input, .. }
-        | Op::Conditional { input, .. }
-        | Op::Apply { input, .. } => startup_cost(input).min(node.cost),
-        Op::LookupJoin { left, .. } | Op::NestedLoopJoin { left, .. } => startup_cost(left).min(node.cost),
-        _ => 0.0,
     }
 }
 

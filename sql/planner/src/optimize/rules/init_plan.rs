@@ -1,53 +1,48 @@
 //! Evaluates an uncorrelated subquery first, like PostgreSQL's InitPlan, if a predicate compares a
 //! column with its result. The comparison then becomes a join condition that can use an index.
 
+use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_expr::Scalar;
 
-use super::pushdown::within_columns;
-use crate::plan::OutputColumn;
-use crate::plan::logical::{Op, Plan, Subquery};
+use crate::optimize::columns::{Context, IdPlan, reads_only};
+use crate::optimize::properties::Properties;
+use crate::optimize::walk::has_effects;
+use crate::plan::logical::{Op, Subquery};
 use crate::plan::physical::JoinKind;
 
-/// Returns true if the subquery is uncorrelated and a predicate tests the first `width` columns for
-/// equality with its result, which is column `width`.
-pub fn is_init_plan_candidate(
-    kind: &Subquery,
-    slots: &[(usize, Scalar)],
-    predicates: &[Scalar],
-    width: usize,
-) -> bool {
-    let is_row_expr = |side: &Scalar| within_columns(side, 0, width) && !side.is_row_independent();
-    let is_result = |side: &Scalar| within_columns(side, width, width + 1);
+/// Rewrites an Apply below `predicates` as a join of the subquery's single result row with the
+/// input. On success, consumes `plan`.
+pub fn convert(cx: &Context<'_>, plan: &mut IdPlan, predicates: &[Scalar]) -> Option<IdPlan> {
+    let Op::Apply { input, subplan, slots, kind: Subquery::Scalar | Subquery::Array } = &mut plan.op else {
+        return None;
+    };
+    if !slots.is_empty() || !cx.is_enabled(OptimizerRule::InitPlan) {
+        return None;
+    }
+    let result = [*plan.schema.last()?];
+    let compares = |row: &Scalar, value: &Scalar| {
+        reads_only(row, &input.schema)
+            && reads_only(value, &result)
+            && !row.is_row_independent()
+            && !value.is_row_independent()
+    };
+    // The join runs the subquery even if the input is empty.
+    let is_harmless = || Properties::of(cx, subplan).is_single_row() && !has_effects(subplan);
     let is_lookup = |predicate: &Scalar| match predicate {
-        Scalar::Call { function, args, .. } if function.symbol == "=" => match args.as_slice() {
-            [left, right] => is_row_expr(left) && is_result(right) || is_result(left) && is_row_expr(right),
-            _ => false,
-        },
+        Scalar::Call { function, args, .. } => {
+            matches!(args.as_slice(), [a, b] if compares(a, b) || compares(b, a))
+                && (function.symbol == "=" || function.comparison().is_some() && is_harmless())
+        }
         Scalar::AnyArray { left, operator, array, all: false } => {
-            operator.symbol == "=" && is_row_expr(left) && is_result(array)
+            operator.symbol == "=" && compares(left, array)
         }
         _ => false,
     };
-    let is_value = matches!(kind, Subquery::Scalar | Subquery::Array);
-    is_value && slots.is_empty() && predicates.iter().any(|p| !p.is_volatile() && is_lookup(p))
-}
-
-/// Rewrites an Apply as a join of the subquery's single result row with `input`. `schema` is that
-/// of the Apply: the input columns followed by the result.
-pub fn join_with_init_plan(input: Plan, subplan: Plan, kind: Subquery, schema: Vec<OutputColumn>) -> Plan {
-    let (width, result) = (input.schema.len(), schema[input.schema.len()..].to_vec());
-    let (single_row, subplan) = (Box::new(Plan::single_row()), Box::new(subplan));
-    let left = Plan {
-        op: Op::Apply { input: single_row, subplan, slots: Vec::new(), kind },
-        schema: result.clone(),
-    };
-    let joined = result.into_iter().chain(input.schema.iter().cloned()).collect();
-    let (left, right) = (Box::new(left), Box::new(input));
-    let op = Op::Join { kind: JoinKind::Inner, left, right, on: Vec::new() };
-    let column = |(position, column): (usize, &OutputColumn)| Scalar::Column {
-        index: if position < width { position + 1 } else { 0 },
-        ty: column.ty,
-    };
-    let exprs = schema.iter().enumerate().map(column).collect();
-    Plan { op: Op::Project { input: Box::new(Plan { op, schema: joined }), exprs }, schema }
+    if !predicates.iter().any(|p| !p.is_volatile() && is_lookup(p)) {
+        return None;
+    }
+    // This leaves a single row as the input of the Apply.
+    let input = input.take();
+    plan.refresh_schema();
+    Some(plan.take().join(JoinKind::Inner, input, Vec::new()))
 }

@@ -3,11 +3,13 @@
 //! The scan below a top-N sort reads only the columns that the sort and the filter need. The other
 //! columns are fetched afterwards by primary key, for the N resulting rows only.
 
+use cairn_sql_catalog::settings::OptimizerRule;
+
 use crate::optimize::access::index_union::{column_ref, drop_leading_columns, equality_expr};
+use crate::optimize::join::lookup::Lookup;
 use crate::optimize::physical::PhysicalPlanner;
 use crate::plan::OutputColumn;
-use crate::plan::logical::{self, Plan};
-use crate::plan::physical::{JoinKind, Node, Op};
+use crate::plan::physical::{Node, Op};
 
 /// Cost of decoding one column value.
 const DECODE_COST: f64 = 0.001;
@@ -23,7 +25,9 @@ impl PhysicalPlanner<'_> {
                 let input = Box::new(self.late_columns(*input));
                 Node { op: Op::Project { input, exprs }, ..node }
             }
-            Op::Sort { .. } => self.rewrite_top_n(&node).unwrap_or(node),
+            Op::Sort { .. } if self.cx.is_enabled(OptimizerRule::LateColumns) => {
+                self.rewrite_top_n(&node).unwrap_or(node)
+            }
             _ => node,
         }
     }
@@ -89,11 +93,8 @@ impl PhysicalPlanner<'_> {
         let scan = Node { op, schema: schema.clone(), rows: input.rows, cost: input.cost };
         let op = Op::Sort { input: Box::new(scan), keys, limit: Some(*limit) };
         let sorted = Node { op, schema, rows: (*limit as f64).min(node.rows), cost: node.cost };
-        let rows = Plan {
-            op: logical::Op::Scan { table: table.clone(), columns: lookup_columns },
-            schema: lookup_schema,
-        };
-        let joined = self.lookup_join(JoinKind::Inner, &sorted, &rows, &on)?;
+        let joined = Lookup::new(self.cx.settings, (table, &lookup_columns), width, &[], &on)?
+            .inner_join(sorted, &lookup_schema);
         Some(drop_leading_columns(joined, width, &node.schema))
     }
 }

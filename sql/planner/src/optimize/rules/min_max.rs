@@ -1,90 +1,66 @@
 //! The min/max optimization: computes `min` and `max` from the first or last entry of an ordered
 //! index (PostgreSQL's `planagg.c`).
 
+use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::aggregate::AggregateKind;
-use cairn_sql_types::{Datum, TypeKind};
 
+use super::pushdown::restrict;
 use crate::optimize::access::RequiredProperties;
 use crate::optimize::access::index_conditions::comparison_column;
-use crate::optimize::physical::PhysicalPlanner;
-use crate::plan::OutputColumn;
+use crate::optimize::columns::{ColumnId, IdPlan};
+use crate::optimize::join::lookup::split_filters;
+use crate::optimize::physical::{Path, PhysicalPlanner};
+use crate::optimize::walk::has_effects;
 use crate::plan::aggregate::AggregateFunction;
-use crate::plan::logical::{Op as LogicalOp, Plan};
-use crate::plan::physical::{AggregateCall, JoinKind, Node, Op, SortKey};
+use crate::plan::logical::Op as Logical;
+use crate::plan::physical::{AggregateCall, JoinKind, Node, Op, SortKey, children};
 
 impl PhysicalPlanner<'_> {
     /// Plans an aggregation without GROUP BY as one single-row index scan per call. Returns `None`
     /// unless every call can be planned this way.
-    pub(crate) fn plan_min_max(
+    pub fn plan_min_max(
         &self,
-        input: &Plan,
+        input: &IdPlan,
         calls: &[AggregateCall],
-        schema: &[OutputColumn],
-    ) -> Option<Node> {
-        let (scan, predicates) = match &input.op {
-            LogicalOp::Filter { input, predicates } => (&**input, predicates.as_slice()),
-            _ => (input, &[][..]),
-        };
-        if !matches!(scan.op, LogicalOp::Scan { .. } | LogicalOp::TreeScan { .. })
-            || predicates.iter().any(Scalar::is_volatile)
-        {
+        columns: &[ColumnId],
+    ) -> Option<Path> {
+        let is_scan = matches!(
+            split_filters(input).0.op,
+            Logical::Scan { .. } | Logical::TreeScan { .. } | Logical::Append { .. }
+        );
+        if !is_scan || !self.may_try(OptimizerRule::MinMax) || has_effects(input) {
             return None;
         }
-        let mut joined: Option<Node> = None;
-        for (position, call) in calls.iter().enumerate() {
-            let call_node = self.plan_min_max_call(scan, predicates, call, &schema[position])?;
-            joined = Some(match joined {
-                None => call_node,
-                Some(previous) => {
-                    let cost = previous.cost + call_node.cost;
-                    let (left, right) = (Box::new(previous), Box::new(call_node));
-                    let op = Op::NestedLoopJoin { kind: JoinKind::Inner, left, right, on: None };
-                    Node { op, schema: schema[..=position].to_vec(), rows: 1.0, cost }
-                }
-            });
-        }
-        joined
+        let paths = calls.iter().zip(columns).map(|(call, id)| self.plan_min_max_call(input, call, *id));
+        let paths = paths.collect::<Option<Vec<Path>>>()?;
+        paths.into_iter().reduce(|left, right| self.nested_loop_join(JoinKind::Inner, left, right, &[]))
     }
 
-    fn plan_min_max_call(
-        &self,
-        scan: &Plan,
-        predicates: &[Scalar],
-        call: &AggregateCall,
-        column: &OutputColumn,
-    ) -> Option<Node> {
+    fn plan_min_max_call(&self, input: &IdPlan, call: &AggregateCall, id: ColumnId) -> Option<Path> {
         let AggregateFunction::BuiltIn(function) = &call.function else { return None };
         let descending = match function.kind {
             AggregateKind::Min => false,
             AggregateKind::Max => true,
             _ => return None,
         };
-        let arg_column = comparison_column(call.args.first()?)?;
-        let Scalar::Column { .. } = arg_column else { return None };
-        let not_null = Scalar::Not(Box::new(Scalar::IsNull(Box::new(arg_column.clone()))));
-        let predicates = predicates.iter().chain(&call.filter).cloned().chain([not_null]).collect();
-        let schema = scan.schema.clone();
-        let plan = |op| Plan { op, schema: schema.clone() };
-        let input = Box::new(scan.clone().filter(predicates));
-        let keys = vec![SortKey { expr: arg_column.clone(), descending, nulls_first: descending }];
-        let input = Box::new(plan(LogicalOp::Sort { input, keys }));
-        let limit = Some(Scalar::constant(Datum::Int8(1), TypeKind::Int8));
-        let op = LogicalOp::Limit { input, limit, offset: None, ties: Vec::new() };
-        let input = self.build(plan(op), &RequiredProperties::default()).node;
-        let Op::Limit { input: sorted, .. } = &input.op else { return None };
-        let is_sorted = |node: &Node| match &node.op {
-            Op::TableScan { .. } => true,
-            Op::Append { order, .. } => !order.is_empty(),
-            _ => false,
-        };
-        if !is_sorted(sorted) {
-            return None;
-        }
-        let (cost, call) = (input.cost, AggregateCall { filter: None, ..call.clone() });
-        let (keys, empty_sets) = (Vec::new(), Vec::new());
+        let column = comparison_column(call.args.first()?)?;
+        let not_null = Scalar::Not(Box::new(Scalar::IsNull(Box::new(column.clone()))));
+        let input = Box::new(restrict(
+            self.cx,
+            input.clone(),
+            call.filter.iter().cloned().chain([not_null]).collect(),
+        ));
+        let keys = vec![SortKey { expr: column.clone(), descending, nulls_first: descending }];
+        let first = IdPlan::new(Logical::Sort { input, keys }).first_row();
+        let path = self.build(&first, &RequiredProperties::default());
+        let calls = vec![AggregateCall { filter: None, ..call.clone() }];
         let op =
-            Op::Aggregate { input: Box::new(input), keys, calls: vec![call], empty_sets, is_sorted: false };
-        Some(Node { op, schema: vec![column.clone()], rows: 1.0, cost })
+            Logical::Aggregate { input: Box::new(first), keys: Vec::new(), calls, empty_sets: Vec::new() };
+        (!sorts(&path.node)).then(|| self.add_aggregate(&IdPlan { op, schema: vec![id] }, path, false))
     }
+}
+
+fn sorts(node: &Node) -> bool {
+    matches!(node.op, Op::Sort { .. }) || children(node).into_iter().any(sorts)
 }

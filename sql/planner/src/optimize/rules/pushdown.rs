@@ -1,265 +1,147 @@
 //! Predicate pushdown: moves each predicate as close to the table scans as it can go without
 //! changing the result.
 //!
-//! This pass also converts subqueries to semi-joins and InitPlans, and reduces a left join to an
-//! inner join if a predicate rejects NULLs.
+//! Predicates are evaluated in order, and those that were lower in the plan stay first. This pass
+//! also applies the rules that depend on the predicates above an operator.
 
 use cairn_sql_expr::Scalar;
 
-use super::{init_plan, semijoin, simplify};
+use super::{decorrelation, init_plan, or_factoring, outer_join_reduction, prune, semijoin, simplify};
+use crate::optimize::columns::{ColumnId, Context, IdPlan, reads_any, reads_only, substitute};
 use crate::optimize::leakproof::is_leakproof;
-use crate::plan::logical::{Op, Plan};
+use crate::optimize::properties::plain_column;
+use crate::plan::logical::Op;
 use crate::plan::physical::JoinKind;
 
+/// Adds predicates to a plan that has already been pruned.
+pub fn restrict(cx: &Context<'_>, plan: IdPlan, predicates: Vec<Scalar>) -> IdPlan {
+    let needed = plan.schema.iter().copied().collect();
+    prune::prune(cx, push_down(cx, plan, predicates), &needed)
+}
+
 /// Pushes `predicates`, and every filter inside the plan, down into the plan.
-pub fn push_down(plan: Plan, predicates: Vec<Scalar>) -> Plan {
-    let Plan { op, schema } = plan;
-    let filtered = |op: Op, rest: Vec<Scalar>| Plan { op, schema: schema.clone() }.filter(rest);
-    match op {
+pub fn push_down(cx: &Context<'_>, mut plan: IdPlan, mut predicates: Vec<Scalar>) -> IdPlan {
+    match &mut plan.op {
         Op::Filter { input, predicates: own } => {
-            let all = simplify::normalize_conjuncts(own).chain(predicates).collect();
-            push_down(*input, all)
+            let mut all = normalize(cx, std::mem::take(own));
+            all.append(&mut predicates);
+            return push_down(cx, input.take(), all);
         }
-        Op::Project { input, exprs } => {
-            // A predicate that reads a volatile column stays above the projection.
-            let is_volatile: Vec<bool> = exprs.iter().map(Scalar::is_volatile).collect();
-            let (mut below, above): (Vec<Scalar>, Vec<Scalar>) = predicates.into_iter().partition(|p| {
-                let mut can_push = !p.is_volatile();
-                p.for_each_column(&mut |i| can_push &= !is_volatile[i]);
-                can_push
-            });
-            below.iter_mut().for_each(|p| p.substitute(&exprs));
-            let input = Box::new(push_down(*input, below));
-            filtered(Op::Project { input, exprs }, above)
-        }
-        Op::Barrier { input } => {
-            let (below, above) = predicates.into_iter().partition(is_leakproof);
-            // Predicates are evaluated in order, so the non-leakproof ones run after those inside
-            // the barrier.
-            push_down(*input, below).filter(above)
-        }
-        Op::Join { kind, left, right, on } => push_into_join(kind, *left, *right, on, predicates, schema),
-        Op::LateralJoin { kind, left, right, slots, on } => {
-            let width = left.schema.len();
-            let (below, above) =
-                predicates.into_iter().partition(|p| within_columns(p, 0, width) && !p.is_volatile());
-            let left = Box::new(push_down(*left, below));
-            let right = Box::new(push_down(*right, Vec::new()));
-            filtered(Op::LateralJoin { kind, left, right, slots, on }, above)
-        }
-        Op::Apply { input, subplan, slots, kind } => {
-            let width = input.schema.len();
-            let (below, above): (Vec<Scalar>, Vec<Scalar>) =
-                predicates.into_iter().partition(|p| within_columns(p, 0, width) && !p.is_volatile());
-            match semijoin::convert(*input, *subplan, slots, kind, above, &schema) {
-                Ok((plan, above)) => {
-                    // Push all remaining predicates into the new join, including those that would
-                    // have gone below the Apply.
-                    let all = below.into_iter().chain(above).collect();
-                    push_down(plan, all)
-                }
-                Err(parts) => {
-                    let (input, subplan, slots, kind, above) = *parts;
-                    if init_plan::is_init_plan_candidate(&kind, &slots, &above, width) {
-                        let all = below.into_iter().chain(above).collect();
-                        return push_down(init_plan::join_with_init_plan(input, subplan, kind, schema), all);
-                    }
-                    let input = Box::new(push_down(input, below));
-                    let subplan = Box::new(push_down(subplan, Vec::new()));
-                    filtered(Op::Apply { input, subplan, slots, kind }, above)
-                }
+        Op::Join { .. } => return push_into_join(cx, plan, predicates),
+        Op::LateralJoin { .. } => {
+            if let Some(join) = decorrelation::lateral_to_join(cx, &mut plan) {
+                return push_down(cx, join, predicates);
             }
         }
-        Op::Conditional { input, mut subqueries, value } => {
-            let width = input.schema.len();
-            let (below, above) =
-                predicates.into_iter().partition(|p| within_columns(p, 0, width) && !p.is_volatile());
-            let input = Box::new(push_down(*input, below));
-            for branch in &mut subqueries {
-                let subplan = std::mem::replace(&mut branch.subplan, Plan::single_row());
-                branch.subplan = push_down(subplan, Vec::new());
+        Op::Apply { .. } => {
+            let join = semijoin::convert(cx, &mut plan, &mut predicates);
+            if let Some(join) = join.or_else(|| init_plan::convert(cx, &mut plan, &predicates)) {
+                return push_down(cx, join, predicates);
             }
-            filtered(Op::Conditional { input, subqueries, value }, above)
         }
-        Op::Aggregate { input, keys, calls, empty_sets } => {
-            // A group that exists without input rows can only be filtered above the aggregation.
-            let groups_need_rows = !keys.is_empty() && empty_sets.is_empty();
-            let (mut below, above): (Vec<Scalar>, Vec<Scalar>) = predicates
-                .into_iter()
-                .partition(|p| groups_need_rows && within_columns(p, 0, keys.len()) && !p.is_volatile());
-            below.iter_mut().for_each(|p| p.substitute(&keys));
-            let input = Box::new(push_down(*input, below));
-            filtered(Op::Aggregate { input, keys, calls, empty_sets }, above)
+        _ => {}
+    }
+    let (mut below, above): (Vec<_>, Vec<_>) = predicates.into_iter().partition(|p| can_push(cx, &plan, p));
+    let receiver = match &plan.op {
+        Op::Append { .. } | Op::SetOp { .. } => {
+            let schema = plan.schema.clone();
+            let push = |_, input: IdPlan| {
+                let columns = cx.references(&input.schema);
+                push_down(cx, input, below.iter().map(|p| substitute(p.clone(), &schema, &columns)).collect())
+            };
+            return plan.map_inputs(cx, push).filter(above);
         }
-        Op::Sort { input, keys } => {
-            let input = Box::new(push_down(*input, predicates));
-            Plan { op: Op::Sort { input, keys }, schema }
+        Op::Project { exprs, .. } | Op::Aggregate { keys: exprs, .. } => {
+            below = below.into_iter().map(|p| substitute(p, &plan.schema, exprs)).collect();
+            0
         }
-        Op::Distinct { input, on } if on.is_empty() => {
-            let input = Box::new(push_down(*input, predicates));
-            Plan { op: Op::Distinct { input, on }, schema }
+        // Push nothing into a CTE, because another scan of it may need the rejected rows.
+        Op::With { tables, .. } => tables.len(),
+        _ => 0,
+    };
+    let push =
+        |n, input| push_down(cx, input, if n == receiver { std::mem::take(&mut below) } else { Vec::new() });
+    plan.map_inputs(cx, push).filter(above)
+}
+
+fn normalize(cx: &Context<'_>, predicates: Vec<Scalar>) -> Vec<Scalar> {
+    simplify::normalize_conjuncts(predicates)
+        .flat_map(|predicate| or_factoring::factor(cx, predicate))
+        .collect()
+}
+
+/// Returns true if a predicate may move below the root operator of a plan.
+fn can_push(cx: &Context<'_>, plan: &IdPlan, predicate: &Scalar) -> bool {
+    if predicate.is_volatile() {
+        return false;
+    }
+    match &plan.op {
+        Op::Sort { .. } | Op::Append { .. } | Op::With { .. } => true,
+        // Rows of a locking subquery that the outer query rejects are not locked.
+        Op::LockRows { .. } => true,
+        Op::Barrier { .. } => is_leakproof(predicate),
+        // A leakproof predicate does not fail on the rows that a set operation removes, and does
+        // not distinguish equal values such as 1.0 and 1.00.
+        Op::SetOp { .. } => is_leakproof(predicate) && !relabels_columns(cx, predicate),
+        Op::Project { exprs, .. } => {
+            let volatile = plan.schema.iter().zip(exprs).filter(|(_, e)| e.is_volatile());
+            !reads_any(predicate, &volatile.map(|(id, _)| *id).collect::<Vec<_>>())
         }
-        Op::Distinct { input, on } => {
-            let input = Box::new(push_down(*input, Vec::new()));
-            filtered(Op::Distinct { input, on }, predicates)
+        Op::LateralJoin { left: input, .. } | Op::Apply { input, .. } | Op::Conditional { input, .. } => {
+            reads_only(predicate, &input.schema)
         }
-        Op::Limit { input, limit, offset, ties } => {
-            let input = Box::new(push_down(*input, Vec::new()));
-            filtered(Op::Limit { input, limit, offset, ties }, predicates)
+        // A group that exists without input rows can only be filtered above the aggregation.
+        Op::Aggregate { keys, empty_sets, .. } => {
+            !keys.is_empty() && empty_sets.is_empty() && reads_only(predicate, &plan.schema[..keys.len()])
         }
-        Op::Append { inputs } => {
-            let inputs = inputs.into_iter().map(|input| push_down(input, predicates.clone())).collect();
-            Plan { op: Op::Append { inputs }, schema }
+        Op::Distinct { on, .. } if on.is_empty() => true,
+        // A predicate on these keys keeps or removes whole groups.
+        Op::Distinct { on: keys, .. } | Op::Window { partition: keys, .. } => {
+            let keys: Vec<ColumnId> = keys.iter().filter_map(|key| plain_column(cx, key)).collect();
+            reads_only(predicate, &keys)
         }
-        Op::SetOp { left, right, except, all } => {
-            let left = Box::new(push_down(*left, Vec::new()));
-            let right = Box::new(push_down(*right, Vec::new()));
-            filtered(Op::SetOp { left, right, except, all }, predicates)
-        }
-        Op::Window { input, partition, order, calls } => {
-            // Push only predicates on PARTITION BY columns, which keep or remove whole partitions.
-            let (below, above) = predicates
-                .into_iter()
-                .partition(|p| !p.is_volatile() && uses_only(p, &partition) && !p.is_row_independent());
-            let input = Box::new(push_down(*input, below));
-            filtered(Op::Window { input, partition, order, calls }, above)
-        }
-        Op::Recursive { number, first, next, distinct } => {
-            let first = Box::new(push_down(*first, Vec::new()));
-            let next = Box::new(push_down(*next, Vec::new()));
-            filtered(Op::Recursive { number, first, next, distinct }, predicates)
-        }
-        Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
-            let input = Box::new(push_down(*input, Vec::new()));
-            let on_conflict =
-                on_conflict.map(|conflict| conflict.map_plans(|plan| push_down(plan, Vec::new())));
-            Plan { op: Op::Insert { table, input, values, on_conflict, returning, view_checks }, schema }
-        }
-        Op::Update { table, input, assignments, returning, view_checks } => {
-            let input = Box::new(push_down(*input, Vec::new()));
-            Plan { op: Op::Update { table, input, assignments, returning, view_checks }, schema }
-        }
-        Op::Delete { table, input, returning } => {
-            let input = Box::new(push_down(*input, Vec::new()));
-            Plan { op: Op::Delete { table, input, returning }, schema }
-        }
-        Op::Merge { table, input, clauses } => {
-            let input = Box::new(push_down(*input, Vec::new()));
-            Plan { op: Op::Merge { table, input, clauses }, schema }
-        }
-        Op::LockRows { input, table, key_column, strength, wait } => {
-            // Rows of a locking subquery that the outer query rejects are not locked.
-            let (below, above) = predicates.into_iter().partition(|p| !p.is_volatile());
-            let input = Box::new(push_down(*input, below));
-            filtered(Op::LockRows { input, table, key_column, strength, wait }, above)
-        }
-        Op::With { mut tables, input } => {
-            // Push nothing into a CTE, because another scan of it may need the rejected rows.
-            for table in &mut tables {
-                table.plan = push_down(std::mem::replace(&mut table.plan, Plan::single_row()), Vec::new());
-            }
-            let input = Box::new(push_down(*input, predicates));
-            Plan { op: Op::With { tables, input }, schema }
-        }
-        leaf @ (Op::Values { .. }
-        | Op::Scan { .. }
-        | Op::TreeScan { .. }
-        | Op::SystemScan { .. }
-        | Op::FunctionScan { .. }
-        | Op::CteScan { .. }) => filtered(leaf, predicates),
+        _ => false,
     }
 }
 
-fn push_into_join(
-    mut kind: JoinKind,
-    left: Plan,
-    right: Plan,
-    on: Vec<Scalar>,
-    predicates: Vec<Scalar>,
-    schema: Vec<crate::plan::OutputColumn>,
-) -> Plan {
-    let (width, end) = (left.schema.len(), left.schema.len() + right.schema.len());
-    // A predicate that rejects NULLs on the right side turns a left join into an inner join.
-    if kind == JoinKind::Left && predicates.iter().any(|p| rejects_nulls(p, width, end)) {
-        kind = JoinKind::Inner;
+fn relabels_columns(cx: &Context<'_>, predicate: &Scalar) -> bool {
+    predicate.any(&mut |part| matches!(part, Scalar::Column { .. }) && plain_column(cx, part).is_none())
+}
+
+fn push_into_join(cx: &Context<'_>, mut plan: IdPlan, mut predicates: Vec<Scalar>) -> IdPlan {
+    outer_join_reduction::reduce(cx, &mut plan, &predicates);
+    if let Some(anti_join) = outer_join_reduction::to_anti_join(cx, &mut plan, &mut predicates) {
+        return push_down(cx, anti_join, predicates);
     }
-    let (mut below_left, mut below_right, mut both, mut above) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let inner = kind == JoinKind::Inner;
-    let semi = matches!(kind, JoinKind::Semi | JoinKind::Anti);
+    let Op::Join { mut kind, mut left, mut right, on } = plan.op else { unreachable!("the plan is a join") };
+    if kind == JoinKind::Right {
+        (kind, left, right) = (JoinKind::Left, right, left);
+    }
+    let (mut for_left, mut for_right, mut both, mut above) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for p in predicates {
-        let left_only = within_columns(&p, 0, width);
-        match () {
-            () if p.is_volatile() => above.push(p),
-            () if left_only && (inner || semi || kind == JoinKind::Left) => below_left.push(p),
-            () if inner && within_columns(&p, width, end) => below_right.push(p),
-            () if inner => both.push(p),
-            () => above.push(p),
+        match kind {
+            _ if p.is_volatile() => above.push(p),
+            JoinKind::Full => above.push(p),
+            _ if reads_only(&p, &left.schema) => for_left.push(p),
+            JoinKind::Inner if reads_only(&p, &right.schema) => for_right.push(p),
+            JoinKind::Inner => both.push(p),
+            _ => above.push(p),
         }
     }
-    for p in simplify::normalize_conjuncts(on) {
-        match () {
-            () if p.is_volatile() => both.push(p),
-            () if within_columns(&p, 0, width)
-                && (inner || matches!(kind, JoinKind::Semi | JoinKind::Right)) =>
-            {
-                below_left.push(p);
-            }
-            () if within_columns(&p, width, end) && !matches!(kind, JoinKind::Right | JoinKind::Full) => {
-                below_right.push(p)
-            }
-            () => both.push(p),
+    let filters_left = matches!(kind, JoinKind::Inner | JoinKind::Semi);
+    let filters_right = kind != JoinKind::Full;
+    for p in normalize(cx, on) {
+        match p.is_volatile() {
+            false if filters_left && reads_only(&p, &left.schema) => for_left.push(p),
+            false if filters_right && reads_only(&p, &right.schema) => for_right.push(p),
+            _ => both.push(p),
         }
     }
-    below_right.iter_mut().for_each(|p| p.map_columns(&mut |i| i - width));
-    let left = Box::new(push_down(left, below_left));
-    let right = Box::new(push_down(right, below_right));
-    Plan { op: Op::Join { kind, left, right, on: both }, schema }.filter(above)
-}
-
-/// Returns true if an expression reads only the given columns.
-fn uses_only(scalar: &Scalar, columns: &[Scalar]) -> bool {
-    let mut inside = true;
-    scalar.for_each_column(&mut |i| {
-        inside &= columns.iter().any(|c| matches!(c, Scalar::Column { index, .. } if *index == i));
-    });
-    inside
-}
-
-/// Returns true if an expression reads only columns in `start..end`. Unless `start` is 0, it must
-/// read at least one.
-pub fn within_columns(scalar: &Scalar, start: usize, end: usize) -> bool {
-    let mut inside = true;
-    let mut count = 0;
-    scalar.for_each_column(&mut |i| {
-        inside &= (start..end).contains(&i);
-        count += 1;
-    });
-    inside && (count > 0 || start == 0)
-}
-
-/// Returns true if a predicate cannot be true when all columns in `start..end` are NULL.
-fn rejects_nulls(predicate: &Scalar, start: usize, end: usize) -> bool {
-    match predicate {
-        Scalar::Call { .. } | Scalar::Column { .. } => strict_in(predicate, start, end),
-        Scalar::Not(inner) => match &**inner {
-            Scalar::IsNull(operand) => strict_in(operand, start, end),
-            other => strict_in(other, start, end),
-        },
-        Scalar::InList { left, .. } => strict_in(left, start, end),
-        Scalar::And(items) => items.iter().any(|p| rejects_nulls(p, start, end)),
-        Scalar::Or(items) => items.iter().all(|p| rejects_nulls(p, start, end)),
-        _ => false,
+    if filters_left {
+        outer_join_reduction::reduce(cx, &mut left, &both);
     }
-}
-
-/// Returns true if an expression is NULL when all columns in `start..end` are NULL.
-fn strict_in(scalar: &Scalar, start: usize, end: usize) -> bool {
-    match scalar {
-        Scalar::Column { index, .. } => (start..end).contains(index),
-        Scalar::Call { function, args, .. } => {
-            function.strict && args.iter().any(|a| strict_in(a, start, end))
-        }
-        _ => false,
+    if filters_right {
+        outer_join_reduction::reduce(cx, &mut right, &both);
     }
+    push_down(cx, *left, for_left).join(kind, push_down(cx, *right, for_right), both).filter(above)
 }

@@ -1,0 +1,86 @@
+//! The costs of operators. A node's total cost is stored in it. Its startup cost, which LIMIT does
+//! not reduce, follows from the totals of the nodes below it.
+
+use crate::plan::physical::{Node, Op, children};
+
+/// Cost of processing one row (PostgreSQL's `cpu_tuple_cost`).
+pub const CPU_TUPLE_COST: f64 = 0.01;
+/// Cost of evaluating one expression (PostgreSQL's `cpu_operator_cost`).
+pub const CPU_OPERATOR_COST: f64 = 0.0025;
+/// Cost of starting to read a key span, which takes a request to the leaseholder and a seek. This
+/// equals reading about 60 rows.
+pub const SPAN_REQUEST_COST: f64 = 1.5;
+/// Cost of one key in a batched point read.
+pub const POINT_READ_COST: f64 = 0.25;
+/// Penalty for a method that an `enable_*` setting turns off.
+pub const DISABLED_COST: f64 = 1e10;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Cost {
+    /// The part of `total` that is incurred before the first row.
+    pub startup: f64,
+    pub total: f64,
+}
+
+impl Cost {
+    pub fn of(node: &Node) -> Cost {
+        Cost { startup: startup_cost(node), total: node.cost }
+    }
+
+    /// Adds work that is done before the first row, and work that is spread over all rows.
+    pub fn plus(self, startup: f64, running: f64) -> Cost {
+        Cost { startup: self.startup + startup, total: self.total + startup + running }
+    }
+
+    /// Returns the cost of producing a fraction of the rows.
+    pub fn for_fraction(self, fraction: f64) -> f64 {
+        self.startup + (self.total - self.startup) * fraction
+    }
+}
+
+/// Returns the fraction of `rows` that a limit lets through.
+pub fn limit_fraction(limit: Option<f64>, rows: f64) -> f64 {
+    limit.map_or(1.0, |limit| (limit / rows.max(1.0)).min(1.0))
+}
+
+/// Returns the cost of a node's first `limit` rows.
+pub fn cost_of_rows(node: &Node, limit: Option<f64>) -> f64 {
+    Cost::of(node).for_fraction(limit_fraction(limit, node.rows))
+}
+
+/// Returns the cost of finding out whether a node has a row. A filter may reject every row, so a
+/// full scan is assumed to get halfway.
+pub fn existence_cost(node: &Node) -> f64 {
+    cost_of_rows(node, Some(if has_full_scan(node) { (node.rows / 2.0).max(1.0) } else { 1.0 }))
+}
+
+/// Returns true if a plan reads some relation without a key condition.
+pub fn has_full_scan(node: &Node) -> bool {
+    match &node.op {
+        Op::TableScan { access, .. } => !access.is_keyed(),
+        Op::CteScan { .. } | Op::SystemScan { .. } => true,
+        _ => children(node).into_iter().any(has_full_scan),
+    }
+}
+
+/// Returns the cost of sorting, if only the first `limit` rows are needed.
+pub fn sort_cost(rows: f64, limit: Option<f64>) -> f64 {
+    rows * CPU_OPERATOR_COST * (1.0 + 2.0 * (limit.unwrap_or(rows).min(rows) + 2.0).log2())
+}
+
+/// Returns the cost incurred before the first row is returned.
+pub fn startup_cost(node: &Node) -> f64 {
+    let cost = match &node.op {
+        Op::Sort { .. } | Op::Aggregate { is_sorted: false, .. } | Op::SetOp { .. } => node.cost,
+        Op::TableScan { .. } if node.cost >= DISABLED_COST => DISABLED_COST,
+        Op::TableScan { access, .. } if access.is_keyed() => 0.3,
+        Op::HashJoin { left, right, .. } | Op::NestedLoopJoin { left, right, .. } => {
+            startup_cost(left) + right.cost + right.rows * CPU_TUPLE_COST
+        }
+        Op::Apply { input, subplan, slots, .. } if slots.is_empty() => startup_cost(input) + subplan.cost,
+        Op::Append { inputs, order, .. } if order.is_empty() => inputs.first().map_or(0.0, startup_cost),
+        _ => children(node).into_iter().map(startup_cost).sum(),
+    };
+    // An empty sum is negative zero, which EXPLAIN would print with its sign.
+    cost.min(node.cost).abs()
+}

@@ -1,0 +1,100 @@
+//! Plans LIMIT, and tells the operators below it how many rows it can use.
+
+use cairn_sql_expr::Scalar;
+use cairn_sql_parser::ast::LockWait;
+use cairn_sql_types::{Datum, TypeKind};
+
+use super::{Path, PhysicalPlanner};
+use crate::optimize::access::RequiredProperties;
+use crate::optimize::columns::{IdPlan, all_to_positions};
+use crate::optimize::cost::operators::cost_of_rows;
+use crate::plan::logical::Op as Logical;
+use crate::plan::physical::{JoinKind, Node, Op};
+
+/// Scan limit hint for a locking query that probably needs only a few rows.
+const LOCKING_SCAN_ROWS: u64 = 16;
+/// Assumed value of a LIMIT or OFFSET that is not known at planning time.
+const DEFAULT_LIMIT: f64 = 100.0;
+
+impl PhysicalPlanner<'_> {
+    pub(super) fn limit(&self, plan: &IdPlan) -> Path {
+        let Logical::Limit { input, limit, offset, ties } = &plan.op else {
+            unreachable!("the plan is a limit")
+        };
+        let estimate = |count: &Option<Scalar>| match self.cx.estimator().value(count.as_ref()?) {
+            Some(value) => value.as_i64().map(|count| count.max(0) as f64),
+            None => Some(DEFAULT_LIMIT),
+        };
+        let returned = estimate(limit);
+        let read = returned.map(|rows| rows + estimate(offset).unwrap_or(0.0));
+        let bound = row_bound(limit, offset);
+        let mut path = match (&bound, read) {
+            (Some(bound), Some(read)) => self.build_bounded(input, bound, read),
+            _ => self.build(input, &RequiredProperties::first_rows(read)),
+        };
+        if let Some(rows) = bound.as_ref().and_then(constant_count).filter(|_| ties.is_empty()) {
+            push_limit(&mut path.node, rows as u64);
+            path.node = self.late_columns(path.node);
+        } else if limit.is_some() {
+            limit_locking_scan(&mut path.node, false);
+        }
+        let rows = returned.map_or(path.node.rows, |rows| rows.min(path.node.rows));
+        let saved = path.node.cost - cost_of_rows(&path.node, read);
+        let (limit, offset, ties) = (limit.clone(), offset.clone(), all_to_positions(ties, &path.columns));
+        path.then(self.cx, &[], -saved, |input, _| Op::Limit { input, limit, offset, ties }).with_rows(rows)
+    }
+}
+
+/// Returns an expression for the sum of LIMIT and OFFSET, if there is a simple one.
+fn row_bound(limit: &Option<Scalar>, offset: &Option<Scalar>) -> Option<Scalar> {
+    let limit = limit.as_ref().filter(|limit| !limit.is_volatile())?;
+    let Some(offset) = offset else { return Some(limit.clone()) };
+    Some(count_expr(constant_count(limit)?.saturating_add(constant_count(offset)?)))
+}
+
+fn constant_count(count: &Scalar) -> Option<i64> {
+    let Scalar::Const { value, .. } = count else { return None };
+    Some(value.as_i64()?.max(0))
+}
+
+fn count_expr(count: i64) -> Scalar {
+    Scalar::constant(Datum::Int8(count), TypeKind::Int8)
+}
+
+/// Pushes a row limit down to sorts and scans, through operators that return at least one row for
+/// each input row.
+fn push_limit(node: &mut Node, wanted: u64) {
+    match &mut node.op {
+        Op::Sort { limit, .. } | Op::TableScan { limit, .. } => *limit = Some(wanted),
+        // With SKIP LOCKED, the number of rows that will be skipped is unknown.
+        Op::LockRows { wait: LockWait::SkipLocked, .. } => limit_locking_scan(node, false),
+        Op::Project { input, .. }
+        | Op::LockRows { input, .. }
+        | Op::With { input, .. }
+        | Op::Apply { input, .. }
+        | Op::Conditional { input, .. }
+        | Op::LookupJoin { kind: JoinKind::Left, left: input, .. }
+        | Op::LateralJoin { kind: JoinKind::Left, left: input, .. }
+        | Op::NestedLoopJoin { kind: JoinKind::Left, left: input, .. } => push_limit(input, wanted),
+        // The first rows of a cross join use only the first rows of the side that it materializes.
+        Op::NestedLoopJoin { kind: JoinKind::Inner, right, on: None, .. } if right.rows > wanted as f64 => {
+            push_limit(right, wanted);
+            let limit = Some(count_expr(wanted as i64));
+            right.op = Op::Limit { input: right.clone(), limit, offset: None, ties: Vec::new() };
+            right.rows = wanted as f64;
+        }
+        Op::Append { inputs, .. } => inputs.iter_mut().for_each(|input| push_limit(input, wanted)),
+        _ => {}
+    }
+}
+
+/// Makes a scan below LockRows read in small batches, because rows are locked one by one only until
+/// there are enough.
+fn limit_locking_scan(node: &mut Node, locks: bool) {
+    match &mut node.op {
+        Op::TableScan { limit, .. } if locks => *limit = Some(LOCKING_SCAN_ROWS),
+        Op::LockRows { input, .. } => limit_locking_scan(input, true),
+        Op::Project { input, .. } => limit_locking_scan(input, locks),
+        _ => {}
+    }
+}

@@ -1,0 +1,57 @@
+//! Plans INSERT, UPDATE, DELETE and MERGE.
+
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_expr::Scalar;
+
+use super::{Path, PhysicalPlanner};
+use crate::optimize::columns::{IdPlan, all_to_positions, to_positions};
+use crate::plan::logical::Op as Logical;
+use crate::plan::physical::{Assignment, Op};
+
+impl PhysicalPlanner<'_> {
+    pub(super) fn modify(&self, plan: &IdPlan, source: &IdPlan) -> Path {
+        let (input, row) = (Box::new(self.build_node(source)), &source.schema);
+        let (rows, cost) = (input.rows, input.cost + input.rows);
+        // RETURNING is evaluated on the changed row followed by the input's extra columns, without
+        // the encoded key between them.
+        let without_key = |returning: &Option<Vec<Scalar>>, table: &TableDesc| {
+            let mut exprs = all_to_positions(returning.as_ref()?, row);
+            for expr in &mut exprs {
+                expr.map_columns(&mut |i| if i > table.columns.len() { i - 1 } else { i });
+            }
+            Some(exprs)
+        };
+        let op = match &plan.op {
+            Logical::Insert { table, values, on_conflict, returning, view_checks, .. } => Op::Insert {
+                table: table.clone(),
+                input,
+                values: all_to_positions(values, row),
+                on_conflict: on_conflict
+                    .clone()
+                    .map(|conflict| conflict.map_plans(|plan| self.build_node(&plan))),
+                returning: returning.clone(),
+                view_checks: view_checks.clone(),
+            },
+            Logical::Update { table, assignments, returning, view_checks, .. } => Op::Update {
+                table: table.clone(),
+                input,
+                assignments: assignments
+                    .iter()
+                    .map(|a| Assignment { column: a.column, value: to_positions(&a.value, row) })
+                    .collect(),
+                returning: without_key(returning, table),
+                view_checks: view_checks.clone(),
+            },
+            Logical::Delete { table, returning, .. } => {
+                Op::Delete { table: table.clone(), input, returning: without_key(returning, table) }
+            }
+            Logical::Merge { table, clauses, .. } => {
+                let mut clauses = clauses.clone();
+                clauses.iter_mut().flat_map(|c| c.scalars_mut()).for_each(|s| *s = to_positions(s, row));
+                Op::Merge { table: table.clone(), input, clauses }
+            }
+            _ => unreachable!("the plan modifies rows"),
+        };
+        Path::new(self.cx, op, &plan.schema, rows, cost)
+    }
+}
