@@ -22,6 +22,7 @@ mod postgresql;
 #[allow(dead_code, reason = "shared with tests that need more of it")]
 mod process;
 mod random;
+mod row_counts;
 mod script;
 mod session;
 mod shards;

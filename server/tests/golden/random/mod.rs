@@ -10,6 +10,7 @@
 
 mod ddl;
 mod dml;
+mod joins;
 mod query;
 mod schema;
 mod shrink;
