@@ -200,6 +200,10 @@ impl Txn {
 
     /// Returns whether the caller should use [`Txn::defer_locks`].
     pub fn should_defer_locks(&self) -> bool {
+        if self.lock_prefetch.is_some() {
+            // The request that carries them may wait (invariant `no-wait-with-unused-locks`).
+            return false;
+        }
         if self.db.is_multi_shard() {
             // A REPEATABLE READ snapshot would be acquired before the locks are taken, and could
             // not be replaced.
@@ -275,7 +279,7 @@ impl Txn {
 
     /// Chooses the shard for a weak lock. If the transaction already holds a lock on the object, it
     /// uses the same shard; elsewhere it might queue behind a request that is waiting for it.
-    fn shard_for_weak_lock(&self, key: &[u8], hash: KeyHash) -> RangeId {
+    pub(crate) fn shard_for_weak_lock(&self, key: &[u8], hash: KeyHash) -> RangeId {
         let holder = self.participants.find_first(|state| state.locks.find(key, hash).is_some());
         holder.unwrap_or(self.participants.current()).shard_id
     }
@@ -287,6 +291,7 @@ impl Txn {
         strength: LockStrength,
     ) -> Result<(), TxnError> {
         self.check_may_lock(strength, 0)?;
+        self.release_unused_locks().await?;
         let (hash, current) = (KeyHash::of(key), self.current_shard());
         let mut shard_ids = BTreeSet::new();
         if self.db.is_strong_lock(key, strength) {

@@ -34,7 +34,7 @@ use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::state::buffer::{BufferEntry, BufferedValue, Values};
 use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::txn::check_size;
-use crate::{Isolation, LockStrength, Txn, TxnError};
+use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Txn, TxnError};
 
 /// Bytes of each command reserved for framing and the transaction record.
 const COMMAND_MARGIN: usize = 16 << 10;
@@ -206,8 +206,12 @@ impl Txn {
         if matches!(outcome, Err(TxnError::Retry { .. }))
             && self.options.isolation != Isolation::RepeatableRead
         {
+            let (strength, kind) = (LockStrength::Exclusive, LockKind::Row);
+            self.expect_locks(
+                rows.iter().map(|(key, _)| ExpectedLock { key: key.clone(), strength, kind }).collect(),
+            );
             for (key, _) in &rows {
-                self.lock_row(key, LockStrength::Exclusive).await?;
+                self.lock_row(key, strength).await?;
             }
         }
         outcome
@@ -227,6 +231,7 @@ impl Txn {
                 self.verified_keys.delete(key, self.write_seq);
             }
         }
+        self.release_unused_locks().await?;
         self.commit_no_earlier_than(self.statement.started_at);
         self.flush_buffer(false).await?;
         self.update_read_points();

@@ -2,6 +2,7 @@
 //! buffered writes, read set and held locks are in [`crate::state`].
 //!
 //! - [`read`]: point reads and scans, merged with the transaction's own writes
+//! - [`batch`]: one request per shard for the reads and locks of many rows
 //! - [`span_reader`]: parallel scans of large spans
 //! - [`references`]: existence checks for foreign keys
 //! - [`follower`]: reads from a replica without the lease
@@ -15,6 +16,7 @@
 //! - [`disk_full`]: refuses writes while a node is short of disk space
 //! - [`counters`]: counters that roll back with savepoints
 
+pub(crate) mod batch;
 pub(crate) mod catalog;
 pub mod commit;
 pub mod contention_queue;

@@ -79,7 +79,7 @@ impl Txn {
 
     /// Like [`Txn::route_to_shard`], but also invalidates the snapshot if the shard has since
     /// gained keys from a shard whose clock may have been ahead.
-    fn route_for_access(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
+    pub(crate) fn route_for_access(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
         self.route_to_shard(shard_id)?;
         let may_miss =
             !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
@@ -166,6 +166,24 @@ impl Txn {
         }
         self.participants.current_mut().is_snapshot_valid = true;
         Ok(ts)
+    }
+
+    /// Advances the snapshot, in one step, until it is valid at the participants for `shard_ids`.
+    pub(crate) async fn validate_snapshot_at(&mut self, shard_ids: &[RangeId]) -> Result<(), TxnError> {
+        let mut sources: Vec<TimestampSource> = Vec::new();
+        for state in self.participants.iter() {
+            if !state.is_snapshot_valid && shard_ids.contains(&state.shard_id) {
+                sources.push((state.shard_id, Vec::new()));
+            }
+        }
+        if !sources.is_empty() {
+            let ts = self.get_max_timestamp(|_| sources.clone()).await?;
+            self.refresh_all_participants(ts).await?;
+            for state in self.participants.iter_mut() {
+                state.is_snapshot_valid |= shard_ids.contains(&state.shard_id);
+            }
+        }
+        Ok(())
     }
 
     /// Pins a snapshot that cannot move at all shards, because any of them may be read much later.

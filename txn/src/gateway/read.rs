@@ -40,7 +40,7 @@ impl Txn {
             let keep_going = match self.buffered(key) {
                 Some(written) => row(position, written.value().map(|value| &value[..])),
                 None => {
-                    let exists = self.read_point(key, &keys[position + 1..]).await?;
+                    let exists = self.read_point(key, &keys[position..]).await?;
                     row(position, exists.then_some(&self.scratch[..]))
                 }
             };
@@ -49,6 +49,12 @@ impl Txn {
             }
         }
         Ok(keys.len())
+    }
+
+    /// Marks the following point reads and scans as speculative, or ends that. Speculative reads are
+    /// not recorded, so their results may be used only to predict keys (`gateway::batch`).
+    pub fn set_speculative_reads(&mut self, enabled: bool) {
+        self.statement.reads_speculatively = enabled;
     }
 
     /// [`Txn::get_locked`] with an exclusive lock.
@@ -80,6 +86,9 @@ impl Txn {
 
     /// Locks a key that is about to be inserted, and returns whether it already exists.
     pub async fn is_duplicate_key(&mut self, key: &[u8]) -> Result<bool, TxnError> {
+        if self.statement.defers_unique_checks && Box::pin(self.try_defer_unique_check(key)).await? {
+            return Ok(false);
+        }
         // As in PostgreSQL, a duplicate is reported regardless of the snapshot.
         let is_strict = std::mem::take(&mut self.options.is_strict);
         let found = self.get_newest(key).await;
@@ -114,9 +123,9 @@ impl Txn {
     /// still exist at commit. Does not wait for transactions that have locked the row without
     /// deleting it.
     pub async fn get_to_insert(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
-        // Route first, so that the locks are counted at the shard that gets this one.
+        // Route first, so that the lock is looked up at the shard that owns the key.
         self.route_to_key(key)?;
-        let held = self.participants.current().locks.row_lock_count();
+        let was_held = self.holds_used_lock(key);
         let timeout = self.set_lock_timeout(Some(Duration::ZERO));
         let found = self.get_newest(key).await;
         self.set_lock_timeout(timeout);
@@ -126,7 +135,7 @@ impl Txn {
                 let found = self.get_newest_locked(key, LockStrength::KEY_SHARE).await?;
                 if found.is_none() {
                     // Another transaction is inserting the key, and may roll back.
-                    if self.participants.current().locks.row_lock_count() > held {
+                    if !was_held {
                         self.unlock(key, None).await?;
                     }
                     self.get_newest(key).await?
@@ -138,7 +147,10 @@ impl Txn {
         };
         let is_own = self.intents.is_some() || self.buffer.get(key, SeqNum::MAX).is_some();
         // Keep a lock that was already held, possibly from an earlier attempt of this statement.
-        let should_unlock = !is_own && self.participants.current().locks.row_lock_count() > held;
+        let should_unlock = !is_own && !was_held;
+        if found.is_some() && should_unlock && !is_shared && self.unlock_existing_later(key) {
+            return Ok(found);
+        }
         // A shared lock records no observed version, and it may be released early, so record the
         // key's existence.
         if found.is_some() && (should_unlock || is_shared) {
@@ -269,6 +281,9 @@ impl Txn {
             resume = Some(if scan.reverse { part.start } else { part.end });
         }
         self.rows_since_yield += rows;
+        if self.statement.reads_speculatively {
+            return Ok(resume);
+        }
         self.statement.has_read = true;
         let (start, end) = match &resume {
             Some(at) if scan.reverse => (at, &scan.end),
@@ -289,18 +304,20 @@ impl Txn {
         Ok(resume)
     }
 
-    /// Reads an unbuffered key into the scratch buffer, and returns whether it exists. `following`
-    /// are keys that are likely to be read next.
-    async fn read_point(&mut self, key: &[u8], following: &[Bytes]) -> Result<bool, TxnError> {
+    /// Reads an unbuffered key into the scratch buffer, and returns whether it exists. `batch` is
+    /// empty, or has this key and those that are likely to be read next.
+    async fn read_point(&mut self, key: &[u8], batch: &[Bytes]) -> Result<bool, TxnError> {
         self.route_to_key(key)?;
-        let following = self.prefix_in_shard(following, self.current_shard());
+        if batch.len() > 1 && self.needs_fetch(key, self.current_snapshot()) {
+            Box::pin(self.prefetch_points(batch, None)).await?;
+        }
         let (hash, at) = (KeyHash::of(key), self.next_read_ts().await?);
         let TxnParts { participant, ctx, scratch, .. } = self.parts();
-        let found = participant.read(&ctx, (key, hash), at, following, scratch).await?;
+        let found = participant.read(&ctx, (key, hash), at, scratch).await?;
         if at.is_zero() {
             self.adopt_snapshot(found.read_ts)?;
         }
-        if !found.is_own {
+        if !found.is_own && !self.statement.reads_speculatively {
             self.statement.has_read = true;
             if self.tracks_reads() {
                 self.participants.current_mut().reads.add_point(key, hash, found.slot_version);

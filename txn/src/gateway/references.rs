@@ -102,14 +102,34 @@ impl Txn {
             .iter()
             .filter_map(|position| Some((locks.get(*position)?.clone(), LockStrength::Share)))
             .collect();
+        if !locks.is_empty() {
+            self.release_unused_locks().await?;
+        }
+        if self.statement.defers_unique_checks && self.db.is_multi_shard() {
+            // They come first, and may be at another shard.
+            self.take_deferred_locks(true).await?;
+        }
+        for (position, exists) in unverified.into_iter().zip(self.read_references(&to_check, locks).await?) {
+            found[position] = exists;
+        }
+        Ok(found)
+    }
+
+    /// Implements [`Txn::check_references`] for keys that are not verified yet; at least one.
+    pub(crate) async fn read_references(
+        &mut self,
+        to_check: &[Bytes],
+        locks: Vec<(Bytes, LockStrength)>,
+    ) -> Result<Vec<bool>, TxnError> {
+        let mut found = vec![false; to_check.len()];
         let are_locked = locks.len() == to_check.len();
         let now = if self.db.is_multi_shard() {
             Box::pin(self.lock_objects_by_shard(locks)).await?;
             // This is above every commit of the previous lock holders at those shards.
-            Box::pin(self.get_timestamp_for_keys(&to_check)).await?
+            Box::pin(self.get_timestamp_for_keys(to_check)).await?
         } else {
             let TxnParts { participant, ctx, locks: held, .. } = self.parts();
-            participant.lock_to_read(&ctx, held, locks, &to_check).await?
+            participant.lock_to_read(&ctx, held, locks, to_check).await?
         };
         for (number, key) in to_check.iter().enumerate() {
             self.maybe_yield(1).await;
@@ -119,16 +139,18 @@ impl Txn {
             }
             let (hash, seen) = (KeyHash::of(key), self.statement.read_seq);
             self.route_to_key(key)?;
-            let following = self.prefix_in_shard(&to_check[number + 1..], self.current_shard());
+            if number + 1 < to_check.len() && self.needs_fetch(key, Some(now)) {
+                Box::pin(self.prefetch_points(&to_check[number..], Some(now))).await?;
+            }
             let TxnParts { participant, ctx, scratch, reads, .. } = self.parts();
-            let read = participant.read(&ctx, (key, hash), now, following, scratch).await?;
+            let read = participant.read(&ctx, (key, hash), now, scratch).await?;
             if read.exists && !read.is_own {
                 reads.add_referenced(key, hash, read.slot_version);
             }
             if read.exists && (read.is_own || are_locked) {
                 self.verified_keys.add(key.clone(), hash, seen);
             }
-            found[unverified[number]] = read.exists;
+            found[number] = read.exists;
         }
         Ok(found)
     }

@@ -123,6 +123,11 @@ impl CatalogCommitCounter {
         expected.lease == self.lease && self.counts_excluding(node) == (expected.count, 0)
     }
 
+    /// Returns the number of finished and of in-flight commits by `node` itself.
+    pub fn own_commits(&self, node: NodeId) -> (u64, u64) {
+        self.counts.lock().get(&node).map_or((0, 0), |count| (count.commits, count.in_flight))
+    }
+
     /// Waits until no commit is in flight, and returns the version for the gateway of `node`.
     pub async fn stable(&self, node: NodeId) -> CatalogVersion {
         loop {

@@ -4,6 +4,8 @@
 //! functions that the local gateway calls. Sequenced requests run within their remote transaction
 //! ([`super::remote_txn`]), which orders and deduplicates them.
 
+mod batch;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -122,6 +124,7 @@ impl Leaseholder {
             lease: if is_registered { self.lease.sequence } else { 0 },
             gc_threshold: self.gc_threshold().0,
             catalog_commit_count: self.catalog_commits.version(node).count,
+            own_catalog_commits: self.catalog_commits.own_commits(node).0,
             is_multi_shard: self.keys.is_some(),
             keys_gained_at: self.keys_gained_at.0,
             body: Some(result.unwrap_or_else(|error| ResponseBody::Failed(error.into()))),
@@ -195,7 +198,10 @@ impl Leaseholder {
         let Request { gateway, txn, expected_catalog, objects, body: Some(body), .. } = request else {
             return Err(malformed());
         };
-        if self.keys.as_ref().is_some_and(|keys| !keys.contains_request(&body))
+        if self
+            .keys
+            .as_ref()
+            .is_some_and(|keys| !keys.contains_request(&body) || !self.owns_batch(&body, objects.as_ref()))
             && !injected!(self.faults, serve_unowned_keys)
         {
             // A range has moved to another shard, and the gateway does not know yet.
@@ -208,6 +214,7 @@ impl Leaseholder {
         let sees_own_intents = match &body {
             RequestBody::Get(points) => !is_sequenced && points.own.is_some(),
             RequestBody::Scan(chunk) => chunk.own.is_some(),
+            RequestBody::ScanBatch(batch) => batch.own.is_some(),
             RequestBody::Refresh(refresh) => refresh.has_intents,
             _ => false,
         };
@@ -223,6 +230,9 @@ impl Leaseholder {
             }
             RequestBody::Get(points) if !is_sequenced => self.handle_get(points, holder, &no_cancel).await,
             RequestBody::Scan(chunk) => self.handle_scan(chunk, holder, &no_cancel).await,
+            RequestBody::ScanBatch(batch) => {
+                Box::pin(self.handle_scan_batch(batch, holder, &no_cancel)).await
+            }
             RequestBody::Refresh(refresh) => self.handle_refresh(refresh, holder, &no_cancel).await,
             RequestBody::GetTimestamp(_) | RequestBody::GetTimestampForSpans(_) => {
                 let ts = self.get_timestamp().await?;
@@ -551,6 +561,7 @@ impl Leaseholder {
         let taken = match body {
             _ if prepared.is_err() => prepared.map(|()| DONE),
             RequestBody::Lock(lock) => self.handle_lock(ctx, lock).await,
+            RequestBody::LockBatch(batch) => Box::pin(self.handle_lock_batch(ctx, batch)).await,
             RequestBody::Get(points) => {
                 self.handle_get(points, ctx.txn.holder(), ctx.wait_policy.cancel).await
             }
@@ -660,11 +671,24 @@ impl Leaseholder {
         ctx: &mut SequencedContext<'_>,
         objects: ObjectLocks,
     ) -> Result<(), TxnError> {
-        for lock in objects.locks {
-            let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
-            self.lock_for_txn(ctx, lock.key, hash, strength).await?;
+        let (node, ObjectLocks { locks, expected_catalog, own_catalog_commits }) = (ctx.node, objects);
+        let check_catalog = || {
+            if own_catalog_commits.is_some_and(|count| self.catalog_commits.own_commits(node) != (count, 0)) {
+                return Err(TxnError::StaleCatalog);
+            }
+            self.check_catalog_version(node, expected_catalog.map(CatalogVersion::from))
+        };
+        for lock in locks {
+            if lock.must_be_absent {
+                // A stale plan must not report a duplicate. The table locks precede the keys.
+                check_catalog()?;
+                Box::pin(self.lock_absent_key(ctx, lock.key, lock.strength)).await?;
+            } else {
+                let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
+                self.lock_for_txn(ctx, lock.key, hash, strength).await?;
+            }
         }
-        self.check_catalog_version(ctx.node, objects.expected_catalog.map(CatalogVersion::from))
+        check_catalog()
     }
 
     async fn lock_for_txn(

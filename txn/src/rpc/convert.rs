@@ -66,7 +66,7 @@ impl TryFrom<&WireTxnIdentity> for TxnIdentity {
 
 impl ObjectLock {
     pub fn new(key: Bytes, strength: LockStrength) -> ObjectLock {
-        ObjectLock { key, strength: strength.to_wire() }
+        ObjectLock { key, strength: strength.to_wire(), must_be_absent: false }
     }
 
     /// Decodes the lock strength.

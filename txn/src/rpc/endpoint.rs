@@ -398,6 +398,7 @@ fn is_cheap(request: &Request) -> bool {
         Some(RequestBody::AddReads(stage)) => are_points(&stage.reads),
         Some(
             RequestBody::Lock(_)
+            | RequestBody::LockBatch(_)
             | RequestBody::Get(_)
             | RequestBody::GetTimestamp(_)
             | RequestBody::GetTimestampForSpans(_),

@@ -16,6 +16,9 @@ pub use crate::proto::{
     ValidateRequest, WaitQueues, WireCatalogVersion, WireCause, WireCheckedSpan, WireIsolation,
     WirePointRead, WireRetryReason, WireTxnIdentity, Write, WriteIntentsRequest,
 };
+pub use crate::proto::{
+    BatchedLock, LockBatchRequest, LockBatchResponse, ScanBatchRequest, ScanBatchResponse,
+};
 
 impl RequestBody {
     /// Returns whether this request ends its remote transaction.

@@ -130,7 +130,7 @@ pub use cairn_kv::env::NodeId;
 pub use message::*;
 
 /// The protocol version that this binary sends and accepts.
-pub const WIRE_VERSION: u32 = 15;
+pub const WIRE_VERSION: u32 = 16;
 
 /// Maximum size of an encoded request or response.
 pub const MAX_MESSAGE_BYTES: usize = (4 << 20) + (1 << 20);

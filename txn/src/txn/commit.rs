@@ -16,7 +16,21 @@ use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
 use crate::state::buffer::BufferEntry;
 use crate::{Db, TxnError};
 
+/// A committed transaction's place in the serial order of SERIALIZABLE transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SerialPosition {
+    /// The commit timestamp, or the snapshot if nothing was written.
+    pub ts: Timestamp,
+    /// A transaction without writes follows those that commit at its snapshot.
+    pub is_read_only: bool,
+}
+
 impl Txn {
+    /// Returns the transaction's place in the serial order, if it has committed.
+    pub fn serial_position(&self) -> Option<SerialPosition> {
+        self.serial_position
+    }
+
     /// Commits and returns the commit timestamp, or the read timestamp if nothing was written.
     /// After any error except `Ambiguous`, the transaction is rolled back.
     ///
@@ -31,12 +45,19 @@ impl Txn {
     /// Like [`Txn::commit`], but a conflict leaves the transaction open for [`Txn::restart`] or
     /// [`Txn::rollback`].
     pub async fn try_commit(&mut self) -> Result<Timestamp, TxnError> {
+        let is_read_only = !self.has_writes();
         let result = match self.check_running() {
+            Ok(()) if self.statement.defers_unique_checks && self.snapshot.read_ts.is_zero() => {
+                Box::pin(self.commit_without_snapshot()).await
+            }
             Ok(()) => self.commit_writes().await,
             Err(canceled) => Err(canceled),
         };
         match &result {
-            Ok(_) => self.write_candidates.committed(),
+            Ok(ts) => {
+                self.serial_position = Some(SerialPosition { ts: *ts, is_read_only });
+                self.write_candidates.committed();
+            }
             Err(TxnError::Retry { .. }) if self.intents.is_none() => return result,
             // The leaseholder may be unreachable, so clean up in the background.
             Err(TxnError::Ambiguous(_)) if self.participants.current().participant.is_remote() => {}
@@ -90,6 +111,8 @@ impl Txn {
         self.snapshot.expected_catalog = None;
         self.snapshot.is_pending = true;
         self.deferred_locks = None;
+        self.lock_prefetch = None;
+        self.statement.defers_unique_checks = false;
         true
     }
 
@@ -101,7 +124,7 @@ impl Txn {
         }
     }
 
-    async fn commit_writes(&mut self) -> Result<Timestamp, TxnError> {
+    pub(crate) async fn commit_writes(&mut self) -> Result<Timestamp, TxnError> {
         if self.has_writes() && !self.commit_floor().is_zero() {
             // Requests carry this clock, so every leaseholder's clock passes the floor. That is
             // enough for commits that take the current time, such as those of intents.
@@ -120,7 +143,7 @@ impl Txn {
         if self.buffer.is_empty() && must_recheck_references && self.tracks_reads() {
             Box::pin(self.validate_references_at_snapshot()).await?;
         }
-        if self.db.is_multi_shard() {
+        if self.db.is_multi_shard() && !self.commits_with_locks() {
             return Box::pin(self.commit_multi_shard()).await;
         }
         if self.buffer.is_empty() {

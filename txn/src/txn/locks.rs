@@ -75,6 +75,8 @@ impl Txn {
         /// Keys per request.
         const BATCH_SIZE: usize = 256;
         self.check_writable()?;
+        // A row that this selects must not be released later as unused.
+        self.release_unused_locks().await?;
         let seq = self.write_seq;
         let (mut found, mut at) = (Vec::new(), 0);
         while at < keys.len() && limit > 0 {
@@ -193,6 +195,9 @@ impl Txn {
         self.route_to_key(key)?;
         if self.deferred_locks.is_some() && since > 0 {
             Box::pin(self.assign_deferred_locks(true)).await?;
+        }
+        if self.lock_prefetch.is_some() {
+            Box::pin(self.prefetch_for_lock((key, hash), strength, reads)).await?;
         }
         self.lock_at_participant(key, hash, strength, since, reads).await
     }

@@ -34,6 +34,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_raft::store::FIRST_RANGE;
 
+use crate::gateway::batch::locks::LockPrefetch;
 use crate::gateway::catalog::{DeferredLocks, ShardSpans};
 use crate::gateway::commit::post_commit::PostCommit;
 use crate::gateway::contention_queue::WriteCandidates;
@@ -44,6 +45,7 @@ use crate::gateway::references::VerifiedKeys;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::state::buffer::{ReadPoints, WriteBuffer};
 use crate::{Db, LockStrength, TxnError};
+pub use commit::SerialPosition;
 pub(crate) use commit::new_txn_id;
 pub use options::{CancelToken, Isolation, TxnOptions};
 pub(crate) use participants::{ParticipantState, Participants};
@@ -58,7 +60,7 @@ pub use write::{MAX_KEY_BYTES, MAX_WRITE_BYTES};
 pub type Value = Bytes;
 
 /// A scan of `[start, end)`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Scan {
     /// Inclusive.
     pub start: Bytes,
@@ -81,6 +83,8 @@ pub struct Txn {
     min_commit_ts: Timestamp,
     /// In a multi-shard cluster, object locks that will be taken together with the next row lock.
     pub(crate) deferred_locks: Option<DeferredLocks>,
+    /// Set while the running statement expects locks ([`Txn::expect_locks`]).
+    pub(crate) lock_prefetch: Option<Box<LockPrefetch>>,
     /// The shards that existed when the transaction first requested a strong lock
     /// ([`crate::gateway::catalog`]).
     pub(crate) strong_lock_shards: Option<ShardSpans>,
@@ -115,6 +119,8 @@ pub struct Txn {
     timed_out_lock: Option<(Bytes, LockStrength)>,
     /// Work that the commit left for after the client's acknowledgement.
     post_commit: Option<PostCommit>,
+    /// Set once the transaction has committed.
+    serial_position: Option<SerialPosition>,
 }
 
 impl Txn {
@@ -129,6 +135,7 @@ impl Txn {
             statement: StatementState::default(),
             min_commit_ts: Timestamp::ZERO,
             deferred_locks: None,
+            lock_prefetch: None,
             strong_lock_shards: None,
             write_seq: 1,
             marks: Vec::new(),
@@ -146,6 +153,7 @@ impl Txn {
             early_conflict_checks: 0,
             timed_out_lock: None,
             post_commit: None,
+            serial_position: None,
         }
     }
 

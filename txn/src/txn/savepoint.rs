@@ -105,6 +105,7 @@ impl Txn {
     /// one, or completely.
     pub async fn rollback_to(&mut self, savepoint: Savepoint) -> Result<(), TxnError> {
         self.undo_writes(savepoint);
+        self.finish_expected_locks().await?;
         for rank in 0..self.participants.count() {
             // A switch exchanges only this rank with rank zero, so each participant is visited
             // once.

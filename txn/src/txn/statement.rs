@@ -67,6 +67,10 @@ pub(crate) struct StatementState {
     pub(crate) validates_scans: bool,
     /// Whether reads skip keys that are being committed ([`Txn::set_skip_locked_scan`]).
     pub(super) is_skip_locked_scan: bool,
+    /// See [`Txn::set_speculative_reads`].
+    pub(crate) reads_speculatively: bool,
+    /// See [`Txn::defer_unique_checks`].
+    pub(crate) defers_unique_checks: bool,
 }
 
 /// Whether statements currently run inside another statement, and what they see.
@@ -99,6 +103,9 @@ impl Txn {
             self.rebind();
         }
         self.participants.iter_mut().for_each(ParticipantState::end_statement);
+        self.participants.remotes_mut().for_each(|remote| remote.discard_batches());
+        self.lock_prefetch = None;
+        (self.statement.reads_speculatively, self.statement.defers_unique_checks) = (false, false);
         self.advance_command();
         self.statement.start_seq = self.statement.read_seq;
         self.read_points.0.clear();
@@ -288,6 +295,7 @@ impl Txn {
             Participant::Remote(remote) if remote.is_lost() => return Err(leaseholder_changed()),
             Participant::Remote(_) => {}
         }
+        self.finish_expected_locks().await?;
         self.participants.iter_mut().for_each(|state| state.reads.clear());
         // Keep the locks: they prevent the same conflict in the next attempt.
         self.undo_writes(Savepoint(self.statement.start_seq));
@@ -305,6 +313,11 @@ impl Txn {
             Isolation::RepeatableRead => Err(concurrent_update(b"")),
             Isolation::Serializable => self.advance_snapshot(None).await,
         }
+    }
+
+    /// Returns the number of statements that enclose the running one.
+    pub(crate) fn nesting_depth(&self) -> usize {
+        self.statement.outer_read_seqs.len()
     }
 
     fn save_read_state(&self) -> SavedReadState {

@@ -85,6 +85,8 @@ pub struct LeaseholderClient {
     unresponsive: Arc<Mutex<BTreeSet<NodeId>>>,
     /// The newest catalog version in any response.
     catalog_version: Mutex<CatalogVersion>,
+    /// The newest [`Response::own_catalog_commits`], with its lease.
+    own_catalog_commits: Mutex<CatalogVersion>,
     heartbeat_seq: AtomicU64,
     /// The oldest read timestamp and oldest transaction number in the last heartbeat.
     last_heartbeat: Mutex<(u64, u64)>,
@@ -207,6 +209,7 @@ impl LeaseholderClient {
             peers: Mutex::default(),
             unresponsive: Arc::default(),
             catalog_version: Mutex::default(),
+            own_catalog_commits: Mutex::default(),
             heartbeat_seq: AtomicU64::new(0),
             // In a cluster, start with an impossible state to force a first heartbeat. The
             // leaseholder then learns of this incarnation and cleans up after the previous one.
@@ -353,6 +356,11 @@ impl LeaseholderClient {
     /// Returns the newest catalog version in any response.
     pub fn catalog_version(&self) -> CatalogVersion {
         *self.catalog_version.lock()
+    }
+
+    /// Returns the newest count of this node's own catalog commits in any response.
+    pub(crate) fn own_catalog_commits(&self) -> CatalogVersion {
+        *self.own_catalog_commits.lock()
     }
 
     /// Waits until no abandoned commit of this gateway can still arrive. The catalog version does
@@ -769,6 +777,8 @@ impl LeaseholderClient {
         let catalog_version = CatalogVersion { lease: response.lease, count: response.catalog_commit_count };
         let before = {
             // Responses may arrive out of order.
+            let mut own = self.own_catalog_commits.lock();
+            *own = CatalogVersion { count: response.own_catalog_commits, ..catalog_version }.max(*own);
             let mut newest = self.catalog_version.lock();
             let before = *newest;
             *newest = catalog_version.max(before);
@@ -993,9 +1003,20 @@ impl RemoteTxnHandle {
         body: RequestBody,
         cancel: &CancelToken,
     ) -> Result<CommitStatus, TxnError> {
+        self.commit_with_locks(body, None, cancel).await
+    }
+
+    /// Like [`Self::commit`], but the leaseholder first takes the locks on `objects`.
+    pub async fn commit_with_locks(
+        &mut self,
+        body: RequestBody,
+        objects: Option<ObjectLocks>,
+        cancel: &CancelToken,
+    ) -> Result<CommitStatus, TxnError> {
+        assert!(objects.is_none() || !self.is_open(), "only a first request commits with locks");
         let is_commit = matches!(body, RequestBody::Commit(_));
         self.has_unanswered_commit = true;
-        let reply = self.send_next(body, None, None, cancel).await;
+        let reply = self.send_next(body, objects, None, cancel).await;
         self.has_unanswered_commit = matches!(reply, Err(RequestError::Unknown(_) | RequestError::Abandoned));
         let is_over = match &reply {
             Ok(_) | Err(RequestError::UnknownTxn) => true,

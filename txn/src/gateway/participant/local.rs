@@ -4,6 +4,7 @@
 //! The methods implement those of [`super::Participant`], which documents them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
@@ -18,7 +19,7 @@ use super::{
     ValidateParams, add_released_reads, is_in_batch,
 };
 use crate::gateway::commit::post_commit::PostCommit;
-use crate::leaseholder::commands::lock::SkipLockedParams;
+use crate::leaseholder::commands::lock::{LockGuard, SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::{IntentView, RowCallback, ScanChunk};
 use crate::leaseholder::commands::write_blocks::WriteBlocksArgs;
 use crate::leaseholder::commands::write_intents::WriteIntentsArgs;
@@ -211,6 +212,20 @@ impl LocalParticipant {
             taken.keep();
         }
         Ok(())
+    }
+
+    /// Locks a key if that needs no waiting. Returns false instead of an error, which
+    /// [`LocalParticipant::lock`] will report if the lock is needed.
+    pub(crate) async fn try_lock(
+        &self,
+        ctx: &RequestContext<'_>,
+        key: &Bytes,
+        hash: KeyHash,
+        strength: LockStrength,
+    ) -> bool {
+        let no_wait = WaitPolicy { timeout: Some(Duration::ZERO), ..ctx.wait_policy() };
+        let lock = self.leaseholder.lock(self.requester, self.holder.as_ref(), key, hash, strength, no_wait);
+        self.leaseholder.owns_key(key) && lock.await.map(|taken| taken.map(LockGuard::keep)).is_ok()
     }
 
     pub(crate) async fn lock_skip_locked(

@@ -305,20 +305,18 @@ impl Participant {
         }
     }
 
-    /// Reads a key at `at`. `following` are keys that are likely to be read next and may be
-    /// prefetched.
+    /// Reads a key at `at`.
     #[inline]
     pub(crate) async fn read(
         &mut self,
         ctx: &RequestContext<'_>,
         (key, hash): (&[u8], KeyHash),
         at: Timestamp,
-        following: &[Bytes],
         out: &mut Vec<u8>,
     ) -> Result<PointResult, TxnError> {
         match self {
             Participant::Local(local) => local.read(ctx, key, hash, at, out).await,
-            Participant::Remote(remote) => Box::pin(remote.read(ctx, key, at, following, out)).await,
+            Participant::Remote(remote) => Box::pin(remote.read(ctx, key, at, out)).await,
         }
     }
 

@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use crate::leaseholder::lease::lifecycle::GATEWAY_TIMEOUT;
 use crate::rpc::{
-    GatewayId, ObjectLock, OpenLock, OpenTxn, ReleasedLock, Request, RequestBody, ResponseBody, TxnRef,
-    WireTxnIdentity,
+    BatchedLock, GatewayId, ObjectLock, OpenLock, OpenTxn, ReleasedLock, Request, RequestBody, ResponseBody,
+    TxnRef, WireTxnIdentity,
 };
 use crate::state::held_locks::HeldLocks;
 use crate::strength::StrengthSet;
@@ -85,6 +85,8 @@ pub struct SentRequest {
     /// The keys that it locks or may lock, with `strength`.
     keys: Vec<Bytes>,
     strength: u32,
+    /// The locks of a batch request.
+    batch: Vec<BatchedLock>,
     /// The locks that it releases, each with the strengths retained.
     released: Vec<(Bytes, StrengthSet)>,
     /// The transaction's identity, if the request writes intents.
@@ -115,6 +117,10 @@ impl SentRequest {
                 Some(RequestBody::Lock(lock)) => lock.strength,
                 Some(RequestBody::LockSkipLocked(some)) => some.strength,
                 _ => 0,
+            },
+            batch: match &request.body {
+                Some(RequestBody::LockBatch(batch)) => batch.locks.clone(),
+                _ => Vec::new(),
             },
             released: match &request.body {
                 Some(RequestBody::Release(release)) => {
@@ -159,6 +165,16 @@ impl SentRequest {
                 let keys =
                     some.locked.iter().map(|one| (self.keys.get(one.position as usize), one.observed_ts));
                 keys.filter_map(|(key, observed_ts)| Some(lock(key?, observed_ts))).collect()
+            }
+            ResponseBody::LockBatch(batch) => {
+                let mut values = batch.values.iter();
+                let granted = self.batch.iter().take(batch.granted as usize).map(|lock| {
+                    let value = if lock.reads { values.next() } else { None };
+                    let observed_ts =
+                        value.filter(|value| !value.newer && !value.is_own).map(|value| value.ts);
+                    OpenLock { key: lock.key.clone(), strength: lock.strength, observed_ts }
+                });
+                granted.collect()
             }
             ResponseBody::Locked(locked) if !locked.newer && !locked.is_own => {
                 self.keys.iter().map(|key| lock(key, Some(locked.ts))).collect()
@@ -338,10 +354,11 @@ impl OpenTxns {
                 });
             }
         }
-        let objects = sent.objects.iter().map(|ObjectLock { key, strength }| OpenLock {
+        let objects = sent.objects.iter().map(|ObjectLock { key, strength, must_be_absent }| OpenLock {
             key: key.clone(),
             strength: *strength,
-            observed_ts: None,
+            // If the key has a tombstone, the transaction is not resumed, but retried.
+            observed_ts: must_be_absent.then_some(0),
         });
         for lock in objects.chain(sent.acquired_locks(response)) {
             if !open.locks.iter().rev().take(DEDUP_WINDOW).any(|known| *known == lock) {

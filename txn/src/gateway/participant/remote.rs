@@ -3,8 +3,10 @@
 //! transaction after a lease change is kept separately ([`super::open_txns`]).
 //!
 //! To save round trips, responses include data that is likely to be needed next, which is cached
-//! here: further rows of a scan, further keys of a batch, and the value of a key that was locked
-//! for reading.
+//! here: further rows of a scan, the results of batch requests, and the value of a key that was
+//! locked for reading.
+
+mod batch;
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -16,6 +18,7 @@ use cairn_kv::mvcc::block::Row as BlockRow;
 use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
 use cairn_kv::{Timestamp, injected};
 
+use self::batch::Prefetched;
 use super::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
 use super::{
     CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, PrepareInput, RequestContext,
@@ -70,10 +73,13 @@ pub(crate) struct RemoteParticipant {
     next_chunk: (Bytes, u32),
     /// Set if the scan can continue on local replicas.
     local_scan: Option<LocalScan>,
-    /// Prefetched point reads, and the visibility under which they were made.
-    points: (Option<Visibility>, VecDeque<(Bytes, GetResult)>),
-    /// The value that was read together with the last lock, and its snapshot.
-    locked: Option<(Bytes, Timestamp, LockResponse)>,
+    prefetched: Prefetched,
+    /// The value that was read together with the last lock.
+    locked: Option<(Bytes, Visibility, LockResponse)>,
+    /// No intent at this participant has a higher sequence number.
+    max_intent_seq: SeqNum,
+    /// The key that a deferred uniqueness check has found taken.
+    pub(crate) duplicate: Option<Bytes>,
     /// Number of intent batches written to this participant.
     flushes: u64,
     /// Object locks to send with the next sequenced request.
@@ -90,6 +96,19 @@ pub(crate) struct RemoteParticipant {
 struct PendingObjectLocks {
     locks: Vec<ObjectLock>,
     expected: CatalogVersion,
+    /// Set if the commit is to carry the locks; see [`ObjectLocks::own_catalog_commits`].
+    own_catalog_commits: Option<u64>,
+}
+
+impl PendingObjectLocks {
+    /// Encodes the locks. `planned` is the catalog version to check once they are granted.
+    fn to_wire(&self, planned: Option<CatalogVersion>) -> ObjectLocks {
+        ObjectLocks {
+            locks: self.locks.clone(),
+            expected_catalog: planned.map(WireCatalogVersion::from),
+            own_catalog_commits: self.own_catalog_commits,
+        }
+    }
 }
 
 /// The part of a scan chunk that has not been consumed yet.
@@ -134,6 +153,7 @@ impl RemoteParticipant {
             slot_version_lease,
             catalog_version,
             flushes: u64::from(has_intents),
+            max_intent_seq: if has_intents { SeqNum::MAX } else { 0 },
             former_local: Arc::downgrade(leaseholder),
             ..RemoteParticipant::with_handle(handle)
         }
@@ -148,7 +168,9 @@ impl RemoteParticipant {
             rows: None,
             next_chunk: (Bytes::new(), 0),
             local_scan: None,
-            points: (None, VecDeque::new()),
+            prefetched: Prefetched::default(),
+            max_intent_seq: 0,
+            duplicate: None,
             locked: None,
             flushes: 0,
             deferred: None,
@@ -180,7 +202,7 @@ impl RemoteParticipant {
     /// locks.
     pub(crate) fn restart(&mut self) -> bool {
         (self.rows, self.locked, self.deferred, self.slot_version_lease) = (None, None, None, Some(0));
-        self.points.1.clear();
+        self.discard_batches();
         // A shard that was merged away has no leaseholder to report the loss.
         !self.handle.has_ended() && !self.client().is_shard_gone()
     }
@@ -206,7 +228,12 @@ impl RemoteParticipant {
     /// Discards prefetched data and the permission to scan local replicas.
     pub(crate) fn discard_prefetched(&mut self) {
         (self.rows, self.local_scan) = (None, None);
-        self.points.1.clear();
+        self.discard_batches();
+    }
+
+    /// Discards the results of batch requests and locking reads.
+    pub(crate) fn discard_batches(&mut self) {
+        (self.prefetched, self.locked) = (Prefetched::default(), None);
     }
 
     /// Returns whether the transaction has intents here. Only the leaseholder knows their keys.
@@ -223,7 +250,8 @@ impl RemoteParticipant {
 
     fn visibility(&self, ctx: &RequestContext<'_>, read_ts: Timestamp) -> Visibility {
         let ignored = ctx.intents.and_then(|intents| intents.ignored.last().copied());
-        let (read_seq, is_skip_locked_scan) = (ctx.seq, ctx.is_skip_locked_scan);
+        // All sequence numbers above the last intent's see the same intents.
+        let (read_seq, is_skip_locked_scan) = (ctx.seq.min(self.max_intent_seq), ctx.is_skip_locked_scan);
         Visibility { read_ts, read_seq, flushes: self.flushes, ignored, is_skip_locked_scan }
     }
 
@@ -248,17 +276,22 @@ impl RemoteParticipant {
         planned: Option<CatalogVersion>,
     ) -> Result<Reply, TxnError> {
         self.locked = None;
-        let objects = self.deferred.as_ref().map(|deferred| deferred.locks.clone());
-        let objects = objects
-            .map(|locks| ObjectLocks { locks, expected_catalog: planned.map(WireCatalogVersion::from) });
+        let objects = self.deferred.as_ref().map(|deferred| deferred.to_wire(planned));
         let cancel = &ctx.options.cancel;
-        let response = self.handle.send_sequenced(body, objects, ctx.expected_catalog, cancel).await?;
+        let response = self.handle.send_sequenced(body, objects, ctx.expected_catalog, cancel).await;
+        let response = response.inspect_err(|error| self.note_duplicate(error))?;
         (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
         for lock in self.deferred.take().into_iter().flat_map(|deferred| deferred.locks) {
             let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
             locks.record_lock(lock.key, hash, strength, 0);
         }
         Ok(response)
+    }
+
+    fn note_duplicate(&mut self, error: &TxnError) {
+        if let TxnError::Exists { key } = error {
+            self.duplicate = Some(key.clone());
+        }
     }
 
     /// Sends an idempotent request. `moves_snapshot` indicates that it acquires or advances the
@@ -303,63 +336,50 @@ impl RemoteParticipant {
         ctx: &RequestContext<'_>,
         key: &[u8],
         at: Timestamp,
-        following: &[Bytes],
         out: &mut Vec<u8>,
     ) -> Result<PointResult, TxnError> {
-        let visibility = self.visibility(ctx, at);
-        if self.points.0 != Some(visibility) {
-            self.points.1.clear();
-        }
-        while self.points.1.front().is_some_and(|(found, _)| found != key) {
-            self.points.1.pop_front();
-        }
-        if self.points.1.is_empty() {
-            self.fetch_points(ctx, key, at, following).await?;
-        }
-        let (_, found) = self.points.1.pop_front().ok_or_else(malformed)?;
-        let read_ts = self.points.0.map_or(at, |visibility| visibility.read_ts);
+        let (read_ts, found) = match self.prefetched.points.get(self.visibility(ctx, at), key) {
+            Some(found) => (at, found.clone()),
+            None => {
+                let (read_ts, mut found) =
+                    self.fetch_points(ctx, vec![Bytes::copy_from_slice(key)], at).await?;
+                (read_ts, found.swap_remove(0))
+            }
+        };
         out.clear();
         out.extend_from_slice(found.value.as_deref().unwrap_or_default());
         let (exists, slot_version) = (found.value.is_some(), SlotVersion(found.slot_version));
         Ok(PointResult { exists, slot_version, is_own: found.is_own, read_ts })
     }
 
-    /// Fetches `key` and some of the keys that follow it.
+    /// Reads a prefix of `keys` that is not empty. Also returns the snapshot used.
     async fn fetch_points(
         &mut self,
         ctx: &RequestContext<'_>,
-        key: &[u8],
+        keys: Vec<Bytes>,
         at: Timestamp,
-        following: &[Bytes],
-    ) -> Result<(), TxnError> {
-        let following = following.iter().take(MAX_KEYS_PER_REQUEST - 1).cloned();
-        let keys: Vec<Bytes> = std::iter::once(Bytes::copy_from_slice(key)).chain(following).collect();
+    ) -> Result<(Timestamp, Vec<GetResult>), TxnError> {
         let (own, is_skip_locked_scan) = (self.own_view(ctx, ctx.seq), ctx.is_skip_locked_scan);
-        let points = GetRequest { keys: keys.clone(), read_ts: at.0, own, is_skip_locked_scan };
+        let points = GetRequest { keys, read_ts: at.0, own, is_skip_locked_scan };
         let response = self.send_idempotent(ctx, RequestBody::Get(points), at.is_zero()).await?;
         check_snapshot(ctx, at, &response)?;
-        self.cache_points(ctx, keys, response, at).map(|_| ())
+        self.accept_points(response, at)
     }
 
-    /// Caches the results for a prefix of `keys`, and returns the timestamp at which they were
-    /// read.
-    fn cache_points(
+    /// Unpacks the response to a [`GetRequest`] at `at`, and records the lease of its slot versions.
+    fn accept_points(
         &mut self,
-        ctx: &RequestContext<'_>,
-        keys: Vec<Bytes>,
         response: Reply,
         at: Timestamp,
-    ) -> Result<Timestamp, TxnError> {
+    ) -> Result<(Timestamp, Vec<GetResult>), TxnError> {
         let ResponseBody::Get(found) = response.body else { return Err(malformed()) };
-        if found.points.is_empty() || found.points.len() > keys.len() {
+        if found.points.is_empty() {
             return Err(malformed());
         }
         if found.points.iter().any(|point| !point.is_own) {
             self.note_slot_version_lease(response.lease);
         }
-        let read_ts = if at.is_zero() { Timestamp(found.read_ts) } else { at };
-        self.points = (Some(self.visibility(ctx, read_ts)), keys.into_iter().zip(found.points).collect());
-        Ok(read_ts)
+        Ok((if at.is_zero() { Timestamp(found.read_ts) } else { at }, found.points))
     }
 
     pub(crate) async fn scan(
@@ -420,6 +440,11 @@ impl RemoteParticipant {
         scan: &Scan,
         at: Timestamp,
     ) -> Result<FetchedRows, TxnError> {
+        let visibility = self.visibility(ctx, at);
+        if let Some(ScanResponse { rows, resume, .. }) = self.prefetched.scans.get(visibility, scan).cloned()
+        {
+            return Ok(FetchedRows { remaining: scan.clone(), visibility, rows: rows.into(), resume });
+        }
         let from = if scan.reverse { &scan.end } else { &scan.start };
         let (next, rows) = &self.next_chunk;
         let max_rows = if next == from && *rows > 0 { *rows } else { ctx.db.config.remote_scan_rows };
@@ -515,7 +540,7 @@ impl RemoteParticipant {
         }
         let ResponseBody::Locked(locked) = response.body else { return Err(malformed()) };
         let read_ts = Timestamp(locked.read_ts);
-        self.locked = Some((key.clone(), read_ts, locked));
+        self.locked = Some((key.clone(), self.visibility(ctx, read_ts), locked));
         Ok(read_ts)
     }
 
@@ -527,15 +552,19 @@ impl RemoteParticipant {
         at: Timestamp,
         out: &mut Vec<u8>,
     ) -> Result<LockedReadResult, TxnError> {
-        let is_cached =
-            |(locked, read_ts, _): &(Bytes, Timestamp, LockResponse)| locked == key && *read_ts == at;
-        if !self.locked.as_ref().is_some_and(is_cached) {
+        let mut read_ts = at;
+        if self.locked_value(ctx, key, at).is_none() {
             let held = locks.find(key, hash).and_then(|lock| lock.taken.last());
             let strength = held.map_or(LockStrength::Share, |(strength, _)| *strength);
             let key = Bytes::copy_from_slice(key);
-            self.lock(ctx, locks, &key, strength, Some(LockingRead { at, may_move: false })).await?;
+            read_ts =
+                self.lock(ctx, locks, &key, strength, Some(LockingRead { at, may_move: false })).await?;
         }
-        let (_, read_ts, locked) = self.locked.take().ok_or_else(malformed)?;
+        let locked = self.locked_value(ctx, key, read_ts).ok_or_else(malformed)?.clone();
+        if !locks.covers(key, hash, LockStrength::Share) {
+            // Other transactions may change the value.
+            self.locked = None;
+        }
         let LockResponse { value, ts, newer, is_own, writer, .. } = locked;
         out.clear();
         out.extend_from_slice(value.as_deref().unwrap_or_default());
@@ -590,7 +619,11 @@ impl RemoteParticipant {
         objects: impl IntoIterator<Item = (Bytes, LockStrength)>,
         expected: CatalogVersion,
     ) {
-        let deferred = self.deferred.get_or_insert(PendingObjectLocks { locks: Vec::new(), expected });
+        let deferred = self.deferred.get_or_insert(PendingObjectLocks {
+            locks: Vec::new(),
+            expected,
+            own_catalog_commits: None,
+        });
         deferred.locks.extend(objects.into_iter().map(|(key, strength)| ObjectLock::new(key, strength)));
         deferred.expected = expected;
     }
@@ -672,7 +705,9 @@ impl RemoteParticipant {
         let own = self.own_view(ctx, ctx.seq);
         let points = GetRequest { keys: keys.clone(), read_ts: 0, own, is_skip_locked_scan: false };
         let response = self.send_with_locks(ctx, locks, &objects, RequestBody::Get(points)).await?;
-        self.cache_points(ctx, keys, response, Timestamp::ZERO)
+        let (read_ts, points) = self.accept_points(response, Timestamp::ZERO)?;
+        self.cache_points(ctx, keys, points, read_ts);
+        Ok(read_ts)
     }
 
     pub(crate) async fn release_locks(
@@ -683,6 +718,9 @@ impl RemoteParticipant {
         read_ts: Timestamp,
         reads: &mut ReadSet,
     ) -> Result<(), TxnError> {
+        for lock in released {
+            self.prefetched.locked.remove(&lock.key);
+        }
         let mut rest = released;
         while !rest.is_empty() {
             let mut bytes = 0;
@@ -814,6 +852,7 @@ impl RemoteParticipant {
     ) -> WriteIntentsRequest {
         let intents = ctx.intents.expect("registered before the first intents are written");
         self.flushes += 1;
+        self.max_intent_seq = conditions.write_seq;
         WriteIntentsRequest {
             identity: (&intents.identity).into(),
             level: WireIsolation::from(conditions.isolation).into(),
@@ -833,16 +872,20 @@ impl RemoteParticipant {
         reads: &ReadSet,
         writes: CommitWrites,
     ) -> Result<Timestamp, TxnError> {
+        let deferred = self.deferred.as_ref().filter(|_| self.commits_with_locks());
+        let objects = deferred.map(|deferred| deferred.to_wire(Some(deferred.expected)));
         let reads = self.send_excess_reads(ctx, locks, reads).await?;
         let mut commit = commit_request(ctx, &writes, reads);
         commit.lease = self.client().newest_lease();
         let cancel = &ctx.options.cancel;
-        let mut status = self.handle.commit(RequestBody::Commit(commit.clone()), cancel).await?;
-        if matches!(status, CommitStatus::NotCommitted) {
+        let mut status =
+            self.handle.commit_with_locks(RequestBody::Commit(commit.clone()), objects.clone(), cancel).await;
+        if matches!(status, Ok(CommitStatus::NotCommitted)) {
             // The response revealed the current lease.
             commit.lease = self.client().newest_lease();
-            status = self.handle.commit(RequestBody::Commit(commit), cancel).await?;
+            status = self.handle.commit_with_locks(RequestBody::Commit(commit), objects, cancel).await;
         }
+        let status = status.inspect_err(|error| self.note_duplicate(error))?;
         self.finish_commit(ctx, &writes.identity, status).await
     }
 
@@ -985,7 +1028,7 @@ impl RemoteParticipant {
     pub(crate) fn close(&mut self) {
         self.handle.close();
         (self.rows, self.locked, self.deferred) = (None, None, None);
-        self.points.1.clear();
+        self.discard_batches();
     }
 }
 

@@ -1,0 +1,99 @@
+//! Sends the locks and uniqueness checks of an autocommit INSERT with a later request.
+//!
+//! If the insertion of one row is the whole transaction, the gateway assumes that the row's unique
+//! keys are free. It appends them to the deferred table locks ([`Txn::defer_locks`]), marked as
+//! keys that must be absent. The next request carries the list: a foreign key check, or else the
+//! commit. The leaseholder takes the locks in the usual order, waiting if necessary, and fails that
+//! request with [`TxnError::Exists`] if a key is taken.
+//!
+//! A commit carries locks only if it is the transaction's first request. A leaseholder never
+//! executes such a commit a second time, so it cannot mistake the transaction's own row for a
+//! duplicate (invariant `apply-at-most-once`).
+//!
+//! A catalog version omits the schema changes of the gateway itself, which the SQL layer checks for
+//! once it has the table locks. That is too late if they arrive with the commit. Such a commit
+//! therefore also states how many catalog commits of this gateway the leaseholder had counted
+//! before the SQL layer's check (invariant `catalog-freshness`).
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+
+use crate::gateway::participant::Participant;
+use crate::{Isolation, Txn, TxnError};
+
+impl Txn {
+    /// Declares that the running statement inserts one row and is the whole transaction.
+    /// [`Txn::is_duplicate_key`] may then return false without checking, and a later operation
+    /// fails instead ([`Txn::deferred_duplicate`]).
+    ///
+    /// The statement must end with [`Txn::defer_locks_to_commit`] or [`Txn::take_deferred_locks`].
+    /// It must call the latter before it reports any other error.
+    pub fn defer_unique_checks(&mut self) {
+        self.statement.defers_unique_checks = self.snapshot.read_ts.is_zero() && !self.has_writes();
+    }
+
+    /// Returns whether [`Txn::defer_unique_checks`] applies to the running statement.
+    pub fn defers_unique_checks(&self) -> bool {
+        self.statement.defers_unique_checks
+    }
+
+    /// Tries to leave the deferred locks to the commit. If this returns true, the caller must check
+    /// for schema changes by this node, and commit before it reports any result.
+    pub async fn defer_locks_to_commit(&mut self) -> Result<bool, TxnError> {
+        let Some(shard_id) = self.buffer.iter().next().map(|(key, _)| self.shard_of(key)) else {
+            return Ok(false);
+        };
+        if self.intents.is_some()
+            || self.deferred_items().next().is_some()
+            || self.buffer.iter().any(|(key, _)| self.shard_of(key) != shard_id)
+        {
+            return Ok(false);
+        }
+        self.route_to_shard(shard_id)?;
+        self.assign_deferred_locks(true).await?;
+        let is_alone = self
+            .participants
+            .others()
+            .all(|state| state.has_no_dependencies() && !state.participant.has_begun());
+        let remote = self.participants.current_mut().participant.as_remote();
+        Ok(is_alone && remote.is_some_and(|remote| remote.defer_locks_to_commit()))
+    }
+
+    /// Returns whether the commit will carry the deferred locks.
+    pub fn commits_with_locks(&self) -> bool {
+        matches!(&self.participants.current().participant, Participant::Remote(remote) if remote.commits_with_locks())
+    }
+
+    /// Returns the key that a deferred uniqueness check has found taken, even after the commit has
+    /// failed.
+    pub fn deferred_duplicate(&mut self) -> Option<Bytes> {
+        self.participants.remotes_mut().find_map(|remote| remote.duplicate.take())
+    }
+
+    /// Tries to append the uniqueness check of `key` to the deferred locks.
+    pub(crate) async fn try_defer_unique_check(&mut self, key: &[u8]) -> Result<bool, TxnError> {
+        self.check_writable()?;
+        self.route_to_key(key)?;
+        self.assign_deferred_locks(true).await?;
+        let remote = self.participants.current_mut().participant.as_remote();
+        if remote.is_some_and(|remote| remote.defer_unique_check(key)) {
+            return Ok(true);
+        }
+        // The checks that were deferred at another shard come first.
+        self.take_deferred_locks(true).await?;
+        Ok(false)
+    }
+
+    /// Commits an INSERT that has needed no snapshot. It has read nothing that the commit does not
+    /// check, so every isolation level allows it to commit at the leaseholder's current time, as
+    /// READ COMMITTED does.
+    pub(crate) async fn commit_without_snapshot(&mut self) -> Result<Timestamp, TxnError> {
+        self.ensure_pinned().await?;
+        let now = self.db.now().await?;
+        self.adopt_snapshot(now)?;
+        let isolation = std::mem::replace(&mut self.options.isolation, Isolation::ReadCommitted);
+        let outcome = self.commit_writes().await;
+        self.options.isolation = isolation;
+        outcome
+    }
+}

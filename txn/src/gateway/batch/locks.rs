@@ -1,0 +1,381 @@
+//! Prefetches locks, and the values under them.
+//!
+//! The executor lists the locks that it expects to request, in order ([`Txn::expect_locks`]). When
+//! it requests one that the transaction lacks, the gateway also requests those that follow it. Such
+//! a batch never queues: each leaseholder stops at the first lock that another transaction holds.
+//!
+//! A prefetched lock is *unused* until the executor requests it. The transaction releases its
+//! unused locks before any request that may wait, and when the statement ends (invariant
+//! `no-wait-with-unused-locks`). Transactions that lock rows in a common order therefore still
+//! cannot deadlock, and a row that a trigger skips does not stay locked. The exception is a
+//! prefetched upgrade of a lock that the transaction already holds. It is kept, because a downgrade
+//! would discard the version observed under the lock.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::mvcc::SeqNum;
+use futures_util::future::join_all;
+use hashbrown::HashMap;
+
+use super::{MAX_BATCH_ITEMS, ShardBatches};
+use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::participant::{Participant, RequestContext, TxnParts};
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::state::held_locks::LockRelease;
+use crate::strength::StrengthSet;
+use crate::txn::ParticipantState;
+use crate::{LockStrength, Txn, TxnError};
+
+/// The batch size shrinks by this factor whenever locks have to be requested a second time. This
+/// bounds the wasted work if most rows are contended or mispredicted.
+const BATCH_SHRINK_FACTOR: usize = 4;
+
+/// A lock that the running statement is likely to request.
+#[derive(Clone, Debug)]
+pub struct ExpectedLock {
+    pub key: Bytes,
+    pub strength: LockStrength,
+    pub kind: LockKind,
+}
+
+/// The operation that will request an [`ExpectedLock`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockKind {
+    /// [`Txn::lock`].
+    Object,
+    /// [`Txn::lock_row`].
+    Row,
+    /// [`Txn::get_locked`] or a variant of it. The strength must prevent updates of the row.
+    RowWithValue,
+}
+
+/// The expected locks of the running statement, and the state of their prefetching.
+#[derive(Default)]
+pub(crate) struct LockPrefetch {
+    /// In the order of use, one per key.
+    expected: Vec<ExpectedLock>,
+    positions: HashMap<Bytes, usize>,
+    /// The nesting depth of the statement that expects the locks.
+    depth: usize,
+    /// The positions that the last batch covered.
+    last_batch: std::ops::Range<usize>,
+    /// The first position that the last batch could not lock.
+    blocked_at: Option<usize>,
+    max_batch_len: usize,
+    unused: BTreeMap<Bytes, UnusedLock>,
+}
+
+/// Why a held lock is to be released.
+#[derive(Clone, Copy, PartialEq)]
+enum UnusedLock {
+    /// The statement has not requested it.
+    Prefetched,
+    /// The statement needed it only to see that the row exists ([`Txn::get_to_insert`]).
+    RowExists,
+}
+
+/// The result of a batch at one participant.
+struct BatchOutcome {
+    /// The keys on which the transaction held no lock before.
+    new_keys: Vec<Bytes>,
+    /// The position of the first lock that was not granted.
+    blocked_at: Option<usize>,
+    /// The snapshot at which the values were read, or zero if there are none.
+    read_ts: Timestamp,
+}
+
+impl Txn {
+    /// Declares the locks that the running statement is likely to request next, in order. Replaces
+    /// any earlier list. None may be a lock on a catalog object.
+    ///
+    /// The statement must call [`Txn::finish_expected_locks`] before it completes.
+    pub fn expect_locks(&mut self, locks: Vec<ExpectedLock>) {
+        if locks.len() < 2 || !locks.iter().any(|lock| self.is_remote_shard(self.shard_of(&lock.key))) {
+            return;
+        }
+        let mut prefetch = LockPrefetch {
+            depth: self.nesting_depth(),
+            max_batch_len: MAX_BATCH_ITEMS,
+            unused: self.lock_prefetch.take().map(|earlier| earlier.unused).unwrap_or_default(),
+            ..LockPrefetch::default()
+        };
+        for lock in locks {
+            let position = *prefetch.positions.entry(lock.key.clone()).or_insert(prefetch.expected.len());
+            match prefetch.expected.get_mut(position) {
+                Some(first) => {
+                    (first.strength, first.kind) =
+                        (first.strength.max(lock.strength), first.kind.max(lock.kind))
+                }
+                None => prefetch.expected.push(lock),
+            }
+        }
+        self.lock_prefetch = Some(Box::new(prefetch));
+    }
+
+    /// Returns whether `key` is in the list of [`Txn::expect_locks`].
+    pub fn expects_lock(&self, key: &[u8]) -> bool {
+        self.lock_prefetch.as_ref().is_some_and(|prefetch| prefetch.positions.contains_key(key))
+    }
+
+    /// Discards the list of [`Txn::expect_locks`] and releases the unused locks, unless the list
+    /// belongs to an enclosing statement.
+    pub async fn finish_expected_locks(&mut self) -> Result<(), TxnError> {
+        if self.lock_prefetch.as_ref().is_some_and(|prefetch| prefetch.depth >= self.nesting_depth()) {
+            self.release_unused_locks().await?;
+            self.lock_prefetch = None;
+        }
+        Ok(())
+    }
+
+    /// Releases the prefetched locks that the statement has not requested. The SQL layer must call
+    /// this before it waits for anything outside this transaction, such as an advisory lock.
+    pub async fn release_unused_locks(&mut self) -> Result<(), TxnError> {
+        match self.lock_prefetch.as_mut().filter(|prefetch| !prefetch.unused.is_empty()) {
+            Some(prefetch) => {
+                let unused = std::mem::take(&mut prefetch.unused);
+                Box::pin(self.release_at_all_shards(unused)).await
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the leading weak locks on catalog `objects` that need no waiting, in one request. The
+    /// caller must then request all of them with [`Txn::lock`], in the same order.
+    pub async fn prefetch_object_locks(
+        &mut self,
+        objects: Vec<(Bytes, LockStrength)>,
+    ) -> Result<(), TxnError> {
+        self.check_running()?;
+        let mut locks = Vec::new();
+        for (key, strength) in objects {
+            self.check_may_lock(strength, 0)?;
+            if strength > LockStrength::RowExclusive
+                || self.shard_for_weak_lock(&key, KeyHash::of(&key)) != self.current_shard()
+            {
+                break;
+            }
+            locks.push((locks.len(), ExpectedLock { key, strength, kind: LockKind::Object }));
+        }
+        if locks.len() > 1 {
+            let (ctx, mut participants) = self.batch_participants();
+            lock_batch(participants.swap_remove(0), &ctx, locks, Timestamp::ZERO).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the current participant has a lock on `key` that a statement has requested.
+    pub(crate) fn holds_used_lock(&self, key: &[u8]) -> bool {
+        self.participants.current().locks.find(key, KeyHash::of(key)).is_some()
+            && !self.lock_prefetch.as_ref().is_some_and(|prefetch| prefetch.unused.contains_key(key))
+    }
+
+    /// Schedules the lock on an existing row for release with the unused ones, after its existence
+    /// is recorded. Returns false if the statement does not batch its locks.
+    pub(crate) fn unlock_existing_later(&mut self, key: &[u8]) -> bool {
+        let Some(prefetch) = &mut self.lock_prefetch else { return false };
+        prefetch.unused.insert(Bytes::copy_from_slice(key), UnusedLock::RowExists);
+        true
+    }
+
+    /// Prepares for a request to lock `key`, whose shard is current: sends a batch if the lock is
+    /// expected, and releases the unused locks if the request may still have to wait. `reads`
+    /// indicates that the caller needs the value.
+    pub(crate) async fn prefetch_for_lock(
+        &mut self,
+        (key, hash): (&[u8], KeyHash),
+        strength: LockStrength,
+        reads: bool,
+    ) -> Result<(), TxnError> {
+        let is_ready = self.participants.current().locks.covers(key, hash, strength)
+            && (!reads || self.has_locked_value(key));
+        if !is_ready && let Some(first) = self.prefetch_state().start_batch(key, strength) {
+            self.send_lock_batch(first).await?;
+            self.route_to_key(key)?;
+        }
+        if !self.participants.current().locks.covers(key, hash, strength) {
+            self.release_unused_locks().await?;
+        }
+        self.prefetch_state().unused.remove(key);
+        Ok(())
+    }
+
+    fn prefetch_state(&mut self) -> &mut LockPrefetch {
+        self.lock_prefetch.as_mut().expect("the statement expects locks")
+    }
+
+    /// Returns whether the current participant can read a locked key without a request.
+    fn has_locked_value(&mut self, key: &[u8]) -> bool {
+        let at = self.current_snapshot().unwrap_or(Timestamp::ZERO);
+        let TxnParts { participant, ctx, .. } = self.parts();
+        participant.as_remote().is_none_or(|remote| remote.locked_value(&ctx, key, at).is_some())
+    }
+
+    /// Requests the expected locks from position `first` on.
+    async fn send_lock_batch(&mut self, first: usize) -> Result<(), TxnError> {
+        let (mut batches, end) = self.next_lock_batch(first);
+        self.prefetch_state().last_batch = first..end;
+        if batches.items < 2 {
+            return Ok(());
+        }
+        let shard_ids = batches.shard_ids();
+        // Table locks may have to wait, so no other shard may grant row locks in the meantime.
+        if shard_ids != [self.current_shard()]
+            || self.participants.others().any(|state| state.participant.has_deferred_locks())
+        {
+            self.take_deferred_locks(true).await?;
+        }
+        let reads = batches.groups.values().flatten().any(|(_, lock)| lock.kind == LockKind::RowWithValue);
+        let at = if reads { self.batch_read_ts(&shard_ids).await? } else { Timestamp::ZERO };
+        self.open_participants(&shard_ids).await?;
+        // A key on which the transaction has no intent at the latest sequence number has none at
+        // any, so its value serves every kind of locking read.
+        let seq = self.write_seq;
+        let (ctx, participants) = self.batch_participants();
+        let ctx = RequestContext { seq, ..ctx };
+        let mut requests = Vec::new();
+        for state in participants {
+            if let Some(locks) = batches.groups.remove(&state.shard_id) {
+                requests.push(lock_batch(state, &ctx, locks, at));
+            }
+        }
+        let outcomes = join_all(requests).await;
+        let (prefetch, mut read_ts) = (self.prefetch_state(), Ok(Timestamp::ZERO));
+        prefetch.blocked_at = outcomes.iter().flatten().filter_map(|outcome| outcome.blocked_at).min();
+        // Even if one shard has failed, the locks from the others must be marked as unused.
+        for outcome in outcomes {
+            let ts = outcome.map(|outcome| {
+                prefetch.unused.extend(outcome.new_keys.into_iter().map(|key| (key, UnusedLock::Prefetched)));
+                outcome.read_ts
+            });
+            read_ts = read_ts.and(ts);
+        }
+        let read_ts = read_ts?;
+        if at.is_zero() && !read_ts.is_zero() { self.adopt_snapshot(read_ts) } else { Ok(()) }
+    }
+
+    /// Returns the expected locks from `first` on that need a request, with their positions, and
+    /// the position at which the batch ends.
+    fn next_lock_batch(&self, first: usize) -> (ShardBatches<(usize, ExpectedLock)>, usize) {
+        let prefetch = self.lock_prefetch.as_ref().expect("the statement expects locks");
+        // A request for a single lock makes room when the limit is reached.
+        let held = self.participants.iter().map(|state| state.locks.row_lock_count()).max().unwrap_or(0);
+        let max_len = prefetch.max_batch_len.min(self.db.config.max_locks.saturating_sub(held));
+        let (mut batches, mut end) = (ShardBatches::new(), first);
+        for (position, lock) in prefetch.expected.iter().enumerate().skip(first).take(max_len) {
+            end = position + 1;
+            let (shard_id, mut lock) = (self.shard_of(&lock.key), lock.clone());
+            if lock.kind == LockKind::RowWithValue && self.buffered(&lock.key).is_some() {
+                lock.kind = LockKind::Row;
+            }
+            let is_held = |state: &ParticipantState| {
+                state.locks.covers(&lock.key, KeyHash::of(&lock.key), lock.strength)
+            };
+            if lock.kind != LockKind::RowWithValue && self.participant_at(shard_id).is_some_and(is_held) {
+                continue;
+            }
+            let key_bytes = lock.key.len();
+            if !batches.push(shard_id, (position, lock), key_bytes) {
+                break;
+            }
+        }
+        (batches, end)
+    }
+
+    async fn release_at_all_shards(&mut self, unused: BTreeMap<Bytes, UnusedLock>) -> Result<(), TxnError> {
+        let existing: Vec<Bytes> = unused
+            .iter()
+            .filter(|(_, reason)| **reason == UnusedLock::RowExists)
+            .map(|(key, _)| key.clone())
+            .collect();
+        if self.tracks_reads() && !existing.is_empty() {
+            let current = self.current_shard();
+            self.read_references(&existing, Vec::new()).await?;
+            self.route_to_shard(current)?;
+        }
+        let (ctx, participants) = self.all_participants();
+        let mut requests = Vec::new();
+        for state in participants {
+            requests.push(release_batch(state, &ctx, &unused));
+        }
+        join_all(requests).await.into_iter().collect()
+    }
+}
+
+impl LockPrefetch {
+    /// Returns the position at which a batch for this lock begins, or `None` if the lock should be
+    /// requested alone.
+    fn start_batch(&mut self, key: &[u8], strength: LockStrength) -> Option<usize> {
+        let position = *self.positions.get(key)?;
+        if self.expected[position].strength < strength || self.blocked_at == Some(position) {
+            return None;
+        }
+        if position < self.last_batch.end {
+            let used = position.saturating_sub(self.last_batch.start);
+            self.max_batch_len = used.max(self.max_batch_len / BATCH_SHRINK_FACTOR);
+        }
+        Some(position)
+    }
+}
+
+/// Takes the leading `locks` that need no waiting at one participant. `ctx.seq` is the sequence
+/// number that the row locks belong to.
+async fn lock_batch(
+    state: &mut ParticipantState,
+    ctx: &RequestContext<'_>,
+    locks: Vec<(usize, ExpectedLock)>,
+    at: Timestamp,
+) -> Result<BatchOutcome, TxnError> {
+    let mut outcome = BatchOutcome { new_keys: Vec::new(), blocked_at: None, read_ts: Timestamp::ZERO };
+    let mut granted = 0;
+    if let Participant::Remote(remote) = &mut state.participant {
+        // The request may carry table locks, which do wait.
+        let request = remote.lock_batch(ctx, &mut state.locks, &locks, at);
+        (granted, outcome.read_ts) = with_deadlock_detection(ctx.db, ctx.options, request).await?;
+    }
+    for (index, (position, ExpectedLock { key, strength, kind })) in locks.into_iter().enumerate() {
+        let hash = KeyHash::of(&key);
+        let is_granted = match &state.participant {
+            Participant::Local(local) => local.try_lock(ctx, &key, hash, strength).await,
+            Participant::Remote(_) => index < granted,
+        };
+        if !is_granted {
+            outcome.blocked_at = Some(position);
+            break;
+        }
+        if state.locks.find(&key, hash).is_none() {
+            outcome.new_keys.push(key.clone());
+        }
+        let since: SeqNum = if kind == LockKind::Object { 0 } else { ctx.seq };
+        state.locks.record_lock(key, hash, strength, since);
+    }
+    Ok(outcome)
+}
+
+/// Releases those of the `unused` locks that one participant has.
+async fn release_batch(
+    state: &mut ParticipantState,
+    ctx: &RequestContext<'_>,
+    unused: &BTreeMap<Bytes, UnusedLock>,
+) -> Result<(), TxnError> {
+    let ParticipantState { participant, locks, reads, .. } = state;
+    let mut released = Vec::new();
+    for key in unused.keys() {
+        let hash = KeyHash::of(key);
+        if locks.find(key, hash).is_some() {
+            released.push(LockRelease {
+                key: key.clone(),
+                hash,
+                was_observed: false,
+                retained: StrengthSet::NONE,
+            });
+        }
+    }
+    let outcome = participant.release_locks(ctx, locks, &released, Timestamp::ZERO, reads).await;
+    if outcome.is_err() {
+        // The leaseholder may have released them all the same.
+        locks.record_release(&released);
+    }
+    outcome
+}

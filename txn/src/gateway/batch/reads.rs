@@ -1,0 +1,119 @@
+//! Prefetches point reads and scans from all their leaseholders in parallel.
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use futures_util::future::join_all;
+
+use super::ShardBatches;
+use crate::gateway::participant::TxnParts;
+use crate::{Scan, Txn, TxnError};
+
+impl Txn {
+    /// Fetches the beginning of each of `scans`, so that [`Txn::scan`] needs no request for it.
+    /// Each scan comes with the number of rows that the caller may need from it. A leaseholder
+    /// stops after `max_rows` rows in total.
+    ///
+    /// Returns the number of leading scans that were handled, at least 1 unless there are none. The
+    /// caller should prefetch the others when it reaches them.
+    pub async fn prefetch_scans(&mut self, scans: &[(Scan, u32)], max_rows: u32) -> Result<usize, TxnError> {
+        self.check_running()?;
+        let (mut batches, mut handled) = (ShardBatches::new(), scans.len());
+        for (position, (scan, rows)) in scans.iter().enumerate() {
+            if !scan.end.is_empty() && scan.start >= scan.end {
+                continue;
+            }
+            let (shard_id, part) = if self.db.is_multi_shard() {
+                self.db.first_scan_part(scan)
+            } else {
+                (self.current_shard(), scan.clone())
+            };
+            if !batches.push(shard_id, (position, part, *rows), scan.start.len() + scan.end.len()) {
+                handled = position + 1;
+                break;
+            }
+        }
+        let shard_ids = batches.shard_ids();
+        if !shard_ids.iter().any(|shard_id| self.is_remote_shard(*shard_id)) {
+            return Ok(handled);
+        }
+        let at = self.batch_read_ts(&shard_ids).await?;
+        let (ctx, participants) = self.batch_participants();
+        let mut requests = Vec::new();
+        for state in participants {
+            if let Some((remote, scans)) =
+                state.participant.as_remote().zip(batches.groups.remove(&state.shard_id))
+            {
+                requests.push(remote.prefetch_scans(&ctx, scans, max_rows, at));
+            }
+        }
+        let responses = join_all(requests).await;
+        for response in responses {
+            let (read_ts, first_missing) = response?;
+            if at.is_zero() {
+                self.adopt_snapshot(read_ts)?;
+            }
+            handled = handled.min(first_missing.unwrap_or(handled));
+        }
+        Ok(handled)
+    }
+
+    /// Hints that the caller is about to read up to `rows` rows of `scan`. Without a hint, the first
+    /// request to a remote leaseholder asks for only a few.
+    pub fn expect_scan_rows(&mut self, scan: &Scan, rows: u32) -> Result<(), TxnError> {
+        if scan.end.is_empty() || scan.start < scan.end {
+            self.route_scan(scan)?;
+            if let Some(remote) = self.participants.current_mut().participant.as_remote() {
+                remote.expect_scan_rows(scan, rows, self.db.config.remote_scan_rows);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether reading `key` at the current participant would take a request. `at` is
+    /// `None` if there is no snapshot yet.
+    #[inline]
+    pub(crate) fn needs_fetch(&mut self, key: &[u8], at: Option<Timestamp>) -> bool {
+        if !self.participants.current().participant.is_remote() {
+            return false;
+        }
+        let TxnParts { participant, ctx, .. } = self.parts();
+        participant.as_remote().zip(at).is_none_or(|(remote, at)| !remote.has_point(&ctx, key, at))
+    }
+
+    /// Fetches a prefix of `keys` at the timestamp `at`, or at the snapshot for `None`, and routes
+    /// to the first key. That key must not be in the write buffer.
+    pub(crate) async fn prefetch_points(
+        &mut self,
+        keys: &[Bytes],
+        at: Option<Timestamp>,
+    ) -> Result<(), TxnError> {
+        let mut batches = ShardBatches::new();
+        for key in keys {
+            if self.buffered(key).is_none() && !batches.push(self.shard_of(key), key.clone(), key.len()) {
+                break;
+            }
+        }
+        let shard_ids = batches.shard_ids();
+        let at = match at {
+            Some(at) => self.open_participants(&shard_ids).await.map(|()| at)?,
+            None => self.batch_read_ts(&shard_ids).await?,
+        };
+        let (ctx, participants) = self.batch_participants();
+        let mut requests = Vec::new();
+        for state in participants {
+            if let Some((remote, keys)) =
+                state.participant.as_remote().zip(batches.groups.remove(&state.shard_id))
+            {
+                requests.push(remote.prefetch_points(&ctx, keys, at));
+            }
+        }
+        let responses = join_all(requests).await;
+        for response in responses {
+            let read_ts = response?;
+            if at.is_zero() {
+                self.adopt_snapshot(read_ts)?;
+            }
+        }
+        self.route_to_key(&keys[0])
+    }
+}

@@ -1,0 +1,127 @@
+//! The handlers for batch requests ([`crate::gateway::batch`]). Each item runs through the handler
+//! of the corresponding single request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use prost::Message;
+
+use super::{MAX_RESPONSE_BYTES, SequencedContext};
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::leaseholder::intents::holder::IntentHolder;
+use crate::rpc::convert::malformed;
+use crate::rpc::{
+    BatchedLock, LockBatchRequest, LockBatchResponse, LockRequest, LockResponse, ObjectLocks, ReadLocked,
+    RequestBody, ResponseBody, ScanBatchRequest, ScanBatchResponse, ScanRequest, ScanResponse,
+};
+use crate::{CancelToken, LockStrength, TxnError};
+
+impl Leaseholder {
+    /// Returns whether the shard owns the keys of a batch request, and those that must be absent.
+    pub(super) fn owns_batch(&self, body: &RequestBody, objects: Option<&ObjectLocks>) -> bool {
+        let mut locks = objects.iter().flat_map(|objects| &objects.locks);
+        locks.all(|lock| !lock.must_be_absent || self.owns_key(&lock.key))
+            && match body {
+                RequestBody::LockBatch(batch) => batch.locks.iter().all(|lock| self.owns_key(&lock.key)),
+                RequestBody::ScanBatch(batch) => {
+                    batch.scans.iter().all(|scan| self.owns_span(&scan.span.start, &scan.span.end))
+                }
+                _ => true,
+            }
+    }
+
+    pub(super) async fn handle_scan_batch(
+        self: &Arc<Leaseholder>,
+        batch: ScanBatchRequest,
+        holder: Option<Arc<IntentHolder>>,
+        cancel: &CancelToken,
+    ) -> Result<ResponseBody, TxnError> {
+        let (mut scans, mut rows_left, mut bytes) = (Vec::<ScanResponse>::new(), batch.max_rows, 0);
+        for scan in batch.scans {
+            let read_ts = scans.first().map_or(scan.read_ts, |first| first.read_ts);
+            let scan = ScanRequest {
+                read_ts,
+                max_rows: scan.max_rows.min(rows_left),
+                own: batch.own.clone(),
+                ..scan
+            };
+            let ResponseBody::Scan(chunk) = self.handle_scan(scan, holder.clone(), cancel).await? else {
+                unreachable!("a scan returns rows")
+            };
+            bytes += chunk.encoded_len();
+            if bytes > MAX_RESPONSE_BYTES && !scans.is_empty() {
+                break;
+            }
+            rows_left = rows_left.saturating_sub(chunk.rows.len() as u32);
+            scans.push(chunk);
+            if rows_left == 0 {
+                break;
+            }
+        }
+        Ok(ResponseBody::ScanBatch(ScanBatchResponse { scans }))
+    }
+
+    pub(super) async fn handle_lock_batch(
+        &self,
+        mut ctx: SequencedContext<'_>,
+        batch: LockBatchRequest,
+    ) -> Result<ResponseBody, TxnError> {
+        let LockBatchRequest { mut locks, mut read } = batch;
+        ctx.wait_policy.timeout = Some(Duration::ZERO);
+        let mut granted = 0;
+        for BatchedLock { key, strength, .. } in &locks {
+            let strength = LockStrength::from_wire(*strength).ok_or_else(malformed)?;
+            // The gateway requests this lock again by itself, and then waits or gets the error.
+            if self.lock_for_txn(&mut ctx, key.clone(), KeyHash::of(key), strength).await.is_err() {
+                break;
+            }
+            granted += 1;
+        }
+        self.check_lease()?;
+        locks.truncate(granted as usize);
+        locks.retain(|lock| lock.reads);
+        // Read after all locks are granted, so that a new snapshot is above all their versions.
+        let (mut values, mut bytes) = (Vec::with_capacity(locks.len()), 0);
+        for BatchedLock { key, strength, .. } in locks {
+            let value = self.lock_and_read(&mut ctx, key, strength, read.clone()).await?;
+            read.read_ts = value.read_ts;
+            bytes += value.encoded_len();
+            if bytes > MAX_RESPONSE_BYTES && !values.is_empty() {
+                break;
+            }
+            values.push(value);
+        }
+        Ok(ResponseBody::LockBatch(LockBatchResponse { granted, values }))
+    }
+
+    /// Locks a key, waiting if necessary, and fails with [`TxnError::Exists`] if it has a value.
+    pub(super) async fn lock_absent_key(
+        &self,
+        ctx: &mut SequencedContext<'_>,
+        key: Bytes,
+        strength: u32,
+    ) -> Result<(), TxnError> {
+        let newest = ReadLocked { read_ts: Timestamp::MAX.0, own: None, may_move: false };
+        match self.lock_and_read(ctx, key.clone(), strength, newest).await?.value {
+            Some(_) => Err(TxnError::Exists { key }),
+            None => Ok(()),
+        }
+    }
+
+    async fn lock_and_read(
+        &self,
+        ctx: &mut SequencedContext<'_>,
+        key: Bytes,
+        strength: u32,
+        read: ReadLocked,
+    ) -> Result<LockResponse, TxnError> {
+        let ctx = SequencedContext { state: &mut *ctx.state, ..*ctx };
+        match self.handle_lock(ctx, LockRequest { key, strength, read: Some(read) }).await? {
+            ResponseBody::Locked(value) => Ok(value),
+            _ => unreachable!("a locking read returns a value"),
+        }
+    }
+}
