@@ -25,6 +25,26 @@ fn add_foreign_key_waits_for_delete_in_referenced_partition() {
 }
 
 #[test]
+fn drop_index_resolves_its_name_again_after_waiting() {
+    with_node(1, |_, node| async move {
+        let (mut first, mut second) = (Client::new(&node, 1), Client::new(&node, 2));
+        first.sql("CREATE TABLE t (k int)").await;
+        for (change, expected) in [
+            ("DROP INDEX i; CREATE INDEX i ON t (k)", None),
+            ("REINDEX TABLE t", None),
+            ("DROP INDEX i", Some(SqlState::UNDEFINED_OBJECT)),
+            ("ALTER INDEX i RENAME TO j", Some(SqlState::UNDEFINED_OBJECT)),
+        ] {
+            first.sql("CREATE INDEX i ON t (k)").await;
+            first.sql(&format!("BEGIN; {change}")).await;
+            let (dropped, _) =
+                futures_util::join!(second.run("DROP INDEX i"), first.sql("SELECT pg_sleep(0.1); COMMIT"));
+            assert_eq!(dropped.err().map(|error| error.state()), expected, "{change}");
+        }
+    });
+}
+
+#[test]
 fn constants_use_column_type_changed_by_another_node() {
     with_nodes(1, |_, [local, remote]| async move {
         let (mut admin, mut user) = (Client::new(&local, 1), Client::new(&remote, 1));

@@ -29,7 +29,7 @@ use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::writer::TableWriter;
 use cairn_sql_exec::node::IndexBuildGuard;
 use cairn_sql_exec::scan::whole_table::FullTableReader;
-use cairn_sql_parser::ast::{CreateIndex, Drop, Reindex, ReindexTarget};
+use cairn_sql_parser::ast::{CreateIndex, Drop, ObjectName, Reindex, ReindexTarget};
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext};
@@ -296,7 +296,7 @@ impl Ddl<'_> {
         let mut roots = Vec::new();
         for name in &drop.names {
             self.check_schema_usage(name.schema.as_deref())?;
-            let Some((table, position)) = self.find_index(name) else {
+            let Some((table, position)) = self.lock_index_to_drop(name, drop.concurrently).await? else {
                 if self.find(name).is_some() {
                     return Err(wrong_object_type("index", &name.name));
                 }
@@ -312,14 +312,6 @@ impl Ddl<'_> {
                     format!("index \"{name}\" does not exist"),
                 ));
             };
-            let id = table.indexes[position].id;
-            self.check_index_owner(&table, &table.indexes[position].name)?;
-            if drop.concurrently && table.is_partitioned() {
-                let message = format!("cannot drop partitioned index \"{}\" concurrently", name.name);
-                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
-            }
-            let Some(table) = self.lock(table.id).await? else { continue };
-            let Some(position) = table.indexes.iter().position(|i| i.id == id) else { continue };
             let index = &table.indexes[position];
             self.check_index_owner(&table, &index.name)?;
             if let Some(parent_index) = index.parent {
@@ -342,9 +334,32 @@ impl Ddl<'_> {
                 )
                 .hint(format!("You can drop constraint {} on table {} instead.", index.name, table.name)));
             }
-            roots.push(ObjectRef { object: table.id, part: Part::Index(id) });
+            roots.push(ObjectRef { object: table.id, part: Part::Index(index.id) });
         }
         self.drop_objects(&roots, drop.cascade).await
+    }
+
+    /// Finds an index and locks its table. Returns the table and the position of the index.
+    async fn lock_index_to_drop(
+        &mut self,
+        name: &ObjectName,
+        concurrently: bool,
+    ) -> Result<Option<(Arc<TableDesc>, usize)>> {
+        while let Some((found, position)) = self.find_index(name) {
+            let index = &found.indexes[position];
+            self.check_index_owner(&found, &index.name)?;
+            if concurrently && found.is_partitioned() {
+                let message = format!("cannot drop partitioned index \"{}\" concurrently", name.name);
+                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+            }
+            // During the lock wait, the index may have been dropped, renamed or replaced.
+            if let Some(table) = self.lock(found.id).await?
+                && table.indexes.get(position).is_some_and(|now| now.id == index.id && now.name == index.name)
+            {
+                return Ok(Some((table, position)));
+            }
+        }
+        Ok(None)
     }
 }
 
