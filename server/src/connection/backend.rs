@@ -38,6 +38,7 @@ pub trait Backend: Send + 'static {
     fn observe_notices(&mut self, _observer: Arc<dyn NoticeObserver>) {}
     fn defer_post_commit(&mut self) {}
     fn log_error(&mut self, _error: &SqlError, _is_fatal: bool) {}
+    fn set_sync_follows(&mut self, _sync_follows: bool) {}
     fn run_post_commit(&mut self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
@@ -132,6 +133,10 @@ impl Backend for Session {
 
     fn log_error(&mut self, error: &SqlError, is_fatal: bool) {
         Session::log_error(self, error, is_fatal);
+    }
+
+    fn set_sync_follows(&mut self, sync_follows: bool) {
+        Session::set_sync_follows(self, sync_follows);
     }
 
     async fn run_post_commit(&mut self) {

@@ -297,6 +297,7 @@ where
                 self.resolve_result(result, cause)?;
             }
             Message::Execute { portal, max_rows } => {
+                self.session.set_sync_follows(self.reader.next_is_sync());
                 let (result, cause) = {
                     let statement = pin!(self.session.execute(portal, *max_rows, &mut self.output));
                     watch::run(statement, &mut self.reader, watch).await

@@ -47,6 +47,7 @@ use crate::parallel::morsel::allows_read_ahead;
 use crate::scan::ScanPlan;
 use crate::scan::filter::ScanFilter;
 use crate::scan::function::{FunctionScanPlan, FunctionSource};
+use crate::scan::prefetch::IndexLookup;
 use crate::scan::system::SystemScanPlan;
 use crate::window::{self, WindowPlan};
 use crate::{Plan, PlanRef};
@@ -290,6 +291,7 @@ impl Compiler<'_> {
     ) -> Result<Subquery> {
         Ok(Subquery {
             subplan: self.compile_node(subplan)?,
+            lookups: IndexLookup::find_in(subplan, false)?,
             slots: compile_slots(s)?,
             kind: match kind {
                 ApplyKind::Scalar => SubplanKind::Scalar,
@@ -439,6 +441,7 @@ impl Compiler<'_> {
                 kind: *kind,
                 left: self.compile_node(left)?,
                 right: self.compile_node(right)?,
+                lookups: IndexLookup::find_in(right, false)?,
                 slots: compile_slots(s)?,
                 on: compile_optional(on)?,
             })),

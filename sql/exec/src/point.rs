@@ -16,7 +16,7 @@ use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::{Node, Op};
 use cairn_sql_planner::plan::{FastPathKind, QueryPlan, WriteConstraints};
-use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, TypeKind};
 use cairn_txn::{LockStrength, WritePredictor};
 
 use crate::Context;
@@ -462,6 +462,23 @@ impl PointDelete {
 }
 
 impl PointInsert {
+    /// Returns whether [`PointInsert::unique_violation`] can describe a duplicate afterwards.
+    pub fn can_defer_unique_checks(&self) -> bool {
+        self.writer.members.is_none()
+    }
+
+    /// Returns the error for the last row that this plan inserted with `buffers`, if `key` is one
+    /// of its unique keys.
+    pub fn unique_violation(
+        &self,
+        key: &[u8],
+        buffers: &PointBuffers,
+        text: &TextContext,
+    ) -> Option<SqlError> {
+        let (index, _) = self.writer.unique_keys(&buffers.row).into_iter().find(|(_, own)| own == key)?;
+        Some(self.writer.unique_violation(index, &buffers.row, text))
+    }
+
     async fn run(
         &self,
         cx: &mut Context<'_>,

@@ -11,6 +11,7 @@
 
 mod advisory;
 mod api;
+mod autocommit_insert;
 mod catalog_source;
 pub(crate) mod commands;
 mod context;
@@ -254,6 +255,9 @@ pub struct Session {
     notifications: Notifications,
     /// Whether the connection calls [`Session::run_post_commit`] after each response.
     defers_post_commit: bool,
+    autocommit_insert: autocommit_insert::AutocommitInsert,
+    /// See [`Session::last_commit`].
+    last_commit: Option<cairn_txn::txn::SerialPosition>,
     /// Remaining work of the last commit.
     post_commit: Option<PostCommit>,
 }
@@ -393,6 +397,8 @@ impl Session {
             temp_guard: None,
             notifications,
             defers_post_commit: false,
+            autocommit_insert: Default::default(),
+            last_commit: None,
             post_commit: None,
         }
     }

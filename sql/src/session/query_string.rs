@@ -82,7 +82,8 @@ impl Session {
             return run_utility(self, work, sink, last).await;
         }
         let prepared = Prepared::unnamed(statement, text);
-        let (tag, _) = self.run_query(&compiled, &prepared, Arc::new([]), FetchOptions::ALL, sink).await?;
+        let fetch = FetchOptions { is_last: last, ..FetchOptions::ALL };
+        let (tag, _) = self.run_query(&compiled, &prepared, Arc::new([]), fetch, sink).await?;
         // Commit before sending CommandComplete.
         if last && self.txn.as_ref().is_some_and(|t| !t.explicit) {
             self.commit_before_response().await?;

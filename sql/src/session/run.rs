@@ -45,6 +45,8 @@ pub struct FetchOptions<'a> {
     pub describe: bool,
     /// Only open the query and return no rows, for a cursor.
     pub open_only: bool,
+    /// An implicit transaction commits right after the query.
+    pub is_last: bool,
 }
 
 impl FetchOptions<'_> {
@@ -52,8 +54,14 @@ impl FetchOptions<'_> {
     pub const PLAIN: FetchOptions<'static> = FetchOptions { describe: false, ..FetchOptions::ALL };
 
     /// All rows as text, with a RowDescription.
-    pub const ALL: FetchOptions<'static> =
-        FetchOptions { formats: &[], max_rows: 0, read_point: None, describe: true, open_only: false };
+    pub const ALL: FetchOptions<'static> = FetchOptions {
+        formats: &[],
+        max_rows: 0,
+        read_point: None,
+        describe: true,
+        open_only: false,
+        is_last: false,
+    };
 }
 
 /// Returns the command name of a query, for error messages.
@@ -230,7 +238,8 @@ impl Session {
         params: &Arc<[Datum]>,
         sink: &mut dyn ResultSink,
     ) -> Result<Outcome> {
-        let (tag, _) = self.run_query(compiled, prepared, params.clone(), FetchOptions::ALL, sink).await?;
+        let fetch = FetchOptions { is_last: true, ..FetchOptions::ALL };
+        let (tag, _) = self.run_query(compiled, prepared, params.clone(), fetch, sink).await?;
         if self.txn.as_ref().is_some_and(|txn| !txn.explicit) {
             self.commit_before_response().await?;
         }
@@ -444,7 +453,14 @@ impl Session {
         }
         *has_begun = true;
         let before_rows = sink.mark();
-        let outcome = self.execute_query((&compiled, &*prepared.text), executable, params, fetch, sink).await;
+        let mut outcome =
+            self.execute_query((&compiled, &*prepared.text), executable, params, fetch, sink).await;
+        if self.txn.as_ref().is_some_and(|txn| txn.txn.defers_unique_checks()) {
+            outcome = Box::pin(self.finish_autocommit_insert(executable, outcome, (sink, before_rows))).await;
+            if self.txn.is_none() {
+                return outcome;
+            }
+        }
         if let Some(planned_with) = self.take_revalidation(outcome.as_ref().err())
             && let Err(error) = Box::pin(self.revalidate(executable, &planned_with)).await
         {
@@ -533,13 +549,18 @@ impl Session {
             txn.txn.read_as_of(point);
         }
         if let Some(direct) = executable.direct.as_ref().filter(|_| !fetch.open_only) {
+            if fetch.is_last && txn.can_defer_unique_checks(direct) {
+                txn.txn.defer_unique_checks();
+            }
             let (memory, txn_continues) = (MemoryAccount::new(usize::MAX), txn.explicit);
             let mut cx = txn.context(&self.node, &mut eval, &memory, &self.cancel);
             let mut output = |row: &[Datum]| sink.row(row, &plan.columns, fetch.formats);
             let rows = direct.run(&mut cx, txn_continues, &mut self.scratch, &mut output).await?;
             sink.check_rows()?;
             // Take the deferred table locks even if the statement touched no row.
-            txn.txn.take_deferred_locks(true).await?;
+            if !(txn.txn.defers_unique_checks() && Box::pin(txn.txn.defer_locks_to_commit()).await?) {
+                txn.txn.take_deferred_locks(true).await?;
+            }
             if txn.needs_snapshot_check() && !plan.changes_rows && !plan.locks_rows {
                 Box::pin(txn.txn.read_ts()).await?;
             }
@@ -593,10 +614,14 @@ impl Session {
         if let Some(planned_with) = self.take_revalidation(batch.as_ref().err()) {
             Box::pin(self.revalidate(executable, &planned_with)).await?;
         }
+        if let Some(txn) = self.txn.as_deref_mut().filter(|_| executable.writes && batch.is_ok()) {
+            txn.txn.take_deferred_locks(true).await?;
+        }
         // Without locks, only the snapshot validates the plan, and no read may have acquired one
         // yet.
         if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.needs_snapshot_check())
             && batch.is_ok()
+            && !executable.writes
             && !executable.tables.is_empty()
         {
             Box::pin(txn.txn.read_ts()).await?;
@@ -604,8 +629,9 @@ impl Session {
         if let Err(error) = &batch {
             Box::pin(self.check_locks_after_error(error)).await?;
         }
-        // An error may be due to a stale plan, so check in that case too.
-        if batch.is_ok() || !self.cancel.is_canceled() {
+        // An error may be due to a stale plan, so check in that case too. For a write, the caller
+        // does so once it has the deferred table locks.
+        if batch.is_ok() || !self.cancel.is_canceled() && !executable.writes {
             self.check_unlocked_plan()?;
         }
         batch

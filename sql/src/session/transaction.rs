@@ -18,6 +18,7 @@ use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::settings::{SavedSettings, TxnModes};
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc};
 use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_exec::point::PointPlan;
 use cairn_sql_exec::{Context, MemoryAccount};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_parser::ast::{self, TransactionModes};
@@ -358,6 +359,12 @@ impl Session {
         }
     }
 
+    /// Returns the place of the session's last committed transaction in the serial order, which a
+    /// checker needs to replay a history.
+    pub fn last_commit(&self) -> Option<cairn_txn::txn::SerialPosition> {
+        self.last_commit
+    }
+
     /// Commits the open transaction, if any. Rolls it back on failure.
     pub(super) async fn commit(&mut self) -> Result<()> {
         let outcome = self.try_commit(false).await;
@@ -408,6 +415,9 @@ impl Session {
         }
         if outcome.is_ok() {
             self.cursors.commit();
+            self.last_commit = txn.txn.serial_position();
+        } else {
+            self.autocommit_insert.duplicate = txn.txn.deferred_duplicate();
         }
         self.end_portals();
         self.finish_changes(&txn);
@@ -539,6 +549,9 @@ impl Session {
         }
         let had_failed = std::mem::replace(&mut txn.failed, true);
         if had_failed || !txn.savepoints.is_empty() {
+            if let Err(error) = Box::pin(txn.txn.finish_expected_locks()).await {
+                tracing::debug!(%error, "could not release the unused locks of a failed statement");
+            }
             return;
         }
         // There is no savepoint to return to, so release the locks now instead of when the client
@@ -738,6 +751,10 @@ impl Session {
         txn.prepare_read(executable);
         txn.txn.take_deferred_locks(false).await?;
         txn.txn.prefer_shard_of(|| executable.last_key())?;
+        if executable.locks(txn.shared).nth(1).is_some() && txn.txn.should_prefetch() {
+            let objects = txn.missing_locks(executable);
+            Box::pin(txn.txn.prefetch_object_locks(objects)).await?;
+        }
         for (relation, strength) in executable.locks(txn.shared) {
             txn.lock_relation(relation, strength).await?;
         }
@@ -773,6 +790,10 @@ impl Session {
             }
         }
         let txn = self.txn.as_deref_mut().expect("it is still open");
+        if txn.options.isolation == Isolation::ReadCommitted && txn.txn.current_snapshot().is_none() {
+            // The statement's snapshot will be later than all known changes.
+            return Ok(true);
+        }
         for table in &executable.tables {
             if !table.layout_changed_at.is_zero() && table.layout_changed_at > txn.txn.read_ts().await? {
                 Box::pin(txn.txn.refresh_to(table.layout_changed_at)).await?;
@@ -840,6 +861,23 @@ impl Transaction {
     /// Returns whether the statement runs without table locks and has no snapshot yet.
     pub(super) fn needs_snapshot_check(&self) -> bool {
         self.unlocked.is_some() && self.txn.current_snapshot().is_none()
+    }
+
+    /// Returns whether `plan`, as the last statement, is an INSERT that makes up the whole
+    /// transaction and whose table locks are deferred.
+    pub(super) fn can_defer_unique_checks(&self, plan: &PointPlan) -> bool {
+        self.unlocked.is_some()
+            && matches!(plan, PointPlan::Insert(insert) if insert.can_defer_unique_checks())
+            && !self.explicit
+            && !self.shared
+            && self.is_untouched()
+            && self.changes.has_no_overlay()
+    }
+
+    /// Returns the object locks that a plan needs and the transaction does not hold.
+    fn missing_locks(&self, executable: &Executable) -> Vec<(bytes::Bytes, LockStrength)> {
+        let missing = executable.locks(self.shared).filter(|(id, strength)| !self.has_locked(*id, *strength));
+        missing.map(|(id, strength)| (object_lock(id), strength)).collect()
     }
 
     /// Returns whether the transaction holds a lock on `relation` that covers `strength`.

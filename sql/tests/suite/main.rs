@@ -3,6 +3,7 @@
 
 mod aggregates;
 mod auto_analyze;
+mod batching;
 mod bulk_operations;
 mod catalog_freshness;
 mod cluster_settings;

@@ -51,8 +51,8 @@ impl Txn {
         Ok(keys.len())
     }
 
-    /// Marks the following point reads and scans as speculative, or ends that. Speculative reads are
-    /// not recorded, so their results may be used only to predict keys (`gateway::batch`).
+    /// Marks the following point reads and scans as speculative, or ends that. Speculative reads
+    /// are not recorded, so their results may be used only to predict keys (`gateway::batch`).
     pub fn set_speculative_reads(&mut self, enabled: bool) {
         self.statement.reads_speculatively = enabled;
     }

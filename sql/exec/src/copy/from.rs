@@ -21,11 +21,13 @@ use super::binary::BinaryRowReader;
 use super::fields::{LineFields, LineReader};
 use super::{ResolvedCopyOptions, option_column_flags};
 use crate::dml::bulk::{self, InsertBuffers};
+use crate::dml::expected_locks::ExpectedLocks;
 use crate::dml::foreign_key::{ForeignKeyChecks, StatementEvents};
 use crate::dml::load::BulkLoader;
 use crate::dml::pipeline::{finish_insert, insert_row, prepare_insert};
 use crate::dml::triggers::TriggerOp;
 use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
+use crate::partitions::WriteTarget;
 use crate::{Context, ExecEnv, MemoryAccount, Operator};
 
 /// Number of hidden row IDs to reserve at once.
@@ -71,6 +73,11 @@ pub struct CopyIn {
     row: Vec<Datum>,
     state: WriteState,
     bulk: InsertBuffers,
+    /// Rows that wait to be locked together: the line number, the member of the inheritance
+    /// tree and the values.
+    queued: Vec<(u64, Option<usize>, Vec<Datum>)>,
+    /// Size of the values in `queued`.
+    queued_bytes: usize,
     row_ids: std::ops::Range<u64>,
     /// The hidden row ID of the current row, if it needs one.
     row_id: u64,
@@ -143,6 +150,8 @@ impl CopyIn {
             binary: BinaryRowReader::default(),
             state: WriteState::new(false),
             bulk: InsertBuffers::default(),
+            queued: Vec::new(),
+            queued_bytes: 0,
             row_ids: 0..0,
             row_id: 0,
             eval,
@@ -250,13 +259,19 @@ impl CopyIn {
         } else {
             self.lines.push(&self.options.encoding.convert_text(data, ConversionDirection::FromClient)?)
         }
-        self.run(node, txn, false).await
+        let outcome = self.run(node, txn, false).await;
+        if outcome.is_err() {
+            // The error of an earlier row takes precedence.
+            Box::pin(self.write_queued(node, txn)).await?;
+        }
+        outcome
     }
 
     /// Processes the remaining data, flushes the buffered rows, and runs the end-of-statement
     /// constraint checks.
     pub async fn finish(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn) -> Result<()> {
-        self.run(node, txn, true).await?;
+        let outcome = self.run(node, txn, true).await;
+        self.write_queued(node, txn).await.and(outcome)?;
         self.eval.session.release_sequences().await;
         self.write_bulk(txn).await?;
         self.bulk.wait_for_writes().await?;
@@ -274,6 +289,25 @@ impl CopyIn {
         let CopyIn { eval, memory, isolation, cancel, state, .. } = self;
         let cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
         (cx, &mut state.events)
+    }
+
+    /// Locks and inserts the queued rows.
+    async fn write_queued(&mut self, node: &Arc<ExecEnv>, txn: &mut Txn) -> Result<()> {
+        if txn.should_prefetch() {
+            let mut locks = ExpectedLocks::default();
+            for (_, member, row) in &self.queued {
+                locks.add_insert(WriteTarget::new(&self.writer, *member)?.writer, row);
+            }
+            locks.declare(txn);
+        }
+        self.queued_bytes = 0;
+        for (line, member, row) in std::mem::take(&mut self.queued) {
+            let CopyIn { writer, state, eval, memory, isolation, cancel, .. } = self;
+            let mut cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
+            let written = finish_insert(&mut cx, state, WriteTarget::new(writer, member)?, &row).await;
+            written.map_err(|error| error.context(self.error_context_at(line)))?;
+        }
+        Ok(txn.finish_expected_locks().await?)
     }
 
     async fn write_bulk(&mut self, txn: &mut Txn) -> Result<()> {
@@ -298,6 +332,9 @@ impl CopyIn {
             let written = self.insert_or_buffer(node, txn).await;
             written.map_err(|error| error.context(self.error_context()))?;
             self.rows += 1;
+            if self.rows == bulk::BULK_THRESHOLD_ROWS || self.queued_bytes >= bulk::BULK_THRESHOLD_BYTES {
+                Box::pin(self.write_queued(node, txn)).await?;
+            }
             if self.bulk.is_full() {
                 Box::pin(self.write_bulk(txn)).await?;
                 Box::pin(self.writer.check_references_early(txn, &mut self.state)).await?;
@@ -317,7 +354,8 @@ impl CopyIn {
         if *rows >= bulk::BULK_THRESHOLD_ROWS || (target.position.is_none() && bulk.is_loading()) {
             bulk.add(target, state, row, cx.eval, line)?;
         } else {
-            Box::pin(finish_insert(&mut cx, state, target, row)).await?;
+            self.queued_bytes += row.iter().map(Datum::heap_size).sum::<usize>();
+            self.queued.push((line, target.position, row.clone()));
         }
         if target.position.is_some() {
             // The row now has the partition's layout, but the next one is parsed in the root's.

@@ -17,6 +17,7 @@ use cairn_sql_types::batch::{Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, TextContext};
 use cairn_txn::{Txn, TxnError};
 
+use super::expected_locks::ExpectedLocks;
 use super::load::{BulkLoader, CHUNK_BYTES};
 use super::pipeline::{RowModification, lock_and_write};
 use super::writer::{TableWriter, WriteState};
@@ -203,7 +204,8 @@ impl InsertBuffers {
 
 /// The pending changes of an UPDATE or DELETE. The first rows are queued until it is clear whether
 /// there are enough for a bulk write, because a single-row lock would wait for other transactions
-/// in cases where a bulk write does not.
+/// in cases where a bulk write does not. After that, the queue has the changes that a bulk write
+/// cannot make.
 #[derive(Default)]
 pub(crate) struct PendingChanges {
     queued: Vec<QueuedChange>,
@@ -217,7 +219,7 @@ pub(crate) struct PendingChanges {
 type QueuedChange = (Vec<Datum>, Vec<u8>, Option<Vec<Datum>>);
 
 /// Size of the queued values at which the statement switches to bulk writes, even with few rows.
-const BULK_THRESHOLD_BYTES: usize = 1 << 20;
+pub(crate) const BULK_THRESHOLD_BYTES: usize = 1 << 20;
 
 impl PendingChanges {
     /// Accepts a change that nothing needs to observe before the statement ends.
@@ -229,20 +231,26 @@ impl PendingChanges {
         change: RowModification<'_>,
     ) -> Result<()> {
         if self.is_bulk {
-            return self.add_to_bulk(cx, writer, state, change).await;
+            self.add_to_bulk(cx, writer, change).await?;
+        } else {
+            self.enqueue(change);
         }
-        let RowModification { old, key, new } = change;
+        if (self.queued.len() as u64) < BULK_THRESHOLD_ROWS && self.bytes < BULK_THRESHOLD_BYTES {
+            return Ok(());
+        }
+        if !std::mem::replace(&mut self.is_bulk, true) {
+            for (old, key, new) in std::mem::take(&mut self.queued) {
+                self.add_to_bulk(cx, writer, RowModification { old: &old, key: &key, new: new.as_deref() })
+                    .await?;
+            }
+        }
+        Box::pin(self.write_queued(cx, writer, state)).await
+    }
+
+    fn enqueue(&mut self, RowModification { old, key, new }: RowModification<'_>) {
         let values = old.iter().chain(new.into_iter().flatten());
         self.bytes += values.map(|value| size_of::<Datum>() + value.heap_size()).sum::<usize>();
         self.queued.push((old.to_vec(), key.to_vec(), new.map(<[Datum]>::to_vec)));
-        if self.queued.len() as u64 >= BULK_THRESHOLD_ROWS || self.bytes >= BULK_THRESHOLD_BYTES {
-            self.is_bulk = true;
-            for (old, key, new) in std::mem::take(&mut self.queued) {
-                let change = RowModification { old: &old, key: &key, new: new.as_deref() };
-                self.add_to_bulk(cx, writer, state, change).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Buffers the deletion of a batch of rows by key alone, and returns their number. Returns
@@ -265,7 +273,6 @@ impl PendingChanges {
         &mut self,
         cx: &mut Context<'_>,
         writer: &TableWriter,
-        state: &mut WriteState,
         change: RowModification<'_>,
     ) -> Result<()> {
         let RowModification { old, key, new } = change;
@@ -273,7 +280,10 @@ impl PendingChanges {
             Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
             None => self.bulk.delete(writer, old, key)?,
         };
-        if is_added { self.flush_if_full(cx).await } else { lock_and_write(cx, state, writer, change).await }
+        if !is_added {
+            self.enqueue(change);
+        }
+        self.flush_if_full(cx).await
     }
 
     async fn flush_if_full(&mut self, cx: &mut Context<'_>) -> Result<()> {
@@ -288,11 +298,30 @@ impl PendingChanges {
         writer: &TableWriter,
         state: &mut WriteState,
     ) -> Result<()> {
+        self.write_queued(cx, writer, state).await?;
+        self.bulk.flush(cx.txn).await
+    }
+
+    /// Locks and writes the queued rows one by one.
+    async fn write_queued(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &TableWriter,
+        state: &mut WriteState,
+    ) -> Result<()> {
+        if self.queued.len() > 1 && cx.txn.should_prefetch() {
+            let mut locks = ExpectedLocks::default();
+            for (old, key, new) in &self.queued {
+                locks.add_change(writer, RowModification { old, key, new: new.as_deref() });
+            }
+            locks.declare(cx.txn);
+        }
+        self.bytes = 0;
         for (old, key, new) in std::mem::take(&mut self.queued) {
             lock_and_write(cx, state, writer, RowModification { old: &old, key: &key, new: new.as_deref() })
                 .await?;
         }
-        self.bulk.flush(cx.txn).await
+        Ok(())
     }
 }
 

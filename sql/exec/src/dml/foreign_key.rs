@@ -15,6 +15,8 @@
 //! stored in the transaction, which discards them on rollback to a savepoint and runs them at
 //! commit.
 
+mod prefetch;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -36,17 +38,23 @@ use cairn_sql_types::{
 };
 use cairn_txn::{Isolation, LockStrength, Scan, Txn};
 
+use self::prefetch::prefetch_children;
 use super::event_queue::{EventQueue, QueuedEvent};
+use super::expected_locks::ExpectedLocks;
 use super::modify::{Assignments, apply_assignments, assigned_columns};
 use super::pipeline::{OldRow, RowLock, delete_row, update_row};
 use super::triggers::{AfterTriggerEvent, DeferredTrigger, StatementTriggers, TriggerOp};
 use super::writer::{TableWriter, WriteOperation, WriteState};
 use crate::operator::lock_rows::concurrent_update_error;
+use crate::scan::prefetch::{IndexLookup, PrefetchProgress};
 use crate::scan::read_row;
 use crate::{Context, ExecState, Operator, PlanRef, compile};
 
 /// Number of keys to check in one batch.
 const CHECK_BATCH_KEYS: usize = 1024;
+
+/// Number of index entries to prefetch per key for a unique or exclusion check.
+const CONFLICT_PREFETCH_ENTRIES: u32 = 16;
 
 /// Number of queued references at which the statement checks them early, to drop those that are
 /// already satisfied.
@@ -237,6 +245,8 @@ pub struct TableKeyConstraints {
     references: Vec<OutboundForeignKey>,
     /// Columns that foreign keys reference.
     referenced: Arc<[usize]>,
+    /// Positions of the indexes that foreign keys reference.
+    referenced_indexes: Vec<usize>,
     /// The position of each index that is checked after the write, with its deferral settings.
     deferrable_keys: Vec<(usize, DeferredKey)>,
 }
@@ -274,6 +284,8 @@ struct InboundForeignKey {
     index: usize,
     /// Finds the child rows that reference a key, which is passed as parameters.
     child_lookup: PlanRef,
+    /// The index lookups in `child_lookup`.
+    index_lookups: Vec<IndexLookup>,
     /// Whether child rows are found through an index. The span read then covers only rows with this
     /// key, so the read can be recorded at every isolation level without causing false conflicts. A
     /// full table scan is recorded only at SERIALIZABLE; the other levels rely on the existence
@@ -349,7 +361,18 @@ impl TableKeyConstraints {
         let references =
             rules.outgoing_keys.iter().map(|reference| OutboundForeignKey::new(table, reference));
         let references = references.collect::<Result<_>>()?;
-        Ok(Some(TableKeyConstraints { references, referenced: referenced.into(), deferrable_keys }))
+        let referenced_indexes = rules.incoming_keys.iter().map(|incoming| incoming.index).collect();
+        Ok(Some(TableKeyConstraints {
+            references,
+            referenced: referenced.into(),
+            referenced_indexes,
+            deferrable_keys,
+        }))
+    }
+
+    /// Returns whether a foreign key references the index at this position.
+    pub(super) fn is_referenced(&self, index: usize) -> bool {
+        self.referenced_indexes.contains(&index)
     }
 
     /// Queues unique and exclusion checks for a row that was inserted or that replaces `old`. Each
@@ -674,6 +697,7 @@ impl InboundForeignKey {
             columns: positions(table, &inbound.key.referenced),
             index: inbound.index,
             child_lookup: compile(&inbound.rows, &Arc::default())?,
+            index_lookups: IndexLookup::find_in(&inbound.rows, true)?,
             is_index_lookup: is_index_lookup(&inbound.rows),
             on_update: compiled(&inbound.on_update)?,
             on_delete: compiled(&inbound.on_delete)?,
@@ -766,7 +790,7 @@ impl ForeignKeyChecks {
             }
             self.check_key_conflicts(cx, key_batch).await?;
         }
-        Ok(())
+        Ok(cx.txn.finish_expected_locks().await?)
     }
 
     /// Reads a batch of parent key changes starting at `next`, advances `next`, and pairs each
@@ -842,22 +866,29 @@ impl ForeignKeyChecks {
         Ok(())
     }
 
+    /// Returns the writer for the action on a removed key's referencing rows, or `None` if there
+    /// must be no such rows.
+    fn action_writer<'a>(&'a self, removed: &RemovedKey<'a>) -> Option<&'a TableWriter> {
+        match removed.foreign_key.writers.as_deref() {
+            _ if removed.is_restrict() => None,
+            Some([on_update, on_delete]) => Some(if removed.new.is_some() { on_update } else { on_delete }),
+            None => self.tables.get(&removed.foreign_key.child.id).map(|child| &child.writer),
+        }
+    }
+
     async fn run_actions_on_rows(
         &self,
         cx: &mut Context<'_>,
-        removed: &[RemovedKey<'_>],
+        removed_keys: &[RemovedKey<'_>],
         now: Timestamp,
         events: &mut StatementEvents,
     ) -> Result<()> {
-        for removed in removed {
-            let inbound = removed.foreign_key;
-            let writer = match inbound.writers.as_deref() {
-                _ if removed.is_restrict() => None,
-                Some([on_update, on_delete]) => {
-                    Some(if removed.new.is_some() { on_update } else { on_delete })
-                }
-                None => self.tables.get(&inbound.child.id).map(|child| &child.writer),
-            };
+        let mut prefetched = PrefetchProgress::default();
+        for (position, removed) in removed_keys.iter().enumerate() {
+            if prefetched.is_due(position, cx.txn) {
+                prefetched.end = position + self.prefetch_actions(cx, &removed_keys[position..], now).await?;
+            }
+            let writer = self.action_writer(removed);
             let triggered = writer.filter(|writer| writer.triggers.is_some());
             if let Some(writer) = triggered {
                 Box::pin(writer.before_statement(cx, events, &[removed.event()])).await?;
@@ -866,6 +897,9 @@ impl ForeignKeyChecks {
             }
             let mut rows = ChildRowScan::open(cx.eval, removed);
             while let Some(batch) = rows.next(cx, now).await? {
+                if let Some(writer) = writer {
+                    removed.expect_locks(cx, writer, &batch);
+                }
                 for row in batch {
                     let Some(writer) = writer else {
                         return Err(self.still_referenced_error(removed, &cx.eval.text));
@@ -891,6 +925,11 @@ impl ForeignKeyChecks {
     /// Checks that no row references a removed key, unless the key exists again. Deferred
     /// constraints are queued in the transaction instead.
     async fn check_no_action(&self, cx: &mut Context<'_>, removed: &[RemovedKey<'_>]) -> Result<()> {
+        if cx.txn.should_prefetch() {
+            let mut locks = ExpectedLocks::default();
+            removed.iter().for_each(|removed| locks.add_row(removed.key.clone(), LockStrength::Exclusive));
+            locks.declare(cx.txn);
+        }
         let mut left = Vec::with_capacity(removed.len());
         for removed in removed {
             let key = &removed.foreign_key.key;
@@ -908,7 +947,11 @@ impl ForeignKeyChecks {
         }
         let keys: Vec<Bytes> = left.iter().map(|removed| removed.key.clone()).collect();
         let now = lock_key_existence(cx, &keys).await?;
-        for removed in left {
+        let mut prefetched = PrefetchProgress::default();
+        for (position, removed) in left.iter().enumerate() {
+            if prefetched.is_due(position, cx.txn) {
+                prefetched.end = position + prefetch_children(cx, &left[position..], now).await?.0;
+            }
             let mut rows = ChildRowScan::open(cx.eval, removed);
             while let Some(batch) = rows.next(cx, now).await? {
                 if !batch.is_empty() {
@@ -992,6 +1035,14 @@ impl ForeignKeyChecks {
             // row.
             let keys: Vec<Bytes> = due.iter().map(|(key_check, ..)| key_check.key.clone()).collect();
             let now = lock_key_existence(cx, &keys).await?;
+            if keys.len() > 1 && cx.txn.should_prefetch() {
+                let scans: Vec<_> =
+                    keys.iter().map(|key| (prefix_scan(key), CONFLICT_PREFETCH_ENTRIES)).collect();
+                let saved = cx.txn.begin_latest_read(now, false);
+                let prefetched = cx.txn.prefetch_scans(&scans, u32::MAX).await;
+                cx.txn.end_latest_read(saved);
+                prefetched?;
+            }
             for (key_check, position, writer) in due {
                 writer.check_key_conflict(cx, key_check, *position, now).await?;
             }
@@ -1011,6 +1062,21 @@ impl RemovedKey<'_> {
             (None, ReferentialAction::Cascade) => TriggerOp::Delete,
             _ => TriggerOp::Update,
         }
+    }
+
+    /// Returns what the action assigns to a referencing row, or `None` if it deletes the row.
+    fn assignments(&self) -> Option<&Assignments> {
+        match &self.new {
+            Some(_) => Some(&self.foreign_key.on_update),
+            None if self.action() == ReferentialAction::Cascade => None,
+            None => Some(&self.foreign_key.on_delete),
+        }
+    }
+
+    /// Returns the context in which the child lookup finds the referencing rows.
+    fn lookup_context(&self, eval: &EvalContext) -> EvalContext {
+        let params = self.foreign_key.columns.iter().map(|column| self.old[*column].clone()).collect();
+        EvalContext { params, outer: Vec::new(), memo: None, ..eval.clone() }
     }
 
     fn is_restrict(&self) -> bool {
@@ -1034,10 +1100,19 @@ impl RemovedKey<'_> {
 /// wait for this one. Returns a timestamp at which all earlier referencing transactions are
 /// visible.
 async fn lock_key_existence(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Timestamp> {
+    if keys.len() > 1 && cx.txn.should_prefetch() {
+        let mut locks = ExpectedLocks::default();
+        keys.iter().for_each(|key| locks.add_existence(key));
+        locks.declare(cx.txn);
+    }
     for key in keys {
         cx.txn.lock(&existence_lock(key), LockStrength::Exclusive).await?;
     }
     Ok(cx.txn.latest_timestamp().await?)
+}
+
+fn prefix_scan(prefix: &Bytes) -> Scan {
+    Scan { start: prefix.clone(), end: encoding::prefix_end(prefix).into(), reverse: false }
 }
 
 /// A scan of the child rows that reference a removed key.
@@ -1050,8 +1125,7 @@ struct ChildRowScan {
 
 impl ChildRowScan {
     fn open(eval: &EvalContext, removed: &RemovedKey<'_>) -> ChildRowScan {
-        let params = removed.foreign_key.columns.iter().map(|column| removed.old[*column].clone()).collect();
-        let eval = EvalContext { params, outer: Vec::new(), memo: None, ..eval.clone() };
+        let eval = removed.lookup_context(eval);
         let InboundForeignKey { child_lookup, is_index_lookup, .. } = removed.foreign_key;
         ChildRowScan {
             operator: child_lookup.open(&ExecState::default()),
@@ -1085,6 +1159,15 @@ impl ChildRowScan {
     }
 }
 
+/// Splits a result of the child lookup into the row's key and its columns.
+fn split_child_row<'r>(writer: &TableWriter, row: &'r [Datum]) -> (&'r [u8], &'r [Datum]) {
+    let (row, rest) = row.split_at(writer.table.columns.len());
+    let Datum::Bytea(key) = &rest[0] else {
+        unreachable!("the child lookup returns the row key after the columns")
+    };
+    (key, row)
+}
+
 /// Applies the referential action to one child row.
 async fn apply_action(
     cx: &mut Context<'_>,
@@ -1093,16 +1176,8 @@ async fn apply_action(
     row: &[Datum],
     state: &mut WriteState,
 ) -> Result<()> {
-    let (row, rest) = row.split_at(writer.table.columns.len());
-    let Datum::Bytea(key) = &rest[0] else {
-        unreachable!("the child lookup returns the row key after the columns")
-    };
-    // `None` deletes the row.
-    let assignments = match &removed.new {
-        Some(_) => Some(&removed.foreign_key.on_update),
-        None if removed.action() == ReferentialAction::Cascade => None,
-        None => Some(&removed.foreign_key.on_delete),
-    };
+    let (key, row) = split_child_row(writer, row);
+    let assignments = removed.assignments();
     let (strength, verb) = match assignments {
         Some(assignments) => (writer.update_lock_strength(assigned_columns(assignments)), "updated"),
         None => (LockStrength::Exclusive, "deleted"),
@@ -1127,8 +1202,7 @@ impl TableWriter {
     ) -> Result<()> {
         let index = &self.layout.indexes[position];
         let (mut has_own_entry, mut others, mut failure) = (false, Vec::new(), None);
-        let end = encoding::prefix_end(&key_check.key).into();
-        let mut rest = Some(Scan { start: key_check.key.clone(), end, reverse: false });
+        let mut rest = Some(prefix_scan(&key_check.key));
         while let Some(scan) = rest.take() {
             let before = cx.txn.begin_latest_read(now, false);
             let next = cx

@@ -4,6 +4,7 @@
 
 pub mod bulk;
 pub(crate) mod event_queue;
+pub(crate) mod expected_locks;
 pub mod foreign_key;
 pub mod load;
 pub(crate) mod modify;

@@ -17,6 +17,7 @@ use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::LockStrength;
 
 use super::bulk::{self, InsertBuffers, PendingChanges};
+use super::expected_locks::{expect_changes, expect_inserts, expect_merges};
 use super::foreign_key::ForeignKeyChecks;
 use super::pipeline::{OldRow, RowLock, delete_row, finish_insert, insert_row, prepare_insert, update_row};
 use super::triggers::{TriggerOp, already_modified_error};
@@ -57,6 +58,23 @@ pub struct OnConflictPlan {
     pub filter: Option<Program>,
     /// The subqueries in `assignments` and `filter`.
     pub subqueries: Vec<Subquery>,
+}
+
+impl OnConflictPlan {
+    /// Returns the positions of the arbiter indexes in the table that stores a row.
+    pub(super) fn arbiters_in(&self, target: WriteTarget<'_>) -> Option<Vec<usize>> {
+        let member_index =
+            |index: &usize| target.member().map_or(Some(*index), |member| member.indexes[*index]);
+        self.arbiters.as_ref().map(|arbiters| arbiters.iter().filter_map(member_index).collect())
+    }
+
+    /// Returns the strength with which DO UPDATE locks a conflicting row of `target`.
+    pub(super) fn lock_strength(&self, target: WriteTarget<'_>) -> LockStrength {
+        target.writer.update_lock_strength(|column| {
+            let root_column = target.member().map_or(Some(column), |member| member.root_position(column));
+            root_column.is_some_and(assigned_columns(&self.assignments))
+        })
+    }
 }
 
 pub struct UpdatePlan {
@@ -267,6 +285,8 @@ impl Operator for ModifyTable {
                 state.end_operation(self.kind.writer(), self.kind.events());
                 if self.is_sole_writer {
                     state.finish(cx, self.kind.foreign_keys()).await?;
+                } else {
+                    cx.txn.finish_expected_locks().await?;
                 }
                 self.writes.put(state);
                 return Ok(None);
@@ -332,6 +352,11 @@ fn has_observers(writer: &TableWriter, state: &WriteState, cx: &Context<'_>) -> 
     writer.triggers.is_some() || state.is_shared || cx.session.is_some()
 }
 
+/// Returns true if it is worth predicting the locks for writing `rows` rows.
+fn should_expect_locks(writer: &TableWriter, rows: usize, cx: &Context<'_>) -> bool {
+    rows > 1 && !writer.table.is_view() && cx.txn.should_prefetch()
+}
+
 impl InsertState {
     /// Writes the buffered rows.
     async fn flush(&mut self, plan: &InsertPlan, cx: &mut Context<'_>) -> Result<()> {
@@ -363,6 +388,14 @@ async fn insert(
     let kinds = || table_kinds(&plan.writer).into_iter().chain([TypeKind::Oid]).chain(xmax).collect();
     let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
     let may_buffer = plan.returning.is_none() && !has_observers(&plan.writer, state, cx);
+    let locked_rows = if may_buffer && plan.on_conflict.is_none() {
+        batch.rows.min(bulk::BULK_THRESHOLD_ROWS.saturating_sub(insert_state.rows + 1) as usize)
+    } else {
+        batch.rows
+    };
+    if should_expect_locks(&plan.writer, locked_rows, cx) {
+        Box::pin(expect_inserts(cx, plan, (batch, &columns), locked_rows)).await?;
+    }
     let (mut row, mut source): (Vec<Datum>, Vec<Datum>) = (Vec::new(), Vec::new());
     for i in 0..batch.rows {
         row.clear();
@@ -399,6 +432,7 @@ async fn insert(
             output.push(target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id)]));
         }
     }
+    cx.txn.finish_expected_locks().await?;
     plan.writer.check_references_early(cx.txn, state).await?;
     output.finish(plan.returning.as_deref(), cx).await
 }
@@ -417,9 +451,7 @@ async fn insert_on_conflict(
     let (root_writer, writer, member) = (target.root, target.writer, target.member());
     // The proposed row must satisfy the constraints even if it is not inserted.
     writer.check_row(row, cx.eval)?;
-    let member_index = |index: &usize| member.map_or(Some(*index), |member| member.indexes[*index]);
-    let arbiters: Option<Vec<usize>> =
-        conflict.arbiters.as_ref().map(|arbiters| arbiters.iter().filter_map(member_index).collect());
+    let arbiters = conflict.arbiters_in(target);
     let is_do_update = !conflict.assignments.is_empty();
     let conflicting = writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), is_do_update).await?;
     let Some((_, primary_key)) = conflicting else {
@@ -440,13 +472,7 @@ async fn insert_on_conflict(
         )
         .hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
     }
-    let is_assigned = |member_index: usize| match member {
-        None => assigned_columns(&conflict.assignments)(member_index),
-        Some(member) => {
-            member.root_position(member_index).is_some_and(assigned_columns(&conflict.assignments))
-        }
-    };
-    if writer.update_lock_strength(is_assigned) == LockStrength::Exclusive {
+    if conflict.lock_strength(target) == LockStrength::Exclusive {
         cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
     }
     let Some(value) = cx.txn.get_newest(&key).await? else {
@@ -541,7 +567,7 @@ pub async fn apply_assignments(
 }
 
 /// Returns the key of the target row in an input row.
-fn row_key(writer: &TableWriter, input: &[Datum]) -> Option<Arc<[u8]>> {
+pub(super) fn row_key(writer: &TableWriter, input: &[Datum]) -> Option<Arc<[u8]>> {
     match &input[writer.table.columns.len()] {
         Datum::Bytea(key) => Some(key.clone()),
         // An outer join produced no target row.
@@ -568,6 +594,10 @@ async fn update(
         ReturningBuffer::new(plan.returning.as_ref().map(|_| returning_kinds(&plan.writer, &plan.input)));
     let may_buffer =
         plan.returning.is_none() && plan.foreign_keys.is_none() && !has_observers(&plan.writer, state, cx);
+    // `pending` locks the rows that it buffers.
+    if (!may_buffer || plan.writer.members.is_some()) && should_expect_locks(&plan.writer, batch.rows, cx) {
+        expect_changes(cx, &plan.writer, Some(&plan.assignments), batch);
+    }
     let mut input = Vec::new();
     for i in 0..batch.rows {
         read_row(batch, i, &mut input);
@@ -618,6 +648,10 @@ async fn delete(
     }
     let may_buffer =
         plan.returning.is_none() && plan.foreign_keys.is_none() && !has_observers(&plan.writer, state, cx);
+    // `pending` locks the rows that it buffers.
+    if (!may_buffer || plan.writer.members.is_some()) && should_expect_locks(&plan.writer, batch.rows, cx) {
+        expect_changes(cx, &plan.writer, None, batch);
+    }
     let mut input = Vec::new();
     for i in 0..batch.rows {
         read_row(batch, i, &mut input);
@@ -653,6 +687,9 @@ async fn merge(
         true => cx.node.new_row_ids(batch.rows as u64).await?,
         false => 0,
     };
+    if should_expect_locks(writer, batch.rows, cx) {
+        expect_merges(cx, plan, batch);
+    }
     let mut output = ReturningBuffer::new(None);
     let mut input = Vec::new();
     for i in 0..batch.rows {

@@ -155,6 +155,7 @@ impl WriteState {
         if let Some(foreign_keys) = foreign_keys {
             foreign_keys.run_checks(cx, &mut self.events).await?;
         }
+        cx.txn.finish_expected_locks().await?;
         after_statement(cx, &mut self.events).await
     }
 

@@ -21,6 +21,7 @@ use cairn_sql_types::{Datum, Result, TypeKind};
 use super::hash::{NO_ROW, join_rows};
 use crate::scan::decode::{BatchDecoder, scan_column_kind};
 use crate::scan::index_cursor::IndexCursor;
+use crate::scan::prefetch::{LookupPrefetch, PrefetchProgress};
 use crate::scan::runtime_filter::RuntimeFilter;
 use crate::scan::{dangling_entry_error, fetch_keys, read_row};
 use crate::statistics::scans::ScanCounter;
@@ -76,6 +77,7 @@ struct LookupBatch {
     batch: Batch,
     /// The next left row to look up. All matches of earlier rows have been found.
     next_row: usize,
+    prefetched: PrefetchProgress,
     /// The cursor over the remaining index entries of that row, if its lookup has started.
     open_cursor: Option<IndexCursor>,
     /// The matches found: `left[i]` is the left row and `keys[i]` is the key of the table row.
@@ -100,6 +102,7 @@ impl LookupBatch {
         LookupBatch {
             batch,
             next_row: 0,
+            prefetched: PrefetchProgress::default(),
             open_cursor: None,
             left: Vec::new(),
             keys: Vec::new(),
@@ -114,7 +117,7 @@ impl LookupBatch {
     }
 
     /// Returns the cursor over the remaining index entries for the next left row.
-    fn cursor(
+    async fn cursor(
         &mut self,
         plan: &LookupJoinPlan,
         cx: &mut Context<'_>,
@@ -123,8 +126,27 @@ impl LookupBatch {
         if let Some(rest) = self.open_cursor.take() {
             return Ok(rest);
         }
+        if self.prefetched.is_due(self.next_row, cx.txn) {
+            self.prefetched.end = self.prefetch(plan, cx).await?;
+        }
         read_row(&self.batch, self.next_row, row);
         IndexCursor::open(&plan.access, &plan.layout, cx.eval, row)
+    }
+
+    /// Prefetches the index entries of the next left rows, and returns the first row not covered.
+    async fn prefetch(&self, plan: &LookupJoinPlan, cx: &mut Context<'_>) -> Result<usize> {
+        if !cx.txn.should_prefetch() {
+            return Ok(self.batch.rows);
+        }
+        let (mut prefetch, mut row) = (LookupPrefetch::default(), Vec::new());
+        for i in self.next_row..self.batch.rows {
+            read_row(&self.batch, i, &mut row);
+            let cursor = IndexCursor::open(&plan.access, &plan.layout, cx.eval, &row);
+            if !cursor.is_ok_and(|cursor| prefetch.add_cursor(i, cursor)) {
+                break;
+            }
+        }
+        Ok(Box::pin(prefetch.run(cx.txn)).await?.0)
     }
 
     /// Advances to the next left row, or saves `cursor` if it has more entries.
@@ -149,7 +171,7 @@ impl LookupBatch {
         while self.next_row < self.batch.rows && rows.rows() < MAX_PENDING_MATCHES && bytes < BATCH_BYTES {
             cx.check_cancel()?;
             let left_row = self.next_row as u32;
-            let mut cursor = self.cursor(plan, cx, &mut row)?;
+            let mut cursor = self.cursor(plan, cx, &mut row).await?;
             let left_bytes = self.heap_size(self.next_row);
             let mut error_slot = None;
             let mut take = |key: &[u8], value: &[u8]| {
@@ -200,7 +222,7 @@ impl LookupBatch {
                 }
                 continue;
             }
-            let mut cursor = self.cursor(plan, cx, &mut row)?;
+            let mut cursor = self.cursor(plan, cx, &mut row).await?;
             let mut error_slot = None;
             let mut find = |key: &[u8], value: &[u8]| {
                 match index.primary_key(&key[PREFIX_LEN..], value) {

@@ -14,6 +14,7 @@ use cairn_sql_types::{Datum, Result};
 
 use super::hash::{apply_join_kind, join_rows, null_column};
 use crate::row_hash::{MaterializedRows, count_fitting_pairs, materialize};
+use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
 use crate::spill::{RunScan, SpillRun, TempFile};
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
@@ -372,6 +373,8 @@ pub struct LateralJoinPlan {
     /// Correlation parameters: each slot number with the expression that computes its value from
     /// the left row.
     pub slots: Vec<(usize, Program)>,
+    /// The index lookups with which the right side starts.
+    pub(crate) lookups: Vec<IndexLookup>,
     /// The join condition, evaluated on the left columns followed by the right columns.
     pub on: Option<Program>,
 }
@@ -382,6 +385,7 @@ struct LateralJoin {
     left: Box<dyn Operator>,
     /// The current left batch and the index of its current row.
     current: Option<(Batch, usize)>,
+    prefetched: PrefetchProgress,
     /// The running right side for that row.
     right: Option<LateralRightSide>,
     pairs: Option<RowMatches>,
@@ -405,6 +409,7 @@ impl Plan for Arc<LateralJoinPlan> {
             exec_state: exec_state.clone(),
             left: self.left.open(exec_state),
             current: None,
+            prefetched: PrefetchProgress::default(),
             right: None,
             pairs: None,
         })
@@ -436,6 +441,7 @@ impl Operator for LateralJoin {
                         Some(batch) => self.current = Some((batch.compact(), 0)),
                         None => return Ok(None),
                     }
+                    self.prefetched = PrefetchProgress::default();
                     continue;
                 };
                 let right = match &mut self.right {
@@ -446,6 +452,10 @@ impl Operator for LateralJoin {
                         right
                     }
                     None => {
+                        if self.prefetched.is_due(*i, cx.txn) {
+                            self.prefetched.end =
+                                prefetch_correlated(cx, (&plan.lookups, &plan.slots), batch, *i).await?;
+                        }
                         read_row(batch, *i, &mut values);
                         set_slots(&plan.slots, cx, &values)?;
                         let slot_values =

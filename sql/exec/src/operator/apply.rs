@@ -14,6 +14,7 @@ use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, 
 use hashbrown::HashTable;
 
 use crate::join::nested_loop::set_slots;
+use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
@@ -41,6 +42,8 @@ pub struct Subquery {
     /// the input row.
     pub slots: Vec<(usize, Program)>,
     pub kind: SubplanKind,
+    /// The index lookups with which the subplan starts.
+    pub(crate) lookups: Vec<IndexLookup>,
 }
 
 /// The cached result of an uncorrelated subquery, or `None` if it has not run yet.
@@ -315,7 +318,12 @@ impl Operator for Apply {
             let plan = self.plan.clone();
             let mut column = Column::new(plan.ty, batch.rows);
             let mut row = Vec::new();
+            let mut prefetched = PrefetchProgress::default();
             for i in 0..batch.rows {
+                if prefetched.is_due(i, cx.txn) {
+                    let Subquery { lookups, slots, .. } = &plan.subquery;
+                    prefetched.end = prefetch_correlated(cx, (lookups, slots), &batch, i).await?;
+                }
                 read_row(&batch, i, &mut row);
                 if self.memo.is_some() && batch.rows > 1 {
                     column.push(&self.evaluate_memoized(&row, cx).await?);

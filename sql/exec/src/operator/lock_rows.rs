@@ -19,9 +19,10 @@ use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::{LockWait, RowLock};
 use cairn_sql_types::batch::{Batch, ColumnValues};
 use cairn_sql_types::{Result, SqlError, SqlState};
-use cairn_txn::{Isolation, LockStrength, RetryReason, TxnError};
+use cairn_txn::{ExpectedLock, Isolation, LockKind, LockStrength, RetryReason, TxnError};
 
 use super::limit::{eval_row_count, slice};
+use crate::dml::expected_locks::ExpectedLocks;
 use crate::dml::foreign_key::existence_lock;
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
@@ -87,35 +88,32 @@ impl LockRowsPlan {
         Some(Bytes::copy_from_slice(keys.get(index)))
     }
 
-    /// Locks one row, and waits for conflicting locks.
-    async fn lock(&self, cx: &mut Context<'_>, key: &Bytes) -> Result<()> {
+    fn lock_strength(&self) -> LockStrength {
         match self.strength {
-            RowLock::KeyShare => {
-                cx.txn.lock_row(key, LockStrength::KEY_SHARE).await?;
-                if !cx.txn.exists_now(key).await? {
-                    // The row was deleted after it was read.
-                    return Err(concurrent_update_error());
-                }
-            }
+            RowLock::KeyShare => LockStrength::KEY_SHARE,
+            RowLock::Share => LockStrength::Share,
+            RowLock::NoKeyUpdate => LockStrength::NO_KEY_UPDATE,
+            RowLock::Update => LockStrength::Exclusive,
+        }
+    }
+
+    /// Returns the locks to take on the rows with these keys, in order.
+    fn locks(&self, keys: &[Bytes], isolation: Isolation) -> Vec<ExpectedLock> {
+        let kind = match self.strength {
+            RowLock::KeyShare => LockKind::Row,
             // The row was read before it was locked. SERIALIZABLE detects a change in between when
             // it refreshes its reads. Lower isolation levels need a locking read.
-            RowLock::Share if cx.isolation == Isolation::Serializable => {
-                cx.txn.lock_row(key, LockStrength::Share).await?;
-            }
-            RowLock::Share => {
-                cx.txn.get_locked(key, LockStrength::Share).await?;
-            }
-            RowLock::NoKeyUpdate => {
-                cx.txn.get_locked(key, LockStrength::NO_KEY_UPDATE).await?;
-            }
-            RowLock::Update => {
-                cx.txn.get_for_update(key).await?;
-                if self.is_referenced {
-                    cx.txn.lock(&existence_lock(key), LockStrength::Exclusive).await?;
-                }
+            RowLock::Share if isolation == Isolation::Serializable => LockKind::Row,
+            _ => LockKind::RowWithValue,
+        };
+        let (mut locks, strength) = (Vec::with_capacity(keys.len()), self.lock_strength());
+        for key in keys {
+            locks.push(ExpectedLock { key: key.clone(), strength, kind });
+            if self.strength == RowLock::Update && self.is_referenced {
+                locks.push(ExpectedLock { key: existence_lock(key), strength, kind: LockKind::Object });
             }
         }
-        Ok(())
+        locks
     }
 
     /// Locks up to `max_rows` rows starting at `from`, and waits for conflicting locks. Returns the
@@ -128,10 +126,24 @@ impl LockRowsPlan {
         max_rows: usize,
     ) -> Result<usize> {
         let to = batch.len().min(from.saturating_add(max_rows));
-        for i in from..to {
-            if let Some(key) = self.key(batch, i) {
-                self.lock(cx, &key).await?;
+        let keys: Vec<Bytes> = (from..to).filter_map(|i| self.key(batch, i)).collect();
+        let locks = self.locks(&keys, cx.isolation);
+        if keys.len() > 1 && cx.txn.should_prefetch() {
+            cx.txn.expect_locks(locks.clone());
+        }
+        for ExpectedLock { key, strength, kind } in locks {
+            match kind {
+                LockKind::Object => cx.txn.lock(&key, strength).await?,
+                LockKind::Row => cx.txn.lock_row(&key, strength).await?,
+                LockKind::RowWithValue => drop(cx.txn.get_locked(&key, strength).await?),
             }
+        }
+        cx.txn.finish_expected_locks().await?;
+        if self.strength == RowLock::KeyShare
+            && cx.txn.check_references(&keys, Vec::new()).await?.contains(&false)
+        {
+            // A row was deleted after it was read.
+            return Err(concurrent_update_error());
         }
         Ok(to)
     }
@@ -165,16 +177,15 @@ impl LockRowsPlan {
         from: usize,
         max_rows: usize,
     ) -> Result<Vec<usize>> {
-        let strength = match self.strength {
-            RowLock::KeyShare => LockStrength::KEY_SHARE,
-            RowLock::Share => LockStrength::Share,
-            RowLock::NoKeyUpdate => LockStrength::NO_KEY_UPDATE,
-            RowLock::Update => LockStrength::Exclusive,
-        };
         let rows = (from..batch.len()).filter_map(|i| Some((i, self.key(batch, i)?)));
         let (rows, keys): (Vec<usize>, Vec<Bytes>) = rows.unzip();
-        let acquired = cx.txn.lock_skip_locked(&keys, strength, max_rows).await?;
+        let acquired = cx.txn.lock_skip_locked(&keys, self.lock_strength(), max_rows).await?;
         let mut locked = Vec::with_capacity(acquired.len());
+        if self.strength == RowLock::Update && self.is_referenced && acquired.len() > 1 {
+            let mut locks = ExpectedLocks::default();
+            acquired.iter().for_each(|index| locks.add_existence(&keys[*index]));
+            locks.declare(cx.txn);
+        }
         for index in acquired {
             // If a foreign key check holds the existence lock, the row is skipped, but its row lock
             // is not released.
@@ -185,6 +196,7 @@ impl LockRowsPlan {
                 locked.push(rows[index]);
             }
         }
+        cx.txn.finish_expected_locks().await?;
         Ok(locked)
     }
 }

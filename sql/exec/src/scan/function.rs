@@ -79,6 +79,8 @@ impl FunctionScanPlan {
                 FunctionSource::Blocking(function, wait, args) => {
                     let args = values(args, cx)?;
                     let is_null = function.strict && args.iter().any(Datum::is_null);
+                    // The function may wait (invariant `no-wait-with-unused-locks`).
+                    cx.txn.release_unused_locks().await?;
                     if is_null { Datum::Null } else { cx.eval.session.wait(*wait, &args).await? }
                 }
                 FunctionSource::Routine(called, args, expands) => {

@@ -1,7 +1,7 @@
 //! A cursor over the entries of an index in a list of key spans.
 //!
 //! Consecutive spans that each identify one key are fetched with a batched point lookup. Other
-//! spans are scanned.
+//! spans are scanned, after a batched request for their first entries.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ use cairn_txn::Scan;
 
 use crate::Context;
 
-/// Maximum number of keys in one batched lookup.
+/// Maximum number of keys or spans in one batched lookup.
 const MAX_LOOKUP_KEYS: usize = 512;
 
 /// Iterates over the index entries selected by an access path.
@@ -26,6 +26,10 @@ pub struct IndexCursor {
     /// For a unique index, the number of columns that make up a complete key. 0 for a non-unique
     /// index, whose keys always have a suffix.
     key_columns: usize,
+    /// See [`IndexCursor::expect_entries`]. 0 if unknown.
+    expected_entries: u32,
+    /// Number of leading spans that a prefetch has handled.
+    prefetched_spans: usize,
 }
 
 impl IndexCursor {
@@ -41,13 +45,29 @@ impl IndexCursor {
             spans: access.spans(layout, eval, row)?.into(),
             reverse: access.reverse,
             key_columns: if index.unique { index.columns.len() } else { 0 },
+            expected_entries: 0,
+            prefetched_spans: 0,
         })
     }
 
     /// Splits the cursor into one cursor per span.
     pub fn split(self) -> Vec<IndexCursor> {
-        let IndexCursor { spans, reverse, key_columns } = self;
-        spans.into_iter().map(|span| IndexCursor { spans: [span].into(), reverse, key_columns }).collect()
+        self.spans.iter().map(|span| IndexCursor { spans: [span.clone()].into(), ..self }).collect()
+    }
+
+    /// Hints that the caller will read up to `entries` entries, so that requests to other nodes
+    /// should fetch as many.
+    pub fn expect_entries(&mut self, entries: u32) {
+        self.expected_entries = entries;
+    }
+
+    /// Returns the remaining spans in scan order, each with whether it is a single key.
+    pub fn upcoming(&self) -> impl Iterator<Item = (Scan, bool)> {
+        (0..self.spans.len()).map(|i| {
+            let span = &self.spans[if self.reverse { self.spans.len() - 1 - i } else { i }];
+            let scan = Scan { start: span.start.clone(), end: span.end.clone(), reverse: self.reverse };
+            (scan, self.key_columns > 0 && is_point_span(span, self.key_columns))
+        })
     }
 
     pub fn is_done(&self) -> bool {
@@ -79,8 +99,14 @@ impl IndexCursor {
                 }
                 continue;
             }
+            if self.prefetched_spans == 0 && self.spans.len() > 1 && self.expected_entries > 0 {
+                self.prefetched_spans = Box::pin(self.prefetch(cx)).await?;
+            }
             let Some(Span { start, end }) = self.pop_span() else { break };
             let scan = Scan { start, end, reverse: self.reverse };
+            if self.expected_entries > 0 {
+                cx.txn.expect_scan_rows(&scan, self.expected_entries)?;
+            }
             let next = cx
                 .txn
                 .scan(&scan, &mut |key, value| {
@@ -91,7 +117,10 @@ impl IndexCursor {
             match next {
                 Some(next) if self.reverse => self.spans.push_back(Span { start: scan.start, end: next }),
                 Some(next) => self.spans.push_front(Span { start: next, end: scan.end }),
-                None => continue,
+                None => {
+                    self.prefetched_spans = self.prefetched_spans.saturating_sub(1);
+                    continue;
+                }
             }
             // Return after one scan chunk.
             break;
@@ -113,6 +142,19 @@ impl IndexCursor {
     /// Puts back the unread part of a span removed by [`IndexCursor::skip_current_span`].
     pub fn restore_span(&mut self, rest: Span) {
         self.spans.push_front(rest);
+    }
+
+    /// Prefetches the upcoming spans that need a scan, and returns how many it has handled.
+    async fn prefetch(&self, cx: &mut Context<'_>) -> Result<usize> {
+        if !cx.txn.should_prefetch() {
+            return Ok(usize::MAX);
+        }
+        let scans: Vec<(Scan, u32)> = self
+            .upcoming()
+            .take(MAX_LOOKUP_KEYS)
+            .filter_map(|(scan, is_point)| (!is_point).then_some((scan, self.expected_entries)))
+            .collect();
+        Ok(cx.txn.prefetch_scans(&scans, self.expected_entries).await?)
     }
 
     fn pop_span(&mut self) -> Option<Span> {

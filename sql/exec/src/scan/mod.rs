@@ -10,6 +10,7 @@ pub(crate) mod function;
 pub(crate) mod index_cursor;
 pub(crate) mod inverted;
 pub(crate) mod parallel;
+pub(crate) mod prefetch;
 pub(crate) mod prefilter;
 pub(crate) mod runtime_filter;
 pub(crate) mod system;
@@ -174,6 +175,7 @@ impl Operator for TableScan {
                     if cursor.is_done() {
                         return Ok(None);
                     }
+                    cursor.expect_entries(wanted.min(SCAN_ROWS as u64) as u32);
                     match &plan.method {
                         ScanMethod::Covering(decoder) => {
                             let from = cursor.current_span().map(|span| span.start.clone());

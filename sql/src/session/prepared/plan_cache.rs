@@ -11,6 +11,7 @@ use cairn_sql_catalog::read_set::CatalogReadSet;
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::system::Rows;
 use cairn_sql_catalog::{Catalog, TableDesc};
+use cairn_sql_exec::dml::bulk::BULK_THRESHOLD_ROWS;
 use cairn_sql_exec::point::PointPlan;
 use cairn_sql_exec::{PlanRef, compile};
 use cairn_sql_expr::Scalar;
@@ -143,7 +144,16 @@ impl Executable {
 
     /// Returns whether its first access to a table, if any, is a row lock.
     pub fn locks_first(&self) -> bool {
-        self.direct.as_ref().is_some_and(|direct| !matches!(direct, PointPlan::Read(_)))
+        match (&self.direct, &self.plan.root.op) {
+            (Some(direct), _) => !matches!(direct, PointPlan::Read(_)),
+            (None, Op::Insert { input, on_conflict, .. }) => {
+                matches!(&input.op, Op::Values { rows } if (rows.len() as u64) < BULK_THRESHOLD_ROWS)
+                    && on_conflict.as_ref().is_none_or(|conflict| conflict.subqueries.is_empty())
+                    && self.plan.constraints.policies.is_empty()
+                    && !(self.may_leak() || self.reads_catalog || self.plan.needs_fresh_privileges)
+            }
+            (None, _) => false,
+        }
     }
 
     /// Returns a key at the end of the first table that stores rows. If any part of the table has

@@ -488,8 +488,14 @@ impl Session {
             None => None,
         };
         if let Some((prepared, compiled, params, read_point)) = query {
-            let fetch =
-                FetchOptions { formats: &portal.formats, max_rows, read_point, ..FetchOptions::PLAIN };
+            let is_last = std::mem::take(&mut self.autocommit_insert.sync_follows);
+            let fetch = FetchOptions {
+                formats: &portal.formats,
+                max_rows,
+                read_point,
+                is_last,
+                ..FetchOptions::PLAIN
+            };
             let (tag, state) = self.run_query(&compiled, &prepared, params, fetch, sink).await?;
             portal.compiled = Some(compiled);
             portal.state = state;

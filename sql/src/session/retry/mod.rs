@@ -706,6 +706,8 @@ impl Session {
     async fn reset_for_retry(&mut self, keeps_locks: bool) -> bool {
         self.effects.lock().restart_transaction();
         self.routines.notices.clear();
+        // The repeated statements are not the one that the Sync follows.
+        self.set_sync_follows(false);
         self.journal.executed.clear();
         let Some(mut txn) = self.txn.take() else { return false };
         self.end_portals();

@@ -57,8 +57,8 @@ impl Txn {
         Ok(handled)
     }
 
-    /// Hints that the caller is about to read up to `rows` rows of `scan`. Without a hint, the first
-    /// request to a remote leaseholder asks for only a few.
+    /// Hints that the caller is about to read up to `rows` rows of `scan`. Without a hint, the
+    /// first request to a remote leaseholder asks for only a few.
     pub fn expect_scan_rows(&mut self, scan: &Scan, rows: u32) -> Result<(), TxnError> {
         if scan.end.is_empty() || scan.start < scan.end {
             self.route_scan(scan)?;

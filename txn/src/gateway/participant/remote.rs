@@ -366,7 +366,8 @@ impl RemoteParticipant {
         self.accept_points(response, at)
     }
 
-    /// Unpacks the response to a [`GetRequest`] at `at`, and records the lease of its slot versions.
+    /// Unpacks the response to a [`GetRequest`] at `at`, and records the lease of its slot
+    /// versions.
     fn accept_points(
         &mut self,
         response: Reply,

@@ -1,0 +1,264 @@
+//! Prefetches the index lookups of many outer rows with one request per shard.
+//!
+//! Lookup joins, correlated subqueries and foreign key actions run one lookup per outer row. They
+//! first collect the lookups of the upcoming rows in a [`LookupPrefetch`], so that the transaction
+//! has the results when each row's turn comes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_expr::{EvalContext, Program};
+use cairn_sql_planner::plan::access::AccessPlan;
+use cairn_sql_planner::plan::physical::{Node, Op, children};
+use cairn_sql_types::Result;
+use cairn_sql_types::batch::Batch;
+use cairn_txn::{Scan, Txn};
+
+use super::decode::BatchDecoder;
+use super::index_cursor::IndexCursor;
+use super::{SCAN_ROWS, read_row};
+use crate::Context;
+use crate::join::nested_loop::set_slots;
+
+/// Limits on one prefetch: its keys and spans, the index entries found, and the bytes of rows.
+const MAX_LOOKUPS: usize = 4096;
+const MAX_ENTRIES: usize = 2 * SCAN_ROWS;
+const MAX_ROW_BYTES: usize = 2 << 20;
+
+/// How often the lookups of one batch of outer rows are fetched again because the snapshot moved.
+const MAX_REFETCHES: u8 = 3;
+
+/// Tracks which rows of a batch of outer rows have had their lookups prefetched.
+#[derive(Default)]
+pub(crate) struct PrefetchProgress {
+    /// The first row that is not covered.
+    pub(crate) end: usize,
+    /// The snapshot at the previous row.
+    snapshot: Option<Timestamp>,
+    refetches: u8,
+}
+
+/// An index lookup with which a parameterized plan starts.
+pub(crate) struct IndexLookup {
+    access: AccessPlan,
+    layout: Arc<TableLayout>,
+    /// Maximum number of entries to fetch per span.
+    max_entries: u32,
+    /// Whether to fetch the table rows too.
+    fetches_rows: bool,
+}
+
+/// The lookups of consecutive outer rows.
+#[derive(Default)]
+pub(crate) struct LookupPrefetch<'p> {
+    keys: Vec<Bytes>,
+    key_sources: Vec<LookupSource<'p>>,
+    scans: Vec<(Scan, u32)>,
+    scan_sources: Vec<LookupSource<'p>>,
+    /// The outer row after the last one added.
+    end: usize,
+}
+
+/// The outer row of a key or span, and the lookup if its table rows are to be fetched.
+type LookupSource<'p> = (usize, Option<&'p IndexLookup>);
+
+/// A table row that a prefetch has found. It may be used only to predict further keys.
+pub(crate) struct PrefetchedRow {
+    pub(crate) outer_row: usize,
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+}
+
+impl PrefetchProgress {
+    /// Returns whether the caller must prefetch from `row` on and then set `end`. A SERIALIZABLE
+    /// snapshot moves on reaching another shard, which invalidates the earlier results.
+    pub(crate) fn is_due(&mut self, row: usize, txn: &Txn) -> bool {
+        let before = std::mem::replace(&mut self.snapshot, txn.current_snapshot());
+        if row >= self.end {
+            return true;
+        }
+        let is_stale = txn.tracks_reads() && before != self.snapshot && self.refetches < MAX_REFETCHES;
+        self.refetches += u8::from(is_stale);
+        is_stale
+    }
+}
+
+impl IndexLookup {
+    /// Finds the lookups that depend only on the parameters of `plan`. If `needs_rows` is set, they
+    /// fetch the table rows even if the index covers the plan.
+    pub(crate) fn find_in(plan: &Node, needs_rows: bool) -> Result<Vec<IndexLookup>> {
+        let (mut found, mut nodes) = (Vec::new(), vec![plan]);
+        while let Some(node) = nodes.pop() {
+            match &node.op {
+                Op::TableScan { table, access, columns, limit, .. } if access.is_keyed() => {
+                    let (access, layout) = (AccessPlan::new(access)?, Arc::new(TableLayout::new(table)));
+                    if access.search().is_none() {
+                        let is_covering =
+                            BatchDecoder::for_index(table, &layout, access.index, columns).is_some();
+                        let max_entries = limit.unwrap_or(u64::MAX).clamp(1, SCAN_ROWS as u64) as u32;
+                        found.push(IndexLookup {
+                            access,
+                            layout,
+                            max_entries,
+                            fetches_rows: needs_rows || !is_covering,
+                        });
+                    }
+                }
+                Op::Append { .. } => nodes.extend(children(node).into_iter().rev()),
+                // The other inputs may depend on the rows of the first.
+                _ => nodes.extend(children(node).into_iter().take(1)),
+            }
+        }
+        Ok(found)
+    }
+
+    fn row_key(&self, entry_key: &[u8], value: &[u8]) -> Option<Bytes> {
+        if self.access.index == 0 {
+            return Some(Bytes::copy_from_slice(entry_key));
+        }
+        let primary_key =
+            self.layout.indexes[self.access.index].primary_key(&entry_key[PREFIX_LEN..], value).ok()?;
+        Some([&self.layout.primary().prefix, primary_key].concat().into())
+    }
+}
+
+impl<'p> LookupPrefetch<'p> {
+    /// Adds the `lookups` for an outer row, whose parameters are in `eval`. Returns whether there
+    /// is room for another row.
+    pub(crate) fn add(&mut self, outer_row: usize, lookups: &'p [IndexLookup], eval: &EvalContext) -> bool {
+        self.end = outer_row + 1;
+        for lookup in lookups {
+            // The lookup itself reports an error, if the statement gets that far.
+            if let Ok(cursor) = IndexCursor::open(&lookup.access, &lookup.layout, eval, &[]) {
+                self.add_reads(
+                    cursor,
+                    lookup.max_entries,
+                    (outer_row, lookup.fetches_rows.then_some(lookup)),
+                );
+            }
+        }
+        self.has_room()
+    }
+
+    /// Like [`LookupPrefetch::add`], for the index entries of a cursor.
+    pub(crate) fn add_cursor(&mut self, outer_row: usize, cursor: IndexCursor) -> bool {
+        self.end = outer_row + 1;
+        self.add_reads(cursor, SCAN_ROWS as u32, (outer_row, None));
+        self.has_room()
+    }
+
+    fn add_reads(&mut self, cursor: IndexCursor, max_entries: u32, source: LookupSource<'p>) {
+        for (scan, is_point) in cursor.upcoming().take(MAX_LOOKUPS) {
+            if is_point {
+                self.keys.push(scan.start);
+                self.key_sources.push(source);
+            } else {
+                self.scans.push((scan, max_entries));
+                self.scan_sources.push(source);
+            }
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.keys.len() + self.scans.len() < MAX_LOOKUPS
+    }
+
+    /// Sends the requests. Returns the outer row at which the next prefetch should start, and the
+    /// table rows that were fetched, by outer row.
+    pub(crate) async fn run(mut self, txn: &mut Txn) -> Result<(usize, Vec<PrefetchedRow>)> {
+        txn.set_speculative_reads(true);
+        let rows = match self.fetch_entries(txn).await {
+            Ok(row_keys) => self.fetch_rows(txn, row_keys).await,
+            Err(error) => Err(error),
+        };
+        txn.set_speculative_reads(false);
+        Ok((self.end, rows?))
+    }
+
+    /// Fetches the index entries. Returns the keys of the rows to fetch, with their outer rows.
+    async fn fetch_entries(&mut self, txn: &mut Txn) -> Result<Vec<(usize, Bytes)>> {
+        let (mut row_keys, mut bytes) = (Vec::new(), 0);
+        let mut visit = |position: usize, value: Option<&[u8]>| {
+            if let (Some(value), (outer_row, Some(lookup))) = (value, self.key_sources[position]) {
+                row_keys.extend(lookup.row_key(&self.keys[position], value).map(|key| (outer_row, key)));
+            }
+            bytes += value.map_or(0, <[u8]>::len);
+            bytes < MAX_ROW_BYTES
+        };
+        let keys_read = txn.get_many(&self.keys, &mut visit).await?;
+        let mut scans_read = txn.prefetch_scans(&self.scans, MAX_ENTRIES as u32).await?;
+        for (position, (scan, max_entries)) in self.scans[..scans_read].iter().enumerate() {
+            let (outer_row, Some(lookup)) = self.scan_sources[position] else { continue };
+            if row_keys.len() >= MAX_ENTRIES {
+                scans_read = position;
+                break;
+            }
+            let max_len = row_keys.len() + *max_entries as usize;
+            let mut visit = |key: &[u8], value: &[u8]| {
+                row_keys.extend(lookup.row_key(key, value).map(|key| (outer_row, key)));
+                row_keys.len() < max_len
+            };
+            txn.scan(scan, &mut visit).await?;
+        }
+        for (outer_row, _) in
+            self.key_sources.get(keys_read).into_iter().chain(self.scan_sources.get(scans_read))
+        {
+            self.end = self.end.min(*outer_row);
+        }
+        Ok(row_keys)
+    }
+
+    async fn fetch_rows(
+        &mut self,
+        txn: &mut Txn,
+        mut row_keys: Vec<(usize, Bytes)>,
+    ) -> Result<Vec<PrefetchedRow>> {
+        row_keys.sort_by_key(|(outer_row, _)| *outer_row);
+        let (outer_rows, keys): (Vec<usize>, Vec<Bytes>) = row_keys.into_iter().unzip();
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut visit = |position: usize, value: Option<&[u8]>| {
+            if let Some(value) = value.map(Bytes::copy_from_slice) {
+                bytes += value.len();
+                rows.push(PrefetchedRow {
+                    outer_row: outer_rows[position],
+                    key: keys[position].clone(),
+                    value,
+                });
+            }
+            bytes < MAX_ROW_BYTES
+        };
+        let read = txn.get_many(&keys, &mut visit).await?;
+        self.end = outer_rows.get(read).map_or(self.end, |outer_row| self.end.min(*outer_row));
+        Ok(rows)
+    }
+}
+
+/// Prefetches the `lookups` of a correlated subplan for the rows of `batch` from `first` on, and
+/// returns the row at which to call this again. Overwrites the `slots`.
+pub(crate) async fn prefetch_correlated(
+    cx: &mut Context<'_>,
+    (lookups, slots): (&[IndexLookup], &[(usize, Program)]),
+    batch: &Batch,
+    first: usize,
+) -> Result<usize> {
+    let is_predictable = !slots.is_empty() && slots.iter().all(|(_, value)| is_predictable(value));
+    if lookups.is_empty() || !is_predictable || batch.rows - first < 2 || !cx.txn.should_prefetch() {
+        return Ok(batch.rows);
+    }
+    let (mut prefetch, mut row) = (LookupPrefetch::default(), Vec::new());
+    for i in first..batch.rows {
+        read_row(batch, i, &mut row);
+        if set_slots(slots, cx, &row).is_err() || !prefetch.add(i, lookups, cx.eval) {
+            break;
+        }
+    }
+    Ok(Box::pin(prefetch.run(cx.txn)).await?.0)
+}
+
+/// Returns whether an expression may be evaluated an extra time, ahead of its row.
+pub(crate) fn is_predictable(program: &Program) -> bool {
+    !program.is_volatile() && !program.calls_routines()
+}
