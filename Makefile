@@ -88,6 +88,7 @@ simulation: suite ## simulate 500 single-node seeds and 140 cluster seeds (43 wi
 
 jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS, GAP_MS); writes jepsen-out
 	.ci/cargo build --release -p cairn-jepsen
+	CAIRN_FIRST_SEED=$(SEED) CAIRN_SEEDS=$(CLUSTER_SEEDS) .ci/cargo test --workspace --test suite random_sql_matches
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen sim --seed $(SEED) --seeds $(SEEDS) --twice $(SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet

@@ -30,6 +30,7 @@ mod ranges;
 mod retries;
 mod schema_changes;
 mod sequences;
+mod serial_replay;
 mod serializability;
 mod session_locks;
 mod shards;

@@ -1,0 +1,279 @@
+//! The schema and the random transactions.
+//!
+//! The result of a statement must not depend on its plan, which may differ in the replay. Rows are
+//! therefore compared as sets, and a statement whose outcome depends on the order of its rows gets
+//! them from a VALUES list or changes only one.
+
+use cairn_kv::sim::SimRng;
+
+use super::scenario::{Concurrency, Feature, Scenario};
+
+/// Queries for the final contents.
+pub const CONTENTS: [&str; 8] = [
+    "TABLE parent",
+    "TABLE child",
+    "TABLE plain",
+    "TABLE parted",
+    "TABLE audit",
+    "TABLE total",
+    "TABLE ticket",
+    "TABLE guarded",
+];
+
+/// Queries that return no row at any isolation level, with sequential scans discouraged.
+pub const INVARIANTS: [&str; 7] = [
+    "SELECT * FROM child WHERE parent + 0 NOT IN (SELECT id FROM parent) AND parent IS NOT NULL",
+    "SELECT * FROM child WHERE peer + 0 NOT IN (SELECT id FROM child) AND peer IS NOT NULL",
+    "SELECT code + 0, max(v) FROM parent GROUP BY 1 HAVING count(code) > 1",
+    "SELECT WHERE (SELECT count(*) FROM parent WHERE code >= 0) <> (SELECT count(code + v) FROM parent)",
+    "SELECT WHERE (SELECT count(*) FROM child WHERE parent >= 0) <> (SELECT count(parent + v) FROM child)",
+    "SELECT WHERE (SELECT sum(v + 1) FROM plain WHERE v >= 0) <> (SELECT sum(v + 1) FROM plain WHERE id >= 0)",
+    "SELECT id + 0 FROM parted GROUP BY 1 HAVING count(*) > 1",
+];
+
+/// The start of the statements that return new sequence values.
+pub const INSERT_TICKETS: &str = "INSERT INTO ticket (v) ";
+
+const SCHEMA: &str = "
+    CREATE TABLE parent (id int PRIMARY KEY, v int NOT NULL DEFAULT 0, code int UNIQUE);
+    CREATE TABLE child (id int PRIMARY KEY, v int NOT NULL DEFAULT 0,
+        parent int REFERENCES parent <action>, peer int REFERENCES child ON DELETE SET NULL ON UPDATE CASCADE);
+    CREATE INDEX ON child (parent);
+    CREATE INDEX ON child (peer);
+    CREATE TABLE plain (id int PRIMARY KEY, v int);
+    CREATE TABLE parted (id int PRIMARY KEY, v int) PARTITION BY RANGE (id);
+    CREATE TABLE low PARTITION OF parted FOR VALUES FROM (0) TO (5);
+    CREATE TABLE high PARTITION OF parted FOR VALUES FROM (5) TO (MAXVALUE);
+    CREATE TABLE audit (source text, operation text, id int);
+    CREATE TABLE total (id int PRIMARY KEY, v int);
+    CREATE TABLE ticket (id serial PRIMARY KEY, v int);
+    CREATE TABLE guarded (id int PRIMARY KEY, v int);
+    CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+        INSERT INTO audit VALUES (TG_TABLE_NAME, TG_OP, coalesce(NEW.id, OLD.id)); RETURN NULL; END$$;
+    CREATE FUNCTION tally() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+        UPDATE total SET v = (v * 3 + NEW.id) % 1000 WHERE id IN (NEW.id % 4, NEW.v % 4); RETURN NEW; END$$;
+    CREATE FUNCTION divert() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+        IF NEW.v % 4 = 0 THEN RETURN NULL; END IF; NEW.id := NEW.id + NEW.v % 2; RETURN NEW; END$$;
+    CREATE FUNCTION wrap() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.v := NEW.v % 7; RETURN NEW; END$$;
+    INSERT INTO parent SELECT g, g, g FROM generate_series(0, <limit>, 2) g;
+    INSERT INTO child SELECT g, g, g / 4 * 4, g / 6 * 3 FROM generate_series(0, <limit>, 3) g;
+    INSERT INTO plain SELECT id, v FROM parent;
+    INSERT INTO parted TABLE plain;
+    INSERT INTO total SELECT generate_series(0, 3), 0;
+    INSERT INTO guarded TABLE total;
+    SET CONSTRAINTS ALL IMMEDIATE";
+
+const ACTIONS: [&str; 5] = [
+    "ON DELETE CASCADE ON UPDATE CASCADE",
+    "ON DELETE CASCADE",
+    "ON DELETE SET NULL ON UPDATE CASCADE",
+    "ON DELETE RESTRICT",
+    "DEFERRABLE INITIALLY DEFERRED",
+];
+
+// In the templates, `<t>` is the statement's table, and `Generator::expand` defines the others.
+// A seed uses all or none of the alternatives that `|` separates.
+const DML: &[&str] = &[
+    "SELECT * FROM <t> WHERE <filter>",
+    "SELECT * FROM <t> WHERE <filter> <lock>",
+    "SELECT count(*), sum(v) FROM <t>",
+    "SELECT id, v FROM <t> WHERE id > <k> ORDER BY id DESC LIMIT 2",
+    "SELECT a.id, b.v FROM <t> a JOIN <table> b ON b.id = a.v WHERE a.<filter>",
+    "INSERT INTO <t> (id, v) VALUES (<k>, <k>)",
+    "INSERT INTO <t> (id, v) VALUES (<k>, <k>) RETURNING *",
+    "INSERT INTO <t> (id, v) VALUES <pairs>",
+    "INSERT INTO <t> (id, v) VALUES <pairs> ON CONFLICT DO NOTHING RETURNING id",
+    "INSERT INTO <t> (id, v) VALUES <pairs> ON CONFLICT (id) DO UPDATE SET v = <t>.v + excluded.v RETURNING *",
+    "INSERT INTO <t> (id, v) SELECT id, v FROM <table> WHERE <filter> ORDER BY id ON CONFLICT DO NOTHING",
+    "UPDATE <t> SET v = v + 1 WHERE <filter>",
+    "UPDATE <t> SET v = <k> WHERE <filter> RETURNING *",
+    "UPDATE <t> SET v = (SELECT count(*) FROM <table> WHERE <filter>) WHERE <filter>",
+    "UPDATE <t> SET id = <k> WHERE id = <k>",
+    "DELETE FROM <t> WHERE <filter>",
+    "DELETE FROM <t> WHERE <filter> RETURNING id, v",
+    "WITH gone AS (DELETE FROM <t> WHERE <filter> RETURNING id) INSERT INTO audit SELECT 'with', '', id FROM gone",
+    "DO $$BEGIN INSERT INTO <t> (id, v) VALUES <pairs>; EXCEPTION WHEN integrity_constraint_violation THEN \
+     UPDATE <table> SET v = v + 1 WHERE <filter>; END$$",
+    "MERGE INTO <t> USING (SELECT k, max(w) w FROM (VALUES <pairs>) p (k, w) GROUP BY k) s ON id = k \
+     WHEN MATCHED AND v > w THEN DELETE WHEN MATCHED THEN UPDATE SET v = w",
+];
+
+const FOREIGN_KEYS: &[&str] = &[
+    "INSERT INTO parent (id, code) VALUES (<k>, <k>)",
+    "INSERT INTO parent (id, code) VALUES <pairs> ON CONFLICT DO NOTHING RETURNING id",
+    "INSERT INTO parent (id, code) VALUES <pairs> ON CONFLICT (code) DO UPDATE SET v = parent.v + 1",
+    "INSERT INTO child (id, parent) VALUES (<k>, <k>)",
+    "INSERT INTO child (id, parent) SELECT id + 1, id FROM parent WHERE <filter> ORDER BY id \
+     ON CONFLICT (id) DO UPDATE SET parent = excluded.parent",
+    "UPDATE parent SET code = <k> WHERE <filter>",
+    "UPDATE parent SET id = id + 1 WHERE id % 2 = 0 AND <filter>",
+    "UPDATE child SET parent = <k> WHERE <filter>",
+    "UPDATE child SET peer = <k> WHERE <filter>",
+    "DELETE FROM parent WHERE code IN (<keys>)",
+    "SELECT id, v FROM child WHERE parent IN (<keys>)",
+    "SELECT p.id, c.v FROM parent p LEFT JOIN child c ON c.parent = p.id WHERE p.<filter>",
+    "SELECT id, (SELECT sum(v) FROM child WHERE parent = p.id) FROM parent p WHERE <filter>",
+];
+
+const SCHEMA_CHANGES: &[&str] = &[
+    "ALTER TABLE <t> ADD COLUMN extra int DEFAULT <k> | ALTER TABLE <t> DROP COLUMN extra",
+    "ALTER TABLE <t> ALTER v TYPE bigint USING v + 1",
+    "ALTER TABLE <t> ALTER v SET DEFAULT <k> | INSERT INTO <t> (id) VALUES (<k>)",
+    "ALTER TABLE <t> ADD CONSTRAINT avoids CHECK (v <> <k>) | ALTER TABLE <t> DROP CONSTRAINT avoids",
+    "ALTER TABLE plain ADD CONSTRAINT refers FOREIGN KEY (id) REFERENCES parent ON DELETE CASCADE NOT VALID \
+     | ALTER TABLE plain VALIDATE CONSTRAINT refers | ALTER TABLE plain DROP CONSTRAINT refers",
+    "CREATE INDEX <t>_v ON <t> (v) | DROP INDEX <t>_v",
+    "CREATE UNIQUE INDEX halves ON plain ((id / 2)) WHERE id < <k> | DROP INDEX halves",
+    "REINDEX TABLE plain",
+    "TRUNCATE <t> CASCADE",
+    "LOCK TABLE <t> IN SHARE MODE; SELECT count(*) FROM <t>",
+    "CREATE TABLE copied AS SELECT id, v FROM <t> | TABLE copied; DROP TABLE copied",
+    "ALTER TABLE parted DETACH PARTITION low | ALTER TABLE parted ATTACH PARTITION low FOR VALUES FROM (0) TO (5)",
+];
+
+const TRIGGERS: &[&str] = &[
+    "CREATE OR REPLACE TRIGGER a AFTER INSERT OR DELETE ON <t> FOR EACH ROW EXECUTE FUNCTION audit()",
+    "CREATE OR REPLACE TRIGGER a AFTER INSERT ON <t> FOR EACH ROW EXECUTE FUNCTION tally()",
+    "CREATE OR REPLACE TRIGGER b BEFORE INSERT ON <t> FOR EACH ROW EXECUTE FUNCTION tally()",
+    "CREATE OR REPLACE TRIGGER b BEFORE INSERT ON plain FOR EACH ROW EXECUTE FUNCTION divert()",
+    "CREATE OR REPLACE TRIGGER b BEFORE UPDATE ON <t> FOR EACH ROW EXECUTE FUNCTION wrap()",
+];
+
+/// The statements of a transaction.
+pub struct Script {
+    /// The isolation level.
+    pub level: &'static str,
+    /// Whether the transaction is explicit. If not, it has one query string.
+    pub is_block: bool,
+    /// Whether each statement has a savepoint, to which an error rolls back.
+    pub catches_errors: bool,
+    pub statements: Vec<String>,
+}
+
+pub struct Generator<'s> {
+    scenario: &'s Scenario,
+    rng: SimRng,
+}
+
+impl<'s> Generator<'s> {
+    pub fn new(scenario: &'s Scenario, stream: &str) -> Generator<'s> {
+        Generator { scenario, rng: SimRng::stream(scenario.seed, stream) }
+    }
+
+    /// Returns the statements that create the initial state.
+    pub fn schema(scenario: &Scenario) -> String {
+        let generator = Generator::new(scenario, "schema");
+        let triggers = if scenario.has(Feature::Triggers) { 2 } else { 0 };
+        (0..triggers)
+            .fold(generator.one_of(&[SCHEMA]), |sql, _| format!("{sql}; {}", generator.one_of(TRIGGERS)))
+    }
+
+    /// Returns the settings of a session.
+    pub fn settings(&self) -> String {
+        let settings = [
+            "enable_seqscan = off",
+            "enable_hashjoin = off",
+            "cairn.retry_conflicts = off",
+            "lock_timeout = 300",
+        ];
+        settings
+            .iter()
+            .filter(|_| self.rng.one_in(3))
+            .fold(String::new(), |sql, setting| sql + "SET " + setting + ";")
+    }
+
+    /// Returns a table and a key at which to split it.
+    pub fn split_point(&self) -> (&'static str, u64) {
+        (*self.rng.choose(&["parent", "child", "plain", "high", "total"]), self.rng.below(self.scenario.keys))
+    }
+
+    pub fn transaction(&self) -> Script {
+        let Generator { scenario, rng } = self;
+        if scenario.has(Feature::AdvisoryLocks) && rng.one_in(6) {
+            // Only the advisory lock keeps the row from changing between the read and the write.
+            let (id, v) = (rng.below(2), rng.below(1_000_000));
+            let statements = vec![
+                format!("SELECT pg_advisory_xact_lock({id})"),
+                format!("SELECT v FROM guarded WHERE id = {id}"),
+                format!("UPDATE guarded SET v = {v} WHERE id = {id}"),
+            ];
+            return Script { level: "read committed", is_block: true, catches_errors: false, statements };
+        }
+        let level = match scenario.concurrency {
+            Concurrency::Serializable(_) => "serializable",
+            _ => *rng.choose(&["read committed", "read committed", "repeatable read", "serializable"]),
+        };
+        let is_block = !rng.one_in(3);
+        let count = if is_block { rng.between(1, 4) } else { 1 };
+        let catches_errors = is_block && scenario.has(Feature::Savepoints) && !rng.one_in(4);
+        Script { level, is_block, catches_errors, statements: (0..count).map(|_| self.statement()).collect() }
+    }
+
+    fn statement(&self) -> String {
+        let has = |feature| self.scenario.has(feature);
+        if has(Feature::SchemaChanges) && self.rng.one_in(self.scenario.schema_change_ratio) {
+            return match self.rng.below(8) {
+                0 | 1 if has(Feature::Triggers) => self.one_of(TRIGGERS),
+                2 if has(Feature::Sequences) => self.one_of(&[
+                    "ALTER SEQUENCE ticket_id_seq CACHE 1<k> | ALTER SEQUENCE ticket_id_seq INCREMENT 1<k>",
+                ]),
+                _ => self.one_of(SCHEMA_CHANGES),
+            };
+        }
+        match self.rng.below(10) {
+            0 if has(Feature::Sequences) => {
+                let rows = self.one_of(&["VALUES (<k>)", "VALUES (<k>), (<k>), (<k>)"]);
+                format!("{INSERT_TICKETS}{rows} RETURNING id, v")
+            }
+            1..4 if has(Feature::ForeignKeys) => self.one_of(FOREIGN_KEYS),
+            // Keeps the tables populated, whichever templates the seed uses.
+            4 => self.one_of(&["INSERT INTO <t> (id, v) VALUES <pairs> ON CONFLICT DO NOTHING"]),
+            _ => self.one_of(DML),
+        }
+    }
+
+    /// Chooses a template and expands its placeholders.
+    fn one_of(&self, templates: &[&str]) -> String {
+        let Scenario { seed, template_ratio, .. } = *self.scenario;
+        let is_used = |template: &&str| SimRng::stream(seed, template).one_in(template_ratio);
+        let used: Vec<&str> = templates.iter().copied().filter(is_used).collect();
+        let template = self.rng.choose(if used.is_empty() { templates } else { &used[..] });
+        let alternatives: Vec<&str> = template.split(" | ").collect();
+        let mut sql = self.rng.choose(&alternatives).replace("<t>", self.table());
+        for name in ["<filter>", "<pairs>", "<keys>", "<table>", "<lock>", "<action>", "<limit>", "<k>"] {
+            while sql.contains(name) {
+                sql = sql.replacen(name, &self.expand(name), 1);
+            }
+        }
+        sql
+    }
+
+    fn expand(&self, placeholder: &str) -> String {
+        let Generator { scenario, rng } = self;
+        let list = |item: &str| vec![item; rng.between(2, 2 + scenario.keys / 6) as usize].join(", ");
+        let key = rng.below(scenario.keys);
+        match placeholder {
+            "<filter>" if rng.one_in(3) => format!("id BETWEEN {key} AND {}", key + scenario.keys / 4),
+            "<filter>" => rng.choose(&["id = <k>", "id IN (<keys>)", "v IN (<keys>)"]).to_string(),
+            "<pairs>" => list("(<k>, <k>)"),
+            "<keys>" => list("<k>"),
+            "<table>" => self.table().to_owned(),
+            "<lock>" => format!(
+                "FOR {}",
+                rng.choose(&["UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE", "UPDATE NOWAIT"])
+            ),
+            "<action>" => rng.choose(&ACTIONS).to_string(),
+            "<limit>" => scenario.keys.to_string(),
+            _ => key.to_string(),
+        }
+    }
+
+    fn table(&self) -> &'static str {
+        match self.rng.below(4) {
+            0 if self.scenario.has(Feature::ForeignKeys) => "parent",
+            1 if self.scenario.has(Feature::ForeignKeys) => "child",
+            2 if self.scenario.has(Feature::Partitions) => "parted",
+            _ => "plain",
+        }
+    }
+}
