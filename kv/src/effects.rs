@@ -19,7 +19,7 @@ use crate::mvcc::{self, SeqNum, Strength, TxnId, block};
 pub use crate::proto::{
     BulkLoad, ClearSpan, Effects, RawWrite, ResolveSpan, SupersededVersion, ThresholdUpdate, VersionWrite,
 };
-use crate::stats::StatsDelta;
+use crate::stats::RangeDeltas;
 use crate::thresholds::{self, Thresholds};
 use crate::version::{self, escape, in_span};
 use crate::{Error, Result, Timestamp, local_keys};
@@ -58,12 +58,11 @@ impl BulkLoad {
     }
 
     /// Returns an identifier that is unique to this load. Loads with the same timestamp have
-    /// different keys, so the first key tells them apart. The length is included because the first
-    /// part of a partitioned load has the same first key as the whole.
+    /// different keys, so the first key tells them apart.
     fn unique_name(&self) -> Vec<u8> {
         let len = self.entries.first_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize);
         let first = self.entries.get(8..).and_then(|rest| rest.get(..len)).unwrap_or_default();
-        [&self.ts.to_be_bytes()[..], &self.entries.len().to_be_bytes(), first].concat()
+        [&self.ts.to_be_bytes()[..], first].concat()
     }
 
     /// Passes each entry to `put`, encoded for the `data` column family.
@@ -153,11 +152,11 @@ pub struct Applier<'a> {
     /// Indexed writes to `lock`. They take precedence over the spans in `cleared_locks`.
     locks: BTreeMap<Bytes, Option<Bytes>>,
     cleared_locks: Vec<(Bytes, Bytes)>,
-    /// Thresholds after this batch, by range start key.
+    /// Thresholds after this batch, by shard start key.
     thresholds: BTreeMap<Bytes, Thresholds>,
     /// Number of rows that intent resolution has ingested directly as SST files.
     ingested_rows: usize,
-    stats_delta: StatsDelta,
+    deltas: RangeDeltas,
     scratch: Vec<u8>,
 }
 
@@ -216,7 +215,7 @@ impl<'a> Applier<'a> {
             cleared_locks: Vec::new(),
             thresholds: BTreeMap::new(),
             ingested_rows: 0,
-            stats_delta: StatsDelta::default(),
+            deltas: RangeDeltas::default(),
             scratch: Vec::new(),
         }
     }
@@ -232,9 +231,10 @@ impl<'a> Applier<'a> {
         self.ingested_rows
     }
 
-    /// Returns the change in live bytes caused by the effects so far.
-    pub fn stats_delta(&self) -> StatsDelta {
-        self.stats_delta
+    /// Returns the counters to which the applier adds changes in live bytes. A caller that wants
+    /// them sets their ranges first.
+    pub fn deltas(&mut self) -> &mut RangeDeltas {
+        &mut self.deltas
     }
 
     /// Returns the batch. The caller must write it before reading the engine again.
@@ -255,7 +255,7 @@ impl<'a> Applier<'a> {
             };
             let ts = Timestamp(write.ts);
             self.supersede(&write.key, ts, newest)?;
-            self.stats_delta.add_version(&write.key, write.value.as_deref());
+            self.deltas.add_version(&write.key, write.value.as_deref());
             self.batch.put(Cf::Data, write.key.clone(), version::encode(ts, write.value.as_deref()));
         }
         for write in &effects.locks {
@@ -280,11 +280,14 @@ impl<'a> Applier<'a> {
         }
         for span in &effects.clears {
             self.clear(span)?;
-            self.stats_delta.has_cleared = true;
+            self.deltas.clear_span(&span.start, &span.end);
         }
         for load in &effects.loads {
             self.load(load)?;
-            self.stats_delta.bytes += load.entries.len() as i64;
+            load.for_each(|key, value| {
+                self.deltas.add_version(key, Some(value));
+                Ok(())
+            })?;
         }
         Ok(())
     }
@@ -349,7 +352,7 @@ impl<'a> Applier<'a> {
                 debug_assert!(self.is_newest(key, Some(supplied))?, "superseded version is not the newest");
                 assert_above_newest(key, ts, Timestamp(supplied.ts));
                 if let Some(value) = &supplied.value {
-                    self.stats_delta.remove_version(key, value);
+                    self.deltas.remove_version(key, value);
                     let history_key = version::history_key(key, Timestamp(supplied.ts));
                     self.batch.put(Cf::History, history_key, version::encode(ts, Some(value)));
                 }
@@ -362,7 +365,7 @@ impl<'a> Applier<'a> {
             let header = version::header(key, &old)?;
             assert_above_newest(key, ts, header.ts);
             if !header.tombstone {
-                self.stats_delta.remove_version(key, &old[version::HEADER_LEN..]);
+                self.deltas.remove_version(key, &old[version::HEADER_LEN..]);
                 version::supersede(&mut old, ts);
                 let history_key = version::history_key(key, header.ts);
                 self.batch.put(Cf::History, history_key, Bytes::copy_from_slice(&old));
@@ -449,7 +452,7 @@ impl<'a> Applier<'a> {
         let intents = committed_intents(locks, commit_ts, ignored)?;
         let (Some(first), Some(last)) = (intents.first(), intents.last()) else { return Ok(()) };
         for intent in &intents {
-            self.stats_delta.add_version(&intent.key, intent.value.as_deref());
+            self.deltas.add_version(&intent.key, intent.value.as_deref());
         }
         if self.ingest_intents(&intents, commit_ts)? {
             return Ok(());
@@ -646,7 +649,7 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// Copies thresholds for a split: the new range at `right` inherits those of the range at
+    /// Copies thresholds for a split: the new shard at `right` inherits those of the shard at
     /// `left`.
     pub fn copy_thresholds(&mut self, left: &Bytes, right: &Bytes) -> Result<()> {
         let thresholds = self.thresholds_of(left)?;
@@ -654,9 +657,9 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// Combines thresholds when the range at `left` absorbs the range at `right`. Taking the
-    /// maximum is safe because the same leaseholder raised both, and it accounted for the keys of
-    /// both ranges each time.
+    /// Combines thresholds when the shard at `left` absorbs the shard at `right`. Taking the
+    /// maximum is safe because reads are checked against the highest thresholds of any shard on the
+    /// store, and both shards are on the same stores.
     pub fn merge_thresholds(&mut self, left: &Bytes, right: &Bytes) -> Result<()> {
         let merged = self.thresholds_of(left)?.max(self.thresholds_of(right)?);
         self.set_thresholds(left.clone(), merged);
@@ -668,7 +671,7 @@ impl<'a> Applier<'a> {
     fn thresholds_of(&self, start: &Bytes) -> Result<Thresholds> {
         match self.thresholds.get(start) {
             Some(thresholds) => Ok(*thresholds),
-            None => thresholds::read_for_range(self.engine, start),
+            None => thresholds::read_for_shard(self.engine, start),
         }
     }
 

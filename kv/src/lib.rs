@@ -13,6 +13,7 @@
 //! - [`mod@env`]: the environment traits for time, randomness, tasks, files and the network.
 //! - [`sim`]: a deterministic implementation of the environment, driven by a seed.
 
+mod affected_keys;
 pub mod effects;
 pub mod encoding;
 pub mod engine;
@@ -23,7 +24,6 @@ pub mod hlc;
 mod injected_bugs;
 pub mod local_keys;
 pub mod mvcc;
-mod partition;
 mod proto;
 pub mod sim;
 pub mod stats;

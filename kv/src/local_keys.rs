@@ -1,9 +1,9 @@
-//! Keys and small values of the `local` column family, which holds store, range and transaction
+//! Keys and small values of the `local` column family, which holds store, shard and transaction
 //! metadata.
 //!
 //! A key consists of a layout version, a kind byte and a kind-specific suffix. Transaction records
-//! and commit markers are keyed by the transaction's anchor (a user key) rather than by range, so
-//! they stay with that key when ranges split. Anchors use the prefix-free key encoding.
+//! and commit markers are keyed by the transaction's anchor (a user key) rather than by shard, so
+//! they stay with that key when shards split. Anchors use the prefix-free key encoding.
 
 use bytes::Bytes;
 
@@ -23,8 +23,8 @@ const VALUE_FORMAT: u8 = 1;
 
 const FORMAT: u8 = b'f';
 const IDENT: u8 = b'i';
-const RANGE_STATE: u8 = b'a';
-const RANGE_DESCRIPTOR: u8 = b'd';
+const SHARD_STATE: u8 = b'a';
+const SHARD_DESCRIPTOR: u8 = b'd';
 const REPLICA_TOMBSTONE: u8 = b'g';
 const THRESHOLDS: u8 = b't';
 const TXN_RECORD: u8 = b'r';
@@ -58,47 +58,47 @@ pub fn ident() -> Bytes {
     Bytes::from_static(&[LAYOUT, IDENT])
 }
 
-/// Returns the key of a range's applied state (log index and lease). The Raft layer defines the
+/// Returns the key of a shard's applied state (log index and lease). The Raft layer defines the
 /// value.
-pub fn range_state(range: u64) -> Bytes {
-    make_key(RANGE_STATE, &range.to_be_bytes())
+pub fn shard_state(shard: u64) -> Bytes {
+    make_key(SHARD_STATE, &shard.to_be_bytes())
 }
 
-pub fn range_state_prefix() -> Bytes {
-    Bytes::from_static(&[LAYOUT, RANGE_STATE])
+pub fn shard_state_prefix() -> Bytes {
+    Bytes::from_static(&[LAYOUT, SHARD_STATE])
 }
 
-/// Extracts the range id from a [`range_state`] key.
-pub fn parse_range_state(key: &[u8]) -> Result<u64> {
-    key.strip_prefix(&[LAYOUT, RANGE_STATE])
-        .and_then(|range| range.try_into().ok())
+/// Extracts the shard id from a [`shard_state`] key.
+pub fn parse_shard_state(key: &[u8]) -> Result<u64> {
+    key.strip_prefix(&[LAYOUT, SHARD_STATE])
+        .and_then(|shard| shard.try_into().ok())
         .map(u64::from_be_bytes)
-        .ok_or_else(|| Error::Corruption(format!("local: bad range state key {}", escape(key))))
+        .ok_or_else(|| Error::Corruption(format!("local: bad shard state key {}", escape(key))))
 }
 
-/// Returns the descriptor key of the range that starts at `start`. The Raft layer defines the
+/// Returns the descriptor key of the shard that starts at `start`. The Raft layer defines the
 /// value.
-pub fn range_descriptor(start: &[u8]) -> Bytes {
-    let mut key = vec![LAYOUT, RANGE_DESCRIPTOR];
+pub fn shard_descriptor(start: &[u8]) -> Bytes {
+    let mut key = vec![LAYOUT, SHARD_DESCRIPTOR];
     put_bytes(&mut key, start, Direction::Asc);
     key.into()
 }
 
-pub fn range_descriptor_prefix() -> Bytes {
-    Bytes::from_static(&[LAYOUT, RANGE_DESCRIPTOR])
+pub fn shard_descriptor_prefix() -> Bytes {
+    Bytes::from_static(&[LAYOUT, SHARD_DESCRIPTOR])
 }
 
-/// Returns the key of the tombstone for the range's most recently removed replica on this store.
+/// Returns the key of the tombstone for the shard's most recently removed replica on this store.
 /// The Raft layer defines the value.
-pub fn replica_tombstone(range: u64) -> Bytes {
-    make_key(REPLICA_TOMBSTONE, &range.to_be_bytes())
+pub fn replica_tombstone(shard: u64) -> Bytes {
+    make_key(REPLICA_TOMBSTONE, &shard.to_be_bytes())
 }
 
 pub fn replica_tombstone_prefix() -> Bytes {
     Bytes::from_static(&[LAYOUT, REPLICA_TOMBSTONE])
 }
 
-/// Returns the thresholds key of the range that starts at `start` (empty for the first range).
+/// Returns the thresholds key of the shard that starts at `start` (empty for the first shard).
 pub fn thresholds(start: &[u8]) -> Bytes {
     let mut key = vec![LAYOUT, THRESHOLDS];
     put_bytes(&mut key, start, Direction::Asc);
@@ -109,7 +109,7 @@ pub fn thresholds_prefix() -> Bytes {
     Bytes::from_static(&[LAYOUT, THRESHOLDS])
 }
 
-/// Extracts the range's start key from a [`thresholds`] key.
+/// Extracts the shard's start key from a [`thresholds`] key.
 pub fn parse_thresholds(key: &[u8]) -> Result<Bytes> {
     let bad = || Error::Corruption(format!("local: bad thresholds key {}", escape(key)));
     let mut rest = key.strip_prefix(&[LAYOUT, THRESHOLDS]).ok_or_else(bad)?;
@@ -190,7 +190,7 @@ pub fn parse_gateway_fence_value(value: &[u8]) -> Result<Timestamp> {
     parse_timestamp_value(value, "expulsion")
 }
 
-/// Returns the key of the marker that a single-range commit writes so that a resent commit can be
+/// Returns the key of the marker that a single-shard commit writes so that a resent commit can be
 /// recognized (invariant `apply-at-most-once`).
 pub fn commit_marker(anchor: &[u8], start_ts: Timestamp, txn_id: &TxnId) -> Bytes {
     let mut key = Vec::with_capacity(2 + anchor.len() + 3 + 8 + 16);

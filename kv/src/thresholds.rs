@@ -1,14 +1,14 @@
 //! Garbage collection thresholds: the timestamps up to which old versions, tombstones and commit
 //! markers may be dropped (invariant `tombstone-threshold`).
 //!
-//! Thresholds are per range (invariant `per-range-thresholds`). They are stored in `local` under
-//! the range's start key, raised through the range's Raft log, and copied on a split. They
-//! therefore cover everything that any store's compactions have dropped from the range, and a
+//! Thresholds are per shard (invariant `per-shard-thresholds`). They are stored in `local` under
+//! the shard's start key, raised through the shard's Raft log, and copied on a split. They
+//! therefore cover everything that any store's compactions have dropped from the shard, and a
 //! replica created from a snapshot learns which data may be missing.
 //!
-//! Compaction filters use each range's flushed thresholds (invariant `gc-threshold`). Reads are
-//! checked against the highest thresholds that the store has applied for any range. This is
-//! conservative: in a range that has dropped less, it only costs some speed.
+//! Compaction filters use each shard's flushed thresholds (invariant `gc-threshold`). Reads are
+//! checked against the highest thresholds that the store has applied for any shard. This is
+//! conservative: in a shard that has dropped less, it only costs some speed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ use crate::engine::{Cf, Engine};
 use crate::version::in_span;
 use crate::{Result, Timestamp, local_keys};
 
-/// The thresholds of a range.
+/// The thresholds of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Thresholds {
     /// Reads below this timestamp fail, because versions superseded at or below it may be gone.
@@ -45,31 +45,31 @@ impl Thresholds {
     }
 }
 
-/// The thresholds of each range on this store, for compaction filters. Nothing is dropped outside
-/// these ranges.
+/// The thresholds of each shard on this store, for compaction filters. Nothing is dropped outside
+/// these shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FilterThresholds {
     /// `(start, end, thresholds)` in ascending order. An empty end key means unbounded.
-    ranges: Vec<(Bytes, Bytes, Thresholds)>,
+    spans: Vec<(Bytes, Bytes, Thresholds)>,
 }
 
 impl FilterThresholds {
-    /// `ranges` must be sorted and must not overlap.
-    pub fn new(ranges: Vec<(Bytes, Bytes, Thresholds)>) -> FilterThresholds {
-        FilterThresholds { ranges }
+    /// `spans` must be sorted and must not overlap.
+    pub fn new(spans: Vec<(Bytes, Bytes, Thresholds)>) -> FilterThresholds {
+        FilterThresholds { spans }
     }
 
-    /// Returns the thresholds for a user key, or zeroes if no range contains it.
+    /// Returns the thresholds for a user key, or zeroes if no shard contains it.
     pub fn for_key(&self, key: &[u8]) -> Thresholds {
-        let after = self.ranges.partition_point(|(start, ..)| start <= key);
-        let found = after.checked_sub(1).map(|at| &self.ranges[at]);
+        let after = self.spans.partition_point(|(start, ..)| start <= key);
+        let found = after.checked_sub(1).map(|at| &self.spans[at]);
         let found = found.filter(|(start, end, _)| in_span(key, start, end));
         found.map_or(Thresholds::default(), |(.., thresholds)| *thresholds)
     }
 
-    /// Returns the field-wise maximum over all ranges.
+    /// Returns the field-wise maximum over all shards.
     pub fn highest(&self) -> Thresholds {
-        self.ranges.iter().fold(Thresholds::default(), |highest, (.., of)| highest.max(*of))
+        self.spans.iter().fold(Thresholds::default(), |highest, (.., of)| highest.max(*of))
     }
 }
 
@@ -80,14 +80,14 @@ impl From<Thresholds> for FilterThresholds {
     }
 }
 
-/// Reads the thresholds of the range that starts at `first`.
-pub fn read_for_range(engine: &dyn Engine, first: &[u8]) -> Result<Thresholds> {
+/// Reads the thresholds of the shard that starts at `first`.
+pub fn read_for_shard(engine: &dyn Engine, first: &[u8]) -> Result<Thresholds> {
     let mut value = Vec::new();
     let found = engine.get(Cf::Local, &local_keys::thresholds(first), &mut value)?;
     if found { local_keys::parse_thresholds_value(&value) } else { Ok(Thresholds::default()) }
 }
 
-/// Reads a range's thresholds from the flushed state. Compaction filters may use only these
+/// Reads a shard's thresholds from the flushed state. Compaction filters may use only these
 /// (invariant `gc-threshold`).
 pub fn read_flushed(engine: &dyn Engine, first: &[u8]) -> Result<Thresholds> {
     let mut value = Vec::new();
@@ -95,7 +95,7 @@ pub fn read_flushed(engine: &dyn Engine, first: &[u8]) -> Result<Thresholds> {
     if found { local_keys::parse_thresholds_value(&value) } else { Ok(Thresholds::default()) }
 }
 
-/// Reads the field-wise maximum over all ranges in the engine.
+/// Reads the field-wise maximum over all shards in the engine.
 pub fn read_highest(engine: &dyn Engine) -> Result<Thresholds> {
     let prefix = local_keys::thresholds_prefix();
     let mut iter = engine.iter(Cf::Local, &prefix, &prefix_end(&prefix))?;
@@ -112,7 +112,7 @@ pub fn read_highest(engine: &dyn Engine) -> Result<Thresholds> {
 /// An engine's in-memory thresholds, shared with its compaction threads.
 #[derive(Debug, Default)]
 pub(crate) struct SharedThresholds {
-    /// The highest thresholds of any range, which reads are checked against. They only increase.
+    /// The highest thresholds of any shard, which reads are checked against. They only increase.
     gc: AtomicU64,
     tombstone: AtomicU64,
     marker: AtomicU64,

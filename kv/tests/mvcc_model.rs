@@ -289,7 +289,7 @@ impl Harness<'_> {
                 });
                 self.model.gc = self.model.gc.max(gc);
                 self.model.tombstone = self.model.tombstone.max(tombstone);
-                let found = thresholds::read_for_range(self.engine, b"").unwrap();
+                let found = thresholds::read_for_shard(self.engine, b"").unwrap();
                 assert_eq!((found.gc.0, found.tombstone.0), (self.model.gc, self.model.tombstone));
             }
             Op::Flush => {

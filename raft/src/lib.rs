@@ -1,24 +1,26 @@
-//! Replication: each range is a Raft group, and the shared Raft log is the store's only write-ahead
+//! Replication: each shard is a Raft group, and the shared Raft log is the store's only write-ahead
 //! log.
 //!
-//! [`store::Store`] owns a node's log and its range replicas, which are built on raft-rs. This
+//! [`store::Store`] owns a node's log and its shard replicas, which are built on raft-rs. This
 //! crate is independent of transactions: commands arrive already evaluated, as
 //! [`cairn_kv::effects::Effects`].
 //!
 //! The modules, in a suggested reading order:
 //!
 //! - [`store`]: the public interface, the group commit loop, recovery and log truncation.
-//! - `replica`: stepping and applying one range; elections, membership changes, splits and merges.
+//! - `replica`: stepping and applying one shard; elections, membership changes, splits and merges.
 //! - [`command`]: the contents of log entries.
-//! - [`wal`]: the on-disk log (invariant `log-durability`), and each range's view of it.
+//! - `descriptor`: a shard's ranges, and how splits and merges change them.
+//! - [`wal`]: the on-disk log (invariant `log-durability`), and each shard's view of it.
 //! - [`liveness`]: the support that stores promise each other.
-//! - `lease`: leases derived from that support, leader colocation and closed timestamps.
+//! - `lease`: leases derived from that support, and closed timestamps.
 //! - `snapshot`: catching up a replica with a snapshot.
 //! - [`debug`]: inspection of a stopped store.
 //! - [`trace`]: spans for distributed tracing.
 
 pub mod command;
 pub mod debug;
+mod descriptor;
 mod lease;
 pub mod liveness;
 pub mod message;
@@ -36,6 +38,6 @@ pub use snapshot::SnapshotConfig;
 pub use store::metrics::StoreMetrics;
 pub use store::waiter::CommitNotifier;
 pub use store::{
-    Applied, BootstrapConfig, IntentBlockHint, Lease, ProposeError, RangeId, Ranges, ReplicaProgress, Store,
+    Applied, BootstrapConfig, Lease, ProposeError, RangeId, Ranges, ReplicaProgress, ShardId, Store,
     StoreConfig, StoreError, StoreStats, StoreTestingKnobs,
 };

@@ -1,6 +1,6 @@
 //! The wire format of Raft messages between stores.
 //!
-//! A frame carries messages for several ranges. Each raft-rs message is embedded as bytes, because
+//! A frame carries messages for several shards. Each raft-rs message is embedded as bytes, because
 //! raft-rs uses a different version of `prost`.
 
 use bytes::Bytes;
@@ -9,8 +9,8 @@ use prost::Message as _;
 use prost_011::Message as _;
 use raft::eraftpb;
 
-use crate::RangeId;
-pub use crate::proto::{RaftFrame, RangeMessage};
+use crate::ShardId;
+pub use crate::proto::{RaftFrame, ShardMessage};
 
 /// Newest format of frames.
 const FORMAT: u32 = 1;
@@ -34,36 +34,36 @@ impl RaftFrame {
     }
 }
 
-impl RangeMessage {
+impl ShardMessage {
     /// Wraps a raft-rs message.
-    pub fn new(range: RangeId, follow_epoch: u64, message: &eraftpb::Message) -> RangeMessage {
-        RangeMessage { range, follow_epoch, ..RangeMessage::default() }.with(message)
+    pub fn new(shard: ShardId, follow_epoch: u64, message: &eraftpb::Message) -> ShardMessage {
+        ShardMessage { shard, follow_epoch, ..ShardMessage::default() }.with(message)
     }
 
     /// Sets the raft-rs message.
-    pub(crate) fn with(self, message: &eraftpb::Message) -> RangeMessage {
-        RangeMessage { raft: Bytes::from(message.encode_to_vec()), ..self }
+    pub(crate) fn with(self, message: &eraftpb::Message) -> ShardMessage {
+        ShardMessage { raft: Bytes::from(message.encode_to_vec()), ..self }
     }
 
     /// Builds a query whether `replica` is still a member.
-    pub fn membership_query(range: RangeId, replica: u64) -> RangeMessage {
-        RangeMessage { range, query_replica: replica, ..RangeMessage::default() }
+    pub fn membership_query(shard: ShardId, replica: u64) -> ShardMessage {
+        ShardMessage { shard, query_replica: replica, ..ShardMessage::default() }
     }
 
     /// Builds a notice that `replica` has been removed.
-    pub fn removed(range: RangeId, replica: u64) -> RangeMessage {
-        RangeMessage { range, removed: replica, ..RangeMessage::default() }
+    pub fn removed(shard: ShardId, replica: u64) -> ShardMessage {
+        ShardMessage { shard, removed: replica, ..ShardMessage::default() }
     }
 
     /// Builds an update that closes `upto` once `index` is applied.
-    pub fn closed(range: RangeId, index: u64, upto: u64) -> RangeMessage {
-        RangeMessage { range, closed: upto, closed_index: index, ..RangeMessage::default() }
+    pub fn closed(shard: ShardId, index: u64, upto: u64) -> ShardMessage {
+        ShardMessage { shard, closed: upto, closed_index: index, ..ShardMessage::default() }
     }
 
     /// Decodes the raft-rs message.
     pub fn message(&self) -> Result<eraftpb::Message> {
         // Decode from `Bytes`. Decoding from a slice would copy each entry twice.
         eraftpb::Message::decode(self.raft.clone())
-            .map_err(|e| Error::Corruption(format!("undecodable Raft message of range {}: {e}", self.range)))
+            .map_err(|e| Error::Corruption(format!("undecodable Raft message of shard {}: {e}", self.shard)))
     }
 }

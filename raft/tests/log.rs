@@ -1,6 +1,6 @@
 //! Model-based tests of the on-disk Raft log.
 //!
-//! Random sequences of appends to several ranges, conflicting suffixes and truncations run against
+//! Random sequences of appends to several shards, conflicting suffixes and truncations run against
 //! both the log and an in-memory model. Segments are small, so they roll and are recycled. After a
 //! crash at any operation, recovery must find everything that was synced. A flipped bit must be
 //! reported as corruption, be harmless, or lose only the last record.
@@ -12,7 +12,7 @@ use cairn_kv::{Error, Timestamp};
 use cairn_raft::wal::record::RecordWriter;
 use cairn_raft::wal::segment::Identity;
 use cairn_raft::wal::{Log, RecoveredLog};
-use cairn_raft::{RangeId, StoreTestingKnobs};
+use cairn_raft::{ShardId, StoreTestingKnobs};
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, HardState};
 use raft::{GetEntriesContext, Storage, StorageError};
@@ -20,15 +20,15 @@ use raft::{GetEntriesContext, Storage, StorageError};
 const SEGMENT_BYTES: u64 = 48 << 10;
 const IDENTITY: Identity = Identity { cluster: [7; 16], store: 3 };
 
-/// The expected contents of one range's log.
+/// The expected contents of one shard's log.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct RangeModel {
+struct ShardModel {
     truncated: (u64, u64),
     entries: Vec<(u64, Vec<u8>)>,
     hard_state: (u64, u64, u64),
 }
 
-impl RangeModel {
+impl ShardModel {
     fn last(&self) -> u64 {
         self.truncated.0 + self.entries.len() as u64
     }
@@ -43,19 +43,19 @@ impl RangeModel {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
-    ranges: BTreeMap<RangeId, RangeModel>,
+    shards: BTreeMap<ShardId, ShardModel>,
     hlc_bound: u64,
 }
 
 /// A change that is written as one log record.
 #[derive(Clone, Debug)]
 enum Change {
-    /// Appends entries to a range, first replacing its last `replaced` entries under a higher term.
-    Append { range: RangeId, replaced: u64, sizes: Vec<usize> },
-    /// Appends entries and a hard state to two ranges.
+    /// Appends entries to a shard, first replacing its last `replaced` entries under a higher term.
+    Append { shard: ShardId, replaced: u64, sizes: Vec<usize> },
+    /// Appends entries and a hard state to two shards.
     AppendToBoth { size: usize },
-    /// Truncates `percent` percent of a range's entries.
-    Truncate { range: RangeId, percent: u64 },
+    /// Truncates `percent` percent of a shard's entries.
+    Truncate { shard: ShardId, percent: u64 },
     /// Only raises the HLC bound.
     RaiseHlcBound,
 }
@@ -80,9 +80,9 @@ enum Step {
 fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         4 => (1..3u64, 0..3u64, prop::collection::vec(0..9000usize, 1..4))
-            .prop_map(|(range, replaced, sizes)| Change::Append { range, replaced, sizes }),
+            .prop_map(|(shard, replaced, sizes)| Change::Append { shard, replaced, sizes }),
         1 => (0..60_000usize).prop_map(|size| Change::AppendToBoth { size }),
-        2 => (1..3u64, 0..=100u64).prop_map(|(range, percent)| Change::Truncate { range, percent }),
+        2 => (1..3u64, 0..=100u64).prop_map(|(shard, percent)| Change::Truncate { shard, percent }),
         1 => Just(Change::RaiseHlcBound),
     ]
 }
@@ -105,31 +105,31 @@ fn build_record(model: &Model, change: &Change, fill: u8) -> (Model, RecordWrite
     record.clear();
     after.hlc_bound += 1;
     record.hlc_bound(Timestamp(after.hlc_bound));
-    let mut append = |after: &mut Model, range: RangeId, replaced: u64, sizes: &[usize]| {
-        let log = after.ranges.entry(range).or_default();
+    let mut append = |after: &mut Model, shard: ShardId, replaced: u64, sizes: &[usize]| {
+        let log = after.shards.entry(shard).or_default();
         let replaced = replaced.min(log.entries.len() as u64);
         let term = log.term(log.last()).max(1) + u64::from(replaced > 0);
         log.entries.truncate(log.entries.len() - replaced as usize);
         for &size in sizes {
             let (index, data) = (log.last() + 1, vec![fill; size]);
-            record.entry(range, &Entry { index, term, data: data.clone(), ..Entry::default() });
+            record.entry(shard, &Entry { index, term, data: data.clone(), ..Entry::default() });
             log.entries.push((term, data));
         }
         log.hard_state = (term, 1, log.truncated.0);
-        record.hard_state(range, &HardState { term, vote: 1, commit: log.truncated.0 });
+        record.hard_state(shard, &HardState { term, vote: 1, commit: log.truncated.0 });
     };
     match change {
-        Change::Append { range, replaced, sizes } => append(&mut after, *range, *replaced, sizes),
+        Change::Append { shard, replaced, sizes } => append(&mut after, *shard, *replaced, sizes),
         Change::AppendToBoth { size } => {
             append(&mut after, 1, 0, &[*size]);
             append(&mut after, 2, 0, &[100, 0]);
         }
-        Change::Truncate { range, percent } => {
-            let log = after.ranges.entry(*range).or_default();
+        Change::Truncate { shard, percent } => {
+            let log = after.shards.entry(*shard).or_default();
             let index = log.truncated.0 + log.entries.len() as u64 * percent / 100;
             if index > log.truncated.0 {
                 let term = log.term(index);
-                record.truncation(*range, index, term);
+                record.truncation(*shard, index, term);
                 log.entries.drain(..(index - log.truncated.0) as usize);
                 log.truncated = (index, term);
             }
@@ -142,20 +142,20 @@ fn build_record(model: &Model, change: &Change, fill: u8) -> (Model, RecordWrite
 fn build_checkpoint(model: &Model) -> RecordWriter {
     let mut record = RecordWriter::default();
     record.clear();
-    for (range, log) in &model.ranges {
+    for (shard, log) in &model.shards {
         let (term, vote, commit) = log.hard_state;
-        record.hard_state(*range, &HardState { term, vote, commit });
-        record.truncation(*range, log.truncated.0, log.truncated.1);
-        record.last_entry(*range, log.last());
+        record.hard_state(*shard, &HardState { term, vote, commit });
+        record.truncation(*shard, log.truncated.0, log.truncated.1);
+        record.last_entry(*shard, log.last());
     }
     record.hlc_bound(Timestamp(model.hlc_bound));
     record
 }
 
-/// The log under test, and the segment of each live entry of each range.
+/// The log under test, and the segment of each live entry of each shard.
 struct Driver {
     log: Log,
-    segments: BTreeMap<RangeId, Vec<u64>>,
+    segments: BTreeMap<ShardId, Vec<u64>>,
 }
 
 impl Driver {
@@ -187,14 +187,14 @@ impl Driver {
         )
         .await?;
         let (log, recovered) = found.expect("a log was created");
-        // A recovered range reports only its oldest segment, which is the oldest one that must be
+        // A recovered shard reports only its oldest segment, which is the oldest one that must be
         // kept.
         let segments = recovered
-            .ranges
+            .shards
             .iter()
-            .map(|(range, log)| {
+            .map(|(shard, log)| {
                 let count = log.last() - log.truncated().0;
-                (*range, vec![log.oldest_segment().unwrap_or(0); count as usize])
+                (*shard, vec![log.oldest_segment().unwrap_or(0); count as usize])
             })
             .collect();
         Ok((Driver { log, segments }, recovered))
@@ -212,9 +212,9 @@ impl Driver {
         }
         let segment = self.log.position().segment;
         self.log.append(record).await?;
-        for (range, log) in &after.ranges {
-            let entry_segments = self.segments.entry(*range).or_default();
-            let old = before.ranges.get(range).cloned().unwrap_or_default();
+        for (shard, log) in &after.shards {
+            let entry_segments = self.segments.entry(*shard).or_default();
+            let old = before.shards.get(shard).cloned().unwrap_or_default();
             let dropped = (log.truncated.0 - old.truncated.0) as usize;
             entry_segments.drain(..dropped.min(entry_segments.len()));
             let unchanged = log
@@ -232,7 +232,7 @@ impl Driver {
 }
 
 fn as_model(recovered: &RecoveredLog) -> Model {
-    let ranges = recovered.ranges.iter().map(|(range, log)| {
+    let shards = recovered.shards.iter().map(|(shard, log)| {
         let (truncated, state) = (log.truncated(), log.hard_state());
         let (low, high) = (truncated.0 + 1, log.last() + 1);
         let entries = match low < high {
@@ -241,14 +241,14 @@ fn as_model(recovered: &RecoveredLog) -> Model {
         };
         let entries = entries.into_iter().map(|e| (e.term, e.data)).collect();
         let hard_state = (state.term, state.vote, state.commit);
-        (*range, RangeModel { truncated, entries, hard_state })
+        (*shard, ShardModel { truncated, entries, hard_state })
     });
-    Model { ranges: ranges.collect(), hlc_bound: recovered.hlc_bound.0 }
+    Model { shards: shards.collect(), hlc_bound: recovered.hlc_bound.0 }
 }
 
-/// Removes empty ranges, because recovery returns only ranges that appear in some record.
+/// Removes empty shards, because recovery returns only shards that appear in some record.
 fn without_empty(mut model: Model) -> Model {
-    model.ranges.retain(|_, log| *log != RangeModel::default());
+    model.shards.retain(|_, log| *log != ShardModel::default());
     model
 }
 
@@ -351,29 +351,29 @@ proptest! {
     }
 }
 
-/// Regression test: a range that was truncated without ever having an entry is not recovered. That
+/// Regression test: a shard that was truncated without ever having an entry is not recovered. That
 /// must not change which record counts as the last one.
 #[test]
 fn bit_flip_after_restart_loses_only_the_last_record() {
     let steps = [
-        Step::Change(Change::Truncate { range: 1, percent: 0 }),
-        Step::Change(Change::Append { range: 2, replaced: 0, sizes: vec![4210, 3551] }),
+        Step::Change(Change::Truncate { shard: 1, percent: 0 }),
+        Step::Change(Change::Append { shard: 2, replaced: 0, sizes: vec![4210, 3551] }),
         Step::Crash,
         Step::FlipBit { permille: 250, bit: 0 },
     ];
     run(0, &steps).unwrap();
 }
 
-/// raft-rs makes each range read everything that a follower lacks as soon as the follower responds,
-/// so the limit must be shared by all ranges.
+/// raft-rs makes each shard read everything that a follower lacks as soon as the follower responds,
+/// so the limit must be shared by all shards.
 #[test]
 fn read_back_limit_is_shared_by_all_ranges() {
     // With an odd seed recovery keeps no payload in memory.
     let env = sim::Env::new(1);
     let mut driver = env.block_on(Driver::create(&env));
     let mut model = Model::default();
-    for range in 1..=12 {
-        let change = Change::Append { range, replaced: 0, sizes: vec![1 << 20] };
+    for shard in 1..=12 {
+        let change = Change::Append { shard, replaced: 0, sizes: vec![1 << 20] };
         let (after, mut record) = build_record(&model, &change, 7);
         env.block_on(driver.append(&model, &after, &mut record)).expect("appended");
         model = after;
@@ -381,7 +381,7 @@ fn read_back_limit_is_shared_by_all_ranges() {
     env.crash();
     let (_driver, recovered) = env.block_on(Driver::recover(&env)).expect("recovered");
     let mut read = 0;
-    for log in recovered.ranges.values() {
+    for log in recovered.shards.values() {
         match log.entries(1, 2, None, GetEntriesContext::empty(true)) {
             Ok(entries) => read += entries[0].data.len(),
             Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable)) => {}
@@ -391,7 +391,7 @@ fn read_back_limit_is_shared_by_all_ranges() {
     assert_eq!(read, 8 << 20);
 }
 
-/// A record is read whole, including the entries of other ranges, so its full size counts against
+/// A record is read whole, including the entries of other shards, so its full size counts against
 /// the limit.
 #[test]
 fn read_back_limit_counts_whole_records() {
@@ -407,7 +407,7 @@ fn read_back_limit_counts_whole_records() {
     env.crash();
     let (_driver, recovered) = env.block_on(Driver::recover(&env)).expect("recovered");
     let entries =
-        recovered.ranges[&2].entries(1, 25, None, GetEntriesContext::empty(true)).expect("readable");
+        recovered.shards[&2].entries(1, 25, None, GetEntriesContext::empty(true)).expect("readable");
     let found: Vec<_> = entries.into_iter().map(|entry| (entry.term, entry.data)).collect();
-    assert_eq!(found, model.ranges[&2].entries[..16], "eight records, each read once");
+    assert_eq!(found, model.shards[&2].entries[..16], "eight records, each read once");
 }

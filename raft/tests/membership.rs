@@ -259,7 +259,7 @@ fn long_isolated_follower_catches_up_by_snapshot() {
                 // Ask the current leader. The rejoining follower does not disrupt it.
                 let Some(&leader) = world.serving().first() else { continue };
                 let shard_progress =
-                    world.store(leader).expect("node is running").shard_progress(FIRST_RANGE).await;
+                    world.store(leader).expect("node is running").progress(FIRST_RANGE).await;
                 let progress = shard_progress.into_iter().flatten().find(|p| p.store == world.ids[off]);
                 if progress.is_some_and(|p| !p.needs_snapshot && p.matched > 300) {
                     break;
@@ -383,14 +383,14 @@ fn describe_snapshot_state(machine: &Machine) -> String {
         _ => "an ended marker",
     };
     let mut state = Vec::new();
-    let key = local_keys::range_state(FIRST_RANGE);
+    let key = local_keys::shard_state(FIRST_RANGE);
     let is_flushed = machine.engine.get_flushed(Cf::Local, &key, &mut state).expect("readable");
     let engine = if is_flushed { "the snapshot's state" } else { "nothing" };
     format!("{staged} tables staged, {marker} in the log, {engine} in the engine")
 }
 
 /// Golden script runner that shows what is durable when the receiver of a snapshot crashes at each
-/// of its operations (invariant `restartable-range-changes`). See `raft/src/snapshot` for the
+/// of its operations (invariant `restartable-shard-changes`). See `raft/src/snapshot` for the
 /// steps.
 struct SnapshotScript;
 

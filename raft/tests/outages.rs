@@ -53,7 +53,7 @@ impl Fault {
             Fault::Kill => world.crash(victim),
             Fault::Drain => {
                 let store = world.store(victim).expect("node is running");
-                for (shard_id, to) in store.ranges().lease_ranges().iter().zip(others.cycle()) {
+                for (shard_id, to) in store.ranges().shard_ids().iter().zip(others.cycle()) {
                     // Fails if this store is not the leader, which is fine.
                     let _ = store.transfer_leadership(*shard_id, world.ids[to]).await;
                     world.sleep(ms % 5).await;
@@ -83,14 +83,11 @@ struct Outage {
     description: String,
 }
 
-/// Returns the node other than `victim` that serves all ranges of the shard, if any.
+/// Returns the node other than `victim` that serves the shard, if any.
 fn find_leaseholder(world: &World, shard_id: RangeId, victim: Option<usize>) -> Option<usize> {
     (0..NODES).filter(|node| Some(*node) != victim).find(|node| {
         let Some(store) = world.store(*node) else { return false };
-        let serves =
-            |range| store.lease(range).is_some_and(|l| store.can_serve(range, l, store.hlc().reading()));
-        serves(shard_id)
-            && store.ranges().iter().all(|range| range.lease_range() != shard_id || serves(range.range))
+        store.lease(shard_id).is_some_and(|lease| store.can_serve(shard_id, lease, store.hlc().reading()))
     })
 }
 
@@ -108,7 +105,7 @@ fn measure_outages(seed: u64, sync_ms: u64) -> BTreeMap<Fault, Outage> {
         world.sleep(100).await;
         assert!(world.split(leader, &["b5", "c3", "c6", "d5"]).await, "seed {seed}");
         world.stalls.iter().for_each(|stalls| stalls.sync_delay_ms.store(sync_ms, Ordering::Relaxed));
-        let shard_ids = world.store(leader).expect("node is running").ranges().lease_ranges().to_vec();
+        let shard_ids = world.store(leader).expect("node is running").ranges().shard_ids().to_vec();
         let (fault, victim, finished) = (Cell::new(None), Cell::new(None), Cell::new(false));
         let all_available = Cell::new(false);
         let nemesis = async {

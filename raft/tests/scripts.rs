@@ -13,7 +13,7 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::local_keys;
 use cairn_kv::sim::Stopped;
 use cairn_kv::thresholds;
-use cairn_raft::command::{decode_descriptor, decode_range_state};
+use cairn_raft::command::{decode_descriptor, decode_shard_state};
 use cairn_raft::debug::{check_log, dump_log};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{Store, StoreConfig, StoreTestingKnobs};
@@ -56,13 +56,13 @@ impl Runner {
 
     /// Formats the first range's applied state in the engine, both current and flushed.
     fn engine_state(&self) -> Output {
-        let key = local_keys::range_state(FIRST_RANGE);
+        let key = local_keys::shard_state(FIRST_RANGE);
         let mut value = Vec::new();
         let show = |found: bool, value: &[u8]| {
             if !found {
                 return Ok("nothing".to_string());
             }
-            let s = decode_range_state(FIRST_RANGE, value)?;
+            let s = decode_shard_state(FIRST_RANGE, value)?;
             Ok::<_, Box<dyn Error>>(format!(
                 "entry {} (lease {}.{})",
                 s.index, s.lease_sequence, s.lease_index
@@ -160,21 +160,6 @@ impl goldenscript::Runner for Runner {
                     }
                 }
             }
-            // across KEY: proposes a command to the first range for a key that belongs to another
-            // range.
-            "across" => {
-                let (store, key) = (self.store()?, args.next_pos().ok_or("missing key")?);
-                let propose = async {
-                    let lease = store.lease(FIRST_RANGE).ok_or("no lease")?;
-                    let ts = store.now().await.map_err(|e| e.to_string())?;
-                    Ok::<_, String>(store.propose(FIRST_RANGE, lease, support::write(key, ts, "x")).await)
-                };
-                let outcome = Self::run_or_crash(&self.machine, None, propose)?;
-                match outcome.ok_or("crashed")? {
-                    Ok(applied) => writeln!(out, "applied as entry {}", applied.index)?,
-                    Err(error) => writeln!(out, "{error}")?,
-                }
-            }
             // ranges: lists the ranges in the engine with their applied and flushed indexes.
             "ranges" => out = format_ranges(&*machine.engine)?,
             "crash" => {
@@ -188,7 +173,7 @@ impl goldenscript::Runner for Runner {
                 }
             }
             "engine" => writeln!(out, "{}", self.engine_state()?)?,
-            "thresholds" => writeln!(out, "{:?}", thresholds::read_for_range(&*machine.engine, b"")?)?,
+            "thresholds" => writeln!(out, "{:?}", thresholds::read_for_shard(&*machine.engine, b"")?)?,
             "files" => {
                 for (name, bytes) in machine.env.disk.contents() {
                     writeln!(out, "{name} {} bytes", bytes.len())?;
@@ -204,8 +189,8 @@ impl goldenscript::Runner for Runner {
             "check" => {
                 let summary = check_log(&*machine.env.env().disk)?;
                 writeln!(out, "sound: {} records in {} segments", summary.records, summary.segments)?;
-                for (range, (first, last)) in summary.ranges {
-                    writeln!(out, "range {range}: entries {first} to {last}")?;
+                for (shard, (first, last)) in summary.shards {
+                    writeln!(out, "shard {shard}: entries {first} to {last}")?;
                 }
             }
             // flip FILE OFFSET [bit=N]
@@ -242,25 +227,33 @@ impl goldenscript::Runner for Runner {
     }
 }
 
-/// Formats the ranges in the engine, with the applied and flushed index of each.
+/// Formats the shards in the engine, with the ranges and the applied and flushed index of each.
 fn format_ranges(engine: &dyn Engine) -> Output {
-    let (mut out, prefix) = (String::new(), local_keys::range_descriptor_prefix());
+    let (mut out, prefix) = (String::new(), local_keys::shard_descriptor_prefix());
     let mut iter = engine.iter(Cf::Local, &prefix, &cairn_kv::encoding::prefix_end(&prefix))?;
     iter.seek_to_first();
     while iter.valid() {
         let descriptor = decode_descriptor(iter.value())?;
-        let (range, mut value) = (descriptor.range, Vec::new());
+        let (shard, mut value) = (descriptor.shard, Vec::new());
         let applied = |found: bool, value: &[u8]| match found {
-            true => Ok::<_, Box<dyn Error>>(decode_range_state(range, value)?.index.to_string()),
+            true => Ok::<_, Box<dyn Error>>(decode_shard_state(shard, value)?.index.to_string()),
             false => Ok("nothing".into()),
         };
-        let key = local_keys::range_state(range);
+        let key = local_keys::shard_state(shard);
         let found = engine.get(Cf::Local, &key, &mut value)?;
         let now = applied(found, &value)?;
         let found = engine.get_flushed(Cf::Local, &key, &mut value)?;
         let flushed = applied(found, &value)?;
-        let (start, end) = (descriptor.start.escape_ascii(), descriptor.end.escape_ascii());
-        writeln!(out, "range {range} [{start}, {end}): applied {now}, flushed {flushed}")?;
+        writeln!(out, "shard {shard}: applied {now}, flushed {flushed}")?;
+        for range in &descriptor.ranges {
+            writeln!(
+                out,
+                "range {} [{}, {})",
+                range.id,
+                range.start.escape_ascii(),
+                range.end.escape_ascii()
+            )?;
+        }
         iter.next();
     }
     Ok(out)

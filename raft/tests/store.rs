@@ -753,3 +753,38 @@ fn a_command_above_the_limit_is_refused() {
         assert_eq!(get(&store, "k").map(|v| v.len()), Some(4_000_000));
     });
 }
+
+/// A binary with one Raft group per range wrote descriptors with an end key and no list of ranges.
+#[test]
+fn store_with_a_log_per_range_opens_only_if_it_has_one_range() {
+    use prost::Message as _;
+    for end in ["", "m"] {
+        let machine = Machine::new(1);
+        let key = cairn_kv::local_keys::shard_descriptor(b"");
+        machine.env.block_on(async {
+            let store = machine.open().await;
+            put(&store, "a", "1").await.expect("applied");
+            let mut old = (*store.descriptor(FIRST_RANGE).expect("exists")).clone();
+            (old.ranges, old.legacy_end) = (Vec::new(), end.into());
+            let mut batch = cairn_kv::engine::WriteBatch::default();
+            batch.put(cairn_kv::engine::Cf::Local, key, old.encode_to_vec());
+            store.engine().write(&batch).expect("written");
+            store.close().await.expect("flushed");
+        });
+        machine.env.crash();
+        let log = machine.env.disk.contents();
+        machine.env.block_on(async {
+            match machine.open_with(small_config()).await {
+                Ok(store) => {
+                    assert_eq!((end, get(&store, "a").as_deref()), ("", Some("1")));
+                    store.split(&"k".into()).await.expect("split");
+                    assert_eq!(store.ranges().start_keys(), ["", "k"]);
+                }
+                Err(error) => {
+                    assert!(end == "m" && error.to_string().contains("pg_dump"), "{error}");
+                    assert!(machine.env.disk.contents() == log, "the log has changed");
+                }
+            }
+        });
+    }
+}

@@ -135,13 +135,10 @@ cairn_kv::bug_switches! {
         /// Offers transactions for resumption even though others may have held their locks in
         /// between.
         pub resume_with_lost_locks: bool,
-        /// Makes only the first key of a multi-range commit visible.
+        /// Drops a commit's writes outside the range of its anchor.
         pub partial_commits: bool,
         /// Forgets earlier reads in a range created by a split.
         pub forget_reads_at_split: bool,
-        /// Sends some commands to the first range regardless of splits
-        /// ([`cairn_raft::store::StoreTestingKnobs::cross_splits`]).
-        pub stale_ranges: bool,
         /// Does not check whether the commit of a resumed transaction took effect under an earlier
         /// lease.
         pub resume_without_outcome: bool,
@@ -378,9 +375,7 @@ impl Db {
     /// Returns whether `[start, end)` is within the first shard, on whichever node that is led.
     pub fn is_in_first_shard(&self, start: &[u8], end: &[u8]) -> bool {
         let ranges = self.store().cached_ranges();
-        ranges
-            .covering(start, end)
-            .is_some_and(|over| over.iter().all(|range| range.lease_range() == FIRST_RANGE))
+        ranges.covering(start, end).is_some_and(|over| over.iter().all(|range| range.shard == FIRST_RANGE))
     }
 
     /// Returns whether this node is the leaseholder for `key`.

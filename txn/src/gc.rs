@@ -2,8 +2,8 @@
 //!
 //! Compactions drop old versions, tombstones and commit markers below replicated thresholds
 //! ([`cairn_kv::thresholds`]) (invariants `tombstone-threshold`, `gc-threshold`). This module
-//! raises the thresholds and triggers compactions. A leaseholder raises the thresholds of all its
-//! ranges together, but skips ranges that have nothing to collect.
+//! raises the thresholds and triggers compactions. A leaseholder raises the thresholds of its shard
+//! only if there is something to collect.
 //!
 //! Once a threshold has been proposed, nothing may commit at or below it. [`stop_commits_until`]
 //! ensures this.
@@ -20,11 +20,10 @@ use cairn_kv::thresholds::{self, Thresholds};
 use cairn_kv::version::{self, physical_end};
 use cairn_kv::{Timestamp, env};
 use cairn_raft::SplitReason;
-use cairn_raft::command::RangeDescriptor;
-use futures_util::future::join_all;
 
 use crate::closed_timestamp::stop_commits_until;
 use crate::gateway::snapshots::MAX_REPORT_DELAY;
+use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
@@ -81,16 +80,12 @@ async fn raise_due(
     }
     // The clock must be ahead of every threshold, so that later writes get timestamps above it.
     let now = leaseholder.store.now().await.map_err(store_unavailable)?;
-    raise(leaseholder, at(now), &[(Bytes::new(), Bytes::new())]).await
+    raise(leaseholder, at(now)).await
 }
 
-/// Raises the thresholds of the ranges that overlap `spans` and have something to collect. The GC
+/// Raises the thresholds if the shard has something to collect. The GC
 /// threshold does not pass the oldest open snapshot. Returns the thresholds reached.
-async fn raise(
-    leaseholder: &Arc<Leaseholder>,
-    target: Thresholds,
-    spans: &[(Bytes, Bytes)],
-) -> Result<Thresholds, TxnError> {
+async fn raise(leaseholder: &Arc<Leaseholder>, target: Thresholds) -> Result<Thresholds, TxnError> {
     let gc = if target.gc.is_zero() {
         Timestamp::ZERO
     } else {
@@ -100,38 +95,27 @@ async fn raise(
     };
     leaseholder.raise_gc_threshold(gc);
     stop_commits_until(leaseholder, gc.max(target.tombstone)).await?;
-    let (lease, target) = (leaseholder.lease()?, Thresholds { gc, ..target });
-    let mut ranges = leaseholder
-        .store
-        .gc_candidates(leaseholder.shard_id, lease, target)
-        .await
-        .map_err(store_unavailable)?;
-    ranges.retain(|range| overlaps_any(range, spans));
-    raise_ranges(leaseholder, target, &ranges).await?;
+    let target = Thresholds { gc, ..target };
+    leaseholder.lease()?;
+    if leaseholder.store.has_garbage(leaseholder.shard_id, target).await.map_err(store_unavailable)? {
+        replicate_thresholds(leaseholder, target).await?;
+    }
     Ok(target)
 }
 
-fn overlaps_any(range: &RangeDescriptor, spans: &[(Bytes, Bytes)]) -> bool {
-    spans.iter().any(|(start, end)| {
-        let span = RangeDescriptor { start: start.clone(), end: end.clone(), ..RangeDescriptor::default() };
-        range.overlaps(&span)
-    })
-}
-
-async fn raise_ranges(
-    leaseholder: &Arc<Leaseholder>,
-    to: Thresholds,
-    ranges: &[Arc<RangeDescriptor>],
-) -> Result<(), TxnError> {
-    let (lease, no_cancel) = (leaseholder.lease()?, CancelToken::default());
-    let raised = ranges.iter().map(|range| {
-        let (gc, tombstone, marker) = (to.gc.0, to.tombstone.0, to.marker.0);
-        let thresholds = Some(ThresholdUpdate { gc, tombstone, marker, start: range.start.clone() });
-        let effects = Effects { format: EFFECTS_FORMAT, thresholds, ..Effects::default() };
-        leaseholder.propose(lease, effects, None, &no_cancel)
-    });
-    // Proposed concurrently, the commands share a few log records.
-    join_all(raised).await.into_iter().collect()
+/// Raises the shard's stored thresholds to `to`, unless they have reached it.
+async fn replicate_thresholds(leaseholder: &Arc<Leaseholder>, to: Thresholds) -> Result<(), TxnError> {
+    let lease = leaseholder.lease()?;
+    let start =
+        leaseholder.store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?.start.clone();
+    let current = thresholds::read_for_shard(leaseholder.engine(), &start)?;
+    if current.max(to) == current {
+        return Ok(());
+    }
+    let (gc, tombstone, marker) = (to.gc.0, to.tombstone.0, to.marker.0);
+    let thresholds = Some(ThresholdUpdate { gc, tombstone, marker, start });
+    let effects = Effects { format: EFFECTS_FORMAT, thresholds, ..Effects::default() };
+    leaseholder.propose(lease, effects, None, &CancelToken::default()).await
 }
 
 /// Vacuums `spans`, keeping the history of the last `retention_micros`. Cancellation skips the
@@ -149,7 +133,7 @@ pub async fn collect(
     let upto = upto.min(now.sub_micros(retention_micros));
     // Commit markers keep their lag: resends do not know of VACUUM.
     let target = Thresholds { gc: upto, tombstone: now, marker: Timestamp::ZERO };
-    let raised = unless_canceled(cancel, raise(leaseholder, target, spans)).await??;
+    let raised = unless_canceled(cancel, raise(leaseholder, target)).await??;
     // Finding garbage means scanning the whole span, so skip spans not written since the last
     // VACUUM.
     let is_dirty =
@@ -259,15 +243,10 @@ pub async fn clear(
         return Ok(());
     }
     // Replicate the threshold first. So far only this leaseholder may know that the old data is
-    // unreadable, and followers rely on the thresholds stored in each range.
-    let (gc, mut ranges) = (leaseholder.gc_threshold(), Vec::new());
+    // unreadable, and followers rely on the stored thresholds.
+    let gc = leaseholder.gc_threshold();
     stop_commits_until(leaseholder, gc).await?;
-    for range in leaseholder.store.ranges().iter().filter(|range| overlaps_any(range, &clears)) {
-        if thresholds::read_for_range(engine, &range.start)?.gc < gc {
-            ranges.push(Arc::clone(range));
-        }
-    }
-    raise_ranges(leaseholder, Thresholds { gc, ..Thresholds::default() }, &ranges).await?;
+    replicate_thresholds(leaseholder, Thresholds { gc, ..Thresholds::default() }).await?;
     let spans = clears.iter().map(|(start, end)| ClearSpan { start: start.clone(), end: end.clone() });
     let effects = Effects { format: EFFECTS_FORMAT, clears: spans.collect(), ..Effects::default() };
     let lease = leaseholder.lease()?;

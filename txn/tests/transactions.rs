@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::engine::Cf;
-use cairn_kv::{mvcc, thresholds};
+use cairn_kv::mvcc;
 use cairn_txn::{
     CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, Txn, TxnError, TxnOptions,
 };
@@ -1173,23 +1173,6 @@ fn garbage_collection_can_be_canceled() {
     });
 }
 
-/// Each range needs its own threshold, because its replicas may lag behind those of other ranges.
-#[test]
-fn clearing_part_of_a_range_raises_its_gc_threshold() {
-    let world = World::new(34);
-    let db = world.open(DbConfig::default());
-    let engine = Arc::clone(&world.engine);
-    world.executor.run(async move {
-        set(&db, &[("a", "1"), ("m", "1")]).await;
-        db.split(&bytes("m")).await.expect("split succeeds");
-        db.collect_garbage(&[(bytes("a"), bytes("b"))], &CancelToken::default()).await.expect("collects");
-        let gc_threshold = |first: &[u8]| thresholds::read_for_range(&*engine, first).expect("readable").gc;
-        assert!(gc_threshold(b"m").is_zero() && !gc_threshold(b"").is_zero());
-        db.clear_spans(&[(bytes("m"), bytes("n"))]).await.expect("clears");
-        assert_eq!(gc_threshold(b"m"), gc_threshold(b""));
-    });
-}
-
 #[test]
 fn bulk_writes_are_throttled_when_compaction_lags() {
     let (mut world, engine) = (World::new(15), Arc::new(cairn_kv::engine::MemEngine::new()));
@@ -1215,38 +1198,6 @@ fn bulk_writes_are_throttled_when_compaction_lags() {
             elapsed[0] < 50 && elapsed[1] >= elapsed[0] + 50 && elapsed[2] >= elapsed[1] + 50,
             "{elapsed:?}"
         );
-    });
-}
-
-/// One of the intent blocks starts far before the split key, with other blocks in between.
-#[test]
-fn split_divides_the_intent_blocks_of_all_transactions() {
-    let world = World::new(15);
-    let db = world.open(DbConfig { resolve_lag_micros: 1_000_000, ..DbConfig::default() });
-    let engine = Arc::clone(&world.engine);
-    world.executor.run(async move {
-        let key = |number: u32| Bytes::from(format!("table{number:04}"));
-        let mut dense = begin(&db);
-        dense.insert_new((0..5000).map(|at| (key(at), bytes("dense"))).collect()).await.expect("insert");
-        dense.commit().await.expect("commit");
-        let mut sparse = begin(&db);
-        assert_eq!(get(&mut sparse, "table0000").await.as_deref(), Some("dense"));
-        sparse.update_unchanged((1..50).map(|at| (key(100 * at), None)).collect()).await.expect("change");
-        let at = key(4321);
-        let spanning_blocks = || {
-            let (mut found, mut blocks) = (0, engine.iter(Cf::Lock, b"table", &at).expect("an iterator"));
-            blocks.seek_to_first();
-            while let Some((stored, value)) = blocks.entry() {
-                let last = mvcc::block::last_key(stored, &Bytes::copy_from_slice(value)).expect("a block");
-                found += usize::from(last >= at);
-                blocks.next();
-            }
-            found
-        };
-        assert_eq!(spanning_blocks(), 2);
-        db.split(&at).await.expect("split succeeds");
-        assert_eq!(spanning_blocks(), 0);
-        sparse.rollback().await;
     });
 }
 
@@ -1283,24 +1234,7 @@ fn row_locked_by_an_intent_block_sees_unresolved_commits_below() {
     });
 }
 
-/// Versions superseded before a split are garbage of the new range.
-#[test]
-fn a_range_that_was_split_off_has_its_garbage_collected() {
-    let world = World::new(35);
-    let db = world.open(DbConfig::default());
-    let engine = Arc::clone(&world.engine);
-    world.executor.run(async move {
-        set(&db, &[("a", "1"), ("m", "1")]).await;
-        db.collect_all_garbage(&CancelToken::default()).await.expect("collects");
-        set(&db, &[("m", "2")]).await;
-        let now = db.now().await.expect("now");
-        db.split(&bytes("m")).await.expect("split succeeds");
-        db.collect_all_garbage(&CancelToken::default()).await.expect("collects");
-        assert!(thresholds::read_for_range(&*engine, b"m").expect("readable").gc > now);
-    });
-}
-
-/// If there is nothing to collect, the ranges' own thresholds are not raised.
+/// If there is nothing to collect, the stored thresholds are not raised.
 #[test]
 fn read_at_the_gc_threshold_succeeds_after_repeated_gc() {
     let world = World::new(36);

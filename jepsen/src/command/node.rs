@@ -120,7 +120,6 @@ fn status(store: Option<&Arc<Store>>) -> ProcessStatus {
     let voters = descriptor.map_or(0, |descriptor| {
         descriptor.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count()
     });
-    let has_lease =
-        store.ranges().lease_ranges().iter().any(|lease_range| store.lease(*lease_range).is_some());
+    let has_lease = store.ranges().shard_ids().iter().any(|shard| store.lease(*shard).is_some());
     ProcessStatus { node: store.identity().store, has_lease, voters }
 }

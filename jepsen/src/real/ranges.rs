@@ -160,7 +160,7 @@ pub async fn split_into_shard(
 /// Returns a range's voters, in ascending order and never empty, and its total number of replicas.
 async fn voters_of(connection: &mut SocketClient, range: &str) -> Result<(Vec<String>, usize), OpError> {
     let sql =
-        format!("SELECT node_id, role FROM cairn_internal.replicas WHERE range_id = {range} ORDER BY 1");
+        format!("SELECT node_id, role FROM cairn_internal.replicas WHERE shard_id = {range} ORDER BY 1");
     let (replicas, _) = connection.run(&sql).await?;
     let votes = |replica: &Vec<Option<String>>| match &replica[..] {
         [node, Some(role)] if role == "voter" => node.clone(),

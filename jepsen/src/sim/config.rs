@@ -38,8 +38,6 @@ pub enum InjectedBug {
     HalfCommit,
     /// A range created by a split forgets earlier reads of its keys.
     ForgottenReads,
-    /// Commands are routed with descriptors from before a split, and are accepted.
-    StaleRanges,
     /// An automatic transaction retry does not verify that it returns the same results as before.
     UncheckedRetry,
 }

@@ -72,7 +72,6 @@ fn enable_bug(injected_bug: InjectedBug, store: &mut StoreConfig, db: &mut DbCon
         InjectedBug::IgnoreUnresolvedIntents => db.faults.ignore_unresolved_intents = true,
         InjectedBug::HalfCommit => db.faults.partial_commits = true,
         InjectedBug::ForgottenReads => db.faults.forget_reads_at_split = true,
-        InjectedBug::StaleRanges => (db.faults.stale_ranges, store.faults.cross_splits) = (true, true),
         InjectedBug::UncheckedRetry => db.faults.unchecked_retry = true,
     }
 }

@@ -106,11 +106,6 @@ fn detects_split_forgetting_reads() {
 }
 
 #[test]
-fn detects_commands_routed_by_stale_descriptors() {
-    assert_detected_within(InjectedBug::StaleRanges, 40, &["Batch", "is lost", "superseded version"]);
-}
-
-#[test]
 fn detects_retry_with_different_results() {
     assert_detected_within(
         InjectedBug::UncheckedRetry,

@@ -1,7 +1,7 @@
 //! Ranges of a simulated cluster split and merge, automatically and manually, under all other
 //! faults.
 
-use cairn_jepsen::sim::cluster::{ClusterConfig, ClusterInjectedBug, run};
+use cairn_jepsen::sim::cluster::{ClusterConfig, run};
 
 #[test]
 fn splits_and_merges_are_invisible_to_clients() {
@@ -10,15 +10,4 @@ fn splits_and_merges_are_invisible_to_clients() {
         assert_eq!(report.failure, None, "seed {seed}: {:#?}", report.events);
         assert!(report.merges > 0, "seed {seed}");
     }
-}
-
-#[test]
-fn detects_merge_without_freeze() {
-    let plan = |seed| ClusterConfig {
-        resizes: true,
-        fault_ms: 4_000,
-        injected_bug: Some(ClusterInjectedBug::MergeUnfrozen),
-        ..ClusterConfig::new(seed, 3)
-    };
-    assert!((1..=30).any(|seed| run(&plan(seed)).failure.is_some()));
 }

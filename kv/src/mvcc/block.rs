@@ -11,9 +11,8 @@
 //!   A search for the blocks that cover a key can start at that prefix.
 //! - Blocks of one transaction do not overlap. A key in a block may also have a separate intent
 //!   with other sequence numbers. The same command resolves both.
-//! - A block lies within one range. A range split divides the block
-//!   ([`crate::effects::Applier::split_blocks`]), and the leaseholder supplies the key from which
-//!   to search for it.
+//! - A block lies within one span of a shard. A shard split divides the block
+//!   ([`crate::effects::Applier::split_blocks`]).
 
 use std::ops::Range;
 

@@ -12,8 +12,8 @@ use cairn_kv::{Error, Result, Timestamp};
 use prost_011::Message as _;
 use raft::eraftpb::{ConfChangeV2, EntryType};
 
-use crate::RangeId;
-use crate::command::{Body, Payload, ReplicaDescriptor, Split};
+use crate::ShardId;
+use crate::command::{Body, Payload, ReplicaDescriptor};
 use crate::store::StoreError;
 use crate::store::open::{LocalState, mismatch};
 use crate::wal::record::{Item, Items, RecordHeader, RecordKind, RedoMarker, SnapshotId};
@@ -28,9 +28,9 @@ pub struct LogSummary {
     pub segments: usize,
     /// Number of records in the live segments.
     pub records: u64,
-    /// First and last untruncated index of each range. The first exceeds the last if the range has
+    /// First and last untruncated index of each shard. The first exceeds the last if the shard has
     /// no entries.
-    pub ranges: BTreeMap<RangeId, (u64, u64)>,
+    pub shards: BTreeMap<ShardId, (u64, u64)>,
     /// The HLC's durable bound.
     pub hlc_bound: Timestamp,
     /// Number of the next record to be written.
@@ -93,12 +93,12 @@ pub fn check_log(disk: &dyn Disk) -> Result<LogSummary> {
     let end = scan(disk, false, &mut |segment, offset, _, body| {
         records += 1;
         for item in Items::new(body).flatten() {
-            if let Item::Entry { range, index, entry_type, data, .. } = item
+            if let Item::Entry { shard, index, entry_type, data, .. } = item
                 && !data.is_empty()
             {
                 decode_entry_payload(entry_type, data).map_err(|e| {
                     let location = format!("log file {}, offset {offset}", segment.name());
-                    Error::Corruption(format!("{location}: entry {index} of range {range}: {e}"))
+                    Error::Corruption(format!("{location}: entry {index} of shard {shard}: {e}"))
                 })?;
             }
         }
@@ -113,7 +113,7 @@ pub fn check_log(disk: &dyn Disk) -> Result<LogSummary> {
         identity,
         segments: segment::list(disk)?.live.len(),
         records,
-        ranges: recovered.ranges.iter().map(|(r, log)| (*r, (log.truncated().0 + 1, log.last()))).collect(),
+        shards: recovered.shards.iter().map(|(r, log)| (*r, (log.truncated().0 + 1, log.last()))).collect(),
         hlc_bound: recovered.hlc_bound,
         next_number: end.next_number,
     })
@@ -133,7 +133,7 @@ fn line(out: &mut dyn Write, text: std::fmt::Arguments<'_>) -> Result<()> {
 
 fn describe(item: &Item<'_>) -> String {
     match *item {
-        Item::Entry { range, index, term, entry_type, data, .. } => {
+        Item::Entry { shard, index, term, entry_type, data, .. } => {
             let what = match (entry_type, data) {
                 (0, []) => "start of term".into(),
                 (entry_type, data) => match decode_entry_payload(entry_type, data) {
@@ -141,24 +141,24 @@ fn describe(item: &Item<'_>) -> String {
                     Err(error) => error.to_string(),
                 },
             };
-            format!("range {range} entry {index} term {term}: {what}")
+            format!("shard {shard} entry {index} term {term}: {what}")
         }
-        Item::HardState { range, term, vote, commit } => {
-            format!("range {range} hard state: term {term}, vote {vote}, commit {commit}")
+        Item::HardState { shard, term, vote, commit } => {
+            format!("shard {shard} hard state: term {term}, vote {vote}, commit {commit}")
         }
-        Item::Truncation { range, index, term } => {
-            format!("range {range} truncated behind entry {index} term {term}")
+        Item::Truncation { shard, index, term } => {
+            format!("shard {shard} truncated behind entry {index} term {term}")
         }
-        Item::LastEntry { range, index } => format!("range {range} reaches up to entry {index}"),
+        Item::LastEntry { shard, index } => format!("shard {shard} reaches up to entry {index}"),
         Item::HlcBound(bound) => format!("hlc bound {bound}"),
-        Item::Marker { range, marker: RedoMarker::Ingest { index, term, snapshot, tables } } => {
+        Item::Marker { shard, marker: RedoMarker::Ingest { index, term, snapshot, tables } } => {
             let SnapshotId { term: of, number } = snapshot;
             format!(
-                "range {range} becomes snapshot {of}.{number} of {tables} tables, behind entry {index} term {term}"
+                "shard {shard} becomes snapshot {of}.{number} of {tables} tables, behind entry {index} term {term}"
             )
         }
-        Item::Marker { range, marker: RedoMarker::Remove { .. } } => format!("range {range} is removed"),
-        Item::MarkerEnd { range, .. } => format!("range {range} is flushed behind its marker"),
+        Item::Marker { shard, marker: RedoMarker::Remove { .. } } => format!("shard {shard} is removed"),
+        Item::MarkerEnd { shard, .. } => format!("shard {shard} is flushed behind its marker"),
     }
 }
 
@@ -173,13 +173,9 @@ pub(crate) fn decode_entry_payload(entry_type: i32, data: &[u8]) -> Result<Paylo
 }
 
 fn describe_payload(payload: &Payload) -> String {
+    let position = format!("{}.{}", payload.lease_sequence, payload.lease_index);
     match &payload.body {
-        Body::Command(effects) => format!(
-            "command {}.{}: {}",
-            payload.lease_sequence,
-            payload.lease_index,
-            describe_effects(effects)
-        ),
+        Body::Command(effects) => format!("command {position}: {}", describe_effects(effects)),
         Body::Lease(grant) => format!(
             "lease {} for replica {} from {}, after lease {}",
             grant.sequence,
@@ -188,37 +184,27 @@ fn describe_payload(payload: &Payload) -> String {
             payload.lease_sequence
         ),
         Body::Split(split) => {
-            format!("{}.{} {}", payload.lease_sequence, payload.lease_index, describe_split(split))
+            format!("{position} new shard {} at {}", split.child.shard, escape(&split.child.start))
         }
+        Body::Freeze(freeze) => format!("{position} freeze for a merge into shard {}", freeze.target),
         Body::Merge(merge) => {
-            let (sequence, index) = (payload.lease_sequence, payload.lease_index);
-            format!(
-                "{sequence}.{index} takes in range {} behind its entry {}",
-                merge.right.range, merge.index
-            )
+            format!("{position} absorb shard {} after its entry {}", merge.source, merge.index)
         }
-        Body::DescriptorUpdate(mark) => {
-            let what = match (mark.shard, &mark.lease_spans) {
-                (0, None) => format!("boundary: {:?}", mark.split_reason()),
-                (0, Some(roll)) => format!("{} lease spans", roll.spans.len()),
-                (shard, _) => format!("moves to shard {shard}, above {}", Timestamp(mark.reassigned_at)),
-            };
-            format!("{}.{} {what}", payload.lease_sequence, payload.lease_index)
-        }
+        Body::DescriptorUpdate(update) => match &update.boundary {
+            Some(change) if change.split_reason.is_some() => {
+                format!("{position} range boundary at {}: {:?}", escape(&change.key), change.split_reason())
+            }
+            Some(change) => format!("{position} remove the range boundary at {}", escape(&change.key)),
+            None => format!("{position} abort merges"),
+        },
+        Body::Obsolete => format!("{position} range change by an older version"),
         Body::Descriptor(descriptor) => {
             let replica =
                 |r: &ReplicaDescriptor| format!("{} on store {}: {:?}", r.replica, r.store, r.role());
             let replicas: Vec<_> = descriptor.replicas.iter().map(replica).collect();
-            let (sequence, index) = (payload.lease_sequence, payload.lease_index);
-            format!("replicas {sequence}.{index}: {}", replicas.join(", "))
+            format!("replicas {position}: {}", replicas.join(", "))
         }
     }
-}
-
-/// Formats a split as one line.
-fn describe_split(split: &Split) -> String {
-    let new_shard = if split.right.is_lease_range() { ", with a lease of its own" } else { "" };
-    format!("split before {}: range {} behind it{new_shard}", escape(&split.right.start), split.right.range)
 }
 
 /// Formats effects as one line, with keys but without values.

@@ -15,14 +15,14 @@ use cairn_kv::hlc::Hlc;
 use cairn_kv::{Result, Timestamp};
 use raft::eraftpb::EntryType;
 
-use crate::RangeId;
+use crate::ShardId;
 use crate::replica::{MergeStep, Replica, try_apply_merge};
 use crate::snapshot::remove_replica_batch;
 use crate::store::open::{LocalState, RecoveredReplicas, check_no_orphan_logs, mismatch, recover_replicas};
 use crate::store::{StoreError, StoreTestingKnobs};
-use crate::wal::range_log::RangeLog;
 use crate::wal::record::RedoMarker;
 use crate::wal::segment::{Identity, live_name};
+use crate::wal::shard_log::ShardLog;
 use crate::wal::{LiveSegments, Replay, scan};
 
 /// The result of replaying a stopped store's log.
@@ -50,7 +50,7 @@ pub fn replay(
     let end = scan(disk, false, &mut |segment, offset, _, body| {
         live.files.write().entry(segment.header.sequence).or_insert_with(|| segment.clone());
         replay
-            .record(segment, offset, body, false, &|range| local.state(range).map_or(0, |state| state.index))
+            .record(segment, offset, body, false, &|shard| local.state(shard).map_or(0, |state| state.index))
     })?;
     let Some(end) = end else {
         return Err(StoreError::Mismatch(format!("its log is missing: there is no {}", live_name(1))));
@@ -59,26 +59,26 @@ pub fn replay(
     let identity = recovered.identity;
     match local.identity {
         Some(own) if own != identity => return Err(mismatch(&identity, &own)),
-        None if recovered.ranges.values().any(|log| log.last() > 0) => {
+        None if recovered.shards.values().any(|log| log.last() > 0) => {
             return Err(StoreError::Mismatch(format!(
                 "the log of {identity} has entries, but the engine is empty: it was removed or replaced"
             )));
         }
         _ => {}
     }
-    for (&range, marker) in &recovered.markers {
+    for (&shard, marker) in &recovered.markers {
         match marker {
             // The applied state is ingested last, so the ingestion is complete.
             RedoMarker::Ingest { index, .. }
-                if local.state(range).is_some_and(|state| state.index >= *index) => {}
+                if local.state(shard).is_some_and(|state| state.index >= *index) => {}
             RedoMarker::Ingest { .. } => {
                 return Err(StoreError::Mismatch(format!(
-                    "it was stopped while range {range} was installing a snapshot and has mixed data: start a node \
+                    "it was stopped while shard {shard} was installing a snapshot and has mixed data: start a node \
                      on this directory, or on a copy, to complete the installation"
                 )));
             }
             RedoMarker::Remove { .. } => {
-                if let Some(descriptor) = local.descriptor(range) {
+                if let Some(descriptor) = local.descriptor(shard) {
                     engine.write(&remove_replica_batch(&local, descriptor))?;
                     local = LocalState::read(engine)?;
                 }
@@ -92,21 +92,21 @@ pub fn replay(
         recover_replicas(&live, recovered, &local, faults)?;
     let hlc = Hlc::new(clock, max_timestamp);
     let has_replica = !replicas.is_empty();
-    // A merge makes one range wait for another, so repeat until there is no progress.
+    // A merge makes one shard wait for another, so repeat until there is no progress.
     let mut progressed = true;
     while std::mem::take(&mut progressed) {
-        let ranges: Vec<RangeId> = replicas.keys().copied().collect();
-        for range in ranges {
-            // The range may have been merged away in this round.
-            let Some(replica) = replicas.get_mut(&range) else { continue };
+        let shards: Vec<ShardId> = replicas.keys().copied().collect();
+        for shard in shards {
+            // The shard may have been merged away in this round.
+            let Some(replica) = replicas.get_mut(&shard) else { continue };
             apply_committed(replica, engine, &hlc)?;
-            progressed |= advance_merge(&mut replicas, range, engine, &hlc)?;
-            let new_ranges = replicas.get_mut(&range).map(Replica::take_new_ranges).unwrap_or_default();
-            for new_ranges in new_ranges {
-                let range = new_ranges.descriptor.range;
+            progressed |= advance_merge(&mut replicas, shard, engine, &hlc)?;
+            let new_shards = replicas.get_mut(&shard).map(Replica::take_new_shards).unwrap_or_default();
+            for new_shards in new_shards {
+                let shard = new_shards.descriptor.shard;
                 let log =
-                    uninitialized.remove(&range).unwrap_or_else(|| RangeLog::new(range, Arc::clone(&live)));
-                replicas.insert(range, Replica::from_split(&new_ranges, identity.store, log, faults)?);
+                    uninitialized.remove(&shard).unwrap_or_else(|| ShardLog::new(shard, Arc::clone(&live)));
+                replicas.insert(shard, Replica::from_split(&new_shards, identity.store, log, faults)?);
                 progressed = true;
             }
         }
@@ -116,17 +116,19 @@ pub fn replay(
     Ok(OfflineStore { identity, max_timestamp, has_replica })
 }
 
-/// Applies a range's pending merge if the right-hand side is ready. Returns whether another round
+/// Applies a shard's pending merge if the source shard is ready. Returns whether another round
 /// is needed.
 fn advance_merge(
-    replicas: &mut BTreeMap<RangeId, Replica>,
-    range: RangeId,
+    replicas: &mut BTreeMap<ShardId, Replica>,
+    shard: ShardId,
     engine: &dyn Engine,
     hlc: &Hlc,
 ) -> Result<bool> {
-    Ok(match try_apply_merge(replicas, range, engine, hlc)? {
+    Ok(match try_apply_merge(replicas, shard, engine, hlc)? {
         MergeStep::Done(..) => true,
-        MergeStep::RightLagging(right) => replicas.get(&right).is_some_and(|right| right.raw.has_ready()),
+        MergeStep::SourceLagging(source) => {
+            replicas.get(&source).is_some_and(|source| source.raw.has_ready())
+        }
         MergeStep::Nothing | MergeStep::Missing(_) => false,
     })
 }

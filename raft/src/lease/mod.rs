@@ -1,9 +1,7 @@
 //! Leader leases, and what depends on them. A lease is valid while a quorum of stores supports the
-//! leader ([`fortification`]). The leaders of a shard's ranges stay on one store ([`colocation`]),
-//! and the leaseholder tells followers up to which time they may serve reads
-//! ([`closed_timestamp`]).
+//! leader ([`fortification`]). The leaseholder tells followers up to which time they may serve
+//! reads ([`closed_timestamp`]).
 
 pub(crate) mod changes;
 pub(crate) mod closed_timestamp;
-pub(crate) mod colocation;
 pub(crate) mod fortification;

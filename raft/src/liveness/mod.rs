@@ -220,7 +220,7 @@ impl StoreLiveness {
         .encode_to_vec()
     }
 
-    /// Returns whether the store has a tombstone for every removed replica of a range that it still
+    /// Returns whether the store has a tombstone for every removed replica of a shard that it still
     /// lacks; see the `replica_tombstone` module.
     pub fn has_all_tombstones(&self) -> bool {
         self.has_all_tombstones

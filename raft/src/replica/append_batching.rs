@@ -9,7 +9,7 @@
 //! that then gets ahead of a quorum member takes its place. A failed quorum member therefore delays
 //! commits only once, by that timeout. Safety does not depend on which followers are chosen.
 //!
-//! One ranking of stores applies to all ranges, because a store that is in the quorum of any range
+//! One ranking of stores applies to all shards, because a store that is in the quorum of any shard
 //! has to sync anyway.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use cairn_kv::env::NodeId;
 use raft::eraftpb::Message;
 
-use crate::RangeId;
-use crate::message::RangeMessage;
+use crate::ShardId;
+use crate::message::ShardMessage;
 
 /// Interval between batches. It is longer than a tick, so a batch usually goes out with the tick's
 /// heartbeats.
@@ -64,30 +64,30 @@ impl QuorumRanking {
 #[derive(Debug, Default)]
 pub(crate) struct AppendBatch {
     /// Each envelope with its append, which is encoded when the batch is sent.
-    messages: Vec<(RangeMessage, Message)>,
-    ranges: BTreeSet<RangeId>,
+    messages: Vec<(ShardMessage, Message)>,
+    shards: BTreeSet<ShardId>,
     bytes: usize,
     entries: usize,
-    /// `(range, last index, monotonic time)` of each append, starting with the oldest that may be
+    /// `(shard, last index, monotonic time)` of each append, starting with the oldest that may be
     /// uncommitted.
-    uncommitted: VecDeque<(RangeId, u64, u64)>,
+    uncommitted: VecDeque<(ShardId, u64, u64)>,
     /// Monotonic time at which the previous batch was sent. `None` means that this batch is due
     /// immediately.
     sent_nanos: Option<u64>,
 }
 
 impl AppendBatch {
-    pub(crate) fn add(&mut self, envelope: RangeMessage, append: Message, now_nanos: u64) {
+    pub(crate) fn add(&mut self, envelope: ShardMessage, append: Message, now_nanos: u64) {
         self.bytes += append.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         self.entries += append.entries.len();
-        self.uncommitted.extend(append.entries.last().map(|last| (envelope.range, last.index, now_nanos)));
-        self.ranges.insert(envelope.range);
+        self.uncommitted.extend(append.entries.last().map(|last| (envelope.shard, last.index, now_nanos)));
+        self.shards.insert(envelope.shard);
         self.messages.push((envelope, append));
     }
 
-    /// Stops tracking the leading appends for which `is_committed(range, index)` holds.
-    pub(crate) fn drop_committed(&mut self, is_committed: impl Fn(RangeId, u64) -> bool) {
-        while self.uncommitted.front().is_some_and(|(range, index, _)| is_committed(*range, *index)) {
+    /// Stops tracking the leading appends for which `is_committed(shard, index)` holds.
+    pub(crate) fn drop_committed(&mut self, is_committed: impl Fn(ShardId, u64) -> bool) {
+        while self.uncommitted.front().is_some_and(|(shard, index, _)| is_committed(*shard, *index)) {
             self.uncommitted.pop_front();
         }
     }
@@ -106,10 +106,10 @@ impl AppendBatch {
         (!self.messages.is_empty()).then_some(due)
     }
 
-    /// Returns whether the batch has an append for `range`. Other messages for that range must not
+    /// Returns whether the batch has an append for `shard`. Other messages for that shard must not
     /// overtake it, or the follower would reject them.
-    pub(crate) fn has(&self, range: RangeId) -> bool {
-        self.ranges.contains(&range)
+    pub(crate) fn has(&self, shard: ShardId) -> bool {
+        self.shards.contains(&shard)
     }
 
     /// Returns whether the batch has reached its deadline or size limit.
@@ -118,7 +118,7 @@ impl AppendBatch {
     }
 
     /// Takes the messages for sending and starts a new batch.
-    pub(crate) fn take(&mut self, now_nanos: u64) -> Vec<(RangeMessage, Message)> {
+    pub(crate) fn take(&mut self, now_nanos: u64) -> Vec<(ShardMessage, Message)> {
         std::mem::replace(self, AppendBatch { sent_nanos: Some(now_nanos), ..AppendBatch::default() })
             .messages
     }

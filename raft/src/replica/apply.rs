@@ -3,10 +3,13 @@
 //! A command takes effect only under the lease that it was evaluated under, and at most once
 //! (invariant `apply-at-most-once`).
 
-use cairn_kv::effects::{Applier, Effects, ThresholdUpdate};
+use std::collections::BTreeMap;
+
+use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::hlc::Hlc;
-use cairn_kv::thresholds::{self, Thresholds};
+use cairn_kv::stats::StatsDelta;
+use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Error, Result, Timestamp, injected};
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
@@ -14,7 +17,7 @@ use raft::eraftpb::{Entry, EntryType};
 use super::Replica;
 use super::proposals::PendingProposal;
 use crate::command::{Body, LOCAL_FORMAT, Payload, is_command, is_merge, lease_position};
-use crate::store::{Applied, ProposeError};
+use crate::store::{Applied, ProposeError, RangeId};
 
 /// Size limits for one engine batch. Log replay applies far more than one batch should hold.
 const BATCH_OPERATIONS: usize = 4096;
@@ -29,11 +32,9 @@ const INGESTED_ROWS_PER_KEY: usize = 4;
 pub(super) struct MvccInfo {
     /// The highest commit timestamp applied since the replica was opened.
     pub(super) max_commit_ts: Timestamp,
-    /// The highest commit timestamp of the range that this one was split from, or of ranges merged
+    /// The highest commit timestamp of the shard that this one was split from, or of shards merged
     /// into it.
     pub(super) inherited_commit_ts: Timestamp,
-    /// The range's garbage collection thresholds, loaded on demand.
-    pub(super) thresholds: Option<Thresholds>,
 }
 
 /// The result of applying one entry.
@@ -41,12 +42,8 @@ pub(super) enum ApplyOutcome {
     NoOp,
     Applied,
     Rejected,
-    /// The command's keys have moved to another range.
-    RangeKeyMismatch,
     LeaseChanged,
     DescriptorChanged,
-    /// The range has moved to another shard.
-    ShardChanged,
 }
 
 /// A summary of the entries applied in one call.
@@ -57,7 +54,6 @@ pub(crate) struct ApplyStats {
     pub(crate) bytes: u64,
     pub(crate) lease_changed: bool,
     pub(crate) members_changed: bool,
-    pub(crate) shard_changed: bool,
 }
 
 impl std::ops::AddAssign for ApplyStats {
@@ -67,25 +63,38 @@ impl std::ops::AddAssign for ApplyStats {
         self.bytes += other.bytes;
         self.lease_changed |= other.lease_changed;
         self.members_changed |= other.members_changed;
-        self.shard_changed |= other.shard_changed;
     }
 }
 
 impl Replica {
-    /// Returns the highest commit timestamp applied to the range's keys since the store opened,
+    /// Returns the highest commit timestamp applied to the shard's keys since the store opened,
     /// including before splits and merges.
     pub(crate) fn max_commit_ts(&self) -> Timestamp {
         self.mvcc_info.max_commit_ts.max(self.mvcc_info.inherited_commit_ts)
     }
 
-    /// Returns the range's garbage collection thresholds.
-    pub(crate) fn thresholds(&mut self, engine: &dyn Engine) -> Result<Thresholds> {
-        let cached = match self.mvcc_info.thresholds {
-            Some(cached) => cached,
-            None => thresholds::read_for_range(engine, &self.descriptor.start)?,
+    /// See [`crate::Store::has_garbage`]. `current` holds the shard's thresholds.
+    pub(crate) fn has_garbage(&self, current: Thresholds, target: Thresholds) -> bool {
+        let lease_start = Timestamp(self.state.lease_start);
+        let committed = Some(self.max_commit_ts()).filter(|committed| *committed > lease_start);
+        let releases = |current: Timestamp, target: Timestamp| {
+            // For data from earlier leases only an upper bound is known. Raise the threshold once,
+            // when all of it can be collected.
+            target > current
+                && (committed.is_some_and(|committed| current < committed)
+                    || current < lease_start && target >= lease_start)
         };
-        self.mvcc_info.thresholds = Some(cached);
-        Ok(cached)
+        releases(current.gc, target.gc)
+            || releases(current.tombstone, target.tombstone)
+            || releases(current.marker, target.marker)
+    }
+
+    /// See [`crate::Store::take_stats_deltas`].
+    pub(crate) fn take_stats_deltas(&mut self) -> BTreeMap<RangeId, StatsDelta> {
+        let (deltas, descriptor) = (self.deltas.take().into_iter(), &self.descriptor);
+        deltas
+            .filter_map(|(start, delta)| Some((descriptor.ranges[descriptor.position(&start)?].id, delta)))
+            .collect()
     }
 
     /// Applies committed entries in order, many per engine batch, and replies to their proposers.
@@ -97,7 +106,7 @@ impl Replica {
         committed: &[Entry],
         hlc: &Hlc,
     ) -> Result<ApplyStats> {
-        // A merge and all later entries must wait for the right-hand side.
+        // A merge and all later entries must wait for the source shard.
         let is_merge_entry = |entry: &Entry| {
             let payload = self.raw.store().payload(entry.index);
             entry.entry_type == EntryType::EntryNormal as i32
@@ -118,6 +127,7 @@ impl Replica {
     ) -> Result<ApplyStats> {
         let mut stats = ApplyStats::default();
         let mut applier = Applier::new(engine);
+        std::mem::swap(applier.deltas(), &mut self.deltas);
         let (mut bytes, mut replies) = (0, Vec::new());
         for (i, entry) in committed.iter().enumerate() {
             assert_eq!(entry.index, self.state.index + 1, "committed entries come in order");
@@ -129,23 +139,22 @@ impl Replica {
             self.state.term = entry.term;
             stats.entries += 1;
             stats.lease_changed |= matches!(outcome, ApplyOutcome::LeaseChanged);
-            stats.members_changed |=
-                matches!(outcome, ApplyOutcome::DescriptorChanged | ApplyOutcome::ShardChanged);
-            stats.shard_changed |= matches!(outcome, ApplyOutcome::ShardChanged);
+            stats.members_changed |= matches!(outcome, ApplyOutcome::DescriptorChanged);
             replies.extend(pending.map(|pending| (pending, outcome)));
 
             let operations = applier.batch().ops.len();
             if i + 1 == committed.len() || operations >= BATCH_OPERATIONS || bytes >= BATCH_BYTES {
                 stats.keys += (operations + applier.ingested_rows() / INGESTED_ROWS_PER_KEY) as u64;
                 applier.batch().put(Cf::Local, self.state_key.clone(), self.state.encode_to_vec());
-                self.stats_delta += applier.stats_delta();
-                let batch = std::mem::replace(&mut applier, Applier::new(engine)).into_batch();
+                let mut full = std::mem::replace(&mut applier, Applier::new(engine));
+                std::mem::swap(applier.deltas(), full.deltas());
+                let batch = full.into_batch();
                 stats.bytes += batch.bytes() as u64;
                 engine.write(&batch)?;
                 bytes = 0;
                 for (pending, outcome) in replies.drain(..) {
-                    let PendingProposal { index, effects, reply, .. } = pending;
-                    if matches!(outcome, ApplyOutcome::DescriptorChanged | ApplyOutcome::ShardChanged) {
+                    let PendingProposal { index, reply, .. } = pending;
+                    if matches!(outcome, ApplyOutcome::DescriptorChanged) {
                         self.proposals.deferred_replies.push((reply, Applied { index }));
                         continue;
                     }
@@ -153,16 +162,14 @@ impl Replica {
                         // An empty entry at a proposal's index is a configuration change that
                         // raft-rs rejected.
                         ApplyOutcome::Rejected | ApplyOutcome::NoOp => Err(ProposeError::Unavailable(
-                            format!("the lease of range {} changed before the command applied", self.range),
+                            format!("the lease of shard {} changed before the command applied", self.shard),
                         )),
-                        ApplyOutcome::RangeKeyMismatch => {
-                            Err(ProposeError::RangeKeyMismatch(Box::new(effects)))
-                        }
                         _ => Ok(Applied { index }),
                     });
                 }
             }
         }
+        std::mem::swap(applier.deltas(), &mut self.deltas);
         let applied = self.state.index;
         self.raw.advance_apply_to(applied);
         self.raw.mut_store().applied_to(applied);
@@ -197,66 +204,37 @@ impl Replica {
             }
             _ => {
                 let payload = Payload::decode(payload)?;
-                match payload.body {
-                    Body::Lease(grant) => {
-                        return Ok(self.apply_lease(payload.lease_sequence, grant, entry.term));
-                    }
-                    Body::Command(effects)
-                        if self.passes_lease_check(payload.lease_sequence, payload.lease_index) =>
-                    {
-                        self.state.lease_index = payload.lease_index;
-                        decoded = effects;
-                        &decoded
-                    }
-                    Body::Split(split)
-                        if self.passes_lease_check(payload.lease_sequence, payload.lease_index) =>
-                    {
-                        self.state.lease_index = payload.lease_index;
-                        return self.apply_split(split, entry.term, applier);
-                    }
-                    Body::Merge(merge)
-                        if self.passes_lease_check(payload.lease_sequence, payload.lease_index) =>
-                    {
-                        self.state.lease_index = payload.lease_index;
-                        return self.apply_merge(merge, applier);
-                    }
-                    Body::DescriptorUpdate(mark)
-                        if self.passes_lease_check(payload.lease_sequence, payload.lease_index) =>
-                    {
-                        self.state.lease_index = payload.lease_index;
-                        return Ok(self.apply_descriptor_update(mark, applier));
-                    }
-                    Body::Command(_) | Body::Split(_) | Body::Merge(_) | Body::DescriptorUpdate(_) => {
-                        return Ok(ApplyOutcome::Rejected);
-                    }
-                    Body::Descriptor(_) => {
-                        let what = format!("range {} entry {}: a descriptor", self.range, entry.index);
-                        return Err(Error::Corruption(format!("{what} that is no change of replicas")));
-                    }
+                if let Body::Lease(grant) = payload.body {
+                    return Ok(self.apply_lease(payload.lease_sequence, grant, entry.term));
                 }
+                if !self.passes_lease_check(payload.lease_sequence, payload.lease_index) {
+                    return Ok(ApplyOutcome::Rejected);
+                }
+                self.state.lease_index = payload.lease_index;
+                decoded = match payload.body {
+                    Body::Command(effects) => effects,
+                    Body::Split(split) => return self.apply_split(split, entry.term, applier),
+                    Body::Freeze(freeze) => {
+                        self.state.freeze = Some(freeze);
+                        return Ok(ApplyOutcome::Applied);
+                    }
+                    Body::Merge(merge) => return self.apply_merge(merge, applier),
+                    Body::DescriptorUpdate(update) => {
+                        return Ok(self.apply_descriptor_update(&update, applier));
+                    }
+                    Body::Lease(_) | Body::Descriptor(_) | Body::Obsolete => {
+                        let what = format!("shard {} entry {}", self.shard, entry.index);
+                        return Err(Error::Corruption(format!("{what}: unexpected kind of payload")));
+                    }
+                };
+                &decoded
             }
         };
-        if !self.contains_keys_of(effects)? {
-            return Ok(ApplyOutcome::RangeKeyMismatch);
+        if let Some(update) = &effects.thresholds {
+            // Raise the threshold before the batch is visible, so that a reader that sees its
+            // effects also sees the threshold (invariant `gc-threshold`).
+            engine.raise_thresholds(update.thresholds());
         }
-        let adjusted;
-        let effects = match &effects.thresholds {
-            None => effects,
-            Some(update) => {
-                // Raise the threshold before the batch is visible, so that a reader that sees its
-                // effects also sees the threshold (invariant `gc-threshold`).
-                engine.raise_thresholds(update.thresholds());
-                self.mvcc_info.thresholds = None;
-                if update.start == self.descriptor.start {
-                    effects
-                } else {
-                    // The update was meant for a range that has since been merged into this one.
-                    let update = ThresholdUpdate { start: self.descriptor.start.clone(), ..update.clone() };
-                    adjusted = Effects { thresholds: Some(update), ..effects.clone() };
-                    &adjusted
-                }
-            }
-        };
         // Also advance the clock first, so that every later local timestamp is above all locally
         // visible commits.
         let committed = highest_commit(effects);

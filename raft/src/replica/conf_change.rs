@@ -9,6 +9,7 @@ use std::sync::Arc;
 use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::env::NodeId;
+use cairn_kv::stats::RangeDeltas;
 use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
@@ -16,7 +17,7 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 use super::membership::{self, ReplicaChange, conf_state, is_joint, next_replica, will_vote};
 use super::proposals::PendingProposal;
 use super::{ApplyOutcome, Replica, members};
-use crate::command::{Body, Payload, RangeDescriptor, encode_change};
+use crate::command::{Body, Payload, ShardDescriptor, encode_change};
 use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::Applied;
 use crate::store::waiter::Reply;
@@ -75,7 +76,7 @@ impl Replica {
                 let data = prost_011::Message::encode_to_vec(&change);
                 let entry_type = EntryType::EntryConfChangeV2 as i32;
                 if let Err(error) = self.step_proposal(vec![Entry { entry_type, data, ..Entry::default() }]) {
-                    return Err((format!("range {} refuses the change: {error}", self.range), reply));
+                    return Err((format!("shard {} refuses the change: {error}", self.shard), reply));
                 }
                 if let Some(reply) = reply {
                     self.proposals.pending.push_back(PendingProposal {
@@ -96,36 +97,34 @@ impl Replica {
         liveness: &StoreLiveness,
         now: Timestamp,
     ) -> std::result::Result<Option<membership::PlannedChange>, String> {
-        let range = self.range;
+        let shard = self.shard;
         let fortification = self.leadership.as_ref().map(|(_, fortification)| fortification);
         let is_in_force = self.lease().is_some() && self.is_supported(liveness, now);
         let Some(fortification) = fortification.filter(|_| is_in_force) else {
-            return Err(format!("range {range} has no lease here"));
+            return Err(format!("shard {shard} has no lease here"));
         };
         let raft = &self.raw.raft;
         if raft.has_pending_conf() || raft.lead_transferee.is_some() || self.is_changing_descriptor() {
-            return Err(format!("another change of range {range} is under way"));
+            return Err(format!("another change of shard {shard} is under way"));
         }
         let planned = membership::plan(&self.descriptor, change)?;
         if let ReplicaChange::Voters(stores) = change {
             for store in stores.iter().filter(|store| **store != self.store) {
                 let is_caught_up = self.replica_on(*store).is_some_and(|replica| self.is_caught_up(replica));
                 if !is_caught_up || !fortification.is_followed_by(*store, liveness) {
-                    return Err(format!("the replica of range {range} on store {store} has not caught up"));
+                    return Err(format!("the replica of shard {shard} on store {store} has not caught up"));
                 }
             }
         }
         if let ReplicaChange::Remove(store) = change
             && *store == self.store
         {
-            return Err(format!("range {range} is led from store {store}"));
+            return Err(format!("shard {shard} is led from store {store}"));
         }
         Ok(planned)
     }
 
     /// Leaves a joint configuration. If this replica is being demoted, another must lead first.
-    /// Only a lease range starts that transfer, since the other ranges follow it
-    /// ([`crate::lease::colocation`]).
     pub(super) fn maybe_leave_joint(&mut self, liveness: &StoreLiveness, now: ClockReading) {
         if !is_joint(&self.descriptor) || self.lease().is_none() {
             return;
@@ -137,9 +136,6 @@ impl Replica {
         if stays(self.id) {
             // On failure, the next tick retries.
             let _ = self.propose_change(&ReplicaChange::LeaveJoint, liveness, now.hlc, None);
-            return;
-        }
-        if !self.is_lease_range() {
             return;
         }
         let next: Vec<NodeId> =
@@ -154,7 +150,7 @@ impl Replica {
 
     /// Applies a configuration change to raft-rs and adds the new descriptor to the batch.
     pub(super) fn apply_change(&mut self, entry: &Entry, applier: &mut Applier<'_>) -> Result<ApplyOutcome> {
-        let what = format!("range {} entry {}", self.range, entry.index);
+        let what = format!("shard {} entry {}", self.shard, entry.index);
         let corrupt = |why: &dyn std::fmt::Display| Error::Corruption(format!("{what}: {why}"));
         let change =
             <ConfChangeV2 as prost_011::Message>::decode(&entry.data[..]).map_err(|e| corrupt(&e))?;
@@ -171,14 +167,20 @@ impl Replica {
             return Err(corrupt(&format!("{conf:?} does not fit {descriptor:?}")));
         }
         self.raw.mut_store().set_conf_state(conf);
-        let key = local_keys::range_descriptor(&descriptor.start);
-        applier.batch().put(Cf::Local, key, descriptor.encode_to_vec());
-        self.set_descriptor(descriptor);
+        self.set_descriptor(descriptor, applier);
         Ok(ApplyOutcome::DescriptorChanged)
     }
 
-    /// Installs a new descriptor and updates the peer state.
-    pub(crate) fn set_descriptor(&mut self, descriptor: RangeDescriptor) {
+    /// Adds a new descriptor to the batch, and updates the state that is derived from it.
+    pub(super) fn set_descriptor(&mut self, descriptor: ShardDescriptor, applier: &mut Applier<'_>) {
+        let key = local_keys::shard_descriptor(&descriptor.start);
+        applier.batch().put(Cf::Local, key, descriptor.encode_to_vec());
+        let unreported = applier.deltas().take();
+        *applier.deltas() = RangeDeltas::new(descriptor.ranges.iter().map(|range| range.start.clone()));
+        for (start, delta) in unreported.iter().filter(|(start, _)| descriptor.position(start).is_some()) {
+            applier.deltas().add(start, *delta);
+        }
+        self.spans = descriptor.spans();
         let (peers, voters) = members(&descriptor, self.id);
         let before = std::mem::replace(&mut self.peers, peers);
         self.voters = voters;

@@ -12,10 +12,10 @@ use cairn_kv::{Error, Result, injected};
 use raft::StateRole;
 use raft::eraftpb::Message;
 
-use super::{Replica, log_event};
+use super::Replica;
 use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::cluster::TICK;
-use crate::wal::range_log::FIRST_TERM;
+use crate::wal::shard_log::FIRST_TERM;
 
 /// Maximum random delay before a first campaign, so that usually only one replica campaigns. It
 /// adds to every outage. If two campaign at once, one yields ([`Replica::on_vote_request`]).
@@ -23,17 +23,6 @@ const FIRST_CAMPAIGN_JITTER: Duration = Duration::from_millis(40);
 
 /// Range of the random delay after a failed election.
 const RETRY_JITTER: Duration = Duration::from_millis(150);
-
-/// Initial retry interval of the preferred candidate, doubled after each attempt. Other stores may
-/// first have to learn that the range exists, and responses are slow when very many ranges elect at
-/// once.
-const RETRY_BACKOFF: Duration = Duration::from_millis(20);
-
-/// Cap on the number of attempts counted for backoff.
-const MAX_ATTEMPTS: u32 = 6;
-
-/// Additional delay for a replica that is not the preferred candidate.
-const LOW_PRIORITY_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a leader waits for a leadership transfer to complete.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
@@ -50,20 +39,6 @@ const MEMBERSHIP_QUERY_DELAY: Duration = Duration::from_secs(5);
 
 /// The context that raft-rs puts in vote requests caused by a leadership transfer.
 pub(crate) const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
-
-/// How soon an eligible replica campaigns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CampaignPriority {
-    /// Immediately, because this store leads the shard's lease range.
-    Immediate,
-    /// After a short random delay.
-    Normal,
-    /// Only if the preferred candidate does not campaign.
-    Low,
-    /// Only if no other replica can win. The lease range has no leader yet, and this range would
-    /// have to be transferred to it.
-    Deferred,
-}
 
 /// A fortification promise to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,13 +78,11 @@ pub(super) struct ElectionState {
     last_query_nanos: u64,
     /// Monotonic time of the next planned campaign.
     campaign_at: Option<u64>,
-    /// Monotonic time of the last campaign.
-    last_campaign_nanos: Option<u64>,
-    /// Number of campaigns since the range last had a leader or a store came back.
-    attempts: u32,
+    /// Whether this replica has campaigned since the shard last had a leader or a store came back.
+    has_campaigned: bool,
     /// The last seen value of [`StoreLiveness::support_starts`].
     support_starts: u64,
-    /// The last election in which this replica voted, for itself or another, since the range had a
+    /// The last election in which this replica voted, for itself or another, since the shard had a
     /// leader.
     open_election: Option<OpenElection>,
     /// The last term in which this replica yielded to another candidate.
@@ -135,7 +108,7 @@ impl ElectionState {
 
     /// Resets the election timers once there is a leader.
     fn reset_timers(&mut self) {
-        (self.campaign_at, self.attempts, self.must_campaign) = (None, 0, false);
+        (self.campaign_at, self.has_campaigned, self.must_campaign) = (None, false, false);
         (self.open_election, self.wait_until) = (None, None);
     }
 
@@ -185,26 +158,26 @@ impl Replica {
         store: NodeId,
         now: ClockReading,
     ) -> std::result::Result<(), String> {
-        let range = self.range;
+        let shard = self.shard;
         if !self.is_leader() || self.has_started_transfer() {
-            return Err(format!("this replica of range {range} does not lead"));
+            return Err(format!("this replica of shard {shard} does not lead"));
         }
         let raft = &self.raw.raft;
         let committed = raft.raft_log.committed;
         let voters = raft.prs().conf().to_conf_state().voters;
         let to = self.replica_on(store);
         let Some(to) = to.filter(|to| voters.contains(to)) else {
-            return Err(format!("range {range} has no voter on store {store}"));
+            return Err(format!("shard {shard} has no voter on store {store}"));
         };
         // Also require an entry of this term, because a new leader's commit index may be far behind
         // what the target needs.
         let is_caught_up = |matched| matched >= committed && raft.raft_log.match_term(matched, raft.term);
         if !raft.prs().get(to).is_some_and(|progress| is_caught_up(progress.matched)) {
-            return Err(format!("the replica of range {range} on store {store} is behind"));
+            return Err(format!("the replica of shard {shard} on store {store} is behind"));
         }
         let until_nanos = now.nanos + TRANSFER_TIMEOUT.as_nanos() as u64;
         self.election.transfer = Some(LeadershipTransfer { term: raft.term, to: store, until_nanos });
-        log_event!(self, range, store, "started a leadership transfer");
+        tracing::info!(shard, store, "started a leadership transfer");
         if let Some((_, fortification)) = &self.leadership
             && !injected!(self.faults, serve_during_transfer)
         {
@@ -212,12 +185,6 @@ impl Replica {
         }
         self.raw.transfer_leader(to);
         Ok(())
-    }
-
-    /// Steps down without naming a successor.
-    pub(crate) fn step_down(&mut self, liveness: &StoreLiveness) {
-        self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
-        self.sync_leadership(liveness);
     }
 
     /// Returns the support epoch in which this replica follows a leader on `store`, or zero.
@@ -313,7 +280,7 @@ impl Replica {
         self.election.last_contact_nanos = now.nanos;
         self.election.reset_timers();
         if known.is_none() {
-            log_event!(self, range = self.range, leader = store, term, "follows");
+            tracing::info!(shard = self.shard, leader = store, term, "follows");
         }
         // Drop the old promise even if the new leader has no support. Its election needed votes
         // from every quorum of the old leader, and those voters had already been released.
@@ -365,7 +332,7 @@ impl Replica {
         random: impl FnOnce() -> u64,
     ) -> bool {
         let raft = &self.raw.raft;
-        // A winner appends an entry of its term. The first term of a range created by a split has
+        // A winner appends an entry of its term. The first term of a shard created by a split has
         // no election.
         let is_open = raft.vote != raft::INVALID_ID && raft.raft_log.last_term().max(FIRST_TERM) < raft.term;
         if is_open && self.election.open_election.is_none_or(|election| election.term < raft.term) {
@@ -390,7 +357,6 @@ impl Replica {
         now: ClockReading,
         leader_timeout: Duration,
         sync_nanos: u64,
-        priority: CampaignPriority,
         random: impl Fn() -> u64,
     ) -> Result<bool> {
         // A leader that was followed without support is trusted for one support duration after its
@@ -398,19 +364,17 @@ impl Replica {
         let silent = now.nanos >= self.election.last_contact_nanos + leader_timeout.as_nanos() as u64;
         let was_supported = self.election.following.is_some();
         let bound = self.is_bound_by_promise(liveness);
-        let waits = priority != CampaignPriority::Immediate && !silent && !was_supported
-            || priority == CampaignPriority::Deferred && !self.election.must_campaign;
-        let waits = waits && !self.is_only_voter();
+        let waits = !silent && !was_supported && !self.is_only_voter();
         if bound || !self.may_vote_after_restart(liveness, now) || !self.raw.raft.promotable() || waits {
             self.election.campaign_at = None;
             return Ok(bound);
         }
         if std::mem::replace(&mut self.election.support_starts, liveness.support_starts())
             != liveness.support_starts()
-            && self.election.attempts > 0
+            && self.election.has_campaigned
         {
             // Earlier campaigns may have failed only because that store was down.
-            (self.election.campaign_at, self.election.attempts) = (None, 0);
+            (self.election.campaign_at, self.election.has_campaigned) = (None, false);
         }
         let slack = SYNCS_PER_ELECTION * sync_nanos;
         if self.is_election_in_progress(now, slack, &random) {
@@ -418,25 +382,15 @@ impl Replica {
         }
         let jitter = RETRY_JITTER.as_nanos() as u64;
         let is_due = match self.election.campaign_at {
-            _ if priority == CampaignPriority::Immediate => {
-                let backoff = (RETRY_BACKOFF.as_nanos() as u64) << self.election.attempts;
-                self.election.last_campaign_nanos.is_none_or(|at| now.nanos >= at + backoff)
-            }
             _ if self.election.must_campaign => true,
             Some(at) => now.nanos >= at,
             None => {
-                let extra_delay = if priority == CampaignPriority::Low {
-                    LOW_PRIORITY_DELAY.as_nanos() as u64 + slack
-                } else {
-                    0
-                };
                 let first = FIRST_CAMPAIGN_JITTER.as_nanos() as u64;
-                let wait = if self.is_only_voter() { 0 } else { extra_delay + random() % first };
+                let wait = if self.is_only_voter() { 0 } else { random() % first };
                 // Delays end on a tick. While the shard is unavailable, round down, so that the
                 // replica may campaign in this tick.
                 let is_lost = |leader: FollowedLeader| liveness.supports(leader.store).is_none();
-                let is_urgent =
-                    priority == CampaignPriority::Normal && self.election.following.is_some_and(is_lost);
+                let is_urgent = self.election.following.is_some_and(is_lost);
                 let sooner = if is_urgent { TICK.as_nanos() as u64 } else { 0 };
                 if let Some(wait) = wait.checked_sub(sooner) {
                     self.election.campaign_at = Some(now.nanos + wait);
@@ -446,13 +400,8 @@ impl Replica {
             }
         };
         if is_due {
-            let mut pause = jitter / 2 + random() % jitter;
-            if priority != CampaignPriority::Normal {
-                pause = (LOW_PRIORITY_DELAY.as_nanos() as u64 + pause) << self.election.attempts;
-            }
-            self.election.campaign_at = Some(now.nanos + pause);
-            (self.election.last_campaign_nanos, self.election.must_campaign) = (Some(now.nanos), false);
-            self.election.attempts = (self.election.attempts + 1).min(MAX_ATTEMPTS);
+            self.election.campaign_at = Some(now.nanos + jitter / 2 + random() % jitter);
+            (self.election.has_campaigned, self.election.must_campaign) = (true, false);
             self.campaign()?;
         }
         Ok(false)
@@ -478,8 +427,8 @@ impl Replica {
 
     pub(crate) fn campaign(&mut self) -> Result<()> {
         if !self.is_only_voter() {
-            log_event!(self, range = self.range, term = self.raw.raft.term + 1, "started a campaign");
+            tracing::info!(shard = self.shard, term = self.raw.raft.term + 1, "started a campaign");
         }
-        self.raw.campaign().map_err(|e| Error::Io(format!("range {}: no election: {e}", self.range)))
+        self.raw.campaign().map_err(|e| Error::Io(format!("shard {}: no election: {e}", self.shard)))
     }
 }

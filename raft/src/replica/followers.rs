@@ -32,7 +32,7 @@ impl Replica {
         }
     }
 
-    /// Returns the range's start key if `replica` is not known to have any data, and an empty key
+    /// Returns the shard's start key if `replica` is not known to have any data, and an empty key
     /// otherwise.
     pub(crate) fn start_key_hint(&self, replica: u64) -> bytes::Bytes {
         let progress = self.raw.raft.prs().get(replica).filter(|_| self.is_leader());
@@ -128,7 +128,7 @@ impl Replica {
     /// cost a log entry, and could choose an index that a replica with an older flush must keep.
     ///
     /// Entries are not retained for a follower that lags by more than `bound` bytes; it gets a
-    /// snapshot instead. Segments are shared between ranges, so entries in segments before `oldest`
+    /// snapshot instead. Segments are shared between shards, so entries in segments before `oldest`
     /// are not retained either, however small they are. Entries after a snapshot in flight are
     /// always retained.
     pub(crate) fn truncation_point(&self, flushed: u64, bound: u64, oldest: u64) -> u64 {

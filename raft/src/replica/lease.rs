@@ -1,17 +1,23 @@
-//! A range's own lease. A log entry grants it to the leader for the current term.
+//! A shard's lease. A log entry grants it to the leader for the current term.
 //!
-//! [`crate::lease::fortification`] determines how long reads may be served under it, and
-//! [`crate::lease::colocation`] explains how one lease covers a shard.
+//! [`crate::lease::fortification`] determines how long reads may be served under it.
+//!
+//! A shard's keys change only between its leases (invariant `keys-fixed-per-lease`). The leader
+//! gives up its lease before it proposes a split, freeze or merge, and no leader proposes another
+//! lease before it has applied its whole log.
 
 use cairn_kv::env::NodeId;
 use cairn_kv::{Error, Result, Timestamp, injected};
 use raft::eraftpb::Entry;
 
-use super::{ApplyOutcome, Replica, log_event};
+use super::{ApplyOutcome, Replica};
+use crate::ShardId;
 use crate::command::{LeaseGrant, encode_lease};
-use crate::store::Lease;
+use crate::store::driver::RaftLoop;
+use crate::store::{Lease, ProposeError, StoreInner};
 
 /// A replica's progress in acquiring its lease.
+#[derive(Default)]
 pub(super) struct LeaseState {
     /// The term in which the replica last proposed a lease for itself.
     proposed_in: u64,
@@ -19,14 +25,6 @@ pub(super) struct LeaseState {
     granted_in: u64,
     /// Whether the lease may have changed since it was last published.
     pub(super) needs_publish: bool,
-}
-
-impl LeaseState {
-    /// Creates the state of a replica that starts with a lease granted in this term, or without one
-    /// if it is zero.
-    pub(super) fn new(granted_in: u64) -> LeaseState {
-        LeaseState { proposed_in: granted_in, granted_in, needs_publish: false }
-    }
 }
 
 impl Replica {
@@ -44,11 +42,6 @@ impl Replica {
             sequence: self.state.lease_sequence,
             start: Timestamp(self.state.lease_start),
         })
-    }
-
-    /// Like [`Replica::lease`], but only for a lease range.
-    pub(crate) fn shard_lease(&self) -> Option<Lease> {
-        self.lease().filter(|_| self.is_lease_range())
     }
 
     /// Returns the store that holds the last applied lease, even if that lease has ended.
@@ -77,12 +70,6 @@ impl Replica {
             && !self.has_started_transfer()
     }
 
-    /// Gives up the lease, including one still being proposed. The replica remains leader and will
-    /// propose a new lease.
-    pub(crate) fn relinquish_lease(&mut self) {
-        (self.lease_state.granted_in, self.lease_state.proposed_in) = (0, 0);
-    }
-
     /// Returns the timestamp that the next lease must start above: the start of the previous lease,
     /// or the highest timestamp that a previous shard served.
     pub(crate) fn lease_floor(&self) -> Timestamp {
@@ -95,7 +82,7 @@ impl Replica {
         let grant = LeaseGrant { sequence: self.state.lease_sequence + 1, holder: self.id, start: start.0 };
         let data = encode_lease(self.state.lease_sequence, &grant);
         self.step_proposal(vec![Entry { data, ..Entry::default() }])
-            .map_err(|e| Error::Io(format!("range {} does not accept its lease: {e}", self.range)))
+            .map_err(|e| Error::Io(format!("shard {} does not accept its lease: {e}", self.shard)))
     }
 
     pub(super) fn apply_lease(&mut self, previous: u64, grant: LeaseGrant, term: u64) -> ApplyOutcome {
@@ -108,14 +95,46 @@ impl Replica {
         );
         self.state.lease_sequence = grant.sequence;
         self.state.lease_index = 0;
+        // The leader of a frozen shard proposes a lease only after the merge was aborted.
+        self.state.freeze = None;
         self.state.lease_holder = grant.holder;
         self.state.lease_start = grant.start;
         self.proposals.last_lease_index = 0;
         self.lease_state.granted_in = if self.lease_state.proposed_in == term { term } else { 0 };
-        let (range, sequence, replica) = (self.range, grant.sequence, grant.holder);
+        let (shard, sequence, replica) = (self.shard, grant.sequence, grant.holder);
         if !self.is_only_voter() {
-            log_event!(self, range, sequence, replica, start = %Timestamp(grant.start), "applied a new lease");
+            tracing::info!(shard, sequence, replica, start = %Timestamp(grant.start), "applied a new lease");
         }
         ApplyOutcome::LeaseChanged
+    }
+}
+
+impl RaftLoop {
+    /// Returns a shard's replica and adds it to the batch. Fails unless it holds `lease` with
+    /// quorum support. Without support a proposal could wait forever, because the voters may
+    /// already follow another leader.
+    pub(crate) fn leased_replica(
+        &mut self,
+        inner: &StoreInner,
+        shard: ShardId,
+        lease: Lease,
+        now: Timestamp,
+    ) -> Result<&mut Replica, ProposeError> {
+        let replica = self
+            .touch(shard)
+            .filter(|replica| replica.lease() == Some(lease) && replica.has_support(inner, now));
+        replica.ok_or_else(|| {
+            ProposeError::Unavailable(format!("lease {} is not in force here", lease.sequence))
+        })
+    }
+
+    /// Gives up a shard's lease while this store remains leader. Returns an upper bound on the
+    /// timestamps served under it. The caller must propose an entry in the same batch, which the
+    /// next lease then follows.
+    pub(super) fn end_lease(&mut self, inner: &StoreInner, shard: ShardId) -> Timestamp {
+        let state = &mut self.touch(shard).expect("the leaseholder has a replica").lease_state;
+        (state.granted_in, state.proposed_in) = (0, 0);
+        self.leadership_changed(inner, shard);
+        inner.hlc.reading()
     }
 }

@@ -1,4 +1,4 @@
-//! Plans Raft membership changes, as pure functions of the range descriptor.
+//! Plans Raft membership changes, as pure functions of the shard descriptor.
 //!
 //! A new replica starts as a non-voting learner and is initialized by a snapshot. Voters change
 //! atomically through joint consensus, in which every decision needs a quorum of both the old and
@@ -12,9 +12,9 @@
 use cairn_kv::env::NodeId;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 
-use crate::command::{RangeDescriptor, ReplicaDescriptor, ReplicaRole};
+use crate::command::{ReplicaDescriptor, ReplicaRole, ShardDescriptor};
 
-/// A change of a range's replicas.
+/// A change of a shard's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReplicaChange {
     /// Add a learner on a store that has no replica.
@@ -30,18 +30,18 @@ pub(crate) enum ReplicaChange {
 /// The descriptor that results from a change, and the matching raft-rs configuration change.
 #[derive(Debug)]
 pub(crate) struct PlannedChange {
-    pub(crate) descriptor: RangeDescriptor,
+    pub(crate) descriptor: ShardDescriptor,
     pub(crate) change: ConfChangeV2,
 }
 
 /// Returns the lowest replica id that has never been used.
-pub(crate) fn next_replica(descriptor: &RangeDescriptor) -> u64 {
+pub(crate) fn next_replica(descriptor: &ShardDescriptor) -> u64 {
     let highest = descriptor.replicas.iter().map(|r| r.replica).max().unwrap_or(0);
     descriptor.next_replica.max(highest + 1)
 }
 
-/// Returns whether the range is in a joint configuration.
-pub(crate) fn is_joint(descriptor: &RangeDescriptor) -> bool {
+/// Returns whether the shard is in a joint configuration.
+pub(crate) fn is_joint(descriptor: &ShardDescriptor) -> bool {
     descriptor.replicas.iter().any(|r| !matches!(r.role(), ReplicaRole::Voter | ReplicaRole::Learner))
 }
 
@@ -50,16 +50,16 @@ pub(crate) fn will_vote(role: ReplicaRole) -> bool {
     matches!(role, ReplicaRole::Voter | ReplicaRole::VoterIncoming)
 }
 
-/// Plans a change. Returns `None` if the range is already in the requested state.
+/// Plans a change. Returns `None` if the shard is already in the requested state.
 pub(crate) fn plan(
-    before: &RangeDescriptor,
+    before: &ShardDescriptor,
     change: &ReplicaChange,
 ) -> Result<Option<PlannedChange>, String> {
-    let range = before.range;
+    let shard = before.shard;
     if is_joint(before) != (*change == ReplicaChange::LeaveJoint) {
         return match change {
             ReplicaChange::LeaveJoint => Ok(None),
-            _ => Err(format!("a change of the voters of range {range} is under way")),
+            _ => Err(format!("a change of the voters of shard {shard} is under way")),
         };
     }
     let mut after = before.clone();
@@ -82,12 +82,12 @@ pub(crate) fn plan(
         }
         ReplicaChange::Voters(stores) => {
             if stores.is_empty() {
-                return Err(format!("range {range} needs a voter"));
+                return Err(format!("shard {shard} needs a voter"));
             }
             if let Some(missing) =
                 stores.iter().find(|store| !before.replicas.iter().any(|r| r.store == **store))
             {
-                return Err(format!("range {range} has no replica on store {missing}"));
+                return Err(format!("shard {shard} has no replica on store {missing}"));
             }
             for replica in &mut after.replicas {
                 let role = match (replica.role(), stores.contains(&replica.store)) {
@@ -117,7 +117,7 @@ pub(crate) fn plan(
         ReplicaChange::Remove(store) => {
             let Some(at) = before.replicas.iter().position(|r| r.store == *store) else { return Ok(None) };
             if before.replicas[at].role() != ReplicaRole::Learner {
-                return Err(format!("the replica of range {range} on store {store} votes"));
+                return Err(format!("the replica of shard {shard} on store {store} votes"));
             }
             steps.push(step(ConfChangeType::RemoveNode, before.replicas[at].replica));
             after.replicas.remove(at);
@@ -128,7 +128,7 @@ pub(crate) fn plan(
 }
 
 /// Derives the Raft configuration from a descriptor.
-pub(crate) fn conf_state(descriptor: &RangeDescriptor) -> ConfState {
+pub(crate) fn conf_state(descriptor: &ShardDescriptor) -> ConfState {
     let mut conf = ConfState::default();
     for replica in &descriptor.replicas {
         let id = replica.replica;
@@ -168,22 +168,22 @@ pub(crate) fn is_same(a: &ConfState, b: &ConfState) -> bool {
 mod tests {
     use super::*;
 
-    fn descriptor(replicas: &[(u64, NodeId, ReplicaRole)]) -> RangeDescriptor {
+    fn descriptor(replicas: &[(u64, NodeId, ReplicaRole)]) -> ShardDescriptor {
         let replicas = replicas.iter().map(|(replica, store, role)| ReplicaDescriptor {
             replica: *replica,
             store: *store,
             role: *role as i32,
         });
-        RangeDescriptor {
+        ShardDescriptor {
             format: 1,
-            range: 1,
+            shard: 1,
             generation: 1,
             replicas: replicas.collect(),
             ..Default::default()
         }
     }
 
-    fn show(descriptor: &RangeDescriptor) -> String {
+    fn show(descriptor: &ShardDescriptor) -> String {
         let replica = |r: &ReplicaDescriptor| format!("{}@{} {:?}", r.replica, r.store, r.role());
         descriptor.replicas.iter().map(replica).collect::<Vec<_>>().join(", ")
     }

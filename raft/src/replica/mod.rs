@@ -1,4 +1,4 @@
-//! A replica of a range: its raft-rs node and its state machine.
+//! A replica of a shard: its raft-rs node and its state machine.
 //!
 //! A replica does no log or network I/O. The [`driver`](crate::store::driver) gives it proposals,
 //! persists its `Ready` state, and has it apply committed entries. This file handles incoming
@@ -6,33 +6,35 @@
 //!
 //! - [`proposals`] and [`apply`]: the path of a command.
 //! - [`election`]: elections, fortification promises and leadership transfer.
-//! - [`lease`]: acquiring the range's lease.
+//! - [`lease`]: acquiring the shard's lease.
 //! - [`followers`]: follower progress and log retention.
 //! - [`outgoing_snapshots`]: snapshots for followers that need truncated entries.
 //! - [`conf_change`]: membership changes.
-//! - [`split`], [`merge`] and [`split_reason`]: changes to the range's bounds and split reason.
-//! - [`reassign`]: moving the range to another shard.
+//! - [`boundary`]: splits and merges of ranges within the shard.
+//! - [`split`]: moving ranges to a new shard.
+//! - [`freeze`] and [`merge`]: merging two shards.
 
 pub(crate) mod append_batching;
 mod apply;
+mod boundary;
 mod conf_change;
 mod election;
 mod followers;
+mod freeze;
 mod lease;
 pub(crate) mod membership;
 mod merge;
 mod outgoing_snapshots;
 mod proposals;
-mod reassign;
 mod split;
-mod split_reason;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_kv::env::NodeId;
-use cairn_kv::stats::StatsDelta;
+use cairn_kv::stats::RangeDeltas;
 use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
@@ -42,36 +44,23 @@ use self::conf_change::TransientPeers;
 use self::election::ElectionState;
 use self::followers::Followers;
 use self::lease::LeaseState;
-use self::merge::SubsumedRange;
+use self::merge::SubsumedShard;
 use self::outgoing_snapshots::OutgoingSnapshot;
 use self::proposals::Proposals;
-use crate::RangeId;
-use crate::command::{RangeDescriptor, RangeState};
+use crate::ShardId;
+use crate::command::{ShardDescriptor, ShardState};
 use crate::lease::closed_timestamp::PendingClose;
 use crate::lease::fortification::{FollowerAck, Fortification};
 use crate::liveness::{ClockReading, StoreLiveness};
-use crate::store::{Lease, StoreTestingKnobs};
-use crate::wal::range_log::{FIRST_TERM, RangeLog};
+use crate::store::{Lease, StoreInner, StoreTestingKnobs};
+use crate::wal::shard_log::ShardLog;
 use membership::{conf_state, is_joint, next_replica};
 
 pub(crate) use self::apply::ApplyStats;
-pub(crate) use self::election::{CampaignPriority, TRANSFER_CONTEXT};
-pub(crate) use self::merge::{MergeStep, MergedRangeLog, PendingMerge, try_apply_merge};
-pub(crate) use self::reassign::Reassignment;
-pub(crate) use self::split::NewRange;
-
-/// Logs a range event, at info level for a lease range and at debug level for the ranges that
-/// follow it.
-macro_rules! log_event {
-    ($replica:expr, $($what:tt)*) => {
-        if $replica.is_lease_range() {
-            tracing::info!($($what)*);
-        } else {
-            tracing::debug!($($what)*);
-        }
-    };
-}
-use log_event;
+pub(crate) use self::boundary::BoundaryRequest;
+pub(crate) use self::election::TRANSFER_CONTEXT;
+pub(crate) use self::merge::{MergeStep, MergedShardLog, try_apply_merge};
+pub(crate) use self::split::{NewShard, SplitRequest};
 
 /// A follower whose store does not support this one is probably down. It gets a heartbeat only once
 /// per this many ticks.
@@ -90,14 +79,16 @@ pub(crate) struct ReceivedMessage {
 }
 
 pub(crate) struct Replica {
-    pub(crate) range: RangeId,
-    pub(crate) raw: RawNode<RangeLog>,
-    /// This replica's id in its range.
+    pub(crate) shard: ShardId,
+    pub(crate) raw: RawNode<ShardLog>,
+    /// This replica's id in its shard.
     id: u64,
     /// Applied state, as in the engine.
-    state: RangeState,
-    state_key: bytes::Bytes,
-    descriptor: Arc<RangeDescriptor>,
+    state: ShardState,
+    state_key: Bytes,
+    descriptor: Arc<ShardDescriptor>,
+    /// The cached result of [`ShardDescriptor::spans`].
+    spans: Vec<(Bytes, Bytes)>,
     /// The stores of the other replicas, by replica id.
     peers: BTreeMap<u64, NodeId>,
     /// The voters' stores: one set, or two in a joint configuration.
@@ -107,8 +98,8 @@ pub(crate) struct Replica {
     faults: StoreTestingKnobs,
     proposals: Proposals,
     mvcc_info: MvccInfo,
-    /// Size change since it was last taken.
-    pub(crate) stats_delta: StatsDelta,
+    /// Size changes since they were last taken.
+    deltas: RangeDeltas,
     /// While leading: the term and its fortification.
     leadership: Option<(u64, Arc<Fortification>)>,
     lease_state: LeaseState,
@@ -119,15 +110,12 @@ pub(crate) struct Replica {
     ticks: u64,
     /// A closed timestamp that is waiting for its index to be applied.
     pub(crate) pending_close: PendingClose,
-    /// Ranges created by applied splits whose replicas have not been started yet.
-    new_ranges: Vec<NewRange>,
-    /// A committed merge that is waiting for the right-hand side, followed by the entries after it.
+    /// Shards created by applied splits whose replicas have not been started yet.
+    new_shards: Vec<NewShard>,
+    /// A committed merge that is waiting for the source shard, followed by the entries after it.
     blocked_entries: Vec<Entry>,
-    /// The final state of the right-hand side of the merge that is about to be applied.
-    subsumed: Option<SubsumedRange>,
-    /// While leading: true if a merge that absorbs this range has been proposed. Commands are held
-    /// back until its outcome is known.
-    is_frozen: bool,
+    /// The final state of the source shard of the merge that is about to be applied.
+    subsumed: Option<SubsumedShard>,
     /// True if the replica is part of the current batch.
     pub(crate) is_touched: bool,
 }
@@ -135,20 +123,16 @@ pub(crate) struct Replica {
 impl Replica {
     /// Creates a replica from its applied state and log.
     pub(crate) fn new(
-        descriptor: &RangeDescriptor,
+        descriptor: &ShardDescriptor,
         store: NodeId,
         id: u64,
-        state: RangeState,
-        mut log: RangeLog,
+        state: ShardState,
+        mut log: ShardLog,
         faults: StoreTestingKnobs,
     ) -> Result<Replica> {
         let (peers, voters) = members(descriptor, id);
         let conf = conf_state(descriptor);
         log.start(conf, state.index, state.first_leader());
-        // A range created by a split has a lease in its first term, unless it is a new shard's
-        // lease range.
-        let has_lease = state.first_leader().is_some() && !descriptor.is_lease_range();
-        let lease_granted_in = if has_lease { FIRST_TERM } else { 0 };
         // raft-rs randomizes the election timeout with the thread's generator. A timeout range with
         // a single value keeps it deterministic (invariant `injected-environment`).
         const ELECTION_TICKS: usize = 10;
@@ -166,18 +150,18 @@ impl Replica {
             ..raft::Config::default()
         };
         let mut raw = RawNode::new(&config, log, &crate::store::logger::logger()).map_err(|e| {
-            Error::Corruption(format!("range {}: raft does not start: {e}", descriptor.range))
+            Error::Corruption(format!("shard {}: raft does not start: {e}", descriptor.shard))
         })?;
         // Followers learn the commit index from the next append, or from a heartbeat if none
         // follows soon.
         raw.skip_bcast_commit(true);
         Ok(Replica {
-            range: descriptor.range,
+            shard: descriptor.shard,
             raw,
             id,
             proposals: Proposals::new(state.lease_index),
             state,
-            state_key: local_keys::range_state(descriptor.range),
+            state_key: local_keys::shard_state(descriptor.shard),
             faults,
             descriptor: Arc::new(descriptor.clone()),
             peers,
@@ -185,18 +169,18 @@ impl Replica {
             voters,
             store,
             mvcc_info: MvccInfo::default(),
-            stats_delta: StatsDelta::default(),
+            deltas: RangeDeltas::new(descriptor.ranges.iter().map(|range| range.start.clone())),
+            spans: descriptor.spans(),
             leadership: None,
-            lease_state: LeaseState::new(lease_granted_in),
+            lease_state: LeaseState::default(),
             election: ElectionState::default(),
             followers: Followers::default(),
             outgoing_snapshots: BTreeMap::new(),
             ticks: 0,
             pending_close: PendingClose::default(),
-            new_ranges: Vec::new(),
+            new_shards: Vec::new(),
             blocked_entries: Vec::new(),
             subsumed: None,
-            is_frozen: false,
             is_touched: false,
         })
     }
@@ -206,18 +190,8 @@ impl Replica {
     }
 
     /// Returns the applied descriptor.
-    pub(crate) fn descriptor(&self) -> &Arc<RangeDescriptor> {
+    pub(crate) fn descriptor(&self) -> &Arc<ShardDescriptor> {
         &self.descriptor
-    }
-
-    /// Returns the range whose lease covers this one.
-    pub(crate) fn lease_range(&self) -> RangeId {
-        self.descriptor.lease_range()
-    }
-
-    /// Returns whether this range's lease covers its shard.
-    pub(crate) fn is_lease_range(&self) -> bool {
-        self.descriptor.is_lease_range()
     }
 
     /// Returns whether the applied descriptor includes this replica.
@@ -276,7 +250,7 @@ impl Replica {
             MessageType::MsgHeartbeat if message.commit > self.raw.raft.raft_log.last_index() => {
                 // This replica acknowledged entries and then lost its log. raft-rs would panic.
                 tracing::error!(
-                    range = self.range,
+                    shard = self.shard,
                     from,
                     "dropped a heartbeat whose commit index is beyond this replica's log"
                 );
@@ -321,10 +295,10 @@ impl Replica {
         match self.raw.step(message) {
             Ok(()) => {}
             Err(raft::Error::Store(error)) => {
-                return Err(Error::Io(format!("range {}: {error}", self.range)));
+                return Err(Error::Io(format!("shard {}: {error}", self.shard)));
             }
             Err(error) => {
-                tracing::debug!(range = self.range, from, ?kind, %error, "dropped a Raft message");
+                tracing::debug!(shard = self.shard, from, ?kind, %error, "dropped a Raft message");
             }
         }
         let is_from_leader =
@@ -353,7 +327,6 @@ impl Replica {
         now: ClockReading,
         leader_timeout: Duration,
         sync_nanos: u64,
-        priority: CampaignPriority,
         random: impl Fn() -> u64,
     ) -> Result<bool> {
         self.ticks += 1;
@@ -368,7 +341,7 @@ impl Replica {
             }
             return Ok(is_idle);
         }
-        self.maybe_campaign(liveness, now, leader_timeout, sync_nanos, priority, random)
+        self.maybe_campaign(liveness, now, leader_timeout, sync_nanos, random)
     }
 
     /// Returns the monotonic time at which an idle replica next needs a tick, assuming no activity
@@ -411,9 +384,7 @@ impl Replica {
             let Some(progress) = raft.prs().get(replica) else { continue };
             let needs_heartbeat = self.needs_heartbeat(store, progress, liveness);
             let is_reachable = liveness.support_from(store).is_some_and(|support| support.until > now.hlc);
-            // When an unresponsive store returns, its new support wakes all ranges. Only the lease
-            // range must keep ticking until then.
-            keep_ticking |= needs_heartbeat && (is_reachable || self.is_lease_range());
+            keep_ticking |= needs_heartbeat;
             if needs_heartbeat && (is_reachable || self.ticks.is_multiple_of(UNRESPONSIVE_PROBE_TICKS)) {
                 heartbeats.push((replica, progress.matched.min(committed)));
             }
@@ -438,10 +409,6 @@ impl Replica {
         self.state.index
     }
 
-    pub(crate) fn has_applied(&self, index: u64) -> bool {
-        index <= self.state.index
-    }
-
     /// Takes the pending closed timestamp if its index has been applied.
     pub(crate) fn take_closed_timestamp(&mut self) -> Option<Timestamp> {
         self.pending_close.take(if injected!(self.faults, close_early) { u64::MAX } else { self.state.index })
@@ -461,7 +428,7 @@ impl Replica {
         if self.is_leader() {
             if self.leadership.as_ref().is_none_or(|(leader_term, _)| *leader_term != term) {
                 if !self.is_only_voter() {
-                    log_event!(self, range = self.range, term, "leads");
+                    tracing::info!(shard = self.shard, term, "leads");
                 }
                 let fortification = Fortification::new(self.store, self.voters.clone(), liveness);
                 self.leadership = Some((term, Arc::new(fortification)));
@@ -472,19 +439,20 @@ impl Replica {
             }
             self.clear_served_requests();
         } else if let Some((leader_term, fortification)) = self.leadership.take() {
-            log_event!(self, range = self.range, leader_term, term, "lost leadership");
+            tracing::info!(shard = self.shard, leader_term, term, "lost leadership");
             fortification.end();
             self.forget_followers();
         }
     }
 
-    /// Returns the cached time until which a quorum supports this leader.
-    pub(crate) fn supported_until(&self) -> Timestamp {
-        self.leadership.as_ref().map_or(Timestamp::ZERO, |(_, fortification)| fortification.until())
+    /// Like [`Replica::is_supported`], but takes the liveness lock only if the cached expiration
+    /// has passed.
+    fn has_support(&self, inner: &StoreInner, now: Timestamp) -> bool {
+        self.leadership.as_ref().is_some_and(|(_, fortification)| fortification.until() > now)
+            || self.is_supported(&inner.cluster.liveness.read(), now)
     }
 
-    /// Returns whether a quorum supports this leader at `now`. The expiration is recomputed only on
-    /// demand, because there may be very many ranges.
+    /// Returns whether a quorum supports this leader at `now`.
     pub(crate) fn is_supported(&self, liveness: &StoreLiveness, now: Timestamp) -> bool {
         self.leadership.as_ref().is_some_and(|(_, fortification)| {
             if fortification.until() <= now {
@@ -501,7 +469,7 @@ impl Replica {
 }
 
 /// Returns the stores of all replicas other than `id`, and the stores of each voter set.
-fn members(descriptor: &RangeDescriptor, id: u64) -> (BTreeMap<u64, NodeId>, Vec<Vec<NodeId>>) {
+fn members(descriptor: &ShardDescriptor, id: u64) -> (BTreeMap<u64, NodeId>, Vec<Vec<NodeId>>) {
     let mut stores: BTreeMap<u64, NodeId> =
         descriptor.replicas.iter().map(|r| (r.replica, r.store)).collect();
     let conf = conf_state(descriptor);
@@ -524,8 +492,8 @@ mod tests {
         let replicas = [1, 2, 3]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
             .to_vec();
-        let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
-        let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
+        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
+        let (state, log) = (ShardState::default(), ShardLog::new(1, Default::default()));
         let mut replica =
             Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
         let at = |micros: u64| ClockReading {
@@ -561,8 +529,8 @@ mod tests {
         let replicas = [1, 2, 3]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
             .to_vec();
-        let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
-        let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
+        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
+        let (state, log) = (ShardState::default(), ShardLog::new(1, Default::default()));
         let mut replica =
             Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
         let at = |micros: u64| ClockReading {
@@ -590,8 +558,8 @@ mod tests {
         let replicas = [1, 2, 3]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
             .to_vec();
-        let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
-        let (state, log) = (RangeState::default(), RangeLog::new(1, Default::default()));
+        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
+        let (state, log) = (ShardState::default(), ShardLog::new(1, Default::default()));
         let mut replica =
             Replica::new(&descriptor, 2, 2, state, log, StoreTestingKnobs::default()).expect("starts");
         let at = |micros: u64| ClockReading {

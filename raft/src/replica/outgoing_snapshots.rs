@@ -28,7 +28,7 @@ pub(super) struct OutgoingSnapshot {
     cancelled: Arc<AtomicBool>,
     /// Once fully staged: the time of the last `MsgSnapshot` and the number of attempts.
     install_requested: Option<(u64, u32)>,
-    /// A fully staged snapshot at index 0, of a range that has applied nothing since its split.
+    /// A fully staged snapshot at index 0, of a shard that has applied nothing since its split.
     /// raft-rs would not send it.
     initial_snapshot: Option<Snapshot>,
 }
@@ -146,7 +146,7 @@ impl Replica {
         }
     }
 
-    /// Cancels all outgoing snapshots after a split, because they contain keys that the range no
+    /// Cancels all outgoing snapshots after a split, because they contain keys that the shard no
     /// longer has.
     pub(super) fn cancel_snapshots(&mut self) {
         for replica in std::mem::take(&mut self.outgoing_snapshots).into_keys() {

@@ -7,11 +7,13 @@ use std::collections::VecDeque;
 
 use cairn_kv::effects::Effects;
 use cairn_kv::injected;
+use cairn_kv::version::in_span;
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::Replica;
-use crate::RangeId;
+use super::membership::is_joint;
+use crate::ShardId;
 use crate::command::{Body, Payload, encode_command, is_command, lease_position, set_lease_position};
 use crate::store::waiter::Reply;
 use crate::store::{Applied, ProposeError};
@@ -51,61 +53,72 @@ impl Proposals {
     pub(super) fn new(last_lease_index: u64) -> Proposals {
         Proposals { last_lease_index, ..Proposals::default() }
     }
-
-    pub(super) fn has_queued(&self) -> bool {
-        !self.queued.is_empty()
-    }
-
-    /// Fails all proposals after their range was merged away.
-    pub(super) fn fail_after_merge(self, range: RangeId) {
-        for queued in self.queued {
-            // The caller can reroute the command to the merged range.
-            queued.reply.send(Err(ProposeError::RangeKeyMismatch(Box::new(queued.effects))));
-        }
-        for pending in self.pending {
-            pending.reply.send(Err(superseded(range)));
-        }
-    }
 }
 
 impl Replica {
-    /// Queues a proposal for [`Replica::step_queued`], or rejects it immediately if this replica
-    /// cannot propose it.
-    ///
-    /// On a non-leader, a proposal must never reach raft-rs, which would forward it (invariant
-    /// `apply-at-most-once`). Without quorum support ([`Replica::is_supported`]) it could wait
-    /// forever, because the voters may already follow another leader.
-    pub(crate) fn queue_proposal(
-        &mut self,
-        mut payload: Vec<u8>,
-        effects: Effects,
-        reply: Reply,
-        is_supported: bool,
-    ) {
-        let Some(lease) = self.lease().filter(|_| is_supported) else {
-            let reason = format!("no lease of range {} is in force here", self.range);
-            reply.send(Err(ProposeError::Unavailable(reason)));
-            return;
-        };
-        if let Ok(false) = self.contains_keys_of(&effects) {
-            reply.send(Err(ProposeError::RangeKeyMismatch(Box::new(effects))));
-            return;
+    /// Queues a command for [`Replica::step_queued`]. This replica must hold the lease under which
+    /// it was evaluated.
+    pub(crate) fn queue_proposal(&mut self, mut payload: Vec<u8>, effects: Effects, reply: Reply) {
+        // The keys cannot change before the command applies (invariant `keys-fixed-per-lease`).
+        if !self.owns_keys_of(&effects) {
+            let reason = format!("shard {} does not own all keys of the command", self.shard);
+            return reply.send(Err(ProposeError::Unavailable(reason)));
         }
         self.proposals.last_lease_index += 1;
-        set_lease_position(&mut payload, lease.sequence, self.proposals.last_lease_index);
+        set_lease_position(&mut payload, self.state.lease_sequence, self.proposals.last_lease_index);
         self.proposals.queued.push(QueuedProposal { payload, effects, reply });
+    }
+
+    /// Returns whether the shard owns all keys that a command touches.
+    fn owns_keys_of(&self, effects: &Effects) -> bool {
+        if matches!(&self.spans[..], [(start, end)] if start.is_empty() && end.is_empty()) {
+            return true;
+        }
+        let mut owns_all = true;
+        let visited = effects.for_each_span(&mut |key, end_key| {
+            owns_all &= self.spans.iter().any(|(start, end)| {
+                in_span(key, start, end)
+                    && (end.is_empty() || end_key.is_none_or(|to| !to.is_empty() && to <= &end[..]))
+            });
+        });
+        visited.is_ok() && owns_all
+    }
+
+    /// Fails while the descriptor is about to change. A change is planned on the applied
+    /// descriptor, so only one can be in flight.
+    pub(super) fn check_stable_descriptor(&self) -> Result<(), ProposeError> {
+        if is_joint(&self.descriptor) || self.raw.raft.has_pending_conf() || self.is_changing_descriptor() {
+            let reason = format!("the replicas or ranges of shard {} are about to change", self.shard);
+            return Err(ProposeError::Unavailable(reason));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a split, freeze, merge or descriptor update is in flight.
+    pub(super) fn is_changing_descriptor(&self) -> bool {
+        self.proposals.descriptor_change_index > self.state.index
+    }
+
+    /// Proposes an encoded split, freeze, merge or descriptor update under the last applied lease.
+    pub(super) fn propose_descriptor_change(&mut self, mut payload: Vec<u8>, reply: Reply) {
+        self.proposals.last_lease_index += 1;
+        set_lease_position(&mut payload, self.state.lease_sequence, self.proposals.last_lease_index);
+        self.proposals.queued.push(QueuedProposal { payload, effects: Effects::default(), reply });
+        self.step_queued();
+        self.proposals.descriptor_change_index = self.raw.raft.raft_log.last_index();
     }
 
     /// Steps the queued proposals into Raft. Returns whether any were processed.
     pub(crate) fn step_queued(&mut self) -> bool {
-        if self.proposals.queued.is_empty() || self.is_frozen && self.is_leader() {
+        if self.proposals.queued.is_empty() {
             return false;
         }
         let queued = std::mem::take(&mut self.proposals.queued);
-        // A message in the same batch may have ended this replica's leadership.
+        // A message in the same batch may have ended this replica's leadership. raft-rs would then
+        // forward the proposals (invariant `apply-at-most-once`).
         if !self.is_leader() {
             for QueuedProposal { reply, .. } in queued {
-                let reason = format!("this replica of range {} is no longer the leader", self.range);
+                let reason = format!("this replica of shard {} is no longer the leader", self.shard);
                 reply.send(Err(ProposeError::Unavailable(reason)));
             }
             return true;
@@ -126,7 +139,7 @@ impl Replica {
         entries.extend(repeated);
         if let Err(error) = self.step_proposal(entries) {
             for pending in self.proposals.pending.drain(before..) {
-                let reason = format!("range {} refuses proposals: {error}", self.range);
+                let reason = format!("shard {} refuses proposals: {error}", self.shard);
                 pending.reply.send(Err(ProposeError::Unavailable(reason)));
             }
         }
@@ -188,8 +201,7 @@ impl Replica {
         let is_certain = self.is_only_voter()
             && self.state.index + 1 == entry.index
             && is_command(&entry.data)
-            && lease_position(&entry.data).is_ok_and(passes_check)
-            && matches!(self.contains_keys_of(&pending.effects), Ok(true));
+            && lease_position(&entry.data).is_ok_and(passes_check);
         if is_certain {
             notifier.set_committed();
         }
@@ -215,7 +227,7 @@ impl Replica {
             if injected!(self.faults, forward_proposals) && !self.is_leader() {
                 self.forward(&pending.effects);
             }
-            pending.reply.send(Err(superseded(self.range)));
+            pending.reply.send(Err(superseded(self.shard)));
         }
         None
     }
@@ -234,8 +246,8 @@ impl Replica {
     }
 }
 
-fn superseded(range: RangeId) -> ProposeError {
-    ProposeError::Unavailable(format!("another leader of range {range} overwrote the command"))
+fn superseded(shard: ShardId) -> ProposeError {
+    ProposeError::Unavailable(format!("another leader of shard {shard} overwrote the command"))
 }
 
 #[cfg(test)]
@@ -247,18 +259,18 @@ mod tests {
     use cairn_kv::hlc::Hlc;
 
     use super::*;
-    use crate::command::{RangeDescriptor, RangeState, ReplicaDescriptor, ReplicaRole};
+    use crate::command::{ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardState};
     use crate::store::StoreTestingKnobs;
     use crate::wal::LogPosition;
-    use crate::wal::range_log::RangeLog;
+    use crate::wal::shard_log::ShardLog;
 
     /// Creates a leader whose log exists only in memory.
     fn leader(engine: &MemEngine) -> Replica {
         let replicas = vec![ReplicaDescriptor { replica: 1, store: 1, role: ReplicaRole::Voter as i32 }];
-        let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
-        let log = RangeLog::new(1, Default::default());
+        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
+        let log = ShardLog::new(1, Default::default());
         let mut replica =
-            Replica::new(&descriptor, 1, 1, RangeState::default(), log, StoreTestingKnobs::default())
+            Replica::new(&descriptor, 1, 1, ShardState::default(), log, StoreTestingKnobs::default())
                 .expect("starts");
         assert!(replica.is_only_voter());
         replica.campaign().expect("elected");
@@ -340,14 +352,15 @@ mod tests {
         let replicas = [1, 2]
             .map(|id| ReplicaDescriptor { replica: id, store: id, role: ReplicaRole::Voter as i32 })
             .to_vec();
-        let descriptor = RangeDescriptor { format: 1, range: 1, replicas, ..RangeDescriptor::default() };
-        let state = RangeState { lease_sequence: 1, lease_holder: 1, ..RangeState::default() };
-        let log = RangeLog::new(1, Default::default());
+        let descriptor = ShardDescriptor { format: 1, shard: 1, replicas, ..ShardDescriptor::default() };
+        let state = ShardState { lease_sequence: 1, lease_holder: 1, ..ShardState::default() };
+        let log = ShardLog::new(1, Default::default());
         let mut replica =
-            Replica::new(&descriptor, 1, 1, state, log, StoreTestingKnobs::default()).expect("starts");
+            Replica::new(&descriptor.upgraded(), 1, 1, state, log, StoreTestingKnobs::default())
+                .expect("starts");
         assert!(!replica.is_only_voter());
         let waiter = std::sync::Arc::new(crate::store::waiter::Waiter::default());
-        replica.queue_proposal(encode_command(1, &effects(1)), effects(1), Reply::new(waiter), true);
+        replica.queue_proposal(encode_command(1, &effects(1)), effects(1), Reply::new(waiter));
         replica.step_queued();
         assert!(!replica.raw.has_ready(), "nothing may reach raft-rs, which would forward it");
     }

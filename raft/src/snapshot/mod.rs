@@ -1,4 +1,4 @@
-//! Raft snapshots, which transfer a range's whole state to a replica that cannot catch up from the
+//! Raft snapshots, which transfer a shard's whole state to a replica that cannot catch up from the
 //! log.
 //!
 //! # Transfer
@@ -17,16 +17,16 @@
 //! # Installation
 //!
 //! When everything is staged, the leader's raft-rs sends a `MsgSnapshot` that holds only the
-//! snapshot id and the range descriptor. The receiver ignores it if another local replica still has
+//! snapshot id and the shard descriptor. The receiver ignores it if another local replica still has
 //! some of the keys. That replica has missed a split and must catch up first (invariant
 //! `merge-after-freeze`). Otherwise the receiver's Raft loop installs the snapshot in these steps
-//! (invariant `restartable-range-changes`):
+//! (invariant `restartable-shard-changes`):
 //!
 //! | step | effect of a crash after this step |
 //! |---|---|
 //! | all files are durably staged and `MsgSnapshot` arrives | the replica is unchanged; the leader resends the message |
-//! | the engine flushes, unless the range's current descriptor is already flushed | same |
-//! | a redo marker and the hard state are synced; the range's log restarts after the snapshot's index | recovery ingests all files before it creates replicas |
+//! | the engine flushes, unless the shard's current descriptor is already flushed | same |
+//! | a redo marker and the hard state are synced; the shard's log restarts after the snapshot's index | recovery ingests all files before it creates replicas |
 //! | the files are ingested by column family, with `local` (descriptor and applied state) last | same, however often it crashes: each file first clears the span that it covers |
 //! | the replica is re-created from the engine and log, responds to the leader and resumes | same; later entries are in the log, which is not truncated while the marker is open |
 //! | a flush that started after the ingestion completes | same |
@@ -34,14 +34,14 @@
 //! | the staged files are deleted | none |
 //!
 //! A split is logged only together with the end of an open marker. Otherwise recovery would go back
-//! to before the split and re-create a range that has voted since.
+//! to before the split and re-create a shard that has voted since.
 //!
 //! Because the replica is re-created rather than updated, raft-rs only ever sees snapshots that it
 //! already has.
 //!
 //! # Merges, splits and removal
 //!
-//! A snapshot of a merged range includes the keys of the absorbed ranges, so their local replicas
+//! A snapshot of a merged shard includes the keys of the absorbed shards, so their local replicas
 //! are removed first (see the merges in [`crate::replica`]).
 //!
 //! A snapshot shrinks a replica that missed a split, which orphans its data for the other side.
@@ -72,8 +72,8 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use raft::eraftpb;
 
-use crate::RangeId;
-use crate::command::{RangeDescriptor, decode_descriptor};
+use crate::ShardId;
+use crate::command::{ShardDescriptor, decode_descriptor};
 use crate::replica::membership::conf_state;
 use crate::store::StoreInner;
 use crate::store::driver::RaftLoop;
@@ -107,7 +107,7 @@ impl Default for SnapshotConfig {
     }
 }
 
-/// A span of a range's keys in one column family.
+/// A span of a shard's keys in one column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct CfSpan {
     cf: Cf,
@@ -115,59 +115,62 @@ struct CfSpan {
     end: Bytes,
 }
 
-/// Returns all spans that a range occupies in the engine, ordered by [`Cf::ALL`] and then by key.
-fn spans(descriptor: &RangeDescriptor) -> Vec<CfSpan> {
-    let (start, end) = (&descriptor.start, &descriptor.end);
+/// Returns all spans that a shard occupies in the engine, ordered by [`Cf::ALL`] and then by key.
+fn spans(descriptor: &ShardDescriptor) -> Vec<CfSpan> {
+    engine_spans(&descriptor.spans(), &metadata_keys(descriptor))
+}
+
+/// Returns the engine spans of ascending spans of user keys and of single `local` keys.
+fn engine_spans(keys: &[(Bytes, Bytes)], metadata: &[Bytes]) -> Vec<CfSpan> {
     let span = |cf, start: &[u8], end: &[u8]| {
         let end = if end.is_empty() { BEYOND_ALL_KEYS } else { end };
         CfSpan { cf, start: Bytes::copy_from_slice(start), end: Bytes::copy_from_slice(end) }
     };
-    // No key is a proper prefix of a range bound, so a key's locks and old versions are on the same
+    // No key is a proper prefix of a shard bound, so a key's locks and old versions are on the same
     // side as the key. A bound that ends in a zero byte is not a key's successor here, and
     // extending it would include the neighbour's data.
-    let mut spans =
-        vec![span(Cf::Lock, start, end), span(Cf::Data, start, end), span(Cf::History, start, end)];
-    let mut local: Vec<CfSpan> = metadata_keys(descriptor)
-        .iter()
-        .map(|key| span(Cf::Local, key, &[&key[..], &[0]].concat()))
-        .collect();
-    local.extend(
-        local_keys::anchored_spans(start, end).iter().map(|(start, end)| span(Cf::Local, start, end)),
-    );
+    let mut spans = Vec::new();
+    for cf in [Cf::Lock, Cf::Data, Cf::History] {
+        spans.extend(keys.iter().map(|(start, end)| span(cf, start, end)));
+    }
+    let mut local: Vec<CfSpan> =
+        metadata.iter().map(|key| span(Cf::Local, key, &[&key[..], &[0]].concat())).collect();
+    let anchored = keys.iter().flat_map(|(start, end)| local_keys::anchored_spans(start, end));
+    local.extend(anchored.map(|(start, end)| span(Cf::Local, &start, &end)));
     local.sort_by(|a, b| a.start.cmp(&b.start));
     spans.extend(local);
     spans
 }
 
 /// Encodes the snapshot id and descriptor as the data of a raft-rs snapshot.
-fn encode_snapshot_data(id: SnapshotId, descriptor: &RangeDescriptor) -> Vec<u8> {
+fn encode_snapshot_data(id: SnapshotId, descriptor: &ShardDescriptor) -> Vec<u8> {
     let mut data = [id.term.to_be_bytes(), id.number.to_be_bytes()].concat();
     data.extend(descriptor.encode_to_vec());
     data
 }
 
-fn decode_snapshot_data(data: &[u8]) -> Option<(SnapshotId, RangeDescriptor)> {
+fn decode_snapshot_data(data: &[u8]) -> Option<(SnapshotId, ShardDescriptor)> {
     let (term, rest) = data.split_first_chunk()?;
     let (number, descriptor) = rest.split_first_chunk()?;
     let id = SnapshotId { term: u64::from_be_bytes(*term), number: u64::from_be_bytes(*number) };
     Some((id, decode_descriptor(descriptor).ok()?))
 }
 
-/// Builds the batch that deletes all data of a range.
-pub(crate) fn clear_range_batch(descriptor: &RangeDescriptor) -> WriteBatch {
+/// Builds the batch that deletes everything in `spans`.
+fn clear_batch(spans: Vec<CfSpan>) -> WriteBatch {
     let mut batch = WriteBatch::default();
-    for CfSpan { cf, start, end } in spans(descriptor) {
+    for CfSpan { cf, start, end } in spans {
         batch.delete_range(cf, start, end);
     }
     batch
 }
 
-/// Builds the batch that deletes a removed replica. If other ranges overlap it by now, deletes only
+/// Builds the batch that deletes a removed replica. If other shards overlap it by now, deletes only
 /// its metadata, and [`clear_gaps`] deletes the remaining data.
-pub(crate) fn remove_replica_batch(local: &LocalState, descriptor: &RangeDescriptor) -> WriteBatch {
-    let overlaps = |other: &RangeDescriptor| other.range != descriptor.range && other.overlaps(descriptor);
+pub(crate) fn remove_replica_batch(local: &LocalState, descriptor: &ShardDescriptor) -> WriteBatch {
+    let overlaps = |other: &ShardDescriptor| other.shard != descriptor.shard && other.overlaps(descriptor);
     if !local.descriptors.values().any(overlaps) {
-        return clear_range_batch(descriptor);
+        return clear_batch(spans(descriptor));
     }
     let mut batch = WriteBatch::default();
     for key in metadata_keys(descriptor) {
@@ -176,17 +179,17 @@ pub(crate) fn remove_replica_batch(local: &LocalState, descriptor: &RangeDescrip
     batch
 }
 
-/// Returns the `local` keys of a range's applied state, descriptor and thresholds.
-fn metadata_keys(descriptor: &RangeDescriptor) -> [Bytes; 3] {
+/// Returns the `local` keys of a shard's applied state, descriptor and thresholds.
+fn metadata_keys(descriptor: &ShardDescriptor) -> [Bytes; 3] {
     let start = &descriptor.start;
-    let state = local_keys::range_state(descriptor.range);
-    [state, local_keys::range_descriptor(start), local_keys::thresholds(start)]
+    let state = local_keys::shard_state(descriptor.shard);
+    [state, local_keys::shard_descriptor(start), local_keys::thresholds(start)]
 }
 
 /// The parsed name of a staged SST file, which holds chunks `first..next` of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SstName {
-    range: RangeId,
+    shard: ShardId,
     snapshot: SnapshotId,
     first: u64,
     next: u64,
@@ -196,10 +199,10 @@ struct SstName {
 
 impl SstName {
     fn encode(&self) -> String {
-        let SstName { range, snapshot, first, next, cf, is_last } = self;
+        let SstName { shard, snapshot, first, next, cf, is_last } = self;
         let (term, number, cf) = (snapshot.term, snapshot.number, cf.name());
         let last = if *is_last { "-last" } else { "" };
-        format!("{range:016x}-{term:016x}-{number:016x}-{first:08x}-{next:08x}-{cf}{last}")
+        format!("{shard:016x}-{term:016x}-{number:016x}-{first:08x}-{next:08x}-{cf}{last}")
     }
 
     fn decode(name: &str) -> Option<SstName> {
@@ -207,7 +210,7 @@ impl SstName {
         let number = |at: usize| parts.get(at).and_then(|hex| u64::from_str_radix(hex, 16).ok());
         let cf = Cf::ALL.into_iter().find(|cf| parts.get(5).is_some_and(|name| *name == cf.name()))?;
         let decoded = SstName {
-            range: number(0)?,
+            shard: number(0)?,
             snapshot: SnapshotId { term: number(1)?, number: number(2)? },
             first: number(3)?,
             next: number(4)?,
@@ -219,22 +222,22 @@ impl SstName {
 }
 
 /// Returns a snapshot's staged files, from the first chunk up to the first gap.
-fn staged_files(engine: &dyn Engine, range: RangeId, snapshot: SnapshotId) -> Result<Vec<SstName>> {
+fn staged_files(engine: &dyn Engine, shard: ShardId, snapshot: SnapshotId) -> Result<Vec<SstName>> {
     let mut tables: Vec<SstName> = Vec::new();
     // Name order is chunk order.
     for table in engine.staged_ssts()?.iter().filter_map(|name| SstName::decode(name)) {
         let next = tables.last().map_or(0, |table| table.next);
-        if (table.range, table.snapshot) == (range, snapshot) && table.first == next {
+        if (table.shard, table.snapshot) == (shard, snapshot) && table.first == next {
             tables.push(table);
         }
     }
     Ok(tables)
 }
 
-/// Deletes a range's staged files, except those of snapshots for which `keep` returns true.
-fn discard(engine: &dyn Engine, range: RangeId, keep: impl Fn(SnapshotId) -> bool) -> Result<()> {
+/// Deletes a shard's staged files, except those of snapshots for which `keep` returns true.
+fn discard(engine: &dyn Engine, shard: ShardId, keep: impl Fn(SnapshotId) -> bool) -> Result<()> {
     for name in engine.staged_ssts()? {
-        if SstName::decode(&name).is_some_and(|table| table.range == range && !keep(table.snapshot)) {
+        if SstName::decode(&name).is_some_and(|table| table.shard == shard && !keep(table.snapshot)) {
             engine.discard_sst(&name)?;
         }
     }
@@ -242,8 +245,8 @@ fn discard(engine: &dyn Engine, range: RangeId, keep: impl Fn(SnapshotId) -> boo
 }
 
 /// Deletes the staged files of one snapshot.
-fn discard_one(engine: &dyn Engine, range: RangeId, snapshot: SnapshotId) -> Result<()> {
-    discard(engine, range, |of| of != snapshot)
+fn discard_one(engine: &dyn Engine, shard: ShardId, snapshot: SnapshotId) -> Result<()> {
+    discard(engine, shard, |of| of != snapshot)
 }
 
 /// The state shared between the Raft loop and the snapshot task.
@@ -261,12 +264,12 @@ struct SnapshotQueueState {
     is_sending: bool,
     to_send: Option<SnapshotJob>,
     /// Snapshots whose staged files must not be deleted.
-    pinned: BTreeSet<(RangeId, SnapshotId)>,
+    pinned: BTreeSet<(ShardId, SnapshotId)>,
 }
 
 /// A snapshot for the snapshot task to send.
 pub(crate) struct SnapshotJob {
-    range: RangeId,
+    shard: ShardId,
     /// The recipient.
     replica: u64,
     store: NodeId,
@@ -287,16 +290,16 @@ impl SnapshotQueue {
         state.last_number
     }
 
-    fn is_pinned(&self, range: RangeId, snapshot: SnapshotId) -> bool {
-        self.state.lock().pinned.contains(&(range, snapshot))
+    fn is_pinned(&self, shard: ShardId, snapshot: SnapshotId) -> bool {
+        self.state.lock().pinned.contains(&(shard, snapshot))
     }
 }
 
 impl RaftLoop {
     /// Starts sending a snapshot to a follower that needs one, unless another is being sent.
     pub(crate) fn start_snapshots(&mut self, inner: &StoreInner) -> Result<()> {
-        for range in &self.touched {
-            let Some(replica) = self.replicas.get_mut(range) else { continue };
+        for shard in &self.touched {
+            let Some(replica) = self.replicas.get_mut(shard) else { continue };
             for (to, store) in replica.take_snapshot_requests() {
                 // raft-rs repeats the request after the follower's next response.
                 if inner.snapshot_queue.state.lock().is_sending {
@@ -319,12 +322,12 @@ impl RaftLoop {
                 };
                 let data = encode_snapshot_data(id, replica.descriptor());
                 let snapshot = eraftpb::Snapshot { data, metadata: Some(metadata) };
-                let range = replica.range;
-                tracing::info!(range, store, index, "started sending a snapshot");
+                let shard = replica.shard;
+                tracing::info!(shard, store, index, "started sending a snapshot");
                 let mut state = inner.snapshot_queue.state.lock();
                 state.is_sending = true;
                 state.to_send =
-                    Some(SnapshotJob { range, replica: to, store, id, snapshot, view, spans, cancelled });
+                    Some(SnapshotJob { shard, replica: to, store, id, snapshot, view, spans, cancelled });
                 inner.snapshot_queue.job_queued.notify_one();
             }
         }
@@ -423,10 +426,11 @@ mod tests {
     #[test]
     fn bound_ending_in_zero_excludes_neighbor_keys() {
         let bound = Bytes::from_static(&[7, 1, 0]);
-        let left = RangeDescriptor { end: bound.clone(), ..RangeDescriptor::default() };
-        let right = RangeDescriptor { start: bound, ..RangeDescriptor::default() };
-        let has = |range: &RangeDescriptor, cf, stored: &[u8]| {
-            spans(range).iter().any(|span| span.cf == cf && version::in_span(stored, &span.start, &span.end))
+        let (left, right) = ([(Bytes::new(), bound.clone())], [(bound, Bytes::new())]);
+        let has = |keys: &[(Bytes, Bytes)], cf, stored: &[u8]| {
+            engine_spans(keys, &[])
+                .iter()
+                .any(|span| span.cf == cf && version::in_span(stored, &span.start, &span.end))
         };
         for (key, is_left) in [([7, 0, 255], true), ([7, 1, 0], false), ([7, 1, 41], false)] {
             let lock = mvcc::lock_key(&key, Strength::Intent, &[9; 16]).to_vec();

@@ -9,16 +9,16 @@ use cairn_kv::env::{self, NodeId};
 
 use super::wire::{Ack, Chunk, SnapshotFrame, WINDOW_CHUNKS, corrupt_chunk};
 use super::{SstName, discard, staged_files};
-use crate::RangeId;
+use crate::ShardId;
 use crate::store::StoreInner;
 use crate::wal::record::SnapshotId;
 
 /// Time after which the staged files of an inactive transfer are deleted.
 const STAGING_TIMEOUT_NANOS: u64 = 120_000_000_000;
 
-/// Incoming snapshots, at most one per range.
+/// Incoming snapshots, at most one per shard.
 pub(super) struct SnapshotReceiver {
-    ranges: BTreeMap<RangeId, IncomingSnapshot>,
+    shards: BTreeMap<ShardId, IncomingSnapshot>,
     /// When to delete files from earlier incarnations that no transfer has resumed.
     cleanup_nanos: Option<u64>,
 }
@@ -49,7 +49,7 @@ struct OpenSst {
 
 impl SnapshotReceiver {
     pub(super) fn new(now: u64) -> SnapshotReceiver {
-        SnapshotReceiver { ranges: BTreeMap::new(), cleanup_nanos: Some(now + STAGING_TIMEOUT_NANOS) }
+        SnapshotReceiver { shards: BTreeMap::new(), cleanup_nanos: Some(now + STAGING_TIMEOUT_NANOS) }
     }
 
     /// Handles a chunk or a position query, and returns the acknowledgement.
@@ -60,18 +60,18 @@ impl SnapshotReceiver {
         frame: SnapshotFrame,
         now: u64,
     ) -> Result<Option<SnapshotFrame>> {
-        let (range, id) = (frame.range, frame.id());
+        let (shard, id) = (frame.shard, frame.id());
         let incarnation = inner.cluster.liveness.read().incarnation();
-        let current = self.ranges.get(&range).map(|incoming| incoming.id);
+        let current = self.shards.get(&shard).map(|incoming| incoming.id);
         if current.is_some_and(|current| id < current) {
             let refusal = Ack { refused: true, incarnation, ..Ack::default() };
-            return Ok(Some(SnapshotFrame { ack: Some(refusal), ..SnapshotFrame::new(range, id) }));
+            return Ok(Some(SnapshotFrame { ack: Some(refusal), ..SnapshotFrame::new(shard, id) }));
         }
         if current != Some(id) {
-            tracing::info!(range, from, "started receiving a snapshot");
-            self.ranges.remove(&range);
-            discard(&*inner.engine, range, |of| of == id || inner.snapshot_queue.is_pinned(range, of))?;
-            let tables = staged_files(&*inner.engine, range, id)?;
+            tracing::info!(shard, from, "started receiving a snapshot");
+            self.shards.remove(&shard);
+            discard(&*inner.engine, shard, |of| of == id || inner.snapshot_queue.is_pinned(shard, of))?;
+            let tables = staged_files(&*inner.engine, shard, id)?;
             let next = tables.last().map_or(0, |table| table.next);
             let is_complete = tables.last().is_some_and(|table| table.is_last);
             let incoming = IncomingSnapshot {
@@ -83,9 +83,9 @@ impl SnapshotReceiver {
                 out_of_order: BTreeMap::new(),
                 last_contact_nanos: now,
             };
-            self.ranges.insert(range, incoming);
+            self.shards.insert(shard, incoming);
         }
-        let incoming = self.ranges.get_mut(&range).expect("the transfer was registered above");
+        let incoming = self.shards.get_mut(&shard).expect("the transfer was registered above");
         incoming.last_contact_nanos = now;
         if let Some(chunk) = frame.chunk
             && chunk.sequence >= incoming.next
@@ -98,31 +98,31 @@ impl SnapshotReceiver {
                 if let Err(error) = incoming.check(&chunk) {
                     // The checksum is valid, so the sender is at fault. Reject the snapshot without
                     // failing this store.
-                    tracing::error!(range, from, %error, "rejected an invalid snapshot");
-                    self.ranges.remove(&range);
-                    discard(&*inner.engine, range, |of| inner.snapshot_queue.is_pinned(range, of))?;
+                    tracing::error!(shard, from, %error, "rejected an invalid snapshot");
+                    self.shards.remove(&shard);
+                    discard(&*inner.engine, shard, |of| inner.snapshot_queue.is_pinned(shard, of))?;
                     let refusal = Ack { refused: true, incarnation, ..Ack::default() };
-                    return Ok(Some(SnapshotFrame { ack: Some(refusal), ..SnapshotFrame::new(range, id) }));
+                    return Ok(Some(SnapshotFrame { ack: Some(refusal), ..SnapshotFrame::new(shard, id) }));
                 }
-                incoming.write_chunk(inner, range, chunk).await?;
+                incoming.write_chunk(inner, shard, chunk).await?;
             }
         }
         let IncomingSnapshot { next, durable, is_complete, .. } = *incoming;
         let ack = Ack { next, durable, staged: is_complete, refused: false, incarnation };
-        Ok(Some(SnapshotFrame { ack: Some(ack), ..SnapshotFrame::new(range, id) }))
+        Ok(Some(SnapshotFrame { ack: Some(ack), ..SnapshotFrame::new(shard, id) }))
     }
 
     /// Deletes the staged files of inactive transfers.
     pub(super) fn discard_idle(&mut self, inner: &StoreInner, now: u64) -> Result<()> {
         let idle = |incoming: &IncomingSnapshot| now >= incoming.last_contact_nanos + STAGING_TIMEOUT_NANOS;
-        for (range, _) in self.ranges.extract_if(.., |_, incoming| idle(incoming)) {
-            discard(&*inner.engine, range, |of| inner.snapshot_queue.is_pinned(range, of))?;
+        for (shard, _) in self.shards.extract_if(.., |_, incoming| idle(incoming)) {
+            discard(&*inner.engine, shard, |of| inner.snapshot_queue.is_pinned(shard, of))?;
         }
         if self.cleanup_nanos.is_some_and(|at| now >= at) {
             self.cleanup_nanos = None;
             for table in inner.engine.staged_ssts()?.iter().filter_map(|name| SstName::decode(name)) {
-                let SstName { range, snapshot, .. } = table;
-                if !self.ranges.contains_key(&range) && !inner.snapshot_queue.is_pinned(range, snapshot) {
+                let SstName { shard, snapshot, .. } = table;
+                if !self.shards.contains_key(&shard) && !inner.snapshot_queue.is_pinned(shard, snapshot) {
                     inner.engine.discard_sst(&table.encode())?;
                 }
             }
@@ -145,7 +145,7 @@ impl IncomingSnapshot {
     }
 
     /// Writes the next chunk, which must have been checked.
-    async fn write_chunk(&mut self, inner: &StoreInner, range: RangeId, chunk: Chunk) -> Result<()> {
+    async fn write_chunk(&mut self, inner: &StoreInner, shard: ShardId, chunk: Chunk) -> Result<()> {
         let cf = chunk.cf()?;
         let table = match &mut self.table {
             Some(table) => table,
@@ -172,7 +172,7 @@ impl IncomingSnapshot {
                 table.writer.clear(&start, &end)?;
             }
             let name = SstName {
-                range,
+                shard,
                 snapshot: self.id,
                 first: table.first,
                 next: self.next,

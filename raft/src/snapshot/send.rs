@@ -67,8 +67,8 @@ pub(super) enum SendStatus {
 impl SnapshotJob {
     /// Builds the report to the Raft loop.
     pub(super) fn outcome(self, staged: bool) -> WorkItem {
-        let SnapshotJob { range, replica, snapshot, .. } = self;
-        WorkItem::SnapshotSent { range, replica, snapshot: Box::new(snapshot), staged }
+        let SnapshotJob { shard, replica, snapshot, .. } = self;
+        WorkItem::SnapshotSent { shard, replica, snapshot: Box::new(snapshot), staged }
     }
 }
 
@@ -113,7 +113,7 @@ impl SnapshotSender {
         if self.last_activity_nanos.is_none_or(|last_activity| now >= last_activity + resend) {
             self.last_activity_nanos = Some(now);
             // An empty frame asks for the receiver's position.
-            self.send(inner, SnapshotFrame::new(self.job.range, self.job.id).encode_to_vec().into());
+            self.send(inner, SnapshotFrame::new(self.job.shard, self.job.id).encode_to_vec().into());
             for (_, frame) in &self.unacknowledged {
                 self.send(inner, frame.clone());
             }
@@ -175,7 +175,7 @@ impl SnapshotSender {
     /// Reads the next chunk and advances past it.
     fn read_chunk(&mut self) -> Result<Bytes> {
         let from = self.next.take().expect("a chunk remains");
-        let SnapshotJob { view, spans, range, id, .. } = &mut self.job;
+        let SnapshotJob { view, spans, shard, id, .. } = &mut self.job;
         let cf = spans[from.span].cf;
         let iter = view.iter(cf);
         let (mut entries, mut clears) = (Vec::new(), Vec::new());
@@ -223,7 +223,7 @@ impl SnapshotSender {
             ends_table,
             is_last: next.is_none(),
         };
-        let frame = SnapshotFrame { chunk: Some(chunk), ..SnapshotFrame::new(*range, *id) };
+        let frame = SnapshotFrame { chunk: Some(chunk), ..SnapshotFrame::new(*shard, *id) };
         let frame = Bytes::from(frame.encode_to_vec());
         self.unacknowledged_bytes += frame.len();
         self.unacknowledged.push_back((from.sequence, frame.clone()));

@@ -5,7 +5,7 @@ use cairn_kv::engine::Cf;
 use cairn_kv::{Error, Result};
 use prost::Message as _;
 
-use crate::RangeId;
+use crate::ShardId;
 pub(super) use crate::proto::{Ack, Chunk, ClearedSpan, SnapshotFrame};
 use crate::wal::record::SnapshotId;
 
@@ -17,8 +17,8 @@ const FORMAT: u32 = 1;
 pub(super) const WINDOW_CHUNKS: usize = 64;
 
 impl SnapshotFrame {
-    pub(super) fn new(range: RangeId, id: SnapshotId) -> SnapshotFrame {
-        SnapshotFrame { format: FORMAT, range, term: id.term, number: id.number, chunk: None, ack: None }
+    pub(super) fn new(shard: ShardId, id: SnapshotId) -> SnapshotFrame {
+        SnapshotFrame { format: FORMAT, shard, term: id.term, number: id.number, chunk: None, ack: None }
     }
 
     pub(super) fn id(&self) -> SnapshotId {

@@ -49,7 +49,7 @@ const STARTUP_GRACE_FACTOR: u32 = 3;
 /// A store's state about its peers, shared with the background tasks.
 pub(crate) struct Cluster {
     pub(crate) liveness: RwLock<StoreLiveness>,
-    /// The other stores that have replicas of this store's ranges.
+    /// The other stores that have replicas of this store's shards.
     pub(crate) peers: RwLock<BTreeSet<NodeId>>,
     /// Whether the store has ever had peers. If so, the background tasks are running.
     has_peers: AtomicBool,
@@ -65,7 +65,7 @@ pub(crate) struct Cluster {
     tick_pending: AtomicBool,
     /// True if the last tick found nothing to do or wait for.
     is_idle: AtomicBool,
-    /// True if the next tick must visit all ranges.
+    /// True if the next tick must visit all shards.
     tick_all: AtomicBool,
     /// Notified when `is_idle` is cleared.
     idle_ended: Arc<Notify>,
@@ -117,8 +117,8 @@ impl Cluster {
         }
     }
 
-    /// Like [`Cluster::wake_ticker`], and makes the next tick visit all ranges.
-    fn wake_all_ranges(&self) {
+    /// Like [`Cluster::wake_ticker`], and makes the next tick visit all shards.
+    fn wake_all_shards(&self) {
         self.tick_all.store(true, Ordering::SeqCst);
         self.wake_ticker();
     }
@@ -331,13 +331,9 @@ async fn step_liveness(
     }
     *inner.cluster.liveness.write() = liveness;
     let liveness = inner.cluster.liveness.read();
-    // Update only lease ranges here. There may be very many other ranges, and they are updated on
-    // demand.
-    let (ranges, leases) = (inner.ranges(), inner.leases.read());
-    for (_, fortification) in ranges.lease_ranges().iter().filter_map(|lease_range| leases.get(lease_range)) {
+    for (_, fortification) in inner.leases.read().values() {
         fortification.update(&liveness);
     }
-    drop(leases);
     // Piggyback our own request on the response if it is nearly due. A pair of stores then
     // exchanges 3 messages per heartbeat instead of 4.
     let (now, heartbeat) = (inner.read_clocks(), inner.config.liveness.heartbeat.as_nanos() as u64);
@@ -353,7 +349,7 @@ async fn step_liveness(
     drop(liveness);
     // When support ends or begins again, followers must fortify their leaders again.
     if has_withdrawn || has_new_support {
-        inner.cluster.wake_all_ranges();
+        inner.cluster.wake_all_shards();
     }
     for (to, response) in responses {
         send(inner, to, &response);

@@ -1,4 +1,4 @@
-//! The Raft loop, which implements group commit for all ranges of a store.
+//! The Raft loop, which implements group commit for all shards of a store.
 //!
 //! A caller that submits work while the loop is idle becomes the *group commit leader* and runs the
 //! loop on its own task. It steps Raft with all queued work, writes and syncs one log record,
@@ -27,11 +27,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use cairn_kv::effects::Effects;
 use cairn_kv::env::{BoxFuture, NodeId};
-use cairn_kv::stats::StatsDelta;
-use cairn_kv::thresholds::Thresholds;
 use cairn_kv::{Result, Timestamp, injected};
-use futures_util::future::join_all;
-use parking_lot::Mutex;
 use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use super::cluster::DISK_STALL_NANOS;
@@ -40,87 +36,62 @@ use super::message_handling::{InboundMessage, TickScope};
 use super::metrics;
 use super::open::RecoveredReplicas;
 use super::waiter::{CommitNotifier, Reply, Signal, WaitGuard, Waiter};
-use crate::RangeId;
-use crate::command::{RangeDescriptor, ReplicaTombstone, SplitReason, is_split};
-use crate::lease::closed_timestamp::IdleSet;
-use crate::lease::colocation::LocalShard;
-use crate::message::{RaftFrame, RangeMessage};
+use crate::ShardId;
+use crate::command::{ReplicaTombstone, is_split};
+use crate::message::{RaftFrame, ShardMessage};
 use crate::replica::append_batching::{AppendBatch, QuorumRanking};
 use crate::replica::membership::ReplicaChange;
 use crate::replica::{
-    ApplyStats, MergedRangeLog, NewRange, PendingMerge, Reassignment, ReceivedMessage, Replica,
+    ApplyStats, BoundaryRequest, MergedShardLog, NewShard, ReceivedMessage, Replica, SplitRequest,
 };
-use crate::store::{Applied, IntentBlockHint, Lease, ProposeError, ReplicaProgress, StoreInner};
+use crate::store::{Applied, Lease, ProposeError, RangeId, StoreInner};
 use crate::wal::Log;
-use crate::wal::range_log::RangeLog;
 use crate::wal::record::{BLOCK, RecordWriter, RedoMarker};
+use crate::wal::shard_log::ShardLog;
 
 /// Payload size at which a batch is closed (invariant `command-size-limit`). Including its last
 /// command, a record stays below twice the maximum command size.
 const MAX_BATCH_BYTES: usize = crate::store::MAX_COMMAND_BYTES;
 
 /// Maximum number of log segments retained for a lagging follower, however few of the entries in
-/// them belong to its range.
+/// them belong to its shard.
 const SEGMENTS_FOR_FOLLOWERS: u64 = 16;
 
-/// Maximum size of one range's entries that [`RaftLoop::rewrite_stranded_entries`] rewrites. They
+/// Maximum size of one shard's entries that [`RaftLoop::rewrite_stranded_entries`] rewrites. They
 /// must fit in one record.
 const MAX_REWRITE_BYTES: u64 = 32 << 20;
 
 /// Maximum size of the received messages in the work queue.
 const MAX_RECEIVED_BYTES: usize = 64 << 20;
 
+/// A function that the Raft loop calls on a replica.
+pub(crate) type Inspector = Box<dyn FnOnce(&StoreInner, &mut Replica) + Send>;
+
 /// A request to the Raft loop.
 pub(crate) enum WorkItem {
     /// Replicate and apply a command that was evaluated under `lease`, the shard's lease.
-    Propose { range: RangeId, lease: Lease, payload: Vec<u8>, effects: Effects, reply: Reply },
+    Propose { shard: ShardId, lease: Lease, payload: Vec<u8>, effects: Effects, reply: Reply },
     /// Persist a higher HLC bound (invariant `clock-bound`).
     RaiseBound { reply: Reply },
-    /// Truncate the log after a flush. `points` holds each range's flushed index, and `ended` the
+    /// Truncate the log after a flush. `points` holds each shard's flushed index, and `ended` the
     /// numbers of the redo markers whose work is now flushed.
-    Truncate { points: Vec<(RangeId, u64)>, ended: Vec<(RangeId, u64)>, reply: Reply },
-    /// Change the range's replicas.
-    ChangeReplicas { range: RangeId, change: ReplicaChange, reply: Reply },
-    /// Split the range at a key. If `new_shard` is set, the right-hand side starts a new shard and
-    /// the given shard lease ends.
-    Split {
-        range: RangeId,
-        at: Bytes,
-        split_reason: SplitReason,
-        new_shard: Option<Lease>,
-        blocks: Option<IntentBlockHint>,
-        reply: Reply,
-    },
-    /// Merge `right` into `left` under their shard's lease.
-    Merge { left: RangeId, right: RangeId, lease: Lease, is_manual: bool, reply: Reply },
-    /// Change the range's split reason.
-    SetSplitReason { range: RangeId, split_reason: SplitReason, reply: Reply },
-    /// Move ranges to another shard.
-    Reassign { reassignment: Box<Reassignment>, reply: Reply },
-    /// Collect the size changes of a shard's ranges; see [`crate::Store::take_stats_deltas`].
-    TakeStatsDeltas { lease_range: RangeId, result: Arc<Mutex<BTreeMap<RangeId, StatsDelta>>>, reply: Reply },
-    /// Report replica progress if this store is the leader. If `shard` is set, aggregate over all
-    /// ranges of the shard.
-    GetProgress {
-        range: RangeId,
-        shard: bool,
-        result: Arc<Mutex<Option<Vec<ReplicaProgress>>>>,
-        reply: Reply,
-    },
-    /// Find the ranges whose GC thresholds are worth raising; see [`crate::Store::gc_candidates`].
-    FindGcCandidates {
-        lease_range: RangeId,
-        lease: Lease,
-        target: Thresholds,
-        result: Arc<Mutex<Vec<Arc<RangeDescriptor>>>>,
-        reply: Reply,
-    },
+    Truncate { points: Vec<(ShardId, u64)>, ended: Vec<(ShardId, u64)>, reply: Reply },
+    /// Change the shard's replicas.
+    ChangeReplicas { shard: ShardId, change: ReplicaChange, reply: Reply },
+    /// Split or merge ranges within the shard.
+    ChangeBoundary { shard: ShardId, lease: Lease, key: Bytes, request: BoundaryRequest, reply: Reply },
+    /// Move ranges to a new shard, which ends `lease`.
+    Split { shard: ShardId, lease: Lease, request: SplitRequest, reply: Reply },
+    /// Freeze the shard for a merge into `target`, which ends `lease`.
+    Freeze { shard: ShardId, lease: Lease, target: ShardId, reply: Reply },
+    /// Call `read` on the shard's replica, if there is one.
+    Inspect { shard: ShardId, read: Inspector, reply: Reply },
     /// Report the outcome of sending a snapshot. Has no reply.
-    SnapshotSent { range: RangeId, replica: u64, snapshot: Box<eraftpb::Snapshot>, staged: bool },
+    SnapshotSent { shard: ShardId, replica: u64, snapshot: Box<eraftpb::Snapshot>, staged: bool },
     /// Record and broadcast a closed timestamp for a shard.
-    CloseTimestamp { lease_range: RangeId, upto: Timestamp, reply: Reply },
+    CloseTimestamp { shard: ShardId, upto: Timestamp, reply: Reply },
     /// Transfer leadership to the replica on another store.
-    TransferLeadership { range: RangeId, to: NodeId, reply: Reply },
+    TransferLeadership { shard: ShardId, to: NodeId, reply: Reply },
     /// Handle messages from another store. Has no reply.
     Receive { from: NodeId, frame: RaftFrame },
     /// Run timers. Has no reply.
@@ -137,12 +108,9 @@ impl WorkItem {
             | WorkItem::Truncate { reply, .. }
             | WorkItem::ChangeReplicas { reply, .. }
             | WorkItem::Split { reply, .. }
-            | WorkItem::Merge { reply, .. }
-            | WorkItem::SetSplitReason { reply, .. }
-            | WorkItem::Reassign { reply, .. }
-            | WorkItem::TakeStatsDeltas { reply, .. }
-            | WorkItem::GetProgress { reply, .. }
-            | WorkItem::FindGcCandidates { reply, .. }
+            | WorkItem::ChangeBoundary { reply, .. }
+            | WorkItem::Freeze { reply, .. }
+            | WorkItem::Inspect { reply, .. }
             | WorkItem::CloseTimestamp { reply, .. }
             | WorkItem::TransferLeadership { reply, .. } => Some(reply),
             WorkItem::Receive { .. }
@@ -159,12 +127,9 @@ impl WorkItem {
             | WorkItem::Truncate { reply, .. }
             | WorkItem::ChangeReplicas { reply, .. }
             | WorkItem::Split { reply, .. }
-            | WorkItem::Merge { reply, .. }
-            | WorkItem::SetSplitReason { reply, .. }
-            | WorkItem::Reassign { reply, .. }
-            | WorkItem::TakeStatsDeltas { reply, .. }
-            | WorkItem::GetProgress { reply, .. }
-            | WorkItem::FindGcCandidates { reply, .. }
+            | WorkItem::ChangeBoundary { reply, .. }
+            | WorkItem::Freeze { reply, .. }
+            | WorkItem::Inspect { reply, .. }
             | WorkItem::CloseTimestamp { reply, .. }
             | WorkItem::TransferLeadership { reply, .. } => Some(reply),
             WorkItem::Receive { .. }
@@ -213,7 +178,7 @@ enum LeaseProposals {
 /// The state of the Raft loop. Only the group commit leader accesses it.
 pub(crate) struct RaftLoop {
     pub(crate) log: Log,
-    pub(crate) replicas: BTreeMap<RangeId, Replica>,
+    pub(crate) replicas: BTreeMap<ShardId, Replica>,
     record: RecordWriter,
     /// Replies to internal work in the current batch.
     batch_replies: Vec<Reply>,
@@ -223,76 +188,66 @@ pub(crate) struct RaftLoop {
     /// Recent log sync latency.
     pub(crate) sync_nanos: u64,
     /// Messages to other stores.
-    pub(crate) outgoing: BTreeMap<NodeId, Vec<RangeMessage>>,
+    pub(crate) outgoing: BTreeMap<NodeId, Vec<ShardMessage>>,
     /// Delayed appends for followers outside the fastest quorum.
     pub(crate) batched_appends: BTreeMap<NodeId, AppendBatch>,
     /// Determines which followers form the fastest quorum.
     pub(crate) ranking: QuorumRanking,
-    /// The ranges involved in the current batch. Only these are stepped.
-    pub(crate) touched: Vec<RangeId>,
-    /// The ranges for which the next tick may have work.
-    pub(crate) awake: BTreeSet<RangeId>,
-    /// The monotonic time from which a sweep ([`TickScope::Due`]) must visit each range. An entry
+    /// The shards involved in the current batch. Only these are stepped.
+    pub(crate) touched: Vec<ShardId>,
+    /// The shards for which the next tick may have work.
+    pub(crate) awake: BTreeSet<ShardId>,
+    /// The monotonic time from which a sweep ([`TickScope::Due`]) must visit each shard. An entry
     /// that is too early only causes an unnecessary tick.
-    pub(crate) sweep_schedule: BTreeSet<(u64, RangeId)>,
-    /// The local replicas of each shard.
-    pub(crate) shards: Vec<LocalShard>,
-    /// Idle sets of the shards for which this store has closed a timestamp, by lease range.
-    pub(crate) idle_sets: BTreeMap<RangeId, IdleSet>,
-    /// Number of the most recent idle set.
-    pub(crate) last_idle_set: u64,
-    /// Cached replica progress of each shard, by lease range. Cleared on any range activity.
-    pub(crate) progress_cache: BTreeMap<RangeId, Vec<ReplicaProgress>>,
-    /// True if some lease range has a new leader.
-    shard_leader_changed: bool,
-    /// Messages for ranges that had no local replica, to be examined again in this batch.
+    pub(crate) sweep_schedule: BTreeSet<(u64, ShardId)>,
+    /// Messages for shards that had no local replica, to be examined again in this batch.
     pub(crate) unrouted: Vec<InboundMessage>,
-    /// The latest message from each leader or candidate in a range whose local replica does not
+    /// The latest message from each leader or candidate in a shard whose local replica does not
     /// exist yet.
-    pub(crate) deferred: BTreeMap<(RangeId, NodeId), InboundMessage>,
-    /// Ranges that were just split. The next log record must include their commit index.
-    pub(crate) split_parents: Vec<RangeId>,
+    pub(crate) deferred: BTreeMap<(ShardId, NodeId), InboundMessage>,
+    /// Shards that were just split. The next log record must include their commit index.
+    pub(crate) split_parents: Vec<ShardId>,
     /// Multi-step engine operations that are in progress or not yet flushed.
-    pub(crate) markers: BTreeMap<RangeId, RedoMarker>,
+    pub(crate) markers: BTreeMap<ShardId, RedoMarker>,
     /// Replicas to remove from this store.
-    pub(crate) removals: Vec<RangeId>,
+    pub(crate) removals: Vec<ShardId>,
     /// Replicas whose removal is waiting for a flush. They ignore all messages.
-    pub(crate) pending_removal: BTreeSet<RangeId>,
+    pub(crate) pending_removal: BTreeSet<ShardId>,
     /// Raft snapshot messages whose data is staged on this store.
-    pub(crate) installs: Vec<(RangeId, ReceivedMessage)>,
-    /// Logs of ranges that have no replica yet. During recovery, these belong to ranges created by
+    pub(crate) installs: Vec<(ShardId, ReceivedMessage)>,
+    /// Logs of shards that have no replica yet. During recovery, these belong to shards created by
     /// splits that still have to be replayed. At any time, an empty log holds a vote cast without a
     /// replica ([`super::replica_tombstone`]).
-    pub(crate) uninitialized: BTreeMap<RangeId, RangeLog>,
-    /// The tombstone of each range's most recently removed replica ([`super::replica_tombstone`]).
-    pub(crate) tombstones: BTreeMap<RangeId, ReplicaTombstone>,
-    /// Ranges with a committed merge that is waiting for the right-hand side.
-    pub(crate) to_merge: BTreeSet<RangeId>,
-    /// Merges proposed by this store whose outcome is not yet known.
-    pub(crate) merges: Vec<PendingMerge>,
-    /// Every range that was merged away, with the range that absorbed it and that range's
-    /// generation after the merge.
-    pub(crate) merged_into: BTreeMap<RangeId, (RangeId, u64)>,
-    /// Logs of merged ranges that recovery may still need.
-    pub(crate) merged_logs: BTreeMap<RangeId, MergedRangeLog>,
-    /// The most recently allocated range id.
-    pub(crate) last_range: RangeId,
+    pub(crate) uninitialized: BTreeMap<ShardId, ShardLog>,
+    /// The tombstone of each shard's most recently removed replica ([`super::replica_tombstone`]).
+    pub(crate) tombstones: BTreeMap<ShardId, ReplicaTombstone>,
+    /// Shards with a committed merge that is waiting for the source shard.
+    pub(crate) to_merge: BTreeSet<ShardId>,
+    /// Frozen replicas, with the monotonic time at which [`RaftLoop::advance_freezes`] began to
+    /// wait for each.
+    pub(crate) frozen: BTreeMap<ShardId, Option<u64>>,
+    /// The target of every merge that a local replica or tombstone lists, by source.
+    pub(crate) merged_into: BTreeMap<ShardId, ShardId>,
+    /// Logs of merged shards that recovery may still need.
+    pub(crate) merged_logs: BTreeMap<ShardId, MergedShardLog>,
+    /// The most recently allocated range or shard id.
+    pub(crate) last_id: RangeId,
 }
 
 /// Log state that can be discarded after a flush.
 #[derive(Default)]
 struct Truncations {
-    /// `(range, index, term)` of each new truncation point.
-    points: Vec<(RangeId, u64, u64)>,
-    /// `(range, number)` of each finished redo marker.
-    ended_markers: Vec<(RangeId, u64)>,
-    /// Merged ranges whose logs can be dropped, each with a new redo marker number.
-    merged_ranges: Vec<(RangeId, u64)>,
+    /// `(shard, index, term)` of each new truncation point.
+    points: Vec<(ShardId, u64, u64)>,
+    /// `(shard, number)` of each finished redo marker.
+    ended_markers: Vec<(ShardId, u64)>,
+    /// Merged shards whose logs can be dropped, each with a new redo marker number.
+    merged_shards: Vec<(ShardId, u64)>,
 }
 
 impl Truncations {
     fn is_empty(&self) -> bool {
-        self.points.is_empty() && self.ended_markers.is_empty() && self.merged_ranges.is_empty()
+        self.points.is_empty() && self.ended_markers.is_empty() && self.merged_shards.is_empty()
     }
 }
 
@@ -362,39 +317,6 @@ impl StoreInner {
             GroupCommitLeader::new(Arc::clone(self), raft_loop).drive_inline().await;
         }
         waiting.outcome().await
-    }
-
-    /// Like [`StoreInner::submit`], for several proposals that are queued together.
-    pub(crate) async fn submit_all(
-        self: &Arc<Self>,
-        works: impl IntoIterator<Item = impl FnOnce(Reply) -> WorkItem>,
-    ) -> Vec<Result<Applied, ProposeError>> {
-        let (waiting, works): (Vec<WaitGuard>, Vec<WorkItem>) = works
-            .into_iter()
-            .map(|make| {
-                let waiting = WaitGuard(Arc::new(Waiter::default()));
-                let work = make(Reply::new(Arc::clone(&waiting.0)));
-                (waiting, work)
-            })
-            .unzip();
-        let raft_loop = {
-            let mut queue = self.queue.lock();
-            if let Some(reason) = &queue.refusal {
-                return works.iter().map(|_| Err(ProposeError::Unavailable(reason.clone()))).collect();
-            }
-            queue.work.extend(works);
-            if self.cluster.has_peers() {
-                self.cluster.work_queued.notify_one();
-                None
-            } else {
-                queue.idle.take()
-            }
-        };
-        if let Some(raft_loop) = raft_loop {
-            GroupCommitLeader::new(Arc::clone(self), raft_loop).drive_inline().await;
-        }
-        // Wait for all concurrently, because any of them may be made group commit leader.
-        join_all(waiting.into_iter().map(WaitGuard::outcome)).await
     }
 
     /// See [`crate::Store::is_closed`].
@@ -574,10 +496,10 @@ impl RaftLoop {
     pub(crate) fn new(
         log: Log,
         RecoveredReplicas { replicas, uninitialized, merged_into, merged_logs, tombstones }: RecoveredReplicas,
-        markers: BTreeMap<RangeId, RedoMarker>,
+        markers: BTreeMap<ShardId, RedoMarker>,
     ) -> RaftLoop {
-        let ranges: Vec<RangeId> = replicas.keys().copied().collect();
-        let removals = replicas.values().filter(|replica| !replica.is_member()).map(|r| r.range).collect();
+        let shards: Vec<ShardId> = replicas.keys().copied().collect();
+        let removals = replicas.values().filter(|replica| !replica.is_member()).map(|r| r.shard).collect();
         let mut raft_loop = RaftLoop {
             log,
             replicas,
@@ -591,11 +513,6 @@ impl RaftLoop {
             touched: Vec::new(),
             awake: BTreeSet::new(),
             sweep_schedule: BTreeSet::new(),
-            shards: Vec::new(),
-            idle_sets: BTreeMap::new(),
-            last_idle_set: 0,
-            progress_cache: BTreeMap::new(),
-            shard_leader_changed: false,
             unrouted: Vec::new(),
             deferred: BTreeMap::new(),
             split_parents: Vec::new(),
@@ -606,41 +523,39 @@ impl RaftLoop {
             uninitialized,
             tombstones,
             to_merge: BTreeSet::new(),
-            merges: Vec::new(),
+            frozen: BTreeMap::new(),
             merged_into,
             merged_logs,
-            last_range: 0,
+            last_id: 0,
         };
-        ranges.into_iter().for_each(|range| raft_loop.register_replica(range));
+        shards.into_iter().for_each(|shard| raft_loop.register_replica(shard));
         raft_loop
     }
 
-    /// Returns a range's replica and adds it to the current batch.
-    pub(crate) fn touch(&mut self, range: RangeId) -> Option<&mut Replica> {
-        let replica = self.replicas.get_mut(&range)?;
+    /// Returns a shard's replica and adds it to the current batch.
+    pub(crate) fn touch(&mut self, shard: ShardId) -> Option<&mut Replica> {
+        let replica = self.replicas.get_mut(&shard)?;
         if !std::mem::replace(&mut replica.is_touched, true) {
-            self.touched.push(range);
-            self.awake.insert(range);
+            self.touched.push(shard);
+            self.awake.insert(shard);
         }
         Some(replica)
     }
 
-    /// Registers a new replica with the current batch, the next tick and its shard.
-    pub(crate) fn register_replica(&mut self, range: RangeId) {
+    /// Registers a new replica with the current batch and the next tick.
+    pub(crate) fn register_replica(&mut self, shard: ShardId) {
         // The new replica may have replaced one that was already touched.
-        self.touched.retain(|touched| *touched != range);
-        self.touch(range);
-        self.add_to_shard(range);
+        self.touched.retain(|touched| *touched != shard);
+        if self.touch(shard).is_some_and(|replica| replica.freeze().is_some()) {
+            self.frozen.entry(shard).or_default();
+        }
     }
 
-    /// Publishes a range's current leader and lease.
-    pub(crate) fn leadership_changed(&mut self, inner: &StoreInner, range: RangeId) {
-        self.update_led_set(range);
-        self.idle_sets.clear();
-        self.progress_cache.clear();
-        // The range may now need a leadership transfer or an election.
+    /// Publishes a shard's current leader and lease.
+    pub(crate) fn leadership_changed(&mut self, inner: &StoreInner, shard: ShardId) {
+        // The shard may now need a leadership transfer or an election.
         inner.cluster.wake_ticker();
-        inner.publish_leadership(range, self.replicas.get(&range));
+        inner.publish_leadership(shard, self.replicas.get(&shard));
     }
 
     /// Runs one group commit. Steps Raft with `work`, then persists, applies and replies until Raft
@@ -652,8 +567,11 @@ impl RaftLoop {
         self.log.live().read_back.store(0, Ordering::Relaxed);
         for work in work.drain(..) {
             match work {
-                WorkItem::Propose { range, lease, payload, effects, reply } => {
-                    self.queue_proposal(inner, (range, lease), payload, effects, reply, now);
+                WorkItem::Propose { shard, lease, payload, effects, reply } => {
+                    match self.leased_replica(inner, shard, lease, now) {
+                        Ok(replica) => replica.queue_proposal(payload, effects, reply),
+                        Err(refusal) => reply.send(Err(refusal)),
+                    }
                 }
                 WorkItem::RaiseBound { reply } => {
                     raise_bound = true;
@@ -665,63 +583,45 @@ impl RaftLoop {
                     self.removals.extend(&self.pending_removal);
                     self.batch_replies.push(reply);
                 }
-                WorkItem::ChangeReplicas { range, change, reply } => {
-                    let checked = self.check_shard_lease(inner, range, now);
+                WorkItem::ChangeReplicas { shard, change, reply } => {
                     let liveness = inner.cluster.liveness.read();
-                    let refused = match self.touch(range) {
-                        Some(replica) => match checked {
-                            Ok(()) => replica.propose_change(&change, &liveness, now, Some(reply)).err(),
-                            Err(refusal) => Some((refusal, Some(reply))),
-                        },
-                        None => Some((format!("no range {range} in this store"), Some(reply))),
+                    let refused = match self.touch(shard) {
+                        Some(replica) => replica.propose_change(&change, &liveness, now, Some(reply)).err(),
+                        None => Some((format!("no shard {shard} in this store"), Some(reply))),
                     };
                     if let Some((reason, Some(reply))) = refused {
                         reply.send(Err(ProposeError::Unavailable(reason)));
                     }
                 }
-                WorkItem::Split { range, at, split_reason, new_shard, blocks, reply } => {
-                    self.split(inner, (range, at, split_reason, new_shard), blocks, reply, now);
+                WorkItem::ChangeBoundary { shard, lease, key, request, reply } => {
+                    self.change_boundary(inner, (shard, lease), (key, request), reply, now);
                 }
-                WorkItem::Merge { left, right, lease, is_manual, reply } => {
-                    self.merge(inner, (left, right, is_manual), lease, reply, now);
+                WorkItem::Split { shard, lease, request, reply } => {
+                    self.split(inner, (shard, lease), &request, reply, now);
                 }
-                WorkItem::SetSplitReason { range, split_reason, reply } => {
-                    self.set_split_reason(inner, (range, split_reason), reply, now)
+                WorkItem::Freeze { shard, lease, target, reply } => {
+                    self.freeze(inner, (shard, lease), target, reply, now);
                 }
-                WorkItem::Reassign { reassignment, reply } => {
-                    self.reassign_ranges(inner, &reassignment, reply, now)
-                }
-                WorkItem::TakeStatsDeltas { lease_range, result, reply } => {
-                    *result.lock() = self.take_stats_deltas(lease_range);
+                WorkItem::Inspect { shard, read, reply } => {
+                    if let Some(replica) = self.replicas.get_mut(&shard) {
+                        read(inner, replica);
+                    }
                     reply.send(Ok(Applied { index: 0 }));
                 }
-                WorkItem::GetProgress { range, shard, result: seen, reply } => {
-                    let now = inner.read_clocks();
-                    *seen.lock() = if shard {
-                        self.shard_progress(inner, range)
-                    } else {
-                        self.replicas.get(&range).and_then(|replica| replica.progress(now))
-                    };
-                    reply.send(Ok(Applied { index: 0 }));
-                }
-                WorkItem::FindGcCandidates { lease_range, lease, target, result, reply } => {
-                    *result.lock() = self.gc_candidates(&*inner.engine, lease_range, lease.start, target)?;
-                    reply.send(Ok(Applied { index: 0 }));
-                }
-                WorkItem::SnapshotSent { range, replica, snapshot, staged } => {
+                WorkItem::SnapshotSent { shard, replica, snapshot, staged } => {
                     if staged {
                         inner.metrics.snapshots_sent.inc();
                     }
-                    if let Some(of) = self.touch(range) {
+                    if let Some(of) = self.touch(shard) {
                         of.on_snapshot_sent(replica, *snapshot, staged, inner.read_clocks());
                     }
                 }
-                WorkItem::CloseTimestamp { lease_range, upto, reply } => {
-                    self.close_timestamp(inner, lease_range, upto);
+                WorkItem::CloseTimestamp { shard, upto, reply } => {
+                    self.close_timestamp(inner, shard, upto);
                     reply.send(Ok(Applied { index: 0 }));
                 }
-                WorkItem::TransferLeadership { range, to, reply } => {
-                    reply.send(match self.transfer_leadership(inner, range, to) {
+                WorkItem::TransferLeadership { shard, to, reply } => {
+                    reply.send(match self.transfer_leadership(inner, shard, to) {
                         Ok(()) => Ok(Applied { index: 0 }),
                         Err(reason) => Err(ProposeError::Unavailable(reason)),
                     })
@@ -732,8 +632,8 @@ impl RaftLoop {
                 WorkItem::SendBatchedAppends => {}
             }
         }
-        for range in &self.touched {
-            if self.replicas.get_mut(range).is_some_and(Replica::step_queued) {
+        for shard in &self.touched {
+            if self.replicas.get_mut(shard).is_some_and(Replica::step_queued) {
                 // A tick retransmits any appends that get lost.
                 inner.cluster.wake_ticker();
             }
@@ -741,13 +641,13 @@ impl RaftLoop {
         // Another record may have raised the bound since the request.
         raise_bound &= inner.bound_is_near();
         let merged =
-            self.merged_logs.iter().filter(|(_, ended)| ended.is_flushed(&points)).map(|(range, _)| *range);
-        truncations.merged_ranges =
-            merged.map(|range| (range, inner.snapshot_queue.next_number(inner.hlc.reading().0))).collect();
+            self.merged_logs.iter().filter(|(_, ended)| ended.is_flushed(&points)).map(|(shard, _)| *shard);
+        truncations.merged_shards =
+            merged.map(|shard| (shard, inner.snapshot_queue.next_number(inner.hlc.reading().0))).collect();
         let oldest = self.log.position().segment.saturating_sub(SEGMENTS_FOR_FOLLOWERS);
-        for (range, flushed) in points {
-            let Some(replica) = self.replicas.get(&range) else { continue };
-            let pending = self.markers.get(&range).map(|marker| (range, marker.number()));
+        for (shard, flushed) in points {
+            let Some(replica) = self.replicas.get(&shard) else { continue };
+            let pending = self.markers.get(&shard).map(|marker| (shard, marker.number()));
             if pending.is_some_and(|marker| !truncations.ended_markers.contains(&marker)) {
                 // While the redo marker is open, recovery restarts from the snapshot and needs
                 // these entries.
@@ -757,7 +657,7 @@ impl RaftLoop {
             if index > replica.raw.store().truncated().0
                 && let Some(term) = replica.raw.store().term_of(index)
             {
-                truncations.points.push((range, index, term));
+                truncations.points.push((shard, index, term));
             }
         }
         let truncates = !truncations.is_empty();
@@ -769,11 +669,10 @@ impl RaftLoop {
                 // not restore what this record truncated.
                 self.apply_truncations(inner, &std::mem::take(&mut truncations))?;
             }
-            if self.advance_merges(inner)? || self.process_unrouted(inner).await? {
-                continue;
-            }
-            if std::mem::take(&mut self.shard_leader_changed) {
-                self.tick(inner, TickScope::All)?;
+            if self.advance_merges(inner)?
+                || self.advance_freezes(inner)
+                || self.process_unrouted(inner).await?
+            {
                 continue;
             }
             match self.propose_leases(inner)? {
@@ -795,21 +694,14 @@ impl RaftLoop {
             while self.step_ready(inner, false, &Truncations::default()).await? {}
         }
         self.start_snapshots(inner)?;
-        if !self.touched.is_empty() || truncates {
-            self.progress_cache.clear();
-        }
-        self.touched.retain(|range| {
-            let Some(replica) = self.replicas.get_mut(range) else { return false };
-            self.sweep_schedule.insert((0, *range));
-            if let Some(idle_set) = self.idle_sets.get_mut(&replica.lease_range()) {
-                idle_set.mark_active(*range);
-            }
+        self.touched.retain(|shard| {
+            let Some(replica) = self.replicas.get_mut(shard) else { return false };
+            self.sweep_schedule.insert((0, *shard));
             if let Some(upto) = replica.take_closed_timestamp() {
-                inner.closed_timestamps.close(*range, upto);
+                inner.closed_timestamps.close(*shard, upto);
             }
-            // A replica that is still waiting for a lease timestamp stays in the next batch,
-            // because only lease ranges are checked in every batch.
-            replica.is_touched = replica.wants_lease() && !replica.is_lease_range();
+            // A leader that cannot propose its lease yet stays in the next batch.
+            replica.is_touched = replica.wants_lease();
             replica.is_touched
         });
         if !self.touched.is_empty() {
@@ -827,42 +719,43 @@ impl RaftLoop {
         Ok(())
     }
 
-    /// Proposes leases for new leaders. Lease ranges go last ([`crate::lease::colocation`]).
+    /// Starts transferring a shard's leadership to the store `to`.
+    pub(crate) fn transfer_leadership(
+        &mut self,
+        inner: &StoreInner,
+        shard: ShardId,
+        to: NodeId,
+    ) -> Result<(), String> {
+        // Under load, a follower outside the fastest quorum always lags. Promote it so that a retry
+        // succeeds.
+        self.ranking.prefer(to);
+        self.batched_appends.entry(to).or_default().expedite();
+        let replica = self.touch(shard).ok_or_else(|| format!("no shard {shard} in this store"))?;
+        replica.transfer_leadership(to, inner.read_clocks())?;
+        self.leadership_changed(inner, shard);
+        Ok(())
+    }
+
+    /// Proposes leases for leaders that have none.
     fn propose_leases(&mut self, inner: &StoreInner) -> Result<LeaseProposals> {
         let mut outcome = LeaseProposals::NoneWanted;
-        let touched = self.touched.len();
-        for at in 0..touched + self.shards.len() {
-            let is_lease_range = at >= touched;
-            let range = if is_lease_range { self.shards[at - touched].lease_range } else { self.touched[at] };
-            let wants =
-                |replica: &&Replica| replica.wants_lease() && replica.is_lease_range() == is_lease_range;
-            let Some(replica) = self.replicas.get(&range).filter(wants) else { continue };
-            // The conditions for the lease may become true without any message, so keep ticking.
+        for shard in &self.touched {
+            let wants = |replica: &&Replica| replica.wants_lease() && !self.must_stay_frozen(replica);
+            let Some(replica) = self.replicas.get(shard).filter(wants) else { continue };
+            // A tick retransmits the entry if it gets lost.
             inner.cluster.wake_ticker();
-            // The range's keys may have been read up to this timestamp before it had a lease; see
-            // the splits in [`crate::replica`].
+            // Another shard may have served some of the keys up to this timestamp.
             inner.hlc.observe(replica.lease_floor());
-            let may_propose = |raft_loop: &RaftLoop, at| {
-                !is_lease_range || raft_loop.holds_all_member_leases(inner, range, at)
-            };
-            if !may_propose(self, inner.hlc.reading()) {
-                continue;
-            }
             let Some(start) = inner.hlc.try_now() else { return Ok(LeaseProposals::NeedBound) };
-            if may_propose(self, start) {
-                let replica = self.touch(range).expect("the replica exists");
-                if is_lease_range {
-                    replica.propose_lease_spans(&inner.ranges())?;
-                }
-                replica.propose_lease(start)?;
-                inner.metrics.leases.inc();
-                outcome = LeaseProposals::Proposed;
-            }
+            self.replicas.get_mut(shard).expect("the replica exists").propose_lease(start)?;
+            inner.metrics.leases.inc();
+            self.awake.insert(*shard);
+            outcome = LeaseProposals::Proposed;
         }
         Ok(outcome)
     }
 
-    /// Handles the raft-rs `Ready` of all touched ranges with one log record. Returns false if
+    /// Handles the raft-rs `Ready` of all touched shards with one log record. Returns false if
     /// there was nothing to do.
     async fn step_ready(
         &mut self,
@@ -871,33 +764,33 @@ impl RaftLoop {
         truncations: &Truncations,
     ) -> Result<bool> {
         let mut must_write = forced;
-        let mut ready: Vec<(RangeId, raft::Ready, Vec<Entry>, Option<HardState>)> = Vec::new();
+        let mut ready: Vec<(ShardId, raft::Ready, Vec<Entry>, Option<HardState>)> = Vec::new();
         let mut messages = Vec::new();
         self.record.clear();
-        for range in &self.split_parents {
-            let log = self.replicas.get(range).map(|replica| replica.raw.store());
-            if let Some(log) = log.or_else(|| self.merged_logs.get(range).map(|ended| &ended.log)) {
-                self.record.hard_state(*range, log.hard_state());
+        for shard in &self.split_parents {
+            let log = self.replicas.get(shard).map(|replica| replica.raw.store());
+            if let Some(log) = log.or_else(|| self.merged_logs.get(shard).map(|ended| &ended.log)) {
+                self.record.hard_state(*shard, log.hard_state());
             }
         }
-        for range in &self.touched {
-            let Some(replica) = self.replicas.get_mut(range).filter(|replica| replica.raw.has_ready()) else {
+        for shard in &self.touched {
+            let Some(replica) = self.replicas.get_mut(shard).filter(|replica| replica.raw.has_ready()) else {
                 continue;
             };
             let mut rd = replica.raw.ready();
             // A leader's messages go out before its own sync, so that followers write in parallel.
             if !rd.messages().is_empty() {
-                messages.push((*range, rd.take_messages()));
+                messages.push((*shard, rd.take_messages()));
             }
             let entries = rd.take_entries();
             for entry in &entries {
-                self.record.entry(*range, entry);
+                self.record.entry(*shard, entry);
             }
             // Persist the commit index with the entries. A replica that has the entry leaving a
             // joint configuration must know after a restart that the entry entering it is
             // committed. Otherwise it could be elected by the old voters, who may no longer count.
             let written = replica.raw.store().hard_state();
-            // A range created by a split starts in a term without an election, so it has no hard
+            // A shard created by a split starts in a term without an election, so it has no hard
             // state yet.
             let is_new = written.term == 0;
             let has_others =
@@ -906,64 +799,64 @@ impl RaftLoop {
                 !entries.is_empty() && (has_others || is_new) && *written != replica.raw.raft.hard_state();
             let recorded = rd.hs().cloned().or_else(|| commits.then(|| replica.raw.raft.hard_state()));
             if let Some(state) = &recorded {
-                self.record.hard_state(*range, state);
+                self.record.hard_state(*shard, state);
             }
             assert!(rd.snapshot().is_empty(), "snapshots are installed before raft-rs sees them");
             must_write |= rd.must_sync();
-            ready.push((*range, rd, entries, recorded));
+            ready.push((*shard, rd, entries, recorded));
         }
         if ready.is_empty() && !forced {
             return Ok(false);
         }
         if forced {
-            for (range, index, term) in &truncations.points {
-                self.record.truncation(*range, *index, *term);
+            for (shard, index, term) in &truncations.points {
+                self.record.truncation(*shard, *index, *term);
             }
-            for (range, number) in &truncations.ended_markers {
-                self.record.marker_end(*range, *number);
+            for (shard, number) in &truncations.ended_markers {
+                self.record.marker_end(*shard, *number);
             }
-            for (range, number) in &truncations.merged_ranges {
-                // A removal marker makes recovery discard the range's log.
-                self.record.marker(*range, &RedoMarker::Remove { number: *number });
-                self.record.marker_end(*range, *number);
+            for (shard, number) in &truncations.merged_shards {
+                // A removal marker makes recovery discard the shard's log.
+                self.record.marker(*shard, &RedoMarker::Remove { number: *number });
+                self.record.marker_end(*shard, *number);
             }
         }
-        for (range, messages) in messages {
-            self.queue_messages(inner, range, messages);
+        for (shard, messages) in messages {
+            self.queue_messages(inner, shard, messages);
         }
         self.send(inner);
         // End an open redo marker before logging a split. Recovery would otherwise go back to the
-        // snapshot and find ranges that were split off since.
+        // snapshot and find shards that were split off since.
         let splits =
             |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_split(&entry.data);
         let mut ended_markers = Vec::new();
-        for (range, _, entries, _) in &ready {
-            if let Some(marker) = self.markers.get(range).filter(|_| entries.iter().any(splits)) {
+        for (shard, _, entries, _) in &ready {
+            if let Some(marker) = self.markers.get(shard).filter(|_| entries.iter().any(splits)) {
                 flush_engine(&*inner.env.runtime, &inner.engine).await?;
-                self.record.marker_end(*range, marker.number());
-                ended_markers.push((*range, marker.number()));
+                self.record.marker_end(*shard, marker.number());
+                ended_markers.push((*shard, marker.number()));
             }
         }
         let position = if must_write {
             let position = self.write(inner).await?;
             ended_markers
                 .into_iter()
-                .try_for_each(|(range, number)| self.end_marker(inner, range, number))?;
+                .try_for_each(|(shard, number)| self.end_marker(inner, shard, number))?;
             self.split_parents.clear();
             position
         } else {
             self.log.position()
         };
-        if let [(range, rd, entries, _)] = &ready[..]
+        if let [(shard, rd, entries, _)] = &ready[..]
             && let [entry] = &entries[..]
             && rd.committed_entries().is_empty()
-            && self.replicas[range].notify_if_committed(entry)
+            && self.replicas[shard].notify_if_committed(entry)
         {
             yield_to_caller().await;
         }
-        let mut new_ranges: Vec<(RangeId, Vec<NewRange>)> = Vec::new();
-        for (range, mut rd, entries, recorded) in ready {
-            let replica = self.replicas.get_mut(&range).expect("the ready replica exists");
+        let mut new_shards: Vec<(ShardId, Vec<NewShard>)> = Vec::new();
+        for (shard, mut rd, entries, recorded) in ready {
+            let replica = self.replicas.get_mut(&shard).expect("the ready replica exists");
             let store = replica.raw.mut_store();
             store.append(entries, position);
             if must_write && let Some(state) = recorded {
@@ -974,82 +867,79 @@ impl RaftLoop {
             let mut messages = rd.take_persisted_messages();
             let mut light = replica.raw.advance_append(rd);
             messages.extend(light.take_messages());
-            // The shard's other ranges, if any, must follow the new leader.
-            self.shard_leader_changed |= soft_state_changed && replica.is_lease_range() && inner.is_split();
             let mut stats = ApplyStats { lease_changed: soft_state_changed, ..ApplyStats::default() };
             for committed in [earlier, light.take_committed_entries()] {
                 stats += replica.apply(&*inner.engine, &committed, &inner.hlc)?;
             }
-            self.after_apply(inner, range, stats, &mut new_ranges);
+            self.after_apply(inner, shard, stats, &mut new_shards);
             if !messages.is_empty() {
-                self.queue_messages(inner, range, messages);
+                self.queue_messages(inner, shard, messages);
             }
         }
-        self.end_step(inner, new_ranges)?;
+        self.end_step(inner, new_shards)?;
         self.send(inner);
         inner.maybe_flush();
         Ok(true)
     }
 
-    /// Publishes the results of applying a range's entries. Adds ranges created by splits to
-    /// `new_ranges`.
+    /// Publishes the results of applying a shard's entries. Adds shards created by splits to
+    /// `new_shards`.
     pub(crate) fn after_apply(
         &mut self,
         inner: &StoreInner,
-        range: RangeId,
+        shard: ShardId,
         stats: ApplyStats,
-        new_ranges: &mut Vec<(RangeId, Vec<NewRange>)>,
+        new_shards: &mut Vec<(ShardId, Vec<NewShard>)>,
     ) {
         inner.stats.commits.fetch_add(stats.entries, Ordering::Relaxed);
         inner.flush.keys.fetch_add(stats.keys, Ordering::Relaxed);
         inner.flush.engine_bytes.fetch_add(stats.bytes, Ordering::Relaxed);
-        if stats.shard_changed {
-            self.on_range_reassigned(inner, range);
-            self.shard_leader_changed = true;
-        }
-        let replica = self.replicas.get_mut(&range).expect("the applied replica exists");
+        let replica = self.replicas.get_mut(&shard).expect("the applied replica exists");
         if replica.has_pending_merge() {
-            self.to_merge.insert(range);
+            self.to_merge.insert(shard);
         }
-        let new = replica.take_new_ranges();
+        if replica.freeze().is_some() {
+            self.frozen.entry(shard).or_default();
+        }
+        let new = replica.take_new_shards();
         if stats.members_changed {
             self.deferred_replies.extend(replica.take_deferred_replies());
             for (departed, store) in replica.finish_membership_change(&inner.cluster.liveness.read()) {
-                let notice = RangeMessage::removed(range, departed);
+                let notice = ShardMessage::removed(shard, departed);
                 self.outgoing.entry(store).or_default().push(notice);
             }
-            // Publish both sides of a split atomically, so that no reader sees a key in two ranges
+            // Publish both sides of a split atomically, so that no reader sees a key in two shards
             // or in none.
             let parts = new.iter().map(|part| Arc::new(part.descriptor.clone()));
             let parts = parts.chain([Arc::clone(replica.descriptor())]);
-            inner.publish_descriptors(parts.map(|part| (part.range, Some(part))));
+            inner.publish_descriptors(parts.map(|part| (part.shard, Some(part))));
             if !replica.is_member() {
-                self.removals.push(range);
+                self.removals.push(shard);
             }
         }
         if !new.is_empty() {
-            new_ranges.push((range, new));
+            new_shards.push((shard, new));
         }
         if stats.lease_changed || stats.members_changed {
             if let Some((_, fortification)) = replica.leadership() {
                 fortification.update(&inner.cluster.liveness.read());
             }
-            self.leadership_changed(inner, range);
+            self.leadership_changed(inner, shard);
         }
     }
 
-    /// Finishes a step after [`RaftLoop::after_apply`] has run for all ranges. Starts the replicas
-    /// created by splits, which are grouped by parent range. All descriptors are then published, so
+    /// Finishes a step after [`RaftLoop::after_apply`] has run for all shards. Starts the replicas
+    /// created by splits, which are grouped by parent shard. All descriptors are then published, so
     /// it replies to the callers that changed them.
     pub(crate) fn end_step(
         &mut self,
         inner: &StoreInner,
-        new_ranges: Vec<(RangeId, Vec<NewRange>)>,
+        new_shards: Vec<(ShardId, Vec<NewShard>)>,
     ) -> Result<()> {
-        for (replica, new_ranges) in &new_ranges {
-            new_ranges
+        for (replica, new_shards) in &new_shards {
+            new_shards
                 .iter()
-                .try_for_each(|new_ranges| self.start_split_range(inner, *replica, new_ranges))?;
+                .try_for_each(|new_shards| self.start_split_shard(inner, *replica, new_shards))?;
         }
         for (reply, applied) in self.deferred_replies.drain(..) {
             reply.send(Ok(applied));
@@ -1093,59 +983,59 @@ impl RaftLoop {
     fn checkpoint(&self, inner: &StoreInner) -> RecordWriter {
         let mut record = RecordWriter::default();
         record.clear();
-        for (range, marker) in &self.markers {
-            record.marker(*range, marker);
+        for (shard, marker) in &self.markers {
+            record.marker(*shard, marker);
         }
-        let logs = self.replicas.iter().map(|(range, replica)| (range, replica.raw.store()));
-        for (range, store) in logs.chain(self.merged_logs.iter().map(|(range, ended)| (range, &ended.log))) {
-            record.hard_state(*range, store.hard_state());
+        let logs = self.replicas.iter().map(|(shard, replica)| (shard, replica.raw.store()));
+        for (shard, store) in logs.chain(self.merged_logs.iter().map(|(shard, ended)| (shard, &ended.log))) {
+            record.hard_state(*shard, store.hard_state());
             let (index, term) = store.truncated();
-            record.truncation(*range, index, term);
-            record.last_entry(*range, store.last());
+            record.truncation(*shard, index, term);
+            record.last_entry(*shard, store.last());
         }
-        for (range, log) in &self.uninitialized {
-            record.hard_state(*range, log.hard_state());
+        for (shard, log) in &self.uninitialized {
+            record.hard_state(*shard, log.hard_state());
         }
         record.hlc_bound(inner.hlc.bound());
         record
     }
 
-    /// Drops truncated entries, finished redo markers and merged ranges' logs. The truncation
+    /// Drops truncated entries, finished redo markers and merged shards' logs. The truncation
     /// record must be durable.
     fn apply_truncations(&mut self, inner: &StoreInner, truncations: &Truncations) -> Result<()> {
-        for (range, number) in &truncations.ended_markers {
-            self.end_marker(inner, *range, *number)?;
+        for (shard, number) in &truncations.ended_markers {
+            self.end_marker(inner, *shard, *number)?;
         }
-        for (range, index, _) in &truncations.points {
-            if let Some(replica) = self.replicas.get_mut(range) {
+        for (shard, index, _) in &truncations.points {
+            if let Some(replica) = self.replicas.get_mut(shard) {
                 replica.raw.mut_store().truncate(*index);
             }
         }
-        for (range, _) in &truncations.merged_ranges {
-            self.merged_logs.remove(range);
+        for (shard, _) in &truncations.merged_shards {
+            self.merged_logs.remove(shard);
         }
         Ok(())
     }
 
     /// Rewrites unapplied entries from segments before `oldest` at the end of the log. Otherwise a
-    /// range without a quorum would pin every segment that other ranges write. Returns false if
+    /// shard without a quorum would pin every segment that other shards write. Returns false if
     /// there are none.
     ///
     /// Recovery treats the first rewritten entry as replacing all later ones, so all entries of a
-    /// range must go into one record.
+    /// shard must go into one record.
     async fn rewrite_stranded_entries(&mut self, inner: &StoreInner, oldest: u64) -> Result<bool> {
-        let mut rewritten: Vec<(RangeId, Vec<Entry>)> = Vec::new();
+        let mut rewritten: Vec<(ShardId, Vec<Entry>)> = Vec::new();
         self.record.clear();
-        for (range, replica) in &self.replicas {
+        for (shard, replica) in &self.replicas {
             let Some(entries) = replica.raw.store().stranded_before(oldest, MAX_REWRITE_BYTES) else {
                 continue;
             };
             for entry in &entries {
-                self.record.entry(*range, entry);
+                self.record.entry(*shard, entry);
             }
-            rewritten.push((*range, entries));
+            rewritten.push((*shard, entries));
             if self.record.len() >= MAX_BATCH_BYTES as u64 {
-                // The next truncation handles the remaining ranges.
+                // The next truncation handles the remaining shards.
                 break;
             }
         }
@@ -1153,9 +1043,9 @@ impl RaftLoop {
             return Ok(false);
         }
         let position = self.write(inner).await?;
-        for (range, entries) in rewritten {
+        for (shard, entries) in rewritten {
             self.replicas
-                .get_mut(&range)
+                .get_mut(&shard)
                 .expect("the replica exists")
                 .raw
                 .mut_store()
@@ -1168,7 +1058,7 @@ impl RaftLoop {
     async fn recycle_segments(&mut self, inner: &StoreInner) -> Result<()> {
         let logs = self.replicas.values().map(|replica| replica.raw.store());
         let logs = logs.chain(self.merged_logs.values().map(|ended| &ended.log));
-        let oldest = logs.filter_map(RangeLog::oldest_segment).min();
+        let oldest = logs.filter_map(ShardLog::oldest_segment).min();
         inner.cluster.sync_started(inner.env.clock.monotonic_nanos());
         self.log.release(oldest.unwrap_or(u64::MAX)).await?;
         inner.cluster.sync_ended();

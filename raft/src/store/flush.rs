@@ -27,8 +27,8 @@ use cairn_kv::{Error, Result, injected, local_keys};
 use parking_lot::Mutex;
 
 use super::driver::WorkItem;
-use crate::RangeId;
-use crate::command::{decode_descriptor, decode_range_state};
+use crate::ShardId;
+use crate::command::{decode_descriptor, decode_shard_state};
 use crate::store::{StoreError, StoreInner};
 
 /// Counters and state that decide when to flush.
@@ -43,8 +43,8 @@ pub(crate) struct FlushState {
     pub(crate) engine_bytes: AtomicU64,
     /// Value of `engine_bytes` at the last memtable size check.
     memory_checked_at: AtomicU64,
-    /// `(range, number)` of redo markers whose engine work is complete. The next flush ends them.
-    pub(crate) completed_markers: Mutex<Vec<(RangeId, u64)>>,
+    /// `(shard, number)` of redo markers whose engine work is complete. The next flush ends them.
+    pub(crate) completed_markers: Mutex<Vec<(ShardId, u64)>>,
     /// True while a background flush is running.
     running: AtomicBool,
     /// Serializes flushes.
@@ -184,36 +184,41 @@ impl StoreInner {
 
     async fn truncate(
         self: &Arc<Self>,
-        points: Vec<(RangeId, u64)>,
-        ended: Vec<(RangeId, u64)>,
+        points: Vec<(ShardId, u64)>,
+        ended: Vec<(ShardId, u64)>,
     ) -> Result<(), StoreError> {
         let result = self.submit(|reply| WorkItem::Truncate { points, ended, reply }).await;
         result.map(|_| ()).map_err(|e| StoreError::Kv(Error::Io(e.to_string())))
     }
 }
 
-/// Reads the bounds and thresholds of all ranges with one iterator. They must be consistent, or
-/// keys that a range has split off could be collected under thresholds that it raised afterwards.
+/// Reads the bounds and thresholds of all shards with one iterator. They must be consistent, or
+/// keys that a shard has split off could be collected under thresholds that it raised afterwards.
 pub(crate) fn filter_thresholds(engine: &dyn Engine) -> Result<FilterThresholds> {
-    let (descriptors, thresholds) = (local_keys::range_descriptor_prefix(), local_keys::thresholds_prefix());
+    let (descriptors, thresholds) = (local_keys::shard_descriptor_prefix(), local_keys::thresholds_prefix());
     let mut iter = engine.iter(Cf::Local, &descriptors, &prefix_end(&thresholds))?;
-    let mut ranges = Vec::new();
+    let mut shards = Vec::new();
     iter.seek(&descriptors);
     while let Some((_, value)) = iter.entry().filter(|(key, _)| key.starts_with(&descriptors)) {
         let descriptor = decode_descriptor(value)?;
-        ranges.push((descriptor.start, descriptor.end, Thresholds::default()));
+        shards.push((descriptor.start.clone(), descriptor.spans(), Thresholds::default()));
         iter.next();
     }
     iter.seek(&thresholds);
     while let Some((key, value)) = iter.entry() {
         let first = local_keys::parse_thresholds(key)?;
-        if let Ok(at) = ranges.binary_search_by(|(start, ..)| start.cmp(&first)) {
-            ranges[at].2 = local_keys::parse_thresholds_value(value)?;
+        if let Ok(at) = shards.binary_search_by(|(start, ..)| start.cmp(&first)) {
+            shards[at].2 = local_keys::parse_thresholds_value(value)?;
         }
         iter.next();
     }
     iter.status()?;
-    Ok(FilterThresholds::new(ranges))
+    let spans = shards
+        .into_iter()
+        .flat_map(|(_, spans, of)| spans.into_iter().map(move |(start, end)| (start, end, of)));
+    let mut spans: Vec<_> = spans.collect();
+    spans.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(FilterThresholds::new(spans))
 }
 
 /// Flushes the engine on a blocking thread.
@@ -222,22 +227,22 @@ pub(crate) async fn flush_engine(runtime: &dyn Runtime, engine: &SharedEngine) -
     env::blocking(runtime, "flush", move || engine.flush()).await
 }
 
-/// Returns the applied index of every range, from either the current or the flushed state.
-pub(crate) fn read_applied(engine: &dyn Engine, flushed: bool) -> Result<Vec<(RangeId, u64)>> {
+/// Returns the applied index of every shard, from either the current or the flushed state.
+pub(crate) fn read_applied(engine: &dyn Engine, flushed: bool) -> Result<Vec<(ShardId, u64)>> {
     let mut applied = Vec::new();
-    let prefix = local_keys::range_state_prefix();
+    let prefix = local_keys::shard_state_prefix();
     let mut iter = engine.iter(Cf::Local, &prefix, &prefix_end(&prefix))?;
     iter.seek_to_first();
     let mut value = Vec::new();
     while iter.valid() {
-        let range = local_keys::parse_range_state(iter.key())?;
+        let shard = local_keys::parse_shard_state(iter.key())?;
         let found = if flushed {
             engine.get_flushed(Cf::Local, iter.key(), &mut value)?
         } else {
             engine.get(Cf::Local, iter.key(), &mut value)?
         };
         if found {
-            applied.push((range, decode_range_state(range, &value)?.index));
+            applied.push((shard, decode_shard_state(shard, &value)?.index));
         }
         iter.next();
     }

@@ -1,10 +1,10 @@
 //! Message handling and ticks in the Raft loop.
 //!
-//! Incoming messages are routed to replicas. Messages for a range without a local replica are
-//! answered on its behalf, or deferred until a split creates it. Ticks visit only the ranges that
+//! Incoming messages are routed to replicas. Messages for a shard without a local replica are
+//! answered on its behalf, or deferred until a split creates it. Ticks visit only the shards that
 //! may have work. Outgoing messages are grouped into frames per store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use cairn_kv::env::{Channel, NodeId};
@@ -13,39 +13,39 @@ use prost::Message as _;
 use raft::eraftpb::{self, Entry, EntryType, MessageType};
 
 use super::driver::RaftLoop;
-use crate::RangeId;
+use crate::ShardId;
 use crate::command::is_command;
 use crate::liveness::{ClockReading, StoreLiveness};
-use crate::message::{FRAME_BYTES, RaftFrame, RangeMessage};
+use crate::message::{FRAME_BYTES, RaftFrame, ShardMessage};
+use crate::replica::ReceivedMessage;
 use crate::replica::append_batching::AppendBatch;
-use crate::replica::{CampaignPriority, ReceivedMessage};
 use crate::store::StoreInner;
 
 /// How long a deferred message waits for its replica. An active candidate or leader will have sent
 /// another by then.
 const DEFER_TIMEOUT_NANOS: u64 = 2_000_000_000;
 
-/// Larger messages are not deferred, because there may be very many ranges.
+/// Larger messages are not deferred, because there may be very many shards.
 const MAX_DEFERRED_BYTES: usize = 4 << 10;
 
 /// A received message with its origin, in a form that can be deferred until its replica exists.
 pub(crate) struct InboundMessage {
     from: NodeId,
     incarnation: u64,
-    message: RangeMessage,
+    message: ShardMessage,
     /// Monotonic arrival time.
     arrived_nanos: u64,
 }
 
-/// The set of ranges that a tick visits.
+/// The set of shards that a tick visits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TickScope {
-    /// Ranges that have pending work.
+    /// Shards that have pending work.
     Awake,
-    /// A sweep. Also visits ranges that had activity since the last sweep or whose timer has
+    /// A sweep. Also visits shards that had activity since the last sweep or whose timer has
     /// expired ([`crate::replica::Replica::next_sweep`]).
     Due,
-    /// A sweep of all ranges, after support has begun or ended or a lease range has changed leader.
+    /// A sweep of all shards, after support has begun or ended.
     All,
 }
 
@@ -70,19 +70,16 @@ impl RaftLoop {
         inbound: InboundMessage,
     ) -> Result<()> {
         let InboundMessage { from, incarnation, message: sent, .. } = &inbound;
-        let (from, range) = (*from, sent.range);
-        if self.is_being_merged(range) || self.pending_removal.contains(&range) {
+        let (from, shard) = (*from, sent.shard);
+        if self.pending_removal.contains(&shard) {
             return Ok(());
         }
         if sent.query_replica != 0 || sent.removed != 0 {
-            if let Some(idle_set) = self.idle_sets.get_mut(&range) {
-                idle_set.end_if_current(sent.idle_set);
-            }
-            self.receive_membership(inner, from, sent);
+            self.receive_membership(from, sent);
             return Ok(());
         }
         if sent.closed != 0 {
-            self.handle_closed_timestamp(inner, from, *incarnation, sent);
+            self.handle_closed_timestamp(inner, sent);
             return Ok(());
         }
         let message = match sent.message() {
@@ -102,16 +99,16 @@ impl RaftLoop {
             ReceivedMessage { from, incarnation: *incarnation, follow_epoch, min_follower_index, message };
         let message = &received.message;
         let is_snapshot = message.msg_type() == MessageType::MsgSnapshot;
-        let Some(replica) = self.touch(range) else {
-            if let Some(notice) = self.merge_notice(range, message.from) {
+        let Some(replica) = self.touch(shard) else {
+            if let Some(notice) = self.merge_notice(shard, message.from) {
                 self.outgoing.entry(from).or_default().push(notice);
                 return Ok(());
             }
-            if self.was_removed(range, message.to) {
+            if self.was_removed(shard, message.to) {
                 return Ok(());
             }
             if is_snapshot {
-                self.installs.push((range, received));
+                self.installs.push((shard, received));
             } else {
                 self.unrouted.push(inbound);
             }
@@ -120,16 +117,16 @@ impl RaftLoop {
         if message.to > replica.id() && !replica.is_leader() {
             // The message is for a newer replica on this store, so this one has been removed
             // without being told.
-            self.removals.push(range);
+            self.removals.push(shard);
         } else if replica.was_removed(message.from) {
-            let notice = RangeMessage::removed(range, message.from);
+            let notice = ShardMessage::removed(shard, message.from);
             self.outgoing.entry(from).or_default().push(notice);
         } else if is_snapshot
             && message.to == replica.id()
             && message.term >= replica.raw.raft.term
             && !replica.covers(message.get_snapshot())
         {
-            self.installs.push((range, received));
+            self.installs.push((shard, received));
         } else {
             if message.msg_type() == MessageType::MsgRequestPreVote {
                 // This replica may need to campaign itself.
@@ -139,7 +136,7 @@ impl RaftLoop {
             replica.receive(received, liveness, now)?;
             replica.sync_leadership(liveness);
             if is_append_response
-                && let Some(overtaken) = self.replicas[&range].overtaken_by(from, &self.ranking)
+                && let Some(overtaken) = self.replicas[&shard].overtaken_by(from, &self.ranking)
             {
                 self.ranking.demote(overtaken);
             }
@@ -156,10 +153,10 @@ impl RaftLoop {
         let votes = self.route_unrouted(inner)?;
         if !votes.is_empty() {
             let states: Vec<_> =
-                votes.iter().map(|(_, vote)| (vote.range, self.vote_without_replica(vote.range))).collect();
+                votes.iter().map(|(_, vote)| (vote.shard, self.vote_without_replica(vote.shard))).collect();
             let record = self.new_record();
-            for (range, state) in &states {
-                record.hard_state(*range, state);
+            for (shard, state) in &states {
+                record.hard_state(*shard, state);
             }
             self.write(inner).await?;
         }
@@ -171,52 +168,49 @@ impl RaftLoop {
 
     /// Delivers, answers or defers each unrouted message. Granted votes are returned with their
     /// destination stores instead, because they must be persisted first.
-    fn route_unrouted(&mut self, inner: &StoreInner) -> Result<Vec<(NodeId, RangeMessage)>> {
+    fn route_unrouted(&mut self, inner: &StoreInner) -> Result<Vec<(NodeId, ShardMessage)>> {
         let (inbound, mut votes) = (std::mem::take(&mut self.unrouted), Vec::new());
         let (liveness, now) = (inner.cluster.liveness.read(), inner.read_clocks());
         inner.hlc.observe(now.hlc);
         for inbound in inbound {
-            let (from, range) = (inbound.from, inbound.message.range);
-            if self.replicas.contains_key(&range) {
+            let (from, shard) = (inbound.from, inbound.message.shard);
+            if self.replicas.contains_key(&shard) {
                 self.handle_message(inner, (&liveness, now), inbound)?;
                 continue;
             }
-            // A local replica that still has the range's keys has not yet applied the split that
+            // A local replica that still has the shard's keys has not yet applied the split that
             // creates it (invariant `merge-after-freeze`).
             let start = &inbound.message.start;
             let awaits_split = !start.is_empty()
                 && inner.ranges().find(start).is_some()
                 && !injected!(inner.config.faults, overlapping_snapshots);
-            if let Some(other) =
-                inner.ranges().find(start).filter(|other| awaits_split && other.start == *start)
-            {
-                // A split never creates a range at an existing start key, so one of the two must
-                // have been merged away.
-                self.query_membership(other.range);
+            if let Some(other) = inner.ranges().find(start).filter(|_| awaits_split) {
+                // That replica may instead have been removed or merged away without knowing it.
+                self.query_membership(other.shard);
             }
             let Ok(message) = inbound.message.message() else { continue };
             if let Some(response) =
                 self.handle_vote_without_replica(inner, (&liveness, now), (from, &inbound.message), &message)
             {
-                let envelope = RangeMessage::new(range, 0, &response);
+                let envelope = ShardMessage::new(shard, 0, &response);
                 if message.msg_type() == MessageType::MsgRequestVote && !response.reject {
                     votes.push((from, envelope));
                 } else {
                     self.outgoing.entry(from).or_default().push(envelope);
                 }
             } else if message.msg_type() == MessageType::MsgRequestPreVote {
-                // The split may commit only once the sender leads the parent range. Defer the
+                // The split may commit only once the sender leads the parent shard. Defer the
                 // pre-vote, or after a chain of splits the sender would wait for another attempt in
-                // each range. A real vote is not requested at this stage.
-                self.deferred.insert((range, from), inbound);
+                // each shard. A real vote is not requested at this stage.
+                self.deferred.insert((shard, from), inbound);
             } else if let Some(response) =
-                respond_without_replica(&message, self.vote_without_replica(range).term)
+                respond_without_replica(&message, self.vote_without_replica(shard).term)
             {
                 if !awaits_split {
-                    self.outgoing.entry(from).or_default().push(RangeMessage::new(range, 0, &response));
+                    self.outgoing.entry(from).or_default().push(ShardMessage::new(shard, 0, &response));
                 } else if inbound.message.raft.len() <= MAX_DEFERRED_BYTES {
                     // Defer a leader's message too, or the leader would wait for its next tick.
-                    self.deferred.insert((range, from), inbound);
+                    self.deferred.insert((shard, from), inbound);
                 }
             }
         }
@@ -224,65 +218,51 @@ impl RaftLoop {
     }
 
     /// Handles a membership query or a removal notice.
-    fn receive_membership(&mut self, inner: &StoreInner, from: NodeId, envelope: &RangeMessage) {
-        let range = envelope.range;
+    fn receive_membership(&mut self, from: NodeId, envelope: &ShardMessage) {
+        let shard = envelope.shard;
         if envelope.query_replica != 0
-            && let Some(notice) = self.merge_notice(range, envelope.query_replica)
+            && let Some(notice) = self.merge_notice(shard, envelope.query_replica)
         {
             self.outgoing.entry(from).or_default().push(notice);
         }
-        let Some(replica) = self.replicas.get(&range) else { return };
+        let Some(replica) = self.replicas.get(&shard) else { return };
         if envelope.query_replica != 0 && replica.was_removed(envelope.query_replica) {
-            let notice = RangeMessage::removed(range, envelope.query_replica);
+            let notice = ShardMessage::removed(shard, envelope.query_replica);
             self.outgoing.entry(from).or_default().push(notice);
         }
         if envelope.removed != replica.id() {
             return;
         }
         if envelope.merged_into != 0 {
-            self.handle_merge_notice(inner, envelope);
+            self.handle_merge_notice(envelope);
         } else if !replica.is_leader() {
-            self.removals.push(range);
+            self.removals.push(shard);
         }
     }
 
-    /// Ticks the ranges selected by `scope`.
+    /// Ticks the shards selected by `scope`.
     pub(crate) fn tick(&mut self, inner: &StoreInner, scope: TickScope) -> Result<()> {
         let (liveness, now) = (inner.cluster.liveness.read(), inner.read_clocks());
-        let lease_ranges = self.shards.iter().filter_map(|shard| self.replicas.get(&shard.lease_range));
-        let leaders: BTreeMap<RangeId, Option<NodeId>> =
-            lease_ranges.map(|lease_range| (lease_range.range, lease_range.leader())).collect();
-        let mut ranges: BTreeSet<RangeId> = match scope {
+        let mut shards: BTreeSet<ShardId> = match scope {
             TickScope::All => self.replicas.keys().copied().collect(),
             TickScope::Awake | TickScope::Due => self.awake.clone(),
         };
         if scope != TickScope::Awake {
-            ranges.extend(&self.touched);
-            ranges.extend(
+            shards.extend(&self.touched);
+            shards.extend(
                 self.sweep_schedule
-                    .extract_if(..=(now.nanos, RangeId::MAX), |_| true)
-                    .map(|(_, range)| range),
+                    .extract_if(..=(now.nanos, ShardId::MAX), |_| true)
+                    .map(|(_, shard)| shard),
             );
         }
-        inner.stats.visits.fetch_add(ranges.len() as u64, Ordering::Relaxed);
-        if !ranges.is_empty() {
-            // A tick can drop finished snapshots without touching the range, so invalidate the
-            // cache here.
-            self.progress_cache.clear();
-        }
-        for range in ranges {
-            let Some(replica) = self.replicas.get_mut(&range) else {
-                self.awake.remove(&range);
+        inner.stats.visits.fetch_add(shards.len() as u64, Ordering::Relaxed);
+        for shard in shards {
+            let Some(replica) = self.replicas.get_mut(&shard) else {
+                self.awake.remove(&shard);
                 continue;
             };
-            let priority = match leaders.get(&replica.lease_range()) {
-                _ if replica.is_lease_range() => CampaignPriority::Normal,
-                Some(Some(leader)) if *leader == inner.identity.store => CampaignPriority::Immediate,
-                Some(None) => CampaignPriority::Deferred,
-                _ => CampaignPriority::Low,
-            };
             let (leader_timeout, random) = (inner.config.liveness.support, || inner.env.rng.next_u64());
-            let is_idle = replica.tick(&liveness, now, leader_timeout, self.sync_nanos, priority, random)?;
+            let is_idle = replica.tick(&liveness, now, leader_timeout, self.sync_nanos, random)?;
             replica.sync_leadership(&liveness);
             if replica.should_query_membership(now) {
                 // Also ask the stores in the newest cached descriptor. All of this replica's known
@@ -292,32 +272,31 @@ impl RaftLoop {
                 let mut stores: BTreeSet<NodeId> = replica.peers().collect();
                 stores.extend(newest.iter().flat_map(|newest| &newest.replicas).map(|other| other.store));
                 for store in stores.into_iter().filter(|store| *store != inner.identity.store) {
-                    let query = RangeMessage::membership_query(range, replica.id());
+                    let query = ShardMessage::membership_query(shard, replica.id());
                     self.outgoing.entry(store).or_default().push(query);
                 }
             }
             let lease_is_due = replica.take_needs_publish();
             if replica.raw.has_ready() && !std::mem::replace(&mut replica.is_touched, true) {
-                self.touched.push(range);
+                self.touched.push(shard);
             }
             if scope != TickScope::Awake {
                 let next = if is_idle { replica.next_sweep(&liveness) } else { Some(0) };
-                self.sweep_schedule.extend(next.map(|nanos| (nanos, range)));
+                self.sweep_schedule.extend(next.map(|nanos| (nanos, shard)));
             }
             if is_idle {
-                self.awake.remove(&range);
+                self.awake.remove(&shard);
             } else {
-                self.awake.insert(range);
+                self.awake.insert(shard);
             }
             if lease_is_due {
-                self.leadership_changed(inner, range);
+                self.leadership_changed(inner, shard);
             }
         }
         self.deferred.retain(|_, inbound| now.nanos < inbound.arrived_nanos + DEFER_TIMEOUT_NANOS);
-        let is_colocated = self.colocate_leaders(inner, &liveness, now);
         // The liveness lock is still held, so no support can be withdrawn concurrently. An earlier
         // withdrawal was seen by this tick, and a later one wakes the ticker.
-        inner.cluster.tick_finished(self.awake.is_empty() && is_colocated);
+        inner.cluster.tick_finished(self.awake.is_empty());
         Ok(())
     }
 
@@ -325,10 +304,10 @@ impl RaftLoop {
     pub(crate) fn queue_messages(
         &mut self,
         inner: &StoreInner,
-        range: RangeId,
+        shard: ShardId,
         messages: Vec<eraftpb::Message>,
     ) {
-        let Some(replica) = self.replicas.get_mut(&range) else { return };
+        let Some(replica) = self.replicas.get_mut(&shard) else { return };
         let min_follower_index = if replica.is_leader() { replica.min_follower_index() } else { 0 };
         let commands =
             |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_command(&entry.data);
@@ -347,17 +326,17 @@ impl RaftLoop {
                     MessageType::MsgRequestPreVote | MessageType::MsgRequestVote
                 );
                 let follow_epoch = replica.follow_epoch(store);
-                let mut envelope = RangeMessage {
-                    range,
+                let mut envelope = ShardMessage {
+                    shard,
                     follow_epoch,
                     min_follower_index,
                     start,
-                    ..RangeMessage::default()
+                    ..ShardMessage::default()
                 };
                 if is_vote_request && let Some(holder) = replica.last_holder() {
                     let descriptor = replica.descriptor();
                     let (start, generation) = (descriptor.start.clone(), descriptor.generation);
-                    envelope = RangeMessage { start, generation, holder, ..envelope };
+                    envelope = ShardMessage { start, generation, holder, ..envelope };
                 }
                 if can_delay {
                     let now = inner.env.clock.monotonic_nanos();
@@ -376,17 +355,17 @@ impl RaftLoop {
             return;
         }
         let now = inner.env.clock.monotonic_nanos();
-        let is_committed = |range, index| {
-            self.replicas.get(&range).is_none_or(|replica| replica.raw.raft.raft_log.committed >= index)
+        let is_committed = |shard, index| {
+            self.replicas.get(&shard).is_none_or(|replica| replica.raw.raft.raft_log.committed >= index)
         };
         for (store, batch) in &mut self.batched_appends {
             batch.drop_committed(is_committed);
             let urgent = self.outgoing.get(store).map_or(&[][..], Vec::as_slice);
-            if batch.is_due(now) || urgent.iter().any(|message| batch.has(message.range)) {
+            if batch.is_due(now) || urgent.iter().any(|message| batch.has(message.shard)) {
                 let appends = batch.take(now).into_iter().map(|(envelope, mut append)| {
                     // Refresh the commit index, so that the follower can apply the entries on
                     // arrival.
-                    if let Some(replica) = self.replicas.get(&envelope.range)
+                    if let Some(replica) = self.replicas.get(&envelope.shard)
                         && replica.is_leader()
                         && replica.raw.raft.term == append.term
                     {
@@ -446,7 +425,7 @@ fn respond_without_replica(message: &eraftpb::Message, voted: u64) -> Option<era
             ..response
         }),
         // Any nonzero index requests a snapshot. The log from index 1 would not be enough, because
-        // it builds on the range's initial state.
+        // it builds on the shard's initial state.
         MessageType::MsgAppend => Some(eraftpb::Message {
             msg_type: MessageType::MsgAppendResponse as i32,
             reject: true,

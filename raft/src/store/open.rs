@@ -4,7 +4,7 @@
 //! A new store is bootstrapped in three steps, and the next open can resume after any of them:
 //!
 //! - Create the log, with the store's identity and no entries.
-//! - Write the same identity, the first range's descriptor and an empty applied state to the
+//! - Write the same identity, the first shard's descriptor and an empty applied state to the
 //!   engine, and flush.
 //! - Only then write the first log entry.
 
@@ -17,26 +17,27 @@ use cairn_kv::env::{Env, NodeId, Rng};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::{Error, Result, Timestamp, encoding, injected, local_keys};
 use prost::Message as _;
+use raft::eraftpb::EntryType;
 
 use super::cluster;
 use super::driver::{RaftLoop, WorkItem};
 use super::flush::{filter_thresholds, flush_engine};
 use super::waiter::Reply;
 use crate::command::{
-    LOCAL_FORMAT, RangeDescriptor, RangeState, ReplicaDescriptor, ReplicaRole, ReplicaTombstone,
-    decode_descriptor, decode_identity, decode_range_state, encode_identity,
+    LOCAL_FORMAT, Range, ReplicaDescriptor, ReplicaRole, ReplicaTombstone, ShardDescriptor, ShardState,
+    decode_descriptor, decode_identity, decode_shard_state, encode_identity, is_obsolete,
 };
 use crate::liveness::{ClockReading, StoreLiveness};
 use crate::replica::membership::next_replica;
-use crate::replica::{MergedRangeLog, Replica};
+use crate::replica::{MergedShardLog, Replica};
 use crate::store::{
     BootstrapConfig, FIRST_RANGE, Ranges, StoreConfig, StoreError, StoreInner, StoreTestingKnobs,
 };
-use crate::wal::range_log::RangeLog;
 use crate::wal::record::RecordWriter;
 use crate::wal::segment::Identity;
+use crate::wal::shard_log::ShardLog;
 use crate::wal::{LiveSegments, Log, RecoveredLog};
-use crate::{RangeId, snapshot};
+use crate::{ShardId, snapshot};
 
 /// Number of attempts to persist an HLC bound that is still ahead of the clock, before the disk is
 /// considered too slow.
@@ -50,6 +51,7 @@ pub(crate) async fn open(
 ) -> Result<Arc<StoreInner>, StoreError> {
     let faults = config.faults;
     let mut local = LocalState::read(&*engine)?;
+    local.check_layout()?;
     let mut recovered = recover(&env, &config, &local).await?;
     if let Some((_, found)) = &recovered
         && !found.markers.is_empty()
@@ -76,7 +78,7 @@ pub(crate) async fn open(
     match local.identity {
         Some(engine) if engine == identity => {}
         Some(engine) => return Err(mismatch(&identity, &engine)),
-        None if recovered.ranges.values().all(|log| log.last() == 0) => {
+        None if recovered.shards.values().all(|log| log.last() == 0) => {
             write_first_state(&env, &engine, &identity, &bootstrap.voters).await?;
             local = LocalState::read(&*engine)?;
         }
@@ -100,7 +102,8 @@ pub(crate) async fn open(
         || cluster::had_peers(&*env.disk)?;
     let (file, liveness) = if has_peers {
         wait_for_clock(&env, floor).await;
-        let has_all_keys = Ranges::new(replicas.values().map(Replica::descriptor)).cover_all_keys();
+        let ranges = replicas.values().flat_map(|replica| replica.descriptor().range_descriptors());
+        let has_all_keys = Ranges::new(ranges.map(Arc::new).collect::<Vec<_>>().iter()).cover_all_keys();
         let (file, liveness) = cluster::start_incarnation(&env, &config, &hlc, has_all_keys).await?;
         (Some(file), liveness)
     } else {
@@ -108,8 +111,8 @@ pub(crate) async fn open(
     };
     let inner =
         Arc::new_cyclic(|this| StoreInner::new(this.clone(), env, engine, config, identity, hlc, liveness));
-    for (range, replica) in replicas {
-        inner.publish_descriptor(*range, Some(Arc::clone(replica.descriptor())));
+    for (shard, replica) in replicas {
+        inner.publish_descriptor(*shard, Some(Arc::clone(replica.descriptor())));
     }
     inner.adopt_markers(&markers);
 
@@ -135,10 +138,10 @@ pub(crate) async fn open(
 
 /// Recovers the log, caching the payloads that the engine has not applied.
 async fn recover(env: &Env, config: &StoreConfig, local: &LocalState) -> Result<Option<(Log, RecoveredLog)>> {
-    let applied: BTreeMap<RangeId, u64> = local.states.iter().map(|(range, s)| (*range, s.index)).collect();
+    let applied: BTreeMap<ShardId, u64> = local.states.iter().map(|(shard, s)| (*shard, s.index)).collect();
     let (disk, rng) = (Arc::clone(&env.disk), Arc::clone(&env.rng));
-    Log::recover(disk, rng, config.segment_bytes, config.faults, &|range| {
-        applied.get(&range).copied().unwrap_or(0)
+    Log::recover(disk, rng, config.segment_bytes, config.faults, &|shard| {
+        applied.get(&shard).copied().unwrap_or(0)
     })
     .await
 }
@@ -176,21 +179,29 @@ pub(crate) fn mismatch(log: &Identity, engine: &Identity) -> StoreError {
     StoreError::Mismatch(format!("the log is that of {log}, the engine that of {engine}"))
 }
 
-/// The store and range metadata in the engine's `local` column family.
+/// The store and shard metadata in the engine's `local` column family.
 pub(crate) struct LocalState {
     pub(crate) identity: Option<Identity>,
-    pub(crate) descriptors: BTreeMap<RangeId, RangeDescriptor>,
-    pub(crate) states: BTreeMap<RangeId, RangeState>,
-    tombstones: BTreeMap<RangeId, ReplicaTombstone>,
+    pub(crate) descriptors: BTreeMap<ShardId, ShardDescriptor>,
+    pub(crate) states: BTreeMap<ShardId, ShardState>,
+    tombstones: BTreeMap<ShardId, ReplicaTombstone>,
 }
 
 impl LocalState {
-    pub(crate) fn descriptor(&self, range: RangeId) -> Option<&RangeDescriptor> {
-        self.descriptors.get(&range)
+    /// Rejects a store that a binary with one Raft group per range has divided.
+    fn check_layout(&self) -> Result<(), StoreError> {
+        if self.descriptors.values().any(ShardDescriptor::is_legacy_part) {
+            return Err(StoreError::LogPerRange);
+        }
+        Ok(())
     }
 
-    pub(crate) fn state(&self, range: RangeId) -> Option<&RangeState> {
-        self.states.get(&range)
+    pub(crate) fn descriptor(&self, shard: ShardId) -> Option<&ShardDescriptor> {
+        self.descriptors.get(&shard)
+    }
+
+    pub(crate) fn state(&self, shard: ShardId) -> Option<&ShardState> {
+        self.states.get(&shard)
     }
 
     pub(crate) fn read(engine: &dyn Engine) -> Result<LocalState> {
@@ -198,22 +209,23 @@ impl LocalState {
         let found = engine.get(Cf::Local, &local_keys::ident(), &mut value)?;
         let identity = found.then(|| decode_identity(&value)).transpose()?;
         let mut descriptors = BTreeMap::new();
-        for_each(engine, &local_keys::range_descriptor_prefix(), |_, value| {
+        for_each(engine, &local_keys::shard_descriptor_prefix(), |_, value| {
             let descriptor = decode_descriptor(value)?;
-            descriptors.insert(descriptor.range, descriptor);
+            descriptors.insert(descriptor.shard, descriptor);
             Ok(())
         })?;
         let mut states = BTreeMap::new();
-        for_each(engine, &local_keys::range_state_prefix(), |key, value| {
-            let range = local_keys::parse_range_state(key)?;
-            states.insert(range, decode_range_state(range, value)?);
+        for_each(engine, &local_keys::shard_state_prefix(), |key, value| {
+            let shard = local_keys::parse_shard_state(key)?;
+            states.insert(shard, decode_shard_state(shard, value)?);
             Ok(())
         })?;
         let mut tombstones = BTreeMap::new();
         for_each(engine, &local_keys::replica_tombstone_prefix(), |_, value| {
-            let replica = ReplicaTombstone::decode(value)
+            let mut replica = ReplicaTombstone::decode(value)
                 .map_err(|e| Error::Corruption(format!("local: undecodable removed replica: {e}")))?;
-            tombstones.insert(replica.descriptor.range, replica);
+            replica.descriptor = replica.descriptor.upgraded();
+            tombstones.insert(replica.descriptor.shard, replica);
             Ok(())
         })?;
         Ok(LocalState { identity, descriptors, states, tombstones })
@@ -248,7 +260,7 @@ async fn create_log(
     let log = Log::create(disk, rng, config.segment_bytes, config.faults, identity, &mut checkpoint).await?;
     let recovered = RecoveredLog {
         identity,
-        ranges: BTreeMap::new(),
+        shards: BTreeMap::new(),
         hlc_bound: Timestamp::ZERO,
         markers: BTreeMap::new(),
     };
@@ -262,44 +274,43 @@ fn random_id(rng: &dyn Rng) -> [u8; 16] {
     id
 }
 
-/// Writes and flushes a new store's initial state. The first range gets a replica on each of
+/// Writes and flushes a new store's initial state. The first shard gets a replica on each of
 /// `stores`, with the store id as its replica id. If `stores` is empty, this store starts without a
-/// range.
+/// shard.
 async fn write_first_state(
     env: &Env,
     engine: &SharedEngine,
     identity: &Identity,
     stores: &[NodeId],
 ) -> Result<()> {
-    let descriptor = RangeDescriptor {
+    let descriptor = ShardDescriptor {
         format: LOCAL_FORMAT,
-        range: FIRST_RANGE,
-        start: bytes::Bytes::new(),
-        end: bytes::Bytes::new(),
+        shard: FIRST_RANGE,
+        ranges: vec![Range { id: FIRST_RANGE, ..Range::default() }],
         generation: 1,
         replicas: (stores.iter())
             .map(|&store| ReplicaDescriptor { replica: store, store, role: ReplicaRole::Voter as i32 })
             .collect(),
         next_replica: stores.iter().max().map_or(0, |store| store + 1),
-        ..RangeDescriptor::default()
+        ..ShardDescriptor::default()
     };
-    let state = RangeState { format: LOCAL_FORMAT, ..RangeState::default() };
+    let state = ShardState { format: LOCAL_FORMAT, ..ShardState::default() };
     let mut batch = WriteBatch::default();
     batch.put(Cf::Local, local_keys::ident(), encode_identity(identity));
     if !stores.is_empty() {
-        batch.put(Cf::Local, local_keys::range_descriptor(&descriptor.start), descriptor.encode_to_vec());
-        batch.put(Cf::Local, local_keys::range_state(FIRST_RANGE), state.encode_to_vec());
+        batch.put(Cf::Local, local_keys::shard_descriptor(&descriptor.start), descriptor.encode_to_vec());
+        batch.put(Cf::Local, local_keys::shard_state(FIRST_RANGE), state.encode_to_vec());
     }
     engine.write(&batch)?;
     flush_engine(&*env.runtime, engine).await
 }
 
-/// Checks that no range exists only in the log, apart from those in which the store has merely
+/// Checks that no shard exists only in the log, apart from those in which the store has merely
 /// voted ([`super::replica_tombstone`]).
-pub(crate) fn check_no_orphan_logs(uninitialized: &BTreeMap<RangeId, RangeLog>) -> Result<(), StoreError> {
+pub(crate) fn check_no_orphan_logs(uninitialized: &BTreeMap<ShardId, ShardLog>) -> Result<(), StoreError> {
     match uninitialized.iter().find(|(_, log)| log.last() > 0 || log.hard_state().commit > 0) {
-        Some((range, _)) => {
-            Err(StoreError::Mismatch(format!("the log has range {range}, which the engine does not know")))
+        Some((shard, _)) => {
+            Err(StoreError::Mismatch(format!("the log has shard {shard}, which the engine does not know")))
         }
         None => Ok(()),
     }
@@ -307,17 +318,16 @@ pub(crate) fn check_no_orphan_logs(uninitialized: &BTreeMap<RangeId, RangeLog>) 
 
 /// The replicas and related state recovered from the log and the engine.
 pub(crate) struct RecoveredReplicas {
-    pub(crate) replicas: BTreeMap<RangeId, Replica>,
-    /// Logs of ranges that the engine does not have. Splits that still have to be replayed must
+    pub(crate) replicas: BTreeMap<ShardId, Replica>,
+    /// Logs of shards that the engine does not have. Splits that still have to be replayed must
     /// create them.
-    pub(crate) uninitialized: BTreeMap<RangeId, RangeLog>,
-    /// Ranges that were merged away, with the range that absorbed each and its generation after the
-    /// merge.
-    pub(crate) merged_into: BTreeMap<RangeId, (RangeId, u64)>,
-    /// The remaining logs of merged ranges.
-    pub(crate) merged_logs: BTreeMap<RangeId, MergedRangeLog>,
-    /// The tombstone of each range's most recently removed replica.
-    pub(crate) tombstones: BTreeMap<RangeId, ReplicaTombstone>,
+    pub(crate) uninitialized: BTreeMap<ShardId, ShardLog>,
+    /// Shards that were merged away, with the shard that absorbed each.
+    pub(crate) merged_into: BTreeMap<ShardId, ShardId>,
+    /// The remaining logs of merged shards.
+    pub(crate) merged_logs: BTreeMap<ShardId, MergedShardLog>,
+    /// The tombstone of each shard's most recently removed replica.
+    pub(crate) tombstones: BTreeMap<ShardId, ReplicaTombstone>,
 }
 
 /// Creates replicas from the recovered log and the engine's state. Fails if the two are
@@ -328,10 +338,11 @@ pub(crate) fn recover_replicas(
     local: &LocalState,
     faults: StoreTestingKnobs,
 ) -> Result<RecoveredReplicas, StoreError> {
+    local.check_layout()?;
     let mut replicas = BTreeMap::new();
-    for (&range, descriptor) in &local.descriptors {
-        let mismatch = |what: String| Err(StoreError::Mismatch(format!("range {range}: {what}")));
-        let Some(&state) = local.states.get(&range) else {
+    for (&shard, descriptor) in &local.descriptors {
+        let mismatch = |what: String| Err(StoreError::Mismatch(format!("shard {shard}: {what}")));
+        let Some(&state) = local.states.get(&shard) else {
             return mismatch("the engine has its descriptor, but no applied state".into());
         };
         let store = recovered.identity.store;
@@ -343,7 +354,7 @@ pub(crate) fn recover_replicas(
             return mismatch(format!("its descriptor names no replica on {}", recovered.identity));
         };
         let entries =
-            recovered.ranges.remove(&range).unwrap_or_else(|| RangeLog::new(range, Arc::clone(live)));
+            recovered.shards.remove(&shard).unwrap_or_else(|| ShardLog::new(shard, Arc::clone(live)));
         let (truncated, _) = entries.truncated();
         if state.index < truncated {
             return mismatch(format!(
@@ -368,16 +379,21 @@ pub(crate) fn recover_replicas(
                 state.term
             ));
         }
-        replicas.insert(range, Replica::new(descriptor, store, replica, state, entries, faults)?);
+        let mut unapplied = (state.index + 1..=entries.last()).filter_map(|index| entries.payload(index));
+        if unapplied.any(|(payload, kind)| kind == EntryType::EntryNormal as i32 && is_obsolete(payload)) {
+            return Err(StoreError::LogPerRange);
+        }
+        replicas.insert(shard, Replica::new(descriptor, store, replica, state, entries, faults)?);
     }
-    let merged_into = local.states.iter().filter(|(_, state)| state.merged_into != 0);
-    let merged_into = merged_into.map(|(range, state)| (*range, (state.merged_into, state.merge_generation)));
-    let merged_into: BTreeMap<RangeId, (RangeId, u64)> = merged_into.collect();
-    let logs = recovered.ranges.extract_if(.., |range, _| merged_into.contains_key(range));
-    let merged_logs = logs.map(|(range, log)| (range, MergedRangeLog { log, merge: None })).collect();
+    let removed = local.tombstones.values().map(|removed| &removed.descriptor);
+    let merges = local.descriptors.values().chain(removed).flat_map(|descriptor| &descriptor.absorbed);
+    let merged_into = merges.map(|merge| (merge.source, merge.target)).collect();
+    let is_merged = |shard: ShardId| local.state(shard).is_some_and(|state| state.merged_into != 0);
+    let logs = recovered.shards.extract_if(.., |shard, _| is_merged(*shard));
+    let merged_logs = logs.map(|(shard, log)| (shard, MergedShardLog { log, merge: None })).collect();
     Ok(RecoveredReplicas {
         replicas,
-        uninitialized: recovered.ranges,
+        uninitialized: recovered.shards,
         merged_into,
         merged_logs,
         tombstones: local.tombstones.clone(),

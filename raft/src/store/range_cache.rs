@@ -2,7 +2,7 @@
 //! without a local replica.
 //!
 //! There are no meta ranges (invariant `descriptors-are-hints`). Any descriptor that some replica
-//! has applied was correct at one time, and a key's generation increases with each range that owns
+//! has applied was correct at one time, and a key's generation increases with each shard that owns
 //! it. The cache therefore keeps, for each key, the descriptor with the highest generation,
 //! regardless of arrival order. It is only a hint and may be stale; the store that serves a key has
 //! the authoritative descriptor. The cache is not persisted.
@@ -14,25 +14,29 @@ use bytes::Bytes;
 use cairn_kv::env::NodeId;
 
 use crate::command::RangeDescriptor;
-use crate::store::{FIRST_RANGE, RangeId, Ranges};
+use crate::store::{FIRST_RANGE, Ranges, ShardId};
 
 pub(crate) struct RangeCache {
     /// Covers the whole key space. A partly superseded descriptor is clipped to its remaining keys.
     /// Unknown keys are attributed to the first range, with generation zero.
     pub(crate) ranges: Arc<Ranges>,
-    /// The lease sequence number and leaseholder of each shard, by lease range.
-    pub(crate) leases: BTreeMap<RangeId, (u64, NodeId)>,
+    /// The lease sequence number and leaseholder of each shard.
+    pub(crate) leases: BTreeMap<ShardId, (u64, NodeId)>,
 }
 
 impl Default for RangeCache {
     fn default() -> RangeCache {
-        let all = Arc::new(RangeDescriptor { range: FIRST_RANGE, ..RangeDescriptor::default() });
+        let all = Arc::new(RangeDescriptor {
+            range: FIRST_RANGE,
+            shard: FIRST_RANGE,
+            ..RangeDescriptor::default()
+        });
         RangeCache { ranges: Arc::new(Ranges::new([all].iter())), leases: BTreeMap::new() }
     }
 }
 
 impl RangeCache {
-    /// Merges descriptors into the cache. Returns whether the set of lease ranges changed.
+    /// Merges descriptors into the cache. Returns whether the set of shards changed.
     pub(crate) fn update(&mut self, descriptors: impl IntoIterator<Item = Arc<RangeDescriptor>>) -> bool {
         let mut ranges: Vec<Arc<RangeDescriptor>> = self.ranges.iter().cloned().collect();
         let mut changed = false;
@@ -44,9 +48,9 @@ impl RangeCache {
         }
         let before = std::mem::replace(&mut self.ranges, Arc::new(Ranges::new(ranges.iter())));
         debug_assert!(self.ranges.cover_all_keys(), "the range cache covers the whole key space");
-        let lease_ranges = self.ranges.lease_ranges();
-        self.leases.retain(|lease_range, _| lease_ranges.contains(lease_range));
-        before.lease_ranges() != lease_ranges
+        let shard_ids = self.ranges.shard_ids();
+        self.leases.retain(|shard, _| shard_ids.contains(shard));
+        before.shard_ids() != shard_ids
     }
 }
 

@@ -1,6 +1,6 @@
 //! The store's Raft log, which is also its only write-ahead log (invariant `log-durability`).
 //!
-//! All ranges share the log. It is a sequence of [`segment`]s, and only the last is
+//! All shards share the log. It is a sequence of [`segment`]s, and only the last is
 //! written. Each sync writes one [`record`], and the next record is not written
 //! until that sync completes.
 //!
@@ -14,10 +14,10 @@
 //! data that is not on disk. For the same reason, a failed write or sync is never retried and makes
 //! the log unusable.
 
-pub mod range_log;
 pub mod reader;
 pub mod record;
 pub mod segment;
+pub mod shard_log;
 pub mod spare;
 
 use std::collections::BTreeMap;
@@ -28,11 +28,11 @@ use cairn_kv::env::{Disk, Rng};
 use cairn_kv::{Error, Result, Timestamp, injected};
 use parking_lot::RwLock;
 
-use self::range_log::RangeLog;
 use self::record::{BLOCK, Item, Items, RecordHeader, RecordKind, RecordWriter, RedoMarker};
 use self::segment::{Identity, Segment, SegmentHeader, live_name, read_full, spare_name};
+use self::shard_log::ShardLog;
 use self::spare::{SegmentUsage, SparePool};
-use crate::RangeId;
+use crate::ShardId;
 use crate::store::StoreTestingKnobs;
 
 /// Size of a new store's first segment. It is small so that an empty store is small and quick to
@@ -46,7 +46,7 @@ pub const INTERIM_SEGMENT_BYTES: u64 = 4 << 20;
 /// Shared access to the live segments, for reading entries back.
 pub type LiveSegments = Arc<Segments>;
 
-/// State shared by the logs of all ranges.
+/// State shared by the logs of all shards.
 #[derive(Default)]
 pub struct Segments {
     /// Live segments by sequence number.
@@ -83,11 +83,11 @@ pub struct Log {
 /// The state recovered from the log.
 pub struct RecoveredLog {
     pub identity: Identity,
-    pub ranges: BTreeMap<RangeId, RangeLog>,
+    pub shards: BTreeMap<ShardId, ShardLog>,
     /// All issued timestamps are below this bound.
     pub hlc_bound: Timestamp,
-    /// Redo markers of engine operations that may be incomplete, by range.
-    pub markers: BTreeMap<RangeId, RedoMarker>,
+    /// Redo markers of engine operations that may be incomplete, by shard.
+    pub markers: BTreeMap<ShardId, RedoMarker>,
 }
 
 impl Log {
@@ -111,13 +111,13 @@ impl Log {
     }
 
     /// Recovers the log of `disk`, or returns `None` if there is none. Entries above
-    /// `applied(range)` are kept in memory: they are about to be applied.
+    /// `applied(shard)` are kept in memory: they are about to be applied.
     pub async fn recover(
         disk: Arc<dyn Disk>,
         rng: Arc<dyn Rng>,
         segment_bytes: u64,
         faults: StoreTestingKnobs,
-        applied: &(dyn Fn(RangeId) -> u64 + Sync),
+        applied: &(dyn Fn(ShardId) -> u64 + Sync),
     ) -> Result<Option<(Log, RecoveredLog)>> {
         let live = LiveSegments::default();
         let mut replay = Replay::new(Arc::clone(&live));
@@ -401,17 +401,17 @@ fn corruption(segment: &Segment, offset: u64, what: &str) -> Error {
     Error::Corruption(format!("log file {}, offset {offset}: {what}", segment.name()))
 }
 
-/// Rebuilds the ranges' logs from records.
+/// Rebuilds the shards' logs from records.
 pub(crate) struct Replay {
     live: LiveSegments,
-    ranges: BTreeMap<RangeId, RangeLog>,
+    shards: BTreeMap<ShardId, ShardLog>,
     hlc_bound: Timestamp,
-    markers: BTreeMap<RangeId, RedoMarker>,
+    markers: BTreeMap<ShardId, RedoMarker>,
 }
 
 impl Replay {
     pub(crate) fn new(live: LiveSegments) -> Replay {
-        Replay { live, ranges: BTreeMap::new(), hlc_bound: Timestamp::ZERO, markers: BTreeMap::new() }
+        Replay { live, shards: BTreeMap::new(), hlc_bound: Timestamp::ZERO, markers: BTreeMap::new() }
     }
 
     pub(crate) fn record(
@@ -420,7 +420,7 @@ impl Replay {
         offset: u64,
         body: &[u8],
         lenient: bool,
-        applied: &dyn Fn(RangeId) -> u64,
+        applied: &dyn Fn(ShardId) -> u64,
     ) -> Result<()> {
         let position = LogPosition { segment: segment.header.sequence, offset };
         for item in Items::new(body) {
@@ -430,33 +430,33 @@ impl Replay {
                 Err(reason) => return Err(corruption(segment, offset, reason)),
             };
             let result = match item {
-                Item::Entry { range, index, term, entry_type, data, context: _ } => {
-                    let cached = (index > applied(range)).then(|| data.to_vec());
-                    self.range(range).recover_entry(index, term, entry_type, data.len(), cached, position)
+                Item::Entry { shard, index, term, entry_type, data, context: _ } => {
+                    let cached = (index > applied(shard)).then(|| data.to_vec());
+                    self.shard(shard).recover_entry(index, term, entry_type, data.len(), cached, position)
                 }
-                Item::HardState { range, term, vote, commit } => {
-                    self.range(range).recover_hard_state(term, vote, commit);
+                Item::HardState { shard, term, vote, commit } => {
+                    self.shard(shard).recover_hard_state(term, vote, commit);
                     Ok(())
                 }
-                Item::Truncation { range, index, term } => {
-                    self.range(range).recover_truncation(index, term);
+                Item::Truncation { shard, index, term } => {
+                    self.shard(shard).recover_truncation(index, term);
                     Ok(())
                 }
-                Item::LastEntry { range, index } => {
-                    self.range(range).recover_last(index);
+                Item::LastEntry { shard, index } => {
+                    self.shard(shard).recover_last(index);
                     Ok(())
                 }
                 Item::HlcBound(bound) => {
                     self.hlc_bound = self.hlc_bound.max(bound);
                     Ok(())
                 }
-                Item::Marker { range, marker } => {
-                    self.marker(range, marker);
+                Item::Marker { shard, marker } => {
+                    self.marker(shard, marker);
                     Ok(())
                 }
-                Item::MarkerEnd { range, number } => {
-                    if self.markers.get(&range).is_some_and(|marker| marker.number() == number) {
-                        self.markers.remove(&range);
+                Item::MarkerEnd { shard, number } => {
+                    if self.markers.get(&shard).is_some_and(|marker| marker.number() == number) {
+                        self.markers.remove(&shard);
                     }
                     Ok(())
                 }
@@ -471,29 +471,29 @@ impl Replay {
     }
 
     pub(crate) fn finish(self, identity: Identity) -> Result<RecoveredLog> {
-        for (range, log) in &self.ranges {
+        for (shard, log) in &self.shards {
             log.recovery_is_complete()
-                .map_err(|reason| Error::Corruption(format!("log of range {range}: {reason}")))?;
+                .map_err(|reason| Error::Corruption(format!("log of shard {shard}: {reason}")))?;
         }
-        let Replay { ranges, hlc_bound, markers, .. } = self;
-        Ok(RecoveredLog { identity, ranges, hlc_bound, markers })
+        let Replay { shards, hlc_bound, markers, .. } = self;
+        Ok(RecoveredLog { identity, shards, hlc_bound, markers })
     }
 
-    /// Applies a redo marker, which resets the range's log. A repetition of the marker in a
+    /// Applies a redo marker, which resets the shard's log. A repetition of the marker in a
     /// checkpoint has no effect.
-    fn marker(&mut self, range: RangeId, marker: RedoMarker) {
-        if self.markers.insert(range, marker) == Some(marker) {
+    fn marker(&mut self, shard: ShardId, marker: RedoMarker) {
+        if self.markers.insert(shard, marker) == Some(marker) {
             return;
         }
-        self.ranges.remove(&range);
+        self.shards.remove(&shard);
         if let RedoMarker::Ingest { index, term, .. } = marker {
-            let log = RangeLog::starting_after(range, Arc::clone(&self.live), (index, term));
-            self.ranges.insert(range, log);
+            let log = ShardLog::starting_after(shard, Arc::clone(&self.live), (index, term));
+            self.shards.insert(shard, log);
         }
     }
 
-    fn range(&mut self, range: RangeId) -> &mut RangeLog {
+    fn shard(&mut self, shard: ShardId) -> &mut ShardLog {
         let live = &self.live;
-        self.ranges.entry(range).or_insert_with(|| RangeLog::new(range, Arc::clone(live)))
+        self.shards.entry(shard).or_insert_with(|| ShardLog::new(shard, Arc::clone(live)))
     }
 }

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_kv::engine::Engine;
 use cairn_kv::env::{Disk, NodeId};
 use cairn_kv::thresholds::{self, Thresholds};
@@ -14,12 +13,12 @@ use cairn_kv::{Error, Result, Timestamp};
 
 use super::record::{BLOCK, Item, Items};
 use super::segment::{self, Segment};
-use crate::RangeId;
-use crate::command::{Body, Payload, RangeDescriptor, RangeState, ReplicaDescriptor, ReplicaRole};
+use crate::ShardId;
+use crate::command::{Body, Payload, ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardState};
 use crate::debug::decode_entry_payload;
 use crate::store::open::LocalState;
 
-/// The extent of a range's log.
+/// The extent of a shard's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogExtent {
     /// First index still on disk, even if it has been truncated.
@@ -58,11 +57,11 @@ impl LogExtent {
 #[derive(Clone, Debug)]
 pub struct ReplicaInfo {
     pub store: NodeId,
-    pub descriptor: RangeDescriptor,
+    pub descriptor: ShardDescriptor,
     /// The applied state.
-    pub state: RangeState,
+    pub state: ShardState,
     pub log: LogExtent,
-    /// The range's garbage collection thresholds.
+    /// The shard's garbage collection thresholds.
     pub thresholds: Thresholds,
 }
 
@@ -87,30 +86,30 @@ impl ReplicaInfo {
     }
 }
 
-/// Returns the store's replicas by range. Reads the whole log.
-pub fn replicas(disk: Arc<dyn Disk>, engine: &dyn Engine) -> Result<BTreeMap<RangeId, ReplicaInfo>> {
+/// Returns the store's replicas by shard. Reads the whole log.
+pub fn replicas(disk: Arc<dyn Disk>, engine: &dyn Engine) -> Result<BTreeMap<ShardId, ReplicaInfo>> {
     let local = LocalState::read(engine)?;
     let Some(identity) = local.identity else { return Ok(BTreeMap::new()) };
     let mut extents = extents(disk)?;
-    let info = |(range, descriptor): (RangeId, RangeDescriptor)| {
-        let thresholds = thresholds::read_for_range(engine, &descriptor.start)?;
-        let state = local.states.get(&range).copied().unwrap_or_default();
-        let log = extents.remove(&range).unwrap_or_default();
-        Ok((range, ReplicaInfo { store: identity.store, descriptor, state, log, thresholds }))
+    let info = |(shard, descriptor): (ShardId, ShardDescriptor)| {
+        let thresholds = thresholds::read_for_shard(engine, &descriptor.start)?;
+        let state = local.states.get(&shard).copied().unwrap_or_default();
+        let log = extents.remove(&shard).unwrap_or_default();
+        Ok((shard, ReplicaInfo { store: identity.store, descriptor, state, log, thresholds }))
     };
     local.descriptors.into_iter().map(info).collect()
 }
 
-/// Reads the whole log to find each range's extent.
-fn extents(disk: Arc<dyn Disk>) -> Result<BTreeMap<RangeId, LogExtent>> {
+/// Reads the whole log to find each shard's extent.
+fn extents(disk: Arc<dyn Disk>) -> Result<BTreeMap<ShardId, LogExtent>> {
     let mut records = RecordCursor::open(disk)?;
-    let mut extents: BTreeMap<RangeId, LogExtent> = BTreeMap::new();
+    let mut extents: BTreeMap<ShardId, LogExtent> = BTreeMap::new();
     while records.next()? {
         for item in Items::new(&records.body).flatten() {
             match item {
-                Item::Entry { range, index, term, .. } => extents.entry(range).or_default().add(index, term),
-                Item::HardState { range, term, commit, .. } => {
-                    let extent = extents.entry(range).or_default();
+                Item::Entry { shard, index, term, .. } => extents.entry(shard).or_default().add(index, term),
+                Item::HardState { shard, term, commit, .. } => {
+                    let extent = extents.entry(shard).or_default();
                     (extent.term, extent.commit) = (term, commit);
                 }
                 _ => {}
@@ -125,8 +124,8 @@ fn extents(disk: Arc<dyn Disk>) -> Result<BTreeMap<RangeId, LogExtent>> {
 pub enum EntryStatus {
     /// Committed and applied.
     Applied,
-    /// Committed but rejected, because its lease had ended, it was a duplicate (invariant
-    /// `apply-at-most-once`), or a split had moved its keys (invariant `bounds-checked-at-apply`).
+    /// Committed but rejected, because its lease had ended or it was a duplicate (invariant
+    /// `apply-at-most-once`).
     Void,
     /// In the log, but this store does not know whether it is committed.
     Unknown,
@@ -137,7 +136,7 @@ pub enum EntryStatus {
 /// A decoded log entry.
 #[derive(Clone, Debug)]
 pub struct LogEntry {
-    pub range: RangeId,
+    pub shard: ShardId,
     pub index: u64,
     pub term: u64,
     pub status: EntryStatus,
@@ -150,30 +149,23 @@ pub struct LogEntry {
 /// Reads the entries of a log from its beginning.
 pub struct LogReader {
     records: RecordCursor,
-    replicas: BTreeMap<RangeId, ReplicaInfo>,
-    /// Each range's lease sequence number and last lease index, as of the entries read so far.
-    leases: BTreeMap<RangeId, (u64, u64)>,
-    /// Each range's end key, as set by the splits and merges read so far.
-    ends: BTreeMap<RangeId, Bytes>,
+    replicas: BTreeMap<ShardId, ReplicaInfo>,
+    /// Each shard's lease sequence number and last lease index, as of the entries read so far.
+    leases: BTreeMap<ShardId, (u64, u64)>,
 }
 
 impl LogReader {
     /// Opens the log on `disk` at its start. `engine` must belong to the same store.
     pub fn open(disk: Arc<dyn Disk>, engine: &dyn Engine) -> Result<LogReader> {
         let replicas = replicas(Arc::clone(&disk), engine)?;
-        Ok(LogReader {
-            records: RecordCursor::open(disk)?,
-            replicas,
-            leases: BTreeMap::new(),
-            ends: BTreeMap::new(),
-        })
+        Ok(LogReader { records: RecordCursor::open(disk)?, replicas, leases: BTreeMap::new() })
     }
 
     /// Returns a new reader at the start of the log.
     pub fn reopen(&self) -> Result<LogReader> {
         let (records, replicas) =
             (RecordCursor::open(Arc::clone(&self.records.disk))?, self.replicas.clone());
-        Ok(LogReader { records, replicas, leases: BTreeMap::new(), ends: BTreeMap::new() })
+        Ok(LogReader { records, replicas, leases: BTreeMap::new() })
     }
 
     /// Returns the entries of the next record, which may be empty, or `None` at the end of the log.
@@ -184,38 +176,18 @@ impl LogReader {
         let mut entries = Vec::new();
         for item in Items::new(&self.records.body) {
             let item = item.map_err(|reason| Error::Corruption(format!("log: {reason}")))?;
-            if let Item::Entry { range, index, term, entry_type, data, .. } = item {
+            if let Item::Entry { shard, index, term, entry_type, data, .. } = item {
                 let payload =
                     if data.is_empty() { None } else { Some(decode_entry_payload(entry_type, data)?) };
-                if let Some(Payload { body: Body::Split(split), .. }) = &payload {
-                    self.ends.insert(range, split.left.end.clone());
-                    if !split.right.end.is_empty() {
-                        self.ends.insert(split.right.range, split.right.end.clone());
-                    }
-                }
-                if let Some(Payload { body: Body::Merge(merge), .. }) = &payload {
-                    match merge.merged.end.is_empty() {
-                        true => self.ends.remove(&range),
-                        false => self.ends.insert(range, merge.merged.end.clone()),
-                    };
-                }
-                let is_outside = match (&payload, self.ends.get(&range)) {
-                    (Some(Payload { body: Body::Command(effects), .. }), Some(end)) => {
-                        !effects.is_within(b"", end)?
-                    }
-                    _ => false,
-                };
-                let status = match self.replicas.get(&range) {
+                let status = match self.replicas.get(&shard) {
                     Some(replica) if !replica.log.has(index, term) => EntryStatus::Replaced,
                     Some(replica) if index > replica.state.index => EntryStatus::Unknown,
-                    _ if passes_lease_check(self.leases.entry(range).or_default(), payload.as_ref())
-                        && !is_outside =>
-                    {
+                    _ if passes_lease_check(self.leases.entry(shard).or_default(), payload.as_ref()) => {
                         EntryStatus::Applied
                     }
                     _ => EntryStatus::Void,
                 };
-                entries.push(LogEntry { range, index, term, status, bytes: data.len(), payload });
+                entries.push(LogEntry { shard, index, term, status, bytes: data.len(), payload });
             }
         }
         Ok(Some(entries))

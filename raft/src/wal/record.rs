@@ -1,4 +1,4 @@
-//! The format of log records. Each sync writes one record, which holds items of many ranges.
+//! The format of log records. Each sync writes one record, which holds items of many shards.
 //!
 //! A record starts on a block boundary and is padded to the next one. Its header has a store-wide
 //! sequence number and two checksums. One covers the header, so that a header can be trusted by
@@ -13,7 +13,7 @@ use bytes::BufMut;
 use cairn_kv::Timestamp;
 use raft::eraftpb::{Entry, HardState};
 
-use crate::RangeId;
+use crate::ShardId;
 
 /// Alignment of records, and the unit that the disk is assumed to write atomically.
 pub const BLOCK: u64 = 4096;
@@ -114,11 +114,11 @@ impl RecordWriter {
     }
 
     /// Adds a log entry.
-    pub fn entry(&mut self, range: RangeId, entry: &Entry) {
+    pub fn entry(&mut self, shard: ShardId, entry: &Entry) {
         // Also reserve the padding, so that sealing does not reallocate a large entry.
         self.buf.reserve(48 + entry.data.len() + entry.context.len() + BLOCK as usize);
         self.buf.push(ITEM_ENTRY);
-        self.varint(range);
+        self.varint(shard);
         self.varint(entry.index);
         self.varint(entry.term);
         self.buf.push(entry.entry_type as u8);
@@ -128,52 +128,52 @@ impl RecordWriter {
         self.buf.put_slice(&entry.context);
     }
 
-    /// Adds a range's hard state.
-    pub fn hard_state(&mut self, range: RangeId, state: &HardState) {
+    /// Adds a shard's hard state.
+    pub fn hard_state(&mut self, shard: ShardId, state: &HardState) {
         self.buf.push(ITEM_HARD_STATE);
-        self.varint(range);
+        self.varint(shard);
         self.varint(state.term);
         self.varint(state.vote);
         self.varint(state.commit);
     }
 
     /// Adds a truncation point: all entries up to `index`, which has `term`, are flushed.
-    pub fn truncation(&mut self, range: RangeId, index: u64, term: u64) {
+    pub fn truncation(&mut self, shard: ShardId, index: u64, term: u64) {
         self.buf.push(ITEM_TRUNCATION);
-        self.varint(range);
+        self.varint(shard);
         self.varint(index);
         self.varint(term);
     }
 
-    /// Adds a range's last index to a checkpoint. Recovery then knows how far the range's log must
+    /// Adds a shard's last index to a checkpoint. Recovery then knows how far the shard's log must
     /// reach, even if segments are missing.
-    pub fn last_entry(&mut self, range: RangeId, index: u64) {
+    pub fn last_entry(&mut self, shard: ShardId, index: u64) {
         self.buf.push(ITEM_LAST_ENTRY);
-        self.varint(range);
+        self.varint(shard);
         self.varint(index);
     }
 
-    /// Adds a redo marker. Recovery discards all earlier log state of the range.
-    pub fn marker(&mut self, range: RangeId, marker: &RedoMarker) {
+    /// Adds a redo marker. Recovery discards all earlier log state of the shard.
+    pub fn marker(&mut self, shard: ShardId, marker: &RedoMarker) {
         match *marker {
             RedoMarker::Ingest { index, term, snapshot, tables } => {
                 self.buf.push(ITEM_INGEST);
-                for number in [range, index, term, snapshot.term, snapshot.number, tables] {
+                for number in [shard, index, term, snapshot.term, snapshot.number, tables] {
                     self.varint(number);
                 }
             }
             RedoMarker::Remove { number } => {
                 self.buf.push(ITEM_REMOVE);
-                self.varint(range);
+                self.varint(shard);
                 self.varint(number);
             }
         }
     }
 
     /// Adds the end of a redo marker, whose work has been flushed.
-    pub fn marker_end(&mut self, range: RangeId, number: u64) {
+    pub fn marker_end(&mut self, shard: ShardId, number: u64) {
         self.buf.push(ITEM_MARKER_END);
-        self.varint(range);
+        self.varint(shard);
         self.varint(number);
     }
 
@@ -219,7 +219,7 @@ const ITEM_LAST_ENTRY: u8 = 6;
 const ITEM_REMOVE: u8 = 7;
 const ITEM_MARKER_END: u8 = 8;
 
-/// Identifies a snapshot of a range. Snapshots are ordered by term and then by number.
+/// Identifies a snapshot of a shard. Snapshots are ordered by term and then by number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotId {
     /// Term of the leader that sent the snapshot.
@@ -228,11 +228,11 @@ pub struct SnapshotId {
     pub number: u64,
 }
 
-/// Marks a multi-step engine operation (invariant `restartable-range-changes`). Recovery repeats
+/// Marks a multi-step engine operation (invariant `restartable-shard-changes`). Recovery repeats
 /// the whole operation unless the log also records the marker's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RedoMarker {
-    /// A snapshot's staged SST files replace all data of the range.
+    /// A snapshot's staged SST files replace all data of the shard.
     Ingest {
         /// The snapshot's applied index. The log continues after it.
         index: u64,
@@ -244,13 +244,13 @@ pub enum RedoMarker {
     },
     /// The replica is removed.
     Remove {
-        /// Distinguishes removals of the same range.
+        /// Distinguishes removals of the same shard.
         number: u64,
     },
 }
 
 impl RedoMarker {
-    /// Returns the number that distinguishes this marker from others of its range.
+    /// Returns the number that distinguishes this marker from others of its shard.
     pub fn number(&self) -> u64 {
         match self {
             RedoMarker::Ingest { snapshot, .. } => snapshot.number,
@@ -264,7 +264,7 @@ impl RedoMarker {
 pub enum Item<'a> {
     /// A log entry.
     Entry {
-        range: RangeId,
+        shard: ShardId,
         index: u64,
         term: u64,
         /// `raft::eraftpb::EntryType` as a number.
@@ -272,25 +272,25 @@ pub enum Item<'a> {
         data: &'a [u8],
         context: &'a [u8],
     },
-    /// A range's hard state.
-    HardState { range: RangeId, term: u64, vote: u64, commit: u64 },
+    /// A shard's hard state.
+    HardState { shard: ShardId, term: u64, vote: u64, commit: u64 },
     /// A truncation point.
     Truncation {
-        range: RangeId,
+        shard: ShardId,
         /// Last truncated index.
         index: u64,
         /// Term of that entry.
         term: u64,
     },
-    /// A range's last index at a checkpoint.
-    LastEntry { range: RangeId, index: u64 },
+    /// A shard's last index at a checkpoint.
+    LastEntry { shard: ShardId, index: u64 },
     /// The HLC's durable bound.
     HlcBound(Timestamp),
     /// The start of a multi-step engine operation.
-    Marker { range: RangeId, marker: RedoMarker },
+    Marker { shard: ShardId, marker: RedoMarker },
     /// The operation of a redo marker has been flushed.
     MarkerEnd {
-        range: RangeId,
+        shard: ShardId,
         /// The marker's number.
         number: u64,
     },
@@ -310,7 +310,7 @@ impl<'a> Items<'a> {
         let kind = self.byte()?;
         Ok(match kind {
             ITEM_ENTRY => Item::Entry {
-                range: self.varint()?,
+                shard: self.varint()?,
                 index: self.varint()?,
                 term: self.varint()?,
                 entry_type: i32::from(self.byte()?),
@@ -318,28 +318,28 @@ impl<'a> Items<'a> {
                 context: self.slice()?,
             },
             ITEM_HARD_STATE => Item::HardState {
-                range: self.varint()?,
+                shard: self.varint()?,
                 term: self.varint()?,
                 vote: self.varint()?,
                 commit: self.varint()?,
             },
             ITEM_TRUNCATION => {
-                Item::Truncation { range: self.varint()?, index: self.varint()?, term: self.varint()? }
+                Item::Truncation { shard: self.varint()?, index: self.varint()?, term: self.varint()? }
             }
-            ITEM_LAST_ENTRY => Item::LastEntry { range: self.varint()?, index: self.varint()? },
+            ITEM_LAST_ENTRY => Item::LastEntry { shard: self.varint()?, index: self.varint()? },
             ITEM_HLC_BOUND => Item::HlcBound(Timestamp(self.varint()?)),
             ITEM_INGEST => {
-                let range = self.varint()?;
+                let shard = self.varint()?;
                 let (index, term) = (self.varint()?, self.varint()?);
                 let snapshot = SnapshotId { term: self.varint()?, number: self.varint()? };
                 let marker = RedoMarker::Ingest { index, term, snapshot, tables: self.varint()? };
-                Item::Marker { range, marker }
+                Item::Marker { shard, marker }
             }
             ITEM_REMOVE => {
-                let range = self.varint()?;
-                Item::Marker { range, marker: RedoMarker::Remove { number: self.varint()? } }
+                let shard = self.varint()?;
+                Item::Marker { shard, marker: RedoMarker::Remove { number: self.varint()? } }
             }
-            ITEM_MARKER_END => Item::MarkerEnd { range: self.varint()?, number: self.varint()? },
+            ITEM_MARKER_END => Item::MarkerEnd { shard: self.varint()?, number: self.varint()? },
             _ => return Err("unknown item in a record"),
         })
     }

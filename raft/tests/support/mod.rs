@@ -60,32 +60,21 @@ pub fn write(key: &str, ts: Timestamp, value: &str) -> Effects {
 
 /// Returns the shard that contains `key` and its lease, if this store holds that lease.
 pub fn lease_for(store: &Store, key: &str) -> Option<(RangeId, Lease)> {
-    let shard_id = store.ranges().find(key.as_bytes())?.lease_range();
-    Some((shard_id, store.shard_lease(shard_id)?))
+    let shard_id = store.ranges().find(key.as_bytes())?.shard;
+    Some((shard_id, store.lease(shard_id)?))
 }
 
 /// Merges at `at` under this store's lease for the key. Uses an invalid lease if the store holds
 /// none.
 pub async fn merge(store: &Store, at: &Bytes) -> Result<(), ProposeError> {
-    let lease = store.ranges().find(at).and_then(|range| store.shard_lease(range.lease_range()));
+    let lease = store.ranges().find(at).and_then(|range| store.lease(range.shard));
     store.merge(at, lease.unwrap_or(Lease { sequence: 0, start: Timestamp::ZERO })).await
 }
 
 pub async fn put(store: &Store, key: &str, value: &str) -> Result<Applied, ProposeError> {
     let missing = |what: &str| ProposeError::Unavailable(format!("no {what} here"));
     let (shard_id, lease) = lease_for(store, key).ok_or_else(|| missing("lease"))?;
-    let mut effects = write(key, store.now().await?, value);
-    loop {
-        let range = store.ranges().find(key.as_bytes()).ok_or_else(|| missing("range"))?.range;
-        if range != shard_id {
-            store.wait_for_leadership(range, lease).await?;
-        }
-        match store.propose(range, lease, effects).await {
-            Err(ProposeError::RangeKeyMismatch(rejected)) => effects = *rejected,
-            outcome => return outcome,
-        }
-        store.env().runtime.yield_now().await;
-    }
+    store.propose(shard_id, lease, write(key, store.now().await?, value)).await
 }
 
 pub fn get(store: &Store, key: &str) -> Option<String> {

@@ -1,10 +1,10 @@
 //! A randomized workload with fault injection, shared by the Raft simulation tests.
 //!
 //! Clients write increasing values to a few registers while a nemesis crashes nodes and disturbs
-//! links, disks and clocks. Optional tasks change replicas, split, merge and reassign ranges. A
-//! checker verifies that at most one node serves each key, that a lease always covers the same keys
-//! and starts above all earlier reads, and that reads see every acknowledged write. At the end, all
-//! replicas must converge.
+//! links, disks and clocks. Optional tasks change replicas, and split and merge ranges and shards.
+//! A checker verifies that at most one node serves each key, that a lease always covers the same
+//! keys and starts above all earlier reads, and that reads see every acknowledged write. At the
+//! end, all replicas must converge.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -46,8 +46,8 @@ pub struct RunStats {
     pub splits: u32,
     /// Merges completed.
     pub merges: u32,
-    /// Ranges reassigned to another shard.
-    pub reassignments: u32,
+    /// Shard merges completed.
+    pub shard_merges: u32,
 }
 
 /// Runs clients and a nemesis for 12 s of simulated time. If `change_replicas` is set, also changes
@@ -58,7 +58,7 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
     let rng = SimRng::stream(seed, "nemesis");
     let registers = RefCell::new(BTreeMap::<String, Register>::new());
     let (commits, changes, snapshots, splits) = (Cell::new(0), Cell::new(0), Cell::new(0), Cell::new(0));
-    let (merges, reassignments) = (Cell::new(0), Cell::new(0));
+    let (merges, shard_merges) = (Cell::new(0), Cell::new(0));
     // For each key, the shard and lease sequence of the last read, and the highest timestamp
     // served.
     let served = RefCell::new(BTreeMap::<&str, (RangeId, u64, Timestamp)>::new());
@@ -120,6 +120,11 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                     let is_single_replica = store.descriptor(FIRST_RANGE).is_none_or(|d| d.replicas.len() == 1);
                     let at = match is_single_replica {
                         true => store.hlc().last(),
+                        // Otherwise the clock soon runs so far ahead that stores drop messages, and
+                        // few merges succeed.
+                        false if world.shard_merges && seed % 8 != 5 => {
+                            Timestamp::from_micros(world.outside.clock.wall_micros() + ahead)
+                        }
                         false => Timestamp::from_micros(store.hlc().reading().micros() + ahead),
                     };
                     let before = served.borrow().get(key).copied();
@@ -147,7 +152,7 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
             Ok(())
         };
         let nemesis = async {
-            let shard_rng = SimRng::stream(seed, "lease_range");
+            let shard_rng = SimRng::stream(seed, "shard");
             while world.now_ms() < end - 3_000 {
                 world.sleep(rng.between(5, 400)).await;
                 let node = rng.below(nodes as u64) as usize;
@@ -205,7 +210,7 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                     }
                 }
                 // A merge needs all replicas, so most seeds include periods without faults.
-                if (world.merges || world.reassigns) && !seed.is_multiple_of(4) && rng.one_in(2) {
+                if (world.merges || world.shard_merges) && !seed.is_multiple_of(4) && rng.one_in(2) {
                     world.sleep(rng.between(1, 1_000)).await;
                     world.network.heal();
                     for node in 0..nodes {
@@ -304,45 +309,53 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                     world.split(node, &[at]).await;
                     continue;
                 }
-                if rng.one_in(12) {
-                    // Cut off a node that has everything the merge needs, so that it misses the
-                    // merge or receives nothing after it.
-                    let off = rng.below(nodes as u64) as usize;
-                    (0..nodes).filter(|other| *other != off && rng.one_in(2)).for_each(|other| world.cut(other, off));
-                }
                 if world.merge(node, at).await {
                     merges.set(merges.get() + 1);
-                    // A node that misses both the merge and this split keeps a stale range with the
-                    // same start key as the new one.
-                    if rng.one_in(2) {
-                        world.split(node, &[at]).await;
-                    }
                 }
             }
             Ok(())
         };
-        let reassigner = async {
-            let rng = SimRng::stream(seed, "regrouper");
-            while world.reassigns && world.now_ms() < end - 3_600 {
+        let shard_merger = async {
+            let rng = SimRng::stream(seed, "shard merger");
+            while world.shard_merges && world.now_ms() < end - 3_600 {
                 world.sleep(rng.between(1, 30)).await;
                 let key = *rng.choose(&KEYS);
                 let leads = |node| Some((node, lease_for(&*world.store(node)?, key)?.0));
                 let Some((node, shard_id)) = (0..nodes).find_map(leads) else { continue };
-                if shard_id == FIRST_RANGE && rng.one_in(2) {
+                if shard_id == FIRST_RANGE || rng.one_in(4) {
                     world.split_new_shard(node, &[key]).await;
-                } else if world.reassign(node, key, rng.choose::<&str>(&["a", KEYS[0], KEYS[1]])).await {
-                    reassignments.set(reassignments.get() + 1);
+                    continue;
                 }
+                // Sometimes a node misses the freeze, the merge or what follows, or the proposer
+                // dies.
+                let fault = async {
+                    world.sleep(rng.below(4)).await;
+                    match rng.below(24) {
+                        _ if world.now_ms() >= end - 4_000 => {}
+                        0 | 1 => world.isolate(rng.below(nodes as u64) as usize),
+                        2 => world.machines[node].env.crash_after_polls(rng.below(10)),
+                        _ => {}
+                    }
+                };
+                let merge = world.merge_shards(node, key, rng.choose::<&str>(&["a", KEYS[0], KEYS[1]]));
+                shard_merges.set(shard_merges.get() + u32::from(futures_util::join!(merge, fault).0));
             }
             Ok(())
         };
+        let shard_mover = async {
+            let rng = SimRng::stream(seed, "shard mover");
+            while world.shard_moves && world.now_ms() < end - 3_000 {
+                world.sleep(rng.between(1, 60)).await;
+                move_replica(world, &rng);
+            }
+        };
         let results = futures_util::join!(
-            client(1), client(2), client(3), reader, nemesis, mover, splitter, merger, reassigner
+            client(1), client(2), client(3), reader, nemesis, mover, splitter, merger, shard_merger, shard_mover
         );
         let all = [results.0, results.1, results.2, results.3, results.4, results.5, results.6, results.7];
         all.into_iter().chain([results.8]).collect::<Result<Vec<()>, String>>()?;
         // Give removed replicas time to learn of their removal.
-        world.sleep(if change_replicas { 12_000 } else { 3_000 }).await;
+        world.sleep(if change_replicas || world.shard_merges { 12_000 } else { 3_000 }).await;
         for (node, id) in world.ids.iter().enumerate() {
             if let Some(reason) = world.store(node).and_then(|store| store.failure()) {
                 return Err(format!("store {id} has stopped: {reason}"));
@@ -357,38 +370,64 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
         Ok(())
     });
     outcome.map_err(|message| format!("seed {seed}: {message}{}", describe(world)))?;
-    let serving = world.serving()[0];
-    let descriptor = world
-        .store(serving)
-        .and_then(|store| store.descriptor(FIRST_RANGE))
-        .expect("node is the leaseholder");
-    if descriptor.replicas.iter().any(|r| !matches!(r.role(), ReplicaRole::Voter | ReplicaRole::Learner)) {
-        return Err(format!("seed {seed}: a change of voters was not completed: {descriptor:?}"));
-    }
-    let expected = content(&world.machines[serving].engine);
-    for (node, machine) in world.machines.iter().enumerate() {
-        let found = content(&machine.engine);
-        if descriptor.replicas.iter().any(|r| r.store == world.ids[node]) {
-            if found != expected {
-                let (now, text) = (world.now_ms(), describe(world));
-                world.run(world.sleep(60_000));
-                let is_late = content(&machine.engine) == expected;
-                return Err(format!(
-                    "seed {seed}: the replica on {node} differs from that on {serving} at {now} ms (a minute later it does not: {is_late}){text}"
-                ));
-            }
-        } else if !found.is_empty() {
-            return Err(format!("seed {seed}: the removed replica on {node} left data behind"));
-        }
-    }
+    KEYS.into_iter().try_for_each(|key| check_converged(world, key))?;
     Ok(RunStats {
         commits: commits.get(),
         changes: changes.get(),
         snapshots: snapshots.get(),
         splits: splits.get(),
         merges: merges.get(),
-        reassignments: reassignments.get(),
+        shard_merges: shard_merges.get(),
     })
+}
+
+/// Takes one step in removing a random replica of a random shard, or in adding it again.
+fn move_replica(world: &World, rng: &SimRng) {
+    let (key, node) =
+        (*rng.choose(&["a", KEYS[0], KEYS[1], KEYS[2]]), rng.below(world.ids.len() as u64) as usize);
+    let Some(store) = world.store(node) else { return };
+    let Some(descriptor) = lease_for(&store, key).and_then(|(shard, _)| store.descriptor(shard)) else {
+        return;
+    };
+    let (shard, members, mut voters) = (descriptor.shard, descriptor.members(), world.ids.clone());
+    let missing = voters.iter().copied().find(|id| !members.contains_key(id));
+    let learner =
+        members.into_iter().find(|(_, role)| *role == ReplicaRole::Learner).filter(|_| rng.one_in(2));
+    if rng.one_in(5) {
+        voters.remove(rng.below(voters.len() as u64) as usize);
+    }
+    world.spawn(node, async move {
+        drop(match (missing, learner) {
+            (Some(id), _) => store.add_learner(shard, id).await,
+            (None, Some((id, _))) => store.remove_replica(shard, id).await,
+            (None, None) => store.begin_voter_change(shard, &voters).await,
+        });
+    });
+}
+
+/// Checks that exactly the members of the key's shard have the key, with the same versions.
+fn check_converged(world: &World, key: &str) -> Result<(), String> {
+    let fail = |what: String| Err(format!("seed {}: {key}: {what}{}", world.outside.seed, describe(world)));
+    let state = |node: usize| {
+        let mut versions = content(&world.machines[node].engine);
+        versions.retain(|(stored, _)| stored.starts_with(key.as_bytes()));
+        let range = world.store(node).and_then(|store| store.ranges().find(key.as_bytes()).cloned());
+        (range, versions)
+    };
+    let expected = state(world.serving_key(key)[0]);
+    let members = expected.0.as_ref().expect("node is the leaseholder").members();
+    if members.values().any(|role| !matches!(role, ReplicaRole::Voter | ReplicaRole::Learner)) {
+        return fail("a change of voters was not completed".into());
+    }
+    for (node, id) in world.ids.iter().enumerate() {
+        if members.contains_key(id) && state(node) != expected {
+            return fail(format!("the replica on {node} differs from the leaseholder's"));
+        }
+        if !members.contains_key(id) && !state(node).1.is_empty() {
+            return fail(format!("the removed replica on {node} left data behind"));
+        }
+    }
+    Ok(())
 }
 
 /// Formats the ranges of all stores, one per line.
@@ -396,17 +435,12 @@ fn describe(world: &World) -> String {
     let mut text = String::new();
     for (node, store) in (0..world.ids.len()).filter_map(|node| Some((node, world.store(node)?))) {
         for range in store.ranges().iter() {
-            let (id, start, end, generation) = (range.range, &range.start, &range.end, range.generation);
+            let (id, start, end, generation) = (range.shard, &range.start, &range.end, range.generation);
             let (applied, leader) = (store.applied(id), store.leaseholder_hint(id));
             text += &format!(
                 "\n{node}: {id} {start:?}..{end:?}, generation {generation}, applied {applied:?}, led by {leader:?}"
             );
-            text += &format!(
-                ", shard {} since {}, {:?}",
-                range.lease_range(),
-                range.reassigned_at,
-                range.lease_spans
-            );
+            text += &format!(", {:?}", range.members());
             if store.lease(id).is_some() {
                 text += &format!(": {:?}", world.run(store.progress(id)));
             }

@@ -35,15 +35,17 @@ pub struct World {
     pub network: SimNetwork,
     stores: RefCell<Vec<Option<Arc<Store>>>>,
     /// Latches by node, incarnation and key. They serialize writes to a key, like the leaseholder's
-    /// latches. Otherwise a write that is redirected by a split could apply after a later write.
+    /// latches. Otherwise a write could apply after a later write.
     latches: RefCell<BTreeMap<(usize, u64, String), Latch>>,
     pub config: StoreConfig,
     /// Whether the nemesis workload splits ranges.
     pub splits: bool,
     /// Whether some of those splits create a new shard.
     pub shard_splits: bool,
-    /// Whether the workload reassigns ranges to other shards.
-    pub reassigns: bool,
+    /// Whether the workload creates and merges shards.
+    pub shard_merges: bool,
+    /// Whether the workload removes and adds replicas of all shards.
+    pub shard_moves: bool,
     /// Whether the workload merges ranges.
     pub merges: bool,
     pub crashes: Cell<u32>,
@@ -85,7 +87,8 @@ impl World {
             config: StoreConfig { hlc_lead_micros: 50_000, faults, ..small_config() },
             splits: false,
             shard_splits: false,
-            reassigns: false,
+            shard_merges: false,
+            shard_moves: false,
             merges: false,
             crashes: Cell::new(0),
             describe_crash: None,
@@ -241,9 +244,24 @@ impl World {
         self.run_splits(node, keys, false).await
     }
 
-    /// Like [`World::split`], but each new range starts a new shard.
+    /// Like [`World::split`], but each new range starts a new shard. Waits briefly for the new
+    /// leases.
     pub async fn split_new_shard(&self, node: usize, keys: &[&str]) -> bool {
-        self.run_splits(node, keys, true).await
+        for key in keys {
+            let Some((parent, _)) = self.store(node).and_then(|store| lease_for(&store, key)) else {
+                return false;
+            };
+            if !self.run_splits(node, &[key], true).await {
+                return false;
+            }
+            let lacks_lease =
+                |store: Arc<Store>| store.lease(parent).is_none() || lease_for(&store, key).is_none();
+            let until = self.now_ms() + 100;
+            while self.store(node).is_some_and(lacks_lease) && self.now_ms() < until {
+                self.sleep(1).await;
+            }
+        }
+        true
     }
 
     /// Merges the range that starts at `key` into its left neighbour, through `node`. Returns true
@@ -263,39 +281,24 @@ impl World {
         false
     }
 
-    /// Reassigns the range that contains `key` to the shard that contains `to`, through `node`.
+    /// Merges the shard that contains `key` into the shard that contains `to`, through `node`.
     /// Returns true on success.
     ///
     /// If another node holds the target shard's lease, transfers the source shard's lease to that
     /// node instead and returns false.
-    pub async fn reassign(&self, node: usize, key: &str, to: &str) -> bool {
+    pub async fn merge_shards(&self, node: usize, key: &str, to: &str) -> bool {
         let Some(store) = self.store(node) else { return false };
         let ranges = store.ranges();
-        let found = ranges.find(key.as_bytes()).zip(ranges.find(to.as_bytes()));
-        let (Some((range, to)), Some((from, lease))) = (found, lease_for(&store, key)) else { return false };
-        let is_served = |other: &Arc<cairn_raft::command::RangeDescriptor>| {
-            (0..self.ids.len()).filter_map(|node| self.store(node)).any(|store| {
-                let (shard_id, ranges) = (other.lease_range(), store.ranges());
-                let has_all = |all: &[Arc<cairn_raft::command::RangeDescriptor>]| {
-                    all.iter().all(|of| of.lease_range() == shard_id)
-                };
-                ranges.covering(&other.start, &other.end).is_some_and(has_all)
-                    && store
-                        .shard_lease(shard_id)
-                        .is_some_and(|lease| store.can_serve(shard_id, lease, store.hlc().last()))
-            })
-        };
-        if range.is_lease_range() && !ranges.iter().all(is_served) {
+        let (Some(to), Some((from, lease))) = (ranges.find(to.as_bytes()), lease_for(&store, key)) else {
             return false;
-        }
-        let (range, shard_id, outcome) =
-            (range.range, to.lease_range(), Arc::new(parking_lot::Mutex::new(None)));
+        };
+        let (shard_id, outcome) = (to.shard, Arc::new(parking_lot::Mutex::new(None)));
         let slot = Arc::clone(&outcome);
         self.spawn(node, async move {
             let is_done =
                 match store.leaseholder_hint(shard_id).filter(|other| *other != store.identity().store) {
                     Some(other) => store.transfer_leadership(from, other).await.is_ok_and(|()| false),
-                    None => store.reassign_ranges(vec![range], lease, shard_id).await.is_ok(),
+                    None => store.merge_shards(from, lease, shard_id).await.is_ok(),
                 };
             *slot.lock() = Some(is_done);
         });

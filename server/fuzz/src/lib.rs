@@ -110,7 +110,7 @@ pub fn copy_data(input: &[u8]) {
 pub fn log_records(input: &[u8]) {
     let _ = RecordHeader::decode(input, 0);
     let _ = command::decode_identity(input);
-    let _ = command::decode_range_state(1, input);
+    let _ = command::decode_shard_state(1, input);
     log_entry(input);
     for item in Items::new(input).map_while(Result::ok) {
         if let Item::Entry { data, .. } = item {

@@ -35,16 +35,11 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
     let stage = node_state.stage();
     let identity = stage.identity();
     let store = node_state.storage().map(|storage| &storage.store);
-    let lease_ranges = store.map(|store| leased_shards(store)).unwrap_or_default();
+    let leased = store.map(|store| leased_shards(store)).unwrap_or_default();
     let mut replicas = Vec::new();
     if let Some(store) = store {
-        for &shard_id in &lease_ranges {
-            // Other nodes may briefly lead some of the shard's ranges. Report the lease range alone
-            // then.
-            let progress = match store.shard_progress(shard_id).await {
-                Some(progress) => Some(progress),
-                None => store.progress(shard_id).await,
-            };
+        for &shard_id in &leased {
+            let progress = store.progress(shard_id).await;
             replicas.append(&mut replicas_of(shard_id, &progress.unwrap_or_default()));
         }
     }
@@ -52,15 +47,15 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
     // one more. Not on a node without leases, which may have just joined.
     let shard_count = store.map_or(0, |store| {
         let known = store.cached_ranges();
-        let has_unknown_shard = !lease_ranges.is_empty() && known.iter().any(|range| range.generation == 0);
-        known.lease_ranges().len() as u64 + u64::from(has_unknown_shard)
+        let has_unknown_shard = !leased.is_empty() && known.iter().any(|range| range.generation == 0);
+        known.shard_ids().len() as u64 + u64::from(has_unknown_shard)
     });
     let loads = {
         let loads = node_state.loads.lock();
-        lease_ranges.iter().map(|shard_id| loads.get(shard_id).copied().unwrap_or(0)).collect()
+        leased.iter().map(|shard_id| loads.get(shard_id).copied().unwrap_or(0)).collect()
     };
     let mut weights = node_state.weights.lock().clone();
-    weights.retain(|weight| lease_ranges.contains(&weight.shard_id));
+    weights.retain(|weight| leased.contains(&weight.shard_id));
     NodeStatus {
         peer: node_state.peer(),
         is_live: true,
@@ -70,13 +65,13 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
         is_bootstrapping: stage == NodeStage::Bootstrapping
             || (identity.is_none() && node_state.file.identity().is_some()),
         is_serving: matches!(stage, NodeStage::Serving(_)),
-        has_lease: !lease_ranges.is_empty(),
+        has_lease: !leased.is_empty(),
         replicas,
         uptime_seconds: node_state.started.elapsed().as_secs(),
         version: crate::VERSION.to_owned(),
         is_draining: node_state.sessions.phase() != ShutdownPhase::Serving,
         sessions: node_state.sessions.count() as u64,
-        leased_shards: lease_ranges,
+        leased_shards: leased,
         loads,
         shard_count,
         weights,

@@ -6,13 +6,12 @@
 pub mod stopped;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
 use cairn_kv::{Timestamp, local_keys, mvcc, version};
 use cairn_raft::wal::reader::{self, ReplicaInfo};
@@ -20,7 +19,6 @@ use cairn_raft::{RangeId, StoreError, debug as log_debug};
 use cairn_sql_planner::check::check_tables;
 use cairn_sql_system::cairn_internal::objects::StoreObjects;
 use cairn_sql_types::{Datum, TextContext, Type, TypeKind, text_of};
-use cairn_txn::leaseholder::commit::record::TxnRecord;
 
 use crate::env::disk::DirectoryDisk;
 use crate::error::{Error, Result, describe_io_error};
@@ -127,7 +125,7 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
         Ok(summary) => {
             log_identity = Some(summary.identity);
             let entries: u64 =
-                summary.ranges.values().map(|(first, last)| (last + 1).saturating_sub(*first)).sum();
+                summary.shards.values().map(|(first, last)| (last + 1).saturating_sub(*first)).sum();
             writeln!(
                 out,
                 "log      {} segments, {} records, {entries} entries not yet truncated",
@@ -180,10 +178,9 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
     let replicas = stopped.as_ref().map(|stopped| reader::replicas(Arc::clone(&stopped.log), engine));
     let replicas =
         replicas.transpose().map_err(|error| store_error(store, &error.into()))?.unwrap_or_default();
-    let pending = pending_secondary_keys(engine).map_err(|error| store_error(store, &error.into()))?;
     let inconclusive = Cell::new(0_u64);
     let is_inconclusive = |keys: [&[u8]; 2]| -> cairn_kv::Result<bool> {
-        let may_differ = keys.iter().any(|key| pending.contains(*key)) || may_lag(engine, &replicas, keys)?;
+        let may_differ = may_lag(engine, &replicas, keys)?;
         inconclusive.set(inconclusive.get() + u64::from(may_differ));
         Ok(may_differ)
     };
@@ -196,12 +193,12 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
         writeln!(out, "table    {}: {} rows, {} index entries", table.name, table.rows, table.entries)
             .map_err(write_error)?;
     }
-    if replicas.len() > 1 {
-        let shards = replicas.values().filter(|replica| replica.descriptor.is_lease_range()).count();
-        writeln!(out, "ranges   {}, in {shards} shards", replicas.len()).map_err(write_error)?;
+    let ranges: usize = replicas.values().map(|replica| replica.descriptor.ranges.len()).sum();
+    if ranges > 1 {
+        writeln!(out, "ranges   {ranges}, in {} shards", replicas.len()).map_err(write_error)?;
     }
     if inconclusive.get() > 0 {
-        let text = "mismatches between a row and an index entry that replication lag between their ranges may explain.";
+        let text = "mismatches between a row and an index entry that replication lag between their shards may explain.";
         writeln!(out, "Inconclusive: {} {text}", inconclusive.get()).map_err(write_error)?;
     }
     let mut locks = engine.iter(Cf::Lock, &[], &[]).map_err(|error| store_error(store, &error.into()))?;
@@ -214,32 +211,16 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
     Ok(problems)
 }
 
-/// Returns the keys of the pending secondary writes of multi-range commits. These writes may be
-/// missing until a running node rolls them forward.
-fn pending_secondary_keys(engine: &dyn Engine) -> cairn_kv::Result<BTreeSet<Bytes>> {
-    let (records, mut keys) = (local_keys::txn_record_prefix(), BTreeSet::new());
-    let mut iter = engine.iter(Cf::Local, &records, &prefix_end(&records))?;
-    iter.seek_to_first();
-    while iter.valid() {
-        keys.extend(TxnRecord::read(iter.value())?.secondary_writes.into_iter().map(|write| write.key));
-        iter.next();
-    }
-    iter.status().map(|()| keys)
-}
-
-/// Returns true if the keys are in different ranges and one was written after the closed timestamp
+/// Returns true if the keys are in different shards and one was written after the closed timestamp
 /// of the other's replica. A mismatch between them may then be replication lag.
 fn may_lag(
     engine: &dyn Engine,
     replicas: &BTreeMap<RangeId, ReplicaInfo>,
     keys: [&[u8]; 2],
 ) -> cairn_kv::Result<bool> {
-    let [one, other] = keys.map(|key| {
-        replicas
-            .values()
-            .find(|replica| version::in_span(key, &replica.descriptor.start, &replica.descriptor.end))
-    });
-    if one.map(|replica| replica.descriptor.range) == other.map(|replica| replica.descriptor.range) {
+    let [one, other] =
+        keys.map(|key| replicas.values().find(|replica| replica.descriptor.position(key).is_some()));
+    if one.map(|replica| replica.descriptor.shard) == other.map(|replica| replica.descriptor.shard) {
         return Ok(false);
     }
     let closed_timestamp =
@@ -327,8 +308,8 @@ fn describe_local(key: &[u8]) -> String {
     let kinds: [(&[u8], &str); 8] = [
         (local_keys::STORE_FORMAT_KEY, "store format version"),
         (&local_keys::ident(), "cluster and node ids"),
-        (&local_keys::range_descriptor_prefix(), "range descriptor"),
-        (&local_keys::range_state_prefix(), "range applied state"),
+        (&local_keys::shard_descriptor_prefix(), "shard descriptor"),
+        (&local_keys::shard_state_prefix(), "shard applied state"),
         (&local_keys::replica_tombstone_prefix(), "replica tombstone"),
         (&local_keys::thresholds_prefix(), "garbage collection thresholds"),
         (&local_keys::txn_record_prefix(), "transaction record"),

@@ -119,10 +119,9 @@ impl StoppedNode {
             let store = StoppedStore::open(&path)?;
             let replicas = reader::replicas(Arc::clone(&store.log), &*store.engine);
             let replicas = replicas.map_err(|error| store_error(&path, &error.into()))?;
-            let starts_range =
-                |key: &[u8]| replicas.values().any(|replica_info| replica_info.descriptor.start == key);
-            let covers_all_keys = starts_range(b"")
-                && replicas.values().all(|replica_info| starts_range(&replica_info.descriptor.end));
+            let spans: Vec<_> = replicas.values().flat_map(|replica| replica.descriptor.spans()).collect();
+            let starts_span = |key: &[u8]| spans.iter().any(|(start, _)| start == key);
+            let covers_all_keys = starts_span(b"") && spans.iter().all(|(_, end)| starts_span(end));
             // The notice describes the replica with the oldest closed timestamp.
             Ok((
                 store,
@@ -131,7 +130,7 @@ impl StoppedNode {
                 replicas.into_values().min_by_key(ReplicaInfo::closed_timestamp),
             ))
         });
-        let (store, ranges, covers_all_keys, replica) =
+        let (store, shards, covers_all_keys, replica) =
             opened.await.map_err(|_| Error::new("opening the store panicked"))??;
         let path = store.path().to_owned();
         let Some(replica) = replica.filter(|_| store.replay.has_replica) else {
@@ -140,7 +139,7 @@ impl StoppedNode {
                 path.display()
             )));
         };
-        let notice = build_notice(&replica, ranges, covers_all_keys);
+        let notice = build_notice(&replica, shards, covers_all_keys);
         let temp_dir = create_temp_dir("debug")?;
         let runtime = TokioRuntime::current();
         let sql = open_sql(&store, &temp_dir, &runtime, notice.clone()).await;
@@ -204,7 +203,7 @@ async fn open_sql(
     let engine = OverlayEngine::new(Arc::clone(&stopped.engine));
     let mut reset_batch = WriteBatch::default();
     reset_batch.delete(Cf::Local, local_keys::ident());
-    for prefix in [local_keys::range_descriptor_prefix(), local_keys::range_state_prefix()] {
+    for prefix in [local_keys::shard_descriptor_prefix(), local_keys::shard_state_prefix()] {
         let end = encoding::prefix_end(&prefix);
         reset_batch.delete_range(Cf::Local, prefix, end);
     }
@@ -226,9 +225,9 @@ async fn open_sql(
 }
 
 /// Builds the notice that tells sessions how up to date the store is. `replica` has the oldest
-/// closed timestamp of the store's `ranges` replicas. `covers_all_keys` is true if they cover the
+/// closed timestamp of the store's `shards` replicas. `covers_all_keys` is true if they cover the
 /// whole key space.
-fn build_notice(replica: &ReplicaInfo, ranges: usize, covers_all_keys: bool) -> SqlError {
+fn build_notice(replica: &ReplicaInfo, shards: usize, covers_all_keys: bool) -> SqlError {
     let with_detail = |mut detail: String| {
         if !covers_all_keys {
             detail.insert_str(0, "Some ranges are on other nodes only: their rows are MISSING here. ");
@@ -250,12 +249,12 @@ fn build_notice(replica: &ReplicaInfo, ranges: usize, covers_all_keys: bool) -> 
             format!("All commits up to {until} are present; later ones may be missing.")
         }
     };
-    if ranges > 1 {
-        // The ranges' logs are not ordered relative to each other, and the log of an idle range
+    if shards > 1 {
+        // The shards' logs are not ordered relative to each other, and the log of an idle shard
         // does not prove that the replica has missed nothing.
         return with_detail(format!(
-            "It has {ranges} ranges. {until} A later transaction may be present in some ranges only. This bound comes from the \
-             least up-to-date range, often an idle one: cairn_internal.ranges has closed_timestamp for each."
+            "It has {shards} shards. {until} A later transaction may be present in some shards only. This bound comes from the \
+             least up-to-date shard, often an idle one: cairn_internal.ranges has closed_timestamp for each."
         ));
     }
     let unknown = match replica.log.last.saturating_sub(index) {

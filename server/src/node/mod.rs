@@ -510,7 +510,7 @@ impl http::StatusProvider for HttpStatus {
             let (store, engine) = (opened.store.stats(), cache.stats());
             let leases = crate::cluster::allocator::reconciler::leased_shards(&opened.store).len() as u64;
             metrics.gauge("leases", "Shard leases held by this node", leases);
-            let shards = opened.store.cached_ranges().lease_ranges().len() as u64;
+            let shards = opened.store.cached_ranges().shard_ids().len() as u64;
             metrics.gauge("shards", "Shards in the cluster", shards);
             metrics.counter("commits", "Log entries applied", store.commits);
             metrics.counter("log_syncs", "Syncs of the log", store.syncs);
@@ -605,6 +605,7 @@ pub fn store_error(path: &Path, error: &StoreError) -> Error {
         StoreError::Kv(error) => {
             format!("cannot open the store in {path}: {}", strip_error_decoration(&error.to_string()))
         }
+        StoreError::LogPerRange => format!("cannot open the store in {path}: {error}"),
         StoreError::Mismatch(description) => format!("the store in {path} is inconsistent: {description}"),
     })
 }

@@ -257,7 +257,7 @@ fn a_stopped_store_is_read_without_a_change() {
     }
     // Large transactions first write intents, and commit later or never.
     let forest = "SELECT w.state, e.kind, count(w.committed_at), count(*) FROM cairn_internal.log_writes w \
-                  JOIN cairn_internal.log_entries e USING (range_id, log_index) \
+                  JOIN cairn_internal.log_entries e USING (shard_id, log_index) \
                   WHERE w.table_name = 'forest' GROUP BY 1, 2 ORDER BY 1";
     assert_eq!(rows(port, forest), "committed|intents|1500|1500\nuncommitted|intents|0|1200\n");
     // Another `debug open` can share the store, but a node cannot start on it.

@@ -417,7 +417,7 @@ fn newer_internal_formats_are_reported() {
     let values = [
         (Bytes::from_static(local_keys::STORE_FORMAT_KEY), 3),
         (local_keys::ident(), 1),
-        (local_keys::range_state(1), 1),
+        (local_keys::shard_state(1), 1),
     ];
     let before = root.path().join("before");
     copy_dir(&path, &before);
@@ -466,13 +466,12 @@ fn entries(engine: &RocksEngine, text: &str) -> Vec<Entry> {
 }
 
 #[test]
-fn check_accepts_pending_secondary_writes() {
+fn check_accepts_a_killed_store_with_several_ranges() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("s");
     let node = process::Node::start(&path, &[]);
     let table = "CREATE TABLE t (id int PRIMARY KEY, n int UNIQUE)";
     process::psql(&node, &[table, "ALTER TABLE t SPLIT AT VALUES (5)", "INSERT INTO t VALUES (1, 1)"]);
-    // This usually kills the node before the index entry has been rolled forward.
     node.kill();
     let (success, text) = debug(&["check"], &path);
     assert!(success && text.contains("table    t: 1 rows"), "{text}");

@@ -377,7 +377,7 @@ async fn bank_over_three_shards_survives_killed_nodes() {
     let counts_result = counts_result.await;
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(output.contains("may be present in some ranges only"), "{output}");
+    assert!(output.contains("may be present in some shards only"), "{output}");
     assert_eq!(counts_result.unwrap(), (30, 3));
 
     cluster.nodes[1].relaunch(&[]);

@@ -104,7 +104,7 @@ async fn start_sharded_cluster() -> Demo {
         wait_until(async || transfer_lease(to, shard_id).await.is_some()).await;
     }
     wait_until(async || {
-        stores.iter().all(|store| store.ranges().lease_ranges().len() == SHARD_START_OFFSETS.len() + 1)
+        stores.iter().all(|store| store.ranges().shard_ids().len() == SHARD_START_OFFSETS.len() + 1)
     })
     .await;
     demo

@@ -37,8 +37,7 @@ async fn start_with_table_shard(cluster: &Cluster) -> [usize; NODES] {
     client.sql("CREATE TABLE t (id int PRIMARY KEY, width int, v int)").await;
     client.sql(&format!("INSERT INTO t SELECT g, 3, 0 FROM generate_series(1, {ROWS}) g")).await;
     client.sql("ALTER TABLE t SPLIT AT VALUES (0) WITH NEW SHARD").await;
-    let shard_id =
-        db.store().ranges().lease_ranges().iter().copied().find(|shard_id| *shard_id != FIRST_RANGE);
+    let shard_id = db.store().ranges().shard_ids().iter().copied().find(|shard_id| *shard_id != FIRST_RANGE);
     db.relocate_lease(shard_id.expect("a second shard exists"), id(nodes[1]), &Default::default())
         .await
         .expect("lease transfer succeeds");
@@ -791,7 +790,7 @@ fn run_with_faults(seed: u64, faults: TestingKnobs) -> RunStats {
             let (one, third_node) = (rng.below(NODES as u64) as usize, rng.below(NODES as u64) as usize);
             let Some(db) = cluster.db(one) else { continue };
             let ranges = db.store().ranges();
-            let shard_id = ranges.lease_ranges()[rng.below(ranges.lease_ranges().len() as u64) as usize];
+            let shard_id = ranges.shard_ids()[rng.below(ranges.shard_ids().len() as u64) as usize];
             match rng.below(12) {
                 0 => {
                     cluster.crash(one);
@@ -902,7 +901,7 @@ fn dropped_data_is_removed_while_another_shard_is_vacuumed() {
         assert!(is_stored());
         let db = cluster.db(catalog_node).expect("node is running");
         let ranges = db.store().ranges();
-        let shard = ranges.iter().find(|range| range.lease_range() != FIRST_RANGE).expect("a second shard");
+        let shard = ranges.iter().find(|range| range.shard != FIRST_RANGE).expect("a second shard");
         let spans = [(shard.start.clone(), shard.end.clone())];
         for _ in 0..40 {
             client.sql("UPDATE t SET v = v + 1").await;

@@ -77,7 +77,7 @@ use crate::shards::split_by_shard;
 use crate::state::held_locks::LockRelease;
 use crate::strength::StrengthSet;
 use crate::txn::ParticipantState;
-use crate::{CancelToken, Db, Isolation, LockStrength, Txn, TxnError};
+use crate::{Db, Isolation, LockStrength, Txn, TxnError};
 
 /// A version that matches no leaseholder and no cached catalog.
 const UNKNOWN: CatalogVersion = CatalogVersion { lease: u64::MAX, count: u64::MAX };
@@ -168,12 +168,6 @@ impl Db {
     /// Returns whether a lock must be taken at all shards.
     pub(crate) fn is_strong_lock(&self, key: &[u8], strength: LockStrength) -> bool {
         strength >= LockStrength::Share && self.is_catalog_lock(key)
-    }
-
-    /// Fails unless the leaseholders confirm the shard boundaries in this node's range cache.
-    pub(crate) async fn confirm_shard_spans(&self) -> Result<(), TxnError> {
-        let notification = CatalogNotification { spans: self.shard_spans()?, writes_catalog: false };
-        notification.send_from(self, &CancelToken::default()).await.map(|_| ())
     }
 
     /// Returns the shard boundaries according to the range cache.
@@ -402,10 +396,7 @@ impl CatalogNotification {
 
     /// Notifies all leaseholders, and returns a lower bound for the commit timestamp.
     pub(crate) async fn send(&self, ctx: &RequestContext<'_>) -> Result<Timestamp, TxnError> {
-        self.send_from(ctx.db, &ctx.options.cancel).await
-    }
-
-    async fn send_from(&self, db: &Db, cancel: &CancelToken) -> Result<Timestamp, TxnError> {
+        let (db, cancel) = (ctx.db, &ctx.options.cancel);
         let responses = self.spans.iter().map(|(shard_id, start, end)| async move {
             // The first shard counts the commit when it prepares it.
             let increments_version = self.writes_catalog && *shard_id != FIRST_RANGE;

@@ -2,7 +2,7 @@
 //!
 //! **Historical reads.** A replica has every commit at or below its closed timestamp
 //! ([`cairn_raft::ClosedTimestamp`]), so it can serve reads there. GC thresholds are replicated
-//! with each range ([`cairn_kv::thresholds`]), so a replica knows which versions are gone,
+//! with each shard ([`cairn_kv::thresholds`]), so a replica knows which versions are gone,
 //! whichever store collected them.
 //!
 //! **Long scans at the current time** also run on local replicas ([`LocalScan`]), so that the
@@ -10,9 +10,9 @@
 //!
 //! - The first rows come from the leaseholder, which records the whole span as read at the
 //!   snapshot. No later commit, under this lease or a later one, can be visible to the scan.
-//! - The leaseholder returns the applied log indexes of the ranges only if all earlier commits
+//! - The leaseholder returns the applied log index of its shard only if all earlier commits
 //!   exist as versions, not as unresolved intents ([`crate::leaseholder::serve`]). A replica that
-//!   has applied those indexes has them all.
+//!   has applied that index has them all.
 //! - Any remaining locks and intents in the span are irrelevant, because they can only commit above
 //!   the snapshot.
 
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{self, Scanner};
-use cairn_raft::{ClosedTimestamp, RangeId, Ranges, Store};
+use cairn_raft::{ClosedTimestamp, Ranges, ShardId, Store};
 
 use crate::TxnError;
 use crate::leaseholder::commands::read::{RowCallback, merge};
@@ -57,31 +57,31 @@ pub fn try_follower_read(store: &Store, request: &RequestBody) -> Result<Option<
     if read_ts < threshold {
         return Err(TxnError::SnapshotTooOld { read_ts, threshold });
     }
-    // Keys that were split off in the meantime may have been cleared together with their new range.
+    // Keys that were split off in the meantime may have been cleared together with their new shard.
     let is_same = Arc::ptr_eq(&ranges, &store.ranges());
     Ok(found.filter(|_| {
-        is_same && closed.iter().all(|(range, closed)| store.is_closed_ts_valid(*range, *closed))
+        is_same && closed.iter().all(|(shard, closed)| store.is_closed_ts_valid(*shard, *closed))
     }))
 }
 
-/// Returns the closed timestamps of the ranges that `request` reads, or `None` if any of them has
+/// Returns the closed timestamps of the shards that `request` reads, or `None` if any of them has
 /// no local replica or no closed timestamp.
-fn closed_timestamps(store: &Store, request: &RequestBody) -> Option<Vec<(RangeId, ClosedTimestamp)>> {
-    let (ranges, mut closed) = (store.ranges(), Vec::<(RangeId, ClosedTimestamp)>::new());
-    let mut add = |range: RangeId| {
-        if closed.last().is_none_or(|(last, _)| *last != range) {
-            closed.push((range, store.closed_timestamp(range)?));
+fn closed_timestamps(store: &Store, request: &RequestBody) -> Option<Vec<(ShardId, ClosedTimestamp)>> {
+    let (ranges, mut closed) = (store.ranges(), Vec::<(ShardId, ClosedTimestamp)>::new());
+    let mut add = |shard: ShardId| {
+        if closed.last().is_none_or(|(last, _)| *last != shard) {
+            closed.push((shard, store.closed_timestamp(shard)?));
         }
         Some(())
     };
     match request {
-        RequestBody::Get(points) => points.keys.iter().try_for_each(|key| add(ranges.find(key)?.range))?,
+        RequestBody::Get(points) => points.keys.iter().try_for_each(|key| add(ranges.find(key)?.shard))?,
         RequestBody::Scan(ScanRequest { span, .. }) => {
-            ranges.covering(&span.start, &span.end)?.iter().try_for_each(|range| add(range.range))?;
+            ranges.covering(&span.start, &span.end)?.iter().try_for_each(|range| add(range.shard))?;
         }
         _ => return None,
     }
-    // After a concurrent split, a range's closed timestamp may not be valid for the keys that it
+    // After a concurrent split, a shard's closed timestamp may not be valid for the keys that it
     // gave away.
     Arc::ptr_eq(&ranges, &store.ranges()).then_some(closed)
 }
@@ -155,9 +155,6 @@ fn scan_versions(
     Ok(read.resume)
 }
 
-/// Maximum number of ranges that a local scan may span.
-const MAX_RANGES: usize = 64;
-
 /// The state needed to continue a scan on local replicas.
 pub struct LocalScan {
     span: Span,
@@ -165,7 +162,7 @@ pub struct LocalScan {
     ranges: Arc<Ranges>,
     /// The replicas' state from before the request to the leaseholder. A Raft snapshot received
     /// later may lack versions collected since.
-    closed: Vec<(RangeId, ClosedTimestamp)>,
+    closed: Vec<(ShardId, ClosedTimestamp)>,
     required_indexes: Vec<AppliedEntry>,
 }
 
@@ -174,8 +171,9 @@ impl LocalScan {
     /// `None` if they do not cover the span.
     pub fn prepare(store: &Store, span: &Span) -> Option<LocalScan> {
         let ranges = store.ranges();
-        let over = ranges.covering(&span.start, &span.end).filter(|over| over.len() <= MAX_RANGES)?;
-        let closed = over.iter().map(|range| Some((range.range, store.closed_timestamp(range.range)?)));
+        let over = ranges.covering(&span.start, &span.end)?;
+        let shards = over.chunk_by(|a, b| a.shard == b.shard).map(|ranges| ranges[0].shard);
+        let closed = shards.map(|shard| Some((shard, store.closed_timestamp(shard)?)));
         let closed = closed.collect::<Option<Vec<_>>>()?;
         Some(LocalScan { span: span.clone(), read_ts: 0, ranges, closed, required_indexes: Vec::new() })
     }
@@ -204,13 +202,13 @@ impl LocalScan {
     pub fn is_unchanged(&self, store: &Store) -> bool {
         self.read_ts() >= store.thresholds().gc
             && Arc::ptr_eq(&self.ranges, &store.ranges())
-            && self.closed.iter().all(|(range, closed)| store.is_closed_ts_valid(*range, *closed))
+            && self.closed.iter().all(|(shard, closed)| store.is_closed_ts_valid(*shard, *closed))
     }
 
     /// Returns whether the replicas have applied the required log indexes.
     pub fn is_caught_up(&self, store: &Store) -> Result<bool, TxnError> {
-        for AppliedEntry { range, index } in &self.required_indexes {
-            if store.applied(*range)?.is_none_or(|applied| applied < *index) {
+        for AppliedEntry { shard, index } in &self.required_indexes {
+            if store.applied(*shard)?.is_none_or(|applied| applied < *index) {
                 return Ok(false);
             }
         }

@@ -87,9 +87,7 @@ impl Txn {
             let (known, read_ts) = (self.db.store().cached_ranges(), self.snapshot.read_ts);
             // Moving the snapshot can fail, so do it only if this particular shard has gained keys.
             if read_ts <= known.last_reassigned_at()
-                && known
-                    .iter()
-                    .any(|range| range.lease_range() == shard_id && read_ts.0 <= range.reassigned_at)
+                && known.iter().any(|range| range.shard == shard_id && read_ts.0 <= range.reassigned_at)
             {
                 self.participants.current_mut().is_snapshot_valid = false;
             }
@@ -225,7 +223,7 @@ impl Txn {
             let mut offset = store.env().runtime.sleep(store.max_offset());
             // The spans cover all keys, so a request fails if there is a shard unknown to this
             // node.
-            let all = |known: &Ranges| with_spans(known, known.lease_ranges().iter().copied());
+            let all = |known: &Ranges| with_spans(known, known.shard_ids().iter().copied());
             tokio::select! {
                 biased;
                 ts = self.get_max_timestamp(all) => match ts {
@@ -241,8 +239,7 @@ impl Txn {
     /// Returns a timestamp above the clocks of the leaseholders of `keys`, which must not be empty.
     pub(crate) async fn get_timestamp_for_keys(&self, keys: &[Bytes]) -> Result<Timestamp, TxnError> {
         self.get_max_timestamp(|known| {
-            let shard_id_of =
-                |key: &Bytes| known.find(key).expect("the range cache covers all keys").lease_range();
+            let shard_id_of = |key: &Bytes| known.find(key).expect("the range cache covers all keys").shard;
             with_spans(known, keys.iter().map(shard_id_of).collect::<BTreeSet<_>>())
         })
         .await

@@ -1,7 +1,7 @@
 //! Protects long-lived snapshots from garbage collection in all shards.
 //!
 //! A transaction pins its snapshot at the shards that it reads. However, a store checks reads
-//! against the highest GC threshold of all its ranges ([`cairn_kv::thresholds`]), and so does a
+//! against the highest GC threshold of all its shards ([`cairn_kv::thresholds`]), and so does a
 //! leaseholder that starts on it. A VACUUM in any shard could therefore invalidate the snapshot. To
 //! prevent this, each node reports its oldest snapshot to every leaseholder before any of them may
 //! collect past it. Short transactions end before that and cost nothing.

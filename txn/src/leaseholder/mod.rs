@@ -4,7 +4,7 @@
 //! - [`concurrency`]: latches, the lock table and the timestamp cache. Read [`concurrency::latch`]
 //!   first: it argues why no read is missed.
 //! - [`commands`]: one file for each kind of request before the commit
-//! - [`commit`]: one-phase, multi-range and two-phase commit
+//! - [`commit`]: one-phase and two-phase commit
 //! - [`intents`]: transactions with intents, how readers push them, and intent resolution
 //! - [`lease`]: the lease lifecycle, and recovery under a new lease
 //! - [`snapshot_registry`]: the snapshots that garbage collection must preserve
@@ -45,7 +45,6 @@ use crate::shards::sizing::shard_policy::FootprintSampler;
 use crate::{CancelToken, Db, TestingKnobs, TxnError, UnavailableCause};
 use commands::sequences::Sequences;
 use commands::subscription::SpanSubscription;
-use commit::roll_forward::SecondaryWriteQueue;
 use commit::two_phase::PreparedTxns;
 use concurrency::committers::RecentCommitters;
 use concurrency::last_write::LastWrites;
@@ -54,6 +53,7 @@ use concurrency::lock_table::{LockOwner, LockTable};
 use concurrency::slot::Slots;
 use concurrency::timestamp_cache::TimestampCache;
 use intents::async_resolve::ResolveQueue;
+use intents::cleanup_batch::CleanupBatch;
 use intents::holder::{IntentHolder, IntentHolders};
 use lease::keys::ShardKeys;
 
@@ -82,8 +82,8 @@ pub struct Leaseholder {
     pub snapshots: SnapshotRegistry,
     /// Delay between a commit and the resolution of its intents.
     resolve_lag: Duration,
-    /// Pending secondary writes of multi-range commits.
-    secondary_writes: SecondaryWriteQueue,
+    /// The open batch of cleanup work. While there is one, a task is waiting to flush it.
+    cleanup_batch: Mutex<Option<CleanupBatch>>,
     /// Resolve requests waiting to be sent to other shards, for commits anchored here.
     resolve_queue: ResolveQueue,
     /// Runs cleanup after a commit has been acknowledged.
@@ -141,13 +141,8 @@ impl Leaseholder {
     pub fn new(db: &Arc<Db>, shard_id: RangeId, lease: Lease) -> Leaseholder {
         let (store, config) = (Arc::clone(db.store()), &db.config);
         let ranges = store.ranges();
-        let keys =
-            if store.is_split() { ShardKeys::of(&ranges, shard_id, &config.object_keys_start) } else { None };
-        let since = ranges
-            .iter()
-            .filter(|range| range.lease_range() == shard_id)
-            .map(|range| range.reassigned_at)
-            .max();
+        let keys = ShardKeys::of(&ranges, shard_id, &config.object_keys_start);
+        let since = ranges.get(shard_id).map(|range| range.reassigned_at);
         let thresholds = store.thresholds();
         let floor = lease.start.max(thresholds.tombstone).max(thresholds.gc);
         let slots = Arc::new(Slots::default());
@@ -173,7 +168,7 @@ impl Leaseholder {
             intent_holders: IntentHolders::default(),
             snapshots: SnapshotRegistry::new(thresholds.gc),
             resolve_lag: Duration::from_micros(config.resolve_lag_micros),
-            secondary_writes: SecondaryWriteQueue::default(),
+            cleanup_batch: Mutex::default(),
             resolve_queue: ResolveQueue::default(),
             faults: config.faults,
             shard_id,
@@ -228,7 +223,7 @@ impl Leaseholder {
         if read_ts < threshold { Err(TxnError::SnapshotTooOld { read_ts, threshold }) } else { Ok(()) }
     }
 
-    /// Returns the threshold below which reads fail. Ranges with nothing to collect may store a
+    /// Returns the threshold below which reads fail. A shard with nothing to collect may store a
     /// lower one.
     #[inline]
     pub fn gc_threshold(&self) -> Timestamp {

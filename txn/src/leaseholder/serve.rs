@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, injected, local_keys};
-use cairn_raft::SplitReason;
 use prost::Message;
 
 use super::catalog_version::CatalogVersion;
@@ -280,9 +279,9 @@ impl Leaseholder {
             RequestBody::Resolve(resolve) => return self.handle_resolve(&resolve.txns).await.map(|()| DONE),
             RequestBody::Split(split) => return self.split(&split.key).await.map(|()| DONE),
             RequestBody::SplitWithNewShard(split) => {
-                return self.split_with_new_shard(&split.key, SplitReason::Manual).await.map(|()| DONE);
+                return self.split_with_new_shard(&split.key).await.map(|()| DONE);
             }
-            RequestBody::MoveRanges(regroup) => return self.move_ranges(&regroup).await.map(|()| DONE),
+            RequestBody::MergeInto(target) => return self.merge_into(target).await.map(|()| DONE),
             RequestBody::TransferLease(to) => return self.transfer_lease(to).await.map(|()| DONE),
             RequestBody::ClearSpan(rpc::ClearSpanRequest { span, dropped_at }) => {
                 return gc::clear(self, &[(span.start, span.end)], Timestamp(dropped_at))
@@ -480,13 +479,8 @@ impl Leaseholder {
         if !self.intent_holders.committed(&span.start, &span.end, read_ts).is_empty() {
             return Ok(Vec::new());
         }
-        let ranges = self.store.ranges();
-        let ended = ranges.covering(&span.start, &span.end).unwrap_or_default();
-        let applied = ended.iter().map(|range| {
-            let index = self.store.applied(range.range)?.unwrap_or(u64::MAX);
-            Ok(AppliedEntry { range: range.range, index })
-        });
-        applied.collect()
+        let index = self.store.applied(self.shard_id)?.unwrap_or(u64::MAX);
+        Ok(vec![AppliedEntry { shard: self.shard_id, index }])
     }
 
     async fn handle_refresh(

@@ -4,12 +4,12 @@
 //! not a reliable result. The caller instead retries until this node's range cache shows the
 //! desired state and the affected shards serve requests again.
 //!
-//! # Moving ranges into a shard
+//! # Merging shards
 //!
-//! Moving a range between shards ends the leases of both ([`cairn_raft::Store::reassign_ranges`]).
-//! The next leaseholder recovers the range's intents and transaction records like any others left
-//! by a predecessor, even if they belonged to two participants of one multi-shard commit. Its
-//! timestamps are above every read that was served for those keys. In addition:
+//! A merge ends the leases of both shards ([`cairn_raft::Store::merge_shards`]).
+//! The next leaseholder recovers the absorbed shard's intents and transaction records like any
+//! others left by a predecessor, even if they belonged to two participants of one multi-shard
+//! commit. Its timestamps are above every read that was served for those keys. In addition:
 //!
 //! - **No transaction is resumed** under a lease that has gained keys. A strong catalog lock is
 //!   taken at all shards that exist at the time, and a shard may have been created and merged away
@@ -25,16 +25,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::version::in_span;
 use cairn_raft::RangeId;
-use cairn_raft::command::SplitReason;
 
 use crate::db::Target;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
-use crate::rpc::{MoveRangesRequest, NodeId, RequestBody, Span, SplitAt};
+use crate::rpc::{NodeId, RequestBody, SplitAt};
 use crate::{CancelToken, Db, TxnError, UnavailableCause};
 
 /// Limits the number of shards, because some snapshots need a timestamp from every shard.
@@ -60,49 +58,17 @@ impl Db {
         self.refresh_range_cache().await;
         let ranges = self.store().cached_ranges();
         let found = ranges.find(at).cloned().expect("the range cache covers all keys");
-        if found.start == *at && found.is_lease_range() {
+        if found.start == *at && found.starts_shard() {
             // The shard exists already. It may have been created automatically, so mark the split
             // as manual.
-            self.retry_transient(cancel, || self.split(at)).await?;
-            // An interrupted attempt may have created it without moving all of its ranges.
-            let following = ranges.iter().filter(|range| range.start > *at).take_while(|range| {
-                let is_within = !range.end.is_empty() && range.end <= *end;
-                is_within && !range.is_lease_range() && range.split_reason() != SplitReason::Manual
-            });
-            let Some(last) = following.last().filter(|last| last.lease_range() != found.range) else {
-                return Ok(());
-            };
-            return self
-                .populate_shard(
-                    last.lease_range(),
-                    &Span { start: at.clone(), end: last.end.clone() },
-                    cancel,
-                )
-                .await;
+            return self.retry_transient(cancel, || self.split(at)).await;
         }
         self.check_shard_split(at)?;
-        if ranges.lease_ranges().len() >= MAX_SHARDS {
+        if ranges.shard_ids().len() >= MAX_SHARDS {
             return Err(TxnError::TooLarge(format!("a cluster can have at most {MAX_SHARDS} shards")));
         }
-        // The range cache must show the end boundary, because it determines the new shard's span
-        // below.
-        let has_end = || {
-            let ranges = self.store().cached_ranges();
-            ranges
-                .find(end)
-                .is_some_and(|range| range.start == *end && range.split_reason() == SplitReason::Manual)
-        };
-        let close = || async {
-            self.split(end).await?;
-            if has_end() { Ok(()) } else { Err(leaseholder_changed()) }
-        };
-        self.retry_transient(cancel, close).await?;
-        let from = found.lease_range();
-        let ranges = self.store().cached_ranges();
-        let mut following = ranges.iter().filter(|range| range.start > *at);
-        let next = following
-            .find(|range| range.lease_range() != from || range.split_reason() == SplitReason::Manual);
-        let span = Span { start: at.clone(), end: next.map_or(end, |next| &next.start).clone() };
+        // The new shard extends to the next manual split.
+        self.retry_transient(cancel, || self.split(end)).await?;
         let split = || async {
             if self.shard_starting_at(at).is_none() {
                 self.split_with_new_shard(at).await?;
@@ -110,7 +76,12 @@ impl Db {
             self.shard_starting_at(at).map(|_| ()).ok_or_else(leaseholder_changed)
         };
         self.retry_transient(cancel, split).await?;
-        self.populate_shard(from, &span, cancel).await
+        // Look the shards up by key, because either may be merged away meanwhile.
+        let parent_start = ranges.get(found.shard).map_or(at, |first| &first.start);
+        for key in [at, parent_start] {
+            self.retry_transient(cancel, || self.check_serving(self.shard_id_of(key))).await?;
+        }
+        Ok(())
     }
 
     /// Waits until the range cache shows a range boundary at all of `keys` (if `are_bounds`) or at
@@ -132,37 +103,13 @@ impl Db {
         }
     }
 
-    /// Returns the shard whose lease range starts at `at`, if any.
+    /// Returns the shard that starts at `at`, if any.
     fn shard_starting_at(&self, at: &Bytes) -> Option<RangeId> {
         let ranges = self.store().cached_ranges();
-        ranges.find(at).filter(|range| range.start == *at && range.is_lease_range()).map(|range| range.range)
+        ranges.find(at).filter(|range| range.start == *at && range.starts_shard()).map(|range| range.range)
     }
 
-    /// Moves all ranges of shard `from` within `span` into the new shard whose lease range starts
-    /// at `span.start`.
-    pub(crate) async fn populate_shard(
-        &self,
-        from: RangeId,
-        span: &Span,
-        cancel: &CancelToken,
-    ) -> Result<(), TxnError> {
-        let fill = || async {
-            let Some(shard_id) = self.shard_starting_at(&span.start) else {
-                // The new shard has been merged away in the meantime.
-                return Ok(());
-            };
-            self.check_serving(shard_id).await?;
-            self.try_move_ranges(from, MoveRangesRequest { span: span.clone(), shard_id }).await?;
-            if self.store().cached_ranges().is_shard_dissolved(from) {
-                Ok(())
-            } else {
-                self.check_serving(from).await
-            }
-        };
-        self.retry_transient(cancel, fill).await
-    }
-
-    /// Merges the shards on either side of `at`. The shard whose lease range comes first survives.
+    /// Merges the shards on either side of `at`. The shard that starts first survives.
     ///
     /// The other shard may first have to be replicated to the survivor's nodes. The wait continues
     /// while any node is sending Raft snapshots: a store sends one at a time, so ours may be queued
@@ -170,21 +117,20 @@ impl Db {
     pub(crate) async fn merge_shards_at(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
         let adjacent_shards = || {
             let ranges = self.store().cached_ranges();
-            let sides = [
-                ranges.ending_at(at).filter(|_| !at.is_empty())?.lease_range(),
-                ranges.find(at)?.lease_range(),
-            ];
-            let mut lease_ranges =
-                ranges.iter().map(|range| range.range).filter(|range| sides.contains(range));
-            (sides[0] != sides[1]).then(|| lease_ranges.next().zip(lease_ranges.next()))
+            let sides = [ranges.ending_at(at).filter(|_| !at.is_empty())?.shard, ranges.find(at)?.shard];
+            let mut shards = ranges.iter().map(|range| range.range).filter(|range| sides.contains(range));
+            (sides[0] != sides[1]).then(|| shards.next().zip(shards.next()))
         };
         if adjacent_shards().is_none() {
             return Ok(());
         }
         let join = || async {
-            if let Some(lease_ranges) = adjacent_shards() {
-                let (shard_id, source) = lease_ranges.ok_or_else(leaseholder_changed)?;
-                self.try_move_ranges(source, MoveRangesRequest { span: Span::default(), shard_id }).await?;
+            if let Some(shards) = adjacent_shards() {
+                let (shard_id, source) = shards.ok_or_else(leaseholder_changed)?;
+                self.request_merge(source, shard_id).await?;
+                if adjacent_shards().is_some() {
+                    return Err(leaseholder_changed());
+                }
             }
             self.check_serving(self.shard_id_of(at)).await
         };
@@ -202,33 +148,22 @@ impl Db {
         }
     }
 
-    /// Makes one attempt to move ranges out of shard `from`, and checks that the destination serves
-    /// requests.
-    async fn try_move_ranges(&self, from: RangeId, regroup: MoveRangesRequest) -> Result<(), TxnError> {
-        let (Span { start, end }, shard_id) = (regroup.span.clone(), regroup.shard_id);
-        let is_done = || {
-            let ranges = self.store().cached_ranges();
-            !ranges.iter().any(|range| range.lease_range() == from && in_span(&range.start, &start, &end))
-        };
-        if is_done() {
-            return Ok(());
+    /// Calls [`Leaseholder::merge_into`] at the leaseholder of `source`.
+    async fn request_merge(&self, source: RangeId, target: RangeId) -> Result<(), TxnError> {
+        match self.shard(source).target() {
+            Target::Local(leaseholder) => leaseholder.merge_into(target).await,
+            Target::Remote(link) => link
+                .send_idempotent(None, RequestBody::MergeInto(target), None, &CancelToken::default())
+                .await
+                .map(|_| ()),
         }
-        match self.shard(from).target() {
-            Target::Local(leaseholder) => leaseholder.move_ranges(&regroup).await?,
-            Target::Remote(link) => {
-                link.send_idempotent(None, RequestBody::MoveRanges(regroup), None, &CancelToken::default())
-                    .await?;
-            }
-        }
-        if is_done() { self.check_serving(shard_id).await } else { Err(leaseholder_changed()) }
     }
 
-    /// Makes one attempt to split at `at` and make the right-hand range the lease range of a new
-    /// shard. Ranges later split from it belong to that shard.
+    /// Makes one attempt to move the keys from `at` up to the next manual split to a new shard.
     pub async fn split_with_new_shard(&self, at: &Bytes) -> Result<(), TxnError> {
         self.check_shard_split(at)?;
         match self.shard(self.shard_id_of(at)).target() {
-            Target::Local(leaseholder) => leaseholder.split_with_new_shard(at, SplitReason::Manual).await,
+            Target::Local(leaseholder) => leaseholder.split_with_new_shard(at).await,
             Target::Remote(link) => {
                 let body = RequestBody::SplitWithNewShard(SplitAt { key: at.clone() });
                 link.send_idempotent(None, body, None, &CancelToken::default()).await.map(|_| ())
@@ -296,7 +231,7 @@ impl Db {
         let (merge_target, requested_at) = (*self.find_shard(shard_id)?.leaseholder()?.merge_target.lock())?;
         let is_current =
             self.store().env().clock.monotonic_nanos() < requested_at + RETRY_TIMEOUT.as_nanos() as u64;
-        (is_current && self.store().cached_ranges().lease_ranges().contains(&merge_target))
+        (is_current && self.store().cached_ranges().shard_ids().contains(&merge_target))
             .then_some(merge_target)
     }
 
@@ -331,48 +266,34 @@ impl Db {
 }
 
 impl Leaseholder {
-    /// Takes the next step in moving this shard's ranges within `span` to another shard. Each step
-    /// ends the current lease, so the caller must retry. The steps are:
+    /// Takes the next step in merging this shard into `target`. The caller must retry until the
+    /// shard is gone. The steps are:
     ///
-    /// 1. Transfer the lease to the node that leads the destination shard.
-    /// 2. Move the ranges other than the lease range.
-    /// 3. Move the lease range, if it is within `span`.
-    pub(crate) async fn move_ranges(
-        &self,
-        MoveRangesRequest { span, shard_id }: &MoveRangesRequest,
-    ) -> Result<(), TxnError> {
-        let (lease, ranges) = (self.lease()?, self.store.ranges());
-        if *shard_id == self.shard_id {
+    /// 1. Have the allocator move the replicas to the nodes of the target.
+    /// 2. Transfer the lease to the node that leads the target.
+    /// 3. Merge.
+    ///
+    /// If `target` is this shard, only keeps its replicas in place for such a merge.
+    pub(crate) async fn merge_into(&self, target: RangeId) -> Result<(), TxnError> {
+        let lease = self.lease()?;
+        if target == self.shard_id {
             self.pin_for_merge();
-            return Ok(());
-        }
-        let own = ranges.iter().filter(|range| range.lease_range() == self.shard_id);
-        let own = own.filter(|range| in_span(&range.start, &span.start, &span.end));
-        let mut moving: Vec<RangeId> = own.map(|range| range.range).collect();
-        if moving.is_empty() {
             return Ok(());
         }
         let known = self.store.cached_ranges();
         let members = |shard_id: RangeId| known.get(shard_id).map(|range| range.members());
-        if members(self.shard_id) != members(*shard_id) {
-            if *span == Span::default() {
-                self.request_colocation(*shard_id).await?;
-            }
+        if members(self.shard_id) != members(target) {
+            self.request_colocation(target).await?;
             return Err(TxnError::Unavailable(UnavailableCause::ReplicasNotColocated {
                 shard: self.shard_id,
-                target: *shard_id,
+                target,
             }));
         }
-        let node = self.store.leaseholder_hint(*shard_id).ok_or_else(leaseholder_changed)?;
+        let node = self.store.leaseholder_hint(target).ok_or_else(leaseholder_changed)?;
         if node != self.store.identity().store {
             return self.transfer_lease(node).await;
         }
-        if moving == [self.shard_id] {
-            self.db.upgrade().ok_or_else(leaseholder_changed)?.confirm_shard_spans().await?;
-        } else {
-            moving.retain(|range| *range != self.shard_id);
-        }
-        self.move_keys_out(self.store.reassign_ranges(moving, lease, *shard_id)).await
+        self.move_keys_out(self.store.merge_shards(self.shard_id, lease, target)).await
     }
 
     /// Asks the replica allocator, for a limited time, to keep this shard on the same nodes as the
@@ -385,7 +306,7 @@ impl Leaseholder {
         match destination.target() {
             Target::Local(leaseholder) => leaseholder.pin_for_merge(),
             Target::Remote(link) => {
-                let body = RequestBody::MoveRanges(MoveRangesRequest { span: Span::default(), shard_id });
+                let body = RequestBody::MergeInto(shard_id);
                 link.send_idempotent(None, body, None, &CancelToken::default()).await?;
             }
         }

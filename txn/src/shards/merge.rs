@@ -13,7 +13,7 @@ use crate::leaseholder::commit::propose::store_unavailable;
 use crate::rpc::{RequestBody, SplitAt};
 use crate::{CancelToken, Db, TxnError};
 
-/// How long to retry while a range has writes in flight or a lagging replica.
+/// How long to retry while the shard's replicas are changing.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);

@@ -1,10 +1,9 @@
 //! Shards as seen by a node's gateway, and routing of requests to their leaseholders.
 //!
-//! A **shard** is a set of ranges served under one lease, that of its *lease range*
-//! ([`cairn_raft::Store::split_into_new_shard`]). The lease range's id is also the shard's id. Each
+//! A **shard** is a set of ranges with one Raft log and one lease. Each
 //! shard has one leaseholder, which tracks locks, latches and reads for the shard's keys only.
 //!
-//! A cluster starts with one shard that covers all keys and whose lease range is the first range.
+//! A cluster starts with one shard that covers all keys.
 //! Once there are more, a transaction may involve several leaseholders
 //! ([`crate::gateway::multi_shard`]). Lock keys outside any range belong to the first shard, except
 //! for locks on catalog objects ([`crate::gateway::catalog`]).
@@ -59,7 +58,7 @@ pub(crate) struct Shard {
 }
 
 /// Ensures that exactly one task does a per-shard job. The task exits when the shard is merged
-/// away; a new one starts if the same range becomes a lease range again.
+/// away. A stale range cache can hide a shard for a while, after which a new task starts.
 #[derive(Default)]
 pub(crate) struct TaskSlot(AtomicBool);
 
@@ -75,7 +74,7 @@ impl TaskSlot {
             return false;
         }
         self.0.store(false, Ordering::SeqCst);
-        // The shard may have been recreated just now by a caller that still found the slot taken.
+        // The shard may have reappeared just now by a caller that still found the slot taken.
         has_ended() || !self.try_claim()
     }
 }
@@ -195,10 +194,8 @@ pub(crate) fn split_by_shard(
     let mut parts: Vec<(RangeId, Bytes, Bytes)> = Vec::new();
     for range in over {
         match parts.last_mut() {
-            Some((shard_id, _, part_end)) if *shard_id == range.lease_range() => {
-                *part_end = range.end.clone()
-            }
-            _ => parts.push((range.lease_range(), range.start.clone(), range.end.clone())),
+            Some((shard_id, _, part_end)) if *shard_id == range.shard => *part_end = range.end.clone(),
+            _ => parts.push((range.shard, range.start.clone(), range.end.clone())),
         }
     }
     parts.first_mut()?.1 = start.clone();
@@ -219,7 +216,7 @@ impl Db {
         if !objects.is_empty() && key >= &objects[..] {
             return FIRST_RANGE;
         }
-        self.store().cached_ranges().find(key).map_or(FIRST_RANGE, |range| range.lease_range())
+        self.store().cached_ranges().find(key).map_or(FIRST_RANGE, |range| range.shard)
     }
 
     /// Returns the shard in which `scan` starts, and the leading part of the scan within that
@@ -254,8 +251,8 @@ impl Db {
     /// Looks up a shard id received from another node. Returns `None` if the range cache has no
     /// such shard.
     pub(crate) fn find_shard(&self, shard_id: RangeId) -> Option<Arc<Shard>> {
-        let is_lease_range = || self.store().cached_ranges().lease_ranges().contains(&shard_id);
-        (shard_id == FIRST_RANGE || is_lease_range()).then(|| self.shard(shard_id))
+        let is_known = || self.store().cached_ranges().shard_ids().contains(&shard_id);
+        (shard_id == FIRST_RANGE || is_known()).then(|| self.shard(shard_id))
     }
 
     /// Determines the outcome of an ambiguous commit by asking the current leaseholder of its
@@ -287,11 +284,11 @@ impl Db {
     /// Returns all existing shards, starting with the first shard.
     pub(crate) fn shards(&self) -> Vec<Arc<Shard>> {
         let ranges = self.store().cached_ranges();
-        for shard_id in ranges.lease_ranges() {
+        for shard_id in ranges.shard_ids() {
             self.shard(*shard_id);
         }
-        // Shards that were merged away stay in the map. The same range may become a lease range
-        // again, and this gateway must not reuse transaction numbers with it.
+        // Shards that were merged away stay in the map. A shard may only seem gone in a stale
+        // range cache, and this gateway must not reuse transaction numbers with it.
         let others = self.other_shards.read();
         let others = others.values().filter(|shard| !ranges.is_shard_dissolved(shard.id));
         std::iter::once(&self.first_shard).chain(others).map(Arc::clone).collect()

@@ -77,7 +77,7 @@ impl Db {
     pub fn remote_bytes(&self, start: &[u8], end: &[u8]) -> u64 {
         let (known, sizes) = (self.store().cached_ranges(), self.remote_range_sizes.lock());
         let ranges = known.covering(start, end).unwrap_or_default().iter();
-        let remote = ranges.filter(|range| self.store().descriptor(range.range).is_none());
+        let remote = ranges.filter(|range| self.store().descriptor(range.shard).is_none());
         remote.filter_map(|range| sizes.get(&range.range)).sum()
     }
 
@@ -127,9 +127,9 @@ impl Db {
             let bytes = store.engine().approximate_size(Cf::Data, &range.start, &range.end);
             Some((range.range, bytes.ok()?))
         };
-        let led = local.lease_ranges().iter().filter_map(|&shard_id| {
+        let led = local.shard_ids().iter().filter_map(|&shard_id| {
             let lease = store.lease(shard_id)?.sequence;
-            let shard = local.iter().filter(|range| range.lease_range() == shard_id);
+            let shard = local.iter().filter(|range| range.shard == shard_id);
             let missing_at_peer =
                 shard.filter(|range| range.replicas.iter().all(|replica| replica.store != node));
             Some(LedShard { shard_id, lease, sizes: missing_at_peer.filter_map(size).collect() })

@@ -1,9 +1,8 @@
-//! Tests of automatic range splits and merges, by size and by load.
+//! Tests of automatic range splits and merges.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::sim::SimRng;
 use cairn_raft::SplitReason;
 use cairn_txn::{CancelToken, Db, DbConfig, SplitPolicy, TxnOptions};
 
@@ -80,34 +79,4 @@ fn growing_ranges_split_and_emptied_or_dropped_ones_merge() {
         cluster.sleep_ms(30 * CHECK_INTERVAL_MS).await;
         assert_eq!(boundaries(db), []);
     });
-}
-
-#[test]
-fn load_splits_a_range_unless_commits_would_span_both_halves() {
-    for crosses in [false, true] {
-        let cluster =
-            Cluster::new(2, config(SplitPolicy { busy_commits_per_sec: 300, ..SplitPolicy::default() }));
-        cluster.run(async {
-            let node = cluster.start_all().await;
-            let db = cluster.db(node).expect("node is running");
-            let client = |client: u64| {
-                let (db, rng) = (Arc::clone(&db), SimRng::stream(client, "keys"));
-                cluster.run_on(node, async move {
-                    for number in 0..350 {
-                        let account = format!("m{:03}.{client:02}", rng.below(1_000));
-                        let history = crosses.then(|| format!("z{number:03}.{client:02}"));
-                        write(Arc::clone(&db), [account].into_iter().chain(history).collect(), Some("1"))
-                            .await;
-                        db.store().env().runtime.sleep(Duration::from_millis(4)).await;
-                    }
-                })
-            };
-            futures_util::future::join_all((0..16).map(client)).await;
-            let found = boundaries(&db);
-            assert_eq!(found.is_empty(), crosses, "{found:?}");
-            assert!(found.iter().all(|(_, boundary)| *boundary == SplitReason::Load), "{found:?}");
-            cluster.sleep_ms(150 * CHECK_INTERVAL_MS).await;
-            assert_eq!(boundaries(&db), [], "idle ranges are merged again");
-        });
-    }
 }

@@ -78,7 +78,7 @@ async fn transfer(db: &Arc<Db>, isolation: Isolation, row: usize, meanwhile: imp
 fn entries(cluster: &Cluster, node: usize) -> u64 {
     let db = cluster.db(node).expect("node is running");
     let applied = |range| db.store().applied(range).expect("readable").expect("it has a replica");
-    db.store().ranges().iter().map(|range| applied(range.range)).sum()
+    db.store().ranges().shard_ids().iter().map(|shard| applied(*shard)).sum()
 }
 
 #[test]

@@ -46,7 +46,7 @@ async fn place_shards(cluster: &Cluster) {
         cluster.split_new_shard(&bytes(key), 0).await;
     }
     for (key, nodes) in &SHARDS[1..] {
-        place_range(cluster, key, *nodes).await;
+        place_shard(cluster, key, *nodes).await;
     }
     cluster.sleep_ms(1_500).await;
     for node in 0..5 {
@@ -57,8 +57,8 @@ async fn place_shards(cluster: &Cluster) {
     }
 }
 
-/// Moves the replicas of the range that contains `key` to exactly these nodes.
-async fn place_range(cluster: &Cluster, key: &'static str, nodes: [usize; 3]) {
+/// Moves the replicas of the shard that contains `key` to exactly these nodes.
+async fn place_shard(cluster: &Cluster, key: &'static str, nodes: [usize; 3]) {
     let (target, start_ms) = (nodes.map(id), cluster.now_ms());
     loop {
         let step = move |db: Arc<Db>| async move {
@@ -67,11 +67,11 @@ async fn place_range(cluster: &Cluster, key: &'static str, nodes: [usize; 3]) {
             let role = |node: &NodeId| range.replicas.iter().find(|of| of.store == *node).map(|of| of.role());
             // Ignore errors: the loop retries.
             if let Some(node) = target.iter().find(|node| role(node).is_none()) {
-                drop(store.add_learner(range.range, *node).await);
+                drop(store.add_learner(range.shard, *node).await);
             } else if target.iter().any(|node| role(node) != Some(ReplicaRole::Voter)) {
-                drop(store.begin_voter_change(range.range, &target).await);
+                drop(store.begin_voter_change(range.shard, &target).await);
             } else if let Some(other) = range.replicas.iter().find(|of| !target.contains(&of.store)) {
-                drop(store.remove_replica(range.range, other.store).await);
+                drop(store.remove_replica(range.shard, other.store).await);
             } else {
                 return true;
             }
@@ -244,8 +244,7 @@ fn gateway_that_missed_a_new_shard_sees_its_commits() {
             run_at(&cluster, 4, |db| async move { put_with_retry(&db, "q", "new").await })
                 .await
                 .expect("written");
-            let known =
-                || cluster.db(0).expect("node is running").store().cached_ranges().lease_ranges().len();
+            let known = || cluster.db(0).expect("node is running").store().cached_ranges().shard_ids().len();
             assert_eq!(known(), 3);
             cluster.network.heal();
             let mut found = run_at(&cluster, 0, |db| get_all(db, isolation, &["a", "q"])).await;
@@ -290,7 +289,7 @@ fn read_after_missed_shard(
         cluster.set_clock_offset(other, MAX_CLOCK_SKEW_MICROS);
         run_at(&cluster, other, |db| async move { put(&db, "t", "new").await }).await.expect("written");
         cluster.network.heal();
-        assert_eq!(db.store().cached_ranges().lease_ranges().len(), 1 + usize::from(knows_another));
+        assert_eq!(db.store().cached_ranges().shard_ids().len(), 1 + usize::from(knows_another));
         let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
         if txn.get(b"a").await.is_err() {
             txn.restart_statement().await.expect("nothing was read");
@@ -549,7 +548,7 @@ fn local_leaseholder_rejects_keys_of_an_unknown_shard() {
     let cluster = five_node_cluster(0);
     cluster.run(async {
         let db = cluster.db(forget_a_shard(&cluster).await).expect("node is running");
-        assert_eq!(db.store().cached_ranges().find(b"k").map(|range| range.lease_range()), Some(FIRST_RANGE));
+        assert_eq!(db.store().cached_ranges().find(b"k").map(|range| range.shard), Some(FIRST_RANGE));
         let begin = || db.begin(TxnOptions::default());
         assert!(is_retryable(&begin().get(b"k").await));
         assert!(is_retryable(&begin().get_for_update(b"k").await));
@@ -655,7 +654,7 @@ fn shard_merge_waits_while_replicas_are_being_copied() {
         let copies = async {
             for nodes in [[0, 2, 3], [0, 1, 3], [0, 1, 2]] {
                 cluster.sleep_ms(8_000).await;
-                place_range(&cluster, "k", nodes).await;
+                place_shard(&cluster, "k", nodes).await;
             }
         };
         let (outcome, ()) = futures_util::join!(merge(), copies);
@@ -664,20 +663,21 @@ fn shard_merge_waits_while_replicas_are_being_copied() {
 }
 
 #[test]
-fn node_that_lacks_a_range_of_a_shard_does_not_serve_it() {
+fn snapshot_copies_all_spans_of_a_shard_and_spares_those_between() {
     let cluster = five_node_cluster(0);
     cluster.run(async {
         place_shards(&cluster).await;
-        // Node 4 gets the first range, but not the first shard's range that follows the other
-        // shards.
-        place_range(&cluster, "a", [0, 1, 4]).await;
-        while !cluster.transfer_lease_of(b"a", 4).await {
-            cluster.sleep_ms(5).await;
+        run_at(&cluster, 0, |db| put_all(db, Isolation::Serializable, "1".into())).await.expect("written");
+        cluster.sleep_ms(500).await;
+        // Node 4 already has the shard of "k", which lies between the first shard's spans.
+        place_shard(&cluster, "a", [0, 1, 4]).await;
+        for key in [b"a", b"k"] {
+            while cluster.wait_for_leaseholder(key, 1_000).await != 4 {
+                cluster.transfer_lease_of(key, 4).await;
+                cluster.sleep_ms(5).await;
+            }
         }
-        for _ in 0..1_000 {
-            assert!(!cluster.db(4).expect("node is running").has_lease());
-            cluster.sleep_ms(1).await;
-        }
-        cluster.wait_for_leader(3_000).await;
+        let found = run_at(&cluster, 4, |db| get_all(db, Isolation::Serializable, &["a", "k", "x"])).await;
+        assert_eq!(found.expect("read"), vec![Some(bytes("1")); 3]);
     });
 }

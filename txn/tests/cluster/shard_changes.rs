@@ -10,13 +10,12 @@ use std::time::Duration;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::{Clock, Runtime};
 use cairn_kv::sim::SimRng;
-use cairn_kv::{Timestamp, encoding, local_keys};
+use cairn_kv::{Timestamp, encoding, local_keys, mvcc, thresholds};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{SplitReason, Store};
 use cairn_txn::{
     CancelToken, CommitPhase, Db, DbConfig, LockStrength, SplitPolicy, TestingKnobs, TxnError, TxnOptions,
 };
-use futures_util::FutureExt as _;
 
 use super::auto_split_merge::{CHECK_INTERVAL_MS, config, rows, write};
 use super::client::{key, seeds};
@@ -26,7 +25,7 @@ use super::{bytes, get, put_with_retry, run_nemesis_with};
 /// Returns the keys at which the owning shard changes, as known to `node`.
 fn shard_bounds(cluster: &Cluster, node: usize) -> Vec<String> {
     let ranges = cluster.db(node).expect("node is running").store().ranges();
-    let others = ranges.iter().zip(ranges.iter().skip(1)).filter(|(a, b)| a.lease_range() != b.lease_range());
+    let others = ranges.iter().zip(ranges.iter().skip(1)).filter(|(a, b)| a.shard != b.shard);
     others.map(|(_, range)| range.start.escape_ascii().to_string()).collect()
 }
 
@@ -95,7 +94,7 @@ fn shards_merge_wherever_their_leases_are_and_from_any_node() {
             check_bounds(&["t", "x"]).await;
             merge(&cluster, node, "t").await;
             check_bounds(&[]).await;
-            // The same range becomes a lease range for the second time.
+            // A shard starts at this key for the second time.
             create_shard(&cluster, node, "k", "x").await;
             check_bounds(&["k", "x"]).await;
         });
@@ -114,7 +113,7 @@ fn no_task_outlives_its_shard() {
             }
         };
         check_tasks(1).await;
-        // The same range becomes the lease range each time.
+        // The shard starts at the same key each time.
         for end in ["m", "p"] {
             create_shard(&cluster, leader, "k", end).await;
             check_tasks(2).await;
@@ -125,7 +124,7 @@ fn no_task_outlives_its_shard() {
 }
 
 #[test]
-fn half_created_shard_is_completed_by_a_repeated_request() {
+fn new_shard_takes_all_ranges_up_to_the_next_manual_split() {
     let cluster = Cluster::new(1, DbConfig::default());
     cluster.run(async {
         let leader = cluster.start_all().await;
@@ -133,8 +132,6 @@ fn half_created_shard_is_completed_by_a_repeated_request() {
         db.split(&bytes("x")).await.expect("split");
         db.store().split_with_reason(&bytes("m"), SplitReason::Size).await.expect("split");
         cluster.split_new_shard(&bytes("f"), leader).await;
-        assert_eq!(shard_bounds(&cluster, leader), ["f", "m"]);
-        create_shard(&cluster, leader, "f", "x").await;
         assert_eq!(shard_bounds(&cluster, leader), ["f", "x"]);
     });
 }
@@ -182,7 +179,7 @@ async fn start_with_two_shards(cluster: &Cluster) -> usize {
 async fn merge_shards_now(store: &Store) {
     let shard_id = store.ranges().find(b"m").expect("range exists").range;
     let lease = store.lease(shard_id).expect("node is the leader");
-    store.reassign_ranges(vec![shard_id], lease, FIRST_RANGE).await.expect("node holds both leases");
+    store.merge_shards(shard_id, lease, FIRST_RANGE).await.expect("node holds both leases");
 }
 
 async fn commit(db: Arc<Db>, keys: &[&str]) -> Result<Timestamp, TxnError> {
@@ -205,52 +202,66 @@ fn has_records(store: &Store) -> bool {
     records.valid()
 }
 
+/// A split copies the thresholds. Later, each shard raises its own, also when it clears a span.
 #[test]
-fn secondary_writes_roll_forward_after_a_shard_with_a_higher_threshold_joins() {
-    let cluster = Cluster::new(1, DbConfig::default());
-    cluster.run(async {
-        let node = start_with_two_shards(&cluster).await;
-        let commit_and_merge = |db: Arc<Db>| async move {
-            let commit_ts = commit(Arc::clone(&db), &["a", "g"]).await?;
-            db.collect_garbage(&[(bytes("m"), bytes(""))], &CancelToken::default()).await?;
-            assert!(db.store().thresholds().tombstone > commit_ts && !has_version(db.store(), b"g"));
-            merge_shards_now(db.store()).await;
-            Ok::<(), TxnError>(())
-        };
-        run_ok(&cluster, node, commit_and_merge).await;
-        cluster.sleep_ms(200).await;
-        assert_eq!(run_ok(&cluster, node, |db| async move { get(&db, "g").await }).await, Some(bytes("1")));
-    });
-}
-
-/// Under the next lease, some secondary writes may still be pending. The thresholds of the other
-/// range would make them look applied.
-#[test]
-fn stalled_merge_does_not_continue_under_the_next_lease() {
+fn new_shard_has_its_own_thresholds() {
     let cluster = Cluster::new(1, DbConfig::default());
     cluster.run(async {
         let node = cluster.start_all().await;
-        let (db, at) = (cluster.db(node).expect("node is running"), bytes("f"));
-        let is_split = || db.store().ranges().find(&at).is_some_and(|range| range.start == at);
-        db.split(&at).await.expect("split");
-        let mut merges = Box::pin(db.merge(&at));
-        while is_split() {
-            assert!(merges.as_mut().now_or_never().is_none());
-            cluster.sleep_ms(100).await;
-        }
-        db.split(&at).await.expect("split");
+        let (db, never) = (cluster.db(node).expect("node is running"), CancelToken::default());
+        let gc =
+            |start: &[u8]| thresholds::read_for_shard(&**db.store().engine(), start).expect("readable").gc;
+        commit(Arc::clone(&db), &["a", "m"]).await.expect("committed");
+        cluster.sleep_ms(4_000).await;
+        db.collect_all_garbage(&never).await.expect("collects");
+        let superseded_at = commit(Arc::clone(&db), &["m"]).await.expect("committed");
         cluster.split_new_shard(&bytes("m"), node).await;
-        assert_eq!(cluster.wait_for_leaseholder(&at, 3_000).await, node);
-        cluster.sleep_ms(100).await;
-        let outcome = merges.await;
-        assert!(is_split(), "{outcome:?}");
+        assert!(gc(b"m") == gc(b"") && !gc(b"m").is_zero());
+
+        cluster.sleep_ms(4_000).await;
+        db.collect_all_garbage(&never).await.expect("collects");
+        assert!(gc(b"m") > superseded_at);
+
+        commit(Arc::clone(&db), &["a"]).await.expect("committed");
+        cluster.sleep_ms(4_000).await;
+        db.collect_garbage(&[(bytes("a"), bytes("b"))], &never).await.expect("collects");
+        assert!(gc(b"m") < gc(b""));
+        db.clear_spans(&[(bytes("m"), bytes("n"))]).await.expect("clears");
+        assert!(gc(b"m") >= gc(b""));
+    });
+}
+
+/// A range boundary may lie within an intent block, but a shard boundary must not.
+#[test]
+fn shard_split_divides_intent_blocks() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let db = cluster.db(cluster.start_all().await).expect("node is running");
+        let (store, key) = (db.store(), |number: u32| bytes(&format!("table{number:04}")));
+        let mut txn = db.begin(TxnOptions::default());
+        txn.insert_new((0..100).map(|at| (key(at), bytes("1"))).collect()).await.expect("inserted");
+        let last_keys = || {
+            let (mut found, mut blocks) =
+                (Vec::new(), store.engine().iter(Cf::Lock, b"", b"").expect("readable"));
+            blocks.seek_to_first();
+            while let Some((stored, value)) = blocks.entry() {
+                found.push(mvcc::block::last_key(stored, &value.to_vec().into()).expect("a block"));
+                blocks.next();
+            }
+            found
+        };
+        db.split(&key(70)).await.expect("split");
+        assert_eq!(last_keys(), [key(99)]);
+        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        store.split_into_new_shard(&key(30), SplitReason::Manual, lease).await.expect("split");
+        assert_eq!(last_keys(), [29, 69, 99].map(key));
     });
 }
 
 /// The next leaseholder finds the record together with the other shard's intents, and may crash at
 /// any moment.
 #[test]
-fn record_with_pending_writes_survives_a_merge_with_its_intents() {
+fn record_survives_a_merge_with_its_intents() {
     let cluster = Cluster::new(1, DbConfig { parallel_commit: false, ..DbConfig::default() });
     cluster.run(async {
         let node = start_with_two_shards(&cluster).await;
@@ -271,13 +282,12 @@ fn record_with_pending_writes_survives_a_merge_with_its_intents() {
             let mut merged_while_pending = false;
             for _ in 0..5_000 {
                 cluster.outside.executor.runtime().sleep(Duration::from_micros(20)).await;
-                let is_pending = has_version(&store, b"a") && !has_version(&store, b"g");
+                let is_pending = has_version(&store, b"a") && !has_version(&store, b"t");
                 assert!(
                     !is_pending || has_records(&store),
                     "the record is gone while writes are still pending"
                 );
-                merged_while_pending |=
-                    is_pending && !has_version(&store, b"t") && shard_bounds(&cluster, node).is_empty();
+                merged_while_pending |= is_pending && shard_bounds(&cluster, node).is_empty();
             }
             assert!(merged_while_pending);
         };
@@ -294,12 +304,10 @@ fn shard_that_gains_the_anchor_before_preparing_keeps_no_latch() {
     cluster.run(async {
         let first = cluster.start_all().await;
         let (other, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
-        let db = cluster.db(first).expect("node is running");
-        db.split(&bytes("x")).await.expect("split");
-        db.store().split_with_reason(&bytes("m"), SplitReason::Size).await.expect("split");
-        cluster.split_new_shard(&bytes("f"), other).await;
-        cluster.sleep_ms(100).await;
-        assert_eq!(shard_bounds(&cluster, gateway), ["f", "m"]);
+        cluster.split_new_shard(&bytes("m"), first).await;
+cluster.split_new_shard(&bytes("f"), other).await;
+cluster.sleep_ms(100).await;
+assert_eq!(shard_bounds(&cluster, gateway), ["f", "m"]);
         // The first shard prepares the anchor, `n`. The other shard is not reachable yet.
         let cut = cairn_kv::sim::Link { cut: true, ..Default::default() };
         cluster.network.set_link(id(gateway), id(other), cut);
@@ -310,8 +318,8 @@ fn shard_that_gains_the_anchor_before_preparing_keeps_no_latch() {
             () = cluster.sleep_ms(30) => {}
         }
         cluster.network.heal();
-        create_shard(&cluster, other, "f", "x").await;
-        assert_eq!(shard_bounds(&cluster, other), ["f", "x"]);
+        merge(&cluster, other, "m").await;
+assert_eq!(shard_bounds(&cluster, other), ["f"]);
         commits.await.expect_err("the anchor has moved");
         tokio::select! {
             biased;
@@ -415,7 +423,7 @@ fn dropped_table_with_its_own_shard_leaves_no_range() {
 }
 
 #[test]
-fn half_finished_shard_split_is_undone() {
+fn small_shard_from_a_split_by_size_is_merged() {
     let cluster = Cluster::new(1, config(SplitPolicy::default()));
     cluster.run(async {
         let node = cluster.start_all().await;
@@ -424,20 +432,18 @@ fn half_finished_shard_split_is_undone() {
             .run_on(node, write(Arc::clone(&db), rows('m', 10), Some("1")))
             .await
             .expect("node is running");
-        // Start a split as an oversized shard does, but never move the ranges that follow the new
-        // lease range.
         let (store, at) = (db.store(), bytes("m0003"));
         store.split_with_reason(&bytes("m0006"), SplitReason::Size).await.expect("split");
         store
-            .split_into_new_shard(
-                &at,
+            .split_shard(
+                (&at, &bytes("m0006")),
                 SplitReason::Size,
                 store.lease(FIRST_RANGE).expect("node is the leader"),
             )
             .await
             .expect("split");
         cluster.sleep_ms(20 * CHECK_INTERVAL_MS).await;
-        assert_eq!(shard_bounds(&cluster, node), ["m0003", "m0006"], "the remaining ranges may still follow");
+        assert_eq!(shard_bounds(&cluster, node), ["m0003", "m0006"], "its size is not known yet");
         cluster.sleep_ms(30 * CHECK_INTERVAL_MS).await;
         assert_eq!(shard_bounds(&cluster, node), [""; 0]);
         let found = run_ok(&cluster, node, |db| async move { get(&db, "m0004").await }).await;
@@ -461,7 +467,7 @@ fn load_based_shard_split_is_undone_after_a_long_idle_period() {
         let (store, at) = (db.store(), bytes("m0003"));
         store.split_with_reason(&bytes("m0006"), SplitReason::Load).await.expect("split");
         let lease = store.lease(FIRST_RANGE).expect("node is the leader");
-        store.split_into_new_shard(&at, SplitReason::Load, lease).await.expect("split");
+        store.split_shard((&at, &bytes("m0006")), SplitReason::Load, lease).await.expect("split");
         let writes = async |key: &'static str, intervals: u64| {
             for _ in 0..intervals / 10 {
                 cluster.sleep_ms(10 * CHECK_INTERVAL_MS).await;
@@ -585,7 +591,7 @@ fn large_shard_splits_if_there_are_more_than_three_nodes() {
         cluster.run_on(node, write(Arc::clone(&db), rows('a', 1), Some("1"))).await.expect("node is running");
         cluster.sleep_ms(60 * CHECK_INTERVAL_MS).await;
         let found = shard_bounds(&cluster, node);
-        assert!((3..9).contains(&db.store().ranges().lease_ranges().len()), "{found:?}");
+        assert!((3..9).contains(&db.store().ranges().shard_ids().len()), "{found:?}");
         cluster.sleep_ms(150 * CHECK_INTERVAL_MS).await;
         assert_eq!(shard_bounds(&cluster, node), found, "the shards are stable");
         assert!(db.has_lease_of(b"n", b""), "new tables start in the catalog's shard");
@@ -606,14 +612,14 @@ fn transactions_are_serializable_during_shard_changes() {
             let Some(db) = cluster.db(node) else { return };
             let changes = Arc::clone(&changes);
             cluster.spawn(node, async move {
-                let is_lease_range = db
+                let starts_shard = db
                     .store()
                     .ranges()
                     .find(&at)
-                    .is_some_and(|range| range.start == at && range.is_lease_range());
+                    .is_some_and(|range| range.start == at && range.starts_shard());
                 let outcome =
-                    if is_lease_range { db.merge(&at).await } else { db.split_with_new_shard(&at).await };
-                changes.fetch_add(u64::from(is_lease_range && outcome.is_ok()), Ordering::SeqCst);
+                    if starts_shard { db.merge(&at).await } else { db.split_with_new_shard(&at).await };
+                changes.fetch_add(u64::from(starts_shard && outcome.is_ok()), Ordering::SeqCst);
             });
         };
         match catch_unwind(AssertUnwindSafe(|| {

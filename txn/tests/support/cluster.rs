@@ -228,7 +228,7 @@ impl Cluster {
         let serves = |node: &usize| self.db(*node).is_some_and(|db| db.serves(key));
         let Some(leaseholder) = self.nodes().find(serves) else { return false };
         let db = self.db(leaseholder).expect("node is the leaseholder");
-        let shard_id = db.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.lease_range());
+        let shard_id = db.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.shard);
         self.run_on(
             leaseholder,
             async move { db.store().transfer_leadership(shard_id, id(to)).await.is_ok() },

@@ -80,15 +80,8 @@ pub enum ClusterInjectedBug {
     ForwardProposals,
     /// Commands are reproposed, and applied each time.
     ProposeTwice,
-    /// A store takes a shard's lease even if other nodes lead some of its ranges.
-    LeaseWithoutColocation,
     /// A Raft snapshot is installed even if other replicas of the store overlap its keys.
     OverlappingSnapshots,
-    /// Commands are routed with descriptors from before a split, and are accepted.
-    StaleRanges,
-    /// A range accepts commands while it is being merged into its left neighbor. Requires
-    /// `--resize`.
-    MergeUnfrozen,
     /// Only part of a multi-range commit becomes visible.
     PartialCommits,
     /// A range created by a split forgets earlier reads of its keys.
@@ -398,12 +391,7 @@ fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) 
         Some(ClusterInjectedBug::NoTimestampCache) => db.faults.no_timestamp_cache = true,
         Some(ClusterInjectedBug::ForwardProposals) => store.faults.forward_proposals = true,
         Some(ClusterInjectedBug::ProposeTwice) => store.faults.propose_twice = true,
-        Some(ClusterInjectedBug::LeaseWithoutColocation) => store.faults.lease_without_colocation = true,
         Some(ClusterInjectedBug::OverlappingSnapshots) => store.faults.overlapping_snapshots = true,
-        Some(ClusterInjectedBug::StaleRanges) => {
-            (db.faults.stale_ranges, store.faults.cross_splits) = (true, true)
-        }
-        Some(ClusterInjectedBug::MergeUnfrozen) => store.faults.merge_unfrozen = true,
         Some(ClusterInjectedBug::PartialCommits) => db.faults.partial_commits = true,
         Some(ClusterInjectedBug::ReadLaggingReplica) => db.faults.read_lagging_replica = true,
         Some(ClusterInjectedBug::UnlockedReferences) => db.faults.unlocked_references = true,
@@ -723,7 +711,7 @@ impl ClusterRun<'_> {
             ClusterFault::TransferLease(to) => {
                 if let Some(store) = world.store(node) {
                     let to = world.id(to);
-                    let shard_ids = store.ranges().lease_ranges().to_vec();
+                    let shard_ids = store.ranges().shard_ids().to_vec();
                     let shard_id = shard_ids.get(event.at_ms as usize % shard_ids.len().max(1)).copied();
                     // Fails harmlessly if the node does not hold the lease.
                     let cede = async move {
@@ -738,7 +726,7 @@ impl ClusterRun<'_> {
                     let others: Vec<RangeId> = store
                         .ranges()
                         .iter()
-                        .map(|range| range.range)
+                        .map(|range| range.shard)
                         .filter(|id| *id != FIRST_RANGE)
                         .collect();
                     if let Some(&range) = others.get(range as usize % others.len().max(1)) {
@@ -763,7 +751,7 @@ impl ClusterRun<'_> {
             ClusterFault::SplitShard(key) => {
                 if let Some(layers) = world
                     .layers(node)
-                    .filter(|item| item.store.cached_ranges().lease_ranges().len() < MAX_SHARDS)
+                    .filter(|item| item.store.cached_ranges().shard_ids().len() < MAX_SHARDS)
                     && let Some(at) = nth_key(&layers.store, key)
                 {
                     world
@@ -791,7 +779,7 @@ impl ClusterRun<'_> {
                 if let Some(layers) = world.layers(node) {
                     let ranges = layers.store.ranges();
                     let shard_ids: Vec<_> =
-                        ranges.iter().skip(1).filter(|range| range.is_lease_range()).collect();
+                        ranges.iter().skip(1).filter(|range| range.starts_shard()).collect();
                     if let Some(shard_id) = shard_ids.get(shard as usize % shard_ids.len().max(1)) {
                         let at = shard_id.start.clone();
                         world

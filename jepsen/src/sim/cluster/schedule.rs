@@ -54,8 +54,7 @@ pub enum ClusterFault {
     ExcessClockSkew,
     /// Transfers one of the node's leases to the given node.
     TransferLease(usize),
-    /// Transfers the leadership of a single range, other than the first, away from the rest of its
-    /// shard.
+    /// Transfers the leadership of a range's shard, unless that is the first shard.
     TransferRangeLeader {
         /// Selects the range.
         range: u64,
@@ -67,7 +66,7 @@ pub enum ClusterFault {
     SplitShard(u64),
     /// Merges one of the node's ranges into its left neighbor.
     Merge(u64),
-    /// Merges a lease range into its left neighbor, which ends its shard.
+    /// Merges a shard with the one before it.
     MergeShard(u64),
     /// Runs a SQL split at one of the workloads' split points ([`crate::workload::split_points`]).
     SplitAt {

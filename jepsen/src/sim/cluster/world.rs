@@ -12,9 +12,11 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::env::{NodeId, Runtime};
 use cairn_kv::sim::{Env, Machine, SimNetwork, Stopped, Timeline};
 use cairn_kv::thresholds::{self, FilterThresholds, Thresholds};
-use cairn_kv::version::{self, in_span};
+use cairn_kv::version;
 use cairn_kv::{gc, local_keys, mvcc};
-use cairn_raft::command::{RangeDescriptor, ReplicaRole, decode_descriptor, decode_range_state};
+use cairn_raft::command::{
+    RangeDescriptor, ReplicaRole, ShardDescriptor, decode_descriptor, decode_shard_state,
+};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{BootstrapConfig, RangeId, Store, StoreConfig};
 use cairn_server::cluster::allocator::placement;
@@ -229,8 +231,8 @@ impl SimCluster {
         self.leaving.lock().clear();
     }
 
-    /// Returns the descriptor of a shard's lease range, as known to its leaseholder.
-    fn descriptor(&self, shard_id: RangeId) -> Option<Arc<RangeDescriptor>> {
+    /// Returns the descriptor of a shard, as known to its leaseholder.
+    fn descriptor(&self, shard_id: RangeId) -> Option<Arc<ShardDescriptor>> {
         self.store(self.leaseholder(shard_id)?)?.descriptor(shard_id)
     }
 
@@ -266,7 +268,7 @@ impl SimCluster {
         let is_placed = |range: &RangeDescriptor| {
             let voters = range.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count();
             let dead = range.replicas.iter().any(|replica| self.is_dead(replica.store as usize - 1));
-            let replicas = if range.lease_range() == FIRST_RANGE { living } else { self.voters() };
+            let replicas = if range.shard == FIRST_RANGE { living } else { self.voters() };
             voters == self.voters() && range.replicas.len() == replicas && !dead
         };
         self.shard_ids().into_iter().find_map(|shard_id| {
@@ -274,8 +276,7 @@ impl SimCluster {
                 return Some(format!("no leaseholder for range {shard_id}{}", self.describe_placement()));
             };
             let ranges = store.ranges();
-            let misplaced =
-                ranges.iter().find(|range| range.lease_range() == shard_id && !is_placed(range))?;
+            let misplaced = ranges.iter().find(|range| range.shard == shard_id && !is_placed(range))?;
             Some(format!("range {} with {living} nodes alive{}", misplaced.range, self.describe_placement()))
         })
     }
@@ -284,8 +285,8 @@ impl SimCluster {
     /// none.
     pub fn replicas_of(&self, range: RangeId) -> Option<usize> {
         self.shard_ids().into_iter().find_map(|shard_id| {
-            let found = self.store(self.leaseholder(shard_id)?)?.descriptor(range)?;
-            (found.lease_range() == shard_id).then_some(found.replicas.len())
+            let found = self.store(self.leaseholder(shard_id)?)?.ranges().get(range).cloned()?;
+            (found.shard == shard_id).then_some(found.replicas.len())
         })
     }
 
@@ -294,7 +295,7 @@ impl SimCluster {
     pub fn lacks_shards(&self, node: usize) -> bool {
         let ranges = self.layers(node).map(|layers| layers.store.ranges());
         ranges.is_some_and(|ranges| {
-            ranges.get(FIRST_RANGE).is_some() && self.shard_ids().len() > ranges.lease_ranges().len()
+            ranges.get(FIRST_RANGE).is_some() && self.shard_ids().len() > ranges.shard_ids().len()
         })
     }
 
@@ -303,12 +304,12 @@ impl SimCluster {
         let mut text = String::new();
         for store in (0..self.machines.len()).filter_map(|node| self.store(node)) {
             text += &format!("\nnode {}:", store.identity().store);
-            for range in store.ranges().iter() {
+            for range in store.ranges().iter().filter(|range| range.starts_shard()) {
                 let replicas =
                     range.replicas.iter().map(|replica| format!("{} {:?}", replica.store, replica.role()));
                 let replicas = replicas.collect::<Vec<_>>().join(", ");
                 text += &format!(
-                    " range {} of {replicas}, led by {:?};",
+                    " shard {} of {replicas}, led by {:?};",
                     range.range,
                     store.leaseholder_hint(range.range)
                 );
@@ -348,7 +349,7 @@ impl SimCluster {
     pub fn serving_for(&self, shard_id: RangeId) -> Vec<(usize, u64)> {
         let serves = |node: usize| {
             let store = self.store(node)?;
-            let lease = store.shard_lease(shard_id)?;
+            let lease = store.lease(shard_id)?;
             store.can_serve(shard_id, lease, store.hlc().reading()).then_some((node, lease.sequence))
         };
         (0..self.machines.len()).filter_map(serves).collect()
@@ -399,7 +400,7 @@ impl SimCluster {
     /// Returns the ids of all shards of which any running node has a replica.
     pub fn shard_ids(&self) -> BTreeSet<RangeId> {
         let stores = (0..self.machines.len()).filter_map(|node| self.store(node));
-        stores.flat_map(|store| store.ranges().lease_ranges().to_vec()).collect()
+        stores.flat_map(|store| store.ranges().shard_ids().to_vec()).collect()
     }
 
     /// Returns two shards that are currently served with overlapping keys, on any nodes.
@@ -421,7 +422,7 @@ impl SimCluster {
         (0..self.machines.len()).find_map(|node| {
             let ranges = self.store(node)?.ranges();
             let mut neighbors = ranges.iter().zip(ranges.iter().skip(1));
-            let (a, b) = neighbors.find(|(a, b)| a.overlaps(b))?;
+            let (a, b) = neighbors.find(|(a, b)| a.end.is_empty() || a.end > b.start)?;
             Some((node, [a.range, b.range]))
         })
     }
@@ -430,43 +431,42 @@ impl SimCluster {
     pub fn content(&self, node: usize) -> cairn_kv::Result<BTreeMap<RangeId, ReplicaContent>> {
         let engine = &*self.machines[node].engine;
         let mut content = BTreeMap::new();
-        let mut ranges = Vec::new();
-        let prefix = local_keys::range_descriptor_prefix();
+        let mut shards = Vec::new();
+        let prefix = local_keys::shard_descriptor_prefix();
         let mut iter = engine.iter(Cf::Local, &prefix, &prefix_end(&prefix))?;
         iter.seek_to_first();
         while let Some((_, value)) = iter.entry() {
-            let range = decode_descriptor(value)?;
+            let shard = decode_descriptor(value)?;
             let mut state = Vec::new();
-            engine.get(Cf::Local, &local_keys::range_state(range.range), &mut state)?;
-            let index = decode_range_state(range.range, &state)?.index;
-            let thresholds = thresholds::read_for_range(engine, &range.start)?;
-            content.insert(range.range, ReplicaContent { index, thresholds, entries: Vec::new() });
-            ranges.push(range);
+            engine.get(Cf::Local, &local_keys::shard_state(shard.shard), &mut state)?;
+            let index = decode_shard_state(shard.shard, &state)?.index;
+            let thresholds = thresholds::read_for_shard(engine, &shard.start)?;
+            content.insert(shard.shard, ReplicaContent { index, thresholds, entries: Vec::new() });
+            shards.push(shard);
             iter.next();
         }
-        let range_of = |key: &[u8]| {
-            ranges.iter().find(|range| in_span(key, &range.start, &range.end)).map(|range| range.range)
-        };
+        let shard_of =
+            |key: &[u8]| shards.iter().find(|shard| shard.position(key).is_some()).map(|shard| shard.shard);
         for cf in [Cf::Lock, Cf::Data, Cf::History, Cf::Local] {
             let mut iter = engine.iter(cf, &[], &[])?;
             iter.seek_to_first();
             while let Some((key, value)) = iter.entry() {
-                let range = match cf {
-                    Cf::Lock => range_of(mvcc::parse_lock_key(key)?.0),
-                    Cf::Data => range_of(key),
-                    Cf::History => range_of(version::parse_history_key(key)?.0),
+                let shard = match cf {
+                    Cf::Lock => shard_of(mvcc::parse_lock_key(key)?.0),
+                    Cf::Data => shard_of(key),
+                    Cf::History => shard_of(version::parse_history_key(key)?.0),
                     Cf::Local if [local_keys::STORE_FORMAT_KEY, &local_keys::ident()].contains(&key) => None,
                     Cf::Local if key.starts_with(&local_keys::replica_tombstone_prefix()) => None,
-                    Cf::Local if key.starts_with(&prefix) => Some(decode_descriptor(value)?.range),
-                    Cf::Local if key.starts_with(&local_keys::range_state_prefix()) => {
-                        Some(local_keys::parse_range_state(key)?)
+                    Cf::Local if key.starts_with(&prefix) => Some(decode_descriptor(value)?.shard),
+                    Cf::Local if key.starts_with(&local_keys::shard_state_prefix()) => {
+                        Some(local_keys::parse_shard_state(key)?)
                     }
                     Cf::Local if key.starts_with(&local_keys::thresholds_prefix()) => {
-                        range_of(&local_keys::parse_thresholds(key)?)
+                        shard_of(&local_keys::parse_thresholds(key)?)
                     }
-                    Cf::Local => range_of(&local_keys::parse_anchor(key)?),
+                    Cf::Local => shard_of(&local_keys::parse_anchor(key)?),
                 };
-                if let Some(content) = range.and_then(|range| content.get_mut(&range)) {
+                if let Some(content) = shard.and_then(|shard| content.get_mut(&shard)) {
                     content.entries.push((cf, key.to_vec(), value.to_vec()));
                 }
                 iter.next();

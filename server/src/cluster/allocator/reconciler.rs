@@ -2,7 +2,7 @@
 //! [`placement`](super::placement) and [`shard_placement`](crate::cluster::allocator), and
 //! transfers leases.
 //!
-//! Each node reconciles the shards whose leases it holds (see [`Store::split_into_new_shard`]). It
+//! Each node reconciles the shards whose leases it holds. It
 //! makes one change at a time. Any change may fail, in which case the next round plans again from
 //! the current state.
 //!
@@ -49,7 +49,7 @@ const LEASE_TRANSFER_COOLDOWN: Duration = Duration::from_secs(20);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Optional replica moves and removals wait this long after a lease transfer or after keys moved to
-/// another shard. More ranges may be about to follow, which requires both shards to be on the same
+/// another shard. A merge may be about to follow, which requires both shards to be on the same
 /// nodes.
 const REPLICA_MOVE_DELAY: Duration = Duration::from_secs(5);
 
@@ -59,7 +59,7 @@ const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the ids of the shards whose leases this store holds.
 pub fn leased_shards(store: &Store) -> Vec<RangeId> {
     let ranges = store.ranges();
-    ranges.lease_ranges().iter().copied().filter(|shard_id| store.lease(*shard_id).is_some()).collect()
+    ranges.shard_ids().iter().copied().filter(|shard_id| store.lease(*shard_id).is_some()).collect()
 }
 
 /// Returns true if the store has no replicas, which completes the decommissioning of its node.
@@ -102,38 +102,32 @@ impl ReplicaReconciler {
 
     /// Returns true if the node has a replica, according to the locally applied descriptors.
     fn has_replica(&self, node: NodeId) -> bool {
-        // Checking the lease ranges suffices: a shard's other ranges have replicas only where its
-        // lease range has one.
         let ranges = self.store.ranges();
-        let shard_ids = ranges.lease_ranges().iter().filter_map(|shard_id| self.store.descriptor(*shard_id));
+        let shard_ids = ranges.shard_ids().iter().filter_map(|shard_id| self.store.descriptor(*shard_id));
         shard_ids.into_iter().any(|shard_id| shard_id.replicas.iter().any(|replica| replica.store == node))
     }
 
-    /// Returns true if, according to the range cache, the node is a voter in any range of the
-    /// shards whose ids satisfy the predicate.
-    fn is_voter_in(&self, node: NodeId, matches_shard: impl Fn(RangeId) -> bool) -> bool {
+    /// Returns true if, according to the range cache, the node is a voter in any shard.
+    fn is_voter(&self, node: NodeId) -> bool {
         let ranges = self.store.cached_ranges();
-        let mut replicas = ranges
-            .iter()
-            .filter(|range| matches_shard(range.lease_range()))
-            .flat_map(|range| &range.replicas);
+        let mut replicas = ranges.iter().flat_map(|range| &range.replicas);
         replicas.any(|replica| replica.store == node && replica.role() != ReplicaRole::Learner)
     }
 
     /// Returns the shards that are replicated on a subset of the nodes, as placed by the allocator.
     fn allocated_shards(&self, nodes: &ClusterView<'_>) -> Vec<ShardPlacement> {
         let known = self.store.cached_ranges();
-        if !nodes.has_spare_nodes() || !known.have_lease_spans() {
+        if !nodes.has_spare_nodes() {
             return Vec::new();
         }
-        let others = known.lease_ranges().iter().filter(|shard_id| **shard_id != SYSTEM_RANGE);
+        let others = known.shard_ids().iter().filter(|shard_id| **shard_id != SYSTEM_RANGE);
         others
             .filter_map(|shard_id| self.shard_placement(*shard_id))
             .filter(|placement| placement.voters.len() >= REPLICATION_FACTOR)
             .collect()
     }
 
-    /// Returns the replica placement of a shard's lease range, according to the range cache.
+    /// Returns the replica placement of a shard, according to the range cache.
     fn shard_placement(&self, shard_id: RangeId) -> Option<ShardPlacement> {
         let members = self.store.cached_ranges().get(shard_id)?.members();
         let candidate = |roles: &[ReplicaRole]| -> Vec<NodeId> {
@@ -196,10 +190,10 @@ impl ReplicaReconciler {
     pub async fn measure_load(&mut self) -> BTreeMap<RangeId, u64> {
         let (store, own_id) = (&self.store, self.store.identity().store);
         let mut readings = BTreeMap::new();
-        if store.cached_ranges().lease_ranges().len() > 1 {
+        if store.cached_ranges().shard_ids().len() > 1 {
             for shard_id in leased_shards(store) {
                 let Some(lease) = store.lease(shard_id).map(|lease| lease.sequence) else { continue };
-                let progress = store.shard_progress(shard_id).await.unwrap_or_default();
+                let progress = store.progress(shard_id).await.unwrap_or_default();
                 let is_same = store.lease(shard_id).is_some_and(|now| now.sequence == lease);
                 if let Some(own) = progress.iter().find(|replica| is_same && replica.store == own_id) {
                     let bytes = shard_bytes(store, shard_id);
@@ -218,7 +212,7 @@ impl ReplicaReconciler {
         let reported = others.iter().flat_map(|other| other.weights.iter().copied());
         self.weights.merge_reported(
             reported,
-            self.store.cached_ranges().lease_ranges(),
+            self.store.cached_ranges().shard_ids(),
             &leased_shards(&self.store),
         );
     }
@@ -257,7 +251,7 @@ impl ReplicaReconciler {
             })
         };
         // Skip this round if a shard has no known leaseholder: an election is probably in progress.
-        let Some(shards) = known.lease_ranges().iter().map(shard).collect::<Option<Vec<ShardLease>>>() else {
+        let Some(shards) = known.shard_ids().iter().map(shard).collect::<Option<Vec<ShardLease>>>() else {
             return Ok(false);
         };
         let next = next_transfer(&shards).filter(|next| next.from == store.identity().store);
@@ -271,7 +265,7 @@ impl ReplicaReconciler {
         if in_cooldown || self.db.should_keep_lease(shard_id).await {
             return Ok(false);
         }
-        let Some(progress) = store.shard_progress(shard_id).await else { return Ok(false) };
+        let Some(progress) = store.progress(shard_id).await else { return Ok(false) };
         if !nodes.lease_candidates(&progress).contains(&to) {
             return Ok(false);
         }
@@ -287,25 +281,12 @@ impl ReplicaReconciler {
         nodes: &ClusterView<'_>,
     ) -> Result<bool, ProposeError> {
         let store = &self.store;
-        let Some(progress) = store.shard_progress(shard_id).await else { return Ok(false) };
-        if let Some(node) = self.leader_for_voter_change(shard_id, &progress) {
-            tracing::info!(range = shard_id, node, "started a lease transfer to complete a voter change");
-            return store.transfer_leadership(shard_id, node).await.map(|()| true);
-        }
+        let Some(progress) = store.progress(shard_id).await else { return Ok(false) };
         let ReplicaChanges { added, removed, voters } = self.plan_changes(shard_id, nodes, &progress);
-        if added.is_empty()
-            && removed.is_empty()
-            && voters.is_none()
-            && store.ranges().has_uniform_replicas(shard_id)
-        {
-            return Ok(false);
-        }
         for &node in &added {
             tracing::info!(node, "started adding a learner");
             store.add_learner(shard_id, node).await?;
         }
-        let voters = self.next_voters(shard_id, nodes, voters);
-        let aligned = self.align_ranges(shard_id, &removed, voters.as_deref()).await?;
         for &node in &removed {
             tracing::info!(node, "started removing a replica");
             store.remove_replica(shard_id, node).await?;
@@ -319,32 +300,7 @@ impl ReplicaReconciler {
                 () = timeout_elapsed => tracing::warn!("timed out waiting for a voter change"),
             }
         }
-        Ok(aligned || !added.is_empty() || !removed.is_empty() || voters.is_some())
-    }
-
-    /// Returns the node that must take over the lease to complete a voter change, if any.
-    ///
-    /// This is needed if a change that removes this node's vote has started in some ranges of the
-    /// shard, but not in its lease range. Only a leader that remains a voter can complete such a
-    /// change, and a range changes its leader only together with its lease range.
-    fn leader_for_voter_change(&self, shard_id: RangeId, progress: &[ReplicaProgress]) -> Option<NodeId> {
-        let (ranges, own_id) = (self.store.ranges(), self.store.identity().store);
-        if ranges.has_uniform_replicas(shard_id) {
-            return None;
-        }
-        let has = |range: &RangeDescriptor, node: NodeId, roles: [ReplicaRole; 2]| {
-            range.replicas.iter().any(|replica| replica.store == node && roles.contains(&replica.role()))
-        };
-        let shard = || ranges.iter().filter(|range| range.lease_range() == shard_id);
-        let is_demoted =
-            shard().any(|range| has(range, own_id, [ReplicaRole::VoterOutgoing, ReplicaRole::LearnerNext]));
-        if !is_demoted || !has_stable_config(ranges.get(shard_id)?) {
-            return None;
-        }
-        let stays =
-            |node| shard().all(|range| has(range, node, [ReplicaRole::Voter, ReplicaRole::VoterIncoming]));
-        let close = progress.iter().filter(|replica| replica.is_caught_up).map(|replica| replica.store);
-        close.filter(|node| !self.store.is_unresponsive(*node)).find(|node| stays(*node))
+        Ok(!added.is_empty() || !removed.is_empty() || voters.is_some())
     }
 
     /// Returns the next membership changes for a shard, given the progress of its replicas.
@@ -359,124 +315,28 @@ impl ReplicaReconciler {
             let replica_move = nodes.plan_moves(&allocated).remove(&shard_id);
             let other = self.db.pending_merge_target(shard_id).and_then(|other| self.shard_placement(other));
             let is_forced = replica_move.is_some_and(|replica_move| nodes.must_vacate(replica_move.source));
-            let mut plan =
-                match other.filter(|other| other.voters.iter().all(|node| nodes.can_hold_lease(*node))) {
-                    Some(other) => nodes.changes_to_colocate(&other, self.store.identity().store, progress),
-                    None if is_forced || self.is_move_delay_over(shard_id) => {
-                        nodes.changes_for_move(replica_move, progress)
-                    }
-                    None => ReplicaChanges {
-                        removed: nodes.learners_to_remove(progress),
-                        ..ReplicaChanges::default()
-                    },
-                };
-            // A voter change that has started in some of the shard's ranges must first be completed
-            // or undone.
-            plan.removed.retain(|node| !self.is_voter_in(*node, |shard| shard == shard_id));
-            return plan;
+            return match other.filter(|other| other.voters.iter().all(|node| nodes.can_hold_lease(*node))) {
+                Some(other) => nodes.changes_to_colocate(&other, self.store.identity().store, progress),
+                None if is_forced || self.is_move_delay_over(shard_id) => {
+                    nodes.changes_for_move(replica_move, progress)
+                }
+                None => ReplicaChanges {
+                    removed: nodes.learners_to_remove(progress),
+                    ..ReplicaChanges::default()
+                },
+            };
         }
         let mut plan = nodes.plan_full_replication(progress);
-        // Keep the learners of a node that is a voter anywhere, for three reasons. A change that
-        // has started in some ranges of this shard may have to be completed. The first shard is how
-        // all stores learn whether the node is up. And old shards can only be led by a store that
-        // has all of them.
-        plan.removed.retain(|node| !self.is_voter_in(*node, |_| true));
+        // Keep the learners of a node that is a voter anywhere, because the first shard is how all
+        // stores learn whether the node is up.
+        plan.removed.retain(|node| !self.is_voter(*node));
         plan
-    }
-
-    /// Returns the next voters for a shard's ranges, or `None` if they should match the lease
-    /// range's current voters. `better` is the planned set.
-    ///
-    /// An unfinished earlier change takes priority. Otherwise the ranges could diverge until, after
-    /// one more failure, no store is a voter in all of them.
-    fn next_voters(
-        &self,
-        shard_id: RangeId,
-        nodes: &ClusterView<'_>,
-        better: Option<Vec<NodeId>>,
-    ) -> Option<Vec<NodeId>> {
-        let current = voters_of(&*self.store.descriptor(shard_id)?);
-        let wanted: Option<BTreeSet<NodeId>> = better.as_ref().map(|better| better.iter().copied().collect());
-        let ranges = self.store.ranges();
-        let shard: Vec<_> = ranges.iter().filter(|range| range.lease_range() == shard_id).collect();
-        if !shard.iter().all(|range| has_stable_config(range)) {
-            return None;
-        }
-        let mut votes = shard.iter().map(|range| voters_of(range));
-        match votes.find(|voters| *voters != current && Some(voters) != wanted.as_ref()) {
-            // Move votes only to nodes that are up.
-            Some(in_progress) if !nodes.are_all_up(&current) => {
-                if nodes.are_all_up(&in_progress) {
-                    Some(in_progress.into_iter().collect())
-                } else {
-                    better
-                }
-            }
-            Some(_) => None,
-            None => better,
-        }
-    }
-
-    /// Aligns the other ranges of a shard with its lease range. Returns true if anything had to
-    /// change.
-    ///
-    /// They get replicas on the same nodes, except those in `removed`. They also get the same
-    /// voters, or `voters` if a change is about to start. The lease range is therefore the first to
-    /// gain a replica and the last to lose one, so the next leaseholder can tell from it what
-    /// remains to be done.
-    async fn align_ranges(
-        &self,
-        shard_id: RangeId,
-        removed: &[NodeId],
-        voters: Option<&[NodeId]>,
-    ) -> Result<bool, ProposeError> {
-        let store = &self.store;
-        let Some(lease_range) =
-            store.descriptor(shard_id).filter(|lease_range| has_stable_config(lease_range))
-        else {
-            return Ok(false);
-        };
-        let stores = lease_range.replicas.iter().map(|replica| replica.store);
-        let stores: Vec<NodeId> = stores.filter(|node| !removed.contains(node)).collect();
-        let wanted =
-            voters.map_or_else(|| voters_of(&lease_range), |voters| voters.iter().copied().collect());
-        let (mut is_changed, mut failed) = (false, None);
-        let ranges = store.ranges();
-        let others = ranges.iter().filter(|range| range.lease_range() == shard_id && range.range != shard_id);
-        for range in others.filter(|range| has_stable_config(range)) {
-            let id = range.range;
-            let has = |node: &NodeId| range.replicas.iter().any(|replica| replica.store == *node);
-            let changed = async {
-                for node in stores.iter().filter(|node| !has(node)) {
-                    store.add_learner(id, *node).await?;
-                }
-                for replica in range.replicas.iter().filter(|replica| !stores.contains(&replica.store)) {
-                    if replica.role() == ReplicaRole::Learner {
-                        store.remove_replica(id, replica.store).await?;
-                    }
-                }
-                if voters_of(range) != wanted {
-                    let wanted: Vec<NodeId> = wanted.iter().copied().collect();
-                    store.begin_voter_change(id, &wanted).await?;
-                }
-                Ok::<(), ProposeError>(())
-            };
-            failed = changed.await.err().or(failed);
-            is_changed |= voters_of(range) != wanted || range.replicas.len() != stores.len();
-        }
-        failed.map_or(Ok(is_changed), Err)
     }
 }
 
 fn voters_of(range: &RangeDescriptor) -> BTreeSet<NodeId> {
     let voters = range.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
     voters.map(|replica| replica.store).collect()
-}
-
-/// Returns true if no change of the range's voters is in progress.
-fn has_stable_config(range: &RangeDescriptor) -> bool {
-    let mut replicas = range.replicas.iter();
-    replicas.all(|replica| matches!(replica.role(), ReplicaRole::Voter | ReplicaRole::Learner))
 }
 
 /// Runs the reconciliation loop until the store closes or the node is decommissioned.
@@ -524,7 +384,7 @@ pub async fn run(state: Arc<NodeState>) {
                 transport.remove_peer(peer.node);
             }
         }
-        let is_due = storage.store.cached_ranges().lease_ranges().len() > 1
+        let is_due = storage.store.cached_ranges().shard_ids().len() > 1
             && rounds % REBALANCE_ROUNDS == REBALANCE_ROUNDS - 1;
         let should_rebalance = is_due
             && has_lease
@@ -649,7 +509,7 @@ fn is_acquiring_lease(store: &Store) -> bool {
     let is_due = |shard_id: &RangeId| {
         store.leaseholder_hint(*shard_id) == Some(own_id) && store.lease(*shard_id).is_none()
     };
-    !store.is_closed() && ranges.lease_ranges().iter().any(is_due)
+    !store.is_closed() && ranges.shard_ids().iter().any(is_due)
 }
 
 async fn transfer_shard_lease(
@@ -692,7 +552,7 @@ async fn choose_transfer_target(
     accepting: &[NodeId],
 ) -> Option<NodeId> {
     let own_id = store.identity().store;
-    let progress = store.shard_progress(shard_id).await?;
+    let progress = store.progress(shard_id).await?;
     let follows = |replica: &&ReplicaProgress| {
         replica.store != own_id && replica.role == ReplicaRole::Voter && connected.contains(&replica.store)
     };

@@ -1,19 +1,15 @@
-//! Scenario tests of the reconciler and of node status. They put simulated stores into states that
+//! Scenario tests of node status. They put simulated stores into states that
 //! randomized simulation rarely reaches.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::{NodeId, Runtime};
 use cairn_kv::sim::{Env, Machine, SimNetwork};
-use cairn_raft::command::ReplicaRole;
 use cairn_raft::{BootstrapConfig, ProposeError, SplitReason, Store, StoreConfig};
 use cairn_txn::{Db, DbConfig};
 
-use super::reconciler::ReplicaReconciler;
-use crate::cluster::message::Peer;
 use crate::cluster::node_file::NodeFile;
 use crate::cluster::{FIRST_NODE, NodeState, NodeStorage, SYSTEM_RANGE, status};
 use crate::connection::registry::SessionRegistry;
@@ -66,42 +62,6 @@ impl TestCluster {
         }
         attempt().await.unwrap();
     }
-}
-
-#[test]
-fn replaces_decommissioning_node_during_partial_voter_change() {
-    let (cluster, split_key) = (TestCluster::new(5), Bytes::from_static(SPLIT_KEY));
-    cluster.harness_env.block_on(async {
-        let mut stores = Vec::new();
-        for node in 1..=5 {
-            stores.push(cluster.start(node).await);
-        }
-        let one = &stores[0];
-        for node in 2..=5 {
-            cluster.retry(|| one.add_learner(SYSTEM_RANGE, node)).await;
-        }
-        cluster.retry(|| one.change_voters(SYSTEM_RANGE, &[1, 2, 3])).await;
-        cluster.retry(|| one.split(&split_key)).await;
-        let right = one.ranges().find(SPLIT_KEY).unwrap().range;
-        // A leaseholder got this far with replacing node 3. The lease range changes last.
-        cluster.retry(|| one.change_voters(right, &[1, 2, 4])).await;
-        cluster.crash(3);
-        cluster.sleep(2_000).await;
-
-        let db = Db::open(Arc::clone(one), DbConfig::default()).await.unwrap();
-        let mut reconciler = ReplicaReconciler::new(db, Duration::from_secs(1));
-        let members = [1, 2, 3, 4, 5].map(|node| Peer { node, is_leaving: node == 4, ..Peer::default() });
-        let mut result = Ok(true);
-        for _ in 0..100 {
-            reconciler.observe_liveness(&members, &[1, 2, 4, 5]);
-            result = reconciler.reconcile(&members).await;
-            cluster.sleep(100).await;
-        }
-        let expected = BTreeMap::from([1, 2, 5].map(|node: NodeId| (node, ReplicaRole::Voter)));
-        for range in one.ranges().iter() {
-            assert_eq!(range.members(), expected, "range {}: {result:?}", range.range);
-        }
-    });
 }
 
 #[test]

@@ -70,15 +70,15 @@ pub(crate) fn can_bulk_load(db: &Db, table: &TableDesc, has_keys: bool) -> bool 
 /// Returns whether the plan may read from more than one shard.
 pub(crate) fn may_span_shards(db: &Db, executable: &Executable) -> bool {
     let range_cache = db.store().cached_ranges();
-    if range_cache.lease_ranges().len() <= 1 {
+    if range_cache.shard_ids().len() <= 1 {
         return false;
     }
-    let mut lease_range = None;
+    let mut shard_id = None;
     for index in executable.tables.iter().flat_map(|table| &table.indexes) {
         for range in
             range_cache.covering(&key::index_prefix(index.id), &key::index_end(index.id)).unwrap_or_default()
         {
-            if *lease_range.get_or_insert(range.lease_range()) != range.lease_range() {
+            if *shard_id.get_or_insert(range.shard) != range.shard {
                 return true;
             }
         }
@@ -194,8 +194,7 @@ pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Re
     cx.commit().await?;
     let range_cache = cx.node().db().store().cached_ranges();
     let is_shard_bound = |key: &Bytes| {
-        range_cache.ending_at(key).map(|range| range.lease_range())
-            != range_cache.find(key).map(|range| range.lease_range())
+        range_cache.ending_at(key).map(|range| range.shard) != range_cache.find(key).map(|range| range.shard)
     };
     let changes_shards = split.new_shard || split.is_merge && keys.iter().any(is_shard_bound);
     for key in &keys {
@@ -227,16 +226,16 @@ pub(crate) async fn relocate_lease(cx: &mut CommandContext<'_>, relocate: Reloca
     cx.refresh_catalog().await?;
     check_manages_ranges(cx, "RELOCATE LEASE")?;
     Box::pin(cx.node().db().refresh_range_cache()).await;
-    let (lease_range, to) = check_relocation(cx.node().db(), relocate)?;
+    let (shard_id, to) = check_relocation(cx.node().db(), relocate)?;
     if Box::pin(cx.node().db().is_drained(to)).await {
         let hint = "The node accepts leases again after a restart.";
         return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("node {to} is drained")).hint(hint));
     }
-    cx.node().db().relocate_lease(lease_range, to, cx.cancel()).await?;
+    cx.node().db().relocate_lease(shard_id, to, cx.cancel()).await?;
     Ok(TAG.into())
 }
 
-/// Returns the lease range of `range` and the target node. Fails unless the node is a voter of
+/// Returns the shard of `range` and the target node. Fails unless the node is a voter of
 /// the range.
 fn check_relocation(db: &Db, RelocateLease { range, node }: RelocateLease) -> Result<(RangeId, NodeId)> {
     let range_cache = db.store().cached_ranges();
@@ -249,7 +248,7 @@ fn check_relocation(db: &Db, RelocateLease { range, node }: RelocateLease) -> Re
         let hint = "cairn_internal.replicas shows the voters.";
         return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
     };
-    Ok((found.lease_range(), to))
+    Ok((found.shard, to))
 }
 
 /// Fails unless the current role may change placement. Owning the table is not enough: these
@@ -353,7 +352,7 @@ fn send_ranges(
         if range.start[..] >= index_end[..] || !range.end.is_empty() && range.end[..] <= first[..] {
             continue;
         }
-        let holder = store.leaseholder_hint(range.lease_range());
+        let holder = store.leaseholder_hint(range.shard);
         // Like the bounds, the size covers only the requested table or index.
         let end = if range.end.is_empty() { &index_end[..] } else { (&range.end[..]).min(&index_end[..]) };
         let bytes = size::span_size(cx.node().db(), (&range.start[..]).max(&first[..]), end);
@@ -363,7 +362,7 @@ fn send_ranges(
             bound(&range.start),
             bound(&range.end),
             Datum::Int8(range.range as i64),
-            Datum::Int8(range.lease_range() as i64),
+            Datum::Int8(range.shard as i64),
             holder.map_or(Datum::Null, |node| Datum::Int8(node as i64)),
             Datum::text(format!("{{{}}}", stores.join(","))),
             Datum::Int8((bytes >> 20) as i64),

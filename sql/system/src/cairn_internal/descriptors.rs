@@ -37,11 +37,11 @@ fn open(inspected: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRo
     let start = Some(Bytes::copy_from_slice(&key::index_prefix(ids::DESCRIPTORS)));
     let objects = StoreObjects::read(&*inspected.engine)?;
     let replicas = reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage_error)?;
-    let range = |replica: ReplicaInfo| {
+    let spans = |replica: ReplicaInfo| {
         let complete = closed_timestamp(inspected, &replica);
-        (replica.descriptor.start, replica.descriptor.end, complete)
+        replica.descriptor.spans().into_iter().map(move |(start, end)| (start, end, complete))
     };
-    let ranges = replicas.into_values().map(range).collect();
+    let ranges = replicas.into_values().flat_map(spans).collect();
     Ok(Box::new(Descriptors { engine: Arc::clone(&inspected.engine), objects, ranges, start }))
 }
 

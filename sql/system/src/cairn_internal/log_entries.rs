@@ -15,7 +15,7 @@ use super::objects::storage_error;
 use super::{BATCH_ROWS, hlc, number, time};
 
 table! {
-    "log_entries" 13904 { "range_id" Int8, "log_index" Int8, "term" Int8, "kind" Text, "state" Text, "transaction_id" Uuid, "committed_at" TimestampTz, "writes" Int8, "bytes" Int8, "hlc" Text }
+    "log_entries" 13904 { "shard_id" Int8, "log_index" Int8, "term" Int8, "kind" Text, "state" Text, "transaction_id" Uuid, "committed_at" TimestampTz, "writes" Int8, "bytes" Int8, "hlc" Text }
 }
 
 fn open(inspected: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRows>> {
@@ -48,14 +48,15 @@ fn row(entry: &LogEntry) -> Result<Row> {
         Some(Body::Descriptor(_)) => ("replicas", CommandTxn::default(), 0),
         Some(Body::Split(_)) => ("split", CommandTxn::default(), 0),
         Some(Body::Merge(_)) => ("merge", CommandTxn::default(), 0),
-        Some(Body::DescriptorUpdate(_)) => ("descriptor", CommandTxn::default(), 0),
+        Some(Body::Freeze(_)) => ("freeze", CommandTxn::default(), 0),
+        Some(Body::DescriptorUpdate(_) | Body::Obsolete) => ("descriptor", CommandTxn::default(), 0),
         Some(Body::Command(effects)) => {
             let writes = effects.writes.len() + effects.locks.len();
             (kind_of(effects), CommandTxn::from_effects(effects)?, writes)
         }
     };
     Ok(vec![
-        number(entry.range),
+        number(entry.shard),
         number(entry.index),
         number(entry.term),
         Datum::text(kind),

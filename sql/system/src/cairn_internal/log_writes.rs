@@ -20,21 +20,15 @@ use super::objects::{StoreObjects, storage_error};
 use super::{BATCH_ROWS, hlc, key_columns, number, text, time};
 
 table! {
-    "log_writes" 13905 { "table_name" Text, "index_name" Text, "key" Text, "row" Json, "operation" Text, "transaction_id" Uuid, "committed_at" TimestampTz, "state" Text, "range_id" Int8, "log_index" Int8, "hlc" Text }
+    "log_writes" 13905 { "table_name" Text, "index_name" Text, "key" Text, "row" Json, "operation" Text, "transaction_id" Uuid, "committed_at" TimestampTz, "state" Text, "shard_id" Int8, "log_index" Int8, "hlc" Text }
 }
 
 /// The state of a parallel commit whose outcome is not in the log. It has committed if all its
 /// intents exist.
 const STAGING: &str = "staging";
 
-/// The outcomes of transactions whose writes and commit are in different log entries.
-#[derive(Default)]
-struct CommitIndex {
-    /// The commit timestamp and state of each transaction that wrote intents.
-    by_txn: BTreeMap<TxnId, (Timestamp, &'static str)>,
-    /// The transaction of each pending secondary write, by key and timestamp.
-    secondary_writes: BTreeMap<(Bytes, u64), TxnId>,
-}
+/// The commit timestamp and state of each transaction that wrote intents.
+type CommitIndex = BTreeMap<TxnId, (Timestamp, &'static str)>;
 
 struct Writes {
     reader: LogReader,
@@ -55,8 +49,7 @@ fn open(inspected: &InspectedStore, filters: &ColumnFilters) -> Result<Box<dyn S
 }
 
 fn build_commit_index(mut reader: LogReader) -> Result<CommitIndex> {
-    let (mut commits, mut secondary_writes, records) =
-        (BTreeMap::new(), BTreeMap::new(), local_keys::txn_record_prefix());
+    let (mut commits, records) = (BTreeMap::new(), local_keys::txn_record_prefix());
     while let Some(entries) = reader.next_entries().map_err(storage_error)? {
         for entry in
             entries.iter().filter(|entry| matches!(entry.status, EntryStatus::Applied | EntryStatus::Unknown))
@@ -70,18 +63,10 @@ fn build_commit_index(mut reader: LogReader) -> Result<CommitIndex> {
                     Some(record) if record.status() == RecordStatus::Staging => {
                         commits.entry(id).or_insert((Timestamp(record.commit_ts), STAGING));
                     }
-                    Some(record) => {
-                        // Copy the key: a slice would keep the whole entry in memory.
-                        let secondary = record
-                            .secondary_writes
-                            .iter()
-                            .map(|write| (Bytes::copy_from_slice(&write.key), write.ts));
-                        secondary_writes.extend(secondary.map(|version| (version, id)));
-                    }
                     None if commits.get(&id).is_some_and(|(_, state)| *state == STAGING) => {
                         commits.remove(&id);
                     }
-                    None => {}
+                    _ => {}
                 }
             }
             // Skip the common case of a one-entry commit, which holds its own writes and a marker.
@@ -93,7 +78,7 @@ fn build_commit_index(mut reader: LogReader) -> Result<CommitIndex> {
             }
         }
     }
-    Ok(CommitIndex { by_txn: commits, secondary_writes })
+    Ok(commits)
 }
 
 impl StoreRows for Writes {
@@ -120,11 +105,14 @@ impl Writes {
         let is_selected = |key: &[u8]| self.spans.iter().any(|(start, end)| in_span(key, start, end));
         for write in effects.writes.iter().filter(|write| is_selected(&write.key)) {
             let operation = if write.value.is_some() { "write" } else { "delete" };
-            let id = transaction
-                .id
-                .or_else(|| self.commits.secondary_writes.get(&(write.key.clone(), write.ts)).copied());
             let outcome = (Timestamp(write.ts), state(entry.status));
-            rows.push(self.row(entry, (id, outcome), &write.key, operation, write.value.as_ref())?);
+            rows.push(self.row(
+                entry,
+                (transaction.id, outcome),
+                &write.key,
+                operation,
+                write.value.as_ref(),
+            )?);
         }
         for lock in &effects.locks {
             let (key, strength, id) = parse_lock_key(&lock.key).map_err(storage_error)?;
@@ -132,7 +120,7 @@ impl Writes {
                 Some(value) => decode_lock_value(&lock.key, value.clone()).and_then(|lock| values(key, lock)),
                 None => Ok(vec![(Bytes::copy_from_slice(key), Vec::new())]),
             };
-            let outcome = match (entry.status, self.commits.by_txn.get(&id)) {
+            let outcome = match (entry.status, self.commits.get(&id)) {
                 (EntryStatus::Applied, Some(outcome)) => *outcome,
                 (EntryStatus::Applied, None) => (Timestamp::ZERO, "uncommitted"),
                 (status, _) => (Timestamp::ZERO, state(status)),
@@ -173,7 +161,7 @@ impl Writes {
             transaction.map_or(Datum::Null, Datum::Uuid),
             time(committed),
             Datum::text(state),
-            number(entry.range),
+            number(entry.shard),
             number(entry.index),
             hlc(committed),
         ])

@@ -54,7 +54,7 @@ static TABLES: &[(&SystemView, &str)] = &[
     (&locks::VIEW, "Held and awaited locks in memory, and intents and locks in the store."),
     (&descriptors::VIEW, "Current and past definitions of tables and sequences."),
     (&ranges::VIEW, "Ranges with a replica in this store, and the progress of that replica."),
-    (&replicas::VIEW, "Replicas, on any node, of the ranges in this store."),
+    (&replicas::VIEW, "Replicas, on any node, of the shards in this store."),
     (&tables::VIEW, "The views in this schema."),
 ];
 

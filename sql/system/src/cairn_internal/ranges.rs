@@ -1,4 +1,4 @@
-//! `cairn_internal.ranges`: the state of this store's replica of each range.
+//! `cairn_internal.ranges`: each range on this store, with the state of its shard's replica.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(super) fn closed_timestamp(inspected: &InspectedStore, replica: &ReplicaInfo
         None => Timestamp::ZERO,
         Some(db) if db.serves(&replica.descriptor.start) => Timestamp::MAX,
         Some(db) => {
-            let complete = db.store().closed_timestamp(replica.descriptor.range);
+            let complete = db.store().closed_timestamp(replica.descriptor.shard);
             complete.map_or(Timestamp::ZERO, |complete| complete.ts)
         }
     };
@@ -33,11 +33,14 @@ fn open(inspected: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRo
     let bound =
         |key: &[u8]| if key.is_empty() { Datum::Null } else { Datum::text(objects.format_bound(key)) };
     let replicas = reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage_error)?;
-    let rows = replicas.values().map(|replica| {
+    let ranges = replicas
+        .values()
+        .flat_map(|replica| replica.descriptor.ranges.iter().map(move |range| (replica, range)));
+    let rows = ranges.map(|(replica, range)| {
         vec![
-            number(replica.descriptor.range),
-            bound(&replica.descriptor.start),
-            bound(&replica.descriptor.end),
+            number(range.id),
+            bound(&range.start),
+            bound(&range.end),
             number(replica.store),
             number(replica.replica()),
             number(replica.state.lease_holder),
@@ -48,7 +51,7 @@ fn open(inspected: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRo
             number(replica.log.last),
             time(closed_timestamp(inspected, replica)),
             time(replica.thresholds.gc),
-            number(replica.descriptor.lease_range()),
+            number(replica.descriptor.shard),
         ]
     });
     Ok(Box::new(InMemoryRows(rows.collect())))

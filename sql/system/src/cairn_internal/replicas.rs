@@ -1,4 +1,4 @@
-//! `cairn_internal.replicas`: all replicas of this store's ranges, according to its local
+//! `cairn_internal.replicas`: all replicas of this store's shards, according to its local
 //! descriptors.
 
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use super::objects::storage_error;
 use super::{InMemoryRows, number};
 
 table! {
-    "replicas" 13907 { "range_id" Int8, "replica_id" Int8, "node_id" Int8, "role" Text, "has_lease" Bool, "is_here" Bool }
+    "replicas" 13907 { "shard_id" Int8, "replica_id" Int8, "node_id" Int8, "role" Text, "has_lease" Bool, "is_here" Bool }
 }
 
 fn open(inspected: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRows>> {
-    let ranges = reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage_error)?;
+    let shards = reader::replicas(Arc::clone(&inspected.log), &*inspected.engine).map_err(storage_error)?;
     let mut rows = Vec::new();
-    for range in ranges.values() {
-        rows.extend(range.descriptor.replicas.iter().map(|replica| {
+    for shard in shards.values() {
+        rows.extend(shard.descriptor.replicas.iter().map(|replica| {
             let role = match replica.role() {
                 ReplicaRole::Voter => "voter",
                 ReplicaRole::Learner => "learner",
@@ -27,12 +27,12 @@ fn open(inspected: &InspectedStore, _: &ColumnFilters) -> Result<Box<dyn StoreRo
                 ReplicaRole::VoterOutgoing | ReplicaRole::LearnerNext => "voter, leaving",
             };
             vec![
-                number(range.descriptor.range),
+                number(shard.descriptor.shard),
                 number(replica.replica),
                 number(replica.store),
                 Datum::text(role),
-                Datum::Bool(replica.replica == range.state.lease_holder),
-                Datum::Bool(replica.store == range.store),
+                Datum::Bool(replica.replica == shard.state.lease_holder),
+                Datum::Bool(replica.store == shard.store),
             ]
         }));
     }

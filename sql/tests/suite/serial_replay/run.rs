@@ -296,7 +296,7 @@ impl Run<'_> {
 
     async fn transfer_lease(&self, rng: &SimRng) {
         let db = self.cluster.db(NODES - 1).expect("node is running");
-        let shard_id = *rng.choose(db.store().ranges().lease_ranges());
+        let shard_id = *rng.choose(db.store().ranges().shard_ids());
         let to = id(rng.below(NODES as u64) as usize);
         let outcome = db.relocate_lease(shard_id, to, &Default::default()).await;
         self.trace(|| format!("lease of shard {shard_id} to node {to}: {outcome:?}"));

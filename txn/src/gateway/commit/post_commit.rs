@@ -1,6 +1,6 @@
 //! Work that a commit finishes after the client has been acknowledged.
 //!
-//! This applies only if the range has a single voter and the gateway is the leaseholder. The commit
+//! This applies only if the shard has a single voter and the gateway is the leaseholder. The commit
 //! is then certain once its entry is synced to the Raft log. Only the next reader or writer of its
 //! keys has to wait for it to be applied and for its latches to be released; the committing client
 //! does not. The session therefore receives that work as a future, and polls it after sending the

@@ -279,9 +279,8 @@ impl LeaseholderClient {
         if node == self.node {
             return Some(self.report_open_txns(node, lease, false));
         }
-        let (local, is_multi_shard) =
-            (self.store.ranges(), self.store.cached_ranges().lease_ranges().len() > 1);
-        let shard = local.iter().filter(|range| is_multi_shard && range.lease_range() == self.shard_id);
+        let (local, is_multi_shard) = (self.store.ranges(), self.store.cached_ranges().shard_ids().len() > 1);
+        let shard = local.iter().filter(|range| is_multi_shard && range.shard == self.shard_id);
         let ranges = shard.map(|range| (**range).clone()).collect();
         let mut request = new_request(None, RequestBody::ListOpenTxns(ListOpenTxnsRequest { lease, ranges }));
         let encoded = self.encode(&mut request, self.gateway());
@@ -302,7 +301,7 @@ impl LeaseholderClient {
             unresponsive.lock().remove(&node);
             Response::decode(response).ok()?.body
         };
-        // The store has no liveness information about a node with which it shares no range, such as
+        // The store has no liveness information about a node with which it shares no shard, such as
         // a replaced one.
         let is_unresponsive = self.unresponsive.lock().contains(&node);
         if !is_unresponsive || self.store.supports(node) {
@@ -405,11 +404,11 @@ impl LeaseholderClient {
         self.hint().filter(|node| *node == self.leaseholder.load(Ordering::SeqCst))
     }
 
-    /// Returns whether this node's store is the Raft leader of the lease range. It may not hold the
+    /// Returns whether this node's store is the Raft leader of the shard. It may not hold the
     /// lease yet.
     pub(crate) fn is_local_leader(&self) -> bool {
         self.hint() == Some(self.node)
-            && self.store.descriptor(self.shard_id).is_some_and(|range| range.is_lease_range())
+            && self.store.descriptor(self.shard_id).is_some()
             && !self.store.is_closed()
     }
 
@@ -434,7 +433,7 @@ impl LeaseholderClient {
         }
     }
 
-    /// Returns the other responsive nodes that have a replica of the lease range, according to the
+    /// Returns the other responsive nodes that have a replica of the shard, according to the
     /// range cache.
     fn others_with_replicas(&self) -> Vec<NodeId> {
         let known = self.store.cached_ranges();
@@ -498,7 +497,7 @@ impl LeaseholderClient {
     }
 
     /// Returns whether this gateway's snapshots are certainly still protected. If the leaseholder
-    /// has expired the gateway, it may raise the GC threshold, and one local range may lose
+    /// has expired the gateway, it may raise the GC threshold, and one local shard may lose
     /// versions before another applies the new threshold.
     fn has_recent_contact(&self) -> bool {
         let nanos = self.store.env().clock.monotonic_nanos();

@@ -15,8 +15,7 @@
 //! 4. If the timestamp has moved, refresh the reads up to it. Commits above it do not matter,
 //!    because this transaction serializes before them.
 //! 5. Replicate the new versions, together with a marker by which a resent commit is recognized
-//!    (invariant `apply-at-most-once`). Keys in several ranges need more than one entry
-//!    ([`crate::leaseholder::commit::multi_range`]).
+//!    (invariant `apply-at-most-once`).
 //!
 //! A transaction that commits at its read timestamp needs no refresh. Locking reads aim for this
 //! case by advancing the snapshot past the versions that they find.
@@ -24,11 +23,10 @@
 //! A multi-shard commit runs the same steps in separate phases
 //! ([`crate::leaseholder::commit::two_phase`]).
 
-pub(crate) mod multi_range;
+pub(crate) mod intent_effects;
 pub mod parallel;
 pub mod propose;
 pub mod record;
-pub(crate) mod roll_forward;
 pub mod two_phase;
 pub mod with_intents;
 
@@ -64,7 +62,7 @@ const MAX_LATCH_WAITS: usize = 8;
 pub struct TxnIdentity {
     /// Random.
     pub txn_id: TxnId,
-    /// Its first written key, which determines the range that stores its record and marker.
+    /// Its first written key, which determines the shard that stores its record and marker.
     pub anchor: Bytes,
     /// Its first read timestamp, or a later time if that was long ago when the identity was
     /// created. The commit marker is kept until the marker threshold passes both this and the
@@ -147,7 +145,7 @@ impl Leaseholder {
         // A reader below the latches' timestamp does not wait for them.
         assert_eq!(latch.set().held_at(), commit_ts, "the latches are held at the commit timestamp");
         let effects = self.evaluate(writes, &identity, commit_ts);
-        let proposed = self.propose_commit(identity, lease, effects, latch, early_ack, wait_policy.cancel);
+        let proposed = self.propose_commit(lease, effects, latch, early_ack, wait_policy.cancel);
         let in_flight = proposed.await?;
         self.record_commit(commit_ts);
         let post_commit = in_flight.map(|in_flight| -> BoxFuture<'static, ()> {
@@ -455,11 +453,16 @@ impl Leaseholder {
     /// Turns validated writes into the effects of a commit at `commit_ts`, including its marker.
     pub(super) fn evaluate(
         &self,
-        writes: Vec<KeyWrite>,
+        mut writes: Vec<KeyWrite>,
         identity: &TxnIdentity,
         commit_ts: Timestamp,
     ) -> Effects {
         let trusted = !injected!(self.faults, no_validation);
+        let is_lost = |write: &KeyWrite| {
+            let range_of = |key: &[u8]| self.store.ranges().find(key).map(|range| range.range);
+            injected!(self.faults, partial_commits) && range_of(&write.key) != range_of(&identity.anchor)
+        };
+        writes.retain(|write| !is_lost(write));
         let writes = writes.into_iter().map(|write| {
             assert!(
                 write.observed.as_ref().is_none_or(|seen| seen.ts < commit_ts),

@@ -8,7 +8,7 @@
 //!
 //! Afterwards, the anchor's leaseholder makes the commit *explicit*: it marks the record as
 //! committed and writes the commit marker (invariant `apply-at-most-once`). The same entry resolves
-//! its own intents if they are in one range ([`crate::leaseholder::intents::async_resolve`]). The
+//! its own intents ([`crate::leaseholder::intents::async_resolve`]). The
 //! rest proceeds like any multi-shard commit ([`crate::leaseholder::commit::two_phase`]).
 //!
 //! A participant checks everything that could fail the transaction before it writes its intents, so

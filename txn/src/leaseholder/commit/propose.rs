@@ -10,13 +10,11 @@ use std::time::Duration;
 
 use cairn_kv::effects::Effects;
 use cairn_kv::env::BoxFuture;
-use cairn_kv::injected;
-use cairn_raft::{CommitNotifier, Lease, ProposeError, Store};
+use cairn_raft::{Applied, CommitNotifier, Lease, ProposeError, Store};
 
-use super::multi_range::{ReplicationResult, replicate};
-use super::{TxnIdentity, leaseholder_changed};
+use super::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::concurrency::latch::{LatchGuard, LatchSet};
+use crate::leaseholder::concurrency::latch::LatchGuard;
 use crate::{CancelToken, TxnError, UnavailableCause};
 
 /// How long a canceled request still waits for its outcome. Usually the outcome is known by then
@@ -29,7 +27,7 @@ pub const CANCEL_GRACE_PERIOD: Duration = Duration::from_millis(500);
 pub(crate) struct InFlightCommand {
     leaseholder: Arc<Leaseholder>,
     latch: Option<LatchGuard>,
-    outcome: Option<BoxFuture<'static, ReplicationResult>>,
+    outcome: Option<BoxFuture<'static, Result<Applied, ProposeError>>>,
 }
 
 impl Leaseholder {
@@ -72,15 +70,13 @@ impl Leaseholder {
         latch: Option<LatchGuard>,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        self.propose_inner(None, lease, effects, latch, false, cancel).await.map(|_| ())
+        self.propose_inner(lease, effects, latch, false, cancel).await.map(|_| ())
     }
 
-    /// Like [`Leaseholder::propose`], for a commit. It takes effect atomically, even across ranges
-    /// ([`super::multi_range`]). With `early_ack`, this may return as soon as the commit is
-    /// certain, with the command that is still to be applied.
+    /// Like [`Leaseholder::propose`], for a commit. With `early_ack`, this may return as soon as
+    /// the commit is certain, with the command that is still to be applied.
     pub(crate) async fn propose_commit(
         self: &Arc<Leaseholder>,
-        identity: TxnIdentity,
         lease: Lease,
         effects: Effects,
         latch: LatchGuard,
@@ -88,12 +84,11 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<Option<InFlightCommand>, TxnError> {
         self.samples.record(&effects.writes);
-        self.propose_inner(Some(identity), lease, effects, Some(latch), early_ack, cancel).await
+        self.propose_inner(lease, effects, Some(latch), early_ack, cancel).await
     }
 
     async fn propose_inner(
         self: &Arc<Leaseholder>,
-        commit: Option<TxnIdentity>,
         lease: Lease,
         effects: Effects,
         mut latch: Option<LatchGuard>,
@@ -106,13 +101,10 @@ impl Leaseholder {
             latch.will_write();
         }
         let writes_catalog = latch.as_ref().is_some_and(LatchGuard::writes_catalog);
-        // An injected bug: about half of the commands go to the first range, regardless of splits.
-        let is_stale = injected!(self.faults, stale_ranges) && self.last_commit().micros().is_multiple_of(2);
-        let is_split = self.store.is_split() && !is_stale;
         let notifier = (early_ack && !writes_catalog).then(CommitNotifier::default);
-        let command_notifier = notifier.clone();
+        let (store, shard, early) = (Arc::clone(&self.store), self.shard_id, notifier.clone());
         let outcome =
-            Box::pin(replicate(Arc::clone(self), lease, effects, commit, is_split, command_notifier));
+            Box::pin(async move { store.propose_with_notifier(shard, lease, effects, early).await });
         let mut in_flight = InFlightCommand { leaseholder: Arc::clone(self), latch, outcome: Some(outcome) };
         let proposed = in_flight.outcome.as_mut().expect("set above");
         let proposed = until_committed(proposed, notifier.as_ref());
@@ -121,33 +113,25 @@ impl Leaseholder {
             return Ok(Some(in_flight));
         };
         in_flight.outcome = None;
-        if let Some(latched) = self.finish_command(in_flight.latch.take(), outcome)?
-            && writes_catalog
-        {
-            // The commit has succeeded, and is counted in the catalog version when its latches are
-            // released.
-            let _ = Box::pin(self.await_commit_outcome(writes_catalog, cancel, latched.released())).await;
-        }
-        Ok(None)
+        self.finish_command(in_flight.latch.take(), outcome).map(|()| None)
     }
 
-    /// Releases or poisons the latches according to the outcome. Returns the latch set if it stays
-    /// held for secondary writes.
+    /// Replicates and applies `effects` for a caller that handles latches and errors itself. Waits
+    /// for as long as the lease lacks liveness support.
+    pub(crate) async fn replicate(&self, effects: Effects) -> Result<Applied, ProposeError> {
+        // If the lease ends instead, the store rejects the command.
+        self.store.wait_for_support(self.shard_id, self.lease).await;
+        self.store.propose(self.shard_id, self.lease, effects).await
+    }
+
+    /// Releases or poisons the latches according to the outcome.
     fn finish_command(
-        self: &Arc<Leaseholder>,
+        &self,
         latch: Option<LatchGuard>,
-        ReplicationResult { outcome, pending }: ReplicationResult,
-    ) -> Result<Option<Arc<LatchSet>>, TxnError> {
+        outcome: Result<Applied, ProposeError>,
+    ) -> Result<(), TxnError> {
         match outcome {
-            Ok(()) => Ok(pending.map(|secondary| {
-                let latch = latch.expect("a commit has latches");
-                let latched = Arc::clone(latch.set());
-                self.queue_secondary_writes(secondary, latch);
-                latched
-            })),
-            Err(ProposeError::RangeKeyMismatch(_)) => {
-                unreachable!("commands are rerouted to the range of their keys")
-            }
+            Ok(_) => Ok(()),
             Err(ProposeError::Unavailable(reason)) => {
                 if let Some(mut latch) = latch {
                     latch.did_not_write();

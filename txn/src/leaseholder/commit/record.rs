@@ -6,11 +6,10 @@
 //! aborted.
 //!
 //! A small multi-shard commit starts with a *staging* record instead
-//! ([`crate::leaseholder::commit::parallel`]). A multi-range commit within one shard has a record
-//! but no intents ([`crate::leaseholder::commit::multi_range`]).
+//! ([`crate::leaseholder::commit::parallel`]).
 
 use bytes::Bytes;
-use cairn_kv::effects::{RawWrite, VersionWrite};
+use cairn_kv::effects::RawWrite;
 use cairn_kv::engine::Cf;
 use cairn_kv::{Error, Timestamp, local_keys};
 use prost::Message;
@@ -22,7 +21,7 @@ pub use crate::proto::{RecordSpan, RecordStatus, TxnRecord};
 /// The format of pending and committed records.
 const RECORD_FORMAT: u32 = 1;
 
-/// The format of staging records and of records with secondary writes, which older binaries must
+/// The format of staging records, which older binaries must
 /// not simply remove. It is the newest format that this binary reads.
 const NEWEST_FORMAT: u32 = 2;
 
@@ -52,25 +51,6 @@ impl TxnRecord {
             spans,
             ignored_seqs,
             keys: Vec::new(),
-            secondary_writes: Vec::new(),
-        }
-    }
-
-    /// Builds the record of a multi-range commit. `remote_spans` are the spans of its intents at
-    /// other shards, if any.
-    pub fn with_secondary_writes(
-        identity: &TxnIdentity,
-        commit_ts: Timestamp,
-        remote_spans: Vec<RecordSpan>,
-        secondary: &[VersionWrite],
-    ) -> TxnRecord {
-        // Recovery must look up the superseded versions itself.
-        let plain = |write: &VersionWrite| VersionWrite { fresh: false, supersedes: None, ..write.clone() };
-        let committed = TxnRecord::committed(identity, commit_ts, remote_spans, Vec::new());
-        TxnRecord {
-            format: NEWEST_FORMAT,
-            secondary_writes: secondary.iter().map(plain).collect(),
-            ..committed
         }
     }
 
@@ -84,13 +64,6 @@ impl TxnRecord {
     ) -> TxnRecord {
         let committed = TxnRecord::committed(identity, commit_ts, spans, Vec::new());
         TxnRecord { format: NEWEST_FORMAT, status: RecordStatus::Staging.into(), keys, ..committed }
-    }
-
-    /// Removes a transaction's record from a list of writes and returns it, if present.
-    pub fn take(identity: &TxnIdentity, local: &mut Vec<RawWrite>) -> Option<TxnRecord> {
-        let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
-        let at = local.iter().position(|write| write.key == key)?;
-        TxnRecord::read(&local.remove(at).value?).ok()
     }
 
     /// Builds the write that stores this record.
@@ -115,6 +88,10 @@ impl TxnRecord {
             (0, _) | (_, RecordStatus::Unspecified) => {
                 Err(Error::Corruption("local: bad transaction record".into()))
             }
+            // A binary with one Raft group per range kept committed writes in such a record.
+            (NEWEST_FORMAT, RecordStatus::Committed) => Err(Error::Corruption(
+                "local: a commit over several ranges is unfinished: start the previous version once".into(),
+            )),
             _ => Ok(record),
         }
     }

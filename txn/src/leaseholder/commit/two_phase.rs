@@ -104,7 +104,7 @@ use cairn_raft::ProposeError;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::multi_range::{point_resolution, propose_commit_intents, propose_per_range, span_resolution};
+use super::intent_effects::{intent_commands, point_resolution, span_resolution};
 use super::propose::store_unavailable;
 use super::record::{RecordSpan, RecordStatus, TxnRecord};
 use super::with_intents::{self, CommitCountGuards, CommitDecision};
@@ -544,16 +544,23 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
         let PreparedWrites::Latched(_, writes) = &prepared.writes else { return Ok(()) };
-        let lease = self.lease()?;
+        self.lease()?;
         let Effects { writes, .. } = self.evaluate(writes.clone(), &prepared.identity, commit_ts);
         let Some(mut guards) = prepared.state.lock().guards.take() else { return Err(leaseholder_changed()) };
         if let PreparedGuards::Latches(latch, _) = &mut guards {
             latch.will_write();
         }
-        let (store, prepared) = (Arc::clone(&self.store), Arc::clone(prepared));
+        let record = staging.map(|record| record.to_write(&prepared.identity));
+        let commands = intent_commands(&prepared.identity, writes, record);
+        let (leaseholder, prepared) = (Arc::clone(self), Arc::clone(prepared));
         let task = async move {
-            let outcome =
-                propose_commit_intents(&store, lease, &prepared.identity, writes, staging.as_ref()).await;
+            let replicated = async {
+                for command in commands {
+                    leaseholder.replicate(command).await?;
+                }
+                Ok::<(), ProposeError>(())
+            };
+            let outcome = replicated.await;
             prepared.return_guards(guards);
             outcome
         };
@@ -828,10 +835,8 @@ async fn commit_anchor(
         // The receiver may have been dropped.
         let _ = sender.send(outcome);
     };
-    let (latched, (latch, taken)) = match (&prepared.writes, guards) {
-        (PreparedWrites::Latched(latched, _), PreparedGuards::Latches(latch, taken)) => {
-            (latched, (latch, taken))
-        }
+    let (latch, taken) = match (&prepared.writes, guards) {
+        (PreparedWrites::Latched(..), PreparedGuards::Latches(latch, taken)) => (latch, taken),
         (PreparedWrites::Intents(holder), PreparedGuards::Count(counted)) => {
             let ignored = prepared.ignored.as_deref().unwrap_or_default();
             let decision = CommitDecision { commit_ts, ignored, remote_spans: &remote_spans };
@@ -847,18 +852,15 @@ async fn commit_anchor(
     leaseholder.record_prepared_commit(&prepared, commit_ts);
     let no_cancel = CancelToken::default();
     let proposed = match leaseholder.lease() {
-        Ok(lease) => leaseholder
-            .propose_commit(identity.clone(), lease, effects, latch, false, &no_cancel)
-            .await
-            .map(|_| commit_ts),
+        Ok(lease) => {
+            leaseholder.propose_commit(lease, effects, latch, false, &no_cancel).await.map(|_| commit_ts)
+        }
         Err(error) => Err(error),
     };
     drop(taken);
     let has_committed = proposed.is_ok();
     respond(proposed);
     if has_committed && !remote_spans.is_empty() {
-        // The anchor's own writes may span several ranges. Wait until all are applied.
-        latched.released().await;
         leaseholder.resolve_remote_intents(identity.clone(), commit_ts, remote_spans).await;
     }
 }
@@ -926,20 +928,10 @@ async fn resolve_prepared(
     };
     let spans = leaseholder.own_parts(first, &next_key(last).into());
     let end = span_resolution(&prepared.identity.txn_id, &spans, (Timestamp(commit_ts), &ignored));
-    let mut known = if is_replaced { None } else { replace(commit_ts != 0) };
-    if let Some(effects) = known.take() {
-        let is_applied = leaseholder.resolve_batched(effects, latch.set()).await;
-        is_replaced = is_applied == Some(true);
-        known = if is_applied == Some(false) { replace(commit_ts != 0) } else { None };
+    if !is_replaced && let Some(effects) = replace(commit_ts != 0) {
+        is_replaced = leaseholder.resolve_batched(effects, latch.set()).await == Some(true);
     }
-    while !is_replaced
-        && let Err(error) = propose_per_range(
-            &leaseholder.store,
-            leaseholder.lease,
-            known.take().unwrap_or_else(|| end.clone()),
-        )
-        .await
-    {
+    while !is_replaced && let Err(error) = leaseholder.replicate(end.clone()).await {
         if leaseholder.has_lost_lease() {
             return latch.poison();
         }

@@ -57,9 +57,6 @@
 //! - A multi-shard commit holds latches at several leaseholders, first each at its own timestamp,
 //!   then all at the highest ([`LatchSet::raise`]). Waiters check again when it is raised.
 //!   [`crate::leaseholder::commit::two_phase`] explains why this cannot deadlock.
-//! - A multi-range commit applies some keys before others. A new set takes over the remaining keys,
-//!   at the same timestamp, before the first is released ([`LatchGuard::keep_only`]). A request
-//!   that has waited for a set must therefore check again.
 //! - A set whose outcome is unknown is *poisoned* and never released. Reads that depend on it fail
 //!   until the lease changes.
 
@@ -98,8 +95,6 @@ pub struct LatchSet {
     is_unacknowledged: AtomicBool,
     released: AtomicBool,
     notify: Notify,
-    /// Notified when a request waits, if the writer is delaying its work until then.
-    on_contention: Option<Arc<Notify>>,
     /// Whether any request has waited for this set.
     is_contended: AtomicBool,
 }
@@ -129,7 +124,6 @@ impl LatchSet {
             is_unacknowledged: AtomicBool::new(false),
             released: AtomicBool::new(false),
             notify: Notify::new(),
-            on_contention: None,
             is_contended: AtomicBool::new(false),
         }
     }
@@ -216,7 +210,6 @@ impl LatchSet {
 
     /// Signals that a request is waiting, so that the writer stops delaying its work.
     pub fn mark_contended(&self) {
-        self.on_contention.iter().for_each(|on_contention| on_contention.notify_one());
         if !self.is_contended.swap(true, Ordering::SeqCst) {
             self.notify.notify_waiters();
         }
@@ -285,23 +278,19 @@ impl Latches {
             drop(active);
             return Err((set.keys, other));
         }
-        Ok(self.enter(&mut active, set))
-    }
-
-    fn enter(self: &Arc<Latches>, active: &mut Vec<Arc<LatchSet>>, set: LatchSet) -> LatchGuard {
         let set = Arc::new(set);
         active.push(Arc::clone(&set));
         // Under the mutex, so that a reader that sees the count finds the set.
         for (_, hash) in &set.keys {
             self.slots.add_writer(*hash);
         }
-        LatchGuard {
+        Ok(LatchGuard {
             latches: Arc::clone(self),
             set,
             wrote: false,
             catalog_commit: None,
             subscribed_commit: None,
-        }
+        })
     }
 
     /// Latches all keys from `first` to `last` against other writers. On conflict, returns a set to
@@ -428,20 +417,6 @@ impl LatchGuard {
     /// Returns whether releasing the latches increments a commit count that gateways observe.
     pub fn is_counted(&self) -> bool {
         self.writes_catalog() || self.subscribed_commit.is_some()
-    }
-
-    /// Releases all keys except those for which `keep` is true. `on_contention` is notified when a
-    /// request waits for them. Only for a commit that may be acknowledged and is not counted.
-    pub fn keep_only(self, keep: impl Fn(&Bytes) -> bool, on_contention: Arc<Notify>) -> LatchGuard {
-        // Readers would ignore the new set if it had no timestamp.
-        assert!(!self.set.held_at().is_zero(), "only a held set hands its keys over");
-        assert!(!self.is_counted(), "a counted commit releases all its keys at once");
-        let keys = self.keys().iter().filter(|(key, _)| keep(key)).cloned().collect();
-        let phase = AtomicU64::new(self.set.held_at().0);
-        let set = LatchSet { phase, on_contention: Some(on_contention), ..LatchSet::new(keys, None) };
-        let mut rest = self.latches.enter(&mut self.latches.active.lock(), set);
-        rest.will_write();
-        rest
     }
 
     /// Chooses the timestamp. `choose` runs while readers wait, and the timestamp cache must be
@@ -582,30 +557,6 @@ mod tests {
         assert_eq!(
             (set.state_for(Timestamp(15)), set.state_for(Timestamp(20))),
             (LatchState::Clear, LatchState::Blocking)
-        );
-    }
-
-    #[test]
-    fn kept_keys_block_readers_and_report_contention() {
-        let slots = Arc::new(Slots::default());
-        let (latches, on_contention) = (latches(&slots), Arc::new(Notify::new()));
-        let guard = latches.try_acquire(keys(&["a", "b"])).ok().expect("free");
-        guard.choose(|| Some(Timestamp(10)));
-        let rest = guard.keep_only(|key| key == "b", Arc::clone(&on_contention));
-        assert!(latches.try_acquire(keys(&["a"])).is_ok() && latches.try_acquire(keys(&["b"])).is_err());
-        assert!(latches.blocking_point(b"b", Timestamp(9), None).is_none());
-        let set = latches.blocking_point(b"b", Timestamp(10), None).expect("held there");
-        let mut context = Context::from_waker(Waker::noop());
-        let mut notified = pin!(on_contention.notified());
-        assert!(notified.as_mut().poll(&mut context).is_pending());
-        assert!(pin!(set.released()).poll(&mut context).is_pending());
-        assert!(notified.poll(&mut context).is_ready());
-        let slot_version = slots.version(KeyHash::of(b"b"));
-        drop(rest);
-        assert_ne!(
-            slots.version(KeyHash::of(b"b")),
-            slot_version,
-            "a reader below the commit must see the slot version change"
         );
     }
 

@@ -90,9 +90,8 @@ pub struct IntentHolder {
     status: Mutex<HolderStatus>,
     /// Smallest and largest key with an intent.
     bounds: RwLock<Option<(Bytes, Bytes)>>,
-    /// The first and last key of each intent block. A range split may have divided a block. A block
-    /// from an earlier leaseholder may be assumed to extend to the next one
-    /// ([`IntentHolder::narrow`]).
+    /// The first and last key of each intent block. A block from an earlier leaseholder may be
+    /// assumed to extend to the next one ([`IntentHolder::narrow`]).
     blocks: RwLock<BTreeMap<Bytes, Bytes>>,
     /// Inclusive ranges of rolled-back sequence numbers. Set at commit.
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
@@ -336,9 +335,8 @@ impl IntentHolder {
         in_flight.push(Arc::downgrade(latched));
     }
 
-    /// Waits until no command with intents can still enter the log. An abandoned command may be
-    /// waiting for its range, or be resent after a split, so the command that ends the transaction
-    /// could otherwise overtake it.
+    /// Waits until no command with intents can still enter the log. The command that ends the
+    /// transaction must not overtake an abandoned one.
     pub async fn wait_for_writes(&self) {
         let in_flight: Vec<_> = self.written.lock().in_flight.iter().filter_map(Weak::upgrade).collect();
         for latched in in_flight {

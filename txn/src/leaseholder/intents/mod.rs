@@ -3,6 +3,7 @@
 //! [`resolve`] turns intents into versions or removes them.
 
 pub(crate) mod async_resolve;
+pub(crate) mod cleanup_batch;
 pub mod holder;
 pub mod resolve;
 pub(crate) mod unresolved;

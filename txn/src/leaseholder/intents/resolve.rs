@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use super::holder::IntentHolder;
 use super::unresolved::UnresolvedSpans;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::multi_range::has_no_effects;
 use crate::{CancelToken, TxnError};
 
 /// Maximum pause between two commands.
@@ -46,7 +45,7 @@ impl Pace {
 /// Writers count as active for this long after the last commit.
 const WRITER_ACTIVITY_MICROS: u64 = 1_000_000;
 
-/// Delay between attempts while a quorum is unreachable or another node briefly leads a range.
+/// Delay between attempts while a quorum is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Leaseholder {
@@ -174,16 +173,13 @@ impl Leaseholder {
         last > own && last.add_micros(WRITER_ACTIVITY_MICROS) > self.store.hlc().reading()
     }
 
-    /// Proposes effects repeatedly until all are applied or the lease ends. Nothing else would
-    /// apply them before the next lease.
-    ///
-    /// Their versions are secondary writes, which are filtered before each retry
-    /// ([`crate::leaseholder::commit::roll_forward`]). All other effects are idempotent.
+    /// Proposes effects repeatedly until they are applied or the lease ends. Nothing else would
+    /// apply them before the next lease. They must be idempotent.
     pub(crate) async fn propose_until_done(
         self: &Arc<Leaseholder>,
-        mut effects: Effects,
+        effects: Effects,
     ) -> Result<(), TxnError> {
-        while !has_no_effects(&effects) {
+        loop {
             let lease = self.lease()?;
             match self.propose(lease, effects.clone(), None, &CancelToken::default()).await {
                 // A rejection for lack of liveness support is a `Retry`, even though the lease may
@@ -193,11 +189,9 @@ impl Leaseholder {
                 {
                     tracing::debug!(%error, "failed to clean up after a transaction; will retry");
                     self.store.env().runtime.sleep(RETRY_INTERVAL).await;
-                    effects.writes = self.unapplied_writes(std::mem::take(&mut effects.writes))?;
                 }
                 outcome => return outcome,
             }
         }
-        Ok(())
     }
 }

@@ -71,9 +71,10 @@ impl Leaseholder {
         Ok(is_marked && gateway.incarnation <= local_keys::parse_gateway_fence_value(&value)?.0)
     }
 
-    /// Returns the key of a node's fence marker. It stays in the lease range through all splits.
+    /// Returns the key of a node's fence marker. It is anchored at the shard's start key, which
+    /// never moves.
     fn fence_key(&self, node: NodeId) -> Result<Bytes, TxnError> {
-        let lease_range = self.store.descriptor(self.shard_id).ok_or_else(leaseholder_changed)?;
-        Ok(local_keys::gateway_fence(&lease_range.start, node))
+        let shard = self.store.descriptor(self.shard_id).ok_or_else(leaseholder_changed)?;
+        Ok(local_keys::gateway_fence(&shard.start, node))
     }
 }

@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, injected};
 use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{IntentBlockHint, Lease, LeaseChanges, ProposeError, RangeId, SplitReason};
+use cairn_raft::{Lease, LeaseChanges, ProposeError, RangeId, SplitReason};
 
 use super::{recovery, resume};
 use crate::closed_timestamp::run_closer;
@@ -81,43 +81,25 @@ impl Leaseholder {
 
     /// Splits the range that contains `at`, as a manual split.
     pub async fn split(&self, at: &Bytes) -> Result<(), TxnError> {
-        let split = async {
-            self.split_for(at, SplitReason::Manual).await?;
-            self.store.split(at).await
-        };
-        split.await.map_err(|error| match self.lease() {
+        self.store.split(at).await.map_err(|error| match self.lease() {
             Ok(_) => store_unavailable(error),
             Err(over) => over,
         })
     }
 
-    /// Calls [`cairn_raft::Store::split_with_reason`], telling it where the intent blocks start
-    /// that it must divide.
-    pub(crate) async fn split_for(&self, at: &Bytes, boundary: SplitReason) -> Result<(), ProposeError> {
-        // A writer of a block over this key holds the latch, and registers the block before
-        // releasing it.
-        let Ok(_latch) = self.latches.try_acquire_span(at, at) else {
-            return self.store.split_with_reason(at, boundary).await;
-        };
-        let containing = self.intent_holders.with_block_containing(at, None);
-        let first = containing.iter().filter_map(|holder| holder.block_containing(at)).min();
-        let blocks = IntentBlockHint { key: first.unwrap_or_else(|| at.clone()), lease: self.lease };
-        self.store.split_with_hint(at, boundary, blocks).await
-    }
-
-    /// Splits at `at` and makes the right-hand range the lease range of a new shard. This ends the
+    /// Moves the keys from `at` up to the next manual split to a new shard. This ends the
     /// current lease.
-    pub async fn split_with_new_shard(&self, at: &Bytes, boundary: SplitReason) -> Result<(), TxnError> {
+    pub async fn split_with_new_shard(&self, at: &Bytes) -> Result<(), TxnError> {
         if self.store.is_alone() {
             return Err(TxnError::Unsupported("creating a shard on a single-node cluster".into()));
         }
-        self.move_keys_out(self.store.split_into_new_shard(at, boundary, self.lease)).await
+        self.move_keys_out(self.store.split_into_new_shard(at, SplitReason::Manual, self.lease)).await
     }
 
     /// Runs a `change` that moves keys out of the shard.
     ///
     /// Both resulting shards recover unfinished multi-shard commits like any left by a previous
-    /// leaseholder. Pending secondary writes are awaited first. A running large transaction would
+    /// leaseholder. A running large transaction would
     /// be split between the shards, each seeing only a part, so there must be none, and none may
     /// start meanwhile.
     pub(crate) async fn move_keys_out(
@@ -130,7 +112,6 @@ impl Leaseholder {
         let mut timeout = self.store.env().runtime.sleep(WAIT_TIMEOUT);
         let outcome = loop {
             if self.intent_holders.is_empty() {
-                let _no_secondary_writes = self.secondary_writes.shard_lock.write().await;
                 break change.await.map_err(store_unavailable);
             }
             tokio::select! {
@@ -239,8 +220,7 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
     // Collect them before recovery, which must leave their intents in place.
     let mut reported =
         if store.is_alone() { Vec::new() } else { db.collect_open_txns(shard, &leaseholder).await };
-    let lease_spans = store.descriptor(shard.id).and_then(|range| range.lease_spans.clone());
-    if lease_spans.is_some_and(|spans| spans.last_expanded_sequence == lease.sequence) {
+    if store.descriptor(shard.id).is_some_and(|shard| shard.first_lease_after_merge == lease.sequence) {
         // The shard has gained keys that the reported locks did not cover, so the leaseholder
         // resumes no transaction ([`crate::shards::admin`]).
         reported.clear();
@@ -370,7 +350,7 @@ async fn reconcile_leaseholder(db: &Arc<Db>, shard: &Shard) -> Result<(), TxnErr
         // The store is shutting down; keep the leaseholder so that requests report that.
         return Ok(());
     }
-    let held = db.store().shard_lease(shard.id);
+    let held = db.store().lease(shard.id);
     if let Target::Local(leaseholder) = shard.target() {
         if held == Some(leaseholder.lease) {
             return Ok(());

@@ -1,7 +1,6 @@
 //! Recovery of unfinished transactions when a lease begins.
 //!
-//! Secondary writes listed in records are rolled forward
-//! ([`crate::leaseholder::commit::multi_range`]). Apart from those, the intents show exactly where
+//! The intents show exactly where
 //! unfinished transactions wrote. One pass over the `lock` column family finds these transactions,
 //! and their records give the outcome; no record, or a pending one, means aborted. They are
 //! resolved by span in commit order, because intent blocks may lie on top of an earlier
@@ -29,12 +28,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::effects::VersionWrite;
 use cairn_kv::engine::{Cf, EngineIter};
 use cairn_kv::mvcc::{self, Strength, TxnId, block};
 use cairn_kv::version::{in_span, physical_end};
 use cairn_kv::{Timestamp, local_keys};
-use futures_util::future::try_join_all;
 
 use crate::TxnError;
 use crate::leaseholder::Leaseholder;
@@ -176,11 +173,6 @@ pub async fn recover(
         let ignored = committed.map_or(Vec::new(), |record| record.ignored_seqs.clone());
         tracing::info!(spans = unfinished.spans.len(), %commit_ts, "recovering an unfinished transaction");
         let txn_id = unfinished.identity.txn_id;
-        // The record is removed with the intents, so roll forward first. A transaction has both if
-        // the shard with its intents was merged into this one.
-        if let Some(record) = committed {
-            roll_forward_record(leaseholder, record).await?;
-        }
         // Blocks may also lie on top of intents that are resolved in the background.
         let shared_record = committed.filter(|record| has_remote_intents(leaseholder, record));
         if !commit_ts.is_zero() && unfinished.is_large() {
@@ -189,8 +181,7 @@ pub async fn recover(
             resolve_in_background(leaseholder, unfinished, (commit_ts, ignored), remote_spans);
             continue;
         }
-        // Requests that meet these intents wait for the abort. A single store aborts synchronously:
-        // it may be a stopped follower, whose secondary writes must not find them.
+        // Requests that meet these intents wait for the abort. A single store aborts synchronously.
         if unfinished.is_large() && !leaseholder.store.is_alone() {
             in_background.insert(txn_id);
             let UnfinishedTxn { identity, spans, samples, blocks, .. } = unfinished;
@@ -207,9 +198,6 @@ pub async fn recover(
         leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
     in_doubt_list.into_iter().for_each(|holder| leaseholder.recover_prepared_large(holder));
-    // Roll forward concurrently, because the shard is unavailable meanwhile. A pending key was
-    // latched, so no two records share one.
-    try_join_all(records.values().map(|record| roll_forward_record(leaseholder, record))).await?;
     // These records have no intents: the lease ended after the resolution or, for staging records,
     // before the intents arrived.
     let left = read_records(leaseholder)?.into_iter().filter(|((_, txn_id), record)| {
@@ -229,33 +217,6 @@ pub async fn recover(
     }
     leaseholder.remove_records(removals).await?;
     Ok(resumed)
-}
-
-/// Applies a record's secondary writes, unless they already are.
-async fn roll_forward_record(leaseholder: &Arc<Leaseholder>, record: &TxnRecord) -> Result<(), TxnError> {
-    leaseholder
-        .roll_forward(
-            leaseholder.unapplied_writes(writes_without_intents(leaseholder, &record.secondary_writes)?)?,
-        )
-        .await
-}
-
-/// Returns the secondary writes whose keys have no intents. On a leader, the others have already
-/// been applied. On a stopped follower, whose ranges have applied their logs to different points,
-/// the intents may be older and must not find a version above them.
-fn writes_without_intents(
-    leaseholder: &Leaseholder,
-    secondary: &[VersionWrite],
-) -> Result<Vec<VersionWrite>, TxnError> {
-    let mut writes = Vec::new();
-    for write in secondary {
-        if leaseholder.latches.holding(&write.key).is_none()
-            && leaseholder.intent_of_other(&write.key, None)?.is_none()
-        {
-            writes.push(write.clone());
-        }
-    }
-    Ok(writes)
 }
 
 /// Returns whether the transaction has committed and may have intents at other shards.

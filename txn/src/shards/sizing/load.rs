@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_kv::effects::VersionWrite;
-use cairn_kv::version::in_span;
-use cairn_raft::command::RangeDescriptor;
 use parking_lot::Mutex;
 
 /// One commit in 2 to this power is sampled.
@@ -94,24 +92,15 @@ fn split_candidates(commits: &[CommitBounds]) -> Vec<SplitCandidate> {
     candidates
 }
 
-/// Returns a key at or above `lowest` that halves a range's load, if there is a good one.
+/// Returns a key at or above `lowest` that halves a shard's load, if there is a good one.
 ///
 /// The key is chosen from the older half of `commits` and verified against the newer half. Load
 /// that moves, as with ascending keys, would immediately be on one side again.
-pub(super) fn find_load_split(
-    commits: &[CommitBounds],
-    range: &RangeDescriptor,
-    lowest: &Bytes,
-) -> Option<Bytes> {
-    let overlaps = |commit: &&CommitBounds| {
-        commit.last >= range.start && (range.end.is_empty() || commit.first < range.end)
-    };
-    let commits: Vec<CommitBounds> = commits.iter().filter(overlaps).cloned().collect();
+pub(super) fn find_load_split(commits: &[CommitBounds], lowest: &Bytes) -> Option<Bytes> {
     let (earlier, later) = commits.split_at(commits.len() / 2);
-    let is_within = |at: &Bytes| at >= lowest && *at != range.start && in_span(at, &range.start, &range.end);
     let good = split_candidates(earlier)
         .into_iter()
-        .filter(|candidate| candidate.is_good() && is_within(&candidate.at));
+        .filter(|candidate| candidate.is_good() && candidate.at >= *lowest);
     let best = good.max_by_key(|candidate| candidate.left.min(candidate.right))?;
     Some(SplitCandidate::evaluate(best.at, later))
         .filter(SplitCandidate::is_good)
@@ -189,7 +178,7 @@ mod tests {
 
     fn halves(commits: impl Fn(u64) -> CommitBounds) -> Option<Bytes> {
         let commits: Vec<CommitBounds> = (0..1_000).map(commits).collect();
-        find_load_split(&commits, &RangeDescriptor::default(), &key(10))
+        find_load_split(&commits, &key(10))
     }
 
     #[test]

@@ -39,10 +39,10 @@ pub struct SplitPolicy {
     /// A range is split if its live rows exceed this size ([`cairn_kv::stats`]; default
     /// 128 MiB).
     pub max_bytes: u64,
-    /// Whether to split on a single-node cluster too (default false: multi-range commits cost more,
-    /// and a single node gains nothing).
+    /// Whether to split on a single-node cluster too (default false: a single node has only one
+    /// shard, so it gains nothing).
     pub split_on_single_node: bool,
-    /// The commit rate at which a range counts as busy (default 2,000 per second).
+    /// The commit rate at which a shard counts as busy (default 2,000 per second).
     pub busy_commits_per_sec: u64,
     /// With more than three nodes, a shard is split if it exceeds this size (default 8 GiB).
     pub shard_bytes: u64,
@@ -127,14 +127,14 @@ impl SplitMergeRunner {
         }
         let growth = store.take_stats_deltas(leaseholder.shard_id).await.map_err(store_unavailable)?;
         let ranges = store.ranges();
-        let shard = ranges.iter().filter(|range| range.lease_range() == leaseholder.shard_id);
+        let shard = ranges.iter().filter(|range| range.shard == leaseholder.shard_id);
         let lowest = &self.lowest;
         self.planner.set_ranges(shard, |range| estimate_size(leaseholder, range, lowest));
         let (commits, nanos) = (leaseholder.samples.commits(), store.env().clock.monotonic_nanos());
         let elapsed = self.nanos.replace(nanos).map_or(u64::MAX, |before| (nanos - before).max(1));
         let before = std::mem::replace(&mut self.commits, commits);
         let per_second = (commits - before).saturating_mul(1_000_000_000) / elapsed;
-        self.planner.observe(&growth, &leaseholder.samples.since(before), per_second);
+        self.planner.observe(&growth);
 
         if !is_alone {
             self.shard_policy.observe(&self.sizing, leaseholder, per_second);
@@ -166,21 +166,11 @@ impl SplitMergeRunner {
         match step {
             RangeAction::Measure { at, enough } => {
                 let count = self.measure(leaseholder, &range, enough).await?;
-                // Split from the right, so that all new ranges come from the same one. A replica
-                // that missed the splits can then apply them at once.
-                for key in self.planner.record_size(at, &count, store.is_alone()).iter().rev() {
-                    leaseholder.split_for(key, SplitReason::Size).await.map_err(store_unavailable)?;
+                for key in self.planner.record_size(at, &count, store.is_alone()) {
+                    store.split_with_reason(&key, SplitReason::Size).await.map_err(store_unavailable)?;
                     tracing::info!(range = range.range, bytes = count.bytes, "split a large range");
                 }
                 return Ok(count.bytes);
-            }
-            RangeAction::SplitByLoad(at) => {
-                self.planner.record_load_split(at);
-                if let Some(key) = load::find_load_split(&leaseholder.samples.since(0), &range, &self.lowest)
-                {
-                    leaseholder.split_for(&key, SplitReason::Load).await.map_err(store_unavailable)?;
-                    tracing::info!(range = range.range, "split a busy range");
-                }
             }
             RangeAction::Merge(_) => {
                 let lease = leaseholder.lease()?;

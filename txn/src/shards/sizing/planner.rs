@@ -2,39 +2,29 @@
 //! measured in checks.
 //!
 //! **It converges**, because the thresholds for creating a boundary and for removing one are far
-//! apart:
-//!
-//! | | split | merge |
-//! |---|---|---|
-//! | size | above the maximum, into parts of at least 3/8 of it, as far as row sizes allow | one range has at most 1/8 of the maximum, and is empty or both together have at most 7/8 |
-//! | load | busy in 10 consecutive checks, into parts with at least 1/4 of the load | the small range has less than 1/8 of the busy rate; for a long time, if load created the boundary |
+//! apart. A range above the maximum size is split into parts of at least 3/8 of it, as far as row
+//! sizes allow. Two ranges are merged if one has at most 1/8 of the maximum, and is empty or both
+//! together have at most 7/8.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::stats::StatsDelta;
-use cairn_kv::version::in_span;
 use cairn_raft::command::RangeDescriptor;
 use cairn_raft::{RangeId, SplitReason};
 
 use super::SplitPolicy;
-use super::load::CommitBounds;
 use super::size_scan::SizeScan;
 
-/// Consecutive checks in which a range must be busy before it is split.
-const BUSY_CHECKS: u32 = 10;
-
-/// Consecutive checks in which a range must be cold before it is merged.
+/// Consecutive checks in which a range must hardly change before it is merged.
 const COLD_CHECKS: u32 = 3;
-/// Like [`COLD_CHECKS`], for a boundary created by load, which may return.
-const COLD_CHECKS_AFTER_LOAD: u32 = 120;
 
 /// Checks for which a range is skipped after a failed action.
 const BACKOFF_CHECKS: u32 = 3;
 
-/// After this many checks without activity or actions, no action can become due.
-pub(super) const QUIESCENT_CHECKS: u32 = COLD_CHECKS_AFTER_LOAD + BACKOFF_CHECKS;
+/// After this many checks without activity or actions, the checks pause.
+pub(super) const QUIESCENT_CHECKS: u32 = 120;
 
 /// An action on a range, which is identified by its index in the planner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,15 +32,13 @@ pub(super) enum RangeAction {
     /// Scan it until it exceeds `enough` bytes, pass the result to [`RangePlanner::record_size`],
     /// and split at the keys returned.
     Measure { at: usize, enough: u64 },
-    /// Split it where its load is halved, if there is such a key.
-    SplitByLoad(usize),
     /// Merge it into its left neighbor.
     Merge(usize),
 }
 
 impl RangeAction {
     fn index(self) -> usize {
-        let (RangeAction::Measure { at, .. } | RangeAction::SplitByLoad(at) | RangeAction::Merge(at)) = self;
+        let (RangeAction::Measure { at, .. } | RangeAction::Merge(at)) = self;
         at
     }
 }
@@ -79,8 +67,7 @@ struct RangeStats {
     is_stable: bool,
     /// Whether it is too large but could not be split, and has not changed since.
     is_unsplittable: bool,
-    /// Consecutive checks in which it was busy, and likewise cold.
-    busy: u32,
+    /// Consecutive checks in which it has hardly changed.
     cold: u32,
     /// Checks for which it is still skipped.
     backoff: u32,
@@ -114,7 +101,6 @@ impl RangePlanner {
                 uncertainty,
                 is_stable: false,
                 is_unsplittable: false,
-                busy: 0,
                 cold: 0,
                 backoff: 0,
             })
@@ -138,23 +124,10 @@ impl RangePlanner {
         Some(whole)
     }
 
-    /// Records one check: the growth since the last one, the commit rate, and a sample of those
-    /// commits.
-    pub(super) fn observe(
-        &mut self,
-        growth: &BTreeMap<RangeId, StatsDelta>,
-        sample: &[CommitBounds],
-        per_second: u64,
-    ) {
-        let mut hits = vec![0_u64; self.ranges.len()];
-        for commit in sample {
-            let (first, last) = (self.index_of(&commit.first), self.index_of(&commit.last));
-            for at in first.into_iter().chain(last.filter(|_| last != first)) {
-                hits[at] += 1;
-            }
-        }
-        let (slack, busy) = (self.slack(), self.sizing.busy_commits_per_sec);
-        for (stats, hits) in self.ranges.iter_mut().zip(hits) {
+    /// Records one check, with the growth since the last one.
+    pub(super) fn observe(&mut self, growth: &BTreeMap<RangeId, StatsDelta>) {
+        let slack = self.slack();
+        for stats in &mut self.ranges {
             let growth = growth.get(&stats.range.range).copied().unwrap_or_default();
             let change = growth.bytes.unsigned_abs();
             stats.bytes = stats.bytes.saturating_add_signed(growth.bytes);
@@ -169,9 +142,7 @@ impl RangePlanner {
             }
             stats.is_stable = change < slack;
             stats.is_unsplittable &= change == 0;
-            let rate = per_second.saturating_mul(hits) / sample.len().max(1) as u64;
-            stats.busy = if rate >= busy { stats.busy.saturating_add(1) } else { 0 };
-            stats.cold = if rate * 8 < busy && stats.is_stable { stats.cold.saturating_add(1) } else { 0 };
+            stats.cold = if stats.is_stable { stats.cold.saturating_add(1) } else { 0 };
             stats.backoff = stats.backoff.saturating_sub(1);
         }
     }
@@ -200,13 +171,8 @@ impl RangePlanner {
         let is_large = splits && stats.bytes > max && !stats.is_unsplittable;
         let is_in_doubt = stats.uncertainty >= if stats.is_stable { slack } else { max };
         let size_matters = splits || self.may_merge(at) || self.may_merge(at + 1);
-        if stats.backoff > 0 {
-            None
-        } else if is_large || is_in_doubt && size_matters {
-            Some(RangeAction::Measure { at, enough: u64::MAX })
-        } else {
-            (!is_alone && stats.busy >= BUSY_CHECKS).then_some(RangeAction::SplitByLoad(at))
-        }
+        let is_due = stats.backoff == 0 && (is_large || is_in_doubt && size_matters);
+        is_due.then_some(RangeAction::Measure { at, enough: u64::MAX })
     }
 
     /// Returns the next action towards merging a range into its left neighbor.
@@ -218,15 +184,10 @@ impl RangePlanner {
         if pair.iter().any(|stats| stats.backoff > 0) {
             return None;
         }
-        let cold = if pair[1].range.split_reason() == SplitReason::Load {
-            COLD_CHECKS_AFTER_LOAD
-        } else {
-            COLD_CHECKS
-        };
         let fit = pair[0].bytes + pair[1].bytes <= 7 * eighth;
         let is_mergeable = |at: &usize| {
             let stats = &self.ranges[*at];
-            stats.cold >= cold && stats.bytes <= eighth && (fit || stats.bytes == 0)
+            stats.cold >= COLD_CHECKS && stats.bytes <= eighth && (fit || stats.bytes == 0)
         };
         let small =
             [right - 1, right].into_iter().filter(is_mergeable).max_by_key(|at| self.ranges[*at].source)?;
@@ -266,21 +227,9 @@ impl RangePlanner {
         if splits { cuts } else { Vec::new() }
     }
 
-    /// Records that a load-based split was attempted.
-    pub(super) fn record_load_split(&mut self, at: usize) {
-        self.ranges[at].busy = 0;
-    }
-
     /// Records that an action failed.
     pub(super) fn record_failure(&mut self, action: RangeAction) {
         self.ranges[action.index()].backoff = BACKOFF_CHECKS;
-    }
-
-    /// Returns the index of the range that contains `key`.
-    fn index_of(&self, key: &[u8]) -> Option<usize> {
-        let at = self.ranges.partition_point(|stats| &stats.range.start[..] <= key).checked_sub(1)?;
-        let range = &self.ranges[at].range;
-        in_span(key, &range.start, &range.end).then_some(at)
     }
 
     fn may_split(&self, is_alone: bool) -> bool {
@@ -301,7 +250,6 @@ mod tests {
     use cairn_kv::stats::row_bytes;
     use cairn_kv::version;
 
-    use super::super::load::find_load_split;
     use super::*;
 
     const MAX: u64 = 4_096;
@@ -372,10 +320,10 @@ mod tests {
         }
 
         /// Runs one check, and returns the number of actions.
-        fn check(&mut self, sample: &[CommitBounds], per_second: u64) -> usize {
+        fn check(&mut self) -> usize {
             // The worst possible estimate, as if nothing had been flushed.
             self.planner.set_ranges(self.ranges.iter(), |_| 0);
-            self.planner.observe(&std::mem::take(&mut self.growth), sample, per_second);
+            self.planner.observe(&std::mem::take(&mut self.growth));
             let actions = self.planner.plan(self.is_alone);
             for action in &actions {
                 let range = Arc::clone(self.planner.range(*action));
@@ -385,12 +333,6 @@ mod tests {
                         count.advance(&self.engine, enough).expect("in memory");
                         for key in self.planner.record_size(at, &count, self.is_alone) {
                             self.split(key, SplitReason::Size);
-                        }
-                    }
-                    RangeAction::SplitByLoad(at) => {
-                        self.planner.record_load_split(at);
-                        if let Some(key) = find_load_split(sample, &range, &Bytes::new()) {
-                            self.split(key, SplitReason::Load);
                         }
                     }
                     RangeAction::Merge(_) => {
@@ -408,7 +350,7 @@ mod tests {
         fn converge(&mut self) {
             let mut idle = 0;
             for _ in 0..1_000 {
-                idle = if self.check(&[], 0) == 0 { idle + 1 } else { 0 };
+                idle = if self.check() == 0 { idle + 1 } else { 0 };
                 if idle > QUIESCENT_CHECKS {
                     return;
                 }
@@ -429,7 +371,7 @@ mod tests {
                     let len = if rng.one_in(200) { rng.below(2 * MAX) } else { rng.below(100) };
                     model.write(number, (!deletes).then_some(len));
                     if rng.one_in(50) {
-                        model.check(&[], 0);
+                        model.check();
                     }
                 }
                 if rng.one_in(2) {
@@ -461,7 +403,7 @@ mod tests {
             // A fifth of the data is repeatedly added and removed.
             (128..154).for_each(|number| model.write(number, (round % 2 == 0).then_some(16)));
             for _ in 0..2 * COLD_CHECKS {
-                model.check(&[], 0);
+                model.check();
             }
         }
         assert_eq!(model.changes, 1);
@@ -472,36 +414,9 @@ mod tests {
     fn single_node_does_not_split_until_joined() {
         let mut model = Model { is_alone: true, ..Model::new() };
         (0..KEYS).for_each(|number| model.write(number, Some(16)));
-        let busy: Vec<CommitBounds> = (0..KEYS).map(|at| at * 7 % 100).map(point).collect();
-        assert!((0..100).all(|_| model.check(&busy, 100_000) == 0));
+        assert!((0..100).all(|_| model.check() == 0));
         model.is_alone = false;
         model.converge();
         assert_eq!(model.ranges.len() as u64, (KEYS * 32).div_ceil(MAX / 4 * 3));
-    }
-
-    fn point(number: u64) -> CommitBounds {
-        CommitBounds { first: key(number), last: key(number) }
-    }
-
-    #[test]
-    fn load_splits_survive_intermittent_load() {
-        for seed in 0..5 {
-            let (rng, mut model) = (SimRng::stream(seed, "load"), Model::new());
-            let busy = SplitPolicy::default().busy_commits_per_sec;
-            let check = |model: &mut Model, per_second: u64| {
-                let sample: Vec<CommitBounds> = (0..600).map(|_| point(rng.below(KEYS))).collect();
-                model.check(&sample, per_second);
-            };
-            for number in 0..5 * BUSY_CHECKS {
-                check(&mut model, if number % BUSY_CHECKS == 0 { busy / 2 } else { 10 * busy });
-            }
-            assert_eq!(model.changes, 0, "seed {seed}: the load was not sustained");
-            for number in 0..600 {
-                check(&mut model, if number % 100 < 40 { 3 * busy } else { 0 });
-            }
-            assert_eq!((model.changes, model.ranges.len()), (3, 4), "seed {seed}");
-            model.converge();
-            assert_eq!(model.ranges.len(), 1, "seed {seed}");
-        }
     }
 }

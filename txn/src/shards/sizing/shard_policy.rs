@@ -13,10 +13,8 @@
 //!
 //! **A shard is merged away** once it is empty, if it was created automatically or its table was
 //! dropped. A shard created for size is also merged if it is far smaller than a split leaves it.
-//! This undoes a split that was interrupted before all ranges had moved, which cannot be completed
-//! because the two shards may be on different nodes by then. A shard created for load is merged if
-//! it is equally small and has long had far less load than a split leaves it, whether the split was
-//! interrupted or the load has gone.
+//! A shard created for load is merged if
+//! it is equally small and has long had far less load than a split leaves it.
 //!
 //! The policy converges. A split leaves a non-empty shard, and a split for size at least 1/4 of the
 //! size limit, while a merge requires an empty shard or at most 1/8. A split for load leaves half
@@ -43,7 +41,7 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::commit::{KeyWrite, leaseholder_changed};
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
-use crate::rpc::{MoveRangesRequest, Span};
+use crate::rpc::Span;
 use crate::shards::admin::MAX_SHARDS;
 use crate::state::held_locks::HeldLock;
 use crate::state::read_set::ReadSet;
@@ -138,7 +136,7 @@ impl ShardPolicy {
             // Do not add to an ongoing outage.
             return Ok(false);
         }
-        // After a recent split, ranges may still be moving into the shard.
+        // Sizes are only estimates at the start of a lease.
         let is_small = self.checks >= BUSY_CHECKS && is_small(&planner.sizes(), policy);
         if let Some(shard_id) = merge_target(leaseholder, is_small, self.cold >= COLD_CHECKS)? {
             let (destination, no_cancel) = (db.shard(shard_id), CancelToken::default());
@@ -148,7 +146,7 @@ impl ShardPolicy {
             let is_free = |at: &Leaseholder| at.intent_holders.is_empty() && at.locks.list().is_empty();
             if is_unlocked && is_free(leaseholder) && destination.leaseholder().is_none_or(|at| is_free(&at))
             {
-                leaseholder.move_ranges(&MoveRangesRequest { span: Span::default(), shard_id }).await?;
+                leaseholder.merge_into(shard_id).await?;
             } else {
                 // Pin the replicas. Otherwise rebalancing would move them away, and they would be
                 // copied back at the next moment without locks.
@@ -156,7 +154,7 @@ impl ShardPolicy {
             }
             return Ok(true);
         }
-        let (shards, nodes) = (store.cached_ranges().lease_ranges().len(), others.len() + 1);
+        let (shards, nodes) = (store.cached_ranges().shard_ids().len(), others.len() + 1);
         if shards >= MAX_AUTOMATIC_SHARDS || nodes <= REPLICAS {
             return Ok(false);
         }
@@ -173,11 +171,13 @@ impl ShardPolicy {
             return Ok(true);
         }
         if !span.end.is_empty() && leaseholder.owns_key(&span.end) {
-            leaseholder.split_for(&span.end, boundary).await.map_err(store_unavailable)?;
+            store.split_with_reason(&span.end, boundary).await.map_err(store_unavailable)?;
         }
-        leaseholder.split_with_new_shard(&span.start, boundary).await?;
-        tracing::info!(range = leaseholder.shard_id, ?boundary, "split a shard");
-        db.populate_shard(leaseholder.shard_id, &span, &CancelToken::default()).await.map(|()| true)
+        leaseholder
+            .move_keys_out(store.split_shard((&span.start, &span.end), boundary, leaseholder.lease))
+            .await?;
+        tracing::info!(shard = leaseholder.shard_id, ?boundary, "split a shard");
+        Ok(true)
     }
 }
 
@@ -188,18 +188,18 @@ fn merge_target(
     is_cold: bool,
 ) -> Result<Option<RangeId>, TxnError> {
     let ranges = leaseholder.store.cached_ranges();
-    let shard_id = leaseholder.store.descriptor(leaseholder.shard_id);
-    let Some(shard_id) = shard_id.filter(|shard_id| shard_id.split_reason() != SplitReason::Manual) else {
+    let Some(first) =
+        ranges.get(leaseholder.shard_id).filter(|first| first.split_reason() != SplitReason::Manual)
+    else {
         return Ok(None);
     };
-    let target = ranges.ending_at(&shard_id.start).map(|before| before.lease_range());
+    let target = ranges.ending_at(&first.start).map(|before| before.shard);
     if is_small
-        && (shard_id.split_reason() == SplitReason::Size
-            || is_cold && shard_id.split_reason() == SplitReason::Load)
+        && (first.split_reason() == SplitReason::Size || is_cold && first.split_reason() == SplitReason::Load)
     {
         return Ok(target);
     }
-    for (start, end) in leaseholder.store.ranges().shard_spans(shard_id.range) {
+    for (start, end) in leaseholder.store.ranges().shard_spans(leaseholder.shard_id) {
         if has_versions(leaseholder.engine(), &start, &end)? {
             return Ok(None);
         }
@@ -234,7 +234,7 @@ fn size_split_span(sizes: &[(&RangeDescriptor, u64)], max_bytes: u64, lowest: &B
 /// Returns the span with the upper half of the `written` commits, up to the end of their last table
 /// or index, provided that few of the `footprints` would span both shards.
 fn load_split_span(written: &[CommitBounds], footprints: &[CommitBounds], lowest: &Bytes) -> Option<Span> {
-    let start = find_load_split(written, &RangeDescriptor::default(), lowest)?;
+    let start = find_load_split(written, lowest)?;
     let end =
         Bytes::from(prefix_end(written.iter().map(|commit| &commit.last).max()?.get(..INDEX_PREFIX_LEN)?));
     // A scan's end key may be exactly `end`, which must not count as crossing.

@@ -1,4 +1,4 @@
-//! One range's view of the shared log, which implements the raft-rs `Storage` trait.
+//! One shard's view of the shared log, which implements the raft-rs `Storage` trait.
 //!
 //! The term and record position of every untruncated entry are kept in memory. Payloads are cached
 //! only for unapplied entries, and for a bounded tail of applied ones that a slightly lagging
@@ -13,12 +13,12 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::record::{BLOCK, Item, Items};
 use super::{LiveSegments, LogPosition};
-use crate::RangeId;
+use crate::ShardId;
 
 /// Maximum size of the cached payloads of applied entries.
 const TAIL_BYTES: usize = 256 << 10;
 
-/// Maximum number of bytes that one batch reads from disk for lagging followers, across all ranges.
+/// Maximum number of bytes that one batch reads from disk for lagging followers, across all shards.
 /// Without a limit, raft-rs would read everything a follower lacks at once. It requests the rest
 /// after the follower's next append or heartbeat response.
 const READ_BACK_BYTES: u64 = 8 << 20;
@@ -38,9 +38,9 @@ struct IndexedEntry {
     data: Option<Vec<u8>>,
 }
 
-/// The log of one range.
-pub struct RangeLog {
-    range: RangeId,
+/// The log of one shard.
+pub struct ShardLog {
+    shard: ShardId,
     live: LiveSegments,
     hard_state: HardState,
     /// The leader of the first term. Until there is a hard state, this is the replica's vote, so no
@@ -71,10 +71,10 @@ struct SnapshotRequests {
     staged: BTreeMap<u64, Snapshot>,
 }
 
-impl RangeLog {
-    pub fn new(range: RangeId, live: LiveSegments) -> RangeLog {
-        RangeLog {
-            range,
+impl ShardLog {
+    pub fn new(shard: ShardId, live: LiveSegments) -> ShardLog {
+        ShardLog {
+            shard,
             live,
             hard_state: HardState::default(),
             first_leader: None,
@@ -90,8 +90,8 @@ impl RangeLog {
     }
 
     /// Creates an empty log that continues after `point`, an `(index, term)` pair.
-    pub(crate) fn starting_after(range: RangeId, live: LiveSegments, point: (u64, u64)) -> RangeLog {
-        RangeLog { truncated: point, first_cached: point.0 + 1, ..RangeLog::new(range, live) }
+    pub(crate) fn starting_after(shard: ShardId, live: LiveSegments, point: (u64, u64)) -> ShardLog {
+        ShardLog { truncated: point, first_cached: point.0 + 1, ..ShardLog::new(shard, live) }
     }
 
     pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
@@ -177,7 +177,7 @@ impl RangeLog {
     }
 
     /// Prepares the log for raft-rs. The applied index counts as committed even if the hard state
-    /// is older. `first_leader` is set for a range newly created by a split.
+    /// is older. `first_leader` is set for a shard newly created by a split.
     pub fn start(&mut self, conf_state: ConfState, applied: u64, first_leader: Option<u64>) {
         self.conf_state = conf_state;
         self.first_leader = first_leader;
@@ -285,7 +285,7 @@ impl RangeLog {
                 return Ok(None);
             }
             *read = self.read_back(index).map_err(|reason| {
-                let what = format!("entry {index} of range {}: {reason}", self.range);
+                let what = format!("entry {index} of shard {}: {reason}", self.shard);
                 raft::Error::Store(StorageError::Other(what.into()))
             })?;
         }
@@ -305,8 +305,8 @@ impl RangeLog {
         for item in Items::new(&body) {
             let next = index + entries.len() as u64;
             // Skip entries that a later record has replaced.
-            if let Item::Entry { range, index, term, entry_type, data, context } = item?
-                && (range, index) == (self.range, next)
+            if let Item::Entry { shard, index, term, entry_type, data, context } = item?
+                && (shard, index) == (self.shard, next)
                 && self.indexed(index).is_some_and(|indexed| indexed.position == position)
             {
                 let (data, context) = (data.to_vec(), context.to_vec());
@@ -342,8 +342,8 @@ impl RangeLog {
         }
         if self.term_of(index - 1).is_some_and(|before| before > term) {
             return Err(format!(
-                "entry {index} of range {} has an older term than its predecessor",
-                self.range
+                "entry {index} of shard {} has an older term than its predecessor",
+                self.shard
             ));
         }
         self.truncate_suffix(index);
@@ -394,7 +394,7 @@ impl RangeLog {
     }
 }
 
-impl Storage for RangeLog {
+impl Storage for ShardLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let mut hard_state = self.hard_state.clone();
         hard_state.commit = hard_state.commit.clamp(self.truncated.0, self.last());
@@ -491,7 +491,7 @@ mod tests {
 
     #[test]
     fn applied_payloads_are_evicted() {
-        let mut log = RangeLog::new(1, LiveSegments::default());
+        let mut log = ShardLog::new(1, LiveSegments::default());
         let position = LogPosition { segment: 1, offset: 4096 };
         log.append((1..=40).map(|i| entry(i, 1, 32 << 10)).collect(), position);
         assert!((1..=40).all(|i| log.payload(i).is_some()), "unapplied payloads stay cached");
@@ -510,7 +510,7 @@ mod tests {
 
     #[test]
     fn entries_are_size_limited_and_omit_unneeded_payloads() {
-        let mut log = RangeLog::new(1, LiveSegments::default());
+        let mut log = ShardLog::new(1, LiveSegments::default());
         log.append((1..=5).map(|i| entry(i, 1, 1000)).collect(), LogPosition { segment: 1, offset: 4096 });
         let metadata_only = log.entries(1, 6, None, GetEntriesContext::empty(false)).expect("there");
         assert_eq!(metadata_only.len(), 5);

@@ -1,6 +1,6 @@
-//! Simulation tests of several ranges on several stores: splits, merges, shard changes, leader
-//! colocation, replica removal and closed timestamps. Many of them make a store miss some of these
-//! events and check that it catches up.
+//! Simulation tests of several shards on several stores: splits and merges of ranges and shards,
+//! replica removal and closed timestamps. Many of them make a store miss some of these events and
+//! check that it catches up.
 
 mod support;
 
@@ -8,7 +8,9 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
+use std::time::Duration;
 
+use cairn_kv::env::Runtime;
 use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_RANGE;
 use cairn_raft::{ProposeError, Ranges, SplitReason, Store, StoreTestingKnobs};
@@ -27,6 +29,14 @@ const KEYS: [&str; 6] = ["a", "c", "g", "l", "q", "z"];
 async fn write_all(world: &World, node: usize, value: &str, limit_ms: u64) {
     for key in KEYS {
         let result = world.put(node, key, value, limit_ms).await;
+        assert!(matches!(result, Some(Ok(()))), "seed {}: {key}: {result:?}", world.outside.seed);
+    }
+}
+
+/// Writes one key in each range through whichever node serves it.
+async fn write_at_leaseholders(world: &World, value: &str) {
+    for key in KEYS {
+        let result = world.put(world.wait_for_leaseholder(key, 3_000).await, key, value, 1_000).await;
         assert!(matches!(result, Some(Ok(()))), "seed {}: {key}: {result:?}", world.outside.seed);
     }
 }
@@ -70,14 +80,14 @@ fn split_does_not_interrupt_service() {
 }
 
 #[test]
-fn a_leader_of_many_ranges_is_replaced_in_all_of_them_within_a_second() {
+fn a_leader_of_many_shards_is_replaced_in_all_of_them_within_a_second() {
     let mut longest = 0;
     for seed in 0..40 {
         let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
             let leader = world.start_all().await;
-            assert!(world.split(leader, &SPLITS).await);
-            // Start writes in all ranges, so that the followers' logs differ when the leader
+            assert!(world.split_new_shard(leader, &SPLITS).await);
+            // Start writes in all shards, so that the followers' logs differ when the leader
             // crashes.
             for (at, key) in KEYS.iter().enumerate() {
                 let store = world.store(leader).expect("node is running");
@@ -88,9 +98,12 @@ fn a_leader_of_many_ranges_is_replaced_in_all_of_them_within_a_second() {
                 }
             }
             world.crash(leader);
-            let (next, elapsed) = world.wait_for_leader(3_000).await;
-            longest = longest.max(elapsed);
-            write_all(&world, next, "2", 1_000).await;
+            let crashed_ms = world.now_ms();
+            for key in KEYS {
+                world.wait_for_leaseholder(key, 3_000).await;
+            }
+            longest = longest.max(world.now_ms() - crashed_ms);
+            write_at_leaseholders(&world, "2").await;
             world.start(leader).await;
             assert_converged(&world).await;
         });
@@ -99,7 +112,7 @@ fn a_leader_of_many_ranges_is_replaced_in_all_of_them_within_a_second() {
 }
 
 #[test]
-fn all_leases_move_together_within_100_ms() {
+fn lease_of_many_ranges_moves_within_100_ms() {
     for seed in 0..30 {
         let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
@@ -122,40 +135,8 @@ fn all_leases_move_together_within_100_ms() {
     }
 }
 
-/// Transfers the leadership of a single range other than the lease range. Leadership returns to the
-/// leaseholder, and only writes to that range are delayed.
-#[test]
-fn range_leadership_returns_to_the_leaseholder() {
-    for seed in 0..30 {
-        let world = World::new(seed, StoreTestingKnobs::default());
-        world.run(async {
-            let leader = world.start_all().await;
-            assert!(world.split(leader, &SPLITS).await);
-            write_all(&world, leader, "1", 1_000).await;
-            world.sleep(300).await;
-            let store = world.store(leader).expect("node is running");
-            let moved = store.ranges().find(b"g").expect("range exists").range;
-            let to = (leader + 1 + seed as usize % 2) % 3;
-            store.transfer_leadership(moved, world.ids[to]).await.expect("node is the leader");
-            for _ in 0..200 {
-                world.sleep(1).await;
-                assert_eq!(world.serving(), [leader], "seed {seed}");
-            }
-            write_all(&world, leader, "2", 1_000).await;
-            // If the range's leader cannot reach the leaseholder, leadership is colocated by way of
-            // the third store.
-            store.transfer_leadership(moved, world.ids[to]).await.expect("node is the leader");
-            world.cut(leader, to);
-            world.cut(to, leader);
-            world.sleep(1_500).await;
-            let (next, _) = world.wait_for_leader(1_000).await;
-            write_all(&world, next, "3", 2_000).await;
-        });
-    }
-}
-
-/// Isolates a store while ranges are split and written to, then checks that it receives every
-/// range.
+/// Isolates a store while shards are split and written to, then checks that it receives every
+/// shard.
 fn run_missed_splits(seed: u64, faults: StoreTestingKnobs) {
     let mut world = World::new(seed, faults);
     (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
@@ -163,17 +144,16 @@ fn run_missed_splits(seed: u64, faults: StoreTestingKnobs) {
         let leader = world.start_all().await;
         write_all(&world, leader, "1", 1_000).await;
         let lagging = (leader + 1) % 3;
-        assert!(world.split(leader, &SPLITS[..1]).await);
+        assert!(world.split_new_shard(leader, &SPLITS[..1]).await);
         world.sleep(200).await;
         world.isolate(lagging);
-        // Some ranges receive so many writes that their logs are truncated and the store needs
+        // Some shards receive so many writes that their logs are truncated and the store needs
         // snapshots.
-        assert!(world.split(leader, &SPLITS[1..3]).await);
         if seed.is_multiple_of(2) {
+            // The parent keeps keys on both sides of the new shards.
             assert!(world.split(leader, &SPLITS[3..4]).await);
-        } else {
-            assert!(world.split_new_shard(leader, &SPLITS[3..4]).await);
         }
+        assert!(world.split_new_shard(leader, &SPLITS[1..3]).await);
         for number in 0..200 {
             let key = KEYS[number * 7 % (2 + seed as usize % 4)];
             world.wait_for_leaseholder(key, 1_000).await;
@@ -181,7 +161,7 @@ fn run_missed_splits(seed: u64, faults: StoreTestingKnobs) {
             assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
         }
         world.store(leader).expect("node is running").flush().await.expect("flushes");
-        assert!(world.split(leader, &SPLITS[4..]).await);
+        assert!(world.split_new_shard(leader, &SPLITS[4..]).await);
         if seed.is_multiple_of(3) {
             world.crash(lagging);
             world.start(lagging).await;
@@ -214,7 +194,7 @@ fn run_missed_splits(seed: u64, faults: StoreTestingKnobs) {
 }
 
 #[test]
-fn a_store_that_missed_splits_gets_each_range() {
+fn a_store_that_missed_splits_gets_each_shard() {
     (0..30).for_each(|seed| run_missed_splits(seed, StoreTestingKnobs::default()));
 }
 
@@ -225,10 +205,10 @@ fn detects_injected_overlapping_snapshot() {
 }
 
 /// A store misses a split, and the leader dies before the store has both halves. The store must
-/// vote in the range that it lacks. For some seeds it also crashes around that time and must
+/// vote in the shard that it lacks. For some seeds it also crashes around that time and must
 /// recover its votes from the log.
 #[test]
-fn a_store_votes_in_a_range_that_it_lacks() {
+fn a_store_votes_in_a_shard_that_it_lacks() {
     for seed in 0..24 {
         let mut world = World::new(seed, StoreTestingKnobs::default());
         (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
@@ -237,7 +217,7 @@ fn a_store_votes_in_a_range_that_it_lacks() {
             let (lagging, third) = ((leader + 1) % 3, (leader + 2) % 3);
             world.sleep(200).await;
             world.isolate(lagging);
-            assert!(world.split(leader, &["k", "t"]).await);
+            assert!(world.split_new_shard(leader, &["k", "t"]).await);
             for round in 0..8 {
                 write_all(&world, leader, &round.to_string(), 1_000).await;
             }
@@ -256,11 +236,11 @@ fn a_store_votes_in_a_range_that_it_lacks() {
                 world.crash(lagging);
                 world.start(lagging).await;
             }
-            let (next, _) = world.wait_for_leader(3_000).await;
             for key in KEYS {
+                let next = world.wait_for_leaseholder(key, 3_000).await;
                 assert_eq!(read(&*world.machines[next].engine, key).as_deref(), Some("7"), "seed {seed}");
             }
-            write_all(&world, next, "last", 1_000).await;
+            write_at_leaseholders(&world, "last").await;
             world.start(leader).await;
             assert_converged(&world).await;
         });
@@ -270,7 +250,7 @@ fn a_store_votes_in_a_range_that_it_lacks() {
 /// A store whose replica was removed has forgotten the entries that it acknowledged. Its vote could
 /// elect a replica that lacks them.
 #[test]
-fn store_does_not_vote_in_a_range_it_was_removed_from() {
+fn store_does_not_vote_in_a_shard_it_was_removed_from() {
     for seed in 0..4 {
         let mut world = World::new(seed, StoreTestingKnobs::default());
         (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
@@ -279,8 +259,8 @@ fn store_does_not_vote_in_a_range_it_was_removed_from() {
             let (lagging, stale) = ((leader + 1) % 3, (leader + 2) % 3);
             world.sleep(200).await;
             world.isolate(lagging);
-            assert!(world.split(leader, &["f"]).await);
-            assert!(world.split(leader, &["k"]).await);
+            assert!(world.split_new_shard(leader, &["f"]).await);
+            assert!(world.split_new_shard(leader, &["k"]).await);
             for round in 0..8 {
                 write_all(&world, leader, &round.to_string(), 1_000).await;
             }
@@ -327,7 +307,7 @@ fn stale_leader_cannot_recreate_a_removed_replica() {
             world.isolate(stale);
             assert_eq!(world.wait_for_new_leader(stale, 3_000).await, next, "seed {seed}");
             if seed % 2 == 0 {
-                assert!(world.split(next, &["k"]).await, "seed {seed}");
+                assert!(world.split_new_shard(next, &["k"]).await, "seed {seed}");
             }
             let store = world.store(next).expect("node is running");
             for range in store.ranges().iter().rev() {
@@ -393,7 +373,7 @@ async fn remove_replica_from(world: &World, leader: usize, key: &str, node: usiz
 }
 
 #[test]
-fn other_ranges_progress_while_a_removal_waits_for_a_flush() {
+fn other_shards_progress_while_a_removal_waits_for_a_flush() {
     let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
         let leader = world.start_all().await;
@@ -434,15 +414,15 @@ async fn assert_log_is_bounded(world: &World, leader: usize, other: usize) {
     assert!(!live(leader).contains(&10), "seed {seed}: too little was written");
 }
 
-/// Most ranges are idle, and in one range a follower lacks a single entry.
+/// Most shards are idle, and in one shard a follower lacks a single entry.
 #[test]
-fn idle_range_or_unreachable_follower_does_not_pin_the_log() {
+fn idle_shard_or_unreachable_follower_does_not_pin_the_log() {
     for seed in 0..3 {
         let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
             let leader = world.start_all().await;
             let (lagging, third) = ((leader + 1) % 3, (leader + 2) % 3);
-            assert!(world.split(leader, &SPLITS).await);
+            assert!(world.split_new_shard(leader, &SPLITS).await);
             write_all(&world, leader, "1", 1_000).await;
             world.sleep(300).await;
             world.isolate(lagging);
@@ -462,7 +442,7 @@ fn follower_catches_up_on_more_log_than_the_read_back_limit() {
     let world = World::new(0, StoreTestingKnobs::default());
     world.run(async {
         let leader = world.start_all().await;
-        assert!(world.split(leader, &SPLITS).await);
+        assert!(world.split_new_shard(leader, &SPLITS).await);
         write_all(&world, leader, "1", 1_000).await;
         world.sleep(300).await;
         world.isolate((leader + 1) % 3);
@@ -475,10 +455,10 @@ fn follower_catches_up_on_more_log_than_the_read_back_limit() {
     });
 }
 
-/// The range's last entry can be neither applied nor dropped, on the leader or on a learner. It
+/// The shard's last entry can be neither applied nor dropped, on the leader or on a learner. It
 /// must survive both the release of its segment and a crash.
 #[test]
-fn a_range_without_a_quorum_does_not_pin_the_log() {
+fn a_shard_without_a_quorum_does_not_pin_the_log() {
     for seed in 0..4 {
         let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
@@ -515,9 +495,9 @@ fn a_range_without_a_quorum_does_not_pin_the_log() {
 }
 
 /// A store misses a split, and one of the other two dies before anything is committed in the new
-/// range.
+/// shard.
 #[test]
-fn snapshot_of_a_range_with_no_applied_entries() {
+fn snapshot_of_a_shard_with_no_applied_entries() {
     let mut unapplied = 0;
     for seed in 0..16 {
         let mut world = World::new(seed, StoreTestingKnobs::default());
@@ -532,21 +512,24 @@ fn snapshot_of_a_range_with_no_applied_entries() {
             }
             let store = world.store(leader).expect("node is running");
             store.flush().await.expect("flushes");
-            store.split(&bytes::Bytes::from_static(b"k")).await.expect("node is the leader");
+            let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+            store
+                .split_into_new_shard(&"k".into(), SplitReason::Manual, lease)
+                .await
+                .expect("node is the leader");
             world.crash(third);
             world.sleep(100).await;
             let right = store.ranges().find(b"l").expect("range exists").range;
             unapplied += u32::from(store.applied(right).expect("readable") == Some(0));
             drop(store);
             if seed % 2 == 0 {
-                // After the restart, this store must win an election in the new range.
+                // After the restart, this store must win an election in the new shard.
                 world.crash(leader);
                 world.start(leader).await;
             }
             world.network.heal();
             world.sleep(2_000).await;
-            let (next, _) = world.wait_for_leader(1_000).await;
-            write_all(&world, next, "last", 1_000).await;
+            write_at_leaseholders(&world, "last").await;
             world.crash(lagging);
             world.start(lagging).await;
             world.start(third).await;
@@ -565,7 +548,7 @@ fn a_split_is_flushed_before_a_snapshot_of_its_parts() {
         world.config.log_bytes_for_followers = 2 << 10;
         world.run(async {
             let leader = world.start_all().await;
-            assert!(world.split(leader, &["k"]).await);
+            assert!(world.split_new_shard(leader, &["k"]).await);
             write_all(&world, leader, "1", 1_000).await;
             world.sleep(200).await;
             let lagging = (leader + 1) % 3;
@@ -585,15 +568,14 @@ fn a_split_is_flushed_before_a_snapshot_of_its_parts() {
                 }
             }
             world.clear_faults();
-            let (next, _) = world.wait_for_leader(3_000).await;
-            write_all(&world, next, "last", 1_000).await;
+            write_at_leaseholders(&world, "last").await;
             assert_converged(&world).await;
         });
     }
 }
 
 /// Recovery redoes a snapshot whose redo marker is still open, and therefore also the splits that
-/// followed it. The ranges created by those splits must keep their logs.
+/// followed it. The shards created by those splits must keep their logs.
 #[test]
 fn split_right_after_a_snapshot_survives_a_crash() {
     for seed in 0..60 {
@@ -617,7 +599,7 @@ fn split_right_after_a_snapshot_survives_a_crash() {
             world.crash(lagging);
             world.start(lagging).await;
             world.sleep(1_000).await;
-            assert!(world.split(leader, &["k"]).await);
+            assert!(world.split_new_shard(leader, &["k"]).await);
             world.sleep(200).await;
             // Only the leader and this store have the next acknowledged writes, and the leader then
             // dies.
@@ -651,20 +633,6 @@ fn splits_under_faults_lose_no_write_and_keep_leases_exclusive() {
         }
     }
     assert!(commits > 60 * 15 && splits > 60, "only {commits} writes and {splits} splits were acknowledged");
-}
-
-#[test]
-fn detects_injected_lease_without_colocated_leaders() {
-    let faults = StoreTestingKnobs { lease_without_colocation: true, ..StoreTestingKnobs::default() };
-    let found = (0..300).any(|seed| {
-        let run = std::panic::AssertUnwindSafe(|| {
-            let mut world = World::new(seed, faults);
-            world.splits = true;
-            run_nemesis(&world, false)
-        });
-        !matches!(std::panic::catch_unwind(run), Ok(Ok(_)))
-    });
-    assert!(found, "{faults:?} was not detected");
 }
 
 /// A new shard has its own lease, which another store can hold. Ranges split from the shard stay
@@ -877,129 +845,131 @@ fn detects_injected_lease_surviving_a_shard_split() {
 
 /// Returns the shard ID of each range on `node`.
 fn range_shards(world: &World, node: usize) -> Vec<u64> {
-    world.store(node).expect("node is running").ranges().iter().map(|range| range.lease_range()).collect()
+    world.store(node).expect("node is running").ranges().iter().map(|range| range.shard).collect()
 }
 
-/// Forms a new shard from existing ranges and dissolves it again, with a crash at any step. All
-/// data must be present and each key must be served.
+/// Crashes or isolates the proposer or a follower at each step of a merge. The merge must complete
+/// or abort without that store, and lose nothing.
 #[test]
-fn shard_reassignment_survives_a_crash_at_each_step() {
-    let mut ended = 0;
-    for operation in 0..40 {
-        let world = World::new(operation, StoreTestingKnobs::default());
+fn shard_merge_survives_a_failure_at_each_step() {
+    let mut merged = 0;
+    for seed in 0..120 {
+        let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
             let leader = world.start_all().await;
-            assert!(world.split(leader, &["k", "p"]).await);
+            assert!(world.split(leader, &["p"]).await && world.split_new_shard(leader, &["k"]).await);
             write_all(&world, leader, "1", 1_000).await;
-            world.machines[leader].env.crash_after_operations(operation as u32 * 3);
-            let mut is_done = world.split_new_shard(leader, &["k"]).await;
-            for (key, to, should_move) in
-                [("p", "k", true), ("k", "a", false), ("p", "a", true), ("k", "a", true)]
-            {
-                world.sleep(50).await;
-                let before = world.store(leader).map(|store| KEYS.map(|key| lease_for(&store, key)));
-                let moved = world.reassign(leader, key, to).await;
-                assert!(
-                    should_move || !moved || !is_done,
-                    "operation {operation}: the lease range must move last"
-                );
-                is_done &= moved == should_move;
-                if let (Some(before), Some(store)) = (before.filter(|_| moved), world.store(leader)) {
-                    let lease_survives =
-                        |key: &&str| lease_for(&store, key).is_some_and(|now| before.contains(&Some(now)));
-                    assert!(
-                        !KEYS.iter().any(lease_survives),
-                        "operation {operation}: the leases of both shards must end"
-                    );
-                }
-            }
-            world.clear_faults();
-            if world.store(leader).is_none() {
-                world.start(leader).await;
-            }
-            world.sleep(1_500).await;
+            world.sleep(300).await;
+            let victim = (leader + seed as usize % 2) % 3;
+            let fault = async {
+                world.outside.executor.runtime().sleep(Duration::from_micros(seed * 20)).await;
+                if seed % 4 < 2 { world.crash(victim) } else { world.isolate(victim) }
+            };
+            tokio::join!(biased; world.merge_shards(leader, "k", "a"), fault);
+            world.sleep(600).await;
             for key in KEYS {
-                let node = world.wait_for_leaseholder(key, 3_000).await;
-                let found = read(&*world.machines[node].engine, key);
-                assert_eq!(found.as_deref(), Some("1"), "operation {operation}: {key}");
-                let result = world.put(node, key, "2", 1_000).await;
-                assert!(matches!(result, Some(Ok(()))), "operation {operation}: {key}: {result:?}");
+                let node = world.wait_for_leaseholder(key, 400).await;
+                assert_eq!(read(&*world.machines[node].engine, key).as_deref(), Some("1"), "seed {seed}");
             }
+            write_at_leaseholders(&world, "2").await;
+            // Nothing is flushed, so recovery repeats the split and the merge.
+            world.clear_faults();
+            (0..3).for_each(|node| world.crash(node));
+            world.start_all().await;
+            write_at_leaseholders(&world, "3").await;
             assert_converged(&world).await;
-            assert!((1..3).all(|node| range_shards(&world, node) == range_shards(&world, 0)));
-            assert!(!is_done || range_shards(&world, 0) == [FIRST_RANGE; 3], "operation {operation}");
-            ended += u32::from(is_done);
+            assert!((1..3).all(|node| range_shards(&world, node) == range_shards(&world, 0)), "seed {seed}");
+            merged += u32::from(range_shards(&world, 0) == [FIRST_RANGE; 3]);
         });
     }
-    assert!((2..38).contains(&ended), "{ended} of 40 shards were created and dissolved");
+    assert!((10..110).contains(&merged), "{merged} of 120 merges took effect");
 }
 
-/// Returns true if a store acquires a lease that covers fewer keys than the previous lease, because
-/// it lags in a range that has joined the shard.
-fn lease_omits_joined_range(seed: u64, faults: StoreTestingKnobs) -> bool {
-    let mut world = World::new(seed, faults);
-    (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
+/// One entry holds writes on both sides of another shard, but none within it.
+#[test]
+fn command_may_touch_exactly_the_keys_of_its_shard() {
+    let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
         let leader = world.start_all().await;
-        assert!(world.split_new_shard(leader, &["k"]).await);
-        world.sleep(300).await;
-        let (store, lagging) = (world.store(leader).expect("node is running"), (leader + 1) % 3);
-        world.isolate(lagging);
-        // The store will need a snapshot of this range, which takes longer than the few entries of
-        // the lease range.
-        for number in 0..150 {
-            assert!(matches!(world.put(leader, "l", &number.to_string(), 1_000).await, Some(Ok(()))));
+        assert!(world.split(leader, &["p"]).await && world.split_new_shard(leader, &["k"]).await);
+        let store = world.store(leader).expect("node is running");
+        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        for (other, is_owned) in [("z", true), ("l", false)] {
+            let ts = store.now().await.expect("node is running");
+            let mut command = write("a", ts, other);
+            command.writes.extend(write(other, ts, other).writes);
+            assert_eq!(store.propose(FIRST_RANGE, lease, command).await.is_ok(), is_owned);
+            assert_eq!(read(&**store.engine(), other).is_some(), is_owned);
+            assert_eq!(read(&**store.engine(), "a").as_deref(), Some("z"));
         }
-        store.flush().await.expect("flushes");
-        assert!(world.reassign(leader, "k", "a").await, "seed {seed}");
-        world.wait_for_leaseholder("l", 1_000).await;
-        world.network.heal();
-        let (source, to) = (store.clone(), world.ids[lagging]);
-        world.spawn(leader, async move {
-            while source.transfer_leadership(FIRST_RANGE, to).await.is_err() {
-                source.env().runtime.sleep(std::time::Duration::from_micros(100)).await;
-            }
-        });
-        let lagging_store = world.store(lagging).expect("node is running");
-        for _ in 0..3_000 {
-            world.sleep(1).await;
-            if lagging_store.lease(FIRST_RANGE).is_some() {
-                return lagging_store.ranges().lease_ranges().len() > 1;
-            }
-        }
-        world.wait_for_leaseholder("l", 1_000).await;
-        false
-    })
+    });
 }
 
-#[test]
-fn lease_covers_ranges_that_joined_the_shard() {
-    assert_eq!((0..30).find(|seed| lease_omits_joined_range(*seed, StoreTestingKnobs::default())), None);
-    let faults = StoreTestingKnobs { ignore_lease_spans: true, ..StoreTestingKnobs::default() };
-    assert!((0..60).any(|seed| lease_omits_joined_range(seed, faults)), "{faults:?} was not detected");
+/// Runs the nemesis while shards are created, moved and merged. Returns the number of merges.
+fn run_shard_merges(seed: u64) -> Result<u32, String> {
+    let mut world = World::with_nodes(seed, StoreTestingKnobs::default(), if seed % 5 == 4 { 5 } else { 3 });
+    (world.splits, world.shard_merges, world.merges) = (true, true, seed % 4 < 2);
+    world.shard_moves = seed % 7 < 3;
+    if !seed.is_multiple_of(3) {
+        (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
+    }
+    let run = std::panic::AssertUnwindSafe(|| run_nemesis(&world, false).map(|stats| stats.shard_merges));
+    std::panic::catch_unwind(run).unwrap_or_else(|_| Err(format!("seed {seed} panicked")))
 }
 
 /// Set `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` to search more seeds.
 #[test]
-fn reassignments_under_faults_lose_no_write_and_keep_leases_exclusive() {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let (first, seeds) = (number("CAIRN_FIRST_SEED").unwrap_or(0), number("CAIRN_SEEDS").unwrap_or(20));
-    let (mut joins, mut failures) = (0, Vec::new());
-    for seed in first..first + seeds {
-        let mut world =
-            World::with_nodes(seed, StoreTestingKnobs::default(), if seed % 5 == 4 { 5 } else { 3 });
-        (world.splits, world.reassigns, world.merges) = (true, true, seed % 4 < 2);
-        if seed % 3 != 0 {
-            (world.config.flush_keys, world.config.log_bytes_for_followers) = (12, 128);
-        }
-        match run_nemesis(&world, false) {
-            Ok(result) => joins += u64::from(result.reassignments),
+fn shard_merges_under_faults_lose_no_write_and_keep_leases_exclusive() {
+    let (mut merges, mut failures) = (0, Vec::new());
+    for seed in seeds(40) {
+        match run_shard_merges(seed) {
+            Ok(count) => merges += count as usize,
             Err(message) => failures.push(message),
         }
     }
-    println!("{joins} ranges have joined another shard");
+    println!("{merges} merges");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(joins > seeds, "only {joins} ranges have joined another shard");
+    assert!(merges > seeds(40).count(), "only {merges} merges were acknowledged");
+}
+
+/// Merges two shards over lossy links while a client writes to the source. Returns whether some
+/// store ends up without an acknowledged write.
+fn merge_loses_a_write(seed: u64, faults: StoreTestingKnobs) -> bool {
+    let world = World::new(seed, faults);
+    world.run(async {
+        let leader = world.start_all().await;
+        assert!(world.split_new_shard(leader, &["k"]).await);
+        world.sleep(100).await;
+        for other in [1, 2].map(|offset| world.ids[(leader + offset) % 3]) {
+            world.network.set_link(world.ids[leader], other, Link { lost_per_mille: 400, ..Link::default() });
+        }
+        let mut acknowledged = Vec::new();
+        let writes = async {
+            for key in (100..200).map(|number| format!("l{number}")) {
+                if matches!(world.put(leader, &key, "1", 30).await, Some(Ok(()))) {
+                    acknowledged.push(key);
+                }
+            }
+        };
+        tokio::join!(biased; world.merge_shards(leader, "k", "a"), writes);
+        world.network.heal();
+        world.sleep(1_500).await;
+        world
+            .machines
+            .iter()
+            .any(|machine| acknowledged.iter().any(|key| read(&*machine.engine, key).is_none()))
+    })
+}
+
+#[test]
+fn shard_merge_under_load_loses_nothing() {
+    assert_eq!(seeds(40).find(|seed| merge_loses_a_write(*seed, StoreTestingKnobs::default())), None);
+}
+
+#[test]
+fn detects_injected_lease_of_a_frozen_shard() {
+    let faults = StoreTestingKnobs { merge_unfrozen: true, ..StoreTestingKnobs::default() };
+    assert!((0..300).any(|seed| merge_loses_a_write(seed, faults)), "{faults:?} was not detected");
 }
 
 #[test]
@@ -1013,8 +983,6 @@ fn merge_does_not_interrupt_service() {
             let store = world.store(leader).expect("node is running");
             let lease = store.lease(FIRST_RANGE);
             for at in ["k", "t", "b", "p", "f"] {
-                // A merge requires all replicas to have caught up with the latest writes.
-                world.sleep(100).await;
                 assert!(world.merge(leader, at).await, "seed {seed}: {at}");
                 assert!(
                     store.ranges().find(at.as_bytes()).is_some_and(|range| range.start[..] != *at.as_bytes())
@@ -1023,7 +991,7 @@ fn merge_does_not_interrupt_service() {
             }
             assert_eq!((store.lease(FIRST_RANGE), world.serving()), (lease, vec![leader]), "seed {seed}");
             assert_converged(&world).await;
-            assert!(!store.is_split());
+            assert_eq!(store.ranges().iter().len(), 1);
             // Ranges of different shards cannot be merged.
             assert!(world.split_new_shard(leader, &["k"]).await);
             world.wait_for_leaseholder("k", 1_000).await;
@@ -1070,12 +1038,12 @@ fn a_merge_under_load_loses_nothing() {
 /// The second snapshot arrives while the first is being flushed, and no later write triggers
 /// another flush.
 #[test]
-fn idle_store_merges_ranges_received_as_snapshots() {
+fn idle_store_merges_shards_received_as_snapshots() {
     let mut world = World::new(0, StoreTestingKnobs::default());
     world.config.log_bytes_for_followers = 2 << 10;
     world.run(async {
         let leader = world.start_all().await;
-        assert!(world.split(leader, &["k"]).await);
+        assert!(world.split_new_shard(leader, &["k"]).await);
         world.sleep(300).await;
         let (store, lagging) = (world.store(leader).expect("node is running"), (leader + 1) % 3);
         world.store(lagging).expect("node is running").flush().await.expect("flushes");
@@ -1089,10 +1057,12 @@ fn idle_store_merges_ranges_received_as_snapshots() {
         world.sleep(3_000).await;
         world.stalls[lagging].flushes.open();
         world.sleep(500).await;
-        store.transfer_leadership(FIRST_RANGE, world.ids[lagging]).await.expect("it has caught up");
+        for shard in store.ranges().shard_ids() {
+            store.transfer_leadership(*shard, world.ids[lagging]).await.expect("it has caught up");
+        }
         assert_eq!(world.wait_for_new_leader(leader, 1_000).await, lagging);
         let start_ms = world.now_ms();
-        while !world.merge(lagging, "k").await {
+        while !world.merge_shards(lagging, "k", "a").await {
             assert!(world.now_ms() - start_ms < 2_000, "the merge was rejected for 2 s");
             world.sleep(100).await;
         }
@@ -1100,47 +1070,47 @@ fn idle_store_merges_ranges_received_as_snapshots() {
     });
 }
 
-/// A store that was isolated during merges receives a snapshot of the merged range, and crashes in
+/// Merges the shard of `key` into that of `to`. The store `lagging` gets the freeze, but is then
+/// cut off from the leader and never learns that the merge is committed.
+async fn merge_without(world: &World, leader: usize, lagging: usize, key: &str, to: &str) {
+    let store = world.store(leader).expect("node is running");
+    let cut = async {
+        // The target's lease ends when the merge is proposed.
+        while lease_for(&store, to).is_some() {
+            world.outside.executor.runtime().sleep(Duration::from_micros(10)).await;
+        }
+        world.cut(leader, lagging);
+        world.cut(lagging, leader);
+    };
+    assert!(tokio::join!(biased; world.merge_shards(leader, key, to), cut).0, "seed {}", world.outside.seed);
+    world.sleep(100).await;
+    assert_ne!(range_shards(world, lagging), range_shards(world, leader));
+}
+
+/// A store that was isolated during merges receives a snapshot of the merged shard, and crashes in
 /// the process.
 #[test]
-fn store_that_missed_merges_gets_the_merged_range() {
+fn store_that_missed_merges_gets_the_merged_shard() {
     for seed in 0..30 {
         let mut world = World::new(seed, StoreTestingKnobs::default());
         (world.config.flush_keys, world.config.log_bytes_for_followers) = (40, 2 << 10);
         world.run(async {
             let leader = world.start_all().await;
-            assert!(world.split(leader, &SPLITS[..3]).await);
+            assert!(world.split_new_shard(leader, &SPLITS[..3]).await);
             write_all(&world, leader, "1", 1_000).await;
             world.sleep(200).await;
             let lagging = (leader + 1) % 3;
-            // The store has the entries that the merges depend on, but not the merges: they commit
-            // while it is cut off from the left-hand ranges.
-            let (mut merged, start_ms) = (0, world.now_ms());
-            for at in ["f", "k"] {
-                let (store, key) =
-                    (world.store(leader).expect("node is running"), bytes::Bytes::from_static(at.as_bytes()));
-                let result = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-                let merged_flag = result.clone();
-                let merge = async move {
-                    merged_flag.store(
-                        support::merge(&store, &key).await.is_ok(),
-                        std::sync::atomic::Ordering::SeqCst,
-                    );
-                };
-                world.spawn(leader, merge);
-                world.isolate(lagging);
-                world.sleep(100).await;
-                merged += u32::from(result.load(std::sync::atomic::Ordering::SeqCst));
-            }
-            assert!(merged > 0, "seed {seed}: nothing was merged after {} ms", world.now_ms() - start_ms);
+            merge_without(&world, leader, lagging, if seed % 2 == 0 { "f" } else { "b" }, "a").await;
+            world.isolate(lagging);
             for number in 0..150 {
                 let result = world.put(leader, KEYS[number % 4], &number.to_string(), 1_000).await;
                 assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
             }
             world.store(leader).expect("node is running").flush().await.expect("flushes");
             if seed % 3 == 0 {
-                // Split the merged range again, which creates a different right-hand range.
-                assert!(world.split(leader, &["g"]).await);
+                // Split the merged shard again, so that the snapshot need not overlap the absorbed
+                // shard.
+                assert!(world.split_new_shard(leader, &[if seed % 2 == 0 { "f" } else { "c" }]).await);
             }
             world.network.heal();
             world.machines[lagging].env.crash_after_operations(seed as u32);
@@ -1151,46 +1121,40 @@ fn store_that_missed_merges_gets_the_merged_range() {
                 }
             }
             world.clear_faults();
-            let (next, _) = world.wait_for_leader(3_000).await;
-            write_all(&world, next, "last", 1_000).await;
+            write_at_leaseholders(&world, "last").await;
             assert_converged(&world).await;
         });
     }
 }
 
-/// A store learns that one of its ranges was merged away and that the keys have since moved to
-/// another range. It has not yet applied the split that creates the left-hand range of that merge.
+/// A store learns from a third store that one of its shards was merged away. It needs that replica
+/// for as long as its replica of the target may apply the merge.
 #[test]
-fn merged_replica_is_kept_while_its_neighbour_lags() {
-    let world = World::new(1, StoreTestingKnobs::default());
-    world.run(async {
-        let leader = world.start_all().await;
-        let lagging = (leader + 1) % 3;
-        assert!(world.split(leader, &["k"]).await);
-        write_all(&world, leader, "1", 1_000).await;
-        world.sleep(200).await;
-        let before = ranges(&world, lagging);
-        // The store still reaches the third store, which reports the merge but sends no entries.
-        world.cut(leader, lagging);
-        world.cut(lagging, leader);
-        assert!(world.split(leader, &["f"]).await);
-        world.sleep(100).await;
-        assert!(world.merge(leader, "k").await);
-        assert!(world.split(leader, &["k"]).await);
-        world.sleep(100).await;
-        remove_replica_from(&world, leader, "k", lagging).await;
-        let (store, lagging_store) =
-            (world.store(leader).expect("node is running"), world.store(lagging).expect("node is running"));
-        lagging_store.update_range_cache(store.ranges().iter().map(|range| (**range).clone()).collect());
-        // After 5 s without messages, the replica asks whether it is still a member.
-        world.sleep(7_000).await;
-        assert_eq!(ranges(&world, lagging), before);
-        world.network.heal();
-        world.sleep(7_000).await;
-        assert_eq!(lagging_store.failure(), None);
-        assert_eq!(ranges(&world, lagging), ranges(&world, leader)[..2]);
-        assert_eq!(read(&*world.machines[lagging].engine, "g").as_deref(), Some("1"));
-    });
+fn merged_replica_is_kept_while_the_target_lags() {
+    for removes_target in [false, true] {
+        let world = World::new(1, StoreTestingKnobs::default());
+        world.run(async {
+            let leader = world.start_all().await;
+            let lagging = (leader + 1) % 3;
+            assert!(world.split_new_shard(leader, &["f", "k"]).await);
+            write_all(&world, leader, "1", 1_000).await;
+            world.sleep(200).await;
+            let before = range_shards(&world, lagging);
+            merge_without(&world, leader, lagging, "k", "f").await;
+            write_all(&world, leader, "2", 1_000).await;
+            world.sleep(7_000).await;
+            assert_eq!(range_shards(&world, lagging)[..2], before[..2]);
+            assert_eq!(read(&*world.machines[lagging].engine, "z").as_deref(), Some("1"));
+            if removes_target {
+                remove_replica_from(&world, leader, "f", lagging).await;
+                world.sleep(7_000).await;
+                assert_eq!(range_shards(&world, lagging), [FIRST_RANGE]);
+            } else {
+                world.network.heal();
+                assert_converged(&world).await;
+            }
+        });
+    }
 }
 
 /// Set `CAIRN_FIRST_SEED` and `CAIRN_SEEDS` to search more seeds.
@@ -1252,7 +1216,7 @@ fn manual_split_is_not_merged_automatically() {
         world.sleep(100).await;
         store.auto_merge(&f, lease).await.expect("the split is no longer manual");
         assert_converged(&world).await;
-        assert!(!store.is_split());
+        assert_eq!(store.ranges().iter().len(), 1);
     });
 }
 
@@ -1316,19 +1280,17 @@ fn descriptor_change_is_visible_when_acknowledged() {
         let (result, seen) =
             observe_at_wakeup(&store, store.split_into_new_shard(&at, SplitReason::Manual, lease)).await;
         result.expect("node is the leader");
-        assert_eq!(seen.lease_ranges().len(), 2, "shard split");
+        assert_eq!(seen.shard_ids().len(), 2, "shard split");
 
         world.sleep(500).await;
         let (shard_id, lease) = lease_for(&store, "k").expect("node leads both shards");
-        let (result, seen) =
-            observe_at_wakeup(&store, store.reassign_ranges(vec![shard_id], lease, FIRST_RANGE)).await;
-        result.expect("node leads both shards");
-        assert_eq!(seen.lease_ranges().len(), 1, "joined");
+        store.merge_shards(shard_id, lease, FIRST_RANGE).await.expect("node leads both shards");
+        assert_eq!(store.ranges().shard_ids().len(), 1, "shard merge");
 
         world.sleep(500).await;
-        let before = store.descriptor(shard_id).expect("range exists").members();
+        let before = store.descriptor(FIRST_RANGE).expect("range exists").members();
         let voters = [world.ids[leader], world.ids[(leader + 1) % 3]];
-        let (result, seen) = observe_at_wakeup(&store, store.change_voters(shard_id, &voters)).await;
+        let (result, seen) = observe_at_wakeup(&store, store.change_voters(FIRST_RANGE, &voters)).await;
         result.expect("node is the leader");
         assert!(seen.get(shard_id).expect("range exists").members() != before, "other voters");
     });
@@ -1341,23 +1303,28 @@ fn both_halves_of_a_split_appear_atomically() {
         let leader = world.start_all().await;
         let store = world.store(leader).expect("node is running");
         world.sleep(500).await;
-        let mut changes = store.lease_changes();
-        let ((_, seen), is_split) =
-            tokio::join!(observe_at_wakeup(&store, changes.changed()), world.split(leader, &["k"]));
-        assert!(is_split && seen.cover_all_keys(), "{seen:?}");
+        let watch = async {
+            while store.ranges().shard_ids().len() == 1 {
+                let mut changes = store.lease_changes();
+                let (_, seen) = observe_at_wakeup(&store, changes.changed()).await;
+                assert!(seen.cover_all_keys(), "{seen:?}");
+            }
+        };
+        let ((), is_split) = tokio::join!(watch, world.split_new_shard(leader, &["k"]));
+        assert!(is_split);
     });
 }
 
-/// Each range is created by a log entry of the previous one.
+/// Each shard is created by a log entry of the previous one.
 #[test]
 fn all_stores_keep_up_with_consecutive_splits() {
     for seed in 0..3 {
         let world = World::new(seed, StoreTestingKnobs::default());
         world.run(async {
-            let store = world.store(world.start_all().await).expect("node is running");
+            let leader = world.start_all().await;
             let start_ms = world.now_ms();
             for number in 0..100 {
-                store.split(&format!("r{number:04}").into()).await.expect("node is the leader");
+                assert!(world.split_new_shard(leader, &[&format!("r{number:04}")]).await);
             }
             let result = world.now_ms();
             while (0..3).any(|node| ranges(&world, node).len() <= 100) {
@@ -1369,16 +1336,15 @@ fn all_stores_keep_up_with_consecutive_splits() {
     }
 }
 
-/// Hundreds of idle ranges cause almost no background work and do not add syncs to commits.
+/// Hundreds of idle shards cause almost no background work and do not add syncs to commits.
 #[test]
-fn idle_ranges_cause_almost_no_work() {
+fn idle_shards_cause_almost_no_work() {
     let world = World::new(1, StoreTestingKnobs::default());
     world.run(async {
         let leader = world.start_all().await;
         let store = world.store(leader).expect("node is running");
         for number in 0..300 {
-            let at = bytes::Bytes::from(format!("r{number:04}"));
-            store.split(&at).await.expect("node is the leader");
+            assert!(world.split_new_shard(leader, &[&format!("r{number:04}")]).await);
         }
         world.sleep(20_000).await;
         let polls = world.outside.executor.polls();
@@ -1399,8 +1365,8 @@ fn idle_ranges_cause_almost_no_work() {
 /// `closed_ts`.
 fn is_closed(world: &World, node: usize, key: &str, closed_ts: cairn_kv::Timestamp) -> bool {
     let store = world.store(node).expect("node is running");
-    let range = store.ranges().find(key.as_bytes()).expect("range exists").range;
-    store.closed_timestamp(range).is_some_and(|complete| complete.ts >= closed_ts)
+    let shard = store.ranges().find(key.as_bytes()).expect("range exists").shard;
+    store.closed_timestamp(shard).is_some_and(|complete| complete.ts >= closed_ts)
 }
 
 #[test]
@@ -1420,7 +1386,7 @@ fn closed_timestamp_advances_without_visiting_idle_ranges() {
             for _ in 0..seconds {
                 closed_ts = store.hlc().reading();
                 store.close_timestamp(FIRST_RANGE, closed_ts).await.expect("node is the leader");
-                store.shard_progress(FIRST_RANGE).await.expect("node leads all ranges");
+                store.progress(FIRST_RANGE).await.expect("node leads all ranges");
                 world.sleep(1_000).await;
             }
             closed_ts
@@ -1432,9 +1398,9 @@ fn closed_timestamp_advances_without_visiting_idle_ranges() {
         close_for(25).await;
         let before = visits();
         assert!(are_closed(close_for(10).await));
-        assert_eq!(visits(), before.map(|visits| visits + 10), "only the lease range is visited");
+        assert_eq!(visits(), before.map(|visits| visits + 10), "one visit per update");
 
-        // A restarted follower has lost the idle range set, so the leader sends it again.
+        // A restarted follower has lost its closed timestamp, and the next update restores it.
         world.crash((leader + 1) % 3);
         world.start((leader + 1) % 3).await;
         assert!(are_closed(close_for(3).await));
@@ -1442,7 +1408,7 @@ fn closed_timestamp_advances_without_visiting_idle_ranges() {
 }
 
 #[test]
-fn replicas_in_idle_set_have_all_writes_below_the_closed_timestamp() {
+fn replicas_have_all_writes_below_the_closed_timestamp() {
     for seed in seeds(6) {
         let (world, rng) = (World::new(seed, StoreTestingKnobs::default()), SimRng::stream(seed, "writes"));
         world.run(async {

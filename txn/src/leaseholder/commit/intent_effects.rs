@@ -1,0 +1,83 @@
+//! Builds the effects that write and resolve the intents of a multi-shard commit
+//! ([`super::two_phase`]).
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan, VersionWrite};
+use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength, TxnId};
+use cairn_raft::store::MAX_COMMAND_BYTES;
+use prost::Message;
+
+use super::TxnIdentity;
+
+/// Framing bytes per version, lock or record in a command.
+pub(crate) const WRITE_FRAME: usize = 8;
+
+/// Builds the commands that write values as intents. The first also writes `record`.
+pub(crate) fn intent_commands(
+    identity: &TxnIdentity,
+    writes: Vec<VersionWrite>,
+    record: Option<RawWrite>,
+) -> Vec<Effects> {
+    let (anchor, start_ts, txn_id) = (identity.anchor.clone(), identity.start_ts.0, identity.txn_id);
+    let locks = writes.into_iter().map(|write| {
+        let intent = LockValue {
+            format: LOCK_FORMAT,
+            anchor: anchor.clone(),
+            start_ts,
+            write_ts: write.ts,
+            seen_ts: 0,
+            values: vec![ProvisionalValue { seq: 1, value: write.value }],
+            fresh: write.fresh,
+            block: None,
+        };
+        let key = mvcc::lock_key(&write.key, Strength::Intent, &txn_id);
+        RawWrite { key, value: Some(intent.encode_to_vec().into()) }
+    });
+    // Intents are larger than the writes that they represent, so one command may not be enough.
+    let empty = || Effects { format: EFFECTS_FORMAT, ..Effects::default() };
+    let first = Effects { local: record.into_iter().collect(), ..empty() };
+    let (mut bytes, mut commands) = (first.encoded_len(), vec![first]);
+    for lock in locks {
+        let len = lock.encoded_len() + WRITE_FRAME;
+        if bytes + len > MAX_COMMAND_BYTES {
+            commands.push(empty());
+            bytes = 0;
+        }
+        bytes += len;
+        commands.last_mut().expect("never empty").locks.push(lock);
+    }
+    commands
+}
+
+/// Builds the effects that replace known intents with versions, or only remove them unless
+/// `has_committed`. They must be applied only once.
+///
+/// Unlike [`span_resolution`], this needs no scan, which on a hot key would have to skip the
+/// remains of all earlier intents.
+pub(crate) fn point_resolution(txn_id: &TxnId, writes: Vec<VersionWrite>, has_committed: bool) -> Effects {
+    let removal = |write: &VersionWrite| RawWrite {
+        key: mvcc::lock_key(&write.key, Strength::Intent, txn_id),
+        value: None,
+    };
+    let locks = writes.iter().map(removal).collect();
+    let writes = if has_committed { writes } else { Vec::new() };
+    Effects { format: EFFECTS_FORMAT, writes, locks, ..Effects::default() }
+}
+
+/// Builds the effects that resolve a transaction's intents in `spans`: as committed at `commit_ts`,
+/// or as aborted if that is zero. Values with `ignored` sequence numbers were rolled back.
+pub(crate) fn span_resolution(
+    txn_id: &TxnId,
+    spans: &[(Bytes, Bytes)],
+    (commit_ts, ignored): (Timestamp, &[u32]),
+) -> Effects {
+    let spans = spans.iter().map(|(start, end)| ResolveSpan {
+        start: start.clone(),
+        end: end.clone(),
+        txn_id: Bytes::copy_from_slice(txn_id),
+        commit_ts: commit_ts.0,
+        ignored_seqs: ignored.to_vec(),
+    });
+    Effects { format: EFFECTS_FORMAT, resolves: spans.collect(), ..Effects::default() }
+}
