@@ -19,7 +19,7 @@ use crate::mvcc::{self, SeqNum, Strength, TxnId, block};
 pub use crate::proto::{
     BulkLoad, ClearSpan, Effects, RawWrite, ResolveSpan, SupersededVersion, ThresholdUpdate, VersionWrite,
 };
-use crate::stats::RangeDeltas;
+use crate::stats::RangeChanges;
 use crate::thresholds::{self, Thresholds};
 use crate::version::{self, escape, in_span};
 use crate::{Error, Result, Timestamp, local_keys};
@@ -156,7 +156,7 @@ pub struct Applier<'a> {
     thresholds: BTreeMap<Bytes, Thresholds>,
     /// Number of rows that intent resolution has ingested directly as SST files.
     ingested_rows: usize,
-    deltas: RangeDeltas,
+    changes: RangeChanges,
     scratch: Vec<u8>,
 }
 
@@ -215,7 +215,7 @@ impl<'a> Applier<'a> {
             cleared_locks: Vec::new(),
             thresholds: BTreeMap::new(),
             ingested_rows: 0,
-            deltas: RangeDeltas::default(),
+            changes: RangeChanges::default(),
             scratch: Vec::new(),
         }
     }
@@ -231,10 +231,9 @@ impl<'a> Applier<'a> {
         self.ingested_rows
     }
 
-    /// Returns the counters to which the applier adds changes in live bytes. A caller that wants
-    /// them sets their ranges first.
-    pub fn deltas(&mut self) -> &mut RangeDeltas {
-        &mut self.deltas
+    /// Returns the record of changes by range. A caller that wants one sets its ranges first.
+    pub fn changes(&mut self) -> &mut RangeChanges {
+        &mut self.changes
     }
 
     /// Returns the batch. The caller must write it before reading the engine again.
@@ -255,7 +254,7 @@ impl<'a> Applier<'a> {
             };
             let ts = Timestamp(write.ts);
             self.supersede(&write.key, ts, newest)?;
-            self.deltas.add_version(&write.key, write.value.as_deref());
+            self.changes.add_version(&write.key, write.value.as_deref());
             self.batch.put(Cf::Data, write.key.clone(), version::encode(ts, write.value.as_deref()));
         }
         for write in &effects.locks {
@@ -280,12 +279,12 @@ impl<'a> Applier<'a> {
         }
         for span in &effects.clears {
             self.clear(span)?;
-            self.deltas.clear_span(&span.start, &span.end);
+            self.changes.clear_span(&span.start, &span.end);
         }
         for load in &effects.loads {
             self.load(load)?;
             load.for_each(|key, value| {
-                self.deltas.add_version(key, Some(value));
+                self.changes.add_version(key, Some(value));
                 Ok(())
             })?;
         }
@@ -352,7 +351,7 @@ impl<'a> Applier<'a> {
                 debug_assert!(self.is_newest(key, Some(supplied))?, "superseded version is not the newest");
                 assert_above_newest(key, ts, Timestamp(supplied.ts));
                 if let Some(value) = &supplied.value {
-                    self.deltas.remove_version(key, value);
+                    self.changes.remove_version(key, value);
                     let history_key = version::history_key(key, Timestamp(supplied.ts));
                     self.batch.put(Cf::History, history_key, version::encode(ts, Some(value)));
                 }
@@ -365,7 +364,7 @@ impl<'a> Applier<'a> {
             let header = version::header(key, &old)?;
             assert_above_newest(key, ts, header.ts);
             if !header.tombstone {
-                self.deltas.remove_version(key, &old[version::HEADER_LEN..]);
+                self.changes.remove_version(key, &old[version::HEADER_LEN..]);
                 version::supersede(&mut old, ts);
                 let history_key = version::history_key(key, header.ts);
                 self.batch.put(Cf::History, history_key, Bytes::copy_from_slice(&old));
@@ -452,7 +451,7 @@ impl<'a> Applier<'a> {
         let intents = committed_intents(locks, commit_ts, ignored)?;
         let (Some(first), Some(last)) = (intents.first(), intents.last()) else { return Ok(()) };
         for intent in &intents {
-            self.deltas.add_version(&intent.key, intent.value.as_deref());
+            self.changes.add_version(&intent.key, intent.value.as_deref());
         }
         if self.ingest_intents(&intents, commit_ts)? {
             return Ok(());

@@ -24,50 +24,89 @@ pub struct StatsDelta {
     pub has_cleared: bool,
 }
 
-/// A [`StatsDelta`] for each range of a shard. The default value has no ranges and counts nothing.
+/// How the versions in each range of a shard have changed. The default value has no ranges and
+/// records nothing.
 #[derive(Debug, Default)]
-pub struct RangeDeltas(Vec<(Bytes, StatsDelta)>);
+pub struct RangeChanges {
+    /// In key order.
+    ranges: Vec<RangeChange>,
+    /// The log index of the entry that is being applied.
+    pub index: u64,
+}
 
-impl RangeDeltas {
-    /// Creates zero deltas for the ranges with these start keys, which must be ascending.
-    pub fn new(starts: impl Iterator<Item = Bytes>) -> RangeDeltas {
-        RangeDeltas(starts.map(|start| (start, StatsDelta::default())).collect())
+#[derive(Debug)]
+struct RangeChange {
+    start: Bytes,
+    delta: StatsDelta,
+    /// No entry after this index has written to the range's `data` or `history`.
+    last_index: u64,
+}
+
+impl RangeChanges {
+    /// Starts recording after the log index `index`, for the ranges with these ascending start
+    /// keys.
+    pub fn new(starts: impl Iterator<Item = Bytes>, index: u64) -> RangeChanges {
+        let ranges =
+            starts.map(|start| RangeChange { start, delta: StatsDelta::default(), last_index: index });
+        RangeChanges { ranges: ranges.collect(), index }
     }
 
-    /// Adds `delta` to the last range that starts at or before `key`.
-    #[inline]
-    pub fn add(&mut self, key: &[u8], delta: StatsDelta) {
-        if let Some(at) = self.0.partition_point(|(start, _)| &start[..] <= key).checked_sub(1) {
-            self.0[at].1 += delta;
+    /// Divides the same keys at other boundaries. The delta of a split range stays with its first
+    /// part.
+    pub fn set_boundaries(&mut self, starts: impl Iterator<Item = Bytes>) {
+        let mut old = std::mem::replace(self, RangeChanges::new(starts, self.index));
+        for range in &mut self.ranges {
+            range.last_index = old.find(&range.start).map_or(self.index, |old| old.last_index);
+        }
+        for old in old.ranges {
+            if let Some(range) = self.find(&old.start) {
+                range.delta += old.delta;
+                range.last_index = range.last_index.max(old.last_index);
+            }
         }
     }
 
-    /// Returns the nonzero deltas with their ranges' start keys, and resets them.
-    pub fn take(&mut self) -> Vec<(Bytes, StatsDelta)> {
-        let changed = self.0.iter_mut().filter(|(_, delta)| *delta != StatsDelta::default());
-        changed.map(|(start, delta)| (start.clone(), std::mem::take(delta))).collect()
+    /// Returns the delta of each range in key order, and resets them.
+    pub fn take_deltas(&mut self) -> Vec<StatsDelta> {
+        self.ranges.iter_mut().map(|range| std::mem::take(&mut range.delta)).collect()
+    }
+
+    /// Returns for each range, in key order, whether an entry after `index` may have changed its
+    /// versions.
+    pub fn changed_after(&self, index: u64) -> impl Iterator<Item = bool> {
+        self.ranges.iter().map(move |range| range.last_index > index)
     }
 
     /// Accounts for a new version. `None` is a deletion.
     #[inline]
     pub(crate) fn add_version(&mut self, key: &[u8], value: Option<&[u8]>) {
-        if let Some(value) = value {
-            self.add(key, StatsDelta { bytes: row_bytes(key, value) as i64, has_cleared: false });
+        let index = self.index;
+        if let Some(range) = self.find(key) {
+            range.delta.bytes += value.map_or(0, |value| row_bytes(key, value) as i64);
+            range.last_index = index;
         }
     }
 
-    /// Accounts for a value that was superseded.
+    /// Accounts for a value that a new version has superseded.
     #[inline]
     pub(crate) fn remove_version(&mut self, key: &[u8], value: &[u8]) {
-        self.add(key, StatsDelta { bytes: -(row_bytes(key, value) as i64), has_cleared: false });
+        if let Some(range) = self.find(key) {
+            range.delta.bytes -= row_bytes(key, value) as i64;
+        }
     }
 
     /// Accounts for the removal of everything in `[start, end)`.
     pub(crate) fn clear_span(&mut self, start: &Bytes, end: &Bytes) {
-        let first = self.0.partition_point(|(key, _)| key <= start).saturating_sub(1);
-        for (_, delta) in self.0[first..].iter_mut().take_while(|(key, _)| *key < *end) {
-            delta.has_cleared = true;
+        let first = self.ranges.partition_point(|range| range.start <= *start).saturating_sub(1);
+        for range in self.ranges[first..].iter_mut().take_while(|range| range.start < *end) {
+            (range.delta.has_cleared, range.last_index) = (true, self.index);
         }
+    }
+
+    #[inline]
+    fn find(&mut self, key: &[u8]) -> Option<&mut RangeChange> {
+        let at = self.ranges.partition_point(|range| &range.start[..] <= key).checked_sub(1)?;
+        self.ranges.get_mut(at)
     }
 }
 

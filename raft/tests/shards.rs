@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use cairn_kv::engine::Engine;
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_RANGE;
@@ -570,6 +571,65 @@ fn a_split_is_flushed_before_a_snapshot_of_its_parts() {
             world.clear_faults();
             write_at_leaseholders(&world, "last").await;
             assert_converged(&world).await;
+        });
+    }
+}
+
+/// The follower has not flushed the omitted range. It crashes twice while it installs the snapshot
+/// and applies later writes to that range.
+#[test]
+fn snapshot_omits_unchanged_ranges_and_survives_crashes() {
+    for seed in seeds(80) {
+        let mut world = World::new(seed, StoreTestingKnobs::default());
+        world.config.log_bytes_for_followers = 1 << 10;
+        world.run(async {
+            let leader = world.start_all().await;
+            let (store, lagging) = (world.store(leader).expect("node is running"), (leader + 1) % 3);
+            let put = async |key: &str, value: &str| {
+                assert!(matches!(world.put(leader, key, value, 1_000).await, Some(Ok(()))), "seed {seed}");
+            };
+            assert!(world.split(leader, &SPLITS).await);
+            world.sleep(100).await;
+            world.store(lagging).expect("node is running").flush().await.expect("flushes");
+            put("z", &"x".repeat(40_000)).await;
+            put("a", "old").await;
+            world.sleep(200).await;
+            world.isolate(lagging);
+            // A change must be remembered through a merge and a split of its range.
+            put("g", "missed").await;
+            assert!(world.merge(leader, "f").await && world.split(leader, &["d"]).await);
+            for number in 0..40 {
+                put("a", &number.to_string()).await;
+            }
+            store.flush().await.expect("flushes");
+            world.network.heal();
+            world.machines[lagging].env.crash_after_operations(seed as u32 % 40);
+            let (mut second_crash, start_ms) = (Some(seed as u32 % 7), world.now_ms());
+            for round in 0..30 {
+                loop {
+                    if world.store(lagging).is_none() {
+                        world.start(lagging).await;
+                        world.machines[lagging]
+                            .env
+                            .crash_after_operations(second_crash.take().unwrap_or(u32::MAX));
+                    }
+                    if read(&*world.machines[lagging].engine, "g").is_some() {
+                        break;
+                    }
+                    assert!(world.now_ms() < start_ms + 10_000, "seed {seed}: no snapshot arrived");
+                    world.sleep(1).await;
+                }
+                put("y", &round.to_string()).await;
+                world.sleep(50).await;
+                // The engine may flush at any time, without ending a redo marker.
+                world.machines[lagging].engine.flush().expect("flushes");
+            }
+            world.clear_faults();
+            world.crash(lagging);
+            world.start(lagging).await;
+            assert_converged(&world).await;
+            let sent = store.stats().snapshot_bytes_sent;
+            assert!((1..20_000).contains(&sent), "seed {seed}: {sent} bytes");
         });
     }
 }

@@ -91,10 +91,8 @@ impl Replica {
 
     /// See [`crate::Store::take_stats_deltas`].
     pub(crate) fn take_stats_deltas(&mut self) -> BTreeMap<RangeId, StatsDelta> {
-        let (deltas, descriptor) = (self.deltas.take().into_iter(), &self.descriptor);
-        deltas
-            .filter_map(|(start, delta)| Some((descriptor.ranges[descriptor.position(&start)?].id, delta)))
-            .collect()
+        let deltas = self.descriptor.ranges.iter().map(|range| range.id).zip(self.changes.take_deltas());
+        deltas.filter(|(_, delta)| *delta != StatsDelta::default()).collect()
     }
 
     /// Applies committed entries in order, many per engine batch, and replies to their proposers.
@@ -127,12 +125,13 @@ impl Replica {
     ) -> Result<ApplyStats> {
         let mut stats = ApplyStats::default();
         let mut applier = Applier::new(engine);
-        std::mem::swap(applier.deltas(), &mut self.deltas);
+        std::mem::swap(applier.changes(), &mut self.changes);
         let (mut bytes, mut replies) = (0, Vec::new());
         for (i, entry) in committed.iter().enumerate() {
             assert_eq!(entry.index, self.state.index + 1, "committed entries come in order");
             let pending = self.take_pending(entry.index, entry.term);
             bytes += self.raw.store().payload(entry.index).map_or(0, |(payload, _)| payload.len());
+            applier.changes().index = entry.index;
             let outcome = self.apply_entry(entry, pending.as_ref(), (engine, hlc), &mut applier)?;
             self.state.format = LOCAL_FORMAT;
             self.state.index = entry.index;
@@ -147,7 +146,7 @@ impl Replica {
                 stats.keys += (operations + applier.ingested_rows() / INGESTED_ROWS_PER_KEY) as u64;
                 applier.batch().put(Cf::Local, self.state_key.clone(), self.state.encode_to_vec());
                 let mut full = std::mem::replace(&mut applier, Applier::new(engine));
-                std::mem::swap(applier.deltas(), full.deltas());
+                std::mem::swap(applier.changes(), full.changes());
                 let batch = full.into_batch();
                 stats.bytes += batch.bytes() as u64;
                 engine.write(&batch)?;
@@ -169,7 +168,7 @@ impl Replica {
                 }
             }
         }
-        std::mem::swap(applier.deltas(), &mut self.deltas);
+        std::mem::swap(applier.changes(), &mut self.changes);
         let applied = self.state.index;
         self.raw.advance_apply_to(applied);
         self.raw.mut_store().applied_to(applied);

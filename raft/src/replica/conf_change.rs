@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::env::NodeId;
-use cairn_kv::stats::RangeDeltas;
+use cairn_kv::stats::RangeChanges;
 use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
@@ -175,12 +175,14 @@ impl Replica {
     pub(super) fn set_descriptor(&mut self, descriptor: ShardDescriptor, applier: &mut Applier<'_>) {
         let key = local_keys::shard_descriptor(&descriptor.start);
         applier.batch().put(Cf::Local, key, descriptor.encode_to_vec());
-        let unreported = applier.deltas().take();
-        *applier.deltas() = RangeDeltas::new(descriptor.ranges.iter().map(|range| range.start.clone()));
-        for (start, delta) in unreported.iter().filter(|(start, _)| descriptor.position(start).is_some()) {
-            applier.deltas().add(start, *delta);
+        let (starts, changes) =
+            (descriptor.ranges.iter().map(|range| range.start.clone()), applier.changes());
+        let spans = descriptor.spans();
+        if spans == self.spans {
+            changes.set_boundaries(starts);
+        } else {
+            (*changes, self.spans) = (RangeChanges::new(starts, changes.index), spans);
         }
-        self.spans = descriptor.spans();
         let (peers, voters) = members(&descriptor, self.id);
         let before = std::mem::replace(&mut self.peers, peers);
         self.voters = voters;

@@ -22,6 +22,8 @@ pub(super) struct Followers {
     pub(super) min_index: u64,
     /// While leading: the monotonic time of each replica's last response.
     pub(super) last_response: BTreeMap<u64, u64>,
+    /// While leading: the commit index that each replica last reported. A restart can lower it.
+    pub(super) commit: BTreeMap<u64, u64>,
 }
 
 impl Replica {
@@ -147,6 +149,7 @@ impl Replica {
 
     pub(super) fn forget_followers(&mut self) {
         self.followers.last_response.clear();
+        self.followers.commit.clear();
         self.outgoing_snapshots.clear();
         self.raw.store().forget_snapshots();
     }

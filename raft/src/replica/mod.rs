@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
-use cairn_kv::stats::RangeDeltas;
+use cairn_kv::stats::RangeChanges;
 use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
@@ -98,8 +98,11 @@ pub(crate) struct Replica {
     faults: StoreTestingKnobs,
     proposals: Proposals,
     mvcc_info: MvccInfo,
-    /// Size changes since they were last taken.
-    deltas: RangeDeltas,
+    /// What the applied entries have changed in each range.
+    changes: RangeChanges,
+    /// True if a snapshot with all ranges created this instance. Only such a snapshot undoes later
+    /// entries when recovery ingests it again.
+    pub(crate) is_from_full_snapshot: bool,
     /// While leading: the term and its fortification.
     leadership: Option<(u64, Arc<Fortification>)>,
     lease_state: LeaseState,
@@ -169,7 +172,11 @@ impl Replica {
             voters,
             store,
             mvcc_info: MvccInfo::default(),
-            deltas: RangeDeltas::new(descriptor.ranges.iter().map(|range| range.start.clone())),
+            changes: RangeChanges::new(
+                descriptor.ranges.iter().map(|range| range.start.clone()),
+                state.index,
+            ),
+            is_from_full_snapshot: false,
             spans: descriptor.spans(),
             leadership: None,
             lease_state: LeaseState::default(),
@@ -266,6 +273,10 @@ impl Replica {
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
                 if self.is_leader() {
                     self.followers.last_response.insert(sender, now.nanos);
+                    // These are the responses of a follower that needs a snapshot.
+                    if message.reject || kind == MessageType::MsgHeartbeatResponse {
+                        self.on_follower_commit(sender, message.commit);
+                    }
                 }
                 if let Some((leader_term, fortification)) = &self.leadership
                     && *leader_term == term
@@ -407,6 +418,10 @@ impl Replica {
     pub(crate) fn close_timestamp(&mut self, upto: Timestamp) -> u64 {
         self.pending_close.offer(self.state.index, upto);
         self.state.index
+    }
+
+    pub(crate) fn has_applied(&self, index: u64) -> bool {
+        index <= self.state.index
     }
 
     /// Takes the pending closed timestamp if its index has been applied.

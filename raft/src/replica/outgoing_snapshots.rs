@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use raft::eraftpb::{HardState, Message, MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus, StateRole};
@@ -24,6 +25,8 @@ const MAX_INSTALL_ATTEMPTS: u32 = 30;
 /// A snapshot that is being sent to a follower or installed by it.
 pub(super) struct OutgoingSnapshot {
     pub(super) index: u64,
+    /// The index that the follower must have applied, or zero if the snapshot has all ranges.
+    base: u64,
     /// Set to stop the sending task.
     cancelled: Arc<AtomicBool>,
     /// Once fully staged: the time of the last `MsgSnapshot` and the number of attempts.
@@ -66,13 +69,45 @@ impl Replica {
         requests
     }
 
+    /// Returns the spans whose versions a snapshot for `replica` must contain, and the index that
+    /// the follower must have applied to have all others. That index is zero if no range is
+    /// omitted.
+    pub(crate) fn spans_to_send(&self, replica: u64) -> (Vec<(Bytes, Bytes)>, u64) {
+        let base = self.followers.commit.get(&replica).copied().unwrap_or(0);
+        let ranges = self.descriptor.ranges.iter().zip(self.changes.changed_after(base));
+        let changed: Vec<_> = ranges
+            .filter(|(_, has_changed)| *has_changed)
+            .map(|(range, _)| (range.start.clone(), range.end.clone()))
+            .collect();
+        if base == 0 || changed.len() == self.descriptor.ranges.len() {
+            (self.spans.clone(), 0)
+        } else {
+            (changed, base)
+        }
+    }
+
+    /// Records a follower's commit index, and cancels a snapshot that assumes a higher one.
+    pub(super) fn on_follower_commit(&mut self, replica: u64, commit: u64) {
+        self.followers.commit.insert(replica, commit);
+        if self.outgoing_snapshots.get(&replica).is_some_and(|outgoing| outgoing.base > commit) {
+            self.end_snapshot(replica);
+        }
+    }
+
+    fn end_snapshot(&mut self, replica: u64) {
+        self.outgoing_snapshots.remove(&replica);
+        self.raw.store().set_staged(replica, None);
+        self.raw.report_snapshot(replica, SnapshotStatus::Failure);
+    }
+
     /// Registers a snapshot of the applied state for a follower. Returns its index, its term and
     /// the cancellation flag for the sender.
-    pub(crate) fn begin_snapshot(&mut self, replica: u64) -> (u64, u64, Arc<AtomicBool>) {
+    pub(crate) fn begin_snapshot(&mut self, replica: u64, base: u64) -> (u64, u64, Arc<AtomicBool>) {
         let cancelled = Arc::new(AtomicBool::new(false));
         let index = self.state.index;
         let outgoing = OutgoingSnapshot {
             index,
+            base,
             cancelled: Arc::clone(&cancelled),
             install_requested: None,
             initial_snapshot: None,
@@ -140,9 +175,7 @@ impl Replica {
             }
         }
         for replica in finished {
-            self.outgoing_snapshots.remove(&replica);
-            self.raw.store().set_staged(replica, None);
-            self.raw.report_snapshot(replica, SnapshotStatus::Failure);
+            self.end_snapshot(replica);
         }
     }
 
@@ -150,8 +183,7 @@ impl Replica {
     /// longer has.
     pub(super) fn cancel_snapshots(&mut self) {
         for replica in std::mem::take(&mut self.outgoing_snapshots).into_keys() {
-            self.raw.store().set_staged(replica, None);
-            self.raw.report_snapshot(replica, SnapshotStatus::Failure);
+            self.end_snapshot(replica);
         }
     }
 

@@ -78,10 +78,14 @@ impl RaftLoop {
         let conf = metadata.get_conf_state();
         let mut members = conf.voters.iter().chain(&conf.learners).chain(&conf.voters_outgoing);
         let data = decode_snapshot_data(&message.get_snapshot().data);
-        let Some((id, descriptor)) = data.filter(|_| members.any(|id| *id == message.to)) else {
+        let Some((id, base, descriptor)) = data.filter(|_| members.any(|id| *id == message.to)) else {
             return Ok(());
         };
         if self.merged_into.contains_key(&shard) || self.would_resurrect(&descriptor, message.to) {
+            return Ok(());
+        }
+        if base > 0 && !self.replicas.get(&shard).is_some_and(|replica| replica.has_applied(base)) {
+            // The leader sends another snapshot once it learns the lower commit index.
             return Ok(());
         }
         let others = self.replicas.values().filter(|other| other.shard != shard);
@@ -117,7 +121,7 @@ impl RaftLoop {
         for absorbed_shard in absorbed {
             removed.push((absorbed_shard, self.begin_removal(inner, absorbed_shard)));
         }
-        if !self.is_descriptor_flushed(inner, shard)? {
+        if base > 0 || !self.is_descriptor_flushed(inner, shard)? {
             flush_engine(&*inner.env.runtime, &inner.engine).await?;
         }
         let (index, term) = (metadata.index, metadata.term);
@@ -164,6 +168,7 @@ impl RaftLoop {
         let mut log = ShardLog::starting_after(shard, Arc::clone(self.log.live()), (index, term));
         log.set_hard_state(hard_state);
         let mut replica = Replica::new(descriptor, store, message.to, *state, log, inner.config.faults)?;
+        replica.is_from_full_snapshot = base == 0;
         let mut has_other_keys = false;
         if let Some(mut previous) = previous {
             replica.inherit_from(&previous);
@@ -297,7 +302,8 @@ fn make_tombstone(replica: &Replica) -> ReplicaTombstone {
 /// Deletes data that belongs to none of the store's shards.
 pub(crate) fn clear_gaps(inner: &StoreInner) -> Result<()> {
     for gap in inner.ranges().gaps() {
-        let gap = engine_spans(&[gap], &[]);
+        let keys = [gap];
+        let gap = engine_spans(&keys, &keys, &[]);
         if has_data(&*inner.engine, &gap)? {
             inner.engine.write(&clear_batch(gap))?;
         }

@@ -17,8 +17,8 @@
 //! # Installation
 //!
 //! When everything is staged, the leader's raft-rs sends a `MsgSnapshot` that holds only the
-//! snapshot id and the shard descriptor. The receiver ignores it if another local replica still has
-//! some of the keys. That replica has missed a split and must catch up first (invariant
+//! snapshot id, its base and the shard descriptor. The receiver ignores it if another local replica
+//! still has some of the keys. That replica has missed a split and must catch up first (invariant
 //! `merge-after-freeze`). Otherwise the receiver's Raft loop installs the snapshot in these steps
 //! (invariant `restartable-shard-changes`):
 //!
@@ -38,6 +38,17 @@
 //!
 //! Because the replica is re-created rather than updated, raft-rs only ever sees snapshots that it
 //! already has.
+//! # Omitting unchanged ranges
+//!
+//! Each replica remembers, since it started, the last entry that changed the versions of each
+//! range. A snapshot for a follower that has merely fallen behind omits `data` and `history` of the
+//! ranges that have not changed since that follower's commit index, the snapshot's *base*. Two more
+//! rules then apply (`txn/tests/models/replica_copy.rs`):
+//!
+//! - The follower must have applied the base, and flushes before it logs the marker. The marker
+//!   discards the log from which recovery would restore those ranges.
+//! - The marker ends before any later entry is logged. Ingesting the files again would not undo
+//!   that entry in an omitted range, so recovery would apply it twice.
 //!
 //! # Merges, splits and removal
 //!
@@ -117,11 +128,13 @@ struct CfSpan {
 
 /// Returns all spans that a shard occupies in the engine, ordered by [`Cf::ALL`] and then by key.
 fn spans(descriptor: &ShardDescriptor) -> Vec<CfSpan> {
-    engine_spans(&descriptor.spans(), &metadata_keys(descriptor))
+    let keys = descriptor.spans();
+    engine_spans(&keys, &keys, &metadata_keys(descriptor))
 }
 
-/// Returns the engine spans of ascending spans of user keys and of single `local` keys.
-fn engine_spans(keys: &[(Bytes, Bytes)], metadata: &[Bytes]) -> Vec<CfSpan> {
+/// Returns the engine spans of ascending spans of user keys and of single `local` keys. In
+/// `data` and `history`, covers only `versions`.
+fn engine_spans(keys: &[(Bytes, Bytes)], versions: &[(Bytes, Bytes)], metadata: &[Bytes]) -> Vec<CfSpan> {
     let span = |cf, start: &[u8], end: &[u8]| {
         let end = if end.is_empty() { BEYOND_ALL_KEYS } else { end };
         CfSpan { cf, start: Bytes::copy_from_slice(start), end: Bytes::copy_from_slice(end) }
@@ -130,7 +143,7 @@ fn engine_spans(keys: &[(Bytes, Bytes)], metadata: &[Bytes]) -> Vec<CfSpan> {
     // side as the key. A bound that ends in a zero byte is not a key's successor here, and
     // extending it would include the neighbour's data.
     let mut spans = Vec::new();
-    for cf in [Cf::Lock, Cf::Data, Cf::History] {
+    for (cf, keys) in [(Cf::Lock, keys), (Cf::Data, versions), (Cf::History, versions)] {
         spans.extend(keys.iter().map(|(start, end)| span(cf, start, end)));
     }
     let mut local: Vec<CfSpan> =
@@ -142,18 +155,19 @@ fn engine_spans(keys: &[(Bytes, Bytes)], metadata: &[Bytes]) -> Vec<CfSpan> {
     spans
 }
 
-/// Encodes the snapshot id and descriptor as the data of a raft-rs snapshot.
-fn encode_snapshot_data(id: SnapshotId, descriptor: &ShardDescriptor) -> Vec<u8> {
-    let mut data = [id.term.to_be_bytes(), id.number.to_be_bytes()].concat();
+/// Encodes the snapshot id, base and descriptor as the data of a raft-rs snapshot.
+fn encode_snapshot_data(id: SnapshotId, base: u64, descriptor: &ShardDescriptor) -> Vec<u8> {
+    let mut data = [id.term.to_be_bytes(), id.number.to_be_bytes(), base.to_be_bytes()].concat();
     data.extend(descriptor.encode_to_vec());
     data
 }
 
-fn decode_snapshot_data(data: &[u8]) -> Option<(SnapshotId, ShardDescriptor)> {
+fn decode_snapshot_data(data: &[u8]) -> Option<(SnapshotId, u64, ShardDescriptor)> {
     let (term, rest) = data.split_first_chunk()?;
-    let (number, descriptor) = rest.split_first_chunk()?;
+    let (number, rest) = rest.split_first_chunk()?;
+    let (base, descriptor) = rest.split_first_chunk()?;
     let id = SnapshotId { term: u64::from_be_bytes(*term), number: u64::from_be_bytes(*number) };
-    Some((id, decode_descriptor(descriptor).ok()?))
+    Some((id, u64::from_be_bytes(*base), decode_descriptor(descriptor).ok()?))
 }
 
 /// Builds the batch that deletes everything in `spans`.
@@ -310,8 +324,10 @@ impl RaftLoop {
                     number: inner.snapshot_queue.next_number(inner.hlc.reading().0),
                 };
                 let view = Arc::clone(&inner.engine).snapshot()?;
-                let (index, term, cancelled) = replica.begin_snapshot(to);
-                let mut spans = spans(replica.descriptor());
+                let (versions, base) = replica.spans_to_send(to);
+                let (index, term, cancelled) = replica.begin_snapshot(to, base);
+                let descriptor = replica.descriptor();
+                let mut spans = engine_spans(&descriptor.spans(), &versions, &metadata_keys(descriptor));
                 if injected!(inner.config.faults, snapshot_without_history) {
                     spans.retain(|span| span.cf != Cf::History);
                 }
@@ -320,10 +336,10 @@ impl RaftLoop {
                     index,
                     term,
                 };
-                let data = encode_snapshot_data(id, replica.descriptor());
+                let data = encode_snapshot_data(id, base, replica.descriptor());
                 let snapshot = eraftpb::Snapshot { data, metadata: Some(metadata) };
                 let shard = replica.shard;
-                tracing::info!(shard, store, index, "started sending a snapshot");
+                tracing::info!(shard, store, index, base, "started sending a snapshot");
                 let mut state = inner.snapshot_queue.state.lock();
                 state.is_sending = true;
                 state.to_send =
@@ -428,7 +444,7 @@ mod tests {
         let bound = Bytes::from_static(&[7, 1, 0]);
         let (left, right) = ([(Bytes::new(), bound.clone())], [(bound, Bytes::new())]);
         let has = |keys: &[(Bytes, Bytes)], cf, stored: &[u8]| {
-            engine_spans(keys, &[])
+            engine_spans(keys, keys, &[])
                 .iter()
                 .any(|span| span.cf == cf && version::in_span(stored, &span.start, &span.end))
         };

@@ -826,12 +826,14 @@ impl RaftLoop {
         }
         self.send(inner);
         // End an open redo marker before logging a split. Recovery would otherwise go back to the
-        // snapshot and find shards that were split off since.
+        // snapshot and find shards that were split off since. If the snapshot may have omitted
+        // ranges, end it before logging any entry ([`crate::snapshot`]).
         let splits =
             |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32 && is_split(&entry.data);
         let mut ended_markers = Vec::new();
         for (shard, _, entries, _) in &ready {
-            if let Some(marker) = self.markers.get(shard).filter(|_| entries.iter().any(splits)) {
+            let ends_marker = |entry: &Entry| splits(entry) || !self.replicas[shard].is_from_full_snapshot;
+            if let Some(marker) = self.markers.get(shard).filter(|_| entries.iter().any(ends_marker)) {
                 flush_engine(&*inner.env.runtime, &inner.engine).await?;
                 self.record.marker_end(*shard, marker.number());
                 ended_markers.push((*shard, marker.number()));
