@@ -338,6 +338,32 @@ fn stale_leader_cannot_recreate_a_removed_replica() {
 }
 
 #[test]
+fn leader_that_was_removed_while_isolated_deletes_its_replica() {
+    for is_added_again in [false, true] {
+        let world = World::new(1, StoreTestingKnobs::default());
+        world.run(async {
+            let old = world.start_all().await;
+            world.isolate(old);
+            let next = world.wait_for_new_leader(old, 3_000).await;
+            write_all(&world, next, "1", 1_000).await;
+            remove_replica_from(&world, next, "a", old).await;
+            if is_added_again {
+                let store = world.store(next).expect("node is running");
+                store.add_learner(FIRST_RANGE, world.ids[old]).await.expect("node is the leader");
+            }
+            world.sleep(100).await;
+            world.network.heal();
+            world.sleep(7_000).await;
+            if is_added_again {
+                assert_converged(&world).await;
+            } else {
+                assert_eq!(ranges(&world, old), []);
+            }
+        });
+    }
+}
+
+#[test]
 fn replica_removal_recovers_from_a_crash_at_each_step() {
     for operation in 0..24 {
         let world = World::new(operation, StoreTestingKnobs::default());

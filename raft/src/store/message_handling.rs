@@ -114,7 +114,7 @@ impl RaftLoop {
             }
             return Ok(());
         };
-        if message.to > replica.id() && !replica.is_leader() {
+        if message.to > replica.id() {
             // The message is for a newer replica on this store, so this one has been removed
             // without being told.
             self.removals.push(shard);
@@ -235,7 +235,8 @@ impl RaftLoop {
         }
         if envelope.merged_into != 0 {
             self.handle_merge_notice(envelope);
-        } else if !replica.is_leader() {
+        } else {
+            // The replica may still believe that it leads. No peer would tell it of a later term.
             self.removals.push(shard);
         }
     }
