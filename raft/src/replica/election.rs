@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_kv::env::NodeId;
 use cairn_kv::{Error, Result, injected};
 use raft::StateRole;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 
 use super::Replica;
 use crate::liveness::{ClockReading, StoreLiveness};
@@ -36,6 +36,9 @@ const SYNCS_PER_ELECTION: u64 = 5;
 
 /// Time without a message from a leader after which a replica asks whether it is still a member.
 const MEMBERSHIP_QUERY_DELAY: Duration = Duration::from_secs(5);
+
+/// Number of ticks between calls of [`Replica::release_followers`].
+const RELEASE_TICKS: u64 = 4;
 
 /// The context that raft-rs puts in vote requests caused by a leadership transfer.
 pub(crate) const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
@@ -93,6 +96,8 @@ pub(super) struct ElectionState {
     /// True if this replica may be the only one that can win: it has seen a candidate with an older
     /// log, or its own leadership transfer failed.
     must_campaign: bool,
+    /// True if this replica has led and has not heard from a later leader.
+    was_last_leader: bool,
     /// The most recent leadership transfer started by this replica.
     transfer: Option<LeadershipTransfer>,
 }
@@ -104,6 +109,7 @@ impl ElectionState {
         // The previous leader either transferred leadership or could be voted against. If the
         // promise to it outlasted this term, the two replicas could wait for each other forever.
         self.following = None;
+        self.was_last_leader = true;
     }
 
     /// Resets the election timers once there is a leader.
@@ -278,6 +284,7 @@ impl Replica {
             return false;
         }
         self.election.last_contact_nanos = now.nanos;
+        self.election.was_last_leader = false;
         self.election.reset_timers();
         if known.is_none() {
             tracing::info!(shard = self.shard, leader = store, term, "follows");
@@ -359,6 +366,12 @@ impl Replica {
         sync_nanos: u64,
         random: impl Fn() -> u64,
     ) -> Result<bool> {
+        if self.election.was_last_leader
+            && !self.raw.raft.promotable()
+            && self.ticks.is_multiple_of(RELEASE_TICKS)
+        {
+            self.release_followers();
+        }
         // A leader that was followed without support is trusted for one support duration after its
         // last message.
         let silent = now.nanos >= self.election.last_contact_nanos + leader_timeout.as_nanos() as u64;
@@ -405,6 +418,16 @@ impl Replica {
             self.campaign()?;
         }
         Ok(false)
+    }
+
+    /// Ends the promises to a former leader that was demoted to a learner during its term. It cannot
+    /// campaign, so the voters would stay bound for as long as its store is up. A pre-vote request
+    /// with an empty log releases them ([`Replica::may_vote_for`]) and wins no vote.
+    fn release_followers(&mut self) {
+        let (msg_type, from, term) = (MessageType::MsgRequestPreVote as i32, self.id, self.raw.raft.term + 1);
+        for &to in self.peers.keys() {
+            self.raw.raft.msgs.push(Message { msg_type, to, from, term, ..Message::default() });
+        }
     }
 
     /// Returns whether to ask the peers if this replica is still a member, after a long time
