@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::{Link, SimRng};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ProposeError, StoreTestingKnobs};
 
 use support::nemesis::run_nemesis;
@@ -137,11 +137,11 @@ fn run_closed_timestamps(seed: u64, faults: StoreTestingKnobs) -> (bool, u32) {
             }
             assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
             let closed_ts = store.hlc().reading();
-            store.close_timestamp(FIRST_RANGE, closed_ts).await.expect("node is the leader");
+            store.close_timestamp(FIRST_SHARD, closed_ts).await.expect("node is the leader");
             world.sleep(SimRng::stream(seed, &format!("pause {i}")).below(30)).await;
             for node in 0..3 {
                 let follower = world.store(node).expect("node is running");
-                if follower.closed_timestamp(FIRST_RANGE).is_some_and(|closed| closed.ts >= closed_ts) {
+                if follower.closed_timestamp(FIRST_SHARD).is_some_and(|closed| closed.ts >= closed_ts) {
                     violated |= read(&*world.machines[node].engine, "k") != Some(i.to_string());
                 } else {
                     not_closed += 1;
@@ -153,11 +153,11 @@ fn run_closed_timestamps(seed: u64, faults: StoreTestingKnobs) -> (bool, u32) {
         // Close twice: an update that still waits for its log entry takes precedence over a newer
         // one.
         for _ in 0..2 {
-            store.close_timestamp(FIRST_RANGE, store.hlc().reading()).await.expect("node is the leader");
+            store.close_timestamp(FIRST_SHARD, store.hlc().reading()).await.expect("node is the leader");
             world.sleep(500).await;
         }
         for node in 0..3 {
-            let closed = world.store(node).expect("node is running").closed_timestamp(FIRST_RANGE);
+            let closed = world.store(node).expect("node is running").closed_timestamp(FIRST_SHARD);
             let since = closed.map_or(u64::MAX, |c| store.hlc().reading().micros() - c.ts.micros());
             assert!(since < 1_200_000, "seed {seed}: node {node}: {closed:?}");
         }
@@ -194,7 +194,7 @@ fn chained_leadership_transfers_do_not_block_elections() {
             world.write(first, "2").await;
             let transfer = |from: usize, to: usize| {
                 let (store, to) = (world.store(from).expect("node is running"), world.ids[to]);
-                world.spawn(from, async move { drop(store.transfer_leadership(FIRST_RANGE, to).await) });
+                world.spawn(from, async move { drop(store.transfer_leadership(FIRST_SHARD, to).await) });
             };
             transfer(first, second);
             let requested_ms = world.now_ms();
@@ -386,16 +386,16 @@ fn leadership_transfer_takes_at_most_100_ms() {
             let to = (old + 1 + seed as usize % 2) % 3;
             let store = world.store(old).expect("node is running");
             // The target must have all committed entries.
-            while store.progress(FIRST_RANGE).await.expect("node is the leader")[to].matched < 3 {
+            while store.progress(FIRST_SHARD).await.expect("node is the leader")[to].matched < 3 {
                 world.sleep(1).await;
             }
-            let refused = store.transfer_leadership(FIRST_RANGE, 9).await;
+            let refused = store.transfer_leadership(FIRST_SHARD, 9).await;
             assert!(matches!(refused, Err(ProposeError::Unavailable(_))), "{refused:?}");
             assert_eq!(world.serving(), [old]);
             let start_ms = world.now_ms();
             let in_flight = world.put(old, "k", "2", 1_000);
             let (transferred, in_flight) =
-                futures_util::join!(store.transfer_leadership(FIRST_RANGE, world.ids[to]), in_flight);
+                futures_util::join!(store.transfer_leadership(FIRST_SHARD, world.ids[to]), in_flight);
             transferred.expect("node is the leader");
             let (next, _) = world.wait_for_leader(1_000).await;
             let gap = world.now_ms() - start_ms;
@@ -427,7 +427,7 @@ fn leases_overlap_after_transfer(seed: u64, faults: StoreTestingKnobs) -> bool {
         world
             .store(old)
             .expect("node is running")
-            .transfer_leadership(FIRST_RANGE, world.ids[to])
+            .transfer_leadership(FIRST_SHARD, world.ids[to])
             .await
             .expect("node is the leader");
         if world.leases_overlap(1_000).await {
@@ -461,7 +461,7 @@ fn leader_resumes_after_failed_transfer() {
             world
                 .store(old)
                 .expect("node is running")
-                .transfer_leadership(FIRST_RANGE, world.ids[to])
+                .transfer_leadership(FIRST_SHARD, world.ids[to])
                 .await
                 .expect("the crash is not detected yet");
             let (next, gap) = world.wait_for_leader(1_500).await;

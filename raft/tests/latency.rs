@@ -17,7 +17,7 @@ use cairn_kv::engine::mem::MemEngine;
 use cairn_kv::engine::rocks::{RocksEngine, RocksOptions};
 use cairn_kv::env::{BoxFuture, Clock, Disk, DiskFile, Env, NoPeers, Rng, Runtime};
 use cairn_kv::{Error, Result};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Store, StoreConfig};
 use parking_lot::Mutex;
 
@@ -219,7 +219,7 @@ fn command(client: u64, i: u64, ts: u64) -> Effects {
 async fn run(name: &str, disk: Arc<dyn Disk>, times: Arc<IoTimes>, clients: u64, commits_per_client: u64) {
     let config = StoreConfig { flush_keys: u64::MAX, ..StoreConfig::default() };
     let store = Store::open(env(disk), Arc::new(MemEngine::new()), config).await.expect("opens");
-    let lease = store.lease(FIRST_RANGE).expect("leads");
+    let lease = store.lease(FIRST_SHARD).expect("leads");
     let before = store.stats();
     times.sync_nanos.store(0, Ordering::Relaxed);
     times.write_nanos.store(0, Ordering::Relaxed);
@@ -230,7 +230,7 @@ async fn run(name: &str, disk: Arc<dyn Disk>, times: Arc<IoTimes>, clients: u64,
             tokio::spawn(async move {
                 for i in 0..commits_per_client {
                     let ts = store.now().await.expect("now").0;
-                    store.propose(FIRST_RANGE, lease, command(client, i, ts)).await.expect("applied");
+                    store.propose(FIRST_SHARD, lease, command(client, i, ts)).await.expect("applied");
                 }
             })
         })
@@ -298,7 +298,7 @@ async fn restart_latency() {
         store
     };
     let store = open("empty").await;
-    let lease = store.lease(FIRST_RANGE).expect("leads");
+    let lease = store.lease(FIRST_SHARD).expect("leads");
     let start = Instant::now();
     let clients: Vec<_> = (0..32)
         .map(|client| {
@@ -306,7 +306,7 @@ async fn restart_latency() {
             tokio::spawn(async move {
                 for i in 0..340 {
                     let ts = store.now().await.expect("now").0;
-                    store.propose(FIRST_RANGE, lease, command(client, i, ts)).await.expect("applied");
+                    store.propose(FIRST_SHARD, lease, command(client, i, ts)).await.expect("applied");
                 }
             })
         })
@@ -340,7 +340,7 @@ async fn latency_during_flushes() {
         let config = StoreConfig { flush_keys, ..StoreConfig::default() };
         let engine = RocksEngine::open(&dir.path().join(name), &RocksOptions::default()).expect("opens");
         let store = Store::open(env(disk), Arc::new(engine), config).await.expect("opens");
-        let lease = store.lease(FIRST_RANGE).expect("leads");
+        let lease = store.lease(FIRST_SHARD).expect("leads");
         let clients: Vec<_> = (0..16)
             .map(|client| {
                 let store = Arc::clone(&store);
@@ -349,7 +349,7 @@ async fn latency_during_flushes() {
                     for i in 0..2500 {
                         let start = Instant::now();
                         let ts = store.now().await.expect("now").0;
-                        store.propose(FIRST_RANGE, lease, command(client, i, ts)).await.expect("applied");
+                        store.propose(FIRST_SHARD, lease, command(client, i, ts)).await.expect("applied");
                         times.push(start.elapsed());
                     }
                     times

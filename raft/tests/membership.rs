@@ -10,7 +10,7 @@ use cairn_kv::env::NodeId;
 use cairn_kv::local_keys;
 use cairn_kv::sim::{Link, Machine, SimRng};
 use cairn_raft::debug::dump_log;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ReplicaProgress, Store, StoreTestingKnobs};
 
 use support::nemesis::{RunStats, run_nemesis};
@@ -49,7 +49,7 @@ async fn fill(world: &World, mut node: usize, keys: u64) {
 
 /// Returns the leader's view of the progress of the replica on store `of`.
 async fn progress_of(store: &Store, of: NodeId) -> Option<ReplicaProgress> {
-    store.progress(FIRST_RANGE).await?.into_iter().find(|p| p.store == of)
+    store.progress(FIRST_SHARD).await?.into_iter().find(|p| p.store == of)
 }
 
 /// Adds replicas on the given stores and makes them the range's voters. Retries for up to
@@ -67,7 +67,7 @@ async fn reconfigure(world: &World, voters: &[NodeId], limit_ms: u64) {
         }
         let Some(&leader) = world.serving().first() else { continue };
         let Some(store) = world.store(leader) else { continue };
-        let descriptor = store.descriptor(FIRST_RANGE).expect("node is the leader");
+        let descriptor = store.descriptor(FIRST_SHARD).expect("node is the leader");
         let stores: Vec<NodeId> = descriptor.replicas.iter().map(|r| r.store).collect();
         // Run the change as a task of the node, so that a crash cancels it.
         let target_voters = voters.to_vec();
@@ -75,12 +75,12 @@ async fn reconfigure(world: &World, voters: &[NodeId], limit_ms: u64) {
         let slot = Arc::clone(&done);
         let step = async move {
             for missing in target_voters.iter().filter(|id| !stores.contains(id)) {
-                if let Err(error) = store.add_learner(FIRST_RANGE, *missing).await {
+                if let Err(error) = store.add_learner(FIRST_SHARD, *missing).await {
                     *slot.lock() = Some(Err(error));
                     return;
                 }
             }
-            let changed = store.change_voters(FIRST_RANGE, &target_voters).await;
+            let changed = store.change_voters(FIRST_SHARD, &target_voters).await;
             *slot.lock() = Some(changed);
         };
         world.spawn(leader, step);
@@ -119,7 +119,7 @@ fn single_store_grows_to_three_while_serving() {
             assert_eq!(first, 0);
             fill(&world, 0, 150).await;
             let store = world.store(0).expect("node is running");
-            assert_eq!(store.progress(FIRST_RANGE).await.map(|p| p.len()), Some(1));
+            assert_eq!(store.progress(FIRST_SHARD).await.map(|p| p.len()), Some(1));
             let growing = reconfigure(&world, &[1, 2, 3], 20_000);
             let watching = async {
                 let mut gaps = 0;
@@ -133,7 +133,7 @@ fn single_store_grows_to_three_while_serving() {
             assert!(gaps < 10, "seed {seed}: the leader was not serving in {gaps} of 400 samples");
             fill(&world, 0, 20).await;
             assert_converged(&world, &[0, 1, 2]).await;
-            let progress = store.progress(FIRST_RANGE).await.expect("node is the leader");
+            let progress = store.progress(FIRST_SHARD).await.expect("node is the leader");
             assert!(
                 progress.iter().all(|p| !p.needs_snapshot && p.matched == progress[0].matched),
                 "{progress:?}"
@@ -189,7 +189,7 @@ fn unreachable_receiver_does_not_block_other_snapshots() {
         world.start_all().await;
         fill(&world, 0, 100).await;
         let store = world.store(0).expect("node is running");
-        store.add_learner(FIRST_RANGE, 2).await.expect("node is the leader");
+        store.add_learner(FIRST_SHARD, 2).await.expect("node is the leader");
         while store.stats().snapshot_bytes_sent == 0 {
             world.sleep(1).await;
         }
@@ -238,10 +238,10 @@ fn long_isolated_follower_catches_up_by_snapshot() {
             fill(&world, leader, 20).await;
             let off = (leader + 1) % 3;
             let store = world.store(leader).expect("node is running");
-            store.close_timestamp(FIRST_RANGE, store.hlc().reading()).await.expect("node is the leader");
+            store.close_timestamp(FIRST_SHARD, store.hlc().reading()).await.expect("node is the leader");
             world.sleep(300).await;
             let follower = world.store(off).expect("node is running");
-            let before = follower.closed_timestamp(FIRST_RANGE).expect("the follower has a closed timestamp");
+            let before = follower.closed_timestamp(FIRST_SHARD).expect("the follower has a closed timestamp");
             world.isolate(off);
             fill(&world, leader, 300).await;
             let progress = progress_of(&store, world.ids[off]).await.expect("node is the leader");
@@ -259,7 +259,7 @@ fn long_isolated_follower_catches_up_by_snapshot() {
                 // Ask the current leader. The rejoining follower does not disrupt it.
                 let Some(&leader) = world.serving().first() else { continue };
                 let shard_progress =
-                    world.store(leader).expect("node is running").progress(FIRST_RANGE).await;
+                    world.store(leader).expect("node is running").progress(FIRST_SHARD).await;
                 let progress = shard_progress.into_iter().flatten().find(|p| p.store == world.ids[off]);
                 if progress.is_some_and(|p| !p.needs_snapshot && p.matched > 300) {
                     break;
@@ -267,10 +267,10 @@ fn long_isolated_follower_catches_up_by_snapshot() {
                 assert!(world.now_ms() - start_ms < 5_000, "seed {seed}: {progress:?}");
             }
             assert!(
-                !follower.is_closed_ts_valid(FIRST_RANGE, before),
+                !follower.is_closed_ts_valid(FIRST_SHARD, before),
                 "seed {seed}: a reader could have seen half of it"
             );
-            assert_eq!(follower.closed_timestamp(FIRST_RANGE), None, "seed {seed}");
+            assert_eq!(follower.closed_timestamp(FIRST_SHARD), None, "seed {seed}");
             assert_converged(&world, &[0, 1, 2]).await;
             // The follower's staged SST files are removed by the next flush.
             let rejoined = world.store(off).expect("node is running");
@@ -383,7 +383,7 @@ fn describe_snapshot_state(machine: &Machine) -> String {
         _ => "an ended marker",
     };
     let mut state = Vec::new();
-    let key = local_keys::shard_state(FIRST_RANGE);
+    let key = local_keys::shard_state(FIRST_SHARD);
     let is_flushed = machine.engine.get_flushed(Cf::Local, &key, &mut state).expect("readable");
     let engine = if is_flushed { "the snapshot's state" } else { "nothing" };
     format!("{staged} tables staged, {marker} in the log, {engine} in the engine")
@@ -512,10 +512,10 @@ fn single_store_starts_background_tasks_with_its_first_peer() {
         // Shrink back to one voter.
         reconfigure(&world, &[1], 10_000).await;
         let store = world.store(0).expect("node is running");
-        store.remove_replica(FIRST_RANGE, 2).await.expect("the replica is a learner");
+        store.remove_replica(FIRST_SHARD, 2).await.expect("the replica is a learner");
         world.sleep(1_000).await;
         assert_eq!(content(&world.machines[1].engine), Vec::new());
-        assert!(world.store(1).is_some_and(|store| store.descriptor(FIRST_RANGE).is_none()));
+        assert!(world.store(1).is_some_and(|store| store.descriptor(FIRST_SHARD).is_none()));
         fill(&world, 0, 10).await;
         // After a restart the range is served again, and the removed replica does not reappear.
         for node in 0..2 {

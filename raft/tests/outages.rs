@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::sim::{Link, SimRng};
-use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{RangeId, StoreTestingKnobs};
+use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{ShardId, StoreTestingKnobs};
 
 use support::world::World;
 use support::{lease_for, put};
@@ -84,7 +84,7 @@ struct Outage {
 }
 
 /// Returns the node other than `victim` that serves the shard, if any.
-fn find_leaseholder(world: &World, shard_id: RangeId, victim: Option<usize>) -> Option<usize> {
+fn find_leaseholder(world: &World, shard_id: ShardId, victim: Option<usize>) -> Option<usize> {
     (0..NODES).filter(|node| Some(*node) != victim).find(|node| {
         let Some(store) = world.store(*node) else { return false };
         store.lease(shard_id).is_some_and(|lease| store.can_serve(shard_id, lease, store.hlc().reading()))
@@ -241,7 +241,7 @@ fn voter_campaigns_soon_after_support_for_dead_leader_expires() {
             world.crash(leader);
             let dead = world.ids[leader];
             let others = || (0..NODES).filter_map(|node| world.store(node));
-            while others().all(|store| store.leaseholder_hint(FIRST_RANGE) == Some(dead)) {
+            while others().all(|store| store.leaseholder_hint(FIRST_SHARD) == Some(dead)) {
                 waited += u64::from(others().any(|store| store.is_unresponsive(dead)));
                 world.sleep(1).await;
             }
@@ -334,7 +334,7 @@ fn closed_store_does_not_block_failover() {
             // store.
             let store = world.store(next).expect("node is running");
             store
-                .transfer_leadership(FIRST_RANGE, world.ids[leader])
+                .transfer_leadership(FIRST_SHARD, world.ids[leader])
                 .await
                 .expect("the target has caught up");
             world.wait_for_leader(450).await;
@@ -364,7 +364,7 @@ fn leader_keeps_its_lease_when_stores_are_merely_slow() {
             world.run(async {
                 let leader = world.start_all().await;
                 world.sleep(1_000).await;
-                let lease = || world.store(leader).expect("node is running").lease(FIRST_RANGE);
+                let lease = || world.store(leader).expect("node is running").lease(FIRST_SHARD);
                 let before = lease();
                 for _ in 0..20 {
                     for (node, stalls) in world.stalls.iter().enumerate() {

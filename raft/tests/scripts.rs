@@ -15,7 +15,7 @@ use cairn_kv::sim::Stopped;
 use cairn_kv::thresholds;
 use cairn_raft::command::{decode_descriptor, decode_shard_state};
 use cairn_raft::debug::{check_log, dump_log};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Store, StoreConfig, StoreTestingKnobs};
 
 use support::{Machine, OpenStore, put, read};
@@ -54,15 +54,15 @@ impl Runner {
         Ok(self.store.as_ref().ok_or("the store is not open")?)
     }
 
-    /// Formats the first range's applied state in the engine, both current and flushed.
+    /// Formats the first shard's applied state in the engine, both current and flushed.
     fn engine_state(&self) -> Output {
-        let key = local_keys::shard_state(FIRST_RANGE);
+        let key = local_keys::shard_state(FIRST_SHARD);
         let mut value = Vec::new();
         let show = |found: bool, value: &[u8]| {
             if !found {
                 return Ok("nothing".to_string());
             }
-            let s = decode_shard_state(FIRST_RANGE, value)?;
+            let s = decode_shard_state(FIRST_SHARD, value)?;
             Ok::<_, Box<dyn Error>>(format!(
                 "entry {} (lease {}.{})",
                 s.index, s.lease_sequence, s.lease_index
@@ -98,7 +98,7 @@ impl goldenscript::Runner for Runner {
                 self.store = Self::run_or_crash(machine, crash, open)?;
                 match &self.store {
                     Some(store) => {
-                        let lease = store.lease(FIRST_RANGE).map_or(0, |l| l.sequence);
+                        let lease = store.lease(FIRST_SHARD).map_or(0, |l| l.sequence);
                         writeln!(out, "open under lease {lease}, {}", self.engine_state()?)?;
                     }
                     None => writeln!(out, "crashed")?,

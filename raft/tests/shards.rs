@@ -13,7 +13,7 @@ use std::time::Duration;
 use cairn_kv::engine::Engine;
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::{Link, SimRng};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ProposeError, Ranges, SplitReason, Store, StoreTestingKnobs};
 
 use support::nemesis::run_nemesis;
@@ -65,14 +65,14 @@ fn split_does_not_interrupt_service() {
         world.run(async {
             let leader = world.start_all().await;
             write_all(&world, leader, "1", 1_000).await;
-            let lease = world.store(leader).expect("node is running").lease(FIRST_RANGE);
+            let lease = world.store(leader).expect("node is running").lease(FIRST_SHARD);
             for at in SPLITS {
                 assert!(world.split(leader, &[at]).await, "seed {seed}: {at}");
                 assert_eq!(world.serving(), [leader], "seed {seed}: {at}");
                 // Writes are as fast as before, because no election is needed.
                 write_all(&world, leader, at, 20).await;
             }
-            assert_eq!(world.store(leader).expect("node is running").lease(FIRST_RANGE), lease);
+            assert_eq!(world.store(leader).expect("node is running").lease(FIRST_SHARD), lease);
             assert_converged(&world).await;
             assert_eq!(ranges(&world, leader).len(), SPLITS.len() + 1);
             assert_eq!(world.serving(), [leader], "seed {seed}: an idle leader keeps its leases");
@@ -125,7 +125,7 @@ fn lease_of_many_ranges_moves_within_100_ms() {
             world
                 .store(old)
                 .expect("node is running")
-                .transfer_leadership(FIRST_RANGE, world.ids[to])
+                .transfer_leadership(FIRST_SHARD, world.ids[to])
                 .await
                 .expect("node is the leader");
             let next = world.wait_for_new_leader(old, 1_000).await;
@@ -229,7 +229,7 @@ fn a_store_votes_in_a_shard_that_it_lacks() {
             world.network.heal();
             if seed % 4 != 0 {
                 let store = world.store(lagging).expect("node is running");
-                while store.ranges().find(b"k").is_some_and(|range| range.range == FIRST_RANGE) {
+                while store.ranges().find(b"k").is_some_and(|range| range.range == FIRST_SHARD) {
                     world.sleep(1).await;
                 }
                 drop(store);
@@ -349,7 +349,7 @@ fn leader_that_was_removed_while_isolated_deletes_its_replica() {
             remove_replica_from(&world, next, "a", old).await;
             if is_added_again {
                 let store = world.store(next).expect("node is running");
-                store.add_learner(FIRST_RANGE, world.ids[old]).await.expect("node is the leader");
+                store.add_learner(FIRST_SHARD, world.ids[old]).await.expect("node is the leader");
             }
             world.sleep(100).await;
             world.network.heal();
@@ -373,17 +373,17 @@ fn replica_removal_recovers_from_a_crash_at_each_step() {
             write_all(&world, leader, "1", 1_000).await;
             let store = world.store(leader).expect("node is running");
             let voters = [world.ids[leader], world.ids[third]];
-            store.change_voters(FIRST_RANGE, &voters).await.expect("node is the leader");
+            store.change_voters(FIRST_SHARD, &voters).await.expect("node is the leader");
             world.sleep(100).await;
             world.machines[lagging].env.crash_after_operations(operation as u32 / 2);
-            store.remove_replica(FIRST_RANGE, world.ids[lagging]).await.expect("node is the leader");
+            store.remove_replica(FIRST_SHARD, world.ids[lagging]).await.expect("node is the leader");
             world.sleep(100).await;
             world.clear_faults();
             world.crash(lagging);
             world.start(lagging).await;
             world.sleep(6_000).await;
             assert_eq!(ranges(&world, lagging), [], "operation {operation}");
-            store.add_learner(FIRST_RANGE, world.ids[lagging]).await.expect("node is the leader");
+            store.add_learner(FIRST_SHARD, world.ids[lagging]).await.expect("node is the leader");
             assert_converged(&world).await;
         });
     }
@@ -420,7 +420,7 @@ fn other_shards_progress_while_a_removal_waits_for_a_flush() {
     });
 }
 
-/// Fills 40 log segments with writes to the first range. Asserts that the reachable nodes keep
+/// Fills 40 log segments with writes to the first shard. Asserts that the reachable nodes keep
 /// little more than the 16 segments retained for followers.
 async fn assert_log_is_bounded(world: &World, leader: usize, other: usize) {
     let (seed, value) = (world.outside.seed, "x".repeat(12_000));
@@ -539,7 +539,7 @@ fn snapshot_of_a_shard_with_no_applied_entries() {
             }
             let store = world.store(leader).expect("node is running");
             store.flush().await.expect("flushes");
-            let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+            let lease = store.lease(FIRST_SHARD).expect("node is the leader");
             store
                 .split_into_new_shard(&"k".into(), SplitReason::Manual, lease)
                 .await
@@ -732,12 +732,12 @@ fn shards_are_led_by_different_stores() {
             assert!(world.split(leader, &SPLITS[..1]).await);
             write_all(&world, leader, "1", 1_000).await;
             let store = world.store(leader).expect("node is running");
-            let before = store.lease(FIRST_RANGE).expect("node is the leader");
+            let before = store.lease(FIRST_SHARD).expect("node is the leader");
             assert!(world.split_new_shard(leader, &["k"]).await, "seed {seed}");
             let served =
                 [world.wait_for_leaseholder("a", 1_000).await, world.wait_for_leaseholder("l", 1_000).await];
             assert_eq!(served, [leader, leader], "seed {seed}");
-            let after = store.lease(FIRST_RANGE).expect("node is the leader");
+            let after = store.lease(FIRST_SHARD).expect("node is the leader");
             assert!(after.sequence > before.sequence && after.start > before.start, "seed {seed}");
             assert!(world.split(leader, &SPLITS[3..]).await, "seed {seed}");
             write_all(&world, leader, "2", 1_000).await;
@@ -756,14 +756,14 @@ fn shards_are_led_by_different_stores() {
                 let result = world.put(node, key, "3", 100).await;
                 assert!(matches!(result, Some(Ok(()))), "seed {seed}: {key}: {result:?}");
             }
-            assert_eq!(store.lease(FIRST_RANGE), Some(after), "seed {seed}: the first shard keeps its lease");
+            assert_eq!(store.lease(FIRST_SHARD), Some(after), "seed {seed}: the first shard keeps its lease");
             // The first shard is also unaffected when the other shard's leaseholder dies.
             world.crash(to);
             world.sleep(50).await;
             let next = world.wait_for_leaseholder("l", 3_000).await;
             let result = world.put(next, "q", "4", 1_000).await;
             assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
-            assert_eq!(store.lease(FIRST_RANGE), Some(after), "seed {seed}");
+            assert_eq!(store.lease(FIRST_SHARD), Some(after), "seed {seed}");
             world.start(to).await;
             assert_converged(&world).await;
         });
@@ -829,7 +829,7 @@ fn a_store_that_lacks_a_shard_leads_another() {
             world.sleep(500).await;
             assert_eq!(ranges(&world, without_replica).len(), 1, "seed {seed}");
             store
-                .transfer_leadership(FIRST_RANGE, world.ids[without_replica])
+                .transfer_leadership(FIRST_SHARD, world.ids[without_replica])
                 .await
                 .expect("node is the leader");
             assert_eq!(world.wait_for_leaseholder("a", 1_000).await, without_replica, "seed {seed}");
@@ -892,7 +892,7 @@ fn range_ids_are_not_reused_after_a_restart() {
         let now = world.wait_for_leader(1_000).await.0;
         if now != leader {
             let store = world.store(now).expect("node is running");
-            store.transfer_leadership(FIRST_RANGE, world.ids[leader]).await.expect("node is the leader");
+            store.transfer_leadership(FIRST_SHARD, world.ids[leader]).await.expect("node is the leader");
             world.wait_for_new_leader(now, 1_000).await;
         }
         assert!(world.split(leader, &["p"]).await);
@@ -965,7 +965,7 @@ fn shard_merge_survives_a_failure_at_each_step() {
             write_at_leaseholders(&world, "3").await;
             assert_converged(&world).await;
             assert!((1..3).all(|node| range_shards(&world, node) == range_shards(&world, 0)), "seed {seed}");
-            merged += u32::from(range_shards(&world, 0) == [FIRST_RANGE; 3]);
+            merged += u32::from(range_shards(&world, 0) == [FIRST_SHARD; 3]);
         });
     }
     assert!((10..110).contains(&merged), "{merged} of 120 merges took effect");
@@ -979,12 +979,12 @@ fn command_may_touch_exactly_the_keys_of_its_shard() {
         let leader = world.start_all().await;
         assert!(world.split(leader, &["p"]).await && world.split_new_shard(leader, &["k"]).await);
         let store = world.store(leader).expect("node is running");
-        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        let lease = store.lease(FIRST_SHARD).expect("node is the leader");
         for (other, is_owned) in [("z", true), ("l", false)] {
             let ts = store.now().await.expect("node is running");
             let mut command = write("a", ts, other);
             command.writes.extend(write(other, ts, other).writes);
-            assert_eq!(store.propose(FIRST_RANGE, lease, command).await.is_ok(), is_owned);
+            assert_eq!(store.propose(FIRST_SHARD, lease, command).await.is_ok(), is_owned);
             assert_eq!(read(&**store.engine(), other).is_some(), is_owned);
             assert_eq!(read(&**store.engine(), "a").as_deref(), Some("z"));
         }
@@ -1067,7 +1067,7 @@ fn merge_does_not_interrupt_service() {
             assert!(world.split(leader, &SPLITS).await);
             write_all(&world, leader, "1", 1_000).await;
             let store = world.store(leader).expect("node is running");
-            let lease = store.lease(FIRST_RANGE);
+            let lease = store.lease(FIRST_SHARD);
             for at in ["k", "t", "b", "p", "f"] {
                 assert!(world.merge(leader, at).await, "seed {seed}: {at}");
                 assert!(
@@ -1075,7 +1075,7 @@ fn merge_does_not_interrupt_service() {
                 );
                 write_all(&world, leader, at, 20).await;
             }
-            assert_eq!((store.lease(FIRST_RANGE), world.serving()), (lease, vec![leader]), "seed {seed}");
+            assert_eq!((store.lease(FIRST_SHARD), world.serving()), (lease, vec![leader]), "seed {seed}");
             assert_converged(&world).await;
             assert_eq!(store.ranges().iter().len(), 1);
             // Ranges of different shards cannot be merged.
@@ -1234,7 +1234,7 @@ fn merged_replica_is_kept_while_the_target_lags() {
             if removes_target {
                 remove_replica_from(&world, leader, "f", lagging).await;
                 world.sleep(7_000).await;
-                assert_eq!(range_shards(&world, lagging), [FIRST_RANGE]);
+                assert_eq!(range_shards(&world, lagging), [FIRST_SHARD]);
             } else {
                 world.network.heal();
                 assert_converged(&world).await;
@@ -1294,7 +1294,7 @@ fn manual_split_is_not_merged_automatically() {
         world.sleep(500).await;
         let boundary = |key: &[u8]| store.ranges().find(key).expect("range exists").split_reason();
         assert_eq!((boundary(b"f"), boundary(b"p")), (SplitReason::Manual, SplitReason::Size));
-        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        let lease = store.lease(FIRST_SHARD).expect("node is the leader");
         assert!(store.auto_merge(&f, lease).await.is_err());
         store.auto_merge(&p, lease).await.expect("the split is not manual");
         assert!(store.set_split_reason(&f, SplitReason::Dropped).await.expect("node is the leader"));
@@ -1362,7 +1362,7 @@ fn descriptor_change_is_visible_when_acknowledged() {
         assert_eq!(seen.iter().count(), 1, "merged");
 
         world.sleep(500).await;
-        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        let lease = store.lease(FIRST_SHARD).expect("node is the leader");
         let (result, seen) =
             observe_at_wakeup(&store, store.split_into_new_shard(&at, SplitReason::Manual, lease)).await;
         result.expect("node is the leader");
@@ -1370,13 +1370,13 @@ fn descriptor_change_is_visible_when_acknowledged() {
 
         world.sleep(500).await;
         let (shard_id, lease) = lease_for(&store, "k").expect("node leads both shards");
-        store.merge_shards(shard_id, lease, FIRST_RANGE).await.expect("node leads both shards");
+        store.merge_shards(shard_id, lease, FIRST_SHARD).await.expect("node leads both shards");
         assert_eq!(store.ranges().shard_ids().len(), 1, "shard merge");
 
         world.sleep(500).await;
-        let before = store.descriptor(FIRST_RANGE).expect("range exists").members();
+        let before = store.descriptor(FIRST_SHARD).expect("range exists").members();
         let voters = [world.ids[leader], world.ids[(leader + 1) % 3]];
-        let (result, seen) = observe_at_wakeup(&store, store.change_voters(FIRST_RANGE, &voters)).await;
+        let (result, seen) = observe_at_wakeup(&store, store.change_voters(FIRST_SHARD, &voters)).await;
         result.expect("node is the leader");
         assert!(seen.get(shard_id).expect("range exists").members() != before, "other voters");
     });
@@ -1471,8 +1471,8 @@ fn closed_timestamp_advances_without_visiting_idle_ranges() {
             let mut closed_ts = cairn_kv::Timestamp::ZERO;
             for _ in 0..seconds {
                 closed_ts = store.hlc().reading();
-                store.close_timestamp(FIRST_RANGE, closed_ts).await.expect("node is the leader");
-                store.progress(FIRST_RANGE).await.expect("node leads all ranges");
+                store.close_timestamp(FIRST_SHARD, closed_ts).await.expect("node is the leader");
+                store.progress(FIRST_SHARD).await.expect("node leads all ranges");
                 world.sleep(1_000).await;
             }
             closed_ts
@@ -1513,7 +1513,7 @@ fn replicas_have_all_writes_below_the_closed_timestamp() {
                     assert!(matches!(result, Some(Ok(()))), "seed {seed}: {result:?}");
                     written.insert(key, (store.hlc().reading(), value));
                 }
-                store.close_timestamp(FIRST_RANGE, store.hlc().reading()).await.expect("node is the leader");
+                store.close_timestamp(FIRST_SHARD, store.hlc().reading()).await.expect("node is the leader");
                 world.sleep(1 + rng.below(10)).await;
                 for (key, (at, value)) in &written {
                     let has = read(&*world.machines[slow].engine, key).as_ref() == Some(value);
@@ -1525,7 +1525,7 @@ fn replicas_have_all_writes_below_the_closed_timestamp() {
             // The second update resends whatever the follower missed.
             let closed_ts = store.hlc().reading();
             for _ in 0..2 {
-                store.close_timestamp(FIRST_RANGE, closed_ts).await.expect("node is the leader");
+                store.close_timestamp(FIRST_SHARD, closed_ts).await.expect("node is the leader");
                 world.sleep(100).await;
             }
             assert!(KEYS.iter().all(|key| is_closed(&world, slow, key, closed_ts)), "seed {seed}");

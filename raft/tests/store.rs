@@ -12,7 +12,7 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength};
 use cairn_kv::sim::{self, Stopped};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ProposeError, Store, StoreConfig, StoreError, StoreTestingKnobs};
 use futures_util::future::{join_all, join4};
 use prost::Message as _;
@@ -280,13 +280,13 @@ fn crash_while_adding_the_first_peer_keeps_all_ranges() {
             put(&store, "z", "1").await.ok()?;
             is_acknowledged.set(machine.env.executor.is_powered());
             // Store 2 does not exist. All that matters is that this store expects a peer.
-            store.add_learner(FIRST_RANGE, 2).await.ok()
+            store.add_learner(FIRST_SHARD, 2).await.ok()
         });
         machine.env.crash();
         machine.env.block_on(async {
             let store = machine.open().await;
             let mut changes = store.lease_changes();
-            while store.lease(FIRST_RANGE).is_none() {
+            while store.lease(FIRST_SHARD).is_none() {
                 assert!(changes.changed().await, "the store must be elected in all ranges");
             }
             if is_acknowledged.get() {
@@ -371,15 +371,15 @@ fn failed_sync_stops_the_store_permanently() {
             .env
             .disk
             .set_faults(sim::DiskFaults { sync_error_after: Some(0), ..sim::DiskFaults::default() });
-        let lease = store.lease(FIRST_RANGE).expect("leads");
+        let lease = store.lease(FIRST_SHARD).expect("leads");
         let ts = store.now().await.expect("a timestamp");
         let (first, second) = futures_util::join!(put(&store, "k", "2"), put(&store, "k", "3"));
         assert!(matches!(first, Err(ProposeError::Ambiguous(_))), "{first:?}");
         assert!(second.is_err());
         // The disk works again, but the store stays failed.
-        let later = store.propose(FIRST_RANGE, lease, write("k", ts, "4")).await;
+        let later = store.propose(FIRST_SHARD, lease, write("k", ts, "4")).await;
         assert!(matches!(later, Err(ProposeError::Unavailable(_))), "{later:?}");
-        assert_eq!(store.lease(FIRST_RANGE), None);
+        assert_eq!(store.lease(FIRST_SHARD), None);
         assert!(store.failure().is_some_and(|reason| reason.contains("sync failed")));
         assert!(store.failed().await.contains("sync failed"));
     });
@@ -556,7 +556,7 @@ fn small_commands_with_large_effects_trigger_a_flush() {
     let config = StoreConfig { flush_memtable_bytes: 4 << 20, ..StoreConfig::default() };
     machine.env.block_on(async {
         let store = machine.open_with(config).await.expect("opens");
-        let lease = store.lease(FIRST_RANGE).expect("leads");
+        let lease = store.lease(FIRST_SHARD).expect("leads");
         let txn_id = [7; 16];
         let value = Bytes::from("x".repeat(1 << 20));
         for i in 0..6 {
@@ -565,7 +565,7 @@ fn small_commands_with_large_effects_trigger_a_flush() {
             let key = mvcc::lock_key(format!("k{i}").as_bytes(), Strength::Intent, &txn_id);
             let locks = vec![RawWrite { key, value: Some(intent.encode_to_vec().into()) }];
             let effects = Effects { format: EFFECTS_FORMAT, locks, ..Effects::default() };
-            store.propose(FIRST_RANGE, lease, effects).await.expect("applied");
+            store.propose(FIRST_SHARD, lease, effects).await.expect("applied");
         }
         store.flush().await.expect("flushed");
         let before = store.stats();
@@ -579,7 +579,7 @@ fn small_commands_with_large_effects_trigger_a_flush() {
         };
         for resolves in [vec![span(0..3)], vec![span(3..6)]] {
             let effects = Effects { format: EFFECTS_FORMAT, resolves, ..Effects::default() };
-            store.propose(FIRST_RANGE, lease, effects).await.expect("applied");
+            store.propose(FIRST_SHARD, lease, effects).await.expect("applied");
         }
         machine.env.env().runtime.sleep(Duration::from_secs(1)).await;
         let after = store.stats();
@@ -613,18 +613,18 @@ fn replay_leads_to_the_same_state() {
         for round in 0..4 {
             machine.env.block_on(async {
                 let store = machine.open().await;
-                let lease = store.lease(FIRST_RANGE).expect("leads");
+                let lease = store.lease(FIRST_SHARD).expect("leads");
                 for i in 0..30u64 {
                     let ts = Timestamp(1_000_000 + round * 1000 + i);
                     let effects = write(&format!("k{}", i % 5), ts, &format!("{round} {i}"));
-                    store.propose(FIRST_RANGE, lease, effects).await.expect("applied");
+                    store.propose(FIRST_SHARD, lease, effects).await.expect("applied");
                     if i == 11 {
                         store.flush().await.expect("flushed");
                     }
                 }
                 if !crashes {
                     store.close().await.expect("closed");
-                    let rejected = store.propose(FIRST_RANGE, lease, write("k", Timestamp(1), "x")).await;
+                    let rejected = store.propose(FIRST_SHARD, lease, write("k", Timestamp(1), "x")).await;
                     assert!(matches!(rejected, Err(ProposeError::Unavailable(_))));
                 }
             });
@@ -736,15 +736,15 @@ fn a_command_above_the_limit_is_refused() {
     let machine = Machine::new(13);
     machine.env.block_on(async {
         let store = machine.open().await;
-        let lease = store.lease(FIRST_RANGE).expect("leads");
+        let lease = store.lease(FIRST_SHARD).expect("leads");
         let huge = write("k", store.now().await.expect("now"), &"x".repeat(5 << 20));
-        let rejected = store.propose(FIRST_RANGE, lease, huge).await;
+        let rejected = store.propose(FIRST_SHARD, lease, huge).await;
         assert!(matches!(rejected, Err(ProposeError::TooLarge { .. })), "{rejected:?}");
         // A command just below the limit succeeds, even though segments are far smaller.
         let large = write("k", store.now().await.expect("now"), &"x".repeat(4_000_000));
-        store.propose(FIRST_RANGE, lease, large).await.expect("applied");
+        store.propose(FIRST_SHARD, lease, large).await.expect("applied");
         let stale = cairn_raft::Lease { sequence: lease.sequence + 1, ..lease };
-        let rejected = store.propose(FIRST_RANGE, stale, write("k", Timestamp(1), "x")).await;
+        let rejected = store.propose(FIRST_SHARD, stale, write("k", Timestamp(1), "x")).await;
         assert!(matches!(rejected, Err(ProposeError::Unavailable(_))), "{rejected:?}");
     });
     machine.env.crash();
@@ -764,7 +764,7 @@ fn store_with_a_log_per_range_opens_only_if_it_has_one_range() {
         machine.env.block_on(async {
             let store = machine.open().await;
             put(&store, "a", "1").await.expect("applied");
-            let mut old = (*store.descriptor(FIRST_RANGE).expect("exists")).clone();
+            let mut old = (*store.descriptor(FIRST_SHARD).expect("exists")).clone();
             (old.ranges, old.legacy_end) = (Vec::new(), end.into());
             let mut batch = cairn_kv::engine::WriteBatch::default();
             batch.put(cairn_kv::engine::Cf::Local, key, old.encode_to_vec());

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::env::BoxFuture;
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{RangeId, SplitReason, Store};
+use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{ShardId, SplitReason, Store};
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -206,10 +206,10 @@ pub struct Db {
     /// The shard that contains the first range. Often it is the only one.
     pub(crate) first_shard: Arc<Shard>,
     /// The remaining shards, by id.
-    pub(crate) other_shards: RwLock<BTreeMap<RangeId, Arc<Shard>>>,
+    pub(crate) other_shards: RwLock<BTreeMap<ShardId, Arc<Shard>>>,
     /// The local leaseholders of `other_shards`. Kept separately so that iteration does not visit
     /// shards that were merged away.
-    pub(crate) other_leaseholders: RwLock<BTreeMap<RangeId, Arc<Leaseholder>>>,
+    pub(crate) other_leaseholders: RwLock<BTreeMap<ShardId, Arc<Leaseholder>>>,
     /// Whether there are several shards. Set before any request goes to a leaseholder that owns
     /// only part of the key space.
     pub(crate) is_multi_shard: AtomicBool,
@@ -263,7 +263,7 @@ impl Db {
         let remote = Arc::clone(&calls) as Arc<dyn RpcClient>;
         let db = Db::new(store, (remote, inline_tasks), node, LeaseholderHint::FromStore, config).await?;
         calls.serve(Arc::downgrade(&db), inbox);
-        if let Some(lease) = db.store.lease(FIRST_RANGE).filter(|_| db.store.is_alone()) {
+        if let Some(lease) = db.store.lease(FIRST_SHARD).filter(|_| db.store.is_alone()) {
             lifecycle::start_leaseholder(&db, &db.first_shard, lease).await?;
         }
         env.runtime.spawn("shards", Box::pin(lifecycle::track_shards(Arc::downgrade(&db), changes)));
@@ -375,7 +375,7 @@ impl Db {
     /// Returns whether `[start, end)` is within the first shard, on whichever node that is led.
     pub fn is_in_first_shard(&self, start: &[u8], end: &[u8]) -> bool {
         let ranges = self.store().cached_ranges();
-        ranges.covering(start, end).is_some_and(|over| over.iter().all(|range| range.shard == FIRST_RANGE))
+        ranges.covering(start, end).is_some_and(|over| over.iter().all(|range| range.shard == FIRST_SHARD))
     }
 
     /// Returns whether this node is the leaseholder for `key`.
@@ -422,7 +422,7 @@ impl Db {
             }
             _ => {}
         }
-        let shard_id = request.as_ref().map_or(FIRST_RANGE, |request| request.shard_id);
+        let shard_id = request.as_ref().map_or(FIRST_SHARD, |request| request.shard_id);
         let Some(shard) = self.find_shard(shard_id) else {
             return not_leaseholder_response(&self.store, None);
         };
@@ -547,9 +547,9 @@ impl Db {
         Ok(())
     }
 
-    fn split_load_by_shard(&self, load: BulkLoad) -> Result<Vec<(RangeId, BulkLoad)>, TxnError> {
+    fn split_load_by_shard(&self, load: BulkLoad) -> Result<Vec<(ShardId, BulkLoad)>, TxnError> {
         if !self.is_multi_shard() {
-            return Ok(vec![(FIRST_RANGE, load)]);
+            return Ok(vec![(FIRST_SHARD, load)]);
         }
         let (mut shard_id, mut is_single_shard) = (None, true);
         load.for_each(|key, _| {
@@ -560,13 +560,13 @@ impl Db {
         if let Some(shard_id) = shard_id.filter(|_| is_single_shard) {
             return Ok(vec![(shard_id, load)]);
         }
-        let mut by_shard: BTreeMap<RangeId, Vec<u8>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<ShardId, Vec<u8>> = BTreeMap::new();
         load.for_each(|key, value| {
             BulkLoad::pack(by_shard.entry(self.shard_id_of(key)).or_default(), key, value);
             Ok(())
         })?;
         let part =
-            |(shard_id, entries): (RangeId, Vec<u8>)| (shard_id, BulkLoad { ts: 0, entries: entries.into() });
+            |(shard_id, entries): (ShardId, Vec<u8>)| (shard_id, BulkLoad { ts: 0, entries: entries.into() });
         Ok(by_shard.into_iter().map(part).collect())
     }
 
@@ -698,11 +698,11 @@ impl Db {
     fn split_spans_by_shard(
         &self,
         spans: &[(Bytes, Bytes)],
-    ) -> Result<BTreeMap<RangeId, Vec<(Bytes, Bytes)>>, TxnError> {
+    ) -> Result<BTreeMap<ShardId, Vec<(Bytes, Bytes)>>, TxnError> {
         if !self.is_multi_shard() {
-            return Ok(BTreeMap::from([(FIRST_RANGE, spans.to_vec())]));
+            return Ok(BTreeMap::from([(FIRST_SHARD, spans.to_vec())]));
         }
-        let mut by_shard: BTreeMap<RangeId, Vec<(Bytes, Bytes)>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<ShardId, Vec<(Bytes, Bytes)>> = BTreeMap::new();
         for (start, end) in spans {
             let unknown =
                 || TxnError::Unavailable(UnavailableCause::RangeCacheIncomplete { node: self.node });
@@ -807,13 +807,13 @@ impl Db {
     pub async fn reachable_locks(
         &self,
         cancel: &CancelToken,
-    ) -> Result<(Vec<LockEntry>, Vec<RangeId>), TxnError> {
+    ) -> Result<(Vec<LockEntry>, Vec<ShardId>), TxnError> {
         let shards = self.shards();
         let responses = join_all(shards.iter().map(|shard| self.lock_table(shard, cancel))).await;
         let (mut tables, mut unreachable) = (Vec::new(), Vec::new());
         for (shard, response) in shards.iter().zip(responses) {
             match response {
-                Err(TxnError::Unavailable(_)) if shard.id != FIRST_RANGE => unreachable.push(shard.id),
+                Err(TxnError::Unavailable(_)) if shard.id != FIRST_SHARD => unreachable.push(shard.id),
                 table => tables.push(table?),
             }
         }
@@ -874,7 +874,7 @@ impl Db {
     }
 
     /// Returns the locks on contended keys for each shard that this node still leads.
-    fn wait_queues(&self) -> Vec<(RangeId, Vec<LockEntry>)> {
+    fn wait_queues(&self) -> Vec<(ShardId, Vec<LockEntry>)> {
         let serving =
             self.local_leaseholders().into_iter().filter(|leaseholder| !leaseholder.has_lost_lease());
         serving.map(|leaseholder| (leaseholder.shard_id, leaseholder.locks.wait_queues())).collect()

@@ -220,7 +220,7 @@ fn request_right_after_an_election_does_not_wait_for_the_dead_node() {
             let killed = cluster.now_ms();
             let follows = |(node, next): &(usize, usize)| {
                 let db = cluster.db(*node).expect("node is running");
-                db.store().leaseholder_hint(cairn_raft::store::FIRST_RANGE) == Some(id(*next))
+                db.store().leaseholder_hint(cairn_raft::store::FIRST_SHARD) == Some(id(*next))
             };
             let node = loop {
                 if let Some((node, _)) = [(one, other), (other, one)].into_iter().find(follows) {
@@ -246,7 +246,7 @@ fn isolated_leaseholder_is_replaced_within_a_second() {
 
 #[test]
 fn incoming_leaseholder_holds_requests_until_it_serves() {
-    use cairn_raft::store::FIRST_RANGE;
+    use cairn_raft::store::FIRST_SHARD;
     use cairn_txn::rpc::Request;
     use prost::Message;
 
@@ -259,12 +259,12 @@ fn incoming_leaseholder_holds_requests_until_it_serves() {
         cluster.crash((leader + 2) % NODES);
         assert!(cluster.transfer_lease(leader, next).await);
         let (db, transferred_ms) = (cluster.db(next).expect("node is running"), cluster.now_ms());
-        while db.store().leaseholder_hint(FIRST_RANGE) != Some(id(next)) {
+        while db.store().leaseholder_hint(FIRST_SHARD) != Some(id(next)) {
             assert!(cluster.now_ms() < transferred_ms + 1_000, "the transfer target was not elected");
             cluster.sleep_ms(1).await;
         }
         assert!(!db.has_lease());
-        let request = Bytes::from(Request { shard_id: FIRST_RANGE, ..Request::default() }.encode_to_vec());
+        let request = Bytes::from(Request { shard_id: FIRST_SHARD, ..Request::default() }.encode_to_vec());
         let serve_request = async move {
             db.serve(request).await;
             db.has_lease()

@@ -12,7 +12,7 @@ use cairn_jepsen::real::fault::RealInjectedBug;
 use cairn_jepsen::real::injector::FaultInjector;
 use cairn_raft::Store;
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_server::cli::{LogLevel, log_to_stderr, run_node};
 use cairn_server::error::{Error, Result};
 use cairn_server::node::{Node, NodeConfig};
@@ -116,7 +116,7 @@ fn run_control_loop(injector: &FaultInjector, store: &OnceLock<Arc<Store>>) {
 
 fn status(store: Option<&Arc<Store>>) -> ProcessStatus {
     let Some(store) = store else { return ProcessStatus { node: 0, has_lease: false, voters: 0 } };
-    let descriptor = store.descriptor(FIRST_RANGE);
+    let descriptor = store.descriptor(FIRST_SHARD);
     let voters = descriptor.map_or(0, |descriptor| {
         descriptor.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count()
     });

@@ -92,7 +92,7 @@ pub struct ProcessStatus {
     pub node: NodeId,
     /// Whether the node holds the lease of any shard.
     pub has_lease: bool,
-    /// Number of voters of the first range known to the node; 0 if it has no descriptor.
+    /// Number of voters of the first shard known to the node; 0 if it has no descriptor.
     pub voters: usize,
 }
 

@@ -59,7 +59,7 @@ pub const FIRST_STORE: NodeId = 1;
 
 /// The shard that a cluster starts with. It initially has all keys, and keeps the lowest ones when
 /// it splits.
-pub const FIRST_RANGE: ShardId = 1;
+pub const FIRST_SHARD: ShardId = 1;
 
 /// Polling interval while waiting for a clock or a replica to catch up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -31,7 +31,7 @@ use crate::liveness::{ClockReading, StoreLiveness};
 use crate::replica::membership::next_replica;
 use crate::replica::{MergedShardLog, Replica};
 use crate::store::{
-    BootstrapConfig, FIRST_RANGE, Ranges, StoreConfig, StoreError, StoreInner, StoreTestingKnobs,
+    BootstrapConfig, FIRST_SHARD, Ranges, StoreConfig, StoreError, StoreInner, StoreTestingKnobs,
 };
 use crate::wal::record::RecordWriter;
 use crate::wal::segment::Identity;
@@ -285,8 +285,8 @@ async fn write_first_state(
 ) -> Result<()> {
     let descriptor = ShardDescriptor {
         format: LOCAL_FORMAT,
-        shard: FIRST_RANGE,
-        ranges: vec![Range { id: FIRST_RANGE, ..Range::default() }],
+        shard: FIRST_SHARD,
+        ranges: vec![Range { id: FIRST_SHARD, ..Range::default() }],
         generation: 1,
         replicas: (stores.iter())
             .map(|&store| ReplicaDescriptor { replica: store, store, role: ReplicaRole::Voter as i32 })
@@ -299,7 +299,7 @@ async fn write_first_state(
     batch.put(Cf::Local, local_keys::ident(), encode_identity(identity));
     if !stores.is_empty() {
         batch.put(Cf::Local, local_keys::shard_descriptor(&descriptor.start), descriptor.encode_to_vec());
-        batch.put(Cf::Local, local_keys::shard_state(FIRST_RANGE), state.encode_to_vec());
+        batch.put(Cf::Local, local_keys::shard_state(FIRST_SHARD), state.encode_to_vec());
     }
     engine.write(&batch)?;
     flush_engine(&*env.runtime, engine).await

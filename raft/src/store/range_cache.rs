@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cairn_kv::env::NodeId;
 
 use crate::command::RangeDescriptor;
-use crate::store::{FIRST_RANGE, Ranges, ShardId};
+use crate::store::{FIRST_SHARD, Ranges, ShardId};
 
 pub(crate) struct RangeCache {
     /// Covers the whole key space. A partly superseded descriptor is clipped to its remaining keys.
@@ -27,8 +27,8 @@ pub(crate) struct RangeCache {
 impl Default for RangeCache {
     fn default() -> RangeCache {
         let all = Arc::new(RangeDescriptor {
-            range: FIRST_RANGE,
-            shard: FIRST_RANGE,
+            range: FIRST_SHARD,
+            shard: FIRST_SHARD,
             ..RangeDescriptor::default()
         });
         RangeCache { ranges: Arc::new(Ranges::new([all].iter())), leases: BTreeMap::new() }
@@ -105,7 +105,7 @@ mod tests {
     fn newest_descriptor_wins_in_any_order() {
         for seed in 0..200 {
             let rng = SimRng::stream(seed, "known");
-            let first = RangeDescriptor { range: FIRST_RANGE, generation: 1, ..RangeDescriptor::default() };
+            let first = RangeDescriptor { range: FIRST_SHARD, generation: 1, ..RangeDescriptor::default() };
             let (mut now, mut history) = (vec![first.clone()], vec![first]);
             for range in 2..30 {
                 let key = Bytes::from(vec![rng.below(12) as u8]);

@@ -14,7 +14,7 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, VersionWrite};
 use cairn_kv::engine::{Cf, Engine, MemEngine};
 pub use cairn_kv::sim::Machine;
 use cairn_kv::{Timestamp, mvcc};
-use cairn_raft::{Applied, Lease, ProposeError, RangeId, Store, StoreConfig, StoreError};
+use cairn_raft::{Applied, Lease, ProposeError, ShardId, Store, StoreConfig, StoreError};
 
 /// Opens the store of a simulated machine.
 pub(crate) trait OpenStore {
@@ -59,7 +59,7 @@ pub fn write(key: &str, ts: Timestamp, value: &str) -> Effects {
 }
 
 /// Returns the shard that contains `key` and its lease, if this store holds that lease.
-pub fn lease_for(store: &Store, key: &str) -> Option<(RangeId, Lease)> {
+pub fn lease_for(store: &Store, key: &str) -> Option<(ShardId, Lease)> {
     let shard_id = store.ranges().find(key.as_bytes())?.shard;
     Some((shard_id, store.lease(shard_id)?))
 }

@@ -15,7 +15,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::env::{Clock, NodeId, Runtime};
 use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::store::{FIRST_RANGE, RangeId};
+use cairn_raft::store::{FIRST_SHARD, ShardId};
 use parking_lot::Mutex;
 
 use super::world::{MAX_CLOCK_SKEW_MICROS, World};
@@ -51,7 +51,7 @@ pub struct RunStats {
 }
 
 /// Runs clients and a nemesis for 12 s of simulated time. If `change_replicas` is set, also changes
-/// the first range's replicas. Returns a description of the violation if a check fails.
+/// the first shard's replicas. Returns a description of the violation if a check fails.
 pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, String> {
     let seed = world.outside.seed;
     let nodes = world.ids.len();
@@ -61,9 +61,9 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
     let (merges, shard_merges) = (Cell::new(0), Cell::new(0));
     // For each key, the shard and lease sequence of the last read, and the highest timestamp
     // served.
-    let served = RefCell::new(BTreeMap::<&str, (RangeId, u64, Timestamp)>::new());
+    let served = RefCell::new(BTreeMap::<&str, (ShardId, u64, Timestamp)>::new());
     // The keys that each lease covers, by shard and lease sequence.
-    let keys_by_lease = RefCell::new(BTreeMap::<(RangeId, u64), Vec<&str>>::new());
+    let keys_by_lease = RefCell::new(BTreeMap::<(ShardId, u64), Vec<&str>>::new());
     let outcome: Result<(), String> = world.run(async {
         for node in 0..nodes {
             world.start(node).await;
@@ -117,7 +117,7 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                     // If there are other replicas, read as far in the future as another node's
                     // clock may be ahead.
                     let ahead = *ahead.get_or_insert_with(|| rng.below(MAX_CLOCK_SKEW_MICROS));
-                    let is_single_replica = store.descriptor(FIRST_RANGE).is_none_or(|d| d.replicas.len() == 1);
+                    let is_single_replica = store.descriptor(FIRST_SHARD).is_none_or(|d| d.replicas.len() == 1);
                     let at = match is_single_replica {
                         true => store.hlc().last(),
                         // Otherwise the clock soon runs so far ahead that stores drop messages, and
@@ -187,7 +187,7 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                             let to = *rng.choose(&world.ids);
                             let range = match lease_for(&store, KEYS[0]) {
                                 Some((shard_id, _)) if shard_rng.one_in(2) => shard_id,
-                                _ => FIRST_RANGE,
+                                _ => FIRST_SHARD,
                             };
                             let transfer = async move {
                                 // Fails if this store is not the leader, which is fine.
@@ -238,7 +238,7 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                 world.sleep(rng.between(20, 500)).await;
                 let Some(&node) = world.serving().first() else { continue };
                 let store = world.store(node).expect("node is the leaseholder");
-                let Some(descriptor) = store.descriptor(FIRST_RANGE) else { continue };
+                let Some(descriptor) = store.descriptor(FIRST_SHARD) else { continue };
                 let members: Vec<NodeId> = descriptor.replicas.iter().map(|r| r.store).collect();
                 let done = Rc::new(Cell::new(false));
                 let outcome = Arc::new(Mutex::new(None));
@@ -252,11 +252,11 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                 let to = others.first().map(|_| *rng.choose(&others));
                 let change = async move {
                     let changed = match (kind, to) {
-                        (0 | 1, Some(to)) => store.add_learner(FIRST_RANGE, to).await,
-                        (2, _) => store.remove_replica(FIRST_RANGE, learner).await,
-                        _ => store.change_voters(FIRST_RANGE, &voters).await,
+                        (0 | 1, Some(to)) => store.add_learner(FIRST_SHARD, to).await,
+                        (2, _) => store.remove_replica(FIRST_SHARD, learner).await,
+                        _ => store.change_voters(FIRST_SHARD, &voters).await,
                     };
-                    if let Some(progress) = store.progress(FIRST_RANGE).await {
+                    if let Some(progress) = store.progress(FIRST_SHARD).await {
                         *slot.lock() = Some((changed.is_ok(), progress.iter().any(|p| p.needs_snapshot)));
                     } else {
                         *slot.lock() = Some((changed.is_ok(), false));
@@ -322,7 +322,7 @@ pub fn run_nemesis(world: &World, change_replicas: bool) -> Result<RunStats, Str
                 let key = *rng.choose(&KEYS);
                 let leads = |node| Some((node, lease_for(&*world.store(node)?, key)?.0));
                 let Some((node, shard_id)) = (0..nodes).find_map(leads) else { continue };
-                if shard_id == FIRST_RANGE || rng.one_in(4) {
+                if shard_id == FIRST_SHARD || rng.one_in(4) {
                     world.split_new_shard(node, &[key]).await;
                     continue;
                 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_kv::env::{Clock, NodeId, Runtime};
 use cairn_kv::sim::{Env, Link, Machine, SimNetwork};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{BootstrapConfig, ProposeError, ReplicaProgress, Store, StoreConfig, StoreTestingKnobs};
 
 use super::stall::Stalls;
@@ -28,7 +28,7 @@ pub struct World {
     pub outside: Env,
     /// Node IDs, by node index.
     pub ids: Vec<NodeId>,
-    /// The voters of the first range with which each node is bootstrapped.
+    /// The voters of the first shard with which each node is bootstrapped.
     initial_voters: Vec<Vec<NodeId>>,
     pub machines: Vec<Machine>,
     pub stalls: Vec<Stalls>,
@@ -161,13 +161,13 @@ impl World {
         self.outside.clock.monotonic_nanos() / 1_000_000
     }
 
-    /// Returns the nodes that may serve a read in the first range at their current clock reading.
+    /// Returns the nodes that may serve a read in the first shard at their current clock reading.
     pub fn serving(&self) -> Vec<usize> {
         let stores = self.stores.borrow();
         let serves = |node: &usize| {
             stores[*node].as_ref().is_some_and(|store| {
-                let lease = store.lease(FIRST_RANGE);
-                lease.is_some_and(|l| store.can_serve(FIRST_RANGE, l, store.hlc().reading()))
+                let lease = store.lease(FIRST_SHARD);
+                lease.is_some_and(|l| store.can_serve(FIRST_SHARD, l, store.hlc().reading()))
             })
         };
         (0..self.ids.len()).filter(serves).collect()
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// Waits until a node serves the first range. Returns the node and the elapsed milliseconds.
+    /// Waits until a node serves the first shard. Returns the node and the elapsed milliseconds.
     /// Panics after `limit_ms`.
     pub async fn wait_for_leader(&self, limit_ms: u64) -> (usize, u64) {
         let start_ms = self.now_ms();
@@ -393,13 +393,13 @@ impl World {
         false
     }
 
-    /// Returns the progress of the first range's replicas as seen by `node`. Returns `None` if the
+    /// Returns the progress of the first shard's replicas as seen by `node`. Returns `None` if the
     /// node is not the leader, has crashed or does not respond.
     pub async fn progress(&self, node: usize) -> Option<Vec<ReplicaProgress>> {
         let store = self.store(node)?;
         let outcome = Arc::new(parking_lot::Mutex::new(None));
         let slot = Arc::clone(&outcome);
-        self.spawn(node, async move { *slot.lock() = Some(store.progress(FIRST_RANGE).await) });
+        self.spawn(node, async move { *slot.lock() = Some(store.progress(FIRST_SHARD).await) });
         for _ in 0..1_000 {
             if let Some(progress) = outcome.lock().take() {
                 return progress;

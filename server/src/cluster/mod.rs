@@ -32,7 +32,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use cairn_kv::env::NodeId;
-use cairn_raft::{RangeId, Store};
+use cairn_raft::{ShardId, Store};
 use cairn_sql::session::SqlMetrics;
 use cairn_txn::Db;
 use parking_lot::Mutex;
@@ -46,8 +46,8 @@ use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 use message::{Peer, ShardWeight};
 use node_file::NodeFile;
 
-/// The first range, which holds the catalog. Every node has a replica of it.
-pub const SYSTEM_RANGE: RangeId = cairn_raft::store::FIRST_RANGE;
+/// The first shard, which holds the catalog. Every node has a replica of it.
+pub const SYSTEM_SHARD: ShardId = cairn_raft::store::FIRST_SHARD;
 
 /// Id of the node that bootstraps a cluster.
 pub const FIRST_NODE: NodeId = cairn_raft::store::FIRST_STORE;
@@ -71,7 +71,7 @@ pub struct NodeState {
     /// Whether the node transfers leases and splits shards to balance load.
     pub lease_rebalancing: bool,
     /// Load of each shard whose lease this node holds, in log entries per second.
-    pub loads: Mutex<BTreeMap<RangeId, u64>>,
+    pub loads: Mutex<BTreeMap<ShardId, u64>>,
     /// Latest known weight of each shard.
     pub weights: Mutex<Vec<ShardWeight>>,
     /// Starts the next round of [`allocator::reconciler`] immediately.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::{RangeId, ReplicaProgress};
+use cairn_raft::{ReplicaProgress, ShardId};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -173,7 +173,7 @@ pub fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
     }
 }
 
-fn replicas_of(shard_id: RangeId, progress: &[ReplicaProgress]) -> Vec<ReplicaStatus> {
+fn replicas_of(shard_id: ShardId, progress: &[ReplicaProgress]) -> Vec<ReplicaStatus> {
     let last = progress.iter().map(|replica| replica.matched).max().unwrap_or(0);
     let status = |replica: &ReplicaProgress| ReplicaStatus {
         node: replica.store,

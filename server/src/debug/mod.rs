@@ -15,7 +15,7 @@ use bytes::Bytes;
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
 use cairn_kv::{Timestamp, local_keys, mvcc, version};
 use cairn_raft::wal::reader::{self, ReplicaInfo};
-use cairn_raft::{RangeId, StoreError, debug as log_debug};
+use cairn_raft::{ShardId, StoreError, debug as log_debug};
 use cairn_sql_planner::check::check_tables;
 use cairn_sql_system::cairn_internal::objects::StoreObjects;
 use cairn_sql_types::{Datum, TextContext, Type, TypeKind, text_of};
@@ -215,7 +215,7 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
 /// of the other's replica. A mismatch between them may then be replication lag.
 fn may_lag(
     engine: &dyn Engine,
-    replicas: &BTreeMap<RangeId, ReplicaInfo>,
+    replicas: &BTreeMap<ShardId, ReplicaInfo>,
     keys: [&[u8]; 2],
 ) -> cairn_kv::Result<bool> {
     let [one, other] =

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, VersionWrite};
 use cairn_kv::engine::{RocksEngine, RocksOptions};
 use cairn_kv::env::{Env, NoPeers};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Store, StoreConfig};
 use cairn_server::env::disk::DirectoryDisk;
 use cairn_server::env::{SystemClock, SystemRng, TokioRuntime};
@@ -30,7 +30,7 @@ pub fn write(path: &Path, keys: &[&str], clean: bool) {
             transport: Arc::new(NoPeers),
         };
         let store = Store::open(env, Arc::new(engine), StoreConfig::default()).await.unwrap();
-        let lease = store.lease(FIRST_RANGE).unwrap();
+        let lease = store.lease(FIRST_SHARD).unwrap();
         for round in 0..2 {
             for key in keys {
                 let ts = store.now().await.unwrap().0;
@@ -43,7 +43,7 @@ pub fn write(path: &Path, keys: &[&str], clean: bool) {
                     supersedes: None,
                 };
                 let effects = Effects { format: EFFECTS_FORMAT, writes: vec![write], ..Effects::default() };
-                store.propose(FIRST_RANGE, lease, effects).await.unwrap();
+                store.propose(FIRST_SHARD, lease, effects).await.unwrap();
             }
         }
         if clean {

@@ -12,7 +12,7 @@ use std::{env, fs};
 use bytes::Bytes;
 use cairn_raft::Store;
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_server::cli::demo::Demo;
 use cairn_sql_catalog::FIRST_USER_OID;
 use cairn_sql_catalog::rowenc::key::index_prefix;
@@ -72,7 +72,7 @@ async fn start_sharded_cluster() -> Demo {
     let stores: Vec<Arc<Store>> = demo.nodes().iter().map(|node| Arc::clone(node.store().unwrap())).collect();
     let first = &stores[0];
     let all_vote = || {
-        let replicas = first.descriptor(FIRST_RANGE).unwrap().replicas.clone();
+        let replicas = first.descriptor(FIRST_SHARD).unwrap().replicas.clone();
         replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count() == 3
     };
     wait_until(async || all_vote()).await;
@@ -89,11 +89,11 @@ async fn start_sharded_cluster() -> Demo {
         to.lease(shard_id)
     };
     wait_until(async || {
-        transfer_lease(0, FIRST_RANGE).await.is_some() && first.split(&key(1_000_000)).await.is_ok()
+        transfer_lease(0, FIRST_SHARD).await.is_some() && first.split(&key(1_000_000)).await.is_ok()
     })
     .await;
     for (number, split_key) in SHARD_START_OFFSETS.into_iter().map(key).enumerate().rev() {
-        wait_until(async || match transfer_lease(0, FIRST_RANGE).await {
+        wait_until(async || match transfer_lease(0, FIRST_SHARD).await {
             Some(lease) => {
                 first.split_into_new_shard(&split_key, cairn_raft::SplitReason::Manual, lease).await.is_ok()
             }

@@ -4,7 +4,7 @@
 use crate::cluster::{Cluster, NODES, delayed, id};
 use crate::nodes::{Client, config, with_node, with_nodes};
 use crate::sink::TextSink;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_sql::session::SqlNode;
 use cairn_sql::{Result, SqlState};
 use tokio::sync::oneshot;
@@ -62,7 +62,7 @@ fn table_without_primary_key_loads_from_remote_gateway() {
 
 pub async fn move_lease(cluster: &Cluster, to: usize) {
     let db = cluster.db(cluster.wait_for_leader(1_000).await).expect("leaseholder is running");
-    db.relocate_lease(FIRST_RANGE, id(to), &Default::default()).await.expect("moves");
+    db.relocate_lease(FIRST_SHARD, id(to), &Default::default()).await.expect("moves");
     assert_eq!(cluster.wait_for_leader(1_000).await, to);
 }
 

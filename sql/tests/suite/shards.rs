@@ -13,7 +13,7 @@ use std::time::Duration;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::env::{Clock, Rng, Runtime};
 use cairn_kv::sim::Link;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
 use cairn_txn::{DbConfig, TestingKnobs};
@@ -37,7 +37,7 @@ async fn start_with_table_shard(cluster: &Cluster) -> [usize; NODES] {
     client.sql("CREATE TABLE t (id int PRIMARY KEY, width int, v int)").await;
     client.sql(&format!("INSERT INTO t SELECT g, 3, 0 FROM generate_series(1, {ROWS}) g")).await;
     client.sql("ALTER TABLE t SPLIT AT VALUES (0) WITH NEW SHARD").await;
-    let shard_id = db.store().ranges().shard_ids().iter().copied().find(|shard_id| *shard_id != FIRST_RANGE);
+    let shard_id = db.store().ranges().shard_ids().iter().copied().find(|shard_id| *shard_id != FIRST_SHARD);
     db.relocate_lease(shard_id.expect("a second shard exists"), id(nodes[1]), &Default::default())
         .await
         .expect("lease transfer succeeds");
@@ -85,7 +85,7 @@ fn sessions_share_catalog_reload_after_lease_transfer() {
         let mut clients: Vec<Client> = (2..102).map(|number| Client::new(&node, number)).collect();
         clients[0].sql("CREATE TABLE u (id int PRIMARY KEY)").await;
         let db = cluster.db(catalog_node).expect("node is running");
-        db.relocate_lease(FIRST_RANGE, id(table_node), &Default::default()).await.expect("moves");
+        db.relocate_lease(FIRST_SHARD, id(table_node), &Default::default()).await.expect("moves");
         cluster.sleep_ms(200).await;
         assert_eq!(cluster.wait_for_leader(1_000).await, table_node);
         let slow_link = Link { delay_nanos: (10_000_000, 10_000_000), ..Link::default() };
@@ -126,7 +126,7 @@ fn vacuum_and_analyze_survive_lease_transfer() {
             let transfer_lease = async {
                 cluster.sleep_ms(20).await;
                 let db = cluster.db(catalog_node).expect("node is running");
-                db.relocate_lease(FIRST_RANGE, id(table_node), &Default::default()).await.expect("moves");
+                db.relocate_lease(FIRST_SHARD, id(table_node), &Default::default()).await.expect("moves");
                 holder.sql("ROLLBACK").await;
             };
             futures_util::join!(maintainer.sql(sql), transfer_lease);
@@ -901,7 +901,7 @@ fn dropped_data_is_removed_while_another_shard_is_vacuumed() {
         assert!(is_stored());
         let db = cluster.db(catalog_node).expect("node is running");
         let ranges = db.store().ranges();
-        let shard = ranges.iter().find(|range| range.shard != FIRST_RANGE).expect("a second shard");
+        let shard = ranges.iter().find(|range| range.shard != FIRST_SHARD).expect("a second shard");
         let spans = [(shard.start.clone(), shard.end.clone())];
         for _ in 0..40 {
             client.sql("UPDATE t SET v = v + 1").await;

@@ -61,8 +61,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::RangeId;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::ShardId;
+use cairn_raft::store::FIRST_SHARD;
 use futures_util::future::try_join_all;
 
 use super::deadlock::with_deadlock_detection;
@@ -83,14 +83,14 @@ use crate::{Db, Isolation, LockStrength, Txn, TxnError};
 const UNKNOWN: CatalogVersion = CatalogVersion { lease: u64::MAX, count: u64::MAX };
 
 /// The whole key space, as spans with the id of the shard that owns each.
-pub(crate) type ShardSpans = Vec<(RangeId, Bytes, Bytes)>;
+pub(crate) type ShardSpans = Vec<(ShardId, Bytes, Bytes)>;
 
 /// Catalog versions of other shards, and the first shard's version that covers them. All only
 /// increase.
 #[derive(Default)]
 pub(crate) struct CoveredVersions {
     first_shard: CatalogVersion,
-    other_shards: BTreeMap<RangeId, CatalogVersion>,
+    other_shards: BTreeMap<ShardId, CatalogVersion>,
 }
 
 /// Weak object locks that will be taken at the shard of the next row lock.
@@ -114,7 +114,7 @@ impl Db {
     /// Fetches the current catalog version, waiting for catalog commits in flight. The result
     /// covers all versions seen from other shards so far.
     pub async fn fetch_catalog_version(&self) -> Result<CatalogVersion, TxnError> {
-        let reported: Vec<(RangeId, CatalogVersion)> = self
+        let reported: Vec<(ShardId, CatalogVersion)> = self
             .other_shards
             .read()
             .values()
@@ -133,8 +133,8 @@ impl Db {
     /// Returns the version that a shard must report for a plan built under the first shard's
     /// version `planned` to be current.
     #[inline]
-    pub(crate) fn expected_version_at(&self, shard_id: RangeId, planned: CatalogVersion) -> CatalogVersion {
-        if shard_id == FIRST_RANGE {
+    pub(crate) fn expected_version_at(&self, shard_id: ShardId, planned: CatalogVersion) -> CatalogVersion {
+        if shard_id == FIRST_SHARD {
             return planned;
         }
         let covered = self.covered_versions.lock();
@@ -148,8 +148,8 @@ impl Db {
 
     /// The inverse of [`Db::expected_version_at`]: returns a version of the first shard that covers
     /// the version `reported` by a shard.
-    fn covering_version(&self, shard_id: RangeId, reported: CatalogVersion) -> CatalogVersion {
-        if shard_id == FIRST_RANGE {
+    fn covering_version(&self, shard_id: ShardId, reported: CatalogVersion) -> CatalogVersion {
+        if shard_id == FIRST_SHARD {
             return reported;
         }
         let covered = self.covered_versions.lock();
@@ -173,7 +173,7 @@ impl Db {
     /// Returns the shard boundaries according to the range cache.
     fn shard_spans(&self) -> Result<ShardSpans, TxnError> {
         if !self.is_multi_shard() {
-            return Ok(vec![(FIRST_RANGE, Bytes::new(), Bytes::new())]);
+            return Ok(vec![(FIRST_SHARD, Bytes::new(), Bytes::new())]);
         }
         split_by_shard(&self.store().cached_ranges(), &Bytes::new(), &Bytes::new())
             .ok_or_else(leaseholder_changed)
@@ -273,7 +273,7 @@ impl Txn {
 
     /// Chooses the shard for a weak lock. If the transaction already holds a lock on the object, it
     /// uses the same shard; elsewhere it might queue behind a request that is waiting for it.
-    pub(crate) fn shard_for_weak_lock(&self, key: &[u8], hash: KeyHash) -> RangeId {
+    pub(crate) fn shard_for_weak_lock(&self, key: &[u8], hash: KeyHash) -> ShardId {
         let holder = self.participants.find_first(|state| state.locks.find(key, hash).is_some());
         holder.unwrap_or(self.participants.current()).shard_id
     }
@@ -294,7 +294,7 @@ impl Txn {
             }
             shard_ids.extend(self.strong_lock_shards.iter().flatten().map(|(shard_id, ..)| *shard_id));
         } else if strength == LockStrength::ShareUpdateExclusive {
-            shard_ids.insert(FIRST_RANGE);
+            shard_ids.insert(FIRST_SHARD);
         } else {
             shard_ids.insert(self.shard_for_weak_lock(key, hash));
         }
@@ -399,7 +399,7 @@ impl CatalogNotification {
         let (db, cancel) = (ctx.db, &ctx.options.cancel);
         let responses = self.spans.iter().map(|(shard_id, start, end)| async move {
             // The first shard counts the commit when it prepares it.
-            let increments_version = self.writes_catalog && *shard_id != FIRST_RANGE;
+            let increments_version = self.writes_catalog && *shard_id != FIRST_SHARD;
             let request = NotifyCatalogRequest {
                 span: Span { start: start.clone(), end: end.clone() },
                 increments_version,

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -46,7 +46,7 @@ const VICTIM_DELAY: Duration = Duration::from_millis(40);
 type SessionId = (NodeId, u64);
 
 /// The locks of each shard, including at least those on contended keys.
-type LockTables = BTreeMap<RangeId, Vec<LockEntry>>;
+type LockTables = BTreeMap<ShardId, Vec<LockEntry>>;
 
 /// A cycle of lock requests. Each waits for the session of the next, and the last waits for the
 /// first.

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::{self, Row};
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use smallvec::smallvec;
 
@@ -56,9 +56,9 @@ pub struct Intents {
     /// Inclusive ranges of rolled-back sequence numbers.
     pub ignored: Vec<(SeqNum, SeqNum)>,
     /// The shard that owns the anchor key.
-    pub(crate) anchor_shard: RangeId,
+    pub(crate) anchor_shard: ShardId,
     /// For each shard, the first and last key that may have an intent.
-    pub(crate) bounds: BTreeMap<RangeId, (Bytes, Bytes)>,
+    pub(crate) bounds: BTreeMap<ShardId, (Bytes, Bytes)>,
 }
 
 impl Intents {
@@ -296,7 +296,7 @@ impl Txn {
     }
 
     /// Returns whether the transaction may have intents in the given shard.
-    pub(crate) fn has_intents_at(&self, shard_id: RangeId) -> bool {
+    pub(crate) fn has_intents_at(&self, shard_id: ShardId) -> bool {
         self.intents.as_ref().is_some_and(|intents| intents.bounds.contains_key(&shard_id))
     }
 

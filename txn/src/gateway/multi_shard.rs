@@ -44,7 +44,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::{RangeId, Ranges};
+use cairn_raft::{Ranges, ShardId};
 use futures_util::future::join_all;
 
 use super::participant::{Participant, RequestContext};
@@ -56,7 +56,7 @@ use crate::{Isolation, Scan, Txn, TxnError};
 impl Txn {
     /// Returns the shard of the current participant.
     #[inline]
-    pub(crate) fn current_shard(&self) -> RangeId {
+    pub(crate) fn current_shard(&self) -> ShardId {
         self.participants.current().shard_id
     }
 
@@ -79,7 +79,7 @@ impl Txn {
 
     /// Like [`Txn::route_to_shard`], but also invalidates the snapshot if the shard has since
     /// gained keys from a shard whose clock may have been ahead.
-    pub(crate) fn route_for_access(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
+    pub(crate) fn route_for_access(&mut self, shard_id: ShardId) -> Result<(), TxnError> {
         self.route_to_shard(shard_id)?;
         let may_miss =
             !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
@@ -96,7 +96,7 @@ impl Txn {
     }
 
     /// Makes the given shard the current participant.
-    pub(crate) fn route_to_shard(&mut self, shard_id: RangeId) -> Result<(), TxnError> {
+    pub(crate) fn route_to_shard(&mut self, shard_id: ShardId) -> Result<(), TxnError> {
         if shard_id == self.current_shard() {
             return Ok(());
         }
@@ -142,7 +142,7 @@ impl Txn {
     }
 
     /// Returns the longest prefix of `keys` that belongs to the given shard.
-    pub(crate) fn prefix_in_shard<'k>(&self, keys: &'k [Bytes], shard_id: RangeId) -> &'k [Bytes] {
+    pub(crate) fn prefix_in_shard<'k>(&self, keys: &'k [Bytes], shard_id: ShardId) -> &'k [Bytes] {
         if !self.db.is_multi_shard() {
             return keys;
         }
@@ -167,7 +167,7 @@ impl Txn {
     }
 
     /// Advances the snapshot, in one step, until it is valid at the participants for `shard_ids`.
-    pub(crate) async fn validate_snapshot_at(&mut self, shard_ids: &[RangeId]) -> Result<(), TxnError> {
+    pub(crate) async fn validate_snapshot_at(&mut self, shard_ids: &[ShardId]) -> Result<(), TxnError> {
         let mut sources: Vec<TimestampSource> = Vec::new();
         for state in self.participants.iter() {
             if !state.is_snapshot_valid && shard_ids.contains(&state.shard_id) {
@@ -302,10 +302,10 @@ async fn refresh_all<const N: usize>(
 }
 
 /// A shard to ask for a timestamp, and the spans that it must own.
-type TimestampSource = (RangeId, Vec<(Bytes, Bytes)>);
+type TimestampSource = (ShardId, Vec<(Bytes, Bytes)>);
 
 /// Pairs shards with their spans. Both must come from the same version of the range cache, or the
 /// keys of a shard that was just merged away would be in no request.
-fn with_spans(known: &Ranges, shard_ids: impl IntoIterator<Item = RangeId>) -> Vec<TimestampSource> {
+fn with_spans(known: &Ranges, shard_ids: impl IntoIterator<Item = ShardId>) -> Vec<TimestampSource> {
     shard_ids.into_iter().map(|shard_id| (shard_id, known.shard_spans(shard_id))).collect()
 }

@@ -32,7 +32,7 @@ use std::time::Duration;
 use cairn_kv::engine::Engine;
 use cairn_kv::mvcc::TombstoneCache;
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::{Lease, RangeId, Store};
+use cairn_raft::{Lease, ShardId, Store};
 use parking_lot::Mutex;
 
 use self::catalog_version::CatalogCommitCounter;
@@ -90,7 +90,7 @@ pub struct Leaseholder {
     inline_tasks: InlineSpawner,
     /// Injected bugs.
     pub faults: TestingKnobs,
-    pub(crate) shard_id: RangeId,
+    pub(crate) shard_id: ShardId,
     /// The lease under which all this state is valid.
     pub(crate) lease: Lease,
     /// The shard's keys, or `None` if it owns the whole key space.
@@ -106,7 +106,7 @@ pub struct Leaseholder {
     range_move_lock: tokio::sync::Mutex<()>,
     /// A shard on other nodes that this one is to be merged into, and the monotonic time of the
     /// last such request.
-    pub(crate) merge_target: Mutex<Option<(RangeId, u64)>>,
+    pub(crate) merge_target: Mutex<Option<(ShardId, u64)>>,
     /// Used to reach the leaseholders of other shards.
     pub(crate) db: Weak<Db>,
     /// Canceled when the lease ends.
@@ -138,7 +138,7 @@ pub struct OwnWrites<'a> {
 
 impl Leaseholder {
     /// Creates the state for a shard under `lease`.
-    pub fn new(db: &Arc<Db>, shard_id: RangeId, lease: Lease) -> Leaseholder {
+    pub fn new(db: &Arc<Db>, shard_id: ShardId, lease: Lease) -> Leaseholder {
         let (store, config) = (Arc::clone(db.store()), &db.config);
         let ranges = store.ranges();
         let keys = ShardKeys::of(&ranges, shard_id, &config.object_keys_start);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{ProvisionalValue, SeqNum, block};
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 
 use super::message::{
     ListedLock, LockList, ObjectLock, OwnIntentView, Reads, Span, WaitQueues, WireCheckedSpan, WireIsolation,
@@ -99,8 +99,8 @@ impl From<Vec<LockEntry>> for LockList {
     }
 }
 
-impl From<Vec<(RangeId, Vec<LockEntry>)>> for WaitQueues {
-    fn from(tables: Vec<(RangeId, Vec<LockEntry>)>) -> WaitQueues {
+impl From<Vec<(ShardId, Vec<LockEntry>)>> for WaitQueues {
+    fn from(tables: Vec<(ShardId, Vec<LockEntry>)>) -> WaitQueues {
         let (mut queues, mut room) = (WaitQueues::default(), MAX_LISTED_BYTES);
         for (shard_id, table) in tables {
             let table = LockList::from(table);

@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 
 use crate::db::Target;
 use crate::leaseholder::Leaseholder;
@@ -104,7 +104,7 @@ impl Db {
     }
 
     /// Returns the shard that starts at `at`, if any.
-    fn shard_starting_at(&self, at: &Bytes) -> Option<RangeId> {
+    fn shard_starting_at(&self, at: &Bytes) -> Option<ShardId> {
         let ranges = self.store().cached_ranges();
         ranges.find(at).filter(|range| range.start == *at && range.starts_shard()).map(|range| range.range)
     }
@@ -149,7 +149,7 @@ impl Db {
     }
 
     /// Calls [`Leaseholder::merge_into`] at the leaseholder of `source`.
-    async fn request_merge(&self, source: RangeId, target: RangeId) -> Result<(), TxnError> {
+    async fn request_merge(&self, source: ShardId, target: ShardId) -> Result<(), TxnError> {
         match self.shard(source).target() {
             Target::Local(leaseholder) => leaseholder.merge_into(target).await,
             Target::Remote(link) => link
@@ -188,7 +188,7 @@ impl Db {
     /// Transfers a shard's lease to node `to`, which must have a voting replica.
     pub async fn relocate_lease(
         &self,
-        shard_id: RangeId,
+        shard_id: ShardId,
         to: NodeId,
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
@@ -219,7 +219,7 @@ impl Db {
     /// A transfer can abort transactions of this node's gateway, even resumable ones if they are
     /// scanning or hold many locks. It therefore waits for local transactions that hold locks for
     /// long, and for any transaction with intents.
-    pub async fn should_keep_lease(&self, shard_id: RangeId) -> bool {
+    pub async fn should_keep_lease(&self, shard_id: ShardId) -> bool {
         let Some(leaseholder) = self.shard(shard_id).leaseholder() else { return false };
         leaseholder.has_long_held_locks(LONG_LOCK_DURATION, Some(self.node)).await
     }
@@ -227,7 +227,7 @@ impl Db {
     /// For a shard led by this node, returns the shard that it will be merged into once both have
     /// their replicas on the same nodes. Returns the shard itself while it is the destination of
     /// such a merge.
-    pub fn pending_merge_target(&self, shard_id: RangeId) -> Option<RangeId> {
+    pub fn pending_merge_target(&self, shard_id: ShardId) -> Option<ShardId> {
         let (merge_target, requested_at) = (*self.find_shard(shard_id)?.leaseholder()?.merge_target.lock())?;
         let is_current =
             self.store().env().clock.monotonic_nanos() < requested_at + RETRY_TIMEOUT.as_nanos() as u64;
@@ -236,7 +236,7 @@ impl Db {
     }
 
     /// Fails unless the shard has a leaseholder that serves requests.
-    async fn check_serving(&self, shard_id: RangeId) -> Result<(), TxnError> {
+    async fn check_serving(&self, shard_id: ShardId) -> Result<(), TxnError> {
         self.shard(shard_id)
             .get_timestamp(self.node, Vec::new(), None, &CancelToken::default())
             .await
@@ -274,14 +274,14 @@ impl Leaseholder {
     /// 3. Merge.
     ///
     /// If `target` is this shard, only keeps its replicas in place for such a merge.
-    pub(crate) async fn merge_into(&self, target: RangeId) -> Result<(), TxnError> {
+    pub(crate) async fn merge_into(&self, target: ShardId) -> Result<(), TxnError> {
         let lease = self.lease()?;
         if target == self.shard_id {
             self.pin_for_merge();
             return Ok(());
         }
         let known = self.store.cached_ranges();
-        let members = |shard_id: RangeId| known.get(shard_id).map(|range| range.members());
+        let members = |shard_id: ShardId| known.get(shard_id).map(|range| range.members());
         if members(self.shard_id) != members(target) {
             self.request_colocation(target).await?;
             return Err(TxnError::Unavailable(UnavailableCause::ReplicasNotColocated {
@@ -298,7 +298,7 @@ impl Leaseholder {
 
     /// Asks the replica allocator, for a limited time, to keep this shard on the same nodes as the
     /// given one ([`Db::pending_merge_target`]).
-    pub(crate) async fn request_colocation(&self, shard_id: RangeId) -> Result<(), TxnError> {
+    pub(crate) async fn request_colocation(&self, shard_id: ShardId) -> Result<(), TxnError> {
         *self.merge_target.lock() = Some((shard_id, self.store.env().clock.monotonic_nanos()));
         // Pin the destination as well. Otherwise the arriving replicas would make the allocator
         // move it to other nodes, and this shard would chase it forever.
@@ -318,7 +318,7 @@ impl Leaseholder {
     fn pin_for_merge(&self) {
         let now = self.store.env().clock.monotonic_nanos();
         let mut merge_target = self.merge_target.lock();
-        let pending: Option<(RangeId, u64)> = *merge_target;
+        let pending: Option<(ShardId, u64)> = *merge_target;
         if pending.is_none_or(|(other, requested_at)| {
             other == self.shard_id || now >= requested_at + RETRY_TIMEOUT.as_nanos() as u64
         }) {

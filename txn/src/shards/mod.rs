@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{RangeId, Ranges};
+use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{Ranges, ShardId};
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
@@ -47,7 +47,7 @@ const LEASE_STARTUP_WAIT: Duration = Duration::from_millis(200);
 
 /// A shard and the route to its leaseholder.
 pub(crate) struct Shard {
-    pub(crate) id: RangeId,
+    pub(crate) id: ShardId,
     target: RwLock<Target>,
     /// Notified when `target` changes.
     target_changed: Notify,
@@ -189,9 +189,9 @@ pub(crate) fn split_by_shard(
     ranges: &Ranges,
     start: &Bytes,
     end: &Bytes,
-) -> Option<Vec<(RangeId, Bytes, Bytes)>> {
+) -> Option<Vec<(ShardId, Bytes, Bytes)>> {
     let over = ranges.covering(start, end)?;
-    let mut parts: Vec<(RangeId, Bytes, Bytes)> = Vec::new();
+    let mut parts: Vec<(ShardId, Bytes, Bytes)> = Vec::new();
     for range in over {
         match parts.last_mut() {
             Some((shard_id, _, part_end)) if *shard_id == range.shard => *part_end = range.end.clone(),
@@ -211,19 +211,19 @@ impl Db {
     }
 
     /// Returns the id of the shard that owns `key`.
-    pub(crate) fn shard_id_of(&self, key: &[u8]) -> RangeId {
+    pub(crate) fn shard_id_of(&self, key: &[u8]) -> ShardId {
         let objects = &self.config.object_keys_start;
         if !objects.is_empty() && key >= &objects[..] {
-            return FIRST_RANGE;
+            return FIRST_SHARD;
         }
-        self.store().cached_ranges().find(key).map_or(FIRST_RANGE, |range| range.shard)
+        self.store().cached_ranges().find(key).map_or(FIRST_SHARD, |range| range.shard)
     }
 
     /// Returns the shard in which `scan` starts, and the leading part of the scan within that
     /// shard.
-    pub(crate) fn first_scan_part(&self, scan: &Scan) -> (RangeId, Scan) {
+    pub(crate) fn first_scan_part(&self, scan: &Scan) -> (ShardId, Scan) {
         let Some(mut parts) = split_by_shard(&self.store().cached_ranges(), &scan.start, &scan.end) else {
-            return (FIRST_RANGE, scan.clone());
+            return (FIRST_SHARD, scan.clone());
         };
         let (shard_id, start, end) = if scan.reverse {
             parts.pop().expect("a span has at least one part")
@@ -234,8 +234,8 @@ impl Db {
     }
 
     /// Returns the shard with the given id, creating its routing state on first use.
-    pub(crate) fn shard(&self, shard_id: RangeId) -> Arc<Shard> {
-        if shard_id == FIRST_RANGE {
+    pub(crate) fn shard(&self, shard_id: ShardId) -> Arc<Shard> {
+        if shard_id == FIRST_SHARD {
             return Arc::clone(&self.first_shard);
         }
         if let Some(shard) = self.other_shards.read().get(&shard_id) {
@@ -250,9 +250,9 @@ impl Db {
 
     /// Looks up a shard id received from another node. Returns `None` if the range cache has no
     /// such shard.
-    pub(crate) fn find_shard(&self, shard_id: RangeId) -> Option<Arc<Shard>> {
+    pub(crate) fn find_shard(&self, shard_id: ShardId) -> Option<Arc<Shard>> {
         let is_known = || self.store().cached_ranges().shard_ids().contains(&shard_id);
-        (shard_id == FIRST_RANGE || is_known()).then(|| self.shard(shard_id))
+        (shard_id == FIRST_SHARD || is_known()).then(|| self.shard(shard_id))
     }
 
     /// Determines the outcome of an ambiguous commit by asking the current leaseholder of its
@@ -264,7 +264,7 @@ impl Db {
     pub(crate) async fn query_commit_status(
         &self,
         identity: &TxnIdentity,
-        under: Option<(RangeId, u64)>,
+        under: Option<(ShardId, u64)>,
         reason: String,
         cancel: &CancelToken,
     ) -> Result<Timestamp, TxnError> {

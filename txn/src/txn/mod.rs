@@ -32,7 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 
 use crate::gateway::batch::locks::LockPrefetch;
 use crate::gateway::catalog::{DeferredLocks, ShardSpans};
@@ -125,7 +125,7 @@ pub struct Txn {
 
 impl Txn {
     pub(crate) fn new(db: Arc<Db>, options: TxnOptions) -> Txn {
-        let first = ParticipantState::new(FIRST_RANGE, Participant::new(&db, &options), true);
+        let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options), true);
         Txn {
             db,
             participants: Participants::new(first),
@@ -195,11 +195,11 @@ impl Txn {
     fn rebind(&mut self) {
         let has_moved = match self.participants.current().participant.as_local() {
             Some(local) => local.leaseholder.has_lost_lease(),
-            None => self.current_shard() == FIRST_RANGE && self.db.has_lease(),
+            None => self.current_shard() == FIRST_SHARD && self.db.has_lease(),
         };
         if has_moved && !self.has_begun() {
             let current = self.participants.current_mut();
-            current.shard_id = FIRST_RANGE;
+            current.shard_id = FIRST_SHARD;
             current.participant = Participant::new(&self.db, &self.options);
         }
     }

@@ -5,7 +5,7 @@
 //! current one has rank zero. The order depends only on the transaction's own operations, so
 //! simulations are reproducible.
 
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 use smallvec::SmallVec;
 
 use crate::gateway::participant::Participant;
@@ -25,7 +25,7 @@ pub(crate) struct Participants {
 
 /// A transaction's state at one shard.
 pub(crate) struct ParticipantState {
-    pub(crate) shard_id: RangeId,
+    pub(crate) shard_id: ShardId,
     /// Executes requests at the shard's leaseholder.
     pub(crate) participant: Participant,
     /// Whether the transaction's snapshot may be used at this shard.
@@ -110,7 +110,7 @@ impl Participants {
 
     /// Makes the participant for `shard_id` current, and removes the previous one if it is idle.
     /// Returns false if the shard has no participant.
-    pub(crate) fn switch_to_shard(&mut self, shard_id: RangeId) -> bool {
+    pub(crate) fn switch_to_shard(&mut self, shard_id: ShardId) -> bool {
         let Some(index) = self.states.iter().position(|state| state.shard_id == shard_id) else {
             return false;
         };
@@ -173,7 +173,7 @@ impl Participants {
 impl ParticipantState {
     #[inline]
     pub(crate) fn new(
-        shard_id: RangeId,
+        shard_id: ShardId,
         participant: Participant,
         is_snapshot_valid: bool,
     ) -> ParticipantState {

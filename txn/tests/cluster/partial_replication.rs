@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use cairn_kv::sim::Link;
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_txn::{CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TxnError, TxnOptions};
 
 use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, id, is_retryable};
@@ -548,7 +548,7 @@ fn local_leaseholder_rejects_keys_of_an_unknown_shard() {
     let cluster = five_node_cluster(0);
     cluster.run(async {
         let db = cluster.db(forget_a_shard(&cluster).await).expect("node is running");
-        assert_eq!(db.store().cached_ranges().find(b"k").map(|range| range.shard), Some(FIRST_RANGE));
+        assert_eq!(db.store().cached_ranges().find(b"k").map(|range| range.shard), Some(FIRST_SHARD));
         let begin = || db.begin(TxnOptions::default());
         assert!(is_retryable(&begin().get(b"k").await));
         assert!(is_retryable(&begin().get_for_update(b"k").await));

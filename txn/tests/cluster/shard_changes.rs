@@ -11,7 +11,7 @@ use cairn_kv::engine::Cf;
 use cairn_kv::env::{Clock, Runtime};
 use cairn_kv::sim::SimRng;
 use cairn_kv::{Timestamp, encoding, local_keys, mvcc, thresholds};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{SplitReason, Store};
 use cairn_txn::{
     CancelToken, CommitPhase, Db, DbConfig, LockStrength, SplitPolicy, TestingKnobs, TxnError, TxnOptions,
@@ -179,7 +179,7 @@ async fn start_with_two_shards(cluster: &Cluster) -> usize {
 async fn merge_shards_now(store: &Store) {
     let shard_id = store.ranges().find(b"m").expect("range exists").range;
     let lease = store.lease(shard_id).expect("node is the leader");
-    store.merge_shards(shard_id, lease, FIRST_RANGE).await.expect("node holds both leases");
+    store.merge_shards(shard_id, lease, FIRST_SHARD).await.expect("node holds both leases");
 }
 
 async fn commit(db: Arc<Db>, keys: &[&str]) -> Result<Timestamp, TxnError> {
@@ -252,7 +252,7 @@ fn shard_split_divides_intent_blocks() {
         };
         db.split(&key(70)).await.expect("split");
         assert_eq!(last_keys(), [key(99)]);
-        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        let lease = store.lease(FIRST_SHARD).expect("node is the leader");
         store.split_into_new_shard(&key(30), SplitReason::Manual, lease).await.expect("split");
         assert_eq!(last_keys(), [29, 69, 99].map(key));
     });
@@ -382,7 +382,7 @@ fn shard_of_a_dropped_table_is_dissolved_once_no_locks_are_held() {
             cluster.sleep_ms(50 * CHECK_INTERVAL_MS).await;
             assert_eq!(shard_bounds(&cluster, first), ["m0", "n", "p0", "q"]);
             let joins = cluster.db(other).expect("node is running").pending_merge_target(empty);
-            assert_eq!(joins, Some(FIRST_RANGE), "the shard keeps the same merge target while it waits");
+            assert_eq!(joins, Some(FIRST_SHARD), "the shard keeps the same merge target while it waits");
         }
         txn.put(bytes("a"), bytes("1")).await.expect("it has the lock");
         txn.commit().await.expect("it was waited for");
@@ -438,7 +438,7 @@ fn small_shard_from_a_split_by_size_is_merged() {
             .split_shard(
                 (&at, &bytes("m0006")),
                 SplitReason::Size,
-                store.lease(FIRST_RANGE).expect("node is the leader"),
+                store.lease(FIRST_SHARD).expect("node is the leader"),
             )
             .await
             .expect("split");
@@ -466,7 +466,7 @@ fn load_based_shard_split_is_undone_after_a_long_idle_period() {
             .expect("node is running");
         let (store, at) = (db.store(), bytes("m0003"));
         store.split_with_reason(&bytes("m0006"), SplitReason::Load).await.expect("split");
-        let lease = store.lease(FIRST_RANGE).expect("node is the leader");
+        let lease = store.lease(FIRST_SHARD).expect("node is the leader");
         store.split_shard((&at, &bytes("m0006")), SplitReason::Load, lease).await.expect("split");
         let writes = async |key: &'static str, intervals: u64| {
             for _ in 0..intervals / 10 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::env::{BoxFuture, Channel, Clock, NodeId, Runtime, Transport};
 use cairn_kv::sim::{Env, Link, Machine, SimNetwork};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{BootstrapConfig, Store, StoreConfig};
 use cairn_txn::{Db, DbConfig, TxnError};
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ pub struct Cluster {
     pub outside: Env,
     pub machines: Vec<Machine>,
     pub network: SimNetwork,
-    /// The voters of the first range with which each node is bootstrapped.
+    /// The voters of the first shard with which each node is bootstrapped.
     initial_voters: Vec<Vec<NodeId>>,
     dbs: RefCell<Vec<Option<Arc<Db>>>>,
     config: DbConfig,
@@ -228,7 +228,7 @@ impl Cluster {
         let serves = |node: &usize| self.db(*node).is_some_and(|db| db.serves(key));
         let Some(leaseholder) = self.nodes().find(serves) else { return false };
         let db = self.db(leaseholder).expect("node is the leaseholder");
-        let shard_id = db.store().ranges().find(key).map_or(FIRST_RANGE, |range| range.shard);
+        let shard_id = db.store().ranges().find(key).map_or(FIRST_SHARD, |range| range.shard);
         self.run_on(
             leaseholder,
             async move { db.store().transfer_leadership(shard_id, id(to)).await.is_ok() },
@@ -241,7 +241,7 @@ impl Cluster {
     pub async fn transfer_lease(&self, from: usize, to: usize) -> bool {
         let Some(db) = self.db(from) else { return false };
         let transferred = self
-            .run_on(from, async move { db.store().transfer_leadership(FIRST_RANGE, id(to)).await.is_ok() })
+            .run_on(from, async move { db.store().transfer_leadership(FIRST_SHARD, id(to)).await.is_ok() })
             .await;
         transferred == Some(true)
     }

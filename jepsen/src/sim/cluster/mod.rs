@@ -31,8 +31,8 @@ use cairn_kv::Timestamp;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::{Clock, Runtime};
 use cairn_kv::sim::{Digest, Link, SimRng, Timeline};
-use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{RangeId, SnapshotConfig, Store, StoreConfig};
+use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{ShardId, SnapshotConfig, Store, StoreConfig};
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use cairn_server::node::layers;
 use cairn_txn::{CancelToken, DbConfig, SplitPolicy};
@@ -535,7 +535,7 @@ impl ClusterRun<'_> {
     /// Checks the invariants continuously. Completes with the first violation.
     async fn monitor_invariants(&self) -> String {
         let world = &self.world;
-        let mut leases: BTreeMap<RangeId, u64> = BTreeMap::new();
+        let mut leases: BTreeMap<ShardId, u64> = BTreeMap::new();
         let (mut compared, mut ranges) = (0, BTreeSet::new());
         loop {
             let commits = self.recorder.commits();
@@ -591,13 +591,13 @@ impl ClusterRun<'_> {
 
     /// Checks that replicas that have applied the same entry have the same content. Returns the
     /// applied indexes of each range's replicas.
-    fn compare_replicas(&self) -> Result<BTreeMap<RangeId, Vec<u64>>, String> {
-        let mut seen: BTreeMap<(RangeId, u64), (usize, world::ReplicaContent)> = BTreeMap::new();
-        let mut applied: BTreeMap<RangeId, Vec<u64>> = BTreeMap::new();
+    fn compare_replicas(&self) -> Result<BTreeMap<ShardId, Vec<u64>>, String> {
+        let mut seen: BTreeMap<(ShardId, u64), (usize, world::ReplicaContent)> = BTreeMap::new();
+        let mut applied: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
         let has_replica = |node: &usize| {
             let store = self.world.store(*node);
             store.is_some_and(|store| {
-                !self.world.has_dynamic_membership() || store.descriptor(FIRST_RANGE).is_some()
+                !self.world.has_dynamic_membership() || store.descriptor(FIRST_SHARD).is_some()
             })
         };
         for node in self.nodes().filter(has_replica) {
@@ -620,11 +620,11 @@ impl ClusterRun<'_> {
     }
 
     /// Returns true if all replicas of each range exist and have applied the same index.
-    fn has_converged(&self, applied: &BTreeMap<RangeId, Vec<u64>>) -> bool {
-        let is_converged = |(range, item): (&RangeId, &Vec<u64>)| {
+    fn has_converged(&self, applied: &BTreeMap<ShardId, Vec<u64>>) -> bool {
+        let is_converged = |(range, item): (&ShardId, &Vec<u64>)| {
             self.world.replicas_of(*range) == Some(item.len()) && item.iter().all(|index| *index == item[0])
         };
-        applied.contains_key(&FIRST_RANGE) && applied.iter().all(is_converged)
+        applied.contains_key(&FIRST_SHARD) && applied.iter().all(is_converged)
     }
 
     /// Injects the scheduled faults, reverts each when it expires, and restarts crashed nodes.
@@ -715,7 +715,7 @@ impl ClusterRun<'_> {
                     let shard_id = shard_ids.get(event.at_ms as usize % shard_ids.len().max(1)).copied();
                     // Fails harmlessly if the node does not hold the lease.
                     let cede = async move {
-                        drop(store.transfer_leadership(shard_id.unwrap_or(FIRST_RANGE), to).await)
+                        drop(store.transfer_leadership(shard_id.unwrap_or(FIRST_SHARD), to).await)
                     };
                     runtime.spawn("leadership transfer", Box::pin(cede));
                 }
@@ -723,11 +723,11 @@ impl ClusterRun<'_> {
             ClusterFault::TransferRangeLeader { range, to } => {
                 if let Some(store) = world.store(node) {
                     let to = world.id(to);
-                    let others: Vec<RangeId> = store
+                    let others: Vec<ShardId> = store
                         .ranges()
                         .iter()
                         .map(|range| range.shard)
-                        .filter(|id| *id != FIRST_RANGE)
+                        .filter(|id| *id != FIRST_SHARD)
                         .collect();
                     if let Some(&range) = others.get(range as usize % others.len().max(1)) {
                         // Fails harmlessly if the node does not lead the range.
@@ -804,7 +804,7 @@ impl ClusterRun<'_> {
                 }
             }
             ClusterFault::TakeLease(shard) => {
-                let shard_ids: Vec<RangeId> = world.shard_ids().into_iter().collect();
+                let shard_ids: Vec<ShardId> = world.shard_ids().into_iter().collect();
                 if let Some(shard_id) = shard_ids.get(shard as usize % shard_ids.len().max(1)) {
                     world.transfer_lease(*shard_id, node, || {});
                 }
@@ -948,7 +948,7 @@ impl ClusterRun<'_> {
             self.step_and_restart().await;
             let (clients, elapsed_ms) = (self.clients.load(Ordering::SeqCst), world.now_ms() - died);
             let left = world.find_unfinished_txn().map_err(|error| error.to_string())?;
-            let is_led = |shard_id: &RangeId| world.leaseholder(*shard_id).is_some();
+            let is_led = |shard_id: &ShardId| world.leaseholder(*shard_id).is_some();
             let find_leaderless = || world.shard_ids().into_iter().find(|shard_id| !is_led(shard_id));
             let left = left
                 .or_else(|| find_leaderless().map(|shard_id| format!("shard {shard_id} has no leaseholder")))

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::SimRng;
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 use cairn_txn::{CommitPhase, Db};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -96,7 +96,7 @@ struct PausedCommit {
     fault: (TargetedFault, CommitPhase),
     gateway: usize,
     /// The shards that it writes to, starting with the anchor's.
-    shard_ids: Vec<RangeId>,
+    shard_ids: Vec<ShardId>,
     /// Dropping this resumes the commit.
     resume: oneshot::Sender<()>,
 }

@@ -17,8 +17,8 @@ use cairn_kv::{gc, local_keys, mvcc};
 use cairn_raft::command::{
     RangeDescriptor, ReplicaRole, ShardDescriptor, decode_descriptor, decode_shard_state,
 };
-use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{BootstrapConfig, RangeId, Store, StoreConfig};
+use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{BootstrapConfig, ShardId, Store, StoreConfig};
 use cairn_server::cluster::allocator::placement;
 use cairn_server::cluster::allocator::reconciler::{ReplicaReconciler, leased_shards};
 use cairn_server::cluster::message::{Member, Peer};
@@ -232,7 +232,7 @@ impl SimCluster {
     }
 
     /// Returns the descriptor of a shard, as known to its leaseholder.
-    fn descriptor(&self, shard_id: RangeId) -> Option<Arc<ShardDescriptor>> {
+    fn descriptor(&self, shard_id: ShardId) -> Option<Arc<ShardDescriptor>> {
         self.store(self.leaseholder(shard_id)?)?.descriptor(shard_id)
     }
 
@@ -243,7 +243,7 @@ impl SimCluster {
         !shard_ids.is_empty() && shard_ids.into_iter().all(|shard_id| self.shard_can_spare(shard_id, node))
     }
 
-    fn shard_can_spare(&self, shard_id: RangeId, node: usize) -> bool {
+    fn shard_can_spare(&self, shard_id: ShardId, node: usize) -> bool {
         let Some(descriptor) = self.descriptor(shard_id) else { return false };
         let stays = |id: &NodeId| *id != self.id(node) && !self.is_dead(*id as usize - 1);
         let quorum = |voters: Vec<NodeId>| voters.iter().filter(|id| stays(id)).count() > voters.len() / 2;
@@ -268,7 +268,7 @@ impl SimCluster {
         let is_placed = |range: &RangeDescriptor| {
             let voters = range.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count();
             let dead = range.replicas.iter().any(|replica| self.is_dead(replica.store as usize - 1));
-            let replicas = if range.shard == FIRST_RANGE { living } else { self.voters() };
+            let replicas = if range.shard == FIRST_SHARD { living } else { self.voters() };
             voters == self.voters() && range.replicas.len() == replicas && !dead
         };
         self.shard_ids().into_iter().find_map(|shard_id| {
@@ -283,7 +283,7 @@ impl SimCluster {
 
     /// Returns the number of replicas of a range according to its leaseholder, or `None` if it has
     /// none.
-    pub fn replicas_of(&self, range: RangeId) -> Option<usize> {
+    pub fn replicas_of(&self, range: ShardId) -> Option<usize> {
         self.shard_ids().into_iter().find_map(|shard_id| {
             let found = self.store(self.leaseholder(shard_id)?)?.ranges().get(range).cloned()?;
             (found.shard == shard_id).then_some(found.replicas.len())
@@ -295,7 +295,7 @@ impl SimCluster {
     pub fn lacks_shards(&self, node: usize) -> bool {
         let ranges = self.layers(node).map(|layers| layers.store.ranges());
         ranges.is_some_and(|ranges| {
-            ranges.get(FIRST_RANGE).is_some() && self.shard_ids().len() > ranges.shard_ids().len()
+            ranges.get(FIRST_SHARD).is_some() && self.shard_ids().len() > ranges.shard_ids().len()
         })
     }
 
@@ -342,11 +342,11 @@ impl SimCluster {
     /// Returns the nodes that would serve a read of the first shard at their current clock time,
     /// each with its lease sequence number.
     pub fn serving(&self) -> Vec<(usize, u64)> {
-        self.serving_for(FIRST_RANGE)
+        self.serving_for(FIRST_SHARD)
     }
 
     /// Like [`SimCluster::serving`], for the given shard.
-    pub fn serving_for(&self, shard_id: RangeId) -> Vec<(usize, u64)> {
+    pub fn serving_for(&self, shard_id: ShardId) -> Vec<(usize, u64)> {
         let serves = |node: usize| {
             let store = self.store(node)?;
             let lease = store.lease(shard_id)?;
@@ -356,12 +356,12 @@ impl SimCluster {
     }
 
     /// Returns the node that serves a shard.
-    pub fn leaseholder(&self, shard_id: RangeId) -> Option<usize> {
+    pub fn leaseholder(&self, shard_id: ShardId) -> Option<usize> {
         self.serving_for(shard_id).first().map(|(node, _)| *node)
     }
 
     /// Starts a transfer of a shard's lease to node `to`. Calls `then` only if it succeeds.
-    pub fn transfer_lease(&self, shard_id: RangeId, to: usize, then: impl FnOnce() + Send + 'static) {
+    pub fn transfer_lease(&self, shard_id: ShardId, to: usize, then: impl FnOnce() + Send + 'static) {
         let Some(store) = self.leaseholder(shard_id).and_then(|node| self.store(node)) else { return };
         let (runtime, to) = (Arc::clone(&store.env().runtime), self.id(to));
         let cede = async move {
@@ -398,14 +398,14 @@ impl SimCluster {
     }
 
     /// Returns the ids of all shards of which any running node has a replica.
-    pub fn shard_ids(&self) -> BTreeSet<RangeId> {
+    pub fn shard_ids(&self) -> BTreeSet<ShardId> {
         let stores = (0..self.machines.len()).filter_map(|node| self.store(node));
         stores.flat_map(|store| store.ranges().shard_ids().to_vec()).collect()
     }
 
     /// Returns two shards that are currently served with overlapping keys, on any nodes.
-    pub fn find_overlapping_shards(&self) -> Option<[RangeId; 2]> {
-        let mut served: Vec<(Bytes, Bytes, RangeId)> = Vec::new();
+    pub fn find_overlapping_shards(&self) -> Option<[ShardId; 2]> {
+        let mut served: Vec<(Bytes, Bytes, ShardId)> = Vec::new();
         for shard_id in self.shard_ids() {
             for (node, _) in self.serving_for(shard_id) {
                 let spans = self.store(node)?.ranges().shard_spans(shard_id);
@@ -413,12 +413,12 @@ impl SimCluster {
             }
         }
         served.sort();
-        let overlaps = |pair: &&[(Bytes, Bytes, RangeId)]| pair[0].1.is_empty() || pair[0].1 > pair[1].0;
+        let overlaps = |pair: &&[(Bytes, Bytes, ShardId)]| pair[0].1.is_empty() || pair[0].1 > pair[1].0;
         served.windows(2).find(overlaps).map(|pair| [pair[0].2, pair[1].2])
     }
 
     /// Returns a node that has replicas of two overlapping ranges, and those ranges.
-    pub fn find_overlapping_replicas(&self) -> Option<(usize, [RangeId; 2])> {
+    pub fn find_overlapping_replicas(&self) -> Option<(usize, [ShardId; 2])> {
         (0..self.machines.len()).find_map(|node| {
             let ranges = self.store(node)?.ranges();
             let mut neighbors = ranges.iter().zip(ranges.iter().skip(1));
@@ -428,7 +428,7 @@ impl SimCluster {
     }
 
     /// Reads the content of each replica on a machine.
-    pub fn content(&self, node: usize) -> cairn_kv::Result<BTreeMap<RangeId, ReplicaContent>> {
+    pub fn content(&self, node: usize) -> cairn_kv::Result<BTreeMap<ShardId, ReplicaContent>> {
         let engine = &*self.machines[node].engine;
         let mut content = BTreeMap::new();
         let mut shards = Vec::new();

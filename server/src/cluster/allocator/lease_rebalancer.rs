@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_kv::env::NodeId;
-use cairn_raft::RangeId;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::ShardId;
+use cairn_raft::store::FIRST_SHARD;
 
 /// Minimum base load of a lease, in entries per second.
 const MIN_BASE_LOAD: u64 = 10;
@@ -28,7 +28,7 @@ const SMOOTHING_FACTOR: f64 = 0.2;
 /// The rebalancer's view of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardLease {
-    pub shard_id: RangeId,
+    pub shard_id: ShardId,
     pub leaseholder: NodeId,
     /// Log entries replicated per second.
     pub load: u64,
@@ -38,7 +38,7 @@ pub struct ShardLease {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTransfer {
-    pub shard_id: RangeId,
+    pub shard_id: ShardId,
     pub from: NodeId,
     pub to: NodeId,
 }
@@ -54,7 +54,7 @@ pub fn next_transfer(shards: &[ShardLease]) -> Option<LeaseTransfer> {
         shards.iter().map(|shard| (Reverse(node_load(shard.leaseholder)), shard.leaseholder)).collect();
     leaders.into_iter().find_map(|(Reverse(source_load), from)| {
         let movable =
-            shards.iter().filter(|shard| shard.leaseholder == from && shard.shard_id != FIRST_RANGE);
+            shards.iter().filter(|shard| shard.leaseholder == from && shard.shard_id != FIRST_SHARD);
         let moves = movable.flat_map(|shard| {
             let others = shard.candidates.iter().filter(|to| **to != from);
             others.map(|to| {
@@ -69,7 +69,7 @@ pub fn next_transfer(shards: &[ShardLease]) -> Option<LeaseTransfer> {
 
 /// Measures the load of the shards whose leases this node holds.
 #[derive(Debug, Default)]
-pub struct LoadTracker(BTreeMap<RangeId, LoadSample>);
+pub struct LoadTracker(BTreeMap<ShardId, LoadSample>);
 
 #[derive(Clone, Copy, Debug)]
 struct LoadSample {
@@ -83,7 +83,7 @@ struct LoadSample {
 impl LoadTracker {
     /// Records each shard's cumulative number of log entries, over all of its ranges, at monotonic
     /// time `nanos`. Shards that are not listed are forgotten.
-    pub fn measure(&mut self, nanos: u64, shards: impl IntoIterator<Item = (RangeId, u64)>) {
+    pub fn measure(&mut self, nanos: u64, shards: impl IntoIterator<Item = (ShardId, u64)>) {
         let measured = shards.into_iter().map(|(shard_id, entries)| {
             let load = match self.0.get(&shard_id) {
                 Some(previous) if nanos > previous.nanos => {
@@ -106,7 +106,7 @@ impl LoadTracker {
     }
 
     /// Returns the entries per second of each shard.
-    pub fn rates(&self) -> BTreeMap<RangeId, u64> {
+    pub fn rates(&self) -> BTreeMap<ShardId, u64> {
         self.0.iter().map(|(shard_id, load)| (*shard_id, load.rate as u64)).collect()
     }
 }
@@ -119,13 +119,13 @@ mod tests {
 
     fn shards(nodes: u64, loads: &[u64]) -> Vec<ShardLease> {
         let candidates: Vec<NodeId> = (1..=nodes).collect();
-        let shard = |(shard_id, load): (RangeId, &u64)| ShardLease {
+        let shard = |(shard_id, load): (ShardId, &u64)| ShardLease {
             shard_id,
             leaseholder: 1,
             load: *load,
             candidates: candidates.clone(),
         };
-        (FIRST_RANGE..).zip(loads).map(shard).collect()
+        (FIRST_SHARD..).zip(loads).map(shard).collect()
     }
 
     /// Applies transfers until the leases are balanced. Returns their number and the final

@@ -51,7 +51,7 @@ use std::collections::BTreeMap;
 
 use cairn_kv::env::NodeId;
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::{RangeId, ReplicaProgress};
+use cairn_raft::{ReplicaProgress, ShardId};
 
 use placement::{ClusterView, REPLICATION_FACTOR, ReplicaChanges, is_config_stable};
 
@@ -61,7 +61,7 @@ pub const VOTER_BASE_LOAD: u64 = 100;
 /// The nodes that hold a shard's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardPlacement {
-    pub shard_id: RangeId,
+    pub shard_id: ShardId,
     /// Current and incoming voters.
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
@@ -138,7 +138,7 @@ impl ClusterView<'_> {
     }
 
     /// Returns the next move of each shard that needs one, by shard id.
-    pub fn plan_moves(&self, shards: &[ShardPlacement]) -> BTreeMap<RangeId, ReplicaMove> {
+    pub fn plan_moves(&self, shards: &[ShardPlacement]) -> BTreeMap<ShardId, ReplicaMove> {
         let mut min_loads = NodeLoads::default();
         for shard in shards {
             shard.voters.iter().for_each(|node| min_loads.add(*node, shard));

@@ -18,7 +18,7 @@ use std::time::Duration;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::NodeId;
 use cairn_raft::command::{RangeDescriptor, ReplicaRole};
-use cairn_raft::{ProposeError, RangeId, ReplicaProgress, Store};
+use cairn_raft::{ProposeError, ReplicaProgress, ShardId, Store};
 use cairn_txn::Db;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -28,7 +28,7 @@ use super::lease_rebalancer::{LeaseTransfer, LoadTracker, ShardLease, next_trans
 use super::placement::{ClusterView, DowntimeTracker, REPLICATION_FACTOR, ReplicaChanges};
 use super::weights::{ShardSample, ShardWeights};
 use crate::cluster::message::{NodeStatus, Peer};
-use crate::cluster::{NodeState, SYSTEM_RANGE, registry};
+use crate::cluster::{NodeState, SYSTEM_SHARD, registry};
 use crate::connection::registry::ShutdownPhase;
 
 /// Interval between reconciliation rounds.
@@ -57,7 +57,7 @@ const REPLICA_MOVE_DELAY: Duration = Duration::from_secs(5);
 const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the ids of the shards whose leases this store holds.
-pub fn leased_shards(store: &Store) -> Vec<RangeId> {
+pub fn leased_shards(store: &Store) -> Vec<ShardId> {
     let ranges = store.ranges();
     ranges.shard_ids().iter().copied().filter(|shard_id| store.lease(*shard_id).is_some()).collect()
 }
@@ -68,7 +68,7 @@ pub fn has_no_replicas(store: &Store) -> bool {
 }
 
 /// Returns the approximate size of a shard in this store's files.
-fn shard_bytes(store: &Store, shard_id: RangeId) -> u64 {
+fn shard_bytes(store: &Store, shard_id: ShardId) -> u64 {
     let spans = store.ranges().shard_spans(shard_id);
     spans.iter().filter_map(|(start, end)| store.engine().approximate_size(Cf::Data, start, end).ok()).sum()
 }
@@ -120,7 +120,7 @@ impl ReplicaReconciler {
         if !nodes.has_spare_nodes() {
             return Vec::new();
         }
-        let others = known.shard_ids().iter().filter(|shard_id| **shard_id != SYSTEM_RANGE);
+        let others = known.shard_ids().iter().filter(|shard_id| **shard_id != SYSTEM_SHARD);
         others
             .filter_map(|shard_id| self.shard_placement(*shard_id))
             .filter(|placement| placement.voters.len() >= REPLICATION_FACTOR)
@@ -128,7 +128,7 @@ impl ReplicaReconciler {
     }
 
     /// Returns the replica placement of a shard, according to the range cache.
-    fn shard_placement(&self, shard_id: RangeId) -> Option<ShardPlacement> {
+    fn shard_placement(&self, shard_id: ShardId) -> Option<ShardPlacement> {
         let members = self.store.cached_ranges().get(shard_id)?.members();
         let candidate = |roles: &[ReplicaRole]| -> Vec<NodeId> {
             members.iter().filter(|(_, role)| roles.contains(role)).map(|(node, _)| *node).collect()
@@ -144,7 +144,7 @@ impl ReplicaReconciler {
 
     /// Returns true if the delay after the last lease change and the last shard reassignment has
     /// passed.
-    fn is_move_delay_over(&self, shard_id: RangeId) -> bool {
+    fn is_move_delay_over(&self, shard_id: ShardId) -> bool {
         let Some(lease) = self.store.lease(shard_id) else { return false };
         let since = lease.start.max(self.store.cached_ranges().last_reassigned_at());
         self.store.env().clock.wall_micros() >= since.micros() + self.move_delay.as_micros() as u64
@@ -154,7 +154,7 @@ impl ReplicaReconciler {
     /// lease. `connected` lists the connected nodes.
     pub fn observe_liveness(&mut self, members: &[Peer], connected: &[NodeId]) {
         let own_id = self.store.identity().store;
-        let replicas = self.store.descriptor(SYSTEM_RANGE).map(|d| d.replicas.clone()).unwrap_or_default();
+        let replicas = self.store.descriptor(SYSTEM_SHARD).map(|d| d.replicas.clone()).unwrap_or_default();
         // Stores with replicas exchange liveness heartbeats. Unlike a connection, these show that
         // the peer is responsive.
         let is_up = |node: NodeId| {
@@ -187,7 +187,7 @@ impl ReplicaReconciler {
 
     /// Measures and returns the load of each shard that this node leads, in entries per second.
     /// Returns nothing if the cluster has only one shard, because there is nothing to balance.
-    pub async fn measure_load(&mut self) -> BTreeMap<RangeId, u64> {
+    pub async fn measure_load(&mut self) -> BTreeMap<ShardId, u64> {
         let (store, own_id) = (&self.store, self.store.identity().store);
         let mut readings = BTreeMap::new();
         if store.cached_ranges().shard_ids().len() > 1 {
@@ -233,12 +233,12 @@ impl ReplicaReconciler {
             return Ok(false);
         }
         let (nodes, rates) = (ClusterView { members, downtime: &self.downtime }, self.loads.rates());
-        let remote_loads: BTreeMap<RangeId, u64> = others
+        let remote_loads: BTreeMap<ShardId, u64> = others
             .iter()
             .flat_map(|other| other.leased_shards.iter().copied().zip(other.loads.iter().copied()))
             .collect();
         let (accepting, known) = (nodes_accepting_leases(others), store.cached_ranges());
-        let shard = |shard_id: &RangeId| {
+        let shard = |shard_id: &ShardId| {
             let candidates = voters_of(known.get(*shard_id)?).into_iter().filter(|node| {
                 nodes.can_hold_lease(*node) && (*node == store.identity().store || accepting.contains(node))
             });
@@ -269,7 +269,7 @@ impl ReplicaReconciler {
         if !nodes.lease_candidates(&progress).contains(&to) {
             return Ok(false);
         }
-        tracing::info!(range = shard_id, node = to, "started a lease transfer to a less loaded node");
+        tracing::info!(shard = shard_id, node = to, "started a lease transfer to a less loaded node");
         store.transfer_leadership(shard_id, to).await?;
         self.last_transfer_nanos = Some(clock.monotonic_nanos());
         Ok(true)
@@ -277,7 +277,7 @@ impl ReplicaReconciler {
 
     async fn reconcile_shard(
         &self,
-        shard_id: RangeId,
+        shard_id: ShardId,
         nodes: &ClusterView<'_>,
     ) -> Result<bool, ProposeError> {
         let store = &self.store;
@@ -306,7 +306,7 @@ impl ReplicaReconciler {
     /// Returns the next membership changes for a shard, given the progress of its replicas.
     fn plan_changes(
         &self,
-        shard_id: RangeId,
+        shard_id: ShardId,
         nodes: &ClusterView<'_>,
         progress: &[ReplicaProgress],
     ) -> ReplicaChanges {
@@ -354,11 +354,11 @@ pub async fn run(state: Arc<NodeState>) {
     let mut held = None;
     let mut last_error = String::new();
     loop {
-        let lease = storage.store.lease(SYSTEM_RANGE).map(|lease| lease.sequence);
+        let lease = storage.store.lease(SYSTEM_SHARD).map(|lease| lease.sequence);
         if lease != held {
             match lease {
-                Some(lease) => tracing::info!(lease, "acquired the lease of the first range"),
-                None => tracing::info!("lost the lease of the first range"),
+                Some(lease) => tracing::info!(lease, "acquired the lease of the first shard"),
+                None => tracing::info!("lost the lease of the first shard"),
             }
             held = lease;
         }
@@ -506,7 +506,7 @@ pub async fn transfer_leases_on_shutdown(state: &NodeState) {
 /// Returns true if the store is the Raft leader of a shard whose lease it has not acquired yet.
 fn is_acquiring_lease(store: &Store) -> bool {
     let (ranges, own_id) = (store.ranges(), store.identity().store);
-    let is_due = |shard_id: &RangeId| {
+    let is_due = |shard_id: &ShardId| {
         store.leaseholder_hint(*shard_id) == Some(own_id) && store.lease(*shard_id).is_none()
     };
     !store.is_closed() && ranges.shard_ids().iter().any(is_due)
@@ -515,7 +515,7 @@ fn is_acquiring_lease(store: &Store) -> bool {
 async fn transfer_shard_lease(
     state: &NodeState,
     store: &Store,
-    shard_id: RangeId,
+    shard_id: ShardId,
     accepting: &[NodeId],
 ) -> bool {
     for _ in 0..TRANSFER_ATTEMPTS {
@@ -525,7 +525,7 @@ async fn transfer_shard_lease(
         };
         match store.transfer_leadership(shard_id, to).await {
             Ok(()) => {
-                tracing::info!(node = to, range = shard_id, "transferred a lease");
+                tracing::info!(node = to, shard = shard_id, "transferred a lease");
                 return wait_for_leaseholder(state, to, shard_id).await;
             }
             // The follower may lag only by the entries in flight, so a retry can succeed.
@@ -547,7 +547,7 @@ const TRANSFER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// the lease.
 async fn choose_transfer_target(
     store: &Store,
-    shard_id: RangeId,
+    shard_id: ShardId,
     connected: &[NodeId],
     accepting: &[NodeId],
 ) -> Option<NodeId> {
@@ -563,7 +563,7 @@ async fn choose_transfer_target(
 }
 
 /// Polls `node` until it reports holding the lease. Returns false on timeout.
-async fn wait_for_leaseholder(state: &NodeState, node: NodeId, shard_id: RangeId) -> bool {
+async fn wait_for_leaseholder(state: &NodeState, node: NodeId, shard_id: ShardId) -> bool {
     let transport = state.transport().expect("the transport is set before the store opens");
     let address =
         transport.peers().into_iter().find(|(peer, ..)| *peer == node).map(|(_, address, _)| address);

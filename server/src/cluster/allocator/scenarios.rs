@@ -11,7 +11,7 @@ use cairn_raft::{BootstrapConfig, ProposeError, SplitReason, Store, StoreConfig}
 use cairn_txn::{Db, DbConfig};
 
 use crate::cluster::node_file::NodeFile;
-use crate::cluster::{FIRST_NODE, NodeState, NodeStorage, SYSTEM_RANGE, status};
+use crate::cluster::{FIRST_NODE, NodeState, NodeStorage, SYSTEM_SHARD, status};
 use crate::connection::registry::SessionRegistry;
 use crate::env::SystemRng;
 use crate::node::NodeConfig;
@@ -70,15 +70,15 @@ fn unreachable_shard_blocks_decommission_after_full_restart() {
     let root = tempfile::tempdir().unwrap();
     cluster.harness_env.block_on(async {
         let (one, two) = (cluster.start(1).await, cluster.start(2).await);
-        cluster.retry(|| one.add_learner(SYSTEM_RANGE, 2)).await;
+        cluster.retry(|| one.add_learner(SYSTEM_SHARD, 2)).await;
         cluster.sleep(1_000).await;
-        one.split_into_new_shard(&split_key, SplitReason::Manual, one.lease(SYSTEM_RANGE).unwrap())
+        one.split_into_new_shard(&split_key, SplitReason::Manual, one.lease(SYSTEM_SHARD).unwrap())
             .await
             .unwrap();
         let second_shard = one.ranges().find(SPLIT_KEY).unwrap().range;
         cluster.retry(|| one.change_voters(second_shard, &[2])).await;
         cluster.retry(|| two.remove_replica(second_shard, 1)).await;
-        cluster.retry(|| one.remove_replica(SYSTEM_RANGE, 2)).await;
+        cluster.retry(|| one.remove_replica(SYSTEM_SHARD, 2)).await;
         cluster.sleep(2_000).await;
         one.flush().await.unwrap();
         cluster.crash(1);

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 
 use crate::cluster::message::ShardWeight;
 
@@ -34,9 +34,9 @@ pub struct ShardSample {
 /// The latest weights of all shards known to this node.
 #[derive(Debug, Default)]
 pub struct ShardWeights {
-    by_shard: BTreeMap<RangeId, ShardWeight>,
+    by_shard: BTreeMap<ShardId, ShardWeight>,
     /// The previous sample of each shard that this node led.
-    samples: BTreeMap<RangeId, ShardSample>,
+    samples: BTreeMap<ShardId, ShardSample>,
     /// Monotonic time of those samples.
     sampled_nanos: u64,
 }
@@ -44,7 +44,7 @@ pub struct ShardWeights {
 impl ShardWeights {
     /// Updates the weights of the shards that this node leads from samples taken at monotonic time
     /// `nanos`.
-    pub fn measure(&mut self, nanos: u64, samples: BTreeMap<RangeId, ShardSample>) {
+    pub fn measure(&mut self, nanos: u64, samples: BTreeMap<ShardId, ShardSample>) {
         let elapsed_secs = Duration::from_nanos(nanos.saturating_sub(self.sampled_nanos)).as_secs_f64();
         let window_secs = AVERAGING_WINDOW.as_secs_f64();
         for (&shard_id, current) in &samples {
@@ -68,8 +68,8 @@ impl ShardWeights {
     pub fn merge_reported(
         &mut self,
         reported: impl IntoIterator<Item = ShardWeight>,
-        shard_ids: &[RangeId],
-        led: &[RangeId],
+        shard_ids: &[ShardId],
+        led: &[ShardId],
     ) {
         let others = reported.into_iter().filter(|weight| !led.contains(&weight.shard_id));
         self.by_shard.extend(others.map(|weight| (weight.shard_id, weight)));
@@ -77,7 +77,7 @@ impl ShardWeights {
     }
 
     /// Returns a shard's weight in entries per second, or 0 if it is unknown.
-    pub fn get(&self, shard_id: RangeId) -> u64 {
+    pub fn get(&self, shard_id: ShardId) -> u64 {
         self.by_shard
             .get(&shard_id)
             .map_or(0, |weight| weight.load as u64 + weight.bytes / BYTES_PER_WEIGHT_UNIT)

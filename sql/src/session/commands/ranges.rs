@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{RangeId, SplitReason};
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
@@ -332,7 +332,7 @@ fn send_ranges(
     let store = cx.node().db().store();
     let (ranges, objects) = (store.cached_ranges(), StoreObjects::read(&**store.engine())?);
     // Formatting the keys requires a local replica of the catalog.
-    if store.descriptor(FIRST_RANGE).is_none() {
+    if store.descriptor(FIRST_SHARD).is_none() {
         return Err(SqlError::unsupported("SHOW RANGES on a node that has no replica of the catalog"));
     }
     let columns = columns();

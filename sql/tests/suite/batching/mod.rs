@@ -7,7 +7,7 @@ mod request_counts;
 
 use std::sync::Arc;
 
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_sql::session::SqlNode;
 
 use crate::cluster::{Cluster, NODES, id};
@@ -35,7 +35,7 @@ async fn start(cluster: &Cluster, schema: &str, splits: &[(&str, u32)]) -> Nodes
     }
     let ranges = db.store().ranges();
     for (number, shard_id) in
-        ranges.shard_ids().iter().filter(|shard_id| **shard_id != FIRST_RANGE).enumerate()
+        ranges.shard_ids().iter().filter(|shard_id| **shard_id != FIRST_SHARD).enumerate()
     {
         let to = id((first + (number + 1) % 2) % NODES);
         db.relocate_lease(*shard_id, to, &Default::default()).await.expect("lease transfer succeeds");

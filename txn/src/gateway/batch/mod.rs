@@ -21,8 +21,8 @@ mod reads;
 use std::collections::BTreeMap;
 
 use cairn_kv::Timestamp;
-use cairn_raft::RangeId;
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::ShardId;
+use cairn_raft::store::FIRST_SHARD;
 
 use super::participant::RequestContext;
 use crate::db::Target;
@@ -37,7 +37,7 @@ const MAX_BATCH_KEY_BYTES: usize = 512 << 10;
 
 /// The items of one batch, grouped by shard. Each group keeps the caller's order.
 struct ShardBatches<T> {
-    groups: BTreeMap<RangeId, Vec<T>>,
+    groups: BTreeMap<ShardId, Vec<T>>,
     items: usize,
     key_bytes: usize,
 }
@@ -48,14 +48,14 @@ impl<T> ShardBatches<T> {
     }
 
     /// Adds an item, and returns whether there is room for another.
-    fn push(&mut self, shard_id: RangeId, item: T, key_bytes: usize) -> bool {
+    fn push(&mut self, shard_id: ShardId, item: T, key_bytes: usize) -> bool {
         self.groups.entry(shard_id).or_default().push(item);
         self.items += 1;
         self.key_bytes += key_bytes;
         self.items < MAX_BATCH_ITEMS && self.key_bytes < MAX_BATCH_KEY_BYTES
     }
 
-    fn shard_ids(&self) -> Vec<RangeId> {
+    fn shard_ids(&self) -> Vec<ShardId> {
         self.groups.keys().copied().collect()
     }
 }
@@ -68,7 +68,7 @@ impl Txn {
             || self.db.is_multi_shard() && self.db.shards().iter().any(|shard| self.is_remote_shard(shard.id))
     }
 
-    fn is_remote_shard(&self, shard_id: RangeId) -> bool {
+    fn is_remote_shard(&self, shard_id: ShardId) -> bool {
         match self.participant_at(shard_id) {
             Some(state) => state.participant.is_remote(),
             None => {
@@ -77,18 +77,18 @@ impl Txn {
         }
     }
 
-    fn participant_at(&self, shard_id: RangeId) -> Option<&ParticipantState> {
+    fn participant_at(&self, shard_id: ShardId) -> Option<&ParticipantState> {
         self.participants.iter().find(|state| state.shard_id == shard_id)
     }
 
-    fn shard_of(&self, key: &[u8]) -> RangeId {
-        if self.db.is_multi_shard() { self.db.shard_id_of(key) } else { FIRST_RANGE }
+    fn shard_of(&self, key: &[u8]) -> ShardId {
+        if self.db.is_multi_shard() { self.db.shard_id_of(key) } else { FIRST_SHARD }
     }
 
     /// Gives each of the shards a participant, and returns a snapshot that is valid at all of them.
     /// As in [`Txn::next_read_ts`], zero means that the request acquires the snapshot; there is
     /// then only one shard, which is current.
-    async fn batch_read_ts(&mut self, shard_ids: &[RangeId]) -> Result<Timestamp, TxnError> {
+    async fn batch_read_ts(&mut self, shard_ids: &[ShardId]) -> Result<Timestamp, TxnError> {
         if self.db.is_multi_shard() {
             self.route_for_access(shard_ids[0])?;
         }
@@ -104,7 +104,7 @@ impl Txn {
     }
 
     /// Gives each of the shards a participant.
-    async fn open_participants(&mut self, shard_ids: &[RangeId]) -> Result<(), TxnError> {
+    async fn open_participants(&mut self, shard_ids: &[ShardId]) -> Result<(), TxnError> {
         if self.db.is_multi_shard() {
             for shard_id in shard_ids {
                 self.route_for_access(*shard_id)?;

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 use futures_util::future::join_all;
 
 use super::hook::CommitPhase;
@@ -35,23 +35,23 @@ use crate::{CancelToken, Txn, TxnError};
 const ONE_ROUND_BACKOFF: u64 = 32;
 
 /// A transaction's writes, grouped by shard.
-type WritesByShard = BTreeMap<RangeId, Vec<KeyWrite>>;
+type WritesByShard = BTreeMap<ShardId, Vec<KeyWrite>>;
 
 /// The state of one multi-shard commit.
 struct CommitCoordinator {
     identity: TxnIdentity,
     read_ts: Timestamp,
     /// The shard that owns the anchor key.
-    anchor_shard: RangeId,
+    anchor_shard: ShardId,
     /// For each shard with writes, what it commits and the span that contains those keys.
-    parts: BTreeMap<RangeId, (PrepareInput, (Bytes, Bytes))>,
+    parts: BTreeMap<ShardId, (PrepareInput, (Bytes, Bytes))>,
     notification: CatalogNotification,
 }
 
 impl Txn {
     /// Commits the write buffer in a multi-shard cluster.
     pub(crate) async fn commit_multi_shard(&mut self) -> Result<Timestamp, TxnError> {
-        let mut entries: BTreeMap<RangeId, Vec<(Bytes, BufferEntry)>> = BTreeMap::new();
+        let mut entries: BTreeMap<ShardId, Vec<(Bytes, BufferEntry)>> = BTreeMap::new();
         for (key, entry) in self.buffer.take() {
             entries.entry(self.db.shard_id_of(&key)).or_default().push((key, entry));
         }
@@ -242,7 +242,7 @@ impl CommitCoordinator {
         participants: &mut [&mut ParticipantState],
         mut staging: Option<StagingInfo>,
     ) -> Result<Timestamp, TxnError> {
-        let has_side = |shard_id: &RangeId| participants.iter().any(|state| state.shard_id == *shard_id);
+        let has_side = |shard_id: &ShardId| participants.iter().any(|state| state.shard_id == *shard_id);
         assert!(self.parts.keys().all(has_side), "every shard with writes has a participant");
         assert!(self.parts.contains_key(&self.anchor_shard), "the anchor shard has writes (record-decides)");
         if let Some(staging) = staging.as_ref().filter(|_| self.should_try_one_round(ctx, participants)) {
@@ -436,9 +436,9 @@ impl CommitCoordinator {
         &self,
         ctx: &RequestContext<'_>,
         participants: &mut [&mut ParticipantState],
-        is_selected: impl Fn(RangeId) -> bool,
+        is_selected: impl Fn(ShardId) -> bool,
         waits: bool,
-    ) -> Result<Vec<(RangeId, Option<Timestamp>)>, TxnError> {
+    ) -> Result<Vec<(ShardId, Option<Timestamp>)>, TxnError> {
         let selected = participants.iter_mut().filter(|state| is_selected(state.shard_id));
         let parts = selected.filter_map(|state| Some((self.parts.get(&state.shard_id)?.0.clone(), state)));
         let prepared = join_all(parts.map(|(input, state)| async move {

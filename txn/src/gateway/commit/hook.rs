@@ -2,7 +2,7 @@
 //! faults.
 
 use cairn_kv::env::BoxFuture;
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 
 use crate::Db;
 
@@ -23,7 +23,7 @@ pub enum CommitPhase {
 
 /// Called after each phase with the ids of the shards that have writes, the anchor's first. The
 /// commit continues when the returned future completes.
-pub type CommitHook = Box<dyn Fn(CommitPhase, Vec<RangeId>) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type CommitHook = Box<dyn Fn(CommitPhase, Vec<ShardId>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 impl Db {
     /// Sets the hook for this gateway's multi-shard commits. For tests only.

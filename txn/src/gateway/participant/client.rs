@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::BulkLoad;
-use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{LeaseChanges, RangeId, Store};
+use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{LeaseChanges, ShardId, Store};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
@@ -68,7 +68,7 @@ const UNRESPONSIVE_NODE_TIMEOUT: Duration = Duration::from_millis(20);
 pub struct LeaseholderClient {
     /// This node's store.
     pub store: Arc<Store>,
-    shard_id: RangeId,
+    shard_id: ShardId,
     rpc: Arc<dyn RpcClient>,
     pub(crate) inline_tasks: InlineSpawner,
     /// This node.
@@ -175,14 +175,14 @@ impl LeaseholderClient {
     ) -> Result<Arc<LeaseholderClient>, TxnError> {
         let incarnation = store.now().await.map_err(store_unavailable)?.0;
         let leaseholder = match hints {
-            LeaseholderHint::FromStore => store.leaseholder_hint(FIRST_RANGE).unwrap_or(node),
+            LeaseholderHint::FromStore => store.leaseholder_hint(FIRST_SHARD).unwrap_or(node),
             LeaseholderHint::Fixed(leaseholder) => leaseholder,
         };
-        Ok(LeaseholderClient::start(store, rpc, (node, incarnation), (FIRST_RANGE, hints, leaseholder)))
+        Ok(LeaseholderClient::start(store, rpc, (node, incarnation), (FIRST_SHARD, hints, leaseholder)))
     }
 
     /// Creates the client for another shard of the same gateway.
-    pub fn for_shard(&self, shard_id: RangeId) -> Arc<LeaseholderClient> {
+    pub fn for_shard(&self, shard_id: ShardId) -> Arc<LeaseholderClient> {
         let (store, rpc) = (Arc::clone(&self.store), (Arc::clone(&self.rpc), self.inline_tasks.clone()));
         let leaseholder = store.leaseholder_hint(shard_id).unwrap_or(self.node);
         let gateway = (self.node, self.gateway().incarnation);
@@ -195,7 +195,7 @@ impl LeaseholderClient {
         store: Arc<Store>,
         (rpc, inline_tasks): (Arc<dyn RpcClient>, InlineSpawner),
         (node, incarnation): (NodeId, u64),
-        (shard_id, hints, leaseholder): (RangeId, LeaseholderHint, NodeId),
+        (shard_id, hints, leaseholder): (ShardId, LeaseholderHint, NodeId),
     ) -> Arc<LeaseholderClient> {
         let client = Arc::new(LeaseholderClient {
             rpc,
@@ -249,13 +249,13 @@ impl LeaseholderClient {
         }
     }
 
-    pub fn shard_id(&self) -> RangeId {
+    pub fn shard_id(&self) -> ShardId {
         self.shard_id
     }
 
     /// Returns whether the range cache shows that the shard has been merged away.
     pub fn is_shard_gone(&self) -> bool {
-        self.shard_id != FIRST_RANGE && self.store.cached_ranges().is_shard_dissolved(self.shard_id)
+        self.shard_id != FIRST_SHARD && self.store.cached_ranges().is_shard_dissolved(self.shard_id)
     }
 
     /// Sets the nodes that may hold the lease.

@@ -38,7 +38,7 @@ use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::{self, TxnId};
 use cairn_kv::{Timestamp, injected, local_keys};
-use cairn_raft::store::FIRST_RANGE;
+use cairn_raft::store::FIRST_SHARD;
 
 use super::commands::lock::{LockGuard, WaitPolicy};
 use super::concurrency::latch::{HashedKey, LatchGuard, LatchSet};
@@ -447,7 +447,7 @@ impl Leaseholder {
     #[inline]
     fn forgets_reads(&self, key: &[u8]) -> bool {
         injected!(self.faults, forget_reads_at_split)
-            && self.store.ranges().find(key).is_some_and(|range| range.range != FIRST_RANGE)
+            && self.store.ranges().find(key).is_some_and(|range| range.range != FIRST_SHARD)
     }
 
     /// Turns validated writes into the effects of a commit at `commit_ts`, including its marker.

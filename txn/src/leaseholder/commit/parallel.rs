@@ -61,7 +61,7 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{self, Strength, TxnId};
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::RangeId;
+use cairn_raft::ShardId;
 
 use super::record::{RecordStatus, TxnRecord};
 use super::{TxnIdentity, commit_marker, leaseholder_changed};
@@ -151,7 +151,7 @@ impl Leaseholder {
         let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
         let (own, others): (Vec<Bytes>, Vec<Bytes>) =
             record.keys.iter().cloned().partition(|key| self.owns_key(key));
-        let mut by_shard: BTreeMap<RangeId, Vec<Bytes>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<ShardId, Vec<Bytes>> = BTreeMap::new();
         for key in others {
             by_shard.entry(db.shard_id_of(&key)).or_default().push(key);
         }

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::version::in_span;
-use cairn_raft::{RangeId, Ranges};
+use cairn_raft::{Ranges, ShardId};
 
 use crate::TxnError;
 use crate::leaseholder::Leaseholder;
@@ -29,7 +29,7 @@ pub struct ShardKeys {
 
 impl ShardKeys {
     /// Returns the keys of a shard, or `None` if it owns the whole key space.
-    pub fn of(ranges: &Ranges, shard_id: RangeId, objects: &Bytes) -> Option<ShardKeys> {
+    pub fn of(ranges: &Ranges, shard_id: ShardId, objects: &Bytes) -> Option<ShardKeys> {
         let spans = ranges.shard_spans(shard_id);
         if spans.first().is_some_and(|(start, end)| start.is_empty() && end.is_empty()) {
             return None;

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::store::FIRST_RANGE;
-use cairn_raft::{Lease, LeaseChanges, ProposeError, RangeId, SplitReason};
+use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{Lease, LeaseChanges, ProposeError, ShardId, SplitReason};
 
 use super::{recovery, resume};
 use crate::closed_timestamp::run_closer;
@@ -253,7 +253,7 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
         db.is_multi_shard.store(true, Ordering::SeqCst);
         drop(db.shards());
     }
-    if shard.id != FIRST_RANGE {
+    if shard.id != FIRST_SHARD {
         db.other_leaseholders.write().insert(shard.id, Arc::clone(&leaseholder));
     }
     shard.set_target(Target::Local(leaseholder));
@@ -323,7 +323,7 @@ pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
 }
 
 /// Tracks the lease of one shard, until the shard is merged away.
-async fn track_lease(db: Weak<Db>, shard_id: RangeId, mut changes: LeaseChanges) {
+async fn track_lease(db: Weak<Db>, shard_id: ShardId, mut changes: LeaseChanges) {
     loop {
         let Some(strong_db) = db.upgrade() else { return };
         let shard = strong_db.shard(shard_id);

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::BEYOND_ALL_KEYS;
 use cairn_raft::command::RangeDescriptor;
-use cairn_raft::{RangeId, SplitReason};
+use cairn_raft::{ShardId, SplitReason};
 
 use super::SplitPolicy;
 use super::load::{CommitBounds, CommitSampler, SplitCandidate, find_load_split};
@@ -186,7 +186,7 @@ fn merge_target(
     leaseholder: &Leaseholder,
     is_small: bool,
     is_cold: bool,
-) -> Result<Option<RangeId>, TxnError> {
+) -> Result<Option<ShardId>, TxnError> {
     let ranges = leaseholder.store.cached_ranges();
     let Some(first) =
         ranges.get(leaseholder.shard_id).filter(|first| first.split_reason() != SplitReason::Manual)
