@@ -201,7 +201,7 @@ class Cairn(Peer):
             subprocess.run([self.binary, "cert", *made, *certs], check=True, capture_output=True)
         command = [self.binary, "start", "--store", str(self.store), "--http-addr", self.http]
         # Like the PostgreSQL peer, the node trusts its clients. TLS is used only on request.
-        command += ["--rpc-addr", "127.0.0.1:0", "--insecure", *certs]
+        command += ["--rpc-addr", "127.0.0.1:0", "--insecure", "--log-level", "warn", *certs]
         command += ["--sql-addr", f"127.0.0.1:{self.port}", "--cache-size", f"{self.cache_mib}MiB", *self.options]
         begin = time.monotonic()
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
