@@ -5,12 +5,15 @@
 //! transactions then delete them by key and check the expiry again, because a row may have been
 //! updated since. The job needs no checkpoint: a new scan finds only the remaining rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::cache::RELATIONS_BY_OID;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::{Catalog, TableDesc};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Datum, Oid};
@@ -34,7 +37,7 @@ const MAX_JOBS_PER_ROLE: usize = 2;
 const FIRST_SESSION_ID: u32 = 511 << 22;
 
 /// Settings that override the defaults of the role and the database.
-const SETTINGS: [(&str, &str); 7] = [
+const SETTINGS: [(&str, &str); 8] = [
     ("application_name", "cairn row TTL"),
     ("default_transaction_isolation", "read committed"),
     ("lock_timeout", "1s"),
@@ -42,6 +45,7 @@ const SETTINGS: [(&str, &str); 7] = [
     // Keys make a round trip as text.
     ("DateStyle", "ISO"),
     ("extra_float_digits", "1"),
+    ("IntervalStyle", "postgres"),
     ("TimeZone", "UTC"),
 ];
 
@@ -171,10 +175,43 @@ fn open_session(node: &Arc<SqlNode>, id: u32, catalog: &Catalog, table: &TableDe
         found.ok_or_else(|| SqlError::new(SqlState::UNDEFINED_OBJECT, "the table has no owner"))?;
     let mut settings: Vec<(String, String)> =
         SETTINGS.map(|(name, value)| (name.into(), value.into())).into();
-    // The database's owner must not choose the functions that the table's triggers call.
-    settings.push(("search_path".into(), quote_identifier(catalog.schema_name(table.schema))));
+    // Roles that can create objects must not choose what the names in a trigger function mean.
+    settings.push(("search_path".into(), "pg_catalog".into()));
     let client = ClientInfo { user: owner.name.clone(), settings, ..ClientInfo::default() };
-    Session::with_login(node, id, client, owner.clone(), database.clone())
+    let mut session = Session::with_login(node, id, client, owner.clone(), database.clone())?;
+    session.is_unattended = true;
+    Ok(session)
+}
+
+/// Fails with 42501 if a deletion from `table` can evaluate a trigger's WHEN condition that a role
+/// without the owner's privileges may have written. A condition has no owner that the session
+/// could check, as it does for functions.
+fn check_trigger_conditions(catalog: &Catalog, table: &TableDesc) -> Result<()> {
+    let is_trusted = |role: Oid| catalog.has_privs_of_role(role, table.owner);
+    let has_untrusted_condition = |other: &&Arc<TableDesc>| {
+        other.triggers.iter().any(|trigger| trigger.condition.is_some())
+            && (!is_trusted(other.owner)
+                || other.acl(Part::Whole).iter().any(|item| {
+                    !item.privileges.intersection(Privileges::TRIGGER).is_empty() && !is_trusted(item.grantee)
+                }))
+    };
+    for suspect in catalog.tables().filter(has_untrusted_condition) {
+        let (mut pending, mut seen) = (vec![suspect.id], BTreeSet::new());
+        while let Some(id) = pending.pop() {
+            let Some(reached) = catalog.table(id).filter(|_| seen.insert(id)) else { continue };
+            pending.extend(catalog.ancestors(reached));
+            pending.extend(catalog.descendants(id));
+            pending.extend(reached.foreign_keys.iter().map(|key| key.table));
+        }
+        if seen.contains(&table.id) {
+            return Err(permission_denied(format!(
+                "row TTL cannot evaluate the trigger conditions of table \"{}\", because other roles can \
+                 create triggers on it",
+                suspect.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 struct Deleter {
@@ -232,7 +269,9 @@ impl Deleter {
             quote_identifier(&ttl.column.name),
             ttl.expire_after.replace('\'', "''"),
         );
-        let rows = format!("FROM {RELATIONS_BY_OID}.\"{}\" WHERE {is_expired}", table.id);
+        // Inheritance children have their own storage parameters.
+        let only = if table.is_partitioned() { "" } else { "ONLY " };
+        let rows = format!("FROM {only}{RELATIONS_BY_OID}.\"{}\" WHERE {is_expired}", table.id);
         let (mut outputs, mut delete) = (Vec::new(), format!("DELETE {rows}"));
         let key = table.indexes[0].positions().map(|position| &table.columns[position]);
         for column in key.filter(|column| !column.hidden) {
@@ -270,6 +309,11 @@ impl Deleter {
                 self.progress.rows += count;
                 Ok(None)
             }
+            // A routine's error message could reveal row values to the readers of SHOW JOBS.
+            Err(error) if error.fields().context.is_some() => match &error.state().0[..2] {
+                b"57" => Err(SqlError::new(error.state(), "a trigger of the table was interrupted")),
+                _ => Ok(Some(error.state())),
+            },
             // Cancellation and unavailability, or a statement that cannot work for any row.
             Err(error) if matches!(&error.state().0[..2], b"57" | b"42" | b"25") => Err(error),
             Err(error) => Ok(Some(error.state())),
@@ -277,6 +321,7 @@ impl Deleter {
     }
 
     async fn execute_deletes(&mut self, keys: &[Vec<Datum>], sink: &mut CollectingSink) -> Result<u64> {
+        check_trigger_conditions(&self.claim.node.catalog(), &self.table)?;
         let mut count = 0;
         for key in keys {
             let text = |value: &Datum| match value {
@@ -289,6 +334,8 @@ impl Deleter {
             self.session.execute("", 0, sink).await?;
             count += sink.tag.strip_prefix("DELETE ").and_then(|rows| rows.parse().ok()).unwrap_or(0);
         }
+        // A trigger may have been created before the statements locked their tables.
+        check_trigger_conditions(&self.claim.node.catalog(), &self.table)?;
         Ok(count)
     }
 }

@@ -246,6 +246,8 @@ pub struct Session {
     session_changes: SchemaChanges,
     /// Owner of the running SECURITY DEFINER routine. The session acts as this role.
     definer: Option<Oid>,
+    /// Whether a job issues the statements in the role's name. See [`Session::check_routine_owner`].
+    pub(crate) is_unattended: bool,
     /// The input of the running INSERT or CREATE TABLE AS, if its query is a historical read.
     historical_rows: Option<commands::historical_source::HistoricalRows>,
     /// The roles to restore after the executor has switched to another, innermost last.
@@ -392,6 +394,7 @@ impl Session {
             temp_space: Arc::new(TempSpace::new(stats)),
             session_changes: SchemaChanges::default(),
             definer: None,
+            is_unattended: false,
             historical_rows: None,
             saved_roles: Vec::new(),
             temp_guard: None,

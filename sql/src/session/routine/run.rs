@@ -27,6 +27,11 @@ use crate::{Result, SqlError, SqlState};
 impl Session {
     /// Runs a frame until the routine returns.
     pub(super) async fn run_frame(&mut self, frame: &mut Frame) -> Result<()> {
+        if self.is_unattended
+            && let Some(routine) = &frame.routine.desc
+        {
+            self.check_routine_owner(routine)?;
+        }
         loop {
             if frame.generation != self.settings.generation() {
                 self.refresh_frame(frame);

@@ -16,7 +16,7 @@ fn expiry_honors_foreign_keys_and_runs_triggers_as_the_owner() {
              CREATE TABLE follows (id int REFERENCES t (id) ON DELETE CASCADE); INSERT INTO follows VALUES (6)
              CREATE TABLE log (who name)
              CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS \
-                 'BEGIN RESET ROLE; INSERT INTO log VALUES (current_user); RETURN OLD; END'
+                 'BEGIN RESET ROLE; INSERT INTO public.log VALUES (current_user); RETURN OLD; END'
              CREATE TRIGGER f BEFORE DELETE ON t FOR EACH ROW EXECUTE FUNCTION f()
              ALTER TABLE t SET (ttl_column = 'At', ttl_expire_after = '1h'); RESET ROLE
              BEGIN; UPDATE t SET \"At\" = now() WHERE id = 7",
@@ -64,5 +64,51 @@ fn parameters_follow_the_table_and_a_restore_pauses_them() {
             .await;
         sleep_ms(&node, 3000).await;
         admin.script("TABLE r => infinity").await;
+    });
+}
+
+#[test]
+fn a_job_runs_no_code_of_other_roles_as_the_owner() {
+    for attack in [
+        "CREATE FUNCTION g() RETURNS trigger LANGUAGE plpgsql AS \
+             $$BEGIN PERFORM nextval('public.s'); RETURN OLD; END$$
+         CREATE TRIGGER g AFTER DELETE ON t FOR EACH ROW EXECUTE FUNCTION g()",
+        "CREATE TRIGGER g AFTER DELETE ON t FOR EACH ROW WHEN (nextval('public.s') > 0) EXECUTE FUNCTION f()",
+        "CREATE FUNCTION lower(varchar) RETURNS text LANGUAGE sql AS $$SELECT nextval('public.s')::text$$",
+    ] {
+        with_cluster(1, &MemoryStorage::default(), async move |node, mut admin, _| {
+            let setup = format!(
+                "CREATE TABLE t (id varchar PRIMARY KEY, at date); INSERT INTO t VALUES ('a', '-infinity')
+                 CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS \
+                     'BEGIN PERFORM lower(OLD.id); RETURN OLD; END'
+                 CREATE TRIGGER f BEFORE DELETE ON t FOR EACH ROW EXECUTE FUNCTION f()
+                 CREATE SEQUENCE s; CREATE ROLE eve
+                 GRANT CREATE ON SCHEMA public TO eve; GRANT ALL ON t TO eve; SET ROLE eve
+                 {attack}
+                 RESET ROLE; ALTER TABLE t SET (ttl_column = 'at')"
+            );
+            admin.script(&setup).await;
+            sleep_ms(&node, 5000).await;
+            assert!(admin.last_job().await.contains("expired rows"));
+            admin.script("SELECT nextval('s') => 1").await;
+        });
+    }
+}
+
+#[test]
+fn a_job_keeps_children_and_unexpired_rows_and_hides_trigger_messages() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        let setup = "ALTER DATABASE postgres SET intervalstyle = sql_standard
+             CREATE TABLE t (id int PRIMARY KEY, at timestamptz); CREATE TABLE child () INHERITS (t)
+             INSERT INTO t VALUES (1, '-infinity'), (2, '-infinity'), (3, now())
+             INSERT INTO child VALUES (4, '-infinity')
+             CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS \
+                 $$BEGIN RAISE insufficient_privilege USING message = 'secret'; END$$
+             CREATE TRIGGER f BEFORE DELETE ON t FOR EACH ROW WHEN (OLD.id = 2) EXECUTE FUNCTION f()
+             ALTER TABLE t SET (ttl_column = 'at', ttl_expire_after = '-1 hour 30 days')";
+        admin.script(setup).await;
+        sleep_ms(&node, 5000).await;
+        assert!(!admin.last_job().await.contains("secret"));
+        admin.script("SELECT id FROM t ORDER BY id => 2,3,4").await;
     });
 }
