@@ -61,15 +61,24 @@ impl Matcher<'_> {
         let mut candidates = target.all().filter(|other| {
             other.schema == container && other.kind == object.kind && other.name == object.name
         });
-        let Some(found) = candidates.find(|other| is_possible && self.is_compatible(object, other)) else {
+        let Some(found) = candidates.find(|other| {
+            is_possible && self.has_trusted_owner(object, other) && self.is_compatible(object, other)
+        }) else {
             let (kind, name) = (object.kind_noun(), &object.name);
             let message = format!("the table needs {kind} \"{name}\", which is missing or has changed");
             return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message)
-                .hint("Create it as it was in the backup, or restore the database under a new name."));
+                .hint("Create it as it was in the backup, with the same owner, or restore the database under a new name."));
         };
         self.matched.0.insert(id, found.id);
         self.matched.0.extend(object.as_type().zip(found.as_type()).map(|(old, new)| (old.array, new.array)));
         Ok(())
+    }
+
+    /// Returns false if another role has taken the name. The restored table would run its code.
+    fn has_trusted_owner(&self, old: &Descriptor, new: &Descriptor) -> bool {
+        let (was, now) = (self.selection.source.roles.get(old.owner), self.target.roles.get(new.owner));
+        old.kind == DescriptorKind::Schema
+            || now.is_some_and(|now| now.is_superuser || was.is_some_and(|was| was.name == now.name))
     }
 
     fn is_compatible(&self, old: &Descriptor, new: &Descriptor) -> bool {

@@ -100,6 +100,9 @@ fn a_table_uses_the_existing_types_and_loses_external_foreign_keys() {
              RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop') => 42704
              DROP TYPE pair; DROP TYPE mood
              CREATE TYPE mood AS ENUM ('sad', 'glad', 'new'); CREATE TYPE pair AS (n int, m mood)
+             CREATE ROLE eve; ALTER FUNCTION twice(int) OWNER TO eve
+             RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop') => 42704
+             ALTER FUNCTION twice(int) OWNER TO postgres
              RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop')
              RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop') => 42P07
              RESTORE TABLE public.orders FROM 'all' WITH (from_database = 'shop', new_name = 'o')
