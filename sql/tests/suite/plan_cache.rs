@@ -220,3 +220,16 @@ fn prepare_statement_is_not_mistaken_for_its_query() {
         }
     });
 }
+
+#[test]
+fn estimates_do_not_match_patterns_against_hidden_rows() {
+    with_payments(|_, mut client| async move {
+        let setup =
+            "CREATE ROLE eve; GRANT SELECT ON pays TO eve; ALTER TABLE pays ENABLE ROW LEVEL SECURITY;
+            CREATE POLICY own ON pays USING (id % 500 = 0); SET ROLE eve";
+        client.sql(setup).await;
+        let hit = client.sql("EXPLAIN SELECT * FROM pays WHERE state ~ '^.aid'").await.join("\n");
+        let miss = client.sql("EXPLAIN SELECT * FROM pays WHERE state ~ '^.xyz'").await.join("\n");
+        assert_eq!(hit, miss.replace("xyz", "aid"));
+    });
+}

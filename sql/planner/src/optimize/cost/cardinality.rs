@@ -8,6 +8,7 @@ use cairn_sql_expr::Scalar;
 use super::{Estimator, distinct_values, table_rows};
 use crate::optimize::access::TableColumns;
 use crate::optimize::columns::{ColumnOrigin, Context, columns_of, to_positions};
+use crate::optimize::leakproof::is_leakproof;
 
 /// Assumed number of distinct values of a computed column.
 const DEFAULT_DISTINCT: f64 = 200.0;
@@ -71,7 +72,10 @@ impl Context<'_> {
 
     /// Estimates predicates that all have the same [`Context::single_origin`].
     fn table_selectivity(&self, predicates: &[&Scalar]) -> f64 {
-        let Some(origin) = self.single_origin(predicates[0]) else {
+        // The statistics hold values of rows that a security barrier below may hide. Testing them
+        // with arbitrary predicates would reveal those values through EXPLAIN.
+        let may_use_statistics = predicates.iter().all(|predicate| is_leakproof(predicate));
+        let Some(origin) = self.single_origin(predicates[0]).filter(|_| may_use_statistics) else {
             return self.estimator().conjunction_selectivity(predicates.iter().copied());
         };
         let ids = Vec::from_iter(columns_of(predicates.iter().copied()));
