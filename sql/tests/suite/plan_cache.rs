@@ -233,3 +233,14 @@ fn estimates_do_not_match_patterns_against_hidden_rows() {
         assert_eq!(hit, miss.replace("xyz", "aid"));
     });
 }
+
+#[test]
+fn a_guarded_stable_function_is_not_called() {
+    with_payments(|_, mut client| async move {
+        client
+            .sql("CREATE FUNCTION f(x int) RETURNS int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1/x; END'")
+            .await;
+        assert_eq!(client.sql("SELECT count(*) FROM pays WHERE 0 = 0 OR id = f(0)").await, ["2000"]);
+        assert_eq!(client.sql("SELECT count(*) FROM pays WHERE false AND id = f(0)").await, ["0"]);
+    });
+}

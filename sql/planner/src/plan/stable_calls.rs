@@ -43,7 +43,9 @@ struct HoistedCalls {
 
 impl HoistedCalls {
     fn rewrite_plan(&mut self, plan: &mut Plan) {
-        if let Op::Filter { input, predicates } = &mut plan.op {
+        if let Op::Filter { input, predicates } = &mut plan.op
+            && !has_guard(predicates)
+        {
             let definitions = column_definitions(input);
             for predicate in predicates {
                 let (mut rewritten, count) = (predicate.clone(), self.values.len());
@@ -67,6 +69,7 @@ impl HoistedCalls {
         }
         let tests_row = condition.ty().kind == TypeKind::Bool && !condition.is_row_independent();
         match condition {
+            Scalar::And(items) | Scalar::Or(items) if has_guard(items) => {}
             Scalar::And(_) | Scalar::Or(_) | Scalar::Not(_) => {
                 condition.children_mut().into_iter().for_each(|item| self.rewrite_condition(item));
             }
@@ -93,6 +96,12 @@ impl HoistedCalls {
         });
         *operand = Scalar::Outer { slot: self.first_slot + position, ty: operand.ty() };
     }
+}
+
+/// Returns whether one operand of AND or OR can decide it for all rows, as in
+/// `$1 IS NULL OR id = f($1)`. The calls in the other operands must then not run unconditionally.
+fn has_guard(operands: &[Scalar]) -> bool {
+    operands.iter().any(Scalar::is_row_independent)
 }
 
 /// Returns an equivalent expression for each output column: the call that computes it, or else a
