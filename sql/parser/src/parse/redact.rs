@@ -89,7 +89,16 @@ fn find_secrets(sql: &str, with_passwords: bool) -> Vec<Range<usize>> {
         } else {
             hides_rest = takes_url && (!is_name || is_any(previous[0], &["into", "from", "in", "with"]));
             let is_quoted = is_string || token.kind == TokenKind::Quoted;
-            if hides_rest || is_string && follows_keyword || is_quoted && assigns_secret(text) {
+            // The body of a DO block or a function can set a password.
+            let has_password = with_passwords
+                && is_string
+                && text
+                    .to_ascii_lowercase()
+                    .split("password")
+                    .skip(1)
+                    .any(|rest| rest.starts_with(char::is_whitespace));
+            if hides_rest || has_password || is_string && follows_keyword || is_quoted && assigns_secret(text)
+            {
                 secrets.push(token.start..token.end);
             }
         }

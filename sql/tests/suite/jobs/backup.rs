@@ -190,6 +190,7 @@ fn redaction_handles_invalid_statements() {
             "BAKUP INTO *** WITH (passphrase = ***)",
         ),
         ("DO $$BEGIN BACKUP INTO 'u' WITH (passphrase = 'p'); END$$", "DO ***"),
+        ("DO $$BEGIN ALTER ROLE r PASSWORD 'p'; END$$", "DO ***"),
         ("ALTER ROLE r PASSWORD E'p' LOGIN", "ALTER ROLE r PASSWORD *** LOGIN"),
         (
             "SELECT backup, 'é=' FROM t WHERE \"passphrase\" = $1",
