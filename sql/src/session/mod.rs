@@ -246,7 +246,7 @@ pub struct Session {
     session_changes: SchemaChanges,
     /// Owner of the running SECURITY DEFINER routine. The session acts as this role.
     definer: Option<Oid>,
-    /// Whether a job issues the statements in the role's name. See [`Session::check_routine_owner`].
+    /// Whether a job issues the statements for the role. See [`Session::check_routine_owner`].
     pub(crate) is_unattended: bool,
     /// The input of the running INSERT or CREATE TABLE AS, if its query is a historical read.
     historical_rows: Option<commands::historical_source::HistoricalRows>,
