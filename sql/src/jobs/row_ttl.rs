@@ -5,15 +5,12 @@
 //! transactions then delete them by key and check the expiry again, because a row may have been
 //! updated since. The job needs no checkpoint: a new scan finds only the remaining rows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::cache::RELATIONS_BY_OID;
-use cairn_sql_catalog::dependency::Part;
-use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::{Catalog, TableDesc};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Datum, Oid};
@@ -179,39 +176,8 @@ fn open_session(node: &Arc<SqlNode>, id: u32, catalog: &Catalog, table: &TableDe
     settings.push(("search_path".into(), "pg_catalog".into()));
     let client = ClientInfo { user: owner.name.clone(), settings, ..ClientInfo::default() };
     let mut session = Session::with_login(node, id, client, owner.clone(), database.clone())?;
-    session.is_unattended = true;
+    session.set_unattended();
     Ok(session)
-}
-
-/// Fails with 42501 if a deletion from `table` can evaluate a trigger's WHEN condition that a role
-/// without the owner's privileges may have written. A condition has no owner that the session
-/// could check, as it does for functions.
-fn check_trigger_conditions(catalog: &Catalog, table: &TableDesc) -> Result<()> {
-    let is_trusted = |role: Oid| catalog.has_privs_of_role(role, table.owner);
-    let has_untrusted_condition = |other: &&Arc<TableDesc>| {
-        other.triggers.iter().any(|trigger| trigger.condition.is_some())
-            && (!is_trusted(other.owner)
-                || other.acl(Part::Whole).iter().any(|item| {
-                    !item.privileges.intersection(Privileges::TRIGGER).is_empty() && !is_trusted(item.grantee)
-                }))
-    };
-    for suspect in catalog.tables().filter(has_untrusted_condition) {
-        let (mut pending, mut seen) = (vec![suspect.id], BTreeSet::new());
-        while let Some(id) = pending.pop() {
-            let Some(reached) = catalog.table(id).filter(|_| seen.insert(id)) else { continue };
-            pending.extend(catalog.ancestors(reached));
-            pending.extend(catalog.descendants(id));
-            pending.extend(reached.foreign_keys.iter().map(|key| key.table));
-        }
-        if seen.contains(&table.id) {
-            return Err(permission_denied(format!(
-                "row TTL cannot evaluate the trigger conditions of table \"{}\", because other roles can \
-                 create triggers on it",
-                suspect.name
-            )));
-        }
-    }
-    Ok(())
 }
 
 struct Deleter {
@@ -321,7 +287,6 @@ impl Deleter {
     }
 
     async fn execute_deletes(&mut self, keys: &[Vec<Datum>], sink: &mut CollectingSink) -> Result<u64> {
-        check_trigger_conditions(&self.claim.node.catalog(), &self.table)?;
         let mut count = 0;
         for key in keys {
             let text = |value: &Datum| match value {
@@ -334,8 +299,6 @@ impl Deleter {
             self.session.execute("", 0, sink).await?;
             count += sink.tag.strip_prefix("DELETE ").and_then(|rows| rows.parse().ok()).unwrap_or(0);
         }
-        // A trigger may have been created before the statements locked their tables.
-        check_trigger_conditions(&self.claim.node.catalog(), &self.table)?;
         Ok(count)
     }
 }

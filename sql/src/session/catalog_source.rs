@@ -35,7 +35,7 @@ use cairn_sql_system::STANDARD_DOMAINS;
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::context::ObjectNames;
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
-use cairn_sql_types::{Datum, Domain, EnumLabels, Field, Oid, TextContext, TypeKind, domain};
+use cairn_sql_types::{StoredCode, Datum, Domain, EnumLabels, Field, Oid, TextContext, TypeKind, domain};
 use cairn_txn::{Db, LockEntry};
 use parking_lot::Mutex;
 
@@ -61,6 +61,7 @@ struct SourceState {
     statements: PreparedStatements,
     effects: Arc<Mutex<SessionEffects>>,
     acting: SessionRoles,
+    is_unattended: bool,
     environment: Arc<str>,
     /// The highest [`DependencyLevel`] of all lookups so far.
     dependency: Arc<AtomicU8>,
@@ -109,6 +110,7 @@ impl SessionCatalogSource {
             statements: view.statements.clone(),
             effects: view.effects.clone(),
             acting: view.acting.clone(),
+            is_unattended: view.is_unattended,
             environment: view.environment.clone(),
             dependency: Arc::new(AtomicU8::new(DependencyLevel::Catalog as u8)),
             statistics_generation: view.node.statistics.generation(),
@@ -492,6 +494,13 @@ impl ObjectNames for SessionCatalogSource {
         let mut required = RequiredPrivileges::default();
         required.add(0, oid, Privileges::USAGE);
         required.check(&self.privileges_catalog(), self.0.acting.current.id)
+    }
+
+    fn check_code(&self, code: StoredCode) -> Result<()> {
+        if !self.0.is_unattended {
+            return Ok(());
+        }
+        super::unattended::check_authors(&self.0.catalog, code, self.0.acting.current.id)
     }
 
     fn can_read_column(&self, table: u32, attnum: i16) -> bool {

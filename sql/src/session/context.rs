@@ -181,6 +181,7 @@ pub struct SessionContext {
     /// The authenticated role.
     pub(super) login: Arc<Role>,
     pub(super) acting: SessionRoles,
+    pub(super) is_unattended: bool,
     pub(super) database: String,
     pub(super) id: u32,
     pub(super) effects: Arc<Mutex<SessionEffects>>,

@@ -10,7 +10,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::{Role, Roles, SessionRoles, Verifier, permission_denied};
 use cairn_sql_catalog::settings::{Settings, is_identity_setting};
-use cairn_sql_catalog::{Catalog, DatabaseDesc, RoutineDesc};
+use cairn_sql_catalog::{Catalog, DatabaseDesc};
 use cairn_sql_types::Oid;
 use cairn_txn::CancelToken;
 
@@ -194,21 +194,6 @@ impl Session {
     /// Returns the role whose privileges apply.
     pub(crate) fn current_role(&mut self) -> Oid {
         self.derived().view.acting.current.id
-    }
-
-    /// Fails with 42501 unless the routine's owner has the privileges of the current role.
-    ///
-    /// Unattended sessions check this. Otherwise a role that may create a trigger could have a job
-    /// run its code as the table's owner, without any action by that owner.
-    pub(crate) fn check_routine_owner(&mut self, routine: &RoutineDesc) -> Result<()> {
-        let role = self.current_role();
-        if self.current_catalog().has_privs_of_role(routine.owner, role) {
-            return Ok(());
-        }
-        Err(permission_denied(format!(
-            "a job cannot run function \"{}\", which belongs to another role and is not SECURITY DEFINER",
-            routine.name
-        )))
     }
 
     /// Switches to the privileges of `owner`, and forbids role changes until

@@ -32,6 +32,7 @@ mod seeded_rng;
 mod sequences;
 mod temporary;
 mod transaction;
+mod unattended;
 mod wait_for_lockers;
 
 use std::borrow::Cow;
@@ -246,8 +247,8 @@ pub struct Session {
     session_changes: SchemaChanges,
     /// Owner of the running SECURITY DEFINER routine. The session acts as this role.
     definer: Option<Oid>,
-    /// Whether a job issues the statements for the role. See [`Session::check_routine_owner`].
-    pub(crate) is_unattended: bool,
+    /// Whether a job issues the statements for the role. See [`unattended`].
+    is_unattended: bool,
     /// The input of the running INSERT or CREATE TABLE AS, if its query is a historical read.
     historical_rows: Option<commands::historical_source::HistoricalRows>,
     /// The roles to restore after the executor has switched to another, innermost last.

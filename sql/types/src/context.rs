@@ -88,6 +88,11 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         Ok(())
     }
+    /// Fails with 42501 if the session must not run `code` as the current role.
+    fn check_code(&self, code: StoredCode) -> Result<()> {
+        let _ = code;
+        Ok(())
+    }
     /// Returns the same catalog as `role` sees it through `search_path`; `None` if there is no such
     /// role.
     fn for_role(&self, role: u32, search_path: Arc<[String]>) -> Option<Arc<dyn ObjectNames>> {
@@ -99,6 +104,15 @@ pub trait ObjectNames: Send + Sync {
         let _ = (table, attnum);
         true
     }
+}
+
+/// Code in the catalog that runs with the privileges of the role that uses it.
+#[derive(Clone, Copy, Debug)]
+pub enum StoredCode {
+    /// Part of the definition of the routine, domain or relation with this OID.
+    Definition(u32),
+    /// The WHEN conditions of the triggers on the table with this OID.
+    TriggerConditions(u32),
 }
 
 /// Order of the fields in a date like `02/03/2004`.
@@ -207,6 +221,11 @@ impl TextContext {
     /// Fails if the current role lacks USAGE on the schema.
     pub fn check_schema_by_oid(&self, schema: u32) -> Result<()> {
         self.names.as_ref().map_or(Ok(()), |names| names.check_schema(schema))
+    }
+
+    /// See [`ObjectNames::check_code`].
+    pub fn check_code(&self, code: StoredCode) -> Result<()> {
+        self.names.as_ref().map_or(Ok(()), |names| names.check_code(code))
     }
 
     /// Returns true if error messages may reveal the values of this column.

@@ -213,7 +213,10 @@ impl Binder<'_> {
     fn apply_domain_checks(&mut self, value: Scalar, oid: Oid) -> Result<Scalar> {
         let mut domains = Vec::new();
         let mut next = Some(oid);
-        while let Some(domain) = next.and_then(|oid| self.domain(oid)) {
+        while let Some((id, domain)) = next.and_then(|id| Some((id, self.domain(id)?))) {
+            if !domain.checks.is_empty() || domain.default.is_some() {
+                self.check_code_of(id)?;
+            }
             next = domain.parent_domain;
             domains.push(domain);
         }

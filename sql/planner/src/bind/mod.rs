@@ -16,6 +16,7 @@ mod privileges;
 pub(crate) mod query;
 mod scope;
 mod statement;
+mod stored_code;
 mod view;
 
 pub use annotations::{Annotations, ColumnAnnotation, RelationAnnotation};

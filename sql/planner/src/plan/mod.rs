@@ -343,6 +343,7 @@ fn finish_plan(
     let changes_rows = !changes.is_empty();
     let changed: Vec<Arc<TableDesc>> = changes.values().map(|(table, _)| Arc::clone(table)).collect();
     let mut constraints = binder.bind_write_constraints(changes.into_values())?;
+    binder.check_relation_code(&required_privileges, &changed, &constraints)?;
     constraints.require_function_privileges(&changed, &mut required_privileges);
     let (views, inheritance_trees) = (binder.take_views(), binder.take_inheritance_trees());
     let (roles, policies) = (binder.policy_roles(), std::mem::take(&mut binder.policy_checks));

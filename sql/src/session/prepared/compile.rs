@@ -85,7 +85,7 @@ impl Session {
             // The planner parses constants, so the formats and the time zone are part of the key.
             // So are the role ids: privileges are not checked again on a cache hit, so a new role
             // that reuses a name must not get the old role's plans.
-            let environment = format!(
+            let mut environment = format!(
                 "{}\0{}\0{flags}{rules:?}{detached:?}\0{} {}\0{} {}\0{text:?}",
                 self.database.id,
                 search_path.join("\0"),
@@ -94,6 +94,10 @@ impl Session {
                 acting.session.id,
                 acting.session.name
             );
+            if self.is_unattended {
+                // Only the binder checks the authors of stored code, and any change may add one.
+                environment += &format!("\0unattended {node_version}");
+            }
             // Reuse the existing `Arc` for an equal string, because prepared statements compare
             // environments by address. This must also work after a call to a function with its own
             // SET clause, or every routine would be recompiled.
@@ -108,6 +112,7 @@ impl Session {
                 search_path: search_path.clone(),
                 login: self.login.clone(),
                 acting: acting.clone(),
+                is_unattended: self.is_unattended,
                 database: self.database.name.clone(),
                 id: self.id,
                 effects: self.effects.clone(),

@@ -13,7 +13,7 @@ use cairn_sql_planner::plpgsql::{
     call_targets, case_not_found, foreach_null_error, no_return, reraise,
 };
 use cairn_sql_types::error::ErrorFields;
-use cairn_sql_types::{Array, Datum, Field, Repr, Type, TypeKind, interrupt, text_of};
+use cairn_sql_types::{Array, Datum, Field, Repr, StoredCode, Type, TypeKind, interrupt, text_of};
 
 use super::call::check_fields;
 use super::cursors::bound_name;
@@ -30,7 +30,7 @@ impl Session {
         if self.is_unattended
             && let Some(routine) = &frame.routine.desc
         {
-            self.check_routine_owner(routine)?;
+            self.derived().text.check_code(StoredCode::Definition(routine.id))?;
         }
         loop {
             if frame.generation != self.settings.generation() {

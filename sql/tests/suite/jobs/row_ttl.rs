@@ -112,3 +112,37 @@ fn a_job_keeps_children_and_unexpired_rows_and_hides_trigger_messages() {
         admin.script("SELECT id FROM t ORDER BY id => 2,3,4").await;
     });
 }
+
+#[test]
+fn statements_in_triggers_run_stored_code_only_of_trusted_roles() {
+    const INSERT: &str = "INSERT INTO public.log (a) VALUES (1)";
+    const CALL: &str = "PERFORM public.g() FROM public.t";
+    for (definition, statement) in [
+        ("CREATE TRIGGER g AFTER INSERT ON log FOR EACH ROW WHEN (CODE < 0) EXECUTE FUNCTION f()", INSERT),
+        ("CREATE FUNCTION g() RETURNS bigint LANGUAGE sql AS $$SELECT CODE$$", CALL),
+        ("CREATE FUNCTION g(a bigint = CODE) RETURNS int SECURITY DEFINER LANGUAGE sql AS 'SELECT 1'", CALL),
+        ("CREATE DOMAIN d int CHECK (CODE > 0)", "PERFORM 1::public.d"),
+        ("CREATE VIEW v AS SELECT CODE", "PERFORM * FROM public.v"),
+        ("CREATE TABLE u (a bigint DEFAULT CODE)", "INSERT INTO public.u DEFAULT VALUES"),
+        ("CREATE TABLE u (a int CHECK (CODE > 0))", "INSERT INTO public.u VALUES (1)"),
+    ] {
+        for (author, rows_left) in [("NOSUPERUSER", 1), ("SUPERUSER", 0)] {
+            with_cluster(1, &MemoryStorage::default(), async move |node, mut admin, _| {
+                let definition = definition.replace("CODE", "nextval('public.s')");
+                let setup = format!(
+                    "CREATE TABLE t (id int PRIMARY KEY, at date); INSERT INTO t VALUES (1, '-infinity')
+                     CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {statement}; RETURN OLD; END'
+                     CREATE TRIGGER f BEFORE DELETE ON t FOR EACH ROW EXECUTE FUNCTION f()
+                     CREATE TABLE log (a int); CREATE SEQUENCE s; CREATE ROLE eve {author}
+                     GRANT CREATE ON SCHEMA public TO eve; GRANT TRIGGER ON log TO eve; SET ROLE eve
+                     {definition}
+                     RESET ROLE; ALTER TABLE t SET (ttl_column = 'at')"
+                );
+                admin.script(&setup).await;
+                sleep_ms(&node, 5000).await;
+                let found = admin.sql("SELECT count(*), nextval('s') FROM t").await;
+                assert_eq!(found, [format!("{rows_left}|{}", 2 - rows_left)], "{author}: {definition}");
+            });
+        }
+    }
+}

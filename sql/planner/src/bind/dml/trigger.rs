@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cairn_sql_catalog::{ColumnDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{CreateTrigger, Expr};
+use cairn_sql_types::StoredCode;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use crate::bind::ddl::row_expression::{stored_name, visible_name};
@@ -130,7 +131,10 @@ impl Binder<'_> {
                 continue;
             }
             let condition = match &trigger.condition {
-                Some(text) => Some(self.stored_trigger_condition(text, &table.columns)?),
+                Some(text) => {
+                    self.settings.text.check_code(StoredCode::TriggerConditions(table.id))?;
+                    Some(self.stored_trigger_condition(text, &table.columns)?)
+                }
                 None => None,
             };
             triggers.push((trigger, condition));

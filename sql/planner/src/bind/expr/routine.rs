@@ -247,6 +247,7 @@ impl Binder<'_> {
                     Scalar::Array { items: items.collect::<Result<_>>()?, ty: array_of(item.kind, position)? }
                 }
                 ArgSource::Default => {
+                    self.check_code_of(desc.id)?;
                     let text =
                         arg.default.as_deref().expect("a matched call omits only arguments with defaults");
                     let value = self
@@ -452,6 +453,8 @@ impl Binder<'_> {
         if !is_plain || self.is_inlined || args.iter().any(Scalar::calls_routines) {
             return None;
         }
+        // The call reports a refusal, if it is reached.
+        self.check_code_of(called.desc.id()).ok()?;
         // Errors in the body are reported when the function is called.
         let code = compile_called(self, called, Vec::new()).ok()?;
         let [fragment] = code.fragments.as_slice() else { return None };

@@ -1,0 +1,44 @@
+//! Unattended sessions, in which a job issues statements in a role's name.
+//!
+//! In PostgreSQL, a role that uses an object accepts that the object's code runs with its
+//! privileges. No role makes that choice for a job. An unattended session therefore runs stored
+//! code only if every role that can write it has the privileges of the current role anyway. The
+//! binder checks the code that it puts into a plan, and a routine is checked when it starts.
+
+use cairn_sql_catalog::Catalog;
+use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::role::permission_denied;
+use cairn_sql_types::{Oid, StoredCode};
+
+use super::Session;
+use crate::Result;
+
+impl Session {
+    /// Makes the session refuse the code of other roles.
+    pub(crate) fn set_unattended(&mut self) {
+        (self.is_unattended, self.derived) = (true, None);
+    }
+}
+
+/// Fails with 42501 if a role without the privileges of `current` can write `code`.
+pub(super) fn check_authors(catalog: &Catalog, code: StoredCode, current: Oid) -> Result<()> {
+    let (StoredCode::Definition(id) | StoredCode::TriggerConditions(id)) = code;
+    // Built-in objects have no descriptor.
+    let Some(object) = catalog.get(id) else { return Ok(()) };
+    let mut authors = vec![object.owner];
+    if let (StoredCode::TriggerConditions(_), Some(table)) = (code, catalog.table(id)) {
+        // A partition has copies of the triggers of its ancestors.
+        let ancestors = catalog.ancestors(table).into_iter().filter_map(|id| catalog.table(id));
+        for table in ancestors.chain([table]) {
+            let acl = table.acl(Part::Whole);
+            let grants = acl.iter().filter(|item| !item.privileges.intersection(Privileges::TRIGGER).is_empty());
+            authors.extend(grants.map(|item| item.grantee).chain([table.owner]));
+        }
+    }
+    if authors.into_iter().all(|author| catalog.has_privs_of_role(author, current)) {
+        return Ok(());
+    }
+    let (kind, name) = (object.kind_noun(), &object.name);
+    Err(permission_denied(format!("a job cannot run code of {kind} \"{name}\" that another role can change")))
+}
