@@ -264,8 +264,7 @@ impl TestSession {
         let Err(error) = outcome else { return (self.output.send(), false) };
         self.output.line(&error.to_string());
         let ended_in_conflict = [SqlState::SERIALIZATION_FAILURE, SqlState::DEADLOCK]
-            .contains(&error.state())
-            || error.message().ends_with("was changed concurrently; retry the statement");
+            .contains(&error.state());
         (self.output.send(), ended_in_conflict)
     }
 

@@ -265,3 +265,36 @@ fn large_key_is_found_after_another_node_widens_the_column() {
         assert_eq!(user.sql("SELECT k FROM t WHERE k = 5000000000").await, ["5000000000"]);
     });
 }
+
+#[test]
+fn utility_statements_are_planned_again_after_a_lock_wait() {
+    for (sql, check, expected) in [
+        ("CREATE TABLE u AS TABLE t", "TABLE u", "1|7"),
+        ("CREATE TABLE u AS TABLE t WITH NO DATA", "SELECT count(v) FROM u", "0"),
+        ("CREATE MATERIALIZED VIEW u AS TABLE t", "TABLE u", "1|7"),
+        ("REFRESH MATERIALIZED VIEW m", "TABLE m", "1"),
+        ("DO 'DECLARE n int = 1; BEGIN CREATE TABLE u AS SELECT * FROM t WHERE k = n; END'", "TABLE u", "1|7"),
+        ("DO 'DECLARE n int = 2; p text; BEGIN EXPLAIN ANALYZE UPDATE t SET k = n INTO p; END'", "TABLE t", "2|7"),
+        ("EXPLAIN ANALYZE UPDATE t SET k = 2", "TABLE t", "2|7"),
+        ("EXPLAIN ANALYZE EXECUTE p (2)", "TABLE t", "2|7"),
+        ("COPY (UPDATE t SET k = 2 RETURNING *) TO STDOUT", "TABLE t", "2|7"),
+        ("COPY t TO STDOUT", "TABLE t", "1|7"),
+        ("COPY t FROM STDIN", "SELECT v FROM t WHERE k = 2", "8"),
+    ] {
+        for (gateway, level) in [(0, "read committed"), (1, "read committed"), (1, "serializable")] {
+            with_nodes(1, move |_, nodes| async move {
+                let (mut admin, mut user) = (Client::new(&nodes[0], 1), Client::new(&nodes[gateway], 2));
+                admin.sql("CREATE TABLE t (k int PRIMARY KEY); CREATE MATERIALIZED VIEW m AS TABLE t").await;
+                user.sql(&format!("SET default_transaction_isolation = '{level}'")).await;
+                user.sql("INSERT INTO t VALUES (1); PREPARE p AS UPDATE t SET k = $1").await;
+                admin.sql("BEGIN; ALTER TABLE t ADD v int DEFAULT 7").await;
+                futures_util::join!(user.sql(sql), admin.sql("SELECT pg_sleep(0.1); COMMIT"));
+                if sql.ends_with("STDIN") {
+                    user.0.copy_data(b"2\t8\n").await.expect("the row has both columns");
+                    user.0.copy_done(&mut TextSink::default()).await.expect("the key is new");
+                }
+                assert_eq!(user.sql(check).await, [expected], "{level}: {sql}");
+            });
+        }
+    }
+}

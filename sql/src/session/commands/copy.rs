@@ -9,22 +9,40 @@ use cairn_sql_ddl::index::builder::begin_filling;
 use cairn_sql_exec::ExecState;
 use cairn_sql_exec::copy::{CopyChunkOperator, CopyIn, CopyWriter, ResolvedCopyOptions};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
-use cairn_sql_planner::plan::{BoundCopy, CopyTarget, QueryPlan};
+use cairn_sql_planner::plan::{CopyTarget, Utility};
 use cairn_txn::{Isolation, LockStrength};
 
 use super::ranges::can_bulk_load;
-use crate::session::prepared::plan_cache::Executable;
+use crate::session::prepared::plan_cache::{Compiled, Executable};
+use crate::session::prepared::portal::utility_of;
 use crate::session::run::read_only_error;
-use crate::session::{Outcome, ResultSink, Session};
+use crate::session::{Outcome, ResultSink, Session, StatementToRun};
 use crate::{Result, SqlError, SqlState};
 
 /// Starts COPY FROM, or runs COPY TO.
 pub(super) async fn copy(
     session: &mut Session,
-    copy: &BoundCopy,
+    mut compiled: Arc<Compiled>,
+    work: &StatementToRun,
     sink: &mut dyn ResultSink,
     last: bool,
 ) -> Result<Outcome> {
+    loop {
+        if let Some(outcome) = try_copy(session, &compiled, sink, last).await? {
+            return Ok(outcome);
+        }
+        compiled = super::replan(session, &compiled, work).await?;
+    }
+}
+
+/// Returns `None` if a table has changed since the statement was planned.
+async fn try_copy(
+    session: &mut Session,
+    compiled: &Compiled,
+    sink: &mut dyn ResultSink,
+    last: bool,
+) -> Result<Option<Outcome>> {
+    let Some(Utility::Copy(copy)) = utility_of(compiled) else { unreachable!("the statement is COPY") };
     let options = ResolvedCopyOptions::new(
         &copy.options,
         matches!(copy.target, CopyTarget::From { .. }),
@@ -58,9 +76,11 @@ pub(super) async fn copy(
                 return Err(read_only_error("COPY FROM"));
             }
             Box::pin(session.verify_temp_lock()).await?;
-            lock_for_copy(session, table).await?;
-            for other in constraints.used_tables().filter(|other| other.id != table.id) {
-                lock_for_copy(session, other).await?;
+            let tables: Vec<_> = std::iter::once(table).chain(constraints.used_tables()).collect();
+            for table in tables {
+                if !lock_for_copy(session, table).await? {
+                    return Ok(None);
+                }
             }
             let eval = session.eval_context(Arc::new([]), 0);
             let isolation = session.txn.as_ref().expect("just opened").options.isolation;
@@ -95,55 +115,49 @@ pub(super) async fn copy(
             }
             session.copy = Some(Box::new(copy));
             sink.copy_in(count, format);
-            Ok(Outcome::CopyIn)
+            Ok(Some(Outcome::CopyIn))
         }
         CopyTarget::To(plan) => {
-            let rows = copy_out(session, plan, options, sink).await?;
+            let executable = Executable::new(plan)?;
+            // COPY TO is never retried, so fix the snapshot up front.
+            session.fix_first_snapshot(&executable);
+            if !session.lock_tables(&executable, compiled.version, true).await? {
+                return Ok(None);
+            }
+            let rows = copy_out(session, &executable, options, sink).await?;
             Box::pin(session.apply_effects()).await?;
             if last && session.txn.as_ref().is_some_and(|t| !t.explicit) {
                 session.commit().await?;
             }
             sink.complete(&format!("COPY {rows}"));
-            Ok(Outcome::Done)
+            Ok(Some(Outcome::Done))
         }
     }
 }
 
-/// Locks a table that COPY FROM uses. Fails if it changed after the statement was bound.
-async fn lock_for_copy(session: &mut Session, table: &Arc<TableDesc>) -> Result<()> {
+/// Locks a table that COPY FROM uses. Returns false if it changed after the statement was bound.
+async fn lock_for_copy(session: &mut Session, table: &Arc<TableDesc>) -> Result<bool> {
     let node = session.node.clone();
     let txn = session.txn.as_deref_mut().expect("the caller opened one");
     txn.lock_relation(table.id, LockStrength::RowExclusive).await?;
     node.refresh_catalog_for(&txn.txn).await?;
     let catalog = txn.changes.apply(&node.catalog());
     if catalog.table(table.id).is_none_or(|now| now.version != table.version) {
-        return Err(SqlError::new(
-            SqlState::OBJECT_NOT_IN_STATE,
-            format!("table \"{}\" was changed concurrently; retry the statement", table.name),
-        ));
+        return Ok(false);
     }
     if table.layout_changed_at > txn.txn.read_ts().await? {
         txn.txn.refresh_to(table.layout_changed_at).await?;
     }
-    Ok(())
+    Ok(true)
 }
 
 async fn copy_out(
     session: &mut Session,
-    plan: &Arc<QueryPlan>,
+    executable: &Executable,
     options: ResolvedCopyOptions,
     sink: &mut dyn ResultSink,
 ) -> Result<u64> {
-    let executable = Executable::new(plan)?;
-    // COPY TO is never retried, so fix the snapshot up front.
-    session.fix_first_snapshot(&executable);
-    let version = session.derived().version;
-    if !session.lock_tables(&executable, version, true).await? {
-        return Err(SqlError::new(
-            SqlState::OBJECT_NOT_IN_STATE,
-            "a table was changed concurrently; retry the statement",
-        ));
-    }
+    let plan = &executable.plan;
     let mut eval = session.eval_context(Arc::new([]), plan.slots);
     let text = eval.text.clone();
     let memory = session.memory();
@@ -158,7 +172,7 @@ async fn copy_out(
     // format.
     writer.begin(&plan.columns, &mut line)?;
     let mut rows = 0;
-    while let Some(batch) = session.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
+    while let Some(batch) = session.next_batch(executable, &mut *operator, &mut eval, &memory).await? {
         for i in 0..batch.len() {
             let index = batch.physical(i);
             row.clear();

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::concurrent_ddl::{is_concurrent_ddl, is_concurrent_detach, run_concurrent_ddl};
 use super::event_trigger_data::{catalog_for_event_triggers, fire_ddl_end_triggers};
-use super::fill::{QueryInputs, fill_table, fill_view};
+use super::fill::{QueryInputs, fill_table, fill_view, lock_sources};
 use super::reindex::reindex_all;
 use super::schema::create_schema;
 use crate::session::context::SessionContext;
@@ -149,7 +149,7 @@ pub(super) async fn run_ddl_with_rebind(
     loop {
         let utility = utility_of(&compiled).expect("rebinding keeps it a utility statement");
         let outcome = if matches!(utility, Utility::CreateTable(_)) {
-            let inputs = QueryInputs { params: work.params.clone(), meters: session.exec_state() };
+            let inputs = QueryInputs { params: work.params.clone(), meters: session.exec_state(), catalog_version: compiled.version };
             Box::pin(run_blocking_ddl(session, utility, &inputs, sink)).await
         } else {
             run_ddl(session, utility, sink).await
@@ -163,8 +163,7 @@ pub(super) async fn run_ddl_with_rebind(
             }
             outcome => return outcome,
         }
-        let types = compiled.parameter_types().to_vec();
-        compiled = session.compile_with_types(&work.statement, &types).await?;
+        compiled = super::replan(session, &compiled, work).await?;
     }
 }
 
@@ -247,6 +246,16 @@ async fn try_schema_change(
     // Check first: after a rewrite it would be impossible to tell that a temporary table had
     // been collected.
     Box::pin(session.verify_temp_lock()).await?;
+    // The new table's columns come from the plan, so validate that before anything is created.
+    if let Utility::CreateTable(new) = utility
+        && let Some(query) = &new.query
+        && !lock_sources(session, query, inputs.catalog_version).await?
+    {
+        let message = "a table was changed concurrently; retry the statement";
+        let mut error = SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message);
+        error.fields_mut().stale = true;
+        return Err(error);
+    }
     if let Utility::Truncate(truncate) = utility {
         fire_truncate(session, truncate, TriggerTiming::Before).await?;
     }

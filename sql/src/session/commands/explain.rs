@@ -15,20 +15,30 @@ use cairn_sql_types::{Datum, interrupt};
 use super::execute::{execute_arguments, resolve_execute};
 use crate::session::prepared::describe::plan_column;
 use crate::session::prepared::plan_cache::{Compiled, Executable};
+use crate::session::prepared::portal::utility_of;
 use crate::session::{ResultSink, Session, StatementToRun};
-use crate::{Result, SqlError, SqlState};
+use crate::{Result, SqlError};
 
 /// Executes EXPLAIN.
 pub(super) async fn explain(
     session: &mut Session,
-    planned: &PlannedStatement,
+    mut compiled: Arc<Compiled>,
     options: ExplainOptions,
     work: &StatementToRun,
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
-    let lines = match Box::pin(differing_cached_plan(session, planned, work)).await? {
-        Some((cached, params)) => explain_lines(session, &cached.planned, options, &params).await?,
-        None => explain_lines(session, planned, options, &work.params).await?,
+    let lines = loop {
+        let Some(Utility::Explain { plan, .. }) = utility_of(&compiled) else {
+            unreachable!("the statement is EXPLAIN")
+        };
+        let lines = match Box::pin(differing_cached_plan(session, plan, work)).await? {
+            Some((cached, params)) => explain_lines(session, &cached.planned, cached.version, options, &params).await?,
+            None => explain_lines(session, plan, compiled.version, options, &work.params).await?,
+        };
+        match lines {
+            Some(lines) => break lines,
+            None => compiled = super::replan(session, &compiled, work).await?,
+        }
     };
     Box::pin(session.apply_effects()).await?;
     let context = session.derived().text.clone();
@@ -79,13 +89,15 @@ fn has_same_shape(a: &Node, b: &Node) -> bool {
         && left.into_iter().zip(right).all(|(a, b)| has_same_shape(a, b))
 }
 
-/// Returns the output lines of EXPLAIN. With ANALYZE, runs the plan first.
+/// Returns the output lines of EXPLAIN. With ANALYZE, runs the plan first, or returns `None` if a
+/// table has changed since it was planned at the catalog `version`.
 async fn explain_lines(
     session: &mut Session,
     planned: &PlannedStatement,
+    mut version: u64,
     options: ExplainOptions,
     params: &Arc<[Datum]>,
-) -> Result<Vec<String>> {
+) -> Result<Option<Vec<String>>> {
     let executed;
     let (plan, params) = match planned {
         PlannedStatement::Query(plan) => (plan, params.clone()),
@@ -97,11 +109,12 @@ async fn explain_lines(
                 {
                     return Err(SqlError::unsupported("EXPLAIN ANALYZE of a utility statement"));
                 }
-                return Ok(vec!["Utility statements have no plan structure".into()]);
+                return Ok(Some(vec!["Utility statements have no plan structure".into()]));
             };
             let (prepared, compiled) = resolve_execute(session, execute).await?;
             let params = execute_arguments(session, execute, &compiled, &prepared.types).await?;
             executed = session.choose_plan(&compiled, &prepared, &params)?;
+            version = executed.version;
             let PlannedStatement::Query(plan) = &executed.planned else {
                 unreachable!("only queries are executed")
             };
@@ -112,24 +125,20 @@ async fn explain_lines(
         return Err(SqlError::unsupported("EXPLAIN of a write that reads AS OF SYSTEM TIME"));
     }
     if !options.analyze {
-        return Ok(match options.document {
+        return Ok(Some(match options.document {
             Some(format) => {
                 vec![interrupt::catch(|| Ok(explain_document(plan, format, options, None, None)))?]
             }
             None => interrupt::catch(|| Ok(explain_text(plan, options, None)))?,
-        });
+        }));
     }
     let clock = session.node.db().store().env().clock.clone();
     let start = clock.monotonic_nanos();
     let meters = ExecState::instrumented(count_nodes(&plan.root));
     let executable = Executable::new(plan)?;
     session.ensure_transaction();
-    let version = session.derived().version;
     if !session.lock_tables(&executable, version, true).await? {
-        return Err(SqlError::new(
-            SqlState::OBJECT_NOT_IN_STATE,
-            "a table was changed concurrently; retry the statement",
-        ));
+        return Ok(None);
     }
     let mut eval = session.eval_context(params, plan.slots);
     let memory = session.memory();
@@ -141,15 +150,15 @@ async fn explain_lines(
     let millis = (clock.monotonic_nanos() - start) as f64 / 1e6;
     if let Some(format) = options.document {
         let millis = options.summary.then_some(millis);
-        return Ok(vec![interrupt::catch(|| {
+        return Ok(Some(vec![interrupt::catch(|| {
             Ok(explain_document(plan, format, options, Some(&meters.node_stats()), millis))
-        })?]);
+        })?]));
     }
     let mut lines = interrupt::catch(|| Ok(explain_text(plan, options, Some(&meters.node_stats()))))?;
     if options.summary {
         lines.push(format!("Execution Time: {millis:.3} ms"));
     }
-    Ok(lines)
+    Ok(Some(lines))
 }
 
 /// Formats a plan as text lines. `meters` is indexed in the order in which [`optimize::explain`]

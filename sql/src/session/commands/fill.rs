@@ -15,7 +15,7 @@ use cairn_txn::Isolation;
 use super::ranges::can_bulk_load;
 use crate::session::Session;
 use crate::session::prepared::plan_cache::Executable;
-use crate::{Result, SqlError, SqlState};
+use crate::Result;
 
 /// The inputs of a CREATE TABLE AS query other than tables.
 #[derive(Clone, Default)]
@@ -24,11 +24,19 @@ pub(crate) struct QueryInputs {
     pub params: Arc<[Datum]>,
     /// Carries the transition tables of the calling trigger.
     pub meters: ExecState,
+    /// The catalog version at which the query was planned.
+    pub catalog_version: u64,
+}
+
+/// Locks the tables of a query that was planned at the catalog `version`. Returns false if it must
+/// be planned again.
+pub(crate) async fn lock_sources(session: &mut Session, query: &Arc<QueryPlan>, version: u64) -> Result<bool> {
+    Box::pin(session.lock_tables(&Executable::new(query)?, version, true)).await
 }
 
 /// Writes the rows of a query into a table that this transaction created or truncated, and
 /// returns the row count. The table has the query's columns, optionally followed by a hidden
-/// row id.
+/// row id. The caller must have called [`lock_sources`].
 pub(crate) async fn fill_table(
     session: &mut Session,
     table: &Arc<TableDesc>,
@@ -36,13 +44,6 @@ pub(crate) async fn fill_table(
     inputs: &QueryInputs,
 ) -> Result<u64> {
     let executable = Executable::new(query)?;
-    let version = session.derived().version;
-    if !session.lock_tables(&executable, version, true).await? {
-        return Err(SqlError::new(
-            SqlState::OBJECT_NOT_IN_STATE,
-            "a table was changed concurrently; retry the statement",
-        ));
-    }
     let mut eval = session.eval_context(inputs.params.clone(), query.slots);
     let memory = session.memory();
     let writer = TableWriter::new(table.clone(), &WriteConstraints::default())?;
@@ -111,10 +112,14 @@ pub(super) async fn fill_view(
 }
 
 async fn refill_view(session: &mut Session, view: &Arc<TableDesc>) -> Result<u64> {
-    let settings = session.plan_settings();
-    let reader = session.derived().view.catalog.clone();
-    let reader = CatalogView { catalog: reader, search_path: Arc::new([]) };
-    let query = plan_view(view, &reader, &settings)?;
-    session.check_privileges(&query.required_privileges)?;
-    fill_table(session, view, &query, &QueryInputs::default()).await
+    loop {
+        let settings = session.plan_settings();
+        let reader = session.derived().view.catalog.clone();
+        let reader = CatalogView { catalog: reader, search_path: Arc::new([]) };
+        let query = plan_view(view, &reader, &settings)?;
+        session.check_privileges(&query.required_privileges)?;
+        if lock_sources(session, &query, reader.catalog.version).await? {
+            return fill_table(session, view, &query, &QueryInputs::default()).await;
+        }
+    }
 }

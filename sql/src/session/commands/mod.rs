@@ -85,16 +85,14 @@ async fn execute_utility(
             .query()
             .map_or(Ok(()), |query| session.check_privileges(&query.required_privileges))?;
     }
-    if !work.params.is_empty() && compiled.planned.query().is_some() && !session.routines.is_nested() {
-        compiled = session.customize_utility(compiled, &work)?;
-    }
+    let compiled = with_parameter_values(session, compiled, &work)?;
     let utility = utility_of(&compiled).ok_or_else(|| SqlError::new(SqlState::INTERNAL, "not a utility"))?;
     let (text, started) = (work.text.clone(), session.monotonic_nanos());
     let tag = match utility {
         Utility::Begin(modes) => transaction::begin(session, modes, sink).await?,
         Utility::Commit { chain } => transaction::commit(session, *chain, sink).await?,
         Utility::Rollback { chain } => transaction::rollback(session, *chain, sink).await?,
-        Utility::Copy(bound) => return Box::pin(copy::copy(session, bound, sink, last)).await,
+        Utility::Copy(_) => return Box::pin(copy::copy(session, compiled.clone(), &work, sink, last)).await,
         // Boxed, so that the future for BEGIN and COMMIT stays small.
         _ => Box::pin(dispatch(session, utility, &compiled, work, sink)).await?,
     };
@@ -140,7 +138,7 @@ async fn dispatch(
         Utility::ShowRanges(of) => ranges::show_ranges(cx, of, &work, sink).await,
         Utility::SplitAt(split) => ranges::split_at(cx, split).await,
         Utility::RelocateLease(relocate) => ranges::relocate_lease(cx, *relocate).await,
-        Utility::Explain { plan, options } => explain::explain(session, plan, *options, &work, sink).await,
+        Utility::Explain { options, .. } => explain::explain(session, compiled.clone(), *options, &work, sink).await,
         Utility::Prepare { name, types, statement } => {
             prepare::prepare(session, name, types, statement, &work).await
         }
@@ -168,6 +166,20 @@ async fn dispatch(
         // All remaining statements change the catalog.
         _ => Box::pin(ddl::execute_ddl(session, utility, compiled, &work, sink)).await,
     }
+}
+
+/// Plans a utility statement again, because one of its tables changed before it was locked.
+async fn replan(session: &mut Session, stale: &Compiled, work: &StatementToRun) -> Result<Arc<Compiled>> {
+    let compiled = Box::pin(session.compile_with_types(&work.statement, stale.parameter_types())).await?;
+    with_parameter_values(session, compiled, work)
+}
+
+/// Plans the query within a top-level utility statement for the values of its parameters.
+fn with_parameter_values(session: &mut Session, generic: Arc<Compiled>, work: &StatementToRun) -> Result<Arc<Compiled>> {
+    if work.params.is_empty() || generic.planned.query().is_none() || session.routines.is_nested() {
+        return Ok(generic);
+    }
+    session.customize_utility(generic, work)
 }
 
 /// Returns whether the catalog must be refreshed before the statement runs. This is the default;

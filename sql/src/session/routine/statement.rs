@@ -20,7 +20,7 @@ use super::run::add_statement_context;
 use crate::session::commands::current_of::bind_current_of;
 use crate::session::commands::ddl::{ddl_command_tag, run_blocking_ddl};
 use crate::session::commands::execute::{execute_arguments, resolve_execute};
-use crate::session::commands::fill::QueryInputs;
+use crate::session::commands::fill::{QueryInputs, lock_sources};
 use crate::session::commands::run_utility;
 use crate::session::prepared::plan_cache::Compiled;
 use crate::session::prepared::portal::{RunningQuery, utility_of};
@@ -78,6 +78,9 @@ impl Session {
                 Utility::Execute(execute) if is_cursor => return self.open_prepared(frame, execute).await,
                 _ => {}
             }
+        }
+        if matches!(utility_of(&compiled), Some(Utility::Explain { options, .. }) if options.analyze) {
+            compiled = Box::pin(self.lock_or_replan(frame, scope, prepared_fragment, compiled)).await?;
         }
         if let Some(query) = compiled.planned.query() {
             self.check_privileges(&query.required_privileges)?;
@@ -180,6 +183,25 @@ impl Session {
         })
     }
 
+    /// Locks the tables of the query within a utility statement, and returns a plan that is valid
+    /// under the locks. The statement's handler could not plan it with the routine's variables.
+    async fn lock_or_replan(
+        &mut self,
+        frame: &mut Frame,
+        scope: usize,
+        prepared_fragment: &PreparedFragment,
+        mut compiled: Arc<Compiled>,
+    ) -> Result<Arc<Compiled>> {
+        while let Some(query) = compiled.planned.query() {
+            self.check_privileges(&query.required_privileges)?;
+            if lock_sources(self, query, compiled.version).await? {
+                break;
+            }
+            compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
+        }
+        Ok(compiled)
+    }
+
     /// Runs CREATE TABLE AS with the routine's variables and transition tables, and returns the
     /// number of rows. It is planned each time, because the routine may have recreated its sources.
     fn create_table_as<'a>(
@@ -192,11 +214,9 @@ impl Session {
         Box::pin(async move {
             self.node.refresh_catalog(&self.cancel).await?;
             let compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
-            self.check_privileges(
-                &compiled.planned.query().expect("CREATE TABLE AS has a query").required_privileges,
-            )?;
+            let compiled = self.lock_or_replan(frame, scope, prepared_fragment, compiled).await?;
             let utility = utility_of(&compiled).expect("CREATE TABLE AS is a utility statement");
-            let inputs = QueryInputs { params, meters: transition_tables(frame) };
+            let inputs = QueryInputs { params, meters: transition_tables(frame), catalog_version: compiled.version };
             let tag = run_blocking_ddl(self, utility, &inputs, &mut CollectingSink::default()).await?;
             let count = tag.strip_prefix("SELECT ").and_then(|count| count.parse().ok());
             self.refresh_frame(frame);

@@ -90,7 +90,6 @@ pub fn describe(response: &Response) -> String {
 /// Returns whether an error is due to concurrency or faults, rather than to the data or the schema.
 fn is_transient(error: &SqlError) -> bool {
     ["40", "55P03", "57014", "57P03"].iter().any(|prefix| error.state().0.starts_with(prefix.as_bytes()))
-        || error.message().ends_with("changed concurrently; retry the statement")
 }
 
 impl Run<'_> {
