@@ -38,7 +38,8 @@ async fn settings_select_what_is_logged_and_only_superusers_change_them() {
     assert!(connect_as(&node, "user=nobody").await.is_err());
     assert_eq!(logged(&node, "rejected a client", "sqlstate"), ["55P02", "28000"]);
 
-    execute(&admin, &["ALTER SYSTEM SET log_statement = ddl"]).await;
+    execute(&admin, &["ALTER SYSTEM SET log_statement = ddl", "GRANT pg_read_all_stats TO app"]).await;
+    execute(&app, &["SHOW JOBS", "SHOW SCHEDULES"]).await;
     let nested = "DO $$ BEGIN EXECUTE 'CREATE INDEX ON t (a)'; END $$";
     execute(&app, &["RESET ALL", "SELECT 1; CREATE TABLE t (a int)", "INSERT INTO t VALUES (1)", nested])
         .await;
@@ -92,7 +93,7 @@ async fn credentials_are_not_logged() {
         let _ = admin.execute(sql, &[]).await;
         assert!(!node.log().contains("hunter2"), "{sql}");
     }
-    assert_eq!(logged(&node, "statement started", "statement")[1], "CREATE ROLE ann PASSWORD <redacted>");
+    assert_eq!(logged(&node, "statement started", "statement")[1], "CREATE ROLE ann PASSWORD ***");
 }
 
 #[tokio::test]

@@ -60,7 +60,7 @@ async fn trace_leads_from_the_application_to_raft_on_another_node() {
     let names: Vec<&str> = ancestors.iter().map(|span| span.name.as_str()).collect();
     assert_eq!(names, ["raft.propose", "rpc.serve", "rpc.call", "sql.statement"]);
     assert_eq!(ancestors[3].parent_span_id, [0xcd; 8]);
-    assert!(format!("{:?}", ancestors[3]).contains("INSERT INTO t VALUES (<redacted>)"));
+    assert!(format!("{:?}", ancestors[3]).contains("INSERT INTO t VALUES (***)"));
     assert_eq!(spans.iter().filter(|span| span.name == "sql.statement").count(), 2);
     let roots: Vec<&Span> = spans.iter().filter(|span| span.parent_span_id.is_empty()).collect();
     assert!(roots.len() == 1 && format!("{roots:?}").contains("22012"), "{roots:?}");

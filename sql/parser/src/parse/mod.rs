@@ -34,7 +34,7 @@ mod normalize;
 mod partition;
 mod policy;
 mod query;
-mod redact;
+pub mod redact;
 mod role;
 mod routine;
 mod rule;
@@ -59,7 +59,6 @@ use view::IntoClause;
 
 pub use fingerprint::{Fingerprint, fingerprint, strip_explain, strip_type_suffix};
 pub use normalize::normalize_query;
-pub use redact::redact;
 
 /// Maximum nesting of parentheses, subqueries and prefix operators. In an unoptimized build, each
 /// level takes up to 4 KiB of stack in the parser and in the binder. Sessions run on 2 MiB stacks.
@@ -83,13 +82,13 @@ pub struct ParsedStatement {
 /// string.
 pub fn parse(sql: &str) -> Result<Vec<ParsedStatement>> {
     interrupt::catch(|| parse_statements(Parser::new(sql)?))
-        .map_err(|error| redact::redact_syntax_error(sql, error))
+        .map_err(|error| redact::syntax_error(sql, error))
 }
 
 /// Like [`parse`], but rejects names that are qualified with a database other than `database`.
 pub fn parse_in(database: &str, sql: &str) -> Result<Vec<ParsedStatement>> {
     interrupt::catch(|| parse_statements(Parser { database: Some(database), ..Parser::new(sql)? }))
-        .map_err(|error| redact::redact_syntax_error(sql, error))
+        .map_err(|error| redact::syntax_error(sql, error))
 }
 
 fn parse_statements(mut parser: Parser<'_>) -> Result<Vec<ParsedStatement>> {

@@ -20,6 +20,7 @@ use cairn_sql_catalog::descriptor::routine::{ArgDesc, CalledRoutine, Language};
 use cairn_sql_catalog::{Bindings, RoutineDefinition, TableDesc};
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::ast::{Expr, ExprKind, Statement};
+use cairn_sql_parser::parse::redact;
 use cairn_sql_types::{Datum, Field, Oid, Result, SqlError, SqlState, TextContext, Type, TypeKind};
 
 use crate::bind::Binder;
@@ -661,6 +662,7 @@ impl Fragment {
     pub fn annotate_error(&self, mut error: SqlError) -> SqlError {
         let (whole, offset) =
             self.assignment.as_ref().map_or((&self.text, 0), |(whole, offset)| (whole, *offset));
+        let whole = redact::quoted_statement(whole, &mut error);
         if let Some(position) = error.fields_mut().position.take() {
             error.fields_mut().internal_query = Some((position + offset, whole.to_string()));
             return error;

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use cairn_sql_parser::parse::lex::{self, Token, TokenKind};
+use cairn_sql_parser::parse::redact;
 use cairn_sql_types::{Result, SqlError, SqlState, Type, TypeKind};
 
 use super::reader::TokenReader;
@@ -50,6 +51,10 @@ struct ControlFrame {
 
 /// Compiles a PL/pgSQL body.
 pub fn compile(source: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
+    compile_body(source, context).map_err(|error| redact::syntax_error(source, error))
+}
+
+fn compile_body(source: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
     let mut reader = TokenReader::new(source)?;
     let mut columns_first = false;
     while reader.eat("#")? {

@@ -14,7 +14,7 @@ use cairn_sql_catalog::role::Role;
 use cairn_txn::LockEntry;
 
 use super::log::{log_event, millis};
-use super::redact;
+use crate::redact;
 use crate::session::retry::conflict::KeyDescriber;
 use crate::session::{Session, SqlNode};
 

@@ -3,9 +3,9 @@
 //! Every message is a constant. Text that comes from a client is passed as a string field, which
 //! the log formats escape, so a client cannot forge an entry.
 
-use cairn_sql_parser::ast::{CopySource, Statement};
+use cairn_sql_parser::ast::{CopySource, JobStatement, Statement};
 
-use super::redact;
+use crate::redact;
 use crate::session::Session;
 use crate::{SqlError, SqlState};
 
@@ -56,7 +56,7 @@ impl Session {
         let statement = statement.as_deref().filter(|_| shows_statement).map(|sql| match error.state() {
             _ if !is_sensitive => redact::shorten(sql).to_owned(),
             SqlState::SYNTAX_ERROR => redact::unparsed(sql),
-            _ => redact::mask_strings(redact::shorten(sql)),
+            _ => redact::mask(redact::shorten(sql)),
         });
         log_event!(
             self,
@@ -164,6 +164,10 @@ impl Session {
             }
             Declare(_) | Fetch(_) | Close(_) | Deallocate(_) | Discard(_) => StatementClass::All,
             Listen(_) | Unlisten(_) | Notify(..) => StatementClass::All,
+            Job(job) => match **job {
+                JobStatement::ShowJobs | JobStatement::ShowSchedules | JobStatement::ShowBackups { .. } => StatementClass::All,
+                _ => StatementClass::Ddl,
+            },
             Vacuum(vacuum) if vacuum.purge_history => StatementClass::Ddl,
             Analyze(_) | Vacuum(_) | Reindex(_) | Checkpoint => StatementClass::All,
             _ => StatementClass::Ddl,

@@ -1,10 +1,9 @@
 //! What a session reports about itself: log entries, trace spans and counters.
 //!
-//! The log and the traces receive statement texts only through [`redact`].
+//! The log and the traces receive statement texts only through [`crate::redact`].
 
 mod lock_wait;
 mod log;
-mod redact;
 mod trace;
 
 use std::sync::Arc;

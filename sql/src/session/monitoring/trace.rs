@@ -4,7 +4,7 @@ use cairn_raft::trace;
 use tracing::Span;
 use tracing::field::Empty;
 
-use super::redact;
+use crate::redact;
 use crate::SqlError;
 use crate::session::Session;
 

@@ -97,7 +97,7 @@ pub struct SessionEntry {
 impl SessionEntry {
     /// Returns the start of the statement, without its secrets.
     pub fn visible_query(&self) -> String {
-        let text = crate::redact(&self.query);
+        let text = crate::redact::statement(&self.query);
         text[..text.floor_char_boundary(cluster_sessions::MAX_QUERY_BYTES)].to_owned()
     }
 }

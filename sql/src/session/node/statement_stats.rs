@@ -155,7 +155,7 @@ impl Session {
         let millis = (self.monotonic_nanos() - started) as f64 / 1e6;
         let (database, role) = self.stats_owner();
         let text = text.trim().trim_end_matches(';').trim_end();
-        let entry = self.node.statement_stats.entry_for(database, role, &crate::redact(text));
+        let entry = self.node.statement_stats.entry_for(database, role, &crate::redact::statement(text));
         self.node.statement_stats.record(&entry, millis, rows);
     }
 

@@ -81,7 +81,7 @@ impl PreparedStatements {
             let origin = prepared.origin.as_ref()?;
             Some(PreparedEntry {
                 name: name.clone(),
-                statement: crate::redact(&origin.text).into_owned(),
+                statement: crate::redact::statement(&origin.text).into_owned(),
                 prepared: origin.prepared_at,
                 parameters: prepared.types.iter().map(|ty| ty.oid()).collect(),
                 from_sql: origin.from_sql,

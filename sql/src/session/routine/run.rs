@@ -757,8 +757,9 @@ fn is_query(frame: &Frame, fragment: usize) -> bool {
 /// Attaches a statement's text to an error: as the internal query if the error has a position,
 /// otherwise as context.
 pub(super) fn add_statement_context(mut error: SqlError, text: &str) -> SqlError {
+    let text = crate::redact::quoted_statement(text, &mut error);
     if let Some(position) = error.fields_mut().position.take() {
-        error.fields_mut().internal_query = Some((position, text.to_owned()));
+        error.fields_mut().internal_query = Some((position, text.into_owned()));
         return error;
     }
     if error.fields().retryable {

@@ -144,6 +144,10 @@ fn secrets_stay_out_of_views_errors_and_objects() {
             format!("CREATE SCHEDULE s EVERY '1h' FOR BACKUP INTO {TARGET}"),
             format!("SELECT 1; SHOW BACKUPS IN {TARGET}"),
             format!("BACKUP {TARGET}"),
+            format!("DO $$BEGIN BACKUP INTO {TARGET}; END$$"),
+            format!("DO $$BEGIN RESTORE {TARGET}; END$$"),
+            format!("DO $$BEGIN RESTORE FROM {TARGET}; END$$"),
+            format!("DO $$BEGIN EXECUTE $q$BACKUP {TARGET}$q$; END$$"),
             "BACKUP INTO 'b' WITH (passphrase = hunter2)".into(),
             "BACKUP INTO 'b' WITH (passphrase = 'hunter2".into(),
             "CREATE ROLE r PASSWORD 'hunter3'".into(),
@@ -181,9 +185,9 @@ fn redaction_handles_invalid_statements() {
     for (sql, expected) in [
         (
             "backup DATABASE \"D\" INTO $$u$$ WITH (x = 'y'); SELECT 'a'",
-            "backup DATABASE \"D\" INTO ***; SELECT 'a'",
+            "backup DATABASE \"D\" INTO ***; SELECT ***",
         ),
-        ("/* c */ RESTORE TABLE s.t FROM \"u\"", "/* c */ RESTORE TABLE s.t FROM ***"),
+        ("/* c */ RESTORE TABLE s.t FROM \"u\"", "*** RESTORE TABLE s.t FROM ***"),
         ("SHOW BACKUPS 'u", "SHOW BACKUPS ***"),
         (
             "BAKUP INTO 's3://b?AWS_SECRET_ACCESS_KEY=k' WITH (passphrase = 'p')",
@@ -194,9 +198,11 @@ fn redaction_handles_invalid_statements() {
         ("ALTER ROLE r PASSWORD E'p' LOGIN", "ALTER ROLE r PASSWORD *** LOGIN"),
         (
             "SELECT backup, 'é=' FROM t WHERE \"passphrase\" = $1",
-            "SELECT backup, 'é=' FROM t WHERE \"passphrase\" = $1",
+            "SELECT backup, *** FROM t WHERE \"passphrase\" = $1",
         ),
+        ("ALTER ROLE r LOGIN -- was p", "ALTER ROLE r LOGIN ***"),
+        ("SELECT 'a' /* b */", "SELECT 'a' /* b */"),
     ] {
-        assert_eq!(redact(sql), expected);
+        assert_eq!(redact::statement(sql), expected);
     }
 }
