@@ -307,6 +307,20 @@ struct RemovedKey<'l> {
     key: Bytes,
 }
 
+/// Removed keys whose existence locks the transaction holds.
+struct LockedKeys {
+    /// Ascending.
+    keys: Vec<Bytes>,
+    /// A timestamp at which all transactions that have referenced the keys are visible.
+    now: Timestamp,
+}
+
+impl LockedKeys {
+    fn contains(&self, removed: &RemovedKey<'_>) -> bool {
+        self.keys.binary_search(&removed.key).is_ok()
+    }
+}
+
 /// Returns the lock table key that protects the existence of `key`.
 pub fn existence_lock(key: &[u8]) -> Bytes {
     [&[EXISTENCE_LOCK], key].concat().into()
@@ -761,12 +775,11 @@ impl ForeignKeyChecks {
         let needs_final_check = |removed: &RemovedKey<'_>| {
             matches!(removed.action(), ReferentialAction::NoAction | ReferentialAction::SetDefault)
         };
-        let (mut next, mut has_final_checks) = (0, false);
+        let (mut next, mut has_final_checks, mut locked) = (0, false, None);
         while next < events.parent_changes.len() {
-            let mut removed = self.next_removed_keys(events, &mut next)?;
+            let removed = self.next_removed_keys(events, &mut next)?;
             has_final_checks |= removed.iter().any(needs_final_check);
-            removed.retain(|removed| removed.action() != ReferentialAction::NoAction);
-            self.run_actions(cx, &removed, events).await?;
+            locked = self.run_actions(cx, removed, events).await?;
         }
         next = 0;
         while has_final_checks && next < events.parent_changes.len() {
@@ -775,7 +788,7 @@ impl ForeignKeyChecks {
             // SET DEFAULT is checked too, because the default may be the removed key.
             removed.sort_by_key(|removed| removed.action() == ReferentialAction::SetDefault);
             for removed in removed.chunks(CHECK_BATCH_KEYS) {
-                self.check_no_action(cx, removed).await?;
+                self.check_no_action(cx, removed, locked.as_ref()).await?;
             }
         }
         events.parent_changes = EventQueue::default();
@@ -843,18 +856,27 @@ impl ForeignKeyChecks {
         }
     }
 
-    /// Runs the referential actions for removed keys.
+    /// Runs the referential actions for removed keys, and returns the keys that it has locked.
     async fn run_actions(
         &self,
         cx: &mut Context<'_>,
-        removed: &[RemovedKey<'_>],
+        removed: Vec<RemovedKey<'_>>,
         events: &mut StatementEvents,
-    ) -> Result<()> {
+    ) -> Result<Option<LockedKeys>> {
+        let (checked_later, removed): (Vec<_>, Vec<_>) =
+            removed.into_iter().partition(|removed| removed.action() == ReferentialAction::NoAction);
         if removed.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        let keys: Vec<Bytes> = removed.iter().map(|removed| removed.key.clone()).collect();
+        let mut keys: Vec<Bytes> = removed.iter().map(|removed| removed.key.clone()).collect();
         let now = lock_key_existence(cx, &keys).await?;
+        keys.sort_unstable();
+        let locked = LockedKeys { keys, now };
+        if !checked_later.is_empty() && checked_later.iter().all(|removed| locked.contains(removed)) {
+            // The NO ACTION checks will read at the same timestamp, so one request serves both.
+            let all: Vec<&RemovedKey<'_>> = removed.iter().chain(&checked_later).collect();
+            prefetch_children(cx, &all, now).await?;
+        }
         for removed in removed.chunk_by(|a, b| a.foreign_key.child.owner == b.foreign_key.child.owner) {
             // Run as the owner of the referencing table. Otherwise its triggers, defaults and
             // checks would run with the privileges of the role that changes the parent.
@@ -863,7 +885,7 @@ impl ForeignKeyChecks {
             cx.restore_role(caller);
             result?;
         }
-        Ok(())
+        Ok(Some(locked))
     }
 
     /// Returns the writer for the action on a removed key's referencing rows, or `None` if there
@@ -924,7 +946,12 @@ impl ForeignKeyChecks {
 
     /// Checks that no row references a removed key, unless the key exists again. Deferred
     /// constraints are queued in the transaction instead.
-    async fn check_no_action(&self, cx: &mut Context<'_>, removed: &[RemovedKey<'_>]) -> Result<()> {
+    async fn check_no_action(
+        &self,
+        cx: &mut Context<'_>,
+        removed: &[RemovedKey<'_>],
+        locked: Option<&LockedKeys>,
+    ) -> Result<()> {
         if cx.txn.should_prefetch() {
             let mut locks = ExpectedLocks::default();
             removed.iter().for_each(|removed| locks.add_row(removed.key.clone(), LockStrength::Exclusive));
@@ -946,7 +973,14 @@ impl ForeignKeyChecks {
             return Ok(());
         }
         let keys: Vec<Bytes> = left.iter().map(|removed| removed.key.clone()).collect();
-        let now = lock_key_existence(cx, &keys).await?;
+        // A trigger may have seen commits after the earlier timestamp, so do not reuse it then.
+        let is_locked = |locked: &&LockedKeys| {
+            cx.session.is_none() && left.iter().all(|removed| locked.contains(removed))
+        };
+        let now = match locked.filter(is_locked) {
+            Some(locked) => locked.now,
+            None => lock_key_existence(cx, &keys).await?,
+        };
         let mut prefetched = PrefetchProgress::default();
         for (position, removed) in left.iter().enumerate() {
             if prefetched.is_due(position, cx.txn) {
