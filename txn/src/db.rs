@@ -4,7 +4,7 @@
 //! to the right shard, and dispatches incoming RPCs to the leaseholders on this node.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::mpsc;
 
+use crate::cluster_version::{BINARY_VERSIONS, ClusterVersion};
 use crate::gateway::catalog::CoveredVersions;
 use crate::gateway::commit::hook::CommitHook;
 use crate::gateway::contention_queue::ContentionQueues;
@@ -47,6 +48,8 @@ use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions, UnavailableCaus
 /// Settings of the transaction layer.
 #[derive(Clone, Debug)]
 pub struct DbConfig {
+    /// The active cluster version at startup (default: the newest).
+    pub cluster_version: ClusterVersion,
     /// How long old versions stay readable, in microseconds (default 10 min).
     pub gc_ttl_micros: u64,
     /// How long tombstones stay in the `data` column family, in microseconds (default 10 s).
@@ -175,6 +178,7 @@ cairn_kv::bug_switches! {
 impl Default for DbConfig {
     fn default() -> DbConfig {
         DbConfig {
+            cluster_version: BINARY_VERSIONS.max,
             gc_ttl_micros: 600_000_000,
             tombstone_lag_micros: 10_000_000,
             marker_lag_micros: 60_000_000,
@@ -200,6 +204,7 @@ impl Default for DbConfig {
 
 /// A node's transaction gateway. It also hosts the leaseholders of the shards that this node leads.
 pub struct Db {
+    pub(crate) cluster_version: AtomicU32,
     pub(crate) config: DbConfig,
     store: Arc<Store>,
     pub(crate) node: NodeId,
@@ -292,6 +297,7 @@ impl Db {
     ) -> Result<Arc<Db>, TxnError> {
         let client = LeaseholderClient::new(Arc::clone(&store), (remote, inline_tasks), node, hints).await?;
         Ok(Arc::new(Db {
+            cluster_version: AtomicU32::new(config.cluster_version),
             config,
             store,
             node,

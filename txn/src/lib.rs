@@ -16,6 +16,7 @@
 //! commit).
 
 pub mod closed_timestamp;
+pub mod cluster_version;
 pub mod db;
 pub mod gateway;
 pub mod gc;

@@ -7,6 +7,7 @@ pub mod config;
 pub mod demo;
 mod generate;
 mod node;
+mod upgrade;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -70,6 +71,9 @@ enum Command {
     /// Inspect, drain and decommission the nodes of a running cluster.
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Show or finalize a rolling upgrade.
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Create, list, verify and restore backups.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -369,6 +373,13 @@ pub fn main() -> ExitCode {
             let certs_dir = command.certs_dir().map(Path::to_owned);
             run_admin_command(certs_dir.as_deref(), |links| async move { node::run(command, &links).await })
         }
+        Command::Upgrade(command) => {
+            let certs_dir = command.certs_dir().map(Path::to_owned);
+            run_admin_command(
+                certs_dir.as_deref(),
+                |links| async move { upgrade::run(command, &links).await },
+            )
+        }
         Command::Backup(command) => {
             let certs_dir = command.certs_dir().map(Path::to_owned);
             run_admin_command(certs_dir.as_deref(), |links| async move { backup::run(command, &links).await })
@@ -382,6 +393,7 @@ pub fn main() -> ExitCode {
         Command::Generate(command) => generate::run(command),
         Command::Version => {
             println!("cairn {}", crate::VERSION);
+            println!("cluster versions: {}", cairn_txn::cluster_version::BINARY_VERSIONS);
             Ok(())
         }
     };
@@ -414,6 +426,7 @@ fn start(args: StartArgs) -> Result<()> {
     let settings = args.bootstrap_setting.or(file.bootstrap_setting).unwrap_or_default();
     let config = NodeConfig {
         store: args.store.or(file.store).unwrap_or(defaults.store),
+        supported_versions: defaults.supported_versions,
         sql_addr: args.sql_addr.or(file.sql_addr).unwrap_or(defaults.sql_addr),
         rpc_addr: args.rpc_addr.or(file.rpc_addr).unwrap_or(defaults.rpc_addr),
         advertise_addr: args.advertise_addr.or(file.advertise_addr),

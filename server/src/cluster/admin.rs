@@ -12,6 +12,7 @@ use super::message::{
     DecommissionRequest, DecommissionResponse, DrainRequest, DrainResponse, InitRequest, InitResponse,
     JoinRequest, JoinResponse, NodeStatus, Peer, StatusRequest, StatusResponse,
 };
+use super::version::{self, VersionRecord};
 use super::{NodeStage, NodeState, discovery, format_cluster_id, registry, status};
 use crate::connection::registry::ShutdownPhase;
 use crate::http::metrics::Metrics;
@@ -75,7 +76,7 @@ impl admin_server::Admin for AdminService {
             return Err(Status::unavailable("the node is starting up"));
         };
         let admitted = registry::admit(&storage.db, request);
-        let node = admitted.await.map_err(|error| Status::unavailable(error.message().to_owned()))?;
+        let (node, versions) = admitted.await.map_err(version::node::to_status)?;
         state.wake_reconciler.notify_one();
         let members = registry::members(&storage.db);
         let members = members.await.map_err(|error| Status::unavailable(error.message().to_owned()))?;
@@ -85,8 +86,21 @@ impl admin_server::Admin for AdminService {
             // This node has not added itself to the registry yet.
             peers.push(state.peer());
         }
-        let response = JoinResponse { cluster: identity.cluster.to_vec().into(), node, peers };
+        let response = JoinResponse {
+            cluster: identity.cluster.to_vec().into(),
+            node,
+            peers,
+            active_version: versions.active,
+            target_version: versions.accepted,
+        };
         Ok(Response::new(response))
+    }
+
+    async fn cluster_version(
+        &self,
+        request: Request<crate::proto::ClusterVersionRequest>,
+    ) -> Result<Response<VersionRecord>, Status> {
+        version::node::respond(&self.0, request.into_inner().finalize).await.map(Response::new)
     }
 
     async fn addresses(&self, _: Request<AddressesRequest>) -> Result<Response<AddressesResponse>, Status> {

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::message::{JoinRequest, Peer};
+use super::version::StoredVersions;
 use super::{FIRST_NODE, InitCommand, NodeStage, NodeState, admin, format_cluster_id};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::transport::{NodeIdentity, TcpTransport};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,11 +36,15 @@ pub async fn join(
     loop {
         for address in addresses.iter().filter(|address| **address != state.rpc_address) {
             match request_join(state, address).await {
-                Ok((identity, peers)) => {
+                Ok((identity, peers, versions)) => {
+                    state.file.set_versions(versions)?;
                     state.file.set_identity(identity)?;
                     let cluster = format_cluster_id(identity.cluster);
                     tracing::info!(node = identity.node, cluster, "joined a cluster");
                     return Ok((identity, peers));
+                }
+                Err(status) if status.code() == Code::FailedPrecondition => {
+                    return Err(Error::new(format!("cannot join {address}: {}", status.message())));
                 }
                 Err(status) => {
                     let message = format!("{address}: {}", status.message());
@@ -60,6 +65,7 @@ pub async fn join(
         match check_can_bootstrap(state, transport, addresses).await {
             Ok(()) => {
                 let identity = NodeIdentity { cluster: rand::random(), node: FIRST_NODE };
+                state.store_bootstrap_version()?;
                 state.file.set_identity(identity)?;
                 let cluster = format_cluster_id(identity.cluster);
                 tracing::info!(node = identity.node, cluster, "started bootstrapping a cluster");
@@ -89,18 +95,24 @@ pub async fn check_address_is_unclaimed(transport: &TcpTransport) -> Result<(), 
     ))
 }
 
-async fn request_join(state: &NodeState, address: &str) -> Result<(NodeIdentity, Vec<Peer>), Status> {
+async fn request_join(
+    state: &NodeState,
+    address: &str,
+) -> Result<(NodeIdentity, Vec<Peer>, StoredVersions), Status> {
     let request = JoinRequest {
         token: state.file.token().to_vec().into(),
         rpc_address: state.rpc_address.clone(),
         sql_address: state.sql_address.clone(),
         locality: state.locality.clone(),
+        min_version: state.supported_versions.min,
+        max_version: state.supported_versions.max,
     };
     let request_future = timeout(RPC_TIMEOUT, admin::join(&state.links, address, request));
     let response = request_future.await.map_err(|_| Status::deadline_exceeded("no response"))??;
     let cluster =
         response.cluster[..].try_into().map_err(|_| Status::internal("the response has no cluster id"))?;
-    Ok((NodeIdentity { cluster, node: response.node }, response.peers))
+    let versions = StoredVersions { active: response.active_version, accepted: response.target_version };
+    Ok((NodeIdentity { cluster, node: response.node }, response.peers, versions))
 }
 
 /// Checks that no other node has bootstrapped the cluster or is about to.

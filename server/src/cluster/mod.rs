@@ -9,6 +9,7 @@
 //!
 //! - [`join`] is the first step of a node started with `--join`.
 //! - [`discovery`] finds peers whose addresses have changed.
+//! - [`version`] agrees on the cluster version during a rolling upgrade.
 //! - [`admin`] is the RPC service behind joining, `cairn init` and `cairn node`.
 //! - [`allocator::placement`] and [`allocator`] choose the nodes for replicas, and
 //!   [`allocator::lease_rebalancer`] those for leases.
@@ -25,6 +26,7 @@ pub mod message;
 pub mod node_file;
 pub mod registry;
 pub mod status;
+pub mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,6 +37,7 @@ use cairn_kv::env::NodeId;
 use cairn_raft::{ShardId, Store};
 use cairn_sql::session::SqlMetrics;
 use cairn_txn::Db;
+use cairn_txn::cluster_version::VersionRange;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tonic::Status;
@@ -55,6 +58,7 @@ pub const FIRST_NODE: NodeId = cairn_raft::store::FIRST_STORE;
 /// A node's identity, lifecycle stage and view of the cluster, shared by its components.
 pub struct NodeState {
     pub file: NodeFile,
+    pub supported_versions: VersionRange,
     /// Address advertised to other nodes.
     pub rpc_address: String,
     /// Address advertised to SQL clients.
@@ -143,6 +147,7 @@ impl NodeState {
         let (init, init_requests) = mpsc::channel(4);
         let state = NodeState {
             file,
+            supported_versions: config.supported_versions,
             rpc_address,
             sql_address,
             links,
@@ -199,6 +204,7 @@ impl NodeState {
 
     /// Records the node's identity and connects to the peers listed in its `NODE` file.
     pub fn become_member(&self, identity: NodeIdentity, transport: Arc<TcpTransport>) {
+        transport.set_versions(self.handshake_versions());
         transport.set_identity(identity);
         let _ = self.transport.set(transport);
         self.set_stage(NodeStage::Member(identity));

@@ -10,16 +10,18 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use cairn_kv::env::NodeId;
+use cairn_txn::cluster_version::VersionRange;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::format_cluster_id;
 use super::message::Peer;
+use super::version::StoredVersions;
 use crate::error::{Error, Result, describe_io_error};
 use crate::transport::NodeIdentity;
 
-/// Newest supported format version.
-const FORMAT: u32 = 1;
+/// Newest supported format version. Format 2 keeps out binaries that ignore the cluster version.
+const FORMAT: u32 = 2;
 
 pub struct NodeFile {
     path: PathBuf,
@@ -38,6 +40,8 @@ struct NodeFileContents {
     #[serde(default)]
     founded: bool,
     #[serde(default)]
+    cluster_version: StoredVersions,
+    #[serde(default)]
     peers: Vec<Peer>,
 }
 
@@ -53,6 +57,7 @@ impl NodeFile {
                 cluster: None,
                 node: None,
                 founded: false,
+                cluster_version: StoredVersions::default(),
                 peers: Vec::new(),
             },
             Err(error) => {
@@ -82,6 +87,29 @@ impl NodeFile {
     /// Returns true if a store has been created under this node id.
     pub fn has_created_store(&self) -> bool {
         self.contents.lock().founded
+    }
+
+    pub fn versions(&self) -> StoredVersions {
+        self.contents.lock().cluster_version
+    }
+
+    /// Durably records the cluster version. Once the node has an identity, the numbers only rise.
+    pub fn set_versions(&self, new: StoredVersions) -> Result<()> {
+        self.update(|contents| {
+            let old = if contents.node.is_some() { contents.cluster_version } else { new };
+            contents.cluster_version = StoredVersions {
+                active: old.active.max(new.active),
+                accepted: old.accepted.max(new.accepted),
+            };
+        })
+    }
+
+    /// Fails unless a binary with the `supported` cluster versions may open the store.
+    pub fn check_versions(&self, supported: VersionRange) -> Result<()> {
+        self.versions().check(supported).map_err(|error| {
+            let directory = self.path.parent().expect("the file has a parent directory").display();
+            Error::new(format!("the store in {directory} cannot be used: {}", error.message()))
+        })
     }
 
     /// Returns the last saved peer list.
@@ -120,7 +148,7 @@ impl NodeFile {
 
     fn update(&self, change: impl FnOnce(&mut NodeFileContents)) -> Result<()> {
         let mut contents = self.contents.lock();
-        let mut changed = contents.clone();
+        let mut changed = NodeFileContents { format: FORMAT, ..contents.clone() };
         change(&mut changed);
         if changed != *contents {
             self.write(&changed)?;
@@ -203,7 +231,7 @@ mod tests {
             ("form".to_owned(), "is damaged"),
             ("format = 1\ntoken = \"xyz\"\n".to_owned(), "is damaged"),
             (format!("format = 1\ntoken = \"{token}\"\nnode = 1\n"), "is damaged"),
-            (format!("format = 2\ntoken = \"{token}\"\n"), "use a newer cairn"),
+            (format!("format = 3\ntoken = \"{token}\"\n"), "use a newer cairn"),
         ] {
             fs::write(root.path().join("NODE"), &text).unwrap();
             let error = NodeFile::open(root.path()).map(|_| ()).unwrap_err().to_string();

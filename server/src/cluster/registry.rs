@@ -12,11 +12,13 @@ use cairn_kv::env::NodeId;
 use cairn_sql::{Result, SqlError, SqlState};
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::store::{scan_all, system_key};
+use cairn_txn::cluster_version::VersionRange;
 use cairn_txn::{Db, Txn, TxnOptions};
 use prost::Message as _;
 
 use super::FIRST_NODE;
 use super::message::{JoinRequest, Member, Peer};
+use super::version::{self, StoredVersions};
 
 /// Key of the row that holds the next node id.
 const NEXT_ID_KEY: u64 = 0;
@@ -36,15 +38,21 @@ pub async fn members(db: &Arc<Db>) -> Result<Vec<Member>> {
     members
 }
 
-/// Returns the node id for the request's token, assigning a new one if the token is unknown.
-pub async fn admit(db: &Arc<Db>, request: JoinRequest) -> Result<NodeId> {
-    let JoinRequest { token, rpc_address, sql_address, locality } = request;
+/// Returns the node id for the request's token, assigning a new one if the token is unknown, and
+/// the versions that the node must store. Fails with 55000 if its binary does not support them.
+pub async fn admit(db: &Arc<Db>, request: JoinRequest) -> Result<(NodeId, StoredVersions)> {
+    let JoinRequest { token, rpc_address, sql_address, locality, min_version: min, max_version: max } =
+        request;
     let peer = Peer { node: NEXT_ID_KEY, rpc_address, sql_address, is_leaving: false, locality };
     let applicant = Member { peer, token };
-    with_retries(|| try_admit(db, &applicant)).await
+    with_retries(|| try_admit(db, &applicant, VersionRange { min, max })).await
 }
 
-async fn try_admit(db: &Arc<Db>, applicant: &Member) -> Result<NodeId> {
+async fn try_admit(
+    db: &Arc<Db>,
+    applicant: &Member,
+    supported: VersionRange,
+) -> Result<(NodeId, StoredVersions)> {
     let mut txn = db.begin(TxnOptions::default());
     txn.begin_statement().await?;
     let next = lock_next_id(&mut txn).await?;
@@ -53,6 +61,7 @@ async fn try_admit(db: &Arc<Db>, applicant: &Member) -> Result<NodeId> {
     let mut member = applicant.clone();
     member.peer.node = existing.map_or(next, |existing| existing.peer.node);
     member.peer.is_leaving = existing.is_some_and(|existing| existing.peer.is_leaving);
+    let versions = version::admit(db, &mut txn, member.peer.node, supported).await?;
     if existing.is_none() {
         put(&mut txn, NEXT_ID_KEY, (next + 1).to_le_bytes().to_vec()).await?;
     }
@@ -60,7 +69,7 @@ async fn try_admit(db: &Arc<Db>, applicant: &Member) -> Result<NodeId> {
         put(&mut txn, member.peer.node, member.encode_to_vec()).await?;
     }
     txn.commit().await?;
-    Ok(member.peer.node)
+    Ok((member.peer.node, versions))
 }
 
 /// Inserts or updates this node's row and returns it. Returns `None` if the node's id is registered
@@ -140,7 +149,7 @@ async fn try_set_decommissioning(
 }
 
 /// Runs `work`, retrying it after retryable errors.
-async fn with_retries<T, F: Future<Output = Result<T>>>(work: impl Fn() -> F) -> Result<T> {
+pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(work: impl Fn() -> F) -> Result<T> {
     let mut attempt = 0;
     loop {
         match work().await {
@@ -166,7 +175,7 @@ async fn put(txn: &mut Txn, node: NodeId, value: Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-async fn read_members(txn: &mut Txn) -> Result<Vec<Member>> {
+pub(super) async fn read_members(txn: &mut Txn) -> Result<Vec<Member>> {
     let rows = scan_all(txn, ids::NODES).await?;
     let members = rows.into_iter().filter(|(node, _)| *node != NEXT_ID_KEY);
     members.map(|(_, value)| Member::decode(value).map_err(|_| malformed())).collect()

@@ -27,11 +27,13 @@ use cairn_sql::{SqlError, SqlState};
 use cairn_sql_catalog::system::inspect::InspectedStore;
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::{Datum, TextContext, Type, TypeKind, text_of};
+use cairn_txn::cluster_version::BINARY_VERSIONS;
 use cairn_txn::{Db, DbConfig};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use crate::cluster::node_file::NodeFile;
 use crate::connection::MessageBudget;
 use crate::connection::handshake::Handshake;
 use crate::connection::listener::Listener;
@@ -75,6 +77,7 @@ impl StoppedStore {
     /// Opens the store read-only and replays its log in memory.
     pub fn open(path: &Path) -> Result<StoppedStore> {
         let directory = StoreDirectory::open_stopped(path)?;
+        NodeFile::open(path)?.check_versions(BINARY_VERSIONS)?;
         let options = RocksOptions { cache_bytes: CACHE_BYTES, ..RocksOptions::default() };
         let flushed = RocksEngine::open_read_only(&directory.data_dir(), &options)
             .map_err(|error| store_error(path, &error.into()))?;

@@ -20,6 +20,9 @@ pub fn register(state: &NodeState, metrics: &mut Metrics) {
         unready_reason(state).is_none().into(),
     );
     metrics.gauge("sessions_limit", "Maximum number of SQL sessions", state.sessions.limit() as u64);
+    metrics.gauge("cluster_version", "Active cluster version", state.file.versions().active.into());
+    let help = "Newest cluster version that the binary supports";
+    metrics.gauge("cluster_version_supported", help, state.supported_versions.max.into());
     if let Some(bytes) = resident_bytes() {
         metrics.gauge("memory_resident_bytes", "Resident memory of the process", bytes);
     }

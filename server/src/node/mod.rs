@@ -17,6 +17,7 @@ use std::time::Duration;
 use cairn_kv::engine::{Engine, RocksEngine};
 use cairn_kv::env::{Clock, Disk, Runtime as _, Transport};
 use cairn_raft::{Store, StoreConfig, StoreError};
+use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -50,6 +51,8 @@ const DEFAULT_RESERVED_CONNECTIONS: usize = 3;
 pub struct NodeConfig {
     /// Directory of the store.
     pub store: PathBuf,
+    /// The cluster versions of the binary. Tests change this to act as another release.
+    pub supported_versions: VersionRange,
     /// Listen address for SQL clients, as `HOST:PORT`.
     pub sql_addr: String,
     /// Listen address for other nodes, as `HOST:PORT`.
@@ -98,6 +101,7 @@ impl Default for NodeConfig {
     fn default() -> NodeConfig {
         NodeConfig {
             store: PathBuf::from("cairn-data"),
+            supported_versions: BINARY_VERSIONS,
             sql_addr: "127.0.0.1:26432".into(),
             rpc_addr: "127.0.0.1:26433".into(),
             advertise_addr: None,
@@ -220,6 +224,9 @@ impl Node {
         let directory = StoreDirectory::open_or_create(&config.store)?;
         let file = NodeFile::open(directory.path())?;
         let is_new = directory.has_no_log()?;
+        if !is_new || file.identity().is_some() {
+            file.check_versions(config.supported_versions)?;
+        }
         if let Some(NodeIdentity { cluster, node }) =
             file.identity().filter(|_| is_new && file.has_created_store())
         {

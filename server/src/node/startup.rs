@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::layers::{db_config, open_sql, retry_until_available};
 use crate::cluster::allocator::reconciler;
 use crate::cluster::message::Member;
+use crate::cluster::version;
 use crate::cluster::{
     FIRST_NODE, InitCommand, NodeState, NodeStorage, admin, discovery, format_cluster_id, join, registry,
 };
@@ -70,6 +71,7 @@ impl NodeStartup {
                 if !self.config.rpc_addr.ends_with(":0") {
                     join::check_address_is_unclaimed(&self.transport).await.map_err(Error::new)?;
                 }
+                state.store_bootstrap_version()?;
                 BootstrapConfig::default()
             }
             None => {
@@ -139,6 +141,7 @@ impl NodeStartup {
         // Splitting a busy shard only helps if one of the leases can then move to another node.
         let sizing = SplitPolicy { shard_bytes, split_busy_shards: self.config.lease_rebalancing, ..sizing };
         let config = DbConfig {
+            cluster_version: state.file.versions().active,
             gc_ttl_micros: self.config.history_retention.as_micros() as u64,
             sizing: Some(sizing),
             faults: self.hooks.txn_knobs,
@@ -147,6 +150,10 @@ impl NodeStartup {
         let db = Db::open(Arc::clone(&store), config).await.map_err(|error| open_error(&error))?;
         state.set_storage(NodeStorage { store, db: Arc::clone(&db) });
         env.runtime.spawn("replication", Box::pin(reconciler::run(Arc::clone(&state))));
+        let synchronized = retry_until_available(&db, || version::synchronize(&db, &*state));
+        synchronized.await.map_err(|error| open_error(&error.message()))?;
+        let follow_version = version::node::follow(Arc::clone(&state), Arc::clone(&db));
+        env.runtime.spawn("cluster version", Box::pin(follow_version));
         let bootstrap =
             retry_until_available(&db, || settings::bootstrap(&db, &self.config.bootstrap_settings));
         bootstrap.await.map_err(|error| open_error(&error.message()))?;

@@ -5,6 +5,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
+use cairn_txn::cluster_version::VersionRange;
 use parking_lot::Mutex;
 
 use super::wire::FrameReader;
@@ -20,7 +21,7 @@ pub struct IncomingChannel {
 #[derive(Default)]
 struct IncomingState {
     /// Accepted streams that are not yet registered with the reader's runtime.
-    new: Vec<(NodeId, DetachedStream)>,
+    new: Vec<(NodeId, VersionRange, DetachedStream)>,
     streams: Vec<PeerStream>,
     /// Index of the stream to poll first. Polling is round-robin, so a busy stream cannot starve
     /// others.
@@ -31,23 +32,31 @@ struct IncomingState {
 
 struct PeerStream {
     from: NodeId,
+    versions: VersionRange,
     frames: FrameReader,
 }
 
 impl IncomingChannel {
     /// Adds a peer's stream after its hello. It replaces the peer's earlier stream, which may have
     /// failed silently.
-    pub fn add(&self, from: NodeId, stream: Stream) -> io::Result<()> {
+    pub fn add(&self, from: NodeId, versions: VersionRange, stream: Stream) -> io::Result<()> {
         let stream = stream.detach()?;
         let mut state = self.state.lock();
         if state.is_closed {
             return Ok(());
         }
-        state.new.push((from, stream));
+        state.new.push((from, versions, stream));
         if let Some(reader) = state.reader.take() {
             reader.wake();
         }
         Ok(())
+    }
+
+    /// Closes the streams of the peers that support none of the cluster versions in `own`.
+    pub fn close_incompatible(&self, own: VersionRange) {
+        let mut state = self.state.lock();
+        state.new.retain(|(_, versions, _)| versions.overlaps(own));
+        state.streams.retain(|stream| stream.versions.overlaps(own));
     }
 
     /// Closes all streams and rejects new ones.
@@ -63,17 +72,19 @@ impl IncomingChannel {
 
 impl IncomingState {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<(NodeId, Bytes)> {
-        for (from, stream) in std::mem::take(&mut self.new) {
+        for (from, versions, stream) in std::mem::take(&mut self.new) {
             self.streams.retain(|stream| stream.from != from);
             match stream.attach() {
-                Ok(stream) => self.streams.push(PeerStream { from, frames: FrameReader::new(stream) }),
+                Ok(stream) => {
+                    self.streams.push(PeerStream { from, versions, frames: FrameReader::new(stream) })
+                }
                 Err(error) => tracing::warn!(from, %error, "failed to register an incoming stream"),
             }
         }
         let mut polled = 0;
         while polled < self.streams.len() {
             let index = self.next_index % self.streams.len();
-            let PeerStream { from, frames } = &mut self.streams[index];
+            let PeerStream { from, frames, .. } = &mut self.streams[index];
             match frames.poll_next(context) {
                 Poll::Ready(Ok(Some(frame))) => {
                     let from = *from;

@@ -10,6 +10,7 @@
 //! cluster ([`wire`]). Any other receiver rejects the stream. The intended one dials back, so a new
 //! node only needs to know one peer to be reachable by it. The port opens before the node has an
 //! identity, because a joining node gets that from other nodes; until then it rejects all streams.
+//! The hello also has the sender's cluster versions, which must overlap with the receiver's.
 //!
 //! We use our own framing instead of gRPC. A commit takes 6 frames on 3 nodes, and with gRPC each
 //! cost about 20 µs of CPU time in HTTP/2 and task wakeups. Here the sender writes to the socket
@@ -33,6 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::env::{BoxFuture, Channel, NodeId, Transport};
+use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use futures_util::future::{select_all, try_join, try_join_all};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -110,6 +112,8 @@ struct TransportState {
     /// The runtime for the transport's tasks, which must not queue behind the node's other work.
     handle: Handle,
     identity: OnceLock<NodeIdentity>,
+    /// The cluster versions that this node can still run at.
+    versions: Arc<Mutex<VersionRange>>,
     links: NodeConnector,
     /// This node's advertised address.
     address: String,
@@ -150,6 +154,7 @@ impl TcpTransport {
         let shared = Arc::new(TransportState {
             handle: Handle::current(),
             identity: OnceLock::new(),
+            versions: Arc::new(Mutex::new(BINARY_VERSIONS)),
             links,
             address,
             incoming: Default::default(),
@@ -185,6 +190,13 @@ impl TcpTransport {
             identity,
             "a node's identity cannot change"
         );
+    }
+
+    /// Sets the cluster versions of this node. Once this returns, no further frame is read from a
+    /// peer that supports none of them.
+    pub fn set_versions(&self, versions: VersionRange) {
+        *self.shared.versions.lock() = versions;
+        self.shared.incoming.iter().for_each(|channel| channel.close_incompatible(versions));
     }
 
     /// Adds or updates the peer `node` at `address` (`HOST:PORT`). Broken streams are reopened
@@ -265,6 +277,7 @@ impl TransportState {
         let task = self.handle.spawn(keep_connected(
             self.links.clone(),
             hello,
+            Arc::clone(&self.versions),
             address.clone(),
             Arc::clone(&streams),
         ));
@@ -289,6 +302,13 @@ impl TransportState {
         if hello.to != identity.node {
             return Err(format!("this is node {}, not {}", identity.node, hello.to));
         }
+        let (own, other) = (*self.versions.lock(), hello.versions());
+        if !own.overlaps(other) {
+            return Err(format!(
+                "node {} needs cluster version {own}, and node {} needs {other}",
+                hello.to, hello.from
+            ));
+        }
         if hello.is_for_probes() {
             return Ok((*identity, None));
         }
@@ -304,7 +324,14 @@ impl TransportState {
         let Ok((identity, incoming)) = validated else { return Ok(None) };
         self.connect(identity, hello.from, &hello.address);
         match incoming {
-            Some(incoming) => incoming.add(hello.from, socket).map(|()| None),
+            Some(incoming) => {
+                // The versions may have changed while the response was written.
+                let own = self.versions.lock();
+                if own.overlaps(hello.versions()) {
+                    incoming.add(hello.from, hello.versions(), socket)?;
+                }
+                Ok(None)
+            }
             None => Ok(Some(socket)),
         }
     }
@@ -393,12 +420,19 @@ async fn route_connection(
 }
 
 /// Keeps the streams to a peer open, reconnecting with backoff.
-async fn keep_connected(links: NodeConnector, hello: Hello, address: String, streams: Arc<PeerStreams>) {
+async fn keep_connected(
+    links: NodeConnector,
+    hello: Hello,
+    versions: Arc<Mutex<VersionRange>>,
+    address: String,
+    streams: Arc<PeerStreams>,
+) {
     let node = hello.to;
     let (mut time_limit, max_timeout) = handshake_timeouts(&links);
     let mut backoff = RECONNECT_BACKOFF.0;
     let mut has_logged = false;
     loop {
+        let hello = hello.with_versions(*versions.lock());
         let error = match timeout(time_limit, open_streams(&links, &hello, &address)).await {
             Ok(Ok(opened)) => {
                 tracing::debug!(node, address, "connected to peer");

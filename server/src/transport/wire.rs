@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use cairn_kv::env::{Channel, NodeId};
+use cairn_txn::cluster_version::VersionRange;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -25,7 +26,7 @@ use crate::tls::{NodeProtocol, Stream};
 const MAGIC: [u8; 4] = [0xCA, b'i', b'r', b'n'];
 
 /// Version of the wire format.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// Channel number of the keepalive probe stream.
 const PROBE_CHANNEL: u32 = u32::MAX;
@@ -44,7 +45,15 @@ impl Hello {
     /// Creates a hello from this node, advertised at `address`, to the node `to`.
     pub fn new(identity: NodeIdentity, to: NodeId, address: &str) -> Hello {
         let cluster = Bytes::copy_from_slice(&identity.cluster);
-        Hello { cluster, from: identity.node, to, address: address.into(), channel: 0 }
+        Hello { cluster, from: identity.node, to, address: address.into(), ..Hello::default() }
+    }
+
+    pub fn with_versions(&self, versions: VersionRange) -> Hello {
+        Hello { min_version: versions.min, max_version: versions.max, ..self.clone() }
+    }
+
+    pub fn versions(&self) -> VersionRange {
+        VersionRange { min: self.min_version, max: self.max_version }
     }
 
     pub fn for_channel(&self, channel: Channel) -> Hello {

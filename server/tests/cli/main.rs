@@ -215,7 +215,7 @@ fn help_and_version_are_readable() {
     assert!(stdout.contains("CAIRN_SQL_ADDR") && stdout.contains("CAIRN_JOIN"));
     let (success, stdout, _) = run(&["version"]);
     assert!(success);
-    assert_eq!(stdout, format!("cairn {}\n", env!("CARGO_PKG_VERSION")));
+    assert!(stdout.starts_with(concat!("cairn ", env!("CARGO_PKG_VERSION"), "\ncluster versions: ")));
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod decommission;
 mod monitoring;
 mod process;
 mod shards;
+mod upgrade;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};

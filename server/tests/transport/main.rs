@@ -13,6 +13,7 @@ use cairn_kv::env::{Channel, NodeId, Runtime, Transport};
 use cairn_kv::sim::{Env, SimNetwork};
 use cairn_server::tls::{Keyring, create, provider};
 use cairn_server::transport::{NodeConnector, NodeIdentity, TcpTransport};
+use cairn_txn::cluster_version::VersionRange;
 use futures_util::future::{Either, select};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -243,6 +244,26 @@ async fn connection_to_wrong_cluster_or_node_is_rejected() {
     two.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peer_without_a_common_cluster_version_is_cut_off() {
+    let (listening, address) = listener().await;
+    let (old, new) = (start(identity(1), listener().await.0), start(identity(2), listening));
+    old.set_versions(VersionRange { min: 6, max: 7 });
+    new.set_versions(VersionRange { min: 7, max: 8 });
+    old.connect(2, &address);
+    let frame = Bytes::from_static(b"x");
+    send_until_received(&*old, (2, &*new), Channel::Raft, frame.clone(), &sleep).await;
+    new.set_versions(VersionRange { min: 8, max: 8 });
+    for _ in 0..30 {
+        old.send(2, Channel::Raft, frame.clone());
+        assert!(matches!(select(new.receive(Channel::Raft), sleep(10)).await, Either::Right(_)));
+    }
+    old.set_versions(VersionRange { min: 7, max: 8 });
+    send_until_received(&*old, (2, &*new), Channel::Raft, frame, &sleep).await;
+    old.stop().await;
+    new.stop().await;
+}
+
 /// A peer that was just added must stay known for long enough to receive a response.
 #[tokio::test]
 async fn recently_added_peer_is_not_forgotten() {
@@ -263,8 +284,8 @@ async fn invalid_handshakes_are_rejected() {
         b"",
         b"GET / HTTP/1.1\r\n\r\n",
         b"\xCAirn",
-        b"\xCAirn\x01\xff\xff and nothing more",
-        b"\xCAirn\x01\x03\x00\xff\xff\xff",
+        b"\xCAirn\x02\xff\xff and nothing more",
+        b"\xCAirn\x02\x03\x00\xff\xff\xff",
         b"\xCAirn\x63\x00\x00",
     ];
     let mut sockets = Vec::new();

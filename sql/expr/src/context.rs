@@ -165,6 +165,10 @@ pub trait SessionView: Send + Sync {
     fn trigger_depth(&self) -> i32 {
         0
     }
+    /// Returns the active cluster version, as far as this node knows.
+    fn cluster_version(&self) -> Result<u32> {
+        Err(SqlError::unsupported("cairn_cluster_version in this context"))
+    }
     /// Returns the node's start time, in microseconds since the Unix epoch.
     fn node_start_micros(&self) -> u64 {
         self.clock_micros()

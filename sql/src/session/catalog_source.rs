@@ -35,7 +35,7 @@ use cairn_sql_system::STANDARD_DOMAINS;
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::context::ObjectNames;
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
-use cairn_sql_types::{StoredCode, Datum, Domain, EnumLabels, Field, Oid, TextContext, TypeKind, domain};
+use cairn_sql_types::{Datum, Domain, EnumLabels, Field, Oid, StoredCode, TextContext, TypeKind, domain};
 use cairn_txn::{Db, LockEntry};
 use parking_lot::Mutex;
 

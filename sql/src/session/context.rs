@@ -382,6 +382,10 @@ impl SessionView for SessionContext {
         self.effects.lock().check_unrestricted(what)
     }
 
+    fn cluster_version(&self) -> Result<u32> {
+        Ok(self.node.db().cluster_version())
+    }
+
     fn node_start_micros(&self) -> u64 {
         self.node.started
     }

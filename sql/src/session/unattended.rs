@@ -32,7 +32,8 @@ pub(super) fn check_authors(catalog: &Catalog, code: StoredCode, current: Oid) -
         let ancestors = catalog.ancestors(table).into_iter().filter_map(|id| catalog.table(id));
         for table in ancestors.chain([table]) {
             let acl = table.acl(Part::Whole);
-            let grants = acl.iter().filter(|item| !item.privileges.intersection(Privileges::TRIGGER).is_empty());
+            let grants =
+                acl.iter().filter(|item| !item.privileges.intersection(Privileges::TRIGGER).is_empty());
             authors.extend(grants.map(|item| item.grantee).chain([table.owner]));
         }
     }

@@ -263,8 +263,8 @@ impl TestSession {
         self.session.run_post_commit().await;
         let Err(error) = outcome else { return (self.output.send(), false) };
         self.output.line(&error.to_string());
-        let ended_in_conflict = [SqlState::SERIALIZATION_FAILURE, SqlState::DEADLOCK]
-            .contains(&error.state());
+        let ended_in_conflict =
+            [SqlState::SERIALIZATION_FAILURE, SqlState::DEADLOCK].contains(&error.state());
         (self.output.send(), ended_in_conflict)
     }
 

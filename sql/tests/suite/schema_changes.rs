@@ -273,8 +273,16 @@ fn utility_statements_are_planned_again_after_a_lock_wait() {
         ("CREATE TABLE u AS TABLE t WITH NO DATA", "SELECT count(v) FROM u", "0"),
         ("CREATE MATERIALIZED VIEW u AS TABLE t", "TABLE u", "1|7"),
         ("REFRESH MATERIALIZED VIEW m", "TABLE m", "1"),
-        ("DO 'DECLARE n int = 1; BEGIN CREATE TABLE u AS SELECT * FROM t WHERE k = n; END'", "TABLE u", "1|7"),
-        ("DO 'DECLARE n int = 2; p text; BEGIN EXPLAIN ANALYZE UPDATE t SET k = n INTO p; END'", "TABLE t", "2|7"),
+        (
+            "DO 'DECLARE n int = 1; BEGIN CREATE TABLE u AS SELECT * FROM t WHERE k = n; END'",
+            "TABLE u",
+            "1|7",
+        ),
+        (
+            "DO 'DECLARE n int = 2; p text; BEGIN EXPLAIN ANALYZE UPDATE t SET k = n INTO p; END'",
+            "TABLE t",
+            "2|7",
+        ),
         ("EXPLAIN ANALYZE UPDATE t SET k = 2", "TABLE t", "2|7"),
         ("EXPLAIN ANALYZE EXECUTE p (2)", "TABLE t", "2|7"),
         ("COPY (UPDATE t SET k = 2 RETURNING *) TO STDOUT", "TABLE t", "2|7"),

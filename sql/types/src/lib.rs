@@ -58,7 +58,7 @@ use std::sync::Arc;
 
 pub use binary::{read_binary, write_binary};
 pub use builtin::Category;
-pub use context::{StoredCode, ObjectNames, TextContext};
+pub use context::{ObjectNames, StoredCode, TextContext};
 pub use domain::Domain;
 pub use enum_labels::{EnumLabel, EnumLabels};
 pub use kind::{Repr, TypeKind};

@@ -108,8 +108,7 @@
 //! # Limits
 //!
 //! A message has at most [`MAX_MESSAGE_BYTES`]: one command's writes and some reads, or one value
-//! and a chunk of rows. A request with a different protocol version is rejected; there is no
-//! version negotiation yet.
+//! and a chunk of rows. A request with a different protocol version is rejected.
 //!
 //! # Several shards
 //!
@@ -129,8 +128,9 @@ use cairn_kv::env::BoxFuture;
 pub use cairn_kv::env::NodeId;
 pub use message::*;
 
-/// The protocol version that this binary sends and accepts.
-pub const WIRE_VERSION: u32 = 16;
+/// The protocol version that this binary sends and accepts. Changing it prevents a rolling upgrade;
+/// extend the protocol behind a gate instead ([`crate::cluster_version`]).
+pub const WIRE_VERSION: u32 = 17;
 
 /// Maximum size of an encoded request or response.
 pub const MAX_MESSAGE_BYTES: usize = (4 << 20) + (1 << 20);

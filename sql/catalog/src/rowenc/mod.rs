@@ -56,6 +56,8 @@ pub mod ids {
     pub const GARBAGE: u32 = 4;
     /// The cluster's nodes, by ID.
     pub const NODES: u32 = 5;
+    /// One row with the cluster version.
+    pub const CLUSTER_VERSION: u32 = 19;
     /// Notifications, in order ([`crate::notify`]).
     pub const NOTIFICATIONS: u32 = 6;
     /// Activity counters, by table OID ([`crate::statistics`]).

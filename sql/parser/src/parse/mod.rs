@@ -81,8 +81,7 @@ pub struct ParsedStatement {
 /// Parses a query string with any number of statements. Positions are relative to the start of the
 /// string.
 pub fn parse(sql: &str) -> Result<Vec<ParsedStatement>> {
-    interrupt::catch(|| parse_statements(Parser::new(sql)?))
-        .map_err(|error| redact::syntax_error(sql, error))
+    interrupt::catch(|| parse_statements(Parser::new(sql)?)).map_err(|error| redact::syntax_error(sql, error))
 }
 
 /// Like [`parse`], but rejects names that are qualified with a database other than `database`.

@@ -22,8 +22,17 @@ const REPLACEMENT: &str = "***";
 const STORAGE_MARKERS: [&str; 5] = ["backup", "restore", "passphrase", "secret_access_key", "session_token"];
 
 /// The same for other credentials.
-const OTHER_MARKERS: [&str; 9] =
-    ["password", "secret", "credential", "crypt", "://", "create role", "create user", "alter role", "alter user"];
+const OTHER_MARKERS: [&str; 9] = [
+    "password",
+    "secret",
+    "credential",
+    "crypt",
+    "://",
+    "create role",
+    "create user",
+    "alter role",
+    "alter user",
+];
 
 /// A longer text is not searched, and counts as sensitive.
 const MAX_SEARCHED_BYTES: usize = 1 << 20;
@@ -128,7 +137,10 @@ fn find_secrets(sql: &str) -> Vec<Range<usize>> {
         }
         let is_secret = match token.kind {
             TokenKind::End => return secrets,
-            TokenKind::String | TokenKind::EscapeString | TokenKind::UnicodeString | TokenKind::DollarString => true,
+            TokenKind::String
+            | TokenKind::EscapeString
+            | TokenKind::UnicodeString
+            | TokenKind::DollarString => true,
             // A URL in the wrong kind of quotes.
             TokenKind::Quoted => text.contains("://") || text.contains('=') && is_sensitive(text),
             _ => false,
@@ -142,7 +154,9 @@ fn find_secrets(sql: &str) -> Vec<Range<usize>> {
 
 /// Returns whether `sql` starts with a statement that takes a storage URL.
 fn takes_url(sql: &str) -> bool {
-    let word_at = |position| lex::scan(sql, position).map_or(("", 0), |token| (&sql[token.start..token.end], token.end));
+    let word_at = |position| {
+        lex::scan(sql, position).map_or(("", 0), |token| (&sql[token.start..token.end], token.end))
+    };
     let (first, end) = word_at(0);
     is_any(first, &["backup", "restore"])
         || is_any(first, &["show", "create"]) && is_any(word_at(end).0, &["backups", "schedule"])

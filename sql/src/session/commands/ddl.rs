@@ -149,7 +149,11 @@ pub(super) async fn run_ddl_with_rebind(
     loop {
         let utility = utility_of(&compiled).expect("rebinding keeps it a utility statement");
         let outcome = if matches!(utility, Utility::CreateTable(_)) {
-            let inputs = QueryInputs { params: work.params.clone(), meters: session.exec_state(), catalog_version: compiled.version };
+            let inputs = QueryInputs {
+                params: work.params.clone(),
+                meters: session.exec_state(),
+                catalog_version: compiled.version,
+            };
             Box::pin(run_blocking_ddl(session, utility, &inputs, sink)).await
         } else {
             run_ddl(session, utility, sink).await

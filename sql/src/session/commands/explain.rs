@@ -32,7 +32,9 @@ pub(super) async fn explain(
             unreachable!("the statement is EXPLAIN")
         };
         let lines = match Box::pin(differing_cached_plan(session, plan, work)).await? {
-            Some((cached, params)) => explain_lines(session, &cached.planned, cached.version, options, &params).await?,
+            Some((cached, params)) => {
+                explain_lines(session, &cached.planned, cached.version, options, &params).await?
+            }
             None => explain_lines(session, plan, compiled.version, options, &work.params).await?,
         };
         match lines {

@@ -13,9 +13,9 @@ use cairn_sql_types::Datum;
 use cairn_txn::Isolation;
 
 use super::ranges::can_bulk_load;
+use crate::Result;
 use crate::session::Session;
 use crate::session::prepared::plan_cache::Executable;
-use crate::Result;
 
 /// The inputs of a CREATE TABLE AS query other than tables.
 #[derive(Clone, Default)]
@@ -30,7 +30,11 @@ pub(crate) struct QueryInputs {
 
 /// Locks the tables of a query that was planned at the catalog `version`. Returns false if it must
 /// be planned again.
-pub(crate) async fn lock_sources(session: &mut Session, query: &Arc<QueryPlan>, version: u64) -> Result<bool> {
+pub(crate) async fn lock_sources(
+    session: &mut Session,
+    query: &Arc<QueryPlan>,
+    version: u64,
+) -> Result<bool> {
     Box::pin(session.lock_tables(&Executable::new(query)?, version, true)).await
 }
 

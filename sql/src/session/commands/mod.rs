@@ -138,7 +138,9 @@ async fn dispatch(
         Utility::ShowRanges(of) => ranges::show_ranges(cx, of, &work, sink).await,
         Utility::SplitAt(split) => ranges::split_at(cx, split).await,
         Utility::RelocateLease(relocate) => ranges::relocate_lease(cx, *relocate).await,
-        Utility::Explain { options, .. } => explain::explain(session, compiled.clone(), *options, &work, sink).await,
+        Utility::Explain { options, .. } => {
+            explain::explain(session, compiled.clone(), *options, &work, sink).await
+        }
         Utility::Prepare { name, types, statement } => {
             prepare::prepare(session, name, types, statement, &work).await
         }
@@ -175,7 +177,11 @@ async fn replan(session: &mut Session, stale: &Compiled, work: &StatementToRun) 
 }
 
 /// Plans the query within a top-level utility statement for the values of its parameters.
-fn with_parameter_values(session: &mut Session, generic: Arc<Compiled>, work: &StatementToRun) -> Result<Arc<Compiled>> {
+fn with_parameter_values(
+    session: &mut Session,
+    generic: Arc<Compiled>,
+    work: &StatementToRun,
+) -> Result<Arc<Compiled>> {
     if work.params.is_empty() || generic.planned.query().is_none() || session.routines.is_nested() {
         return Ok(generic);
     }

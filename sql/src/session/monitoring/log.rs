@@ -165,7 +165,9 @@ impl Session {
             Declare(_) | Fetch(_) | Close(_) | Deallocate(_) | Discard(_) => StatementClass::All,
             Listen(_) | Unlisten(_) | Notify(..) => StatementClass::All,
             Job(job) => match **job {
-                JobStatement::ShowJobs | JobStatement::ShowSchedules | JobStatement::ShowBackups { .. } => StatementClass::All,
+                JobStatement::ShowJobs | JobStatement::ShowSchedules | JobStatement::ShowBackups { .. } => {
+                    StatementClass::All
+                }
                 _ => StatementClass::Ddl,
             },
             Vacuum(vacuum) if vacuum.purge_history => StatementClass::Ddl,

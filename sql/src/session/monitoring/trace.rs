@@ -4,8 +4,8 @@ use cairn_raft::trace;
 use tracing::Span;
 use tracing::field::Empty;
 
-use crate::redact;
 use crate::SqlError;
+use crate::redact;
 use crate::session::Session;
 
 impl Session {

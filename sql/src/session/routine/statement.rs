@@ -216,7 +216,8 @@ impl Session {
             let compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
             let compiled = self.lock_or_replan(frame, scope, prepared_fragment, compiled).await?;
             let utility = utility_of(&compiled).expect("CREATE TABLE AS is a utility statement");
-            let inputs = QueryInputs { params, meters: transition_tables(frame), catalog_version: compiled.version };
+            let inputs =
+                QueryInputs { params, meters: transition_tables(frame), catalog_version: compiled.version };
             let tag = run_blocking_ddl(self, utility, &inputs, &mut CollectingSink::default()).await?;
             let count = tag.strip_prefix("SELECT ").and_then(|count| count.parse().ok());
             self.refresh_frame(frame);

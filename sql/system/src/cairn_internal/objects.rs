@@ -109,13 +109,14 @@ impl fmt::Display for KeyDescription {
 }
 
 /// Names of the internal system tables, by index id. They are not visible in SQL.
-const SYSTEM: [(Oid, &str); 12] = [
+const SYSTEM: [(Oid, &str); 13] = [
     (ids::ROLES, "system.roles"),
     (ids::DESCRIPTORS, "system.descriptors"),
     (ids::COUNTERS, "system.counters"),
     (ids::SEQUENCES, "system.sequences"),
     (ids::GARBAGE, "system.garbage"),
     (ids::NODES, "system.nodes"),
+    (ids::CLUSTER_VERSION, "system.cluster_version"),
     (ids::TABLE_ACTIVITY, "system.table_activity"),
     (ids::TABLE_STATISTICS, "system.table_statistics"),
     (ids::JOBS, "system.jobs"),

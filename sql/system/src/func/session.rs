@@ -214,6 +214,13 @@ static FUNCTIONS: &[Builtin] = &[
         Body::Context(|c, _| Ok(Datum::Float8(c.session.notification_queue_usage()))),
     )
     .volatile(),
+    Builtin::new(
+        "cairn_cluster_version",
+        &[],
+        Int4,
+        Body::Context(|c, _| Ok(Datum::Int4(c.session.cluster_version()? as i32))),
+    )
+    .volatile(),
     // Reported as the node's start time, when its configuration is first read.
     Builtin::new("pg_conf_load_time", &[], TimestampTz, Body::Context(|c, _| Ok(node_start_time(c))))
         .stable(),

@@ -1,0 +1,59 @@
+//! The cluster version: one replicated number that says which formats and requests nodes may use.
+//!
+//! A binary supports its own version and the previous one, so nodes can be upgraded one at a time.
+//! Until the operator finalizes the upgrade, a new binary sends and stores only what the previous
+//! one understands (invariant `gated-writes`). The server agrees on the version with the other
+//! nodes and reports it here. Nodes learn of it at different times, so only senders and writers
+//! check it: a receiver always accepts everything that its binary supports.
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+
+use crate::Db;
+
+pub type ClusterVersion = u32;
+
+/// The version of stores that record none.
+pub const FIRST_VERSION: ClusterVersion = 1;
+
+/// The versions that this binary can run at. A new cluster starts at the newest.
+pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 1, max: 1 };
+
+/// An inclusive range of cluster versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VersionRange {
+    pub min: ClusterVersion,
+    pub max: ClusterVersion,
+}
+
+impl VersionRange {
+    pub fn contains(self, version: ClusterVersion) -> bool {
+        (self.min..=self.max).contains(&version)
+    }
+
+    pub fn overlaps(self, other: VersionRange) -> bool {
+        self.min.max(other.min) <= self.max.min(other.max)
+    }
+}
+
+impl fmt::Display for VersionRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.min == self.max {
+            write!(f, "{}", self.min)
+        } else {
+            write!(f, "{} to {}", self.min, self.max)
+        }
+    }
+}
+
+impl Db {
+    /// Returns the newest version that this node knows to be active. It never decreases.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version.load(Ordering::Relaxed)
+    }
+
+    /// Records that all nodes have durably accepted `version`.
+    pub fn activate_cluster_version(&self, version: ClusterVersion) {
+        self.cluster_version.fetch_max(version, Ordering::Relaxed);
+    }
+}
