@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use cairn_jepsen::real::drill::{self, Runbook};
+use cairn_jepsen::real::upgrade::Releases;
 use clap::ValueEnum;
 
 #[derive(clap::Args)]
@@ -17,6 +18,8 @@ pub struct DrillArgs {
     /// Directory for logs and stores. Stores are kept only after a failure.
     #[arg(long, default_value = "jepsen-out/drill")]
     out: PathBuf,
+    #[command(flatten)]
+    releases: Releases,
 }
 
 #[tokio::main(worker_threads = 2)]
@@ -26,7 +29,11 @@ pub async fn run(args: &DrillArgs) -> ExitCode {
     for runbook in runbooks {
         let value = runbook.to_possible_value().expect("no runbook is hidden");
         let name = value.get_name();
-        match drill::run(*runbook, &args.out.join(name), args.seed).await {
+        if let (Runbook::Upgrade, [], Err(reason)) = (runbook, &args.runbooks[..], args.releases.binaries()) {
+            println!("skipped {name}: {reason}");
+            continue;
+        }
+        match drill::run(*runbook, &args.out.join(name), args.seed, &args.releases).await {
             Ok(summary) => println!("ok      {name}: {summary}"),
             Err(error) => {
                 println!("FAILED  {name}: {error}");

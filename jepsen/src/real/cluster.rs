@@ -46,6 +46,9 @@ pub struct NodeLocation {
 /// The processes of a cluster. Dropping it kills them all.
 pub struct ProcessCluster {
     nodes: Vec<ManagedNode>,
+    /// The `cairn` binary with which nodes are launched, which takes no control commands. `None`
+    /// stands for this program.
+    pub binary: Option<PathBuf>,
     injected_bug: Option<RealInjectedBug>,
 }
 
@@ -84,6 +87,32 @@ impl ProcessCluster {
         directory: &Path,
         injected_bug: Option<RealInjectedBug>,
     ) -> Result<ProcessCluster, String> {
+        let mut cluster = ProcessCluster::bootstrap(count, directory, injected_bug, None).await?;
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        loop {
+            let statuses = cluster.statuses().await;
+            let is_complete = |(index, status): (usize, &Option<ProcessStatus>)| {
+                status.is_some_and(|status| {
+                    status.node == node_id(index) && status.voters == count.min(REPLICATION_FACTOR)
+                })
+            };
+            if statuses.iter().enumerate().all(is_complete) {
+                return Ok(cluster);
+            }
+            if Instant::now() > deadline {
+                return Err(format!("not all nodes joined with the expected ids and voters: {statuses:?}"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Like [`ProcessCluster::start`], but waits only until the nodes serve SQL.
+    pub async fn bootstrap(
+        count: usize,
+        directory: &Path,
+        injected_bug: Option<RealInjectedBug>,
+        binary: Option<PathBuf>,
+    ) -> Result<ProcessCluster, String> {
         let mut nodes = Vec::new();
         for number in 1..=count {
             let free = || free_address().map_err(|error| format!("no free port: {error}"));
@@ -103,7 +132,7 @@ impl ProcessCluster {
             }
             nodes.push(ManagedNode { location, process: None });
         }
-        let mut cluster = ProcessCluster { nodes, injected_bug };
+        let mut cluster = ProcessCluster { nodes, binary, injected_bug };
         // Start the nodes sequentially, so that node ids follow their indexes.
         for index in 0..count {
             cluster.launch(index)?;
@@ -112,22 +141,7 @@ impl ProcessCluster {
             }
             cluster.wait_until_serving(index).await?;
         }
-        let deadline = Instant::now() + STARTUP_TIMEOUT;
-        loop {
-            let statuses = cluster.statuses().await;
-            let is_complete = |(index, status): (usize, &Option<ProcessStatus>)| {
-                status.is_some_and(|status| {
-                    status.node == node_id(index) && status.voters == count.min(REPLICATION_FACTOR)
-                })
-            };
-            if statuses.iter().enumerate().all(is_complete) {
-                return Ok(cluster);
-            }
-            if Instant::now() > deadline {
-                return Err(format!("not all nodes joined with the expected ids and voters: {statuses:?}"));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+        Ok(cluster)
     }
 
     /// Bootstraps the cluster on the first node.
@@ -164,8 +178,13 @@ impl ProcessCluster {
         let node = &mut self.nodes[index];
         let failed = |error: io::Error| format!("cannot start node {}: {error}", index + 1);
         let log = OpenOptions::new().create(true).append(true).open(&node.location.log).map_err(failed)?;
-        let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-        command.arg("node").arg("--store").arg(&node.location.store);
+        let mut command =
+            Command::new(self.binary.clone().map_or_else(std::env::current_exe, Ok).map_err(failed)?);
+        match self.binary {
+            Some(_) => command.args(["start", "--http-addr", "none"]),
+            None => command.arg("node"),
+        };
+        command.arg("--store").arg(&node.location.store);
         command.args([
             "--sql-addr",
             &node.location.sql.to_string(),

@@ -1,6 +1,6 @@
 //! Drills: the runbooks of the operator guide, performed on real processes.
 //!
-//! Each drill starts three nodes, splits the bank workload's tables into several shards, and
+//! Each drill starts a cluster, splits the bank workload's tables into several shards, and
 //! follows one runbook while the clients run. It passes if transactions commit afterwards through
 //! every node, and the bank's checker finds no lost or partial transfer.
 
@@ -21,6 +21,7 @@ use super::clients::{Clients, WorkloadRun};
 use super::cluster::{ProcessCluster, node_id};
 use super::connection::SocketClient;
 use super::timeline::Timeline;
+use super::upgrade::{self, Releases};
 use crate::history::RealTimeOrder;
 use crate::workload::{self, Workload};
 
@@ -32,7 +33,7 @@ const COMMITS_PER_PHASE: u64 = 30;
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A procedure from `docs/operations/deploy.md`.
+/// A procedure from `docs/operations`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub enum Runbook {
     /// Kill all nodes, and restart them on new addresses.
@@ -41,14 +42,24 @@ pub enum Runbook {
     LostStore,
     /// Stop and restart one node at a time.
     RollingRestart,
+    /// Upgrade from --old to --new, roll back, upgrade again, and finalize.
+    Upgrade,
 }
 
 /// Performs one drill, with stores and logs in `directory`. Returns a summary of the workload, or
 /// the reason for the failure, in which case the stores are kept.
-pub async fn run(runbook: Runbook, directory: &Path, seed: u64) -> Result<String, String> {
+pub async fn run(
+    runbook: Runbook,
+    directory: &Path,
+    seed: u64,
+    releases: &Releases,
+) -> Result<String, String> {
     fs::create_dir_all(directory)
         .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
-    let mut cluster = ProcessCluster::start(NODES, directory, None).await?;
+    let mut cluster = match runbook {
+        Runbook::Upgrade => upgrade::start(directory, releases).await?,
+        _ => ProcessCluster::start(NODES, directory, None).await?,
+    };
     let mut connection = SocketClient::open(sql_addresses(&cluster)[0]).await?;
     workload::set_up(&mut connection, &[Workload::Bank], true).await.map_err(|error| error.to_string())?;
     for point in workload::split_points(&[Workload::Bank], true).0 {
@@ -66,6 +77,7 @@ pub async fn run(runbook: Runbook, directory: &Path, seed: u64) -> Result<String
         Runbook::NewAddresses => change_addresses(&mut cluster).await?,
         Runbook::LostStore => replace_lost_store(&mut cluster).await?,
         Runbook::RollingRestart => restart_each_node(&mut cluster).await?,
+        Runbook::Upgrade => upgrade::perform(&mut cluster, releases, &bank).await?,
     }
     clients.stop().await;
     for node in sql_addresses(&cluster) {
@@ -76,7 +88,7 @@ pub async fn run(runbook: Runbook, directory: &Path, seed: u64) -> Result<String
 
     let mut connection = SocketClient::open(sql_addresses(&cluster)[0]).await?;
     workload::check_one(Workload::Bank, &mut connection, &bank.recorder).await?;
-    (0..NODES).try_for_each(|index| cluster.wipe(index))?;
+    (0..cluster.locations().len()).try_for_each(|index| cluster.wipe(index))?;
     Ok(bank.summary())
 }
 
@@ -107,7 +119,7 @@ async fn restart_each_node(cluster: &mut ProcessCluster) -> Result<(), String> {
     Ok(())
 }
 
-async fn wait_until_replicated(cluster: &ProcessCluster) -> Result<(), String> {
+pub(super) async fn wait_until_replicated(cluster: &ProcessCluster) -> Result<(), String> {
     let host = cluster.locations()[0].rpc.to_string();
     wait_until("every shard has a voter on three serving nodes", async || {
         let nodes = admin::cluster_status(&NodeConnector::default(), &host).await.unwrap_or_default();
@@ -120,7 +132,7 @@ async fn wait_until_replicated(cluster: &ProcessCluster) -> Result<(), String> {
     .await
 }
 
-async fn wait_for_commits(bank: &WorkloadRun) -> Result<(), String> {
+pub(super) async fn wait_for_commits(bank: &WorkloadRun) -> Result<(), String> {
     let target = bank.recorder.commits() + COMMITS_PER_PHASE;
     wait_until("transactions commit", async || bank.recorder.commits() >= target).await
 }

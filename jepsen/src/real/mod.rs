@@ -24,3 +24,4 @@ pub mod probe;
 pub mod ranges;
 pub mod run;
 pub mod timeline;
+pub mod upgrade;

@@ -1,0 +1,89 @@
+//! The drill for `docs/operations/upgrade.md`, with the `cairn` binaries of two releases.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::clients::WorkloadRun;
+use super::cluster::ProcessCluster;
+use super::drill::{wait_for_commits, wait_until_replicated};
+
+/// One more than a shard has replicas, so that some gateways have no copy of the data.
+const NODES: usize = 4;
+
+#[derive(clap::Args)]
+pub struct Releases {
+    /// For `upgrade`: a `cairn` binary of the previous cluster version.
+    #[arg(long, value_name = "FILE", requires = "new")]
+    old: Option<PathBuf>,
+    /// For `upgrade`: the `cairn` binary to upgrade to.
+    #[arg(long, value_name = "FILE", requires = "old")]
+    new: Option<PathBuf>,
+}
+
+impl Releases {
+    /// Returns the old and the new binary.
+    pub fn binaries(&self) -> Result<(&Path, &Path), &'static str> {
+        self.old.as_deref().zip(self.new.as_deref()).ok_or("it needs --old and --new")
+    }
+}
+
+/// Starts a cluster of the old release.
+pub(super) async fn start(directory: &Path, releases: &Releases) -> Result<ProcessCluster, String> {
+    let cluster =
+        ProcessCluster::bootstrap(NODES, directory, None, Some(releases.binaries()?.0.into())).await?;
+    wait_until_replicated(&cluster).await?;
+    Ok(cluster)
+}
+
+pub(super) async fn perform(
+    cluster: &mut ProcessCluster,
+    releases: &Releases,
+    bank: &WorkloadRun,
+) -> Result<(), String> {
+    let (old, new) = releases.binaries()?;
+    let host = cluster.locations()[0].rpc.to_string();
+    let expect = |command: &str, expected: &str| {
+        let output = tokio::task::block_in_place(|| {
+            Command::new(new).args(["upgrade", command, "--host", &host]).output()
+        });
+        let output = output.map_err(|error| format!("cannot run {}: {error}", new.display()))?;
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        match text.contains(expected) {
+            true => Ok(()),
+            false => Err(format!("`cairn upgrade {command}` did not print \"{expected}\": {text}")),
+        }
+    };
+    for (binary, status) in
+        [(new, "ready to finalize"), (old, "no upgrade in progress"), (new, "ready to finalize")]
+    {
+        for index in 0..NODES {
+            if binary == old {
+                // After a crash, the old release must also replay the log that the new one wrote.
+                cluster.kill(index);
+            } else {
+                cluster.drain(index).await?;
+            }
+            launch(cluster, index, binary).await?;
+            wait_for_commits(bank).await?;
+            if index == 1 {
+                expect("finalize", "upgrade it first")?;
+            }
+        }
+        expect("status", status)?;
+    }
+    expect("finalize", "no upgrade in progress")?;
+    wait_for_commits(bank).await?;
+
+    cluster.drain(1).await?;
+    match launch(cluster, 1, old).await {
+        Err(error) if error.contains("use a newer cairn") => launch(cluster, 1, new).await,
+        outcome => Err(format!("the old binary was not refused after finalization: {outcome:?}")),
+    }
+}
+
+async fn launch(cluster: &mut ProcessCluster, index: usize, binary: &Path) -> Result<(), String> {
+    cluster.binary = Some(binary.into());
+    cluster.launch_joining(index, NODES)?;
+    cluster.wait_until_serving(index).await?;
+    wait_until_replicated(cluster).await
+}
