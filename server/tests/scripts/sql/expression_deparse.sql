@@ -48,3 +48,7 @@ SELECT attnum, replace(pg_get_expr(adbin, adrelid), (current_date + attnum - 1):
 SELECT pg_get_expr(adbin, adrelid) ~ '^''\d{4}-\d\d-\d\d \d\d:\d\d' FROM pg_attrdef WHERE adrelid = 'moments'::regclass AND adnum = 3;
 SELECT pg_get_constraintdef(oid) ~ 'yesterday' FROM pg_constraint WHERE conrelid = 'moments'::regclass;
 INSERT INTO moments DEFAULT VALUES RETURNING a = current_date, b = current_date + 1, c = now(), d = current_date;
+-- Only the items of an IN list that have no columns are cast to a common type.
+CREATE TABLE in_casts (a int, b bigint, CONSTRAINT in1 CHECK (b IN (a, -1)), CONSTRAINT in2 CHECK (a IN (b, -1)), CONSTRAINT in3 CHECK (a NOT IN (1, b, -1)), CONSTRAINT in4 CHECK (b IN (1, -1)));
+SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'in_casts'::regclass ORDER BY conname;
+DROP TABLE in_casts;

@@ -26,6 +26,7 @@ use cairn_sql_types::{Category, Datum, Repr, Type, TypeKind, collation, interrup
 
 use super::Binder;
 use super::scope::{Clause, QueryLevel, Scope};
+use crate::plan::print::is_variable;
 use crate::plan::logical::{Op, Subquery};
 use let_builder::LetBuilder;
 use polymorphic::array_of;
@@ -547,6 +548,13 @@ impl Binder<'_> {
                 tests.push(self.row_comparison(left, "=", right, position)?);
             }
             return Ok(shared.finish(if tests.len() == 1 { tests.remove(0) } else { Scalar::Or(tests) }));
+        }
+        // PostgreSQL finds a common type only for the items without columns, and compares the others
+        // one by one. A definition must show the casts that result from that.
+        if self.annotations.is_some() && items.len() > 1 && items.iter().any(is_variable) {
+            let (variable, constant): (Vec<_>, Vec<_>) = items.iter().cloned().partition(is_variable);
+            let lists = std::iter::once(&constant[..]).chain(variable.chunks(1)).filter(|list| !list.is_empty());
+            return lists.map(|list| self.bind_in_list(left, list, position)).collect::<Result<_>>().map(Scalar::Or);
         }
         let value = self.bind_expr(left)?;
         let bound = items.iter().map(|item| self.bind_expr(item)).collect::<Result<Vec<_>>>()?;

@@ -91,7 +91,7 @@ pub(super) fn string_literal(expr: &Expr) -> Option<&str> {
 }
 
 /// Returns true if an expression references a column outside its subqueries.
-fn is_variable(expr: &Expr) -> bool {
+pub(crate) fn is_variable(expr: &Expr) -> bool {
     match &expr.kind {
         ExprKind::Column(_) => true,
         ExprKind::Cast { operand, .. } | ExprKind::Unary { operand, .. } => is_variable(operand),

@@ -16,6 +16,7 @@ mod from;
 mod query;
 mod statement;
 
+pub(crate) use expr::is_variable;
 pub use statement::{RuleClause, display_body, display_rule_clause, stored_body, stored_rule_clause};
 
 use std::collections::BTreeMap;
