@@ -163,3 +163,50 @@ fn batches_for_different_shards_are_sent_in_parallel() {
         assert_eq!(cost.round_trips, 4, "{cost:?}");
     });
 }
+
+#[test]
+fn no_action_checks_share_the_requests_of_a_cascade() {
+    let cluster = Cluster::new(0, config());
+    cluster.run(async {
+        let nodes = start(&cluster, SCHEMA, &[]).await;
+        let (mut client, sql) = (Client::new(&nodes.gateway, 2), "DELETE FROM parent WHERE id IN (KEYS)");
+        client.sql("DROP TABLE note; SET enable_seqscan = off; SET default_transaction_isolation = 'read committed'").await;
+        let without = measure(&cluster, &nodes, &mut client, sql, 60).await;
+        client.sql("CREATE TABLE card (parent int REFERENCES parent); CREATE INDEX ON card (parent)").await;
+        assert_eq!(measure(&cluster, &nodes, &mut client, sql, 60).await.requests, without.requests);
+        client.sql("INSERT INTO card VALUES (4)").await;
+        assert_eq!(client.run("DELETE FROM parent WHERE id < 9").await.unwrap_err().state().as_str(), "23503");
+    });
+}
+
+/// Rows 1 to 600 form a chain, with a branch back to row -1. Rows 601 to 610 form another.
+const CHAINS: &str = "
+    CREATE TABLE reply (id int PRIMARY KEY, upon int REFERENCES reply ON DELETE CASCADE);
+    CREATE INDEX ON reply (upon);
+    INSERT INTO reply SELECT g, CASE WHEN g % 600 <> 1 THEN g - 1 END FROM generate_series(1, 610) g;
+    INSERT INTO reply VALUES (-1, 500)";
+
+#[test]
+fn a_long_cascade_needs_no_requests_per_level() {
+    for level in LEVELS {
+        let cluster = Cluster::new(0, config());
+        cluster.run(async {
+            let nodes = start(&cluster, CHAINS, &[]).await;
+            let (mut other, mut client) =
+                (Client::new(&nodes.leaseholder, 3), Client::new(&nodes.gateway, 2));
+            client.sql(&format!("SET default_transaction_isolation = '{level}'")).await;
+            let delete = "DELETE FROM reply WHERE id = 3";
+            let cost = measure(&cluster, &nodes, &mut client, delete, 0).await;
+            assert!(cost.requests < 100, "{level}: {cost:?}");
+            assert_eq!(
+                client.sql(&format!("BEGIN; {delete}; SELECT count(*) FROM reply; ROLLBACK")).await,
+                ["12"]
+            );
+
+            // The chain is cut after the lookahead has read it.
+            other.sql("BEGIN; UPDATE reply SET upon = NULL WHERE id = 301").await;
+            futures_util::join!(client.sql(delete), other.sql("SELECT pg_sleep(0.5); COMMIT"));
+            assert_eq!(client.sql("SELECT count(*) FROM reply").await, ["313"], "{level}");
+        });
+    }
+}

@@ -26,8 +26,8 @@ use cairn_sql_types::{Category, Datum, Repr, Type, TypeKind, collation, interrup
 
 use super::Binder;
 use super::scope::{Clause, QueryLevel, Scope};
-use crate::plan::print::is_variable;
 use crate::plan::logical::{Op, Subquery};
+use crate::plan::print::is_variable;
 use let_builder::LetBuilder;
 use polymorphic::array_of;
 use subquery::check_width;
@@ -553,8 +553,12 @@ impl Binder<'_> {
         // one by one. A definition must show the casts that result from that.
         if self.annotations.is_some() && items.len() > 1 && items.iter().any(is_variable) {
             let (variable, constant): (Vec<_>, Vec<_>) = items.iter().cloned().partition(is_variable);
-            let lists = std::iter::once(&constant[..]).chain(variable.chunks(1)).filter(|list| !list.is_empty());
-            return lists.map(|list| self.bind_in_list(left, list, position)).collect::<Result<_>>().map(Scalar::Or);
+            let lists =
+                std::iter::once(&constant[..]).chain(variable.chunks(1)).filter(|list| !list.is_empty());
+            return lists
+                .map(|list| self.bind_in_list(left, list, position))
+                .collect::<Result<_>>()
+                .map(Scalar::Or);
         }
         let value = self.bind_expr(left)?;
         let bound = items.iter().map(|item| self.bind_expr(item)).collect::<Result<Vec<_>>>()?;
