@@ -17,7 +17,23 @@ pub type ClusterVersion = u32;
 pub const FIRST_VERSION: ClusterVersion = 1;
 
 /// The versions that this binary can run at. A new cluster starts at the newest.
-pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 1, max: 1 };
+pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 1, max: 2 };
+
+/// A feature that older binaries lack. See `docs/contributing/adding-a-gate.md`.
+#[derive(Clone, Copy, Debug)]
+pub enum Gate {
+    /// The request of [`crate::fragment`].
+    ScanFragments,
+}
+
+impl Gate {
+    /// Returns the first version at which the feature may be used.
+    pub const fn version(self) -> ClusterVersion {
+        match self {
+            Gate::ScanFragments => 2,
+        }
+    }
+}
 
 /// An inclusive range of cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +63,11 @@ impl fmt::Display for VersionRange {
 }
 
 impl Db {
+    /// Returns whether all nodes understand the feature behind `gate`, and always will.
+    pub fn is_active(&self, gate: Gate) -> bool {
+        self.cluster_version() >= gate.version()
+    }
+
     /// Returns the newest version that this node knows to be active. It never decreases.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version.load(Ordering::Relaxed)

@@ -18,6 +18,7 @@
 pub mod closed_timestamp;
 pub mod cluster_version;
 pub mod db;
+pub mod fragment;
 pub mod gateway;
 pub mod gc;
 pub mod history_pin;

@@ -44,6 +44,8 @@ use crate::operator::set_op::SetOpPlan;
 use crate::operator::sort::{SortColumn, SortKeyProgram, SortPlan};
 use crate::operator::values::ValuesPlan;
 use crate::parallel::morsel::allows_read_ahead;
+use crate::pushdown::aggregate::with_pushdown;
+use crate::pushdown::rows::RowPushdownPlan;
 use crate::scan::ScanPlan;
 use crate::scan::filter::ScanFilter;
 use crate::scan::function::{FunctionScanPlan, FunctionSource};
@@ -179,7 +181,7 @@ impl ColumnAllocator {
     }
 }
 
-fn compile_aggregate_call(call: &AggregateCall) -> Result<CompiledAggregate> {
+pub(crate) fn compile_aggregate_call(call: &AggregateCall) -> Result<CompiledAggregate> {
     let mut args = Program::compile_all(&call.args)?;
     let mut order = Vec::with_capacity(call.order.len());
     for key in &call.order {
@@ -309,7 +311,7 @@ impl Compiler<'_> {
         self.next_number += 1;
         let kinds: Arc<[TypeKind]> = node.schema.iter().map(|c| c.ty.kind).collect();
         let above = self.ancestor_effects.clone();
-        let plan = self.compile_operator(node, &kinds)?;
+        let plan = with_pushdown(self.compile_operator(node, &kinds)?, node, number);
         self.ancestor_effects = above;
         Ok(PlanRef { plan, number, kinds })
     }
@@ -334,6 +336,9 @@ impl Compiler<'_> {
                 let access = AccessPlan::new(access)?;
                 let is_pure = Effects::of(filter).is_empty();
                 let scan_filter = ScanFilter::new(filter.as_ref().filter(|_| is_pure))?;
+                let pushdown = is_pure.then(|| {
+                    RowPushdownPlan::new(table, access.index, (columns, &unused_columns), filter.as_ref())
+                });
                 if let Some(filter) = filter {
                     filter.for_each_column(&mut |column| {
                         unused_columns.retain(|unused_columns| *unused_columns != column)
@@ -345,6 +350,7 @@ impl Compiler<'_> {
                     (columns, &unused_columns),
                     scan_filter,
                     *limit,
+                    pushdown,
                 )));
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
@@ -385,6 +391,11 @@ impl Compiler<'_> {
                 let sequences = sequences_used(exprs);
                 let effects = Effects::of(exprs);
                 self.limit_hint = limit_hint;
+                if let Op::TableScan { columns, .. } = &input.op {
+                    let mut is_used = vec![false; columns.len()];
+                    exprs.iter().for_each(|expr| expr.for_each_column(&mut |column| is_used[column] = true));
+                    self.unused_columns = (0..columns.len()).filter(|column| !is_used[*column]).collect();
+                }
                 Arc::new(ProjectPlan {
                     row_at_a_time: effects.conflicts_with(&self.ancestor_effects),
                     input: self.compile_input(input, effects)?,

@@ -22,6 +22,7 @@ pub mod parallel;
 mod partitions;
 pub mod point;
 mod proto;
+mod pushdown;
 mod row_hash;
 pub mod scan;
 pub mod snapshot;

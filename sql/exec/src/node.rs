@@ -110,6 +110,7 @@ pub struct ExecEnv {
 impl ExecEnv {
     /// Loads the catalog, and first initializes it if the store is new.
     pub async fn open(db: Arc<Db>, inspected: InspectedStore) -> Result<Arc<ExecEnv>> {
+        cairn_txn::fragment::register_decoder(crate::pushdown::fragment::decode);
         spill::remove_stale_files(&*db.store().env().temporary).map_err(cairn_txn::TxnError::Storage)?;
         settings::bootstrap(&db, &[]).await?;
         let watch = db.fetch_catalog_version().await?;

@@ -26,6 +26,7 @@ mod pipelines;
 mod plan;
 mod plan_cache;
 mod privileges;
+mod pushdown;
 mod ranges;
 mod retries;
 mod schema_changes;

@@ -229,6 +229,9 @@ impl Leaseholder {
             }
             RequestBody::Get(points) if !is_sequenced => self.handle_get(points, holder, &no_cancel).await,
             RequestBody::Scan(chunk) => self.handle_scan(chunk, holder, &no_cancel).await,
+            RequestBody::ScanFragment(scan) => {
+                Box::pin(self.handle_scan_fragment(scan, &no_cancel)).await.map(ResponseBody::ScanFragment)
+            }
             RequestBody::ScanBatch(batch) => {
                 Box::pin(self.handle_scan_batch(batch, holder, &no_cancel)).await
             }
@@ -373,7 +376,7 @@ impl Leaseholder {
         self.store.now().await.map_err(store_unavailable)
     }
 
-    async fn read_ts_or_now(&self, read_ts: u64) -> Result<Timestamp, TxnError> {
+    pub(crate) async fn read_ts_or_now(&self, read_ts: u64) -> Result<Timestamp, TxnError> {
         if read_ts == 0 { self.get_timestamp().await } else { Ok(Timestamp(read_ts)) }
     }
 

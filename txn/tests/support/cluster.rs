@@ -34,6 +34,8 @@ pub struct Cluster {
     pub crashes: Cell<u32>,
     /// The number of request and response frames sent, by sender and receiver.
     sent: Vec<Arc<Mutex<[u64; NODES]>>>,
+    /// The total size of the request and response frames of all nodes.
+    pub rpc_bytes: Arc<Mutex<usize>>,
     /// The names of all tasks that the nodes have spawned.
     pub spawned: TaskNames,
     /// The names of the spawned tasks that have finished.
@@ -70,12 +72,13 @@ impl Runtime for TrackingRuntime {
 }
 
 /// A transport that counts request and response frames per receiver.
-struct CountingTransport(Arc<dyn Transport>, Arc<Mutex<[u64; NODES]>>);
+struct CountingTransport(Arc<dyn Transport>, Arc<Mutex<[u64; NODES]>>, Arc<Mutex<usize>>);
 
 impl Transport for CountingTransport {
     fn send(&self, to: NodeId, channel: Channel, frame: Bytes) {
         if let (Channel::Request, Some(node)) = (channel, (0..NODES).find(|node| id(*node) == to)) {
             self.1.lock()[node] += 1;
+            *self.2.lock() += frame.len();
         }
         self.0.send(to, channel, frame);
     }
@@ -102,6 +105,7 @@ impl Cluster {
             config,
             crashes: Cell::new(0),
             sent: (0..nodes).map(|_| Arc::default()).collect(),
+            rpc_bytes: Arc::default(),
             spawned: Arc::default(),
             ended: Arc::default(),
         }
@@ -127,8 +131,11 @@ impl Cluster {
     /// Starts a node. Returns once it has started or crashed.
     pub async fn start(&self, node: usize) {
         let machine = &self.machines[node];
-        let transport =
-            CountingTransport(self.network.endpoint(id(node), &machine.env), Arc::clone(&self.sent[node]));
+        let transport = CountingTransport(
+            self.network.endpoint(id(node), &machine.env),
+            Arc::clone(&self.sent[node]),
+            Arc::clone(&self.rpc_bytes),
+        );
         let mut env = machine.env.env_with_transport(Arc::new(transport));
         env.runtime =
             Arc::new(TrackingRuntime(env.runtime, Arc::clone(&self.spawned), Arc::clone(&self.ended)));

@@ -35,6 +35,7 @@ use self::inverted::InvertedIndexScan;
 use self::parallel::{KeySample, ParallelScan, ParallelScanStep, ScanPipeline};
 use self::prefilter::PrefilterPass;
 use self::runtime_filter::RuntimeFilter;
+use crate::pushdown::rows::{RowPushdown, RowPushdownPlan};
 use crate::statistics::scans::ScanCounter;
 use crate::{Context, ExecState, Operator, Plan};
 
@@ -71,16 +72,18 @@ pub struct ScanPlan {
     pub(crate) filter: ScanFilter,
     limit: Option<u64>,
     counter: ScanCounter,
+    pushdown: Option<RowPushdownPlan>,
 }
 
 impl ScanPlan {
     /// Compiles a scan. The output columns listed in `unused_columns` are not decoded.
-    pub fn new(
+    pub(crate) fn new(
         table: &TableDesc,
         access: AccessPlan,
         (columns, unused_columns): (&[usize], &[usize]),
         filter: ScanFilter,
         limit: Option<u64>,
+        pushdown: Option<RowPushdownPlan>,
     ) -> ScanPlan {
         let layout = Arc::new(TableLayout::new(table));
         let row_decoder = || BatchDecoder::for_rows(table, &layout, columns).without_columns(unused_columns);
@@ -92,7 +95,16 @@ impl ScanPlan {
                 None => ScanMethod::Lookup(row_decoder()),
             }
         };
-        ScanPlan { counter: ScanCounter::new(table, &access), layout, access, method, filter, limit }
+        let pushdown = pushdown.filter(|_| matches!(method, ScanMethod::Covering(_)));
+        ScanPlan {
+            counter: ScanCounter::new(table, &access),
+            layout,
+            access,
+            method,
+            filter,
+            limit,
+            pushdown,
+        }
     }
 }
 
@@ -108,6 +120,7 @@ impl Plan for Arc<ScanPlan> {
             returned: 0,
             scanned: 0,
             parallel: None,
+            pushdown: RowPushdown::Unstarted,
             filter: self.filter.clone(),
         })
     }
@@ -123,6 +136,7 @@ struct TableScan {
     scanned: usize,
     /// Set while parallel workers read the rest of the current span.
     parallel: Option<ParallelScan>,
+    pushdown: RowPushdown,
     /// The plan's filter plus any runtime filters.
     filter: ScanFilter,
 }
@@ -158,6 +172,16 @@ impl Operator for TableScan {
                     self.parallel = None;
                 }
                 let plan = &self.plan;
+                // A fragment does not pay off for a few rows, and would read far past a LIMIT.
+                let may_be_short =
+                    plan.limit.is_some() || plan.filter.is_empty() && !plan.access.is_sequential();
+                if let Some(pushdown) = &plan.pushdown
+                    && (!may_be_short || self.scanned >= SCAN_ROWS)
+                    && let Some(batch) = self.pushdown.next(pushdown, cx, cursor, &plan.counter).await?
+                {
+                    self.returned += batch.len() as u64;
+                    return Ok(Some(batch));
+                }
                 // Under a LIMIT, decode only the rows needed, plus a margin if a filter may reject
                 // some. If the parent reads on, the batches grow.
                 let wanted = match plan.limit {

@@ -24,6 +24,7 @@ use super::{
     CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, PrepareInput, RequestContext,
     ScanResult, ValidateParams, add_released_reads, is_in_batch,
 };
+use crate::fragment::{ScanFragmentRequest, ScanFragmentResponse};
 use crate::gateway::follower::LocalScan;
 use crate::gateway::intents::Intents;
 use crate::leaseholder::Leaseholder;
@@ -501,6 +502,25 @@ impl RemoteParticipant {
             rows: rows.into(),
             resume,
         })
+    }
+
+    /// Sends a scan fragment. Returns `None` if the rows are cached or may include own intents.
+    pub(crate) async fn scan_fragment(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        scan: &Scan,
+        at: Timestamp,
+        fragment: &Bytes,
+    ) -> Result<Option<ScanFragmentResponse>, TxnError> {
+        if self.has_intents() || self.prefetched.scans.get(self.visibility(ctx, at), scan).is_some() {
+            return Ok(None);
+        }
+        let span = Span { start: scan.start.clone(), end: scan.end.clone() };
+        let request = ScanFragmentRequest { span, read_ts: at.0, fragment: fragment.clone() };
+        let response = self.send_idempotent(ctx, RequestBody::ScanFragment(request), at.is_zero()).await?;
+        check_snapshot(ctx, at, &response)?;
+        let ResponseBody::ScanFragment(response) = response.body else { return Err(malformed()) };
+        Ok(Some(response))
     }
 
     /// Takes the local scan state if it covers the remainder of the scan at `read_ts` and the
