@@ -28,6 +28,7 @@ use super::{
     BEYOND_ALL_KEYS, Cf, Engine, EngineIter, EngineSnapshot, EngineStats, EntrySource, SstWriter, WriteBatch,
     WriteOp,
 };
+use crate::damage::DamageFlag;
 use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
 use crate::version::escape;
 use crate::{Error, Result, gc, local_keys};
@@ -41,11 +42,19 @@ pub struct RocksOptions {
     pub background_jobs: i32,
     /// The iterator implementation. Defaults to the fastest one in this build.
     pub iterator: IteratorKind,
+    /// Set by the engine when it finds a corrupt file. If it is set at open, compactions are off:
+    /// RocksDB refuses all writes once a compaction has read a corrupt block.
+    pub damage: DamageFlag,
 }
 
 impl Default for RocksOptions {
     fn default() -> RocksOptions {
-        RocksOptions { cache_bytes: 256 << 20, background_jobs: 2, iterator: IteratorKind::AVAILABLE[0] }
+        RocksOptions {
+            cache_bytes: 256 << 20,
+            background_jobs: 2,
+            iterator: IteratorKind::AVAILABLE[0],
+            damage: DamageFlag::default(),
+        }
     }
 }
 
@@ -102,6 +111,7 @@ pub struct RocksEngine {
     write: WriteOptions,
     read_only: bool,
     iterator: IteratorKind,
+    damage: DamageFlag,
     /// Counter for naming unfinished SST files.
     next_sst_number: AtomicU64,
     /// See [`Engine::overwritten_entries_skipped`].
@@ -249,8 +259,11 @@ impl RocksEngine {
     fn open_db(path: &Path, options: &RocksOptions, read_only: bool) -> Result<RocksEngine> {
         let cache = Cache::new_hyper_clock_cache(options.cache_bytes, 0);
         let thresholds = Arc::new(SharedThresholds::default());
-        let families =
-            Cf::ALL.map(|cf| ColumnFamilyDescriptor::new(cf.name(), family_options(cf, &cache, &thresholds)));
+        let families = Cf::ALL.map(|cf| {
+            let mut family = family_options(cf, &cache, &thresholds);
+            family.set_disable_auto_compactions(options.damage.is_set());
+            ColumnFamilyDescriptor::new(cf.name(), family)
+        });
         let db_options = db_options(options, read_only);
         let db = if read_only {
             DB::open_cf_descriptors_read_only(&db_options, path, families, false)
@@ -281,6 +294,7 @@ impl RocksEngine {
             write,
             read_only,
             iterator: options.iterator,
+            damage: options.damage.clone(),
             next_sst_number: AtomicU64::new(0),
             overwritten_skipped: AtomicU64::new(0),
             loaded: Mutex::default(),
@@ -339,6 +353,18 @@ impl RocksEngine {
             self.verify_entries(cf)?;
         }
         // Also verify the filter and property blocks, which iteration does not read.
+        self.verify_files()
+    }
+
+    /// Stops automatic compactions until the engine is reopened; see [`RocksOptions::damage`].
+    pub fn suspend_compactions(&self) -> Result<()> {
+        let suspend = |cf| self.db.set_options_cf(self.handle(cf), &[("disable_auto_compactions", "true")]);
+        Cf::ALL.into_iter().try_for_each(suspend).map_err(|error| write_error("suspend compactions", error))
+    }
+
+    /// Reads every SST file, bypassing the block cache, and verifies its checksums. May block for a
+    /// long time.
+    pub fn verify_files(&self) -> Result<()> {
         let mut error = std::ptr::null_mut();
         // SAFETY: the database is open while `self` is borrowed, and `error` is a valid
         // out-pointer. We own the message and must free it.
@@ -351,6 +377,10 @@ impl RocksEngine {
             librocksdb_sys::rocksdb_free(error.cast());
             message
         };
+        if !message.starts_with("Corruption") {
+            return Err(Error::Io(message));
+        }
+        self.damage.set(&message);
         for cf in Cf::ALL {
             if let Some(location) = self.locate_corruption(cf, &message)? {
                 return Err(Error::Corruption(format!("family {}, {location}: {message}", cf.name())));
@@ -461,7 +491,7 @@ impl RocksEngine {
         options.set_move_files(true);
         self.db
             .ingest_external_file_cf_opts(self.handle(cf), &options, vec![&stage.unfinished])
-            .map_err(|error| write_error("load", error))?;
+            .map_err(|error| self.damage.observe(write_error("load", error)))?;
         self.loaded.lock().entry(cf).or_default().add(first, last);
         Ok(())
     }
@@ -487,9 +517,19 @@ impl RocksEngine {
             #[cfg(batched_iterator)]
             IteratorKind::Batched => {
                 let skip_counter = is_read.then_some(&self.overwritten_skipped);
-                Box::new(BatchedIter::open(&self.db, family, lower, upper, is_read, skip_counter))
+                Box::new(BatchedIter::open(
+                    &self.db,
+                    family,
+                    lower,
+                    upper,
+                    is_read,
+                    skip_counter,
+                    &self.damage,
+                ))
             }
-            IteratorKind::Public => Box::new(PublicIter::open(&self.db, family, lower, upper, is_read)),
+            IteratorKind::Public => {
+                Box::new(PublicIter::open(&self.db, family, lower, upper, is_read, &self.damage))
+            }
         }
     }
 
@@ -501,7 +541,7 @@ impl RocksEngine {
                 Ok(true)
             }
             Ok(None) => Ok(false),
-            Err(error) => Err(read_error(cf, Some(key), error.as_ref())),
+            Err(error) => Err(self.damage.observe(read_error(cf, Some(key), error.as_ref()))),
         }
     }
 }
@@ -539,7 +579,7 @@ impl Engine for RocksEngine {
                 }
             }
         }
-        self.db.write_opt(out, &self.write).map_err(|error| write_error("write", error))
+        self.db.write_opt(out, &self.write).map_err(|error| self.damage.observe(write_error("write", error)))
     }
 
     fn flush(&self) -> Result<()> {
@@ -547,13 +587,18 @@ impl Engine for RocksEngine {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         let handles = Cf::ALL.map(|cf| self.handle(cf));
-        self.db.flush_cfs_opt(&handles, &options).map_err(|error| write_error("flush", error))?;
+        self.db
+            .flush_cfs_opt(&handles, &options)
+            .map_err(|error| self.damage.observe(write_error("flush", error)))?;
         self.overwritten_skipped.store(0, Ordering::Relaxed);
         Ok(())
     }
 
     fn compact(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<()> {
         self.check_writable()?;
+        if let Some(reason) = self.damage.reason() {
+            return Err(Error::Corruption(format!("cannot compact a damaged store: {reason}")));
+        }
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         // Include the bottommost level, where the garbage is, but do not rewrite files that this
@@ -561,7 +606,9 @@ impl Engine for RocksEngine {
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         let bound = |key: &[u8]| (!key.is_empty()).then(|| key.to_vec());
         self.db.compact_range_cf_opt(self.handle(cf), bound(start), bound(end), &options);
-        Ok(())
+        // The C API drops the compaction's status. RocksDB repeats an error at the next write.
+        let probe = self.db.write_opt(rocksdb::WriteBatch::default(), &self.write);
+        probe.map_err(|error| self.damage.observe(write_error("compaction", error)))
     }
 
     fn set_filter_thresholds(&self, thresholds: FilterThresholds) {
@@ -639,7 +686,7 @@ impl Engine for RocksEngine {
         options.set_move_files(true);
         self.db
             .ingest_external_file_cf_opts(self.handle(cf), &options, links)
-            .map_err(|error| write_error("ingest", error))
+            .map_err(|error| self.damage.observe(write_error("ingest", error)))
     }
 
     fn load(&self, cf: Cf, entries: &mut EntrySource<'_>) -> Result<()> {

@@ -16,6 +16,7 @@ use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily, DB};
 use super::rocks::read_error;
 use super::{Cf, EngineIter};
 use crate::Result;
+use crate::damage::DamageFlag;
 
 /// The opaque C type `cairn_iterator`.
 #[repr(C)]
@@ -66,6 +67,7 @@ pub(super) struct BatchedIter<'a> {
     page: Page,
     /// Counter for the overwritten memtable entries that this iterator skips.
     skip_counter: Option<&'a AtomicU64>,
+    damage: &'a DamageFlag,
     db: PhantomData<&'a DB>,
 }
 
@@ -83,6 +85,7 @@ impl<'a> BatchedIter<'a> {
         upper: &[u8],
         fill_cache: bool,
         skip_counter: Option<&'a AtomicU64>,
+        damage: &'a DamageFlag,
     ) -> BatchedIter<'a> {
         // SAFETY: both handles are valid for `'a`, and the bounds are copied.
         let raw = unsafe {
@@ -96,7 +99,14 @@ impl<'a> BatchedIter<'a> {
                 fill_cache,
             )
         };
-        BatchedIter { cf, raw, page: Page { entries: ptr::null(), count: 0 }, skip_counter, db: PhantomData }
+        BatchedIter {
+            cf,
+            raw,
+            page: Page { entries: ptr::null(), count: 0 },
+            skip_counter,
+            damage,
+            db: PhantomData,
+        }
     }
 
     /// Advances to the next entry. Values in blob files appear empty unless `read_blobs` is set.
@@ -200,6 +210,6 @@ impl EngineIter for BatchedIter<'_> {
             librocksdb_sys::rocksdb_free(message.cast());
             text
         };
-        Err(read_error(self.cf, None, &message))
+        Err(self.damage.observe(read_error(self.cf, None, &message)))
     }
 }

@@ -6,11 +6,13 @@ use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions};
 use super::rocks::read_error;
 use super::{Cf, EngineIter};
 use crate::Result;
+use crate::damage::DamageFlag;
 
 /// An iterator over `[lower, upper)` that sees the state at its creation.
 pub(super) struct PublicIter<'a> {
     cf: Cf,
     raw: DBRawIterator<'a>,
+    damage: &'a DamageFlag,
 }
 
 impl<'a> PublicIter<'a> {
@@ -22,6 +24,7 @@ impl<'a> PublicIter<'a> {
         lower: &[u8],
         upper: &[u8],
         fill_cache: bool,
+        damage: &'a DamageFlag,
     ) -> PublicIter<'a> {
         let mut options = ReadOptions::default();
         if !lower.is_empty() {
@@ -32,7 +35,7 @@ impl<'a> PublicIter<'a> {
         }
         options.set_verify_checksums(true);
         options.fill_cache(fill_cache);
-        PublicIter { cf, raw: db.raw_iterator_cf_opt(family, options) }
+        PublicIter { cf, raw: db.raw_iterator_cf_opt(family, options), damage }
     }
 }
 
@@ -78,6 +81,6 @@ impl EngineIter for PublicIter<'_> {
     }
 
     fn status(&self) -> Result<()> {
-        self.raw.status().map_err(|error| read_error(self.cf, None, error.as_ref()))
+        self.raw.status().map_err(|error| self.damage.observe(read_error(self.cf, None, error.as_ref())))
     }
 }
