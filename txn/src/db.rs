@@ -235,6 +235,8 @@ pub struct Db {
     pub(crate) commit_hook: OnceLock<CommitHook>,
     pub(crate) lock_waits: LockWaitCounters,
     pub(crate) disk_full: DiskFullState,
+    /// See [`Db::pause_gc`].
+    pub(crate) is_gc_paused: AtomicBool,
 }
 
 /// Handles a [`Db::broadcast`] from another node. Must not block.
@@ -316,6 +318,7 @@ impl Db {
             commit_hook: OnceLock::new(),
             lock_waits: LockWaitCounters::default(),
             disk_full: DiskFullState::default(),
+            is_gc_paused: AtomicBool::new(false),
         }))
     }
 

@@ -86,7 +86,7 @@ async fn raise_due(
 /// Raises the thresholds if the shard has something to collect. The GC
 /// threshold does not pass the oldest open snapshot. Returns the thresholds reached.
 async fn raise(leaseholder: &Arc<Leaseholder>, target: Thresholds) -> Result<Thresholds, TxnError> {
-    let gc = if target.gc.is_zero() {
+    let gc = if target.gc.is_zero() || leaseholder.db.upgrade().is_some_and(|db| db.is_gc_paused()) {
         Timestamp::ZERO
     } else {
         let db = leaseholder.db.upgrade().ok_or_else(|| leaseholder.lease_ended())?;

@@ -66,6 +66,16 @@ impl Db {
         })
     }
 
+    /// Stops or resumes the collection of history under this node's leases. If an unavailable shard
+    /// never returns, recovery needs the history of all others (invariant `recover-one-timestamp`).
+    pub fn pause_gc(&self, is_paused: bool) {
+        self.is_gc_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_gc_paused(&self) -> bool {
+        self.is_gc_paused.load(Ordering::Relaxed)
+    }
+
     async fn probe(&self, shard: &Shard, timeout: Duration) -> bool {
         let runtime = &self.store().env().runtime;
         let confirmed = async {
