@@ -334,10 +334,9 @@ impl Session {
                 }
                 Err(error) => error,
             };
-            if !self.can_retry_statement(&error, tries)
-                || self.must_report_conflict(&error)
-                || !sink.rewind(mark)
-            {
+            let can_retry = self.can_retry_statement(&error, tries)
+                || Box::pin(self.wait_for_intact_replica(&error, tries)).await;
+            if !can_retry || self.must_report_conflict(&error) || !sink.rewind(mark) {
                 Box::pin(self.discard_effects()).await;
                 return Err(match (&compiled.planned, error.state()) {
                     // Otherwise the error came from a function, and already names it.

@@ -40,6 +40,7 @@
 //!   conflict under REPEATABLE READ). The client decides how to continue.
 
 pub(crate) mod conflict;
+mod corruption;
 pub(crate) mod volatile_log;
 
 use std::collections::BTreeSet;
