@@ -5,7 +5,7 @@
 //! | bytes | contents |
 //! |---|---|
 //! | 0 | format version |
-//! | 1 | kind: command, lease, descriptor, split, freeze, merge or descriptor update |
+//! | 1 | kind: command, lease, descriptor, split, freeze, merge, descriptor update or checksum |
 //! | 2–9 | sequence number of the lease under which it was evaluated |
 //! | 10–17 | lease index, which increases with each command under a lease |
 //! | 18– | protocol buffer; see [`Body`] |
@@ -22,8 +22,8 @@ use crate::ShardId;
 pub(crate) use crate::proto::ReplicaTombstone;
 use crate::proto::StoredIdentity;
 pub use crate::proto::{
-    AbsorbedShard, BoundaryChange, DescriptorUpdate, Freeze, LeaseGrant, Merge, Range, RangeDescriptor,
-    ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardState, Split, SplitReason,
+    AbsorbedShard, BoundaryChange, ChecksumPoint, DescriptorUpdate, Freeze, LeaseGrant, Merge, Range,
+    RangeDescriptor, ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardState, Split, SplitReason,
 };
 use crate::wal::record::le64;
 use crate::wal::segment::Identity;
@@ -51,6 +51,7 @@ const KIND_SPLIT: u8 = 7;
 const KIND_FREEZE: u8 = 8;
 const KIND_MERGE: u8 = 9;
 const KIND_DESCRIPTOR_UPDATE: u8 = 10;
+const KIND_CHECKSUM_POINT: u8 = 11;
 
 /// A decoded entry payload.
 #[derive(Clone, Debug, PartialEq)]
@@ -75,6 +76,7 @@ pub enum Body {
     Freeze(Freeze),
     Merge(Merge),
     DescriptorUpdate(DescriptorUpdate),
+    ChecksumPoint(ChecksumPoint),
     /// A range change from a binary that had one Raft group per range. It cannot be applied.
     Obsolete,
 }
@@ -110,6 +112,10 @@ pub(crate) fn encode_merge(merge: &Merge) -> Vec<u8> {
 
 pub(crate) fn encode_descriptor_update(update: &DescriptorUpdate) -> Vec<u8> {
     encode(KIND_DESCRIPTOR_UPDATE, 0, update)
+}
+
+pub(crate) fn encode_checksum_point(point: &ChecksumPoint) -> Vec<u8> {
+    encode(KIND_CHECKSUM_POINT, 0, point)
 }
 
 pub(crate) fn is_obsolete(payload: &[u8]) -> bool {
@@ -165,6 +171,7 @@ impl Payload {
             KIND_DESCRIPTOR_UPDATE => {
                 Body::DescriptorUpdate(DescriptorUpdate::decode(body).map_err(undecodable)?)
             }
+            KIND_CHECKSUM_POINT => Body::ChecksumPoint(ChecksumPoint::decode(body).map_err(undecodable)?),
             _ if is_obsolete(payload) => Body::Obsolete,
             kind => return Err(Error::Corruption(format!("log entry of unknown kind {kind}"))),
         };

@@ -35,6 +35,7 @@ pub use command::SplitReason;
 pub use lease::changes::LeaseChanges;
 pub use lease::closed_timestamp::ClosedTimestamp;
 pub use snapshot::SnapshotConfig;
+pub use store::checksum::ReplicaChecksum;
 pub use store::metrics::StoreMetrics;
 pub use store::waiter::CommitNotifier;
 pub use store::{

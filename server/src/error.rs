@@ -5,14 +5,39 @@ use std::fmt;
 use std::io;
 
 /// A fatal error message.
-#[derive(Debug)]
-pub struct Error(Cow<'static, str>);
+#[derive(Clone, Debug)]
+pub struct Error(Cow<'static, str>, ErrorKind);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ErrorKind {
+    Other,
+    Damage,
+    Restart,
+}
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
     pub fn new(message: impl Into<Cow<'static, str>>) -> Error {
-        Error(message.into())
+        Error(message.into(), ErrorKind::Other)
+    }
+
+    /// Creates the error for a store that is corrupt.
+    pub fn damage(message: String) -> Error {
+        Error(message.into(), ErrorKind::Damage)
+    }
+
+    /// Creates an error after which the node's process should start again.
+    pub fn restart(message: String) -> Error {
+        Error(message.into(), ErrorKind::Restart)
+    }
+
+    pub fn is_damage(&self) -> bool {
+        self.1 == ErrorKind::Damage
+    }
+
+    pub fn is_restart(&self) -> bool {
+        self.1 == ErrorKind::Restart
     }
 }
 

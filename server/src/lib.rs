@@ -11,6 +11,8 @@
 //! - [`cluster`] manages cluster membership and the placement of replicas and leases.
 //! - [`http`] serves health checks, metrics and the web console.
 //! - [`monitoring`] probes the node's health, and writes its log and traces.
+//! - [`repair`] detects and replaces a damaged store.
+//! - [`recover`] builds a new cluster from the stores that survive a loss of quorum.
 //! - [`debug`] inspects the store of a stopped node.
 
 pub mod cli;
@@ -23,6 +25,8 @@ pub mod http;
 pub mod monitoring;
 pub mod node;
 mod proto;
+pub mod recover;
+pub mod repair;
 pub mod tls;
 pub mod transport;
 

@@ -1,6 +1,7 @@
 //! Read-only tools for the log of a stopped store: a human-readable dump and an integrity check.
 
 pub mod offline;
+pub mod survivors;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -197,6 +198,7 @@ fn describe_payload(payload: &Payload) -> String {
             Some(change) => format!("{position} remove the range boundary at {}", escape(&change.key)),
             None => format!("{position} abort merges"),
         },
+        Body::ChecksumPoint(point) => format!("{position} checksum point {:016x}", point.id),
         Body::Obsolete => format!("{position} range change by an older version"),
         Body::Descriptor(descriptor) => {
             let replica =

@@ -9,13 +9,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_kv::engine::Engine;
+use cairn_kv::engine::{Engine, SharedEngine};
 use cairn_kv::env::{Clock, Disk};
 use cairn_kv::hlc::Hlc;
-use cairn_kv::{Result, Timestamp};
+use cairn_kv::{Error, Result, Timestamp};
 use raft::eraftpb::EntryType;
 
 use crate::ShardId;
+use crate::lease::closed_file;
+use crate::proto::ClosedSpan;
 use crate::replica::{MergeStep, Replica, try_apply_merge};
 use crate::snapshot::remove_replica_batch;
 use crate::store::open::{LocalState, RecoveredReplicas, check_no_orphan_logs, mismatch, recover_replicas};
@@ -26,24 +28,43 @@ use crate::wal::shard_log::ShardLog;
 use crate::wal::{LiveSegments, Replay, scan};
 
 /// The result of replaying a stopped store's log.
-#[derive(Clone, Copy, Debug)]
 pub struct OfflineStore {
     pub identity: Identity,
     /// A timestamp above every one that the store can have seen.
     pub max_timestamp: Timestamp,
     pub has_replica: bool,
+    /// The corruption at which a salvaged log was cut off.
+    pub log_damage: Option<String>,
+    pub(super) engine: SharedEngine,
+    pub(super) replicas: BTreeMap<ShardId, Replica>,
+    /// The saved closed timestamps. Empty for a salvaged log, which may lack their entries.
+    pub(super) closed: Vec<ClosedSpan>,
+    /// Logs of shards that a split has yet to create.
+    uninitialized: BTreeMap<ShardId, ShardLog>,
+    live: LiveSegments,
+    hlc: Hlc,
+}
+
+/// What [`replay`] does if the log is corrupt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnLogDamage {
+    Fail,
+    /// Use the flushed state and the records before the damage.
+    Salvage,
 }
 
 /// Margin for timestamps received from other nodes, which may be ahead of the store's own durable
 /// bound.
 const REMOTE_CLOCK_MARGIN_MICROS: u64 = 1_000_000;
 
-/// Applies the committed entries of the log on `disk` that `engine` does not have yet.
+/// Applies the committed entries of the log on `disk` that the engine does not have yet.
 pub fn replay(
     disk: &dyn Disk,
-    engine: &dyn Engine,
+    shared_engine: &SharedEngine,
     clock: Arc<dyn Clock>,
+    on_damage: OnLogDamage,
 ) -> Result<OfflineStore, StoreError> {
+    let engine = &**shared_engine;
     let mut local = LocalState::read(engine)?;
     let live = LiveSegments::default();
     let mut replay = Replay::new(Arc::clone(&live));
@@ -51,11 +72,19 @@ pub fn replay(
         live.files.write().entry(segment.header.sequence).or_insert_with(|| segment.clone());
         replay
             .record(segment, offset, body, false, &|shard| local.state(shard).map_or(0, |state| state.index))
-    })?;
-    let Some(end) = end else {
-        return Err(StoreError::Mismatch(format!("its log is missing: there is no {}", live_name(1))));
+    });
+    let (mut recovered, log_damage) = match (end, local.identity) {
+        (Ok(Some(end)), _) => (replay.finish(end.segment.header.identity)?, None),
+        (Ok(None), _) => {
+            return Err(StoreError::Mismatch(format!("its log is missing: there is no {}", live_name(1))));
+        }
+        (Err(Error::Corruption(damage)), Some(own)) if on_damage == OnLogDamage::Salvage => {
+            let identity = live.files.read().values().next().map_or(own, |segment| segment.header.identity);
+            let flushed = local.states.iter().map(|(shard, state)| (*shard, state.index, state.term));
+            (replay.finish_prefix(identity, flushed), Some(damage))
+        }
+        (Err(error), _) => return Err(error.into()),
     };
-    let mut recovered = replay.finish(end.segment.header.identity)?;
     let identity = recovered.identity;
     match local.identity {
         Some(own) if own != identity => return Err(mismatch(&identity, &own)),
@@ -88,32 +117,66 @@ pub fn replay(
     let max_timestamp = recovered.hlc_bound;
     recovered.markers.clear();
     let faults = StoreTestingKnobs::default();
-    let RecoveredReplicas { mut replicas, mut uninitialized, .. } =
+    let RecoveredReplicas { replicas, uninitialized, .. } =
         recover_replicas(&live, recovered, &local, faults)?;
     let hlc = Hlc::new(clock, max_timestamp);
-    let has_replica = !replicas.is_empty();
-    // A merge makes one shard wait for another, so repeat until there is no progress.
-    let mut progressed = true;
-    while std::mem::take(&mut progressed) {
-        let shards: Vec<ShardId> = replicas.keys().copied().collect();
-        for shard in shards {
-            // The shard may have been merged away in this round.
-            let Some(replica) = replicas.get_mut(&shard) else { continue };
-            apply_committed(replica, engine, &hlc)?;
-            progressed |= advance_merge(&mut replicas, shard, engine, &hlc)?;
-            let new_shards = replicas.get_mut(&shard).map(Replica::take_new_shards).unwrap_or_default();
-            for new_shards in new_shards {
-                let shard = new_shards.descriptor.shard;
-                let log =
-                    uninitialized.remove(&shard).unwrap_or_else(|| ShardLog::new(shard, Arc::clone(&live)));
-                replicas.insert(shard, Replica::from_split(&new_shards, identity.store, log, faults)?);
-                progressed = true;
+    if log_damage.is_some() {
+        // The flushed state can be newer than the last clock bound that was read.
+        hlc.observe(hlc.reading());
+    }
+    let mut store = OfflineStore {
+        identity,
+        max_timestamp,
+        has_replica: !replicas.is_empty(),
+        closed: if log_damage.is_none() { closed_file::read(disk)? } else { Vec::new() },
+        log_damage,
+        engine: Arc::clone(shared_engine),
+        replicas,
+        uninitialized,
+        live,
+        hlc,
+    };
+    store.apply_all_committed()?;
+    if store.log_damage.is_none() {
+        check_no_orphan_logs(&store.uninitialized)?;
+    }
+    Ok(store)
+}
+
+impl OfflineStore {
+    /// Treats all entries in a replica's log as committed, and applies them.
+    pub(super) fn apply_whole_log(&mut self, shard: ShardId) -> Result<()> {
+        let log = &mut self.replicas.get_mut(&shard).expect("the replica exists").raw.raft.raft_log;
+        log.commit_to(log.last_index());
+        self.apply_all_committed()
+    }
+
+    fn apply_all_committed(&mut self) -> Result<()> {
+        let OfflineStore { identity, engine, replicas, uninitialized, live, hlc, .. } = self;
+        let (engine, faults) = (&**engine, StoreTestingKnobs::default());
+        // A merge makes one shard wait for another, so repeat until there is no progress.
+        let mut progressed = true;
+        while std::mem::take(&mut progressed) {
+            let shards: Vec<ShardId> = replicas.keys().copied().collect();
+            for shard in shards {
+                // The shard may have been merged away in this round.
+                let Some(replica) = replicas.get_mut(&shard) else { continue };
+                apply_committed(replica, engine, hlc)?;
+                progressed |= advance_merge(replicas, shard, engine, hlc)?;
+                let new_shards = replicas.get_mut(&shard).map(Replica::take_new_shards).unwrap_or_default();
+                for new_shards in new_shards {
+                    let shard = new_shards.descriptor.shard;
+                    let log = uninitialized
+                        .remove(&shard)
+                        .unwrap_or_else(|| ShardLog::new(shard, Arc::clone(live)));
+                    replicas.insert(shard, Replica::from_split(&new_shards, identity.store, log, faults)?);
+                    progressed = true;
+                }
             }
         }
+        self.max_timestamp = self.hlc.last().add_micros(REMOTE_CLOCK_MARGIN_MICROS);
+        Ok(())
     }
-    check_no_orphan_logs(&uninitialized)?;
-    let max_timestamp = hlc.last().add_micros(REMOTE_CLOCK_MARGIN_MICROS);
-    Ok(OfflineStore { identity, max_timestamp, has_replica })
 }
 
 /// Applies a shard's pending merge if the source shard is ready. Returns whether another round

@@ -8,8 +8,8 @@
 //! reads there from then on, regardless of who leads. Applied entries are identical on all
 //! replicas, so the index alone identifies the state and the update need not name a lease.
 //!
-//! Closed timestamps are not persisted. After a restart, the next update restores them. Installing
-//! a snapshot invalidates them, so readers check both before and after reading
+//! After a restart, a replica has no closed timestamp until the next update. A merge or the
+//! installation of a snapshot invalidates it, so readers check both before and after reading
 //! ([`crate::Store::is_closed_ts_valid`]).
 
 use std::collections::BTreeMap;
@@ -84,7 +84,9 @@ impl RaftLoop {
     pub(crate) fn handle_closed_timestamp(&mut self, inner: &StoreInner, update: &ShardMessage) {
         let Some(replica) = self.replicas.get_mut(&update.shard) else { return };
         inner.stats.visits.fetch_add(1, Ordering::Relaxed);
-        replica.pending_close.offer(update.closed_index, Timestamp(update.closed));
+        if update.closed_index >= replica.min_closed_index {
+            replica.pending_close.offer(update.closed_index, Timestamp(update.closed));
+        }
         replica.set_min_follower_index(update.min_follower_index);
         if let Some(closed_ts) = replica.take_closed_timestamp() {
             inner.closed_timestamps.close(update.shard, closed_ts);

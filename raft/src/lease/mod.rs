@@ -3,5 +3,6 @@
 //! reads ([`closed_timestamp`]).
 
 pub(crate) mod changes;
+pub(crate) mod closed_file;
 pub(crate) mod closed_timestamp;
 pub(crate) mod fortification;

@@ -142,7 +142,11 @@ impl Replica {
             replies.extend(pending.map(|pending| (pending, outcome)));
 
             let operations = applier.batch().ops.len();
-            if i + 1 == committed.len() || operations >= BATCH_OPERATIONS || bytes >= BATCH_BYTES {
+            if i + 1 == committed.len()
+                || operations >= BATCH_OPERATIONS
+                || bytes >= BATCH_BYTES
+                || self.checksums.must_end_batch()
+            {
                 stats.keys += (operations + applier.ingested_rows() / INGESTED_ROWS_PER_KEY) as u64;
                 applier.batch().put(Cf::Local, self.state_key.clone(), self.state.encode_to_vec());
                 let mut full = std::mem::replace(&mut applier, Applier::new(engine));
@@ -150,6 +154,7 @@ impl Replica {
                 let batch = full.into_batch();
                 stats.bytes += batch.bytes() as u64;
                 engine.write(&batch)?;
+                self.checksums.after_write(&self.descriptor);
                 bytes = 0;
                 for (pending, outcome) in replies.drain(..) {
                     let PendingProposal { index, reply, .. } = pending;
@@ -215,6 +220,10 @@ impl Replica {
                     Body::Split(split) => return self.apply_split(split, entry.term, applier),
                     Body::Freeze(freeze) => {
                         self.state.freeze = Some(freeze);
+                        return Ok(ApplyOutcome::Applied);
+                    }
+                    Body::ChecksumPoint(point) => {
+                        self.checksums.reach(point);
                         return Ok(ApplyOutcome::Applied);
                     }
                     Body::Merge(merge) => return self.apply_merge(merge, applier),

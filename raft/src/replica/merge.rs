@@ -271,7 +271,12 @@ impl RaftLoop {
     fn retire_merged_replica(&mut self, inner: &StoreInner, source: Replica, merge: (ShardId, u64)) {
         let (shard, into) = (source.shard, merge.0);
         tracing::info!(shard, into, "merged a shard");
-        let merged = Arc::clone(self.replicas[&into].descriptor());
+        // The target's closed timestamp does not cover the keys that it has gained. They may have
+        // intents that commit below it.
+        inner.closed_timestamps.invalidate(into);
+        let target = self.replicas.get_mut(&into).expect("the target replica exists");
+        (target.pending_close, target.min_closed_index) = (Default::default(), merge.1);
+        let merged = Arc::clone(target.descriptor());
         self.record_merges(&merged);
         inner.publish_descriptors([(into, Some(merged)), (shard, None)]);
         inner.closed_timestamps.invalidate(shard);

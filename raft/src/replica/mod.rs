@@ -52,6 +52,7 @@ use crate::command::{ShardDescriptor, ShardState};
 use crate::lease::closed_timestamp::PendingClose;
 use crate::lease::fortification::{FollowerAck, Fortification};
 use crate::liveness::{ClockReading, StoreLiveness};
+use crate::store::checksum::ExpectedChecksums;
 use crate::store::{Lease, StoreInner, StoreTestingKnobs};
 use crate::wal::shard_log::ShardLog;
 use membership::{conf_state, is_joint, next_replica};
@@ -119,6 +120,9 @@ pub(crate) struct Replica {
     blocked_entries: Vec<Entry>,
     /// The final state of the source shard of the merge that is about to be applied.
     subsumed: Option<SubsumedShard>,
+    /// A closed timestamp for a lower index may predate a merge, and so not cover all keys.
+    pub(crate) min_closed_index: u64,
+    pub(crate) checksums: ExpectedChecksums,
     /// True if the replica is part of the current batch.
     pub(crate) is_touched: bool,
 }
@@ -188,6 +192,8 @@ impl Replica {
             new_shards: Vec::new(),
             blocked_entries: Vec::new(),
             subsumed: None,
+            min_closed_index: state.index,
+            checksums: ExpectedChecksums::default(),
             is_touched: false,
         })
     }

@@ -120,10 +120,10 @@ impl Default for SnapshotConfig {
 
 /// A span of a shard's keys in one column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct CfSpan {
-    cf: Cf,
-    start: Bytes,
-    end: Bytes,
+pub(crate) struct CfSpan {
+    pub(crate) cf: Cf,
+    pub(crate) start: Bytes,
+    pub(crate) end: Bytes,
 }
 
 /// Returns all spans that a shard occupies in the engine, ordered by [`Cf::ALL`] and then by key.
@@ -134,7 +134,11 @@ fn spans(descriptor: &ShardDescriptor) -> Vec<CfSpan> {
 
 /// Returns the engine spans of ascending spans of user keys and of single `local` keys. In
 /// `data` and `history`, covers only `versions`.
-fn engine_spans(keys: &[(Bytes, Bytes)], versions: &[(Bytes, Bytes)], metadata: &[Bytes]) -> Vec<CfSpan> {
+pub(crate) fn engine_spans(
+    keys: &[(Bytes, Bytes)],
+    versions: &[(Bytes, Bytes)],
+    metadata: &[Bytes],
+) -> Vec<CfSpan> {
     let span = |cf, start: &[u8], end: &[u8]| {
         let end = if end.is_empty() { BEYOND_ALL_KEYS } else { end };
         CfSpan { cf, start: Bytes::copy_from_slice(start), end: Bytes::copy_from_slice(end) }
@@ -316,7 +320,7 @@ impl RaftLoop {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             for (to, store) in replica.take_snapshot_requests() {
                 // raft-rs repeats the request after the follower's next response.
-                if inner.snapshot_queue.state.lock().is_sending {
+                if inner.snapshot_queue.state.lock().is_sending || inner.config.damage.is_set() {
                     continue;
                 }
                 let id = SnapshotId {

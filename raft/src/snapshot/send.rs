@@ -105,6 +105,7 @@ impl SnapshotSender {
         }
         let last_response = *self.last_contact_nanos.get_or_insert(now);
         if self.job.cancelled.load(Ordering::Relaxed)
+            || inner.config.damage.is_set()
             || now >= last_response + RESPONSE_TIMEOUT.as_nanos() as u64
         {
             return Ok(SendStatus::Ended { staged: false });
@@ -126,7 +127,11 @@ impl SnapshotSender {
             if now < self.pace_nanos {
                 return Ok(SendStatus::Wait(Duration::from_nanos(self.pace_nanos - now)));
             }
-            let frame = self.read_chunk()?;
+            let frame = match self.read_chunk() {
+                // The store keeps running, because a quorum may need its vote.
+                Err(_) if inner.config.damage.is_set() => return Ok(SendStatus::Ended { staged: false }),
+                frame => frame?,
+            };
             inner.stats.snapshot_bytes_sent.fetch_add(frame.len() as u64, Ordering::Relaxed);
             self.pace_nanos = now + frame.len() as u64 * 1_000_000_000 / self.config.bytes_per_second.max(1);
             self.last_activity_nanos = Some(now);

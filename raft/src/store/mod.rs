@@ -3,6 +3,7 @@
 //! Methods that change state submit work to the Raft loop (the `driver` module) and wait for the
 //! result. Queries read the leases, leaders and descriptors that the loop has published.
 
+pub(crate) mod checksum;
 pub(crate) mod cluster;
 pub(crate) mod driver;
 pub(crate) mod flush;
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairn_kv::damage::DamageFlag;
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::{Cf, SharedEngine};
 use cairn_kv::env::{BoxFuture, Env, NodeId};
@@ -88,6 +90,9 @@ pub struct StoreConfig {
     pub snapshot: SnapshotConfig,
     /// Used only if the store has peers.
     pub liveness: LivenessConfig,
+    /// Once this is set, the store sends no snapshots and serves no follower reads (invariant
+    /// `damage-does-not-spread`).
+    pub damage: DamageFlag,
     /// Injected bugs. Empty in production.
     pub faults: StoreTestingKnobs,
 }
@@ -103,6 +108,7 @@ impl Default for StoreConfig {
             log_bytes_for_followers: 64 << 20,
             snapshot: SnapshotConfig::default(),
             liveness: LivenessConfig::default(),
+            damage: DamageFlag::default(),
             faults: StoreTestingKnobs::default(),
         }
     }
@@ -678,15 +684,15 @@ impl Store {
         found.then(|| decode_shard_state(shard, &state).map(|state| state.index)).transpose()
     }
 
-    /// Returns the local replica's closed timestamp, if known.
+    /// Returns the local replica's closed timestamp, unless it is unknown or the store is damaged.
     pub fn closed_timestamp(&self, shard: ShardId) -> Option<ClosedTimestamp> {
-        self.inner.closed_timestamps.get(shard)
+        self.inner.closed_timestamps.get(shard).filter(|_| !self.inner.config.damage.is_set())
     }
 
     /// Returns whether `seen` is still valid. A reader must call this after reading from the
     /// engine, because a snapshot may have replaced the replica's data in the meantime.
     pub fn is_closed_ts_valid(&self, shard: ShardId, seen: ClosedTimestamp) -> bool {
-        self.inner.closed_timestamps.is_still_valid(shard, seen)
+        self.inner.closed_timestamps.is_still_valid(shard, seen) && !self.inner.config.damage.is_set()
     }
 
     /// Flushes the engine and truncates the log up to the flushed index.

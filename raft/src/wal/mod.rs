@@ -479,6 +479,28 @@ impl Replay {
         Ok(RecoveredLog { identity, shards, hlc_bound, markers })
     }
 
+    /// Like [`Replay::finish`], for a log that was read only up to a damaged record. `flushed` has
+    /// the shard, index and term of each applied state in the engine, which may be ahead of what
+    /// was read. Only the entries that continue such a state are kept.
+    pub(crate) fn finish_prefix(
+        mut self,
+        identity: Identity,
+        flushed: impl Iterator<Item = (ShardId, u64, u64)>,
+    ) -> RecoveredLog {
+        for (shard, index, term) in flushed {
+            let empty = ShardLog::starting_after(shard, Arc::clone(&self.live), (index, term));
+            let log = self.shard(shard);
+            if log.truncated().0 == index || log.term_of(index) == Some(term) {
+                log.recover_truncation(index, term);
+            } else {
+                *log = empty;
+            }
+        }
+        self.shards.retain(|_, log| log.recovery_is_complete().is_ok());
+        let Replay { shards, hlc_bound, markers, .. } = self;
+        RecoveredLog { identity, shards, hlc_bound, markers }
+    }
+
     /// Applies a redo marker, which resets the shard's log. A repetition of the marker in a
     /// checkpoint has no effect.
     fn marker(&mut self, shard: ShardId, marker: RedoMarker) {

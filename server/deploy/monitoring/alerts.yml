@@ -26,6 +26,30 @@ groups:
         annotations:
           summary: "A shard has no reachable leaseholder. Restart or reconnect its nodes."
 
+      - alert: CairnStoreDamaged
+        expr: cairn_store_damaged > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot replace its damaged store. Its log gives the reason."
+
+      - alert: CairnStoreQuarantined
+        expr: cairn_store_quarantined > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has replaced a damaged store. Check its hardware."
+
+      - alert: CairnShardInconsistent
+        expr: cairn_shards_inconsistent > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The replicas of a shard differ, and no majority agrees."
+
       - alert: CairnReplicaLagging
         expr: sum by (job, node) (cairn_replica_lag_entries) > 10000
         for: 10m

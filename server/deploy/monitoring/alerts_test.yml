@@ -5,6 +5,33 @@ rule_files:
 tests:
   - interval: 1m
     input_series:
+      - {series: 'cairn_store_damaged{job="cairn-bad"}', values: 1x30}
+      - {series: 'cairn_store_damaged{job="cairn-good"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="CairnStoreDamaged", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="cairn-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'cairn_store_quarantined{job="cairn-bad"}', values: 1x30}
+      - {series: 'cairn_store_quarantined{job="cairn-good"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="CairnStoreQuarantined", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="cairn-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'cairn_shards_inconsistent{job="cairn-bad"}', values: 1x30}
+      - {series: 'cairn_shards_inconsistent{job="cairn-good"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="CairnShardInconsistent", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="cairn-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'up{job="cairn-bad"}', values: 0x30}
       - {series: 'up{job="cairn-good"}', values: 1x30}
     promql_expr_test:

@@ -53,6 +53,8 @@ pub struct ConfigFile {
     pub range_max_size: Option<ByteSize>,
     /// `--shard-max-size`
     pub shard_max_size: Option<ByteSize>,
+    /// `--consistency-check-interval`
+    pub consistency_check_interval: Option<ConfigDuration>,
     /// `--log-level`
     pub log_level: Option<LogLevel>,
     /// `--log-format`

@@ -3,19 +3,23 @@
 //! Doc comments on the clap types in this file are the `--help` text.
 
 mod backup;
+mod check;
 pub mod config;
 pub mod demo;
 mod generate;
 mod node;
 mod upgrade;
+mod recover;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_raft::debug::offline::OnLogDamage;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -92,6 +96,9 @@ enum Command {
     /// Inspect the store of a stopped node without modifying it.
     #[command(subcommand)]
     Debug(DebugCommand),
+    /// Build a new cluster from the surviving stores, after a permanent loss of quorum.
+    #[command(subcommand)]
+    Recover(recover::RecoverCommand),
     /// Generate man pages and shell completions.
     #[command(subcommand)]
     Generate(generate::GenerateCommand),
@@ -284,6 +291,10 @@ struct StartArgs {
     /// or half of the file system if that is less]
     #[arg(long, value_name = "SIZE", env = "CAIRN_DISK_RESERVE", hide_env_values = true, value_parser = parse_bytes)]
     disk_reserve: Option<usize>,
+    /// Verify this node's files and compare the replicas of its shards this often; 0s disables that
+    /// [default: 24h]
+    #[arg(long, value_name = "TIME", env = "CAIRN_CONSISTENCY_CHECK_INTERVAL", hide_env_values = true, value_parser = parse_duration)]
+    consistency_check_interval: Option<Duration>,
 
     /// Configuration file in TOML format
     #[arg(long, value_name = "FILE", env = "CAIRN_CONFIG", hide_env_values = true)]
@@ -335,6 +346,9 @@ enum DebugCommand {
         /// Allow listening on a non-loopback address, without encryption or passwords.
         #[arg(long)]
         insecure: bool,
+        /// If the Raft log is damaged, use it up to its first damaged record.
+        #[arg(long)]
+        salvage: bool,
     },
     /// Print rows, index entries and all other keys by column family, after replaying the log in
     /// memory.
@@ -390,6 +404,7 @@ pub fn main() -> ExitCode {
             build_runtime().and_then(|runtime| runtime.block_on(demo(nodes.into())))
         }
         Command::Debug(command) => run_debug(command),
+        Command::Recover(command) => recover::run(command),
         Command::Generate(command) => generate::run(command),
         Command::Version => {
             println!("cairn {}", crate::VERSION);
@@ -453,6 +468,10 @@ fn start(args: StartArgs) -> Result<()> {
         range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),
         shard_max_bytes: args.shard_max_size.or(file.shard_max_size.map(|size| size.0)),
         disk_reserve_bytes: args.disk_reserve.or(file.disk_reserve.map(|size| size.0)),
+        consistency_check_interval: args
+            .consistency_check_interval
+            .or(file.consistency_check_interval.map(|time| time.0))
+            .unwrap_or(defaults.consistency_check_interval),
     };
     if config.history_retention > MAX_HISTORY_RETENTION {
         let seconds = config.history_retention.as_secs();
@@ -694,10 +713,16 @@ pub fn build_runtime() -> Result<tokio::runtime::Runtime> {
 ///
 /// On failure, prints the error and exits the process without cleanup, as a crash would. Connection
 /// and engine threads are still running at that point, and a normal exit would destroy timers and
-/// statics that they use.
+/// statics that they use. If the error requests a restart, the process executes itself instead.
 pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = build_runtime()?;
     let Err(error) = runtime.block_on(node) else { return Ok(()) };
+    if error.is_restart() {
+        tracing::warn!(reason = %error, "restarting");
+        let exec = |program| std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();
+        let cause = std::env::current_exe().map_or_else(|cause| cause, exec);
+        tracing::error!(%cause, "could not restart the process");
+    }
     print_error(&error);
     // SAFETY: `_exit` ends the process and accesses no memory.
     unsafe { libc::_exit(1) }
@@ -749,9 +774,9 @@ fn start_logging(level: LogLevel, format: LogFormat, exporter: Option<&TraceExpo
 }
 
 /// Serves the store of a stopped node until SIGTERM or SIGINT.
-async fn open_stopped(store: PathBuf, sql_addr: &str, insecure: bool) -> Result<()> {
+async fn open_stopped(store: PathBuf, sql_addr: &str, insecure: bool, on_damage: OnLogDamage) -> Result<()> {
     let mut signals = ShutdownSignals::new()?;
-    let node = StoppedNode::start(store, sql_addr, insecure).await?;
+    let node = StoppedNode::start(store, sql_addr, insecure, on_damage).await?;
     let path = std::path::absolute(node.path()).unwrap_or_else(|_| node.path().to_owned());
     let fields = node.notice().fields();
     print_stdout(&format!(
@@ -779,9 +804,10 @@ fn run_debug(command: DebugCommand) -> Result<()> {
             debug::dump_keys(store, family.as_deref(), limit.unwrap_or(usize::MAX), *raw, &mut out)
         }
         DebugCommand::Check { store } => check(store, &mut out),
-        DebugCommand::Open { store, sql_addr, insecure } => {
+        DebugCommand::Open { store, sql_addr, insecure, salvage } => {
+            let on_damage = if *salvage { OnLogDamage::Salvage } else { OnLogDamage::Fail };
             log_to_stderr(LogLevel::Warn);
-            build_runtime()?.block_on(open_stopped(store.clone(), sql_addr, *insecure))
+            build_runtime()?.block_on(open_stopped(store.clone(), sql_addr, *insecure, on_damage))
         }
     };
     // Flush first, so that the output appears before any error message.

@@ -35,6 +35,14 @@ pub enum NodeCommand {
         #[command(flatten)]
         host: HostArgs,
     },
+    /// Verify the SST files of all nodes, and compare the replicas of every shard.
+    ///
+    /// A node that turns out to be damaged replaces its store, if the other replicas have a
+    /// majority. Exits with 1 if there is a problem, or if something could not be checked.
+    Check {
+        #[command(flatten)]
+        host: HostArgs,
+    },
     /// Close a node's client sessions, within 10 seconds, and transfer its leases.
     ///
     /// The node keeps running and its replicas keep voting, so the data is as safe as before. It
@@ -91,6 +99,7 @@ pub struct HostArgs {
 impl NodeCommand {
     pub fn certs_dir(&self) -> Option<&Path> {
         let (NodeCommand::Status { host, .. }
+        | NodeCommand::Check { host }
         | NodeCommand::Drain { host, .. }
         | NodeCommand::Decommission { host, .. }
         | NodeCommand::Recommission { host, .. }) = self;
@@ -101,6 +110,9 @@ impl NodeCommand {
 pub async fn run(command: NodeCommand, links: &NodeConnector) -> Result<()> {
     match command {
         NodeCommand::Status { format, host } => print_status(links, &host.host, format).await,
+        NodeCommand::Check { host } => {
+            super::check::run(links, fetch_statuses(links, &host.host).await?).await
+        }
         NodeCommand::Drain { node, host } => drain(links, &host.host, node).await,
         NodeCommand::Decommission { nodes, host } => decommission(links, &host.host, &nodes).await,
         NodeCommand::Recommission { nodes, host: HostArgs { host, .. } } => {

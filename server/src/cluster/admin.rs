@@ -18,9 +18,11 @@ use crate::connection::registry::ShutdownPhase;
 use crate::http::metrics::Metrics;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::{
-    AddressesRequest, AddressesResponse, JobId, JobStatus, SqlMetricsRequest, SqlMetricsResponse,
-    StartBackupRequest, StartRestoreRequest, admin_server,
+    AddressesRequest, AddressesResponse, CheckRequest, CheckResponse, ChecksumRequest, JobId, JobStatus,
+    MarkDamagedRequest, MarkDamagedResponse, SqlMetricsRequest, SqlMetricsResponse, StartBackupRequest,
+    StartRestoreRequest, admin_server,
 };
+use crate::repair::consistency;
 use crate::transport::{NodeConnector, dial};
 
 pub type AdminServer = admin_server::AdminServer<AdminService>;
@@ -42,6 +44,8 @@ pub fn server(state: Arc<NodeState>) -> AdminServer {
 
 #[tonic::async_trait]
 impl admin_server::Admin for AdminService {
+    type ChecksumStream = consistency::ChecksumStream;
+
     async fn init(&self, _: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
         let state = &self.0;
         let (response, result_rx) = oneshot::channel();
@@ -162,6 +166,24 @@ impl admin_server::Admin for AdminService {
 
     async fn get_job(&self, request: Request<JobId>) -> Result<Response<JobStatus>, Status> {
         super::backup::job_status(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn check(&self, _: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
+        consistency::check(&self.0).await.map(Response::new)
+    }
+
+    async fn checksum(
+        &self,
+        request: Request<ChecksumRequest>,
+    ) -> Result<Response<Self::ChecksumStream>, Status> {
+        consistency::start_checksum(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn mark_damaged(
+        &self,
+        request: Request<MarkDamagedRequest>,
+    ) -> Result<Response<MarkDamagedResponse>, Status> {
+        consistency::mark_damaged(&self.0, request.get_ref()).map(|()| Response::new(MarkDamagedResponse {}))
     }
 
     async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {

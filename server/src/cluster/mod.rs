@@ -45,6 +45,7 @@ use tonic::Status;
 use crate::connection::registry::SessionRegistry;
 use crate::monitoring::health::Health;
 use crate::node::NodeConfig;
+use crate::repair::RepairState;
 use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 use message::{Peer, ShardWeight};
 use node_file::NodeFile;
@@ -81,6 +82,7 @@ pub struct NodeState {
     /// Starts the next round of [`allocator::reconciler`] immediately.
     pub wake_reconciler: Notify,
     pub health: Health,
+    pub repair: RepairState,
     stage: watch::Sender<NodeStage>,
     /// Forwards `cairn init` to the startup task while it waits for a cluster.
     init: mpsc::Sender<InitCommand>,
@@ -160,6 +162,7 @@ impl NodeState {
             weights: Mutex::default(),
             wake_reconciler: Notify::new(),
             health: Health::default(),
+            repair: RepairState::new(&config.store),
             stage: watch::Sender::new(if config.join.is_empty() {
                 NodeStage::Bootstrapping
             } else {

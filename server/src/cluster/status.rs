@@ -25,10 +25,10 @@ pub const VOTER: &str = "voter";
 pub const LEARNER: &str = "learner";
 
 /// A replica that votes only in the new configuration of a joint change.
-const INCOMING: &str = "voter (incoming)";
+pub const INCOMING: &str = "voter (incoming)";
 
 /// A replica that votes only in the old configuration of a joint change.
-const OUTGOING: &str = "voter (outgoing)";
+pub const OUTGOING: &str = "voter (outgoing)";
 
 /// Returns the status of this node.
 pub async fn local_status(node_state: &NodeState) -> NodeStatus {
@@ -66,6 +66,7 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
             || (identity.is_none() && node_state.file.identity().is_some()),
         is_serving: matches!(stage, NodeStage::Serving(_)),
         has_lease: !leased.is_empty(),
+        is_damaged: node_state.repair.damage.is_set(),
         replicas,
         uptime_seconds: node_state.started.elapsed().as_secs(),
         version: crate::VERSION.to_owned(),
@@ -167,6 +168,7 @@ pub fn membership(node: &NodeStatus, nodes: &[NodeStatus]) -> &'static str {
     match (node.peer.is_leaving, node.is_draining) {
         (true, _) if has_left => "decommissioned",
         (true, _) => "decommissioning",
+        (false, _) if node.is_damaged => "damaged",
         (false, true) => "draining",
         (false, false) if node.peer.node == 0 => "-",
         (false, false) => "active",

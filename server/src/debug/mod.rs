@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::engine::{Cf, Engine, RocksEngine, RocksOptions};
 use cairn_kv::{Timestamp, local_keys, mvcc, version};
+use cairn_raft::debug::offline::OnLogDamage;
 use cairn_raft::wal::reader::{self, ReplicaInfo};
 use cairn_raft::{ShardId, StoreError, debug as log_debug};
 use cairn_sql_planner::check::check_tables;
@@ -70,7 +71,7 @@ pub fn dump_keys(
         })
         .map_err(failed)?;
     }
-    let stopped = StoppedStore::open(store)?;
+    let stopped = StoppedStore::open(store, OnLogDamage::Fail)?;
     let objects = StoreObjects::read(&*stopped.engine);
     let objects = objects.map_err(|error| Error::new(format!("{}: {}", store.display(), error.message())))?;
     visit_entries(&*stopped.engine, &families, limit, &mut |cf, key, value| {
@@ -172,7 +173,7 @@ pub fn check(store: &Path, out: &mut dyn Write) -> Result<usize> {
     }
     // After a crash, unflushed writes exist only in the log, so replay it. If the log is corrupt,
     // check the engine's files alone.
-    let stopped = is_log_intact.then(|| StoppedStore::open(store)).transpose()?;
+    let stopped = is_log_intact.then(|| StoppedStore::open(store, OnLogDamage::Fail)).transpose()?;
     let engine = stopped.as_ref().map_or(&engine as &dyn Engine, |stopped| &*stopped.engine);
     let mut found = Vec::new();
     let replicas = stopped.as_ref().map(|stopped| reader::replicas(Arc::clone(&stopped.log), engine));

@@ -19,7 +19,7 @@ use std::time::Duration;
 use cairn_kv::engine::{Cf, Engine, OverlayEngine, RocksEngine, RocksOptions, SharedEngine, WriteBatch};
 use cairn_kv::env::{Clock, Disk, Env, NoPeers};
 use cairn_kv::{Timestamp, encoding, local_keys};
-use cairn_raft::debug::offline::{OfflineStore, replay};
+use cairn_raft::debug::offline::{OfflineStore, OnLogDamage, replay};
 use cairn_raft::wal::reader::{self, ReplicaInfo};
 use cairn_raft::{Store, StoreConfig};
 use cairn_sql::session::SqlNode;
@@ -68,14 +68,14 @@ pub struct StoppedStore {
     pub engine: SharedEngine,
     /// The Raft log, opened read-only.
     pub log: Arc<dyn Disk>,
-    replay: OfflineStore,
+    pub(crate) replay: OfflineStore,
     /// Holds the lock that prevents a node from starting on this store.
     directory: StoreDirectory,
 }
 
 impl StoppedStore {
     /// Opens the store read-only and replays its log in memory.
-    pub fn open(path: &Path) -> Result<StoppedStore> {
+    pub fn open(path: &Path, on_damage: OnLogDamage) -> Result<StoppedStore> {
         let directory = StoreDirectory::open_stopped(path)?;
         NodeFile::open(path)?.check_versions(BINARY_VERSIONS)?;
         let options = RocksOptions { cache_bytes: CACHE_BYTES, ..RocksOptions::default() };
@@ -88,10 +88,10 @@ impl StoppedStore {
                 describe_io_error(&error)
             ))
         })?;
-        let engine = OverlayEngine::new(Arc::new(flushed));
-        let stopped = replay(&log, &engine, Arc::new(SystemClock::default()));
+        let engine: SharedEngine = Arc::new(OverlayEngine::new(Arc::new(flushed)));
+        let stopped = replay(&log, &engine, Arc::new(SystemClock::default()), on_damage);
         let stopped = stopped.map_err(|error| store_error(path, &error))?;
-        Ok(StoppedStore { engine: Arc::new(engine), log: Arc::new(log), replay: stopped, directory })
+        Ok(StoppedStore { engine, log: Arc::new(log), replay: stopped, directory })
     }
 
     pub fn path(&self) -> &Path {
@@ -113,13 +113,18 @@ pub struct StoppedNode {
 
 impl StoppedNode {
     /// Opens the store in `path` and starts serving SQL.
-    pub async fn start(path: PathBuf, sql_addr: &str, insecure: bool) -> Result<StoppedNode> {
+    pub async fn start(
+        path: PathBuf,
+        sql_addr: &str,
+        insecure: bool,
+        on_damage: OnLogDamage,
+    ) -> Result<StoppedNode> {
         let policy =
             if insecure { BindPolicy::AnyAddress } else { BindPolicy::LoopbackOnly(EXPOSED_DATA_ERROR) };
         let socket = bind("SQL", "--sql-addr", sql_addr, policy).await?;
         let sql_addr = local_addr_of(&socket)?;
         let opened = tokio::task::spawn_blocking(move || {
-            let store = StoppedStore::open(&path)?;
+            let store = StoppedStore::open(&path, on_damage)?;
             let replicas = reader::replicas(Arc::clone(&store.log), &*store.engine);
             let replicas = replicas.map_err(|error| store_error(&path, &error.into()))?;
             let spans: Vec<_> = replicas.values().flat_map(|replica| replica.descriptor.spans()).collect();
@@ -142,7 +147,7 @@ impl StoppedNode {
                 path.display()
             )));
         };
-        let notice = build_notice(&replica, shards, covers_all_keys);
+        let notice = build_notice(&replica, shards, covers_all_keys, store.replay.log_damage.as_deref());
         let temp_dir = create_temp_dir("debug")?;
         let runtime = TokioRuntime::current();
         let sql = open_sql(&store, &temp_dir, &runtime, notice.clone()).await;
@@ -184,7 +189,7 @@ impl StoppedNode {
 }
 
 /// Bootstraps a single-replica store on an overlay of the stopped store, and opens SQL on it.
-async fn open_sql(
+pub(crate) async fn open_sql(
     stopped: &StoppedStore,
     temp_dir: &TempDir,
     runtime: &Arc<TokioRuntime>,
@@ -230,7 +235,12 @@ async fn open_sql(
 /// Builds the notice that tells sessions how up to date the store is. `replica` has the oldest
 /// closed timestamp of the store's `shards` replicas. `covers_all_keys` is true if they cover the
 /// whole key space.
-fn build_notice(replica: &ReplicaInfo, shards: usize, covers_all_keys: bool) -> SqlError {
+fn build_notice(
+    replica: &ReplicaInfo,
+    shards: usize,
+    covers_all_keys: bool,
+    log_damage: Option<&str>,
+) -> SqlError {
     let with_detail = |mut detail: String| {
         if !covers_all_keys {
             detail.insert_str(0, "Some ranges are on other nodes only: their rows are MISSING here. ");
@@ -241,6 +251,12 @@ fn build_notice(replica: &ReplicaInfo, shards: usize, covers_all_keys: bool) -> 
             .detail(detail)
             .hint("SELECT * FROM cairn_internal.tables lists the available debug tables.")
     };
+    if let Some(damage) = log_damage {
+        return with_detail(format!(
+            "Its log was salvaged up to a damaged record ({damage}). Later commits may be MISSING, and large or \
+             multi-shard ones may be present in part."
+        ));
+    }
     let index = replica.state.index;
     let until = match replica.closed_timestamp() {
         Timestamp::MAX => {

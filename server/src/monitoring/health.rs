@@ -84,6 +84,7 @@ async fn probe_catalog(health: &Health, sql: &SqlNode) {
 async fn sample_shards(state: &NodeState, sql: &SqlNode) {
     loop {
         let unavailable = sql.db().count_unavailable_shards(PROBE_TIMEOUT).await;
+        sql.db().pause_gc(unavailable > 0);
         state.health.unavailable_shards.store(unavailable as u64, Ordering::Relaxed);
         let mut lag: BTreeMap<NodeId, u64> = BTreeMap::new();
         for replica in status::local_status(state).await.replicas {

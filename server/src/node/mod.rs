@@ -36,6 +36,7 @@ use crate::error::{Error, Result, describe_io_error};
 use crate::http;
 use crate::http::metrics::Metrics;
 use crate::monitoring::{self, health};
+use crate::repair::{quarantine, replace};
 use crate::tls::Keyring;
 use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 use startup::NodeStartup;
@@ -93,6 +94,8 @@ pub struct NodeConfig {
     /// Free disk space below which the cluster refuses writes. `None` chooses it from the size of
     /// the file system.
     pub disk_reserve_bytes: Option<usize>,
+    /// Time between two consistency checks by this node. Zero disables them.
+    pub consistency_check_interval: Duration,
     /// How long garbage collection and VACUUM keep old row versions.
     pub history_retention: Duration,
 }
@@ -119,6 +122,7 @@ impl Default for NodeConfig {
             range_max_bytes: None,
             shard_max_bytes: None,
             disk_reserve_bytes: None,
+            consistency_check_interval: Duration::from_secs(86_400),
             history_retention: Duration::from_micros(cairn_txn::DbConfig::default().gc_ttl_micros),
         }
     }
@@ -152,7 +156,7 @@ pub struct Node {
     runtime: Arc<TokioRuntime>,
     startup_task: JoinHandle<()>,
     /// Result of the startup task; `None` while it is running.
-    startup_result: watch::Receiver<Option<Result<(), String>>>,
+    startup_result: watch::Receiver<Option<Result<()>>>,
     stop_sql: oneshot::Sender<Duration>,
     sql_listener: JoinHandle<()>,
     http_listener: Option<JoinHandle<()>>,
@@ -222,6 +226,7 @@ impl Node {
             _ => sql_addr.to_string(),
         };
         let directory = StoreDirectory::open_or_create(&config.store)?;
+        quarantine::finish(directory.path())?;
         let file = NodeFile::open(directory.path())?;
         let is_new = directory.has_no_log()?;
         if !is_new || file.identity().is_some() {
@@ -239,9 +244,13 @@ impl Node {
             )));
         }
 
+        let mut config = config.clone();
+        if file.identity().is_none() {
+            config.join.extend(quarantine::former_peers(directory.path())?);
+        }
         let clients = Arc::clone(&registry);
         let (state, init_requests) =
-            NodeState::new(file, rpc_address.clone(), sql_address, links.clone(), clients, config);
+            NodeState::new(file, rpc_address.clone(), sql_address, links.clone(), clients, &config);
         let rpc_thread = DedicatedRuntime::start("cairn-rpc")?;
         let login_thread = DedicatedRuntime::start("cairn-login")?;
         let http_thread = DedicatedRuntime::start("cairn-http")?;
@@ -270,7 +279,9 @@ impl Node {
             let _entered = login_thread.enter();
             tokio::spawn(listener.serve(sql_socket, stopped))
         };
-        let engine = Arc::new(OnceLock::new());
+        let replacement = replace::run(Arc::clone(&state), config.clone(), Arc::clone(&runtime) as _);
+        runtime.spawn("store replacement", Box::pin(replacement));
+        let engine = Arc::clone(&state.repair.engine);
         let status = HttpStatus { state: Arc::clone(&state), registry, engine: Arc::clone(&engine) };
         let http_listener = http_socket.map(|socket| {
             let _entered = http_thread.enter();
@@ -291,8 +302,12 @@ impl Node {
         };
         let (outcome, startup_result) = watch::channel(None);
         let startup_task = tokio::spawn(async move {
-            let startup_result = startup_task.run(init_requests).await;
-            outcome.send_replace(Some(startup_result.map_err(|error| error.to_string())));
+            let state = Arc::clone(&startup_task.state);
+            let startup_result = match startup_task.run(init_requests).await {
+                Ok(()) => Ok(()),
+                Err(error) => Err(replace::handle_failure(&state, error).await),
+            };
+            outcome.send_replace(Some(startup_result));
         });
         Ok(Node {
             sql_addr,
@@ -317,7 +332,7 @@ impl Node {
         let mut opened = self.startup_result.clone();
         let outcome = opened.wait_for(Option::is_some).await;
         let outcome = outcome.map_err(|_| Error::new("opening the store panicked: see the log"))?;
-        outcome.clone().expect("wait_for saw a result").map_err(Error::new)
+        outcome.clone().expect("wait_for saw a result")
     }
 
     /// Returns the node's certificates, or `None` if TLS is disabled.
@@ -371,7 +386,8 @@ impl Node {
         self.state.wait_for_stage(|stage| matches!(stage, NodeStage::Decommissioned(_))).await;
     }
 
-    /// Completes with the cause when the store, the startup or a background task fails.
+    /// Completes with the cause when the store, the startup or a background task fails, or when
+    /// the process must restart ([`Error::is_restart`]).
     pub async fn wait_for_failure(&self) -> Error {
         let store = async {
             self.state.wait_for_stage(|_| self.state.storage().is_some()).await;
@@ -386,8 +402,10 @@ impl Node {
         tokio::select! {
             biased;
             failure = store => {
-                Error::new(format!("the store in {} has failed: {failure}", self.directory().display()))
+                let message = format!("the store in {} has failed: {failure}", self.directory().display());
+                replace::handle_failure(&self.state, Error::new(message)).await
             }
+            restart = replace::wait_for_restart(&self.state) => restart,
             error = startup => error,
             task = self.runtime.failed() => {
                 Error::new(format!("the background task \"{task}\" has failed: see the log"))
@@ -603,7 +621,7 @@ pub fn store_error(path: &Path, error: &StoreError) -> Error {
     let path = path.display();
     Error::new(match error {
         StoreError::Kv(cairn_kv::Error::Corruption(description)) => {
-            format!("the store in {path} is damaged: {description}")
+            return Error::damage(format!("the store in {path} is damaged: {description}"));
         }
         StoreError::Kv(cairn_kv::Error::NewerFormat { found, supported }) => format!(
             "the store in {path} has format {found}, and this cairn knows formats up to {supported}: use a \

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cairn_kv::damage::DamageFlag;
 use cairn_kv::engine::{RocksEngine, RocksOptions};
 use cairn_kv::env::Env;
-use cairn_raft::{BootstrapConfig, Store};
+use cairn_raft::{BootstrapConfig, Store, StoreConfig};
 use cairn_sql_catalog::settings;
 use cairn_txn::{Db, DbConfig, SplitPolicy};
 use futures_util::future::join_all;
@@ -31,6 +32,8 @@ use crate::error::{Error, Result, describe_io_error};
 use crate::monitoring::disk::{self, DiskSpace};
 use crate::monitoring::health;
 use crate::node::{NodeConfig, TestHooks, store_error};
+use crate::recover::save_closed_timestamps;
+use crate::repair::{consistency, quarantine};
 use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 
 /// How long a node with an existing store waits for the status of each `--join` address.
@@ -85,7 +88,7 @@ impl NodeStartup {
         drop(init_requests);
         let recorded_identity = state.file.identity();
         let (engine, join_check) = tokio::join!(
-            open_engine(&self.config, self.data_dir),
+            open_engine(&self.config, self.data_dir, state.repair.damage.clone()),
             check_join_addresses(&self.config, &self.state.links, recorded_identity)
         );
         let engine = engine?;
@@ -112,7 +115,8 @@ impl NodeStartup {
             transport: apply_hook(self.hooks.transport, Arc::clone(&self.transport) as _),
         };
         let engine = apply_hook(self.hooks.engine, engine);
-        let store = Store::open_or_bootstrap(env.clone(), engine, self.hooks.store, bootstrap_config).await;
+        let store_config = StoreConfig { damage: state.repair.damage.clone(), ..self.hooks.store };
+        let store = Store::open_or_bootstrap(env.clone(), engine, store_config, bootstrap_config).await;
         let store = store.map_err(|error| store_error(&path, &error))?;
         let identity = store.identity();
         let node_identity = NodeIdentity { cluster: identity.cluster, node: identity.store };
@@ -148,6 +152,9 @@ impl NodeStartup {
             ..db_config()
         };
         let db = Db::open(Arc::clone(&store), config).await.map_err(|error| open_error(&error))?;
+        // The health probes resume it once they have reached all shards.
+        db.pause_gc(!store.is_alone());
+        env.runtime.spawn("closed timestamps", Box::pin(save_closed_timestamps(Arc::clone(&store))));
         state.set_storage(NodeStorage { store, db: Arc::clone(&db) });
         env.runtime.spawn("replication", Box::pin(reconciler::run(Arc::clone(&state))));
         let synchronized = retry_until_available(&db, || version::synchronize(&db, &*state));
@@ -178,6 +185,10 @@ impl NodeStartup {
         if !rejection.is_empty() {
             return Err(Error::new(format!("the store in {} cannot be used: {rejection}", path.display())));
         }
+        quarantine::decommission_former_id(&state, &db).await?;
+        let checks =
+            consistency::run_periodically(Arc::clone(&state), self.config.consistency_check_interval);
+        env.runtime.spawn("consistency checks", Box::pin(checks));
         state.sessions.set_node_id(node_identity.node);
         let _ = sql.max_connections.set(state.sessions.limit());
         let _ = sql.reserved_connections.set(state.sessions.reserved());
@@ -198,14 +209,14 @@ impl NodeStartup {
     }
 }
 
-async fn open_engine(config: &NodeConfig, data: PathBuf) -> Result<Arc<RocksEngine>> {
+async fn open_engine(config: &NodeConfig, data: PathBuf, damage: DamageFlag) -> Result<Arc<RocksEngine>> {
     // This count respects the affinity mask and the CPU quota of the control group. With 2 jobs, a
     // flush need not wait for a compaction.
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let background_jobs = (cores / 2).clamp(2, MAX_BACKGROUND_JOBS) as i32;
     tracing::debug!(cores, background_jobs, cache_mib = config.cache_bytes >> 20, "sized the storage engine");
     let options =
-        RocksOptions { cache_bytes: config.cache_bytes, background_jobs, ..RocksOptions::default() };
+        RocksOptions { cache_bytes: config.cache_bytes, damage, background_jobs, ..RocksOptions::default() };
     let engine = tokio::task::spawn_blocking(move || RocksEngine::open(&data, &options))
         .await
         .map_err(|_| Error::new("opening the store panicked"))?

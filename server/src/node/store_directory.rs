@@ -8,6 +8,8 @@
 //!   log/     the Raft log, accessed through `Disk`
 //!   data/    RocksDB
 //!   tmp/     spill files; emptied at startup
+//!   DAMAGED  present if the store is known to be damaged; see `repair`
+//!   quarantine/  a damaged store that this one has replaced
 //! ```
 
 use std::fs::{self, File, OpenOptions};

@@ -6,6 +6,7 @@ mod auto_split;
 mod decommission;
 mod monitoring;
 mod process;
+mod repair;
 mod shards;
 mod upgrade;
 

@@ -449,7 +449,9 @@ async fn fetch_peer_statuses(state: &NodeState) -> Vec<NodeStatus> {
 
 /// Returns the nodes that would keep a lease. A drained node would transfer it away again.
 fn nodes_accepting_leases(nodes: &[NodeStatus]) -> Vec<NodeId> {
-    let keeps = |node: &&NodeStatus| node.is_serving && !node.is_draining && !node.peer.is_leaving;
+    let keeps = |node: &&NodeStatus| {
+        node.is_serving && !node.is_draining && !node.is_damaged && !node.peer.is_leaving
+    };
     nodes.iter().filter(keeps).map(|node| node.peer.node).collect()
 }
 

@@ -17,7 +17,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use crate::process::{Node, free_port};
 
 /// Starts a node with a JSON log, and returns it with its HTTP port.
-fn start(store: &Path, join: &[u16], options: &[&'static str]) -> (Node, u16) {
+pub(crate) fn start(store: &Path, join: &[u16], options: &[&'static str]) -> (Node, u16) {
     let http = free_port();
     let address: &str = format!("--http-addr=127.0.0.1:{http}").leak();
     let options = [&[address, "--log-format=json", "--lease-rebalancing=off"], options].concat();
@@ -34,7 +34,7 @@ async fn connect_as(node: &Node, options: &str) -> Result<Client, tokio_postgres
 }
 
 /// Runs a simple query. Returns one line per row with `|` between the values, or the SQLSTATE.
-async fn query(client: &Client, sql: &str) -> String {
+pub(crate) async fn query(client: &Client, sql: &str) -> String {
     let messages = match client.simple_query(sql).await {
         Ok(messages) => messages,
         Err(error) => return error.code().expect("an error from the server").code().to_owned(),
@@ -49,7 +49,7 @@ async fn query(client: &Client, sql: &str) -> String {
 }
 
 /// Runs each statement as a query of its own. All must succeed.
-async fn execute(client: &Client, statements: &[&str]) {
+pub(crate) async fn execute(client: &Client, statements: &[&str]) {
     for sql in statements {
         client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     }
@@ -65,7 +65,7 @@ fn get(port: u16, path: &str) -> (u16, String) {
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
-fn metric(port: u16, series: &str) -> Option<f64> {
+pub(crate) fn metric(port: u16, series: &str) -> Option<f64> {
     get(port, "/metrics")
         .1
         .lines()
@@ -73,7 +73,7 @@ fn metric(port: u16, series: &str) -> Option<f64> {
 }
 
 /// Waits up to 30 s for a condition.
-async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) {
+pub(crate) async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) {
     let start = Instant::now();
     while !condition().await {
         assert!(start.elapsed() < Duration::from_secs(30), "timed out waiting until {what}");

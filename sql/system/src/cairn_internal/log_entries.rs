@@ -48,6 +48,7 @@ fn row(entry: &LogEntry) -> Result<Row> {
         Some(Body::Descriptor(_)) => ("replicas", CommandTxn::default(), 0),
         Some(Body::Split(_)) => ("split", CommandTxn::default(), 0),
         Some(Body::Merge(_)) => ("merge", CommandTxn::default(), 0),
+        Some(Body::ChecksumPoint(_)) => ("checksum", CommandTxn::default(), 0),
         Some(Body::Freeze(_)) => ("freeze", CommandTxn::default(), 0),
         Some(Body::DescriptorUpdate(_) | Body::Obsolete) => ("descriptor", CommandTxn::default(), 0),
         Some(Body::Command(effects)) => {

@@ -1,0 +1,81 @@
+//! Advances counters and sequences past the values that lost transactions may have used.
+//!
+//! Applications may have kept such values. Surviving shards may also hold rows and indexes under
+//! ids that the recovered catalog has not allocated. Each counter therefore continues from its
+//! newest surviving value, even if the data goes back in time, and then skips a gap.
+
+use bytes::Bytes;
+use cairn_kv::engine::{Cf, Engine, WriteBatch};
+use cairn_kv::version::{self, HEADER_LEN};
+use cairn_kv::{Timestamp, mvcc};
+use cairn_sql_catalog::counter::counters;
+use cairn_sql_catalog::rowenc::{DATA, ids, key};
+use cairn_sql_catalog::store::system_key;
+use cairn_sql_catalog::{FIRST_USER_OID, codec};
+use cairn_txn::sequence::{Sequence, SequenceState};
+
+use super::{failure, scan};
+use crate::error::Result;
+
+const OID_GAP: u64 = 100_000;
+
+/// Nodes reserve row ids in blocks of about a million, so this allows for a million lost blocks.
+const ROW_ID_GAP: u64 = 1 << 40;
+
+/// The timestamp of the new values. It is below that of any intent that replaces them.
+const WRITE_TIMESTAMP: Timestamp = Timestamp(1);
+
+/// Advances the counters and sequences in `recovered`. `survivor` has the newest catalog.
+pub(super) fn advance(recovered: &dyn Engine, survivor: &dyn Engine, sequence_gap: u64) -> Result<()> {
+    let mut batch = WriteBatch::default();
+    let mut put =
+        |key: Bytes, value: &[u8]| batch.put(Cf::Data, key, version::encode(WRITE_TIMESTAMP, Some(value)));
+
+    let min_oid = u64::from(highest_index(recovered)?.max(FIRST_USER_OID));
+    for (counter, floor, gap) in [(counters::OIDS, min_oid, OID_GAP), (counters::ROW_IDS, 0, ROW_ID_GAP)] {
+        let key = system_key(ids::COUNTERS, counter);
+        let stored = read(survivor, &key)?.map(|value| <[u8; 8]>::try_from(&value[..]));
+        let newest = stored.transpose().map_err(failure)?.map_or(0, u64::from_le_bytes);
+        put(key, &(newest.max(floor) + gap).to_le_bytes());
+    }
+
+    let (start, end) = (key::index_prefix(ids::DESCRIPTORS), key::index_end(ids::DESCRIPTORS));
+    scan(recovered, Cf::Data, (&start, &end), |_, stored| {
+        let object = codec::decode(&stored[HEADER_LEN..]).map_err(failure)?;
+        let Some(sequence) = object.as_table().and_then(|table| table.sequence.as_ref()) else {
+            return Ok(());
+        };
+        let sequence = sequence.counter();
+        let kept = sequence.decode(read(recovered, &sequence.key)?.as_deref()).map_err(failure)?;
+        // A later ALTER SEQUENCE leaves no position under this key.
+        let newest = sequence.decode(read(survivor, &sequence.key)?.as_deref()).unwrap_or(kept);
+        put(sequence.key.clone(), &skip_values(&sequence, [kept, newest], sequence_gap).encode());
+        Ok(())
+    })?;
+    recovered.write(&batch).map_err(failure)
+}
+
+/// Returns the position `gap` values after the further of two, but leaves the sequence at least
+/// half of its remaining values.
+fn skip_values(sequence: &Sequence, [a, b]: [SequenceState; 2], gap: u64) -> SequenceState {
+    let limit = if sequence.increment > 0 { sequence.max } else { sequence.min };
+    let remaining = |state: &SequenceState| limit.abs_diff(state.value) / sequence.increment.unsigned_abs();
+    let mut position = std::cmp::min_by_key(a, b, |state| (remaining(state), !state.called));
+    let count = gap.min(remaining(&position) / 2);
+    sequence.advance(&mut position, count);
+    position
+}
+
+/// Returns the highest id of an index that has entries, or zero.
+fn highest_index(engine: &dyn Engine) -> Result<u32> {
+    let mut iter = engine.iter(Cf::Data, &[DATA], &[DATA + 1]).map_err(failure)?;
+    iter.seek_to_last();
+    iter.status().map_err(failure)?;
+    Ok(iter.entry().and_then(|(key, _)| key[1..].first_chunk().copied()).map_or(0, u32::from_be_bytes))
+}
+
+fn read(engine: &dyn Engine, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    let mut value = Vec::new();
+    let found = mvcc::get(engine, key, Timestamp::MAX.prev(), &mut value).map_err(failure)?;
+    Ok(found.exists.then_some(value))
+}
