@@ -35,6 +35,9 @@ pub struct NodeArgs {
     /// RPC addresses of the nodes of the cluster to join.
     #[arg(long, value_delimiter = ',')]
     join: Vec<String>,
+    /// Free disk space, in bytes, below which the cluster refuses writes.
+    #[arg(long)]
+    disk_reserve: Option<usize>,
     /// Inject a bug into the node.
     #[arg(long = "fault", value_enum)]
     injected_bug: Option<RealInjectedBug>,
@@ -62,6 +65,7 @@ async fn serve(args: &NodeArgs) -> Result<()> {
         join: args.join.clone(),
         http_addr: None,
         cache_bytes: 64 << 20,
+        disk_reserve_bytes: args.disk_reserve,
         ..NodeConfig::default()
     };
     let injector = Arc::new(FaultInjector::default());

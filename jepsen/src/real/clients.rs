@@ -11,6 +11,7 @@ use cairn_kv::sim::SimRng;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::client::OpError;
 use crate::history::{RealTimeOrder, Recorder};
 use crate::workload::{self, ClientContext, Workload, register};
 
@@ -37,6 +38,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 pub struct WorkloadRun {
     pub workload: Workload,
     pub recorder: Arc<Recorder>,
+    /// A SQLSTATE that the run provokes. It counts as an unknown outcome.
+    pub expected_error: Option<&'static str>,
 }
 
 impl WorkloadRun {
@@ -44,7 +47,7 @@ impl WorkloadRun {
     pub fn new(workload: Workload, real_time: RealTimeOrder) -> WorkloadRun {
         let recorder = Recorder::new(|| true);
         recorder.invoke(|histories| histories.real_time = real_time);
-        WorkloadRun { workload, recorder: Arc::new(recorder) }
+        WorkloadRun { workload, recorder: Arc::new(recorder), expected_error: None }
     }
 
     /// Formats the numbers of commits, conflicts and unknown outcomes.
@@ -94,7 +97,14 @@ impl Clients {
                 };
                 let mut nodes = nodes.to_vec();
                 nodes.rotate_left(first);
-                tasks.spawn(run_client(workload_run.workload, role, nodes, context, Arc::clone(timeline)));
+                tasks.spawn(run_client(
+                    workload_run.workload,
+                    workload_run.expected_error,
+                    role,
+                    nodes,
+                    context,
+                    Arc::clone(timeline),
+                ));
             }
         }
         Clients { stop, tasks }
@@ -109,6 +119,7 @@ impl Clients {
 
 async fn run_client(
     workload: Workload,
+    expected_error: Option<&'static str>,
     role: ClientRole,
     nodes: Vec<SocketAddr>,
     context: ClientContext,
@@ -132,6 +143,14 @@ async fn run_client(
             ClientRole::ReadCommitted => workload::step(Workload::Committed, client, &context).await,
             ClientRole::RegisterReader => register::read_step(client, &context).await,
         };
+        let step = step.map_err(|error| match error {
+            OpError::Unexpected(message)
+                if expected_error.is_some_and(|state| message.starts_with(state)) =>
+            {
+                OpError::Unknown(message)
+            }
+            error => error,
+        });
         if let Err(failure) = workload::handle_step_result(step, client, &context.recorder).await {
             timeline.note(&format!("{workload:?}: {failure}"));
             context.recorder.report_violation(failure.to_string());

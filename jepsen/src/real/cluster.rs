@@ -55,6 +55,7 @@ pub struct ProcessCluster {
 struct ManagedNode {
     location: NodeLocation,
     process: Option<NodeProcess>,
+    disk_reserve: Option<u64>,
 }
 
 /// Returns the id of the node at `index`.
@@ -130,7 +131,7 @@ impl ProcessCluster {
                     _ => {}
                 }
             }
-            nodes.push(ManagedNode { location, process: None });
+            nodes.push(ManagedNode { location, process: None, disk_reserve: None });
         }
         let mut cluster = ProcessCluster { nodes, binary, injected_bug };
         // Start the nodes sequentially, so that node ids follow their indexes.
@@ -197,6 +198,7 @@ impl ProcessCluster {
         if let Some(injected_bug) = self.injected_bug {
             command.args(["--fault", &injected_bug.to_string()]);
         }
+        command.args(node.disk_reserve.map(|bytes| format!("--disk-reserve={bytes}")));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
         let mut child = command.spawn().map_err(failed)?;
         let commands = child.stdin.take().expect("it is piped");
@@ -293,6 +295,11 @@ impl ProcessCluster {
             *address = free_address().map_err(|error| format!("no free port: {error}"))?;
         }
         Ok(())
+    }
+
+    /// Sets the disk reserve in bytes for a node's next start.
+    pub fn set_disk_reserve(&mut self, index: usize, bytes: u64) {
+        self.nodes[index].disk_reserve = Some(bytes);
     }
 
     /// Sends SIGSTOP.

@@ -4,6 +4,8 @@
 //! follows one runbook while the clients run. It passes if transactions commit afterwards through
 //! every node, and the bank's checker finds no lost or partial transfer.
 
+mod damage;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -40,6 +42,12 @@ pub enum Runbook {
     NewAddresses,
     /// Delete the first node's store, join an empty one, and decommission the old id.
     LostStore,
+    /// Flip a byte in a file of a leaseholder, and wait until its store has been replaced.
+    Corruption,
+    /// Destroy two of the three stores, and recover a new cluster from the third.
+    LostQuorum,
+    /// Fill a node's disk beyond its reserve with a 2 GiB file, and free the space again.
+    FullDisk,
     /// Stop and restart one node at a time.
     RollingRestart,
     /// Upgrade from --old to --new, roll back, upgrade again, and finalize.
@@ -66,7 +74,14 @@ pub async fn run(
         connection.run(&point.to_split_sql(true)).await.map_err(|error| error.to_string())?;
     }
 
-    let bank = WorkloadRun::new(Workload::Bank, RealTimeOrder::SharedKeyOrGateway);
+    let expected_error = match runbook {
+        // Not every statement that meets the corrupt block can be retried.
+        Runbook::Corruption => Some("XX001"),
+        Runbook::FullDisk => Some("53100"),
+        _ => None,
+    };
+    let bank =
+        WorkloadRun { expected_error, ..WorkloadRun::new(Workload::Bank, RealTimeOrder::SharedKeyOrGateway) };
     let (rng, timeline) = (SimRng::stream(seed, "drill"), Arc::new(Timeline::start()));
     let runtime: Arc<dyn Runtime> = TokioRuntime::current();
     let start_clients =
@@ -76,6 +91,9 @@ pub async fn run(
     match runbook {
         Runbook::NewAddresses => change_addresses(&mut cluster).await?,
         Runbook::LostStore => replace_lost_store(&mut cluster).await?,
+        Runbook::Corruption => damage::corrupt_a_file(&mut cluster, &bank).await?,
+        Runbook::LostQuorum => damage::recover_lost_quorum(&mut cluster, &bank).await?,
+        Runbook::FullDisk => damage::fill_a_disk(&mut cluster).await?,
         Runbook::RollingRestart => restart_each_node(&mut cluster).await?,
         Runbook::Upgrade => upgrade::perform(&mut cluster, releases, &bank).await?,
     }
