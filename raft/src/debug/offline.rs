@@ -35,6 +35,8 @@ pub struct OfflineStore {
     pub has_replica: bool,
     /// The corruption at which a salvaged log was cut off.
     pub log_damage: Option<String>,
+    /// True if the log was salvaged. The caller sets it if it knows of damage to the engine.
+    pub is_damaged: bool,
     pub(super) engine: SharedEngine,
     pub(super) replicas: BTreeMap<ShardId, Replica>,
     /// The saved closed timestamps. Empty for a salvaged log, which may lack their entries.
@@ -128,6 +130,7 @@ pub fn replay(
         identity,
         max_timestamp,
         has_replica: !replicas.is_empty(),
+        is_damaged: log_damage.is_some(),
         closed: if log_damage.is_none() { closed_file::read(disk)? } else { Vec::new() },
         log_damage,
         engine: Arc::clone(shared_engine),

@@ -73,14 +73,14 @@ pub fn choose_replicas(stores: &mut [&mut OfflineStore]) -> Result<Vec<Surviving
     Ok(spans)
 }
 
-/// Returns the store with the highest last term, and then index, in each shard. The store id breaks
-/// ties, so the order of `stores` does not matter.
+/// Returns the store with the highest last term, and then index, in each shard. Damage and then the
+/// store id break ties, so the order of `stores` does not matter.
 fn best_replicas(stores: &[&mut OfflineStore]) -> BTreeMap<ShardId, usize> {
     let mut ranked = Vec::new();
     for (position, store) in stores.iter().enumerate() {
         for replica in store.replicas.values().filter(|replica| replica.is_member()) {
             let log = &replica.raw.raft.raft_log;
-            let rank = (log.last_term(), log.last_index(), store.log_damage.is_none(), store.identity.store);
+            let rank = (log.last_term(), log.last_index(), !store.is_damaged, store.identity.store);
             ranked.push((rank, replica.shard, position));
         }
     }

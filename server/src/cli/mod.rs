@@ -47,6 +47,10 @@ const DEFAULT_DEBUG_SQL_ADDR: &str = "127.0.0.1:26435";
 /// How long `cairn init` retries while nodes are still starting.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long the process waits, after it has closed the store, for work that cannot be canceled. The
+/// verification of all SST files can take many minutes.
+const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Upper bound of `--history-retention`; keeps timestamp arithmetic far from overflow.
 const MAX_HISTORY_RETENTION: Duration = Duration::from_secs(365 * 86_400);
 
@@ -716,7 +720,15 @@ pub fn build_runtime() -> Result<tokio::runtime::Runtime> {
 /// statics that they use. If the error requests a restart, the process executes itself instead.
 pub fn run_node(node: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = build_runtime()?;
-    let Err(error) = runtime.block_on(node) else { return Ok(()) };
+    let Err(error) = runtime.block_on(node) else {
+        let started = std::time::Instant::now();
+        runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
+        if started.elapsed() >= BLOCKING_WORK_TIMEOUT {
+            // SAFETY: `_exit` ends the process and accesses no memory.
+            unsafe { libc::_exit(0) }
+        }
+        return Ok(());
+    };
     if error.is_restart() {
         tracing::warn!(reason = %error, "restarting");
         let exec = |program| std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();

@@ -38,7 +38,7 @@ pub struct SurvivorArgs {
     /// Directories of all surviving stores. Their nodes must be stopped.
     #[arg(value_name = "STORE", required = true)]
     stores: Vec<PathBuf>,
-    /// Use a damaged Raft log up to its first damaged record.
+    /// Accept damaged stores, and use a damaged Raft log up to its first damaged record.
     #[arg(long)]
     salvage: bool,
     /// Keep the newest data of every shard, and accept shards without a surviving replica. This can

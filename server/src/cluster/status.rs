@@ -123,10 +123,12 @@ pub fn max_voter_count(nodes: &[NodeStatus]) -> Option<usize> {
 }
 
 /// If stopping `node` would leave a shard without a quorum, returns one of that shard's unavailable
-/// voters. A drained node counts as unavailable, because it may be stopped at any time.
+/// voters. A drained or damaged node counts as unavailable, because it may stop at any time.
 pub fn find_drain_blocker(node: u64, nodes: &[NodeStatus]) -> Option<u64> {
     let is_available = |voter: u64| {
-        nodes.iter().any(|entry| entry.peer.node == voter && entry.is_live && !entry.is_draining)
+        nodes
+            .iter()
+            .any(|entry| entry.peer.node == voter && entry.is_live && !entry.is_draining && !entry.is_damaged)
     };
     for replicas in nodes.iter().flat_map(|entry| entry.replicas.chunk_by(|a, b| a.shard_id == b.shard_id)) {
         // A joint configuration has two quorums.

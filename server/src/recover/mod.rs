@@ -83,7 +83,8 @@ impl RecoveryPlan {
         let on_damage = if options.salvage { OnLogDamage::Salvage } else { OnLogDamage::Fail };
         let mut stores: Vec<StoppedStore> = Vec::new();
         for path in paths {
-            let store = StoppedStore::open(path, on_damage)?;
+            let mut store = StoppedStore::open(path, on_damage)?;
+            store.replay.is_damaged |= read_damage(path).is_some();
             let own = store.replay.identity;
             let mut others = stores.iter().map(|other| (other.path().display(), other.replay.identity));
             if let Some((other_path, other)) =
@@ -112,7 +113,12 @@ impl RecoveryPlan {
             let closed = spans.iter().filter_map(|span| Some(span.source?.closed));
             Outcome::AsOf(closed.fold(catalog.closed, Timestamp::min))
         };
-        Ok(RecoveryPlan { stores, spans, objects, outcome })
+        let plan = RecoveryPlan { stores, spans, objects, outcome };
+        if let Some(store) = plan.damaged_source().filter(|_| !options.salvage) {
+            let path = store.path().display();
+            return Err(Error::new(format!("the store in {path} is damaged: omit it, or pass --salvage")));
+        }
+        Ok(plan)
     }
 
     pub fn outcome(&self) -> Outcome {
@@ -134,6 +140,10 @@ impl RecoveryPlan {
 
     fn sources(&self) -> impl Iterator<Item = (&SurvivingSpan, SpanSource)> {
         self.spans.iter().filter_map(|span| Some((span, span.source?)))
+    }
+
+    fn damaged_source(&self) -> Option<&StoppedStore> {
+        self.sources().map(|(_, source)| &self.stores[source.store]).find(|store| store.replay.is_damaged)
     }
 
     fn catalog_store(&self) -> &StoppedStore {

@@ -69,9 +69,8 @@ impl RecoveryPlan {
         drop(directory);
         fs::rename(built, &target).and_then(|()| File::open(parent)?.sync_all()).map_err(failure)?;
 
-        // A salvaged store can contain files that were ingested after the end of its log.
-        let is_salvaged = self.stores.iter().any(|store| store.replay.log_damage.is_some());
-        let is_suspect = is_salvaged || self.outcome == Outcome::Inconsistent;
+        // A salvaged store can have wrong rows, or files that were ingested after the end of its log.
+        let is_suspect = self.damaged_source().is_some() || self.outcome == Outcome::Inconsistent;
         let problems = if is_suspect { verify::find_problems(&target).await? } else { Vec::new() };
         Ok(RecoveryReport { keys, discarded, problems })
     }

@@ -91,8 +91,12 @@ async fn try_begin_quarantine(state: &NodeState, config: &NodeConfig) -> Result<
     let mut nodes = fetch_statuses(state, &config.join).await;
     nodes.retain(|node| node.cluster[..] == own.cluster);
     let others = nodes.iter().filter(|node| node.peer.node != own.node);
-    let intact: Vec<NodeId> =
-        others.clone().filter(|node| !node.is_damaged).map(|node| node.peer.node).collect();
+    // A drained node may be stopped at any time.
+    let intact: Vec<NodeId> = others
+        .clone()
+        .filter(|node| !node.is_damaged && !node.is_draining)
+        .map(|node| node.peer.node)
+        .collect();
     let leases = match state.storage() {
         Some(storage) => transfer_leases(&storage.store, &intact).await,
         None => 0,

@@ -49,6 +49,8 @@ async fn shards_go_back_to_one_time_in_a_cluster_that_excludes_the_old_one() {
 
     let into = root.path().join("recovered");
     assert!(apply(&[survivor, survivor], &into, &[]).1.contains("name different stores"));
+    fs::write(second.store.join("DAMAGED"), "outvoted").unwrap();
+    assert!(apply(&[second], &into, &[]).1.contains("is damaged: omit it"));
     let (success, plan, error) = run(&["recover", "plan", survivor.store.to_str().unwrap()]);
     assert!(success && plan.contains("All 2 shards go back to"), "{plan}{error}");
     let (success, output) = apply(&[survivor], &into, &[]);
