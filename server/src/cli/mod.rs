@@ -8,8 +8,8 @@ pub mod config;
 pub mod demo;
 mod generate;
 mod node;
-mod upgrade;
 mod recover;
+mod upgrade;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;

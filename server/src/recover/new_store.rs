@@ -21,6 +21,8 @@ use cairn_sql_catalog::store::system_key;
 
 use super::export::DiscardedChanges;
 use super::{DISCARDED_FILE, Outcome, RecoveryPlan, RecoveryReport, counters, failure, scan, verify};
+use crate::cluster::node_file::NodeFile;
+use crate::cluster::version::StoredVersions;
 use crate::env::disk::DirectoryDisk;
 use crate::env::{SystemClock, SystemRng, TokioRuntime};
 use crate::error::{Error, Result};
@@ -28,7 +30,8 @@ use crate::node::store_directory::StoreDirectory;
 
 /// The system tables that describe the old cluster. A backup job that continued would mix two
 /// histories in one repository.
-const OMITTED_TABLES: &[u32] = &[ids::NODES, ids::JOBS, ids::SCHEDULES, ids::HISTORY_PINS];
+const OMITTED_TABLES: &[u32] =
+    &[ids::NODES, ids::CLUSTER_VERSION, ids::JOBS, ids::SCHEDULES, ids::HISTORY_PINS];
 
 /// Size of the entries that are written and flushed together.
 const BATCH_BYTES: usize = 32 << 20;
@@ -65,6 +68,7 @@ impl RecoveryPlan {
             counters::advance(&engine, &*self.catalog_store().engine, sequence_gap)?;
         }
         bootstrap(&directory, Arc::new(engine)).await?;
+        NodeFile::open(directory.path())?.set_versions(self.cluster_version()?)?;
         let built = directory.path().to_owned();
         drop(directory);
         fs::rename(built, &target).and_then(|()| File::open(parent)?.sync_all()).map_err(failure)?;
@@ -73,6 +77,15 @@ impl RecoveryPlan {
         let is_suspect = self.damaged_source().is_some() || self.outcome == Outcome::Inconsistent;
         let problems = if is_suspect { verify::find_problems(&target).await? } else { Vec::new() };
         Ok(RecoveryReport { keys, discarded, problems })
+    }
+
+    /// Returns the highest cluster version that the survivors' data may use.
+    fn cluster_version(&self) -> Result<StoredVersions> {
+        let mut accepted = StoredVersions::default().accepted;
+        for store in &self.stores {
+            accepted = accepted.max(NodeFile::open(store.path())?.versions().accepted);
+        }
+        Ok(StoredVersions { active: accepted, accepted })
     }
 
     /// Copies the version of each key that the outcome calls for, and returns their number.
