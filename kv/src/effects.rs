@@ -14,6 +14,7 @@ use bytes::{Buf, Bytes};
 use hashbrown::HashMap;
 use prost::Message;
 
+use crate::changes::{Change, ChangeBuffer};
 use crate::engine::{AscendingReader, Cf, Engine, EntrySink, WriteBatch, WriteOp};
 use crate::mvcc::{self, SeqNum, Strength, TxnId, block};
 pub use crate::proto::{
@@ -157,6 +158,7 @@ pub struct Applier<'a> {
     /// Number of rows that intent resolution has ingested directly as SST files.
     ingested_rows: usize,
     changes: RangeChanges,
+    change_buffer: Option<&'a ChangeBuffer>,
     scratch: Vec<u8>,
 }
 
@@ -203,6 +205,13 @@ impl<'a> Applier<'a> {
         Applier::with_batch(engine, WriteBatch::default())
     }
 
+    /// Copies the committed versions into `buffer` as well. A running store must do this for every
+    /// command (invariant `change-buffer-gaps`).
+    #[must_use]
+    pub fn recording_to(self, buffer: &'a ChangeBuffer) -> Applier<'a> {
+        Applier { change_buffer: Some(buffer), ..self }
+    }
+
     fn with_batch(engine: &'a dyn Engine, batch: WriteBatch) -> Applier<'a> {
         Applier {
             engine,
@@ -216,6 +225,7 @@ impl<'a> Applier<'a> {
             thresholds: BTreeMap::new(),
             ingested_rows: 0,
             changes: RangeChanges::default(),
+            change_buffer: None,
             scratch: Vec::new(),
         }
     }
@@ -256,6 +266,13 @@ impl<'a> Applier<'a> {
             self.supersede(&write.key, ts, newest)?;
             self.changes.add_version(&write.key, write.value.as_deref());
             self.batch.put(Cf::Data, write.key.clone(), version::encode(ts, write.value.as_deref()));
+        }
+        if let Some(buffer) = self.change_buffer {
+            buffer.record(effects.writes.iter().map(|write| Change {
+                key: &write.key,
+                ts: Timestamp(write.ts),
+                value: write.value.as_deref(),
+            }));
         }
         for write in &effects.locks {
             match &write.value {
@@ -452,6 +469,13 @@ impl<'a> Applier<'a> {
         let (Some(first), Some(last)) = (intents.first(), intents.last()) else { return Ok(()) };
         for intent in &intents {
             self.changes.add_version(&intent.key, intent.value.as_deref());
+        }
+        if let Some(buffer) = self.change_buffer {
+            buffer.record(intents.iter().map(|intent| Change {
+                key: &intent.key,
+                ts: commit_ts,
+                value: intent.value.as_deref(),
+            }));
         }
         if self.ingest_intents(&intents, commit_ts)? {
             return Ok(());

@@ -9,12 +9,14 @@
 //! - [`effects`]: the writes of a replicated command, stored in the formats of [`version`] and
 //!   [`local_keys`].
 //! - [`mvcc`]: reads at a timestamp.
+//! - [`changes`]: the commits within an interval of time.
 //! - [`gc`] and [`thresholds`]: garbage collection of old versions.
 //! - [`mod@env`]: the environment traits for time, randomness, tasks, files and the network.
 //! - [`sim`]: a deterministic implementation of the environment, driven by a seed.
 
 mod affected_keys;
 pub mod damage;
+pub mod changes;
 pub mod effects;
 pub mod encoding;
 pub mod engine;

@@ -190,7 +190,7 @@ fn advance_merge(
     engine: &dyn Engine,
     hlc: &Hlc,
 ) -> Result<bool> {
-    Ok(match try_apply_merge(replicas, shard, engine, hlc)? {
+    Ok(match try_apply_merge(replicas, shard, engine, hlc, &Default::default())? {
         MergeStep::Done(..) => true,
         MergeStep::SourceLagging(source) => {
             replicas.get(&source).is_some_and(|source| source.raw.has_ready())
@@ -206,7 +206,7 @@ fn apply_committed(replica: &mut Replica, engine: &dyn Engine, hlc: &Hlc) -> Res
             let earlier = ready.take_committed_entries();
             let mut light = replica.raw.advance_append(ready);
             for committed in [earlier, light.take_committed_entries()] {
-                replica.apply(engine, &committed, hlc)?;
+                replica.apply(engine, &committed, hlc, &Default::default())?;
             }
         }
         let log = &replica.raw.raft.raft_log;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_kv::changes::ChangeBuffer;
 use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::hlc::Hlc;
@@ -103,6 +104,7 @@ impl Replica {
         engine: &dyn Engine,
         committed: &[Entry],
         hlc: &Hlc,
+        change_buffer: &ChangeBuffer,
     ) -> Result<ApplyStats> {
         // A merge and all later entries must wait for the source shard.
         let is_merge_entry = |entry: &Entry| {
@@ -114,7 +116,7 @@ impl Replica {
             if self.blocked_entries.is_empty() { committed.iter().position(is_merge_entry) } else { Some(0) };
         let (committed, blocked) = committed.split_at(blocked_from.unwrap_or(committed.len()));
         self.blocked_entries.extend_from_slice(blocked);
-        self.apply_in_order(engine, committed, hlc)
+        self.apply_in_order(engine, committed, hlc, change_buffer)
     }
 
     pub(super) fn apply_in_order(
@@ -122,9 +124,10 @@ impl Replica {
         engine: &dyn Engine,
         committed: &[Entry],
         hlc: &Hlc,
+        change_buffer: &ChangeBuffer,
     ) -> Result<ApplyStats> {
         let mut stats = ApplyStats::default();
-        let mut applier = Applier::new(engine);
+        let mut applier = Applier::new(engine).recording_to(change_buffer);
         std::mem::swap(applier.changes(), &mut self.changes);
         let (mut bytes, mut replies) = (0, Vec::new());
         for (i, entry) in committed.iter().enumerate() {
@@ -149,7 +152,8 @@ impl Replica {
             {
                 stats.keys += (operations + applier.ingested_rows() / INGESTED_ROWS_PER_KEY) as u64;
                 applier.batch().put(Cf::Local, self.state_key.clone(), self.state.encode_to_vec());
-                let mut full = std::mem::replace(&mut applier, Applier::new(engine));
+                let mut full =
+                    std::mem::replace(&mut applier, Applier::new(engine).recording_to(change_buffer));
                 std::mem::swap(applier.changes(), full.changes());
                 let batch = full.into_batch();
                 stats.bytes += batch.bytes() as u64;

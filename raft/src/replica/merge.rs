@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::changes::ChangeBuffer;
 use cairn_kv::effects::Applier;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::hlc::Hlc;
@@ -86,12 +87,13 @@ pub(crate) fn try_apply_merge(
     target: ShardId,
     engine: &dyn Engine,
     hlc: &Hlc,
+    change_buffer: &ChangeBuffer,
 ) -> Result<MergeStep> {
     let Some(replica) = replicas.get_mut(&target).filter(|replica| replica.has_pending_merge()) else {
         return Ok(MergeStep::Nothing);
     };
     let Some(merge) = replica.pending_merge()? else {
-        return Ok(MergeStep::Done(replica.apply_blocked_entries(None, engine, hlc)?, None));
+        return Ok(MergeStep::Done(replica.apply_blocked_entries(None, engine, hlc, change_buffer)?, None));
     };
     let shard = merge.source;
     let Some(source) = replicas.get_mut(&shard) else { return Ok(MergeStep::Missing(shard)) };
@@ -106,7 +108,7 @@ pub(crate) fn try_apply_merge(
         max_commit_ts: source.max_commit_ts(),
         start: source.descriptor.start.clone(),
     };
-    let stats = replica.apply_blocked_entries(Some(subsumed), engine, hlc)?;
+    let stats = replica.apply_blocked_entries(Some(subsumed), engine, hlc, change_buffer)?;
     Ok(MergeStep::Done(stats, Some((source, index))))
 }
 
@@ -158,12 +160,13 @@ impl Replica {
         subsumed: Option<SubsumedShard>,
         engine: &dyn Engine,
         hlc: &Hlc,
+        change_buffer: &ChangeBuffer,
     ) -> Result<ApplyStats> {
         let blocked = std::mem::take(&mut self.blocked_entries);
         let (merge, following) = blocked.split_at(1);
         self.subsumed = subsumed;
-        let mut stats = self.apply_in_order(engine, merge, hlc)?;
-        stats += self.apply(engine, following, hlc)?;
+        let mut stats = self.apply_in_order(engine, merge, hlc, change_buffer)?;
+        stats += self.apply(engine, following, hlc, change_buffer)?;
         Ok(stats)
     }
 
@@ -207,7 +210,7 @@ impl RaftLoop {
             inner.flush_in_background();
             return Ok(false);
         }
-        match try_apply_merge(&mut self.replicas, target, &*inner.engine, &inner.hlc)? {
+        match try_apply_merge(&mut self.replicas, target, &*inner.engine, &inner.hlc, &inner.change_buffer)? {
             MergeStep::Nothing => Ok(false),
             MergeStep::Missing(source) if self.uninitialized.contains_key(&source) => {
                 // During recovery, the split that creates the source shard has yet to be replayed.

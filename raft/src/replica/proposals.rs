@@ -289,7 +289,7 @@ mod tests {
             replica.raw.mut_store().append(entries, LogPosition { segment: 1, offset: 0 });
             let mut light = replica.raw.advance_append(ready);
             let committed = light.take_committed_entries();
-            replica.apply(engine, &committed, &hlc).expect("applies");
+            replica.apply(engine, &committed, &hlc, &Default::default()).expect("applies");
         }
     }
 

@@ -178,6 +178,10 @@ impl RaftLoop {
             }
             previous.abandon("the replica was replaced by a snapshot");
         }
+        // The clock has passed the sender's, and so all versions (invariant `change-buffer-gaps`).
+        for (start, end) in descriptor.spans() {
+            inner.change_buffer.add_gap(start, end, inner.hlc.reading());
+        }
         // Raise the thresholds before any read, because the data lacks whatever the sender had
         // garbage-collected.
         inner.engine.raise_thresholds(thresholds::read_for_shard(&*inner.engine, &descriptor.start)?);

@@ -871,7 +871,7 @@ impl RaftLoop {
             messages.extend(light.take_messages());
             let mut stats = ApplyStats { lease_changed: soft_state_changed, ..ApplyStats::default() };
             for committed in [earlier, light.take_committed_entries()] {
-                stats += replica.apply(&*inner.engine, &committed, &inner.hlc)?;
+                stats += replica.apply(&*inner.engine, &committed, &inner.hlc, &inner.change_buffer)?;
             }
             self.after_apply(inner, shard, stats, &mut new_shards);
             if !messages.is_empty() {

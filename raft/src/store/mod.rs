@@ -23,6 +23,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_kv::damage::DamageFlag;
+use cairn_kv::changes::ChangeBuffer;
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::{Cf, SharedEngine};
 use cairn_kv::env::{BoxFuture, Env, NodeId};
@@ -329,6 +330,11 @@ impl Store {
 
     pub fn hlc(&self) -> &Hlc {
         &self.inner.hlc
+    }
+
+    /// Returns the recently applied versions, for the change feed.
+    pub fn change_buffer(&self) -> &ChangeBuffer {
+        &self.inner.change_buffer
     }
 
     /// Returns the engine, for local reads.
@@ -754,6 +760,7 @@ pub(crate) struct StoreInner {
     pub(crate) config: StoreConfig,
     pub(crate) identity: Identity,
     pub(crate) hlc: Hlc,
+    pub(crate) change_buffer: ChangeBuffer,
     pub(crate) queue: Mutex<WorkQueue>,
     pub(crate) leases: RwLock<BTreeMap<ShardId, (Lease, Arc<Fortification>)>>,
     /// The store that leads each shard, as far as the local replica knows.
@@ -794,6 +801,7 @@ impl StoreInner {
             config,
             identity,
             hlc,
+            change_buffer: ChangeBuffer::default(),
             queue: Mutex::default(),
             leases: RwLock::default(),
             leaders: RwLock::default(),
