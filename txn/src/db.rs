@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
@@ -45,6 +46,9 @@ use crate::shards::range_gossip::RangeSizes;
 use crate::shards::{Shard, split_by_shard};
 use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions, UnavailableCause};
 
+/// How often, at intervals of 20 ms, a rejected bulk load checks whether its keys have moved.
+const MAX_REROUTE_CHECKS: u32 = 100;
+
 /// Settings of the transaction layer.
 #[derive(Clone, Debug)]
 pub struct DbConfig {
@@ -79,6 +83,8 @@ pub struct DbConfig {
     pub subscribed_span: Option<(Bytes, Bytes)>,
     /// The span that stores durable history pins ([`crate::history_pin`]).
     pub history_pin_span: Option<(Bytes, Bytes)>,
+    /// Memory for recent changes while a [change feed](crate::change_feed) runs (default 64 MiB).
+    pub change_buffer_bytes: usize,
     /// Number of rows that a scan fetches from a remote leaseholder first (default 64). The
     /// remainder is read from local replicas once they have caught up.
     pub remote_scan_rows: u32,
@@ -190,6 +196,7 @@ impl Default for DbConfig {
             catalog_span: None,
             subscribed_span: None,
             history_pin_span: None,
+            change_buffer_bytes: 64 << 20,
             remote_scan_rows: 64,
             resolve_lag_micros: 0,
             tombstone_span_min_keys: 64,
@@ -420,6 +427,10 @@ impl Db {
             Some(Request { gateway, body: Some(RequestBody::Gossip(digest)), .. }) => {
                 return response(Some(ResponseBody::Gossip(self.gossip_response(gateway.node, *digest))));
             }
+            Some(Request { body: Some(RequestBody::BufferChanges(_)), .. }) => {
+                self.buffer_local_changes();
+                return response(None);
+            }
             Some(Request { body: Some(RequestBody::ListWaitQueues(_)), .. }) => {
                 return response(Some(ResponseBody::WaitQueues(WaitQueues::from(self.wait_queues()))));
             }
@@ -534,26 +545,62 @@ impl Db {
     ) -> Result<(), TxnError> {
         self.check_disk_space(None)?;
         let others_upto = if others { self.now().await? } else { Timestamp::ZERO };
-        for (shard_id, load) in self.split_load_by_shard(BulkLoad { ts: 0, entries })? {
-            let shard = self.shard(shard_id);
-            if let Some(leaseholder) = shard.leaseholder() {
-                leaseholder.check_load(&load)?;
-                match leaseholder.load(load.clone(), others_upto, at).await {
-                    Ok(()) => continue,
-                    // The lease has ended. Send the load to the next leaseholder.
-                    Err(_) if leaseholder.has_lost_lease() && !self.store.is_closed() => {}
-                    Err(error) => return Err(error),
+        // If such a load were executed twice, the duplicate check could not distinguish its own
+        // keys from earlier ones by their timestamp.
+        let may_repeat = !others || at.is_none();
+        let mut parts = self.split_load_by_shard(BulkLoad { ts: 0, entries })?;
+        parts.reverse();
+        while let Some((shard_id, load)) = parts.pop() {
+            match self.load_into(shard_id, &load, (others_upto, at), may_repeat).await {
+                Err(error @ TxnError::Retry { .. }) if may_repeat => {
+                    parts.extend(self.reroute_load(shard_id, &load).await?.ok_or(error)?);
                 }
+                outcome => outcome?,
             }
-            // If such a load were executed twice, the duplicate check could not distinguish its own
-            // keys from earlier ones by their timestamp.
-            if others && at.is_some() {
-                return Err(leaseholder_changed());
-            }
-            let load = BulkLoad { ts: at.map_or(0, |at| at.0), entries: load.entries };
-            shard.client.load(load, others_upto).await?;
         }
         Ok(())
+    }
+
+    async fn load_into(
+        &self,
+        shard_id: ShardId,
+        load: &BulkLoad,
+        (others_upto, at): (Timestamp, Option<Timestamp>),
+        may_repeat: bool,
+    ) -> Result<(), TxnError> {
+        let shard = self.shard(shard_id);
+        if let Some(leaseholder) = shard.leaseholder() {
+            let outcome = match leaseholder.check_load(load) {
+                Ok(()) => leaseholder.load(load.clone(), others_upto, at).await,
+                rejected => rejected,
+            };
+            // If the lease has ended, send the load to the next leaseholder.
+            if outcome.is_ok() || !leaseholder.has_lost_lease() || self.store.is_closed() {
+                return outcome;
+            }
+        }
+        if !may_repeat {
+            return Err(leaseholder_changed());
+        }
+        let load = BulkLoad { ts: at.map_or(0, |at| at.0), entries: load.entries.clone() };
+        shard.client.load(load, others_upto).await
+    }
+
+    /// Divides a rejected load again if some of its keys have left the shard `from`. Keys move only
+    /// between leases, so the first attempt can then no longer take effect.
+    async fn reroute_load(
+        &self,
+        from: ShardId,
+        load: &BulkLoad,
+    ) -> Result<Option<Vec<(ShardId, BulkLoad)>>, TxnError> {
+        for _ in 0..MAX_REROUTE_CHECKS {
+            self.store.env().runtime.sleep(Duration::from_millis(20)).await;
+            let parts = self.split_load_by_shard(load.clone())?;
+            if parts.iter().any(|(shard_id, _)| *shard_id != from) {
+                return Ok(Some(parts));
+            }
+        }
+        Ok(None)
     }
 
     fn split_load_by_shard(&self, load: BulkLoad) -> Result<Vec<(ShardId, BulkLoad)>, TxnError> {
@@ -646,8 +693,8 @@ impl Db {
     }
 
     /// Returns how long old row versions stay readable ([`DbConfig::gc_ttl_micros`]).
-    pub fn history_retention(&self) -> std::time::Duration {
-        std::time::Duration::from_micros(self.config.gc_ttl_micros)
+    pub fn history_retention(&self) -> Duration {
+        Duration::from_micros(self.config.gc_ttl_micros)
     }
 
     /// Removes the versions in `spans` that neither open transactions nor reads within

@@ -22,6 +22,18 @@ pub async fn create(txn: &mut Txn, key: Bytes) -> Result<(), TxnError> {
     txn.put(key, Bytes::copy_from_slice(&ts.0.to_be_bytes())).await
 }
 
+/// Moves the pin under `key` forward to `ts`. Fails with [`TxnError::Canceled`] if it has been
+/// released, because a new pin cannot protect a timestamp in the past.
+pub async fn advance(txn: &mut Txn, key: Bytes, ts: Timestamp) -> Result<(), TxnError> {
+    let pinned = decode(&txn.get_for_update(&key).await?.ok_or(TxnError::Canceled)?);
+    txn.put(key, Bytes::copy_from_slice(&pinned.max(ts).0.to_be_bytes())).await
+}
+
+/// Returns the timestamp in the value of a pin. A malformed pin protects everything.
+pub fn decode(value: &[u8]) -> Timestamp {
+    Timestamp(value.try_into().map_or(0, u64::from_be_bytes))
+}
+
 /// Returns the highest GC threshold that the pins allow. Fails if they cannot be read.
 pub(crate) fn max_gc_threshold(db: Arc<Db>) -> BoxFuture<'static, Result<Timestamp, TxnError>> {
     Box::pin(async move {
@@ -30,8 +42,7 @@ pub(crate) fn max_gc_threshold(db: Arc<Db>) -> BoxFuture<'static, Result<Timesta
         txn.begin_statement().await?;
         let (mut scan, mut oldest) = (Scan { start, end, reverse: false }, Timestamp::MAX);
         let mut on_pin = |_: &[u8], value: &[u8]| {
-            // A malformed pin protects everything.
-            oldest = oldest.min(Timestamp(value.try_into().map_or(0, u64::from_be_bytes)));
+            oldest = oldest.min(decode(value));
             true
         };
         while let Some(next) = txn.scan(&scan, &mut on_pin).await? {

@@ -15,6 +15,7 @@
 //! with [`shards`], [`gateway::multi_shard`] and [`leaseholder::commit::two_phase`] (two-phase
 //! commit).
 
+pub mod change_feed;
 pub mod closed_timestamp;
 pub mod cluster_version;
 pub mod db;

@@ -11,6 +11,8 @@
 mod auto_split_merge;
 #[path = "cluster/catalog.rs"]
 mod catalog;
+#[path = "cluster/change_feed.rs"]
+mod change_feed;
 #[path = "support/client.rs"]
 mod client;
 #[path = "support/cluster.rs"]

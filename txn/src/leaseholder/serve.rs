@@ -256,6 +256,9 @@ impl Leaseholder {
                 let responses = self.serve_sequences(&batch.requests, &no_cancel).await?;
                 return Ok(ResponseBody::Sequences(SequenceResponses { responses }));
             }
+            RequestBody::ReadChanges(request) => {
+                return Box::pin(self.read_changes(request)).await.map(ResponseBody::Changes);
+            }
             RequestBody::ListLocks(_) => return Ok(ResponseBody::Locks(self.locks.list().into())),
             RequestBody::Merge(merge) => return self.merge(&merge.key).await.map(|()| DONE),
             RequestBody::QueryCommit(find) if find.lease >= self.lease.sequence => {

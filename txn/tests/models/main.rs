@@ -6,6 +6,7 @@
 
 mod cross_shard_commit;
 mod replica_copy;
+mod resolved_timestamp;
 mod shard_merge;
 
 use std::fmt::Debug;

@@ -105,6 +105,7 @@ impl ShardKeys {
             RequestBody::NotifyCatalog(warn) => span(&warn.span),
             RequestBody::GetTimestampForSpans(over) => over.spans.iter().all(span),
             RequestBody::CollectGarbage(collect) => collect.spans.iter().all(span),
+            RequestBody::ReadChanges(read) => self.contains_span(&read.start, &read.end),
             RequestBody::Load(entries) => self.contains_load(&entries.load),
             _ => true,
         }
