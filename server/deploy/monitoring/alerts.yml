@@ -113,6 +113,22 @@ groups:
         annotations:
           summary: "The last successful backup is more than 26 hours old."
 
+      - alert: CairnArchiveLagging
+        expr: max by (job) (cairn_backup_archive_lag_seconds) > 30
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A continuous backup is more than 30 seconds behind. SHOW JOBS has its last error."
+
+      - alert: CairnArchiveStopped
+        expr: max by (job) (cairn_backup_archive_lag_seconds) == 0 and max by (job) (max_over_time(cairn_backup_archive_lag_seconds[1d])) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The continuous backup has failed or was canceled within the last day."
+
       - alert: CairnBackupMissing
         expr: max by (job) (cairn_backup_last_success_timestamp_seconds) == 0
         for: 26h

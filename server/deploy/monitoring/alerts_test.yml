@@ -134,6 +134,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'cairn_backup_archive_lag_seconds{job="cairn-bad"}', values: 1+60x30}
+      - {series: 'cairn_backup_archive_lag_seconds{job="cairn-good"}', values: 2x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="CairnArchiveLagging", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="cairn-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'cairn_backup_archive_lag_seconds{job="cairn-bad"}', values: 2x10 0x20}
+      - {series: 'cairn_backup_archive_lag_seconds{job="cairn-good"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="CairnArchiveStopped", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="cairn-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'cairn_backup_last_success_timestamp_seconds{job="cairn-bad"}', values: 1x1620}
       - {series: 'cairn_backup_last_success_timestamp_seconds{job="cairn-good"}', values: 90000x1620}
     promql_expr_test:

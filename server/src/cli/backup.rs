@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_sql::SqlError;
-use cairn_sql::backup::Repository;
+use cairn_sql::backup::{Repository, format_time};
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
-use cairn_sql_types::{Datum, TextContext, Type, TypeKind, parse_text, text_of};
+use cairn_sql_types::{Datum, TextContext, Type, TypeKind, parse_text};
 use clap::{Args, Subcommand};
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -47,6 +47,9 @@ pub enum BackupCommand {
         /// Write all data again instead of reusing the previous backup.
         #[arg(long)]
         full: bool,
+        /// Keep archiving all commits after the backup, until the job is canceled.
+        #[arg(long)]
+        continuous: bool,
         /// Afterwards, delete the backups that a restore to this period does not need, such as 30d.
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         retention: Option<Duration>,
@@ -60,7 +63,7 @@ pub enum BackupCommand {
     Verify {
         #[command(flatten)]
         repository: RepositoryArgs,
-        /// Check only the newest backup.
+        /// Check only the newest backup and the archive after it.
         #[arg(long)]
         latest: bool,
     },
@@ -77,7 +80,8 @@ pub enum BackupCommand {
         /// Schema of the table.
         #[arg(long, value_name = "NAME", default_value = "public", requires = "table")]
         schema: String,
-        /// Use the newest backup at or before this time, in UTC unless it has a time zone.
+        /// Restore to this time, in UTC unless it has a time zone. Without a continuous backup, use
+        /// the newest backup at or before it.
         #[arg(long, value_name = "TIMESTAMP", value_parser = parse_time)]
         as_of: Option<u64>,
         /// Name for the restored database or table.
@@ -112,10 +116,24 @@ impl BackupCommand {
 pub async fn run(command: BackupCommand, links: &NodeConnector) -> Result<()> {
     let failed = |status: Status| Error::new(explain_transport_error(links, status).message().to_owned());
     match command {
-        BackupCommand::Create { repository, database, full, retention, host: HostArgs { host, .. } } => {
+        BackupCommand::Create {
+            repository,
+            database,
+            full,
+            continuous,
+            retention,
+            host: HostArgs { host, .. },
+        } => {
             let retention_micros = retention.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
             let (passphrase, url) = (repository.passphrase()?, repository.url);
-            let request = StartBackupRequest { url, passphrase, database, is_full: full, retention_micros };
+            let request = StartBackupRequest {
+                url,
+                passphrase,
+                database,
+                is_full: full,
+                is_continuous: continuous,
+                retention_micros,
+            };
             let job = AdminClient::new(dial(links, &host).await.map_err(failed)?).start_backup(request).await;
             follow(links, &host, job.map_err(failed)?.into_inner(), "Created").await
         }
@@ -172,19 +190,30 @@ async fn follow(links: &NodeConnector, host: &str, job: JobId, verb: &str) -> Re
 }
 
 async fn list(repository: &Repository) -> Result<()> {
-    let line = |[time, kind, rows, bytes, new_bytes, database]: [&str; 6]| {
+    let line = |[time, kind, rows, bytes, new_bytes, until, database]: [&str; 7]| {
         print_stdout(&format!(
-            "{time:29}  {kind:11}  {rows:>11}  {bytes:>13}  {new_bytes:>13}  {database}\n"
+            "{time:29}  {kind:11}  {rows:>11}  {bytes:>13}  {new_bytes:>13}  {until:29}  {database}\n"
         ));
     };
-    line(["time", "kind", "rows", "bytes", "new bytes", "database"]);
+    line(["time", "kind", "rows", "bytes", "new bytes", "restorable until", "database"]);
+    let archive = repository.archive().await.map_err(sql_error)?;
     for backup in repository.backups().await.map_err(sql_error)? {
         match backup {
             Ok(backup) => {
                 let [rows, bytes, new_bytes] =
                     [backup.rows, backup.bytes, backup.new_bytes].map(|n| n.to_string());
                 let database = backup.database.as_deref().unwrap_or("(all)");
-                line([&format_time(backup.micros()), backup.kind(), &rows, &bytes, &new_bytes, database]);
+                let until =
+                    archive.restorable_until(&backup).map_or("-".to_owned(), |end| format_time(end.micros()));
+                line([
+                    &format_time(backup.micros()),
+                    backup.kind(),
+                    &rows,
+                    &bytes,
+                    &new_bytes,
+                    &until,
+                    database,
+                ]);
             }
             Err(error) => print_stdout(&format!("Warning: {}\n", error.message())),
         }
@@ -201,13 +230,18 @@ async fn verify(repository: &Repository, only_latest: bool) -> Result<()> {
         backups.drain(..backups.len() - 1);
     }
     let (count, mut failed, mut printed) = (backups.len(), 0, Instant::now());
-    for backup in backups {
+    let archive = repository.archive().await.map_err(sql_error)?;
+    for (position, backup) in backups.iter().enumerate() {
         let time = backup.as_ref().map_or("unknown time".to_owned(), |backup| format_time(backup.micros()));
         let outcome = match backup {
             Ok(backup) => {
-                repository.verify(&backup, &mut |done| print_progress(&mut printed, done, &time)).await
+                let next =
+                    backups[position + 1..].iter().flatten().find(|next| next.database == backup.database);
+                let verified =
+                    repository.verify(backup, &mut |done| print_progress(&mut printed, done, &time)).await;
+                verified.and(archive.verify(backup, next).await)
             }
-            Err(error) => Err(error),
+            Err(error) => Err(error.clone()),
         };
         failed += usize::from(outcome.is_err());
         print_stdout(&format!("{time}: {}\n", outcome.as_ref().map_or_else(SqlError::message, |()| "ok")));
@@ -254,9 +288,4 @@ fn parse_time(text: &str) -> Result<u64, &'static str> {
         _ => None,
     };
     micros.ok_or("expected a time such as '2027-01-31 18:00:00+00'")
-}
-
-fn format_time(unix_micros: u64) -> String {
-    let time = Datum::Timestamp(unix_micros as i64 - EPOCH_UNIX_MICROS);
-    text_of(&time, Type::new(TypeKind::TimestampTz), &TextContext::default()).unwrap_or_default().to_string()
 }

@@ -15,8 +15,8 @@ use crate::proto::{JobId, JobStatus, StartBackupRequest, StartRestoreRequest};
 const USER: &str = "cairn backup";
 
 pub(super) async fn start_backup(state: &NodeState, request: StartBackupRequest) -> Result<JobId, Status> {
-    let StartBackupRequest { url, passphrase, database, is_full, retention_micros } = request;
-    let request = BackupRequest { url, passphrase, database, is_full, retention_micros };
+    let StartBackupRequest { url, passphrase, database, is_full, is_continuous, retention_micros } = request;
+    let request = BackupRequest { url, passphrase, database, is_full, is_continuous, retention_micros };
     let node = sql_node(state).ok_or_else(starting)?;
     Ok(JobId { id: backup::start_backup(&node, USER, request).await.map_err(to_status)? })
 }

@@ -1,11 +1,13 @@
 //! The metrics for availability, resources and lock waits.
 
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
+use cairn_sql::backup::archive_lag;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 
 use super::health::unready_reason;
 use crate::cluster::NodeState;
@@ -44,6 +46,16 @@ pub fn register(state: &NodeState, metrics: &mut Metrics) {
     metrics.gauge("disk_reserve_bytes", "Free space below which writes are refused", disk.reserve);
     let help = "1 if this node refuses writes because some node is short of disk space";
     metrics.gauge("writes_refused", help, db.is_refusing_writes().into());
+
+    let lag = state.job_node.get().and_then(Weak::upgrade).and_then(|node| archive_lag(&node));
+    let help = "Age of the newest commit that all continuous backups have archived; 0 if there is none";
+    metrics.registry().register(
+        "backup_archive_lag_seconds",
+        help,
+        ConstGauge::new(lag.unwrap_or_default().as_secs_f64()),
+    );
+    let help = "Pages of the change feed for which this node scanned its store";
+    metrics.counter("change_feed_catch_up_pages", help, db.store().change_buffer().catch_up_pages());
 
     let help = "Shards for which this node reaches no leaseholder with a quorum";
     metrics.gauge("shards_unavailable", help, state.health.unavailable_shards.load(Ordering::Relaxed));

@@ -3,18 +3,24 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::cairn::run;
 use crate::process::{Node, free_port, psql};
 
+fn repository_url(root: &Path) -> String {
+    match std::env::var("CAIRN_TEST_S3") {
+        Ok(url) => url.replace("PREFIX", &format!("test-{}", rand::random::<u64>())),
+        Err(_) => format!("file://{}/my backups", root.display()),
+    }
+}
+
 #[test]
 fn a_backup_survives_a_kill_and_restores_into_a_new_cluster() {
     let root = tempfile::tempdir().unwrap();
-    let url = match std::env::var("CAIRN_TEST_S3") {
-        Ok(url) => url.replace("PREFIX", &format!("test-{}", rand::random::<u64>())),
-        Err(_) => format!("file://{}/my backups", root.path().display()),
-    };
+    let url = repository_url(root.path());
     let passphrase = root.path().join("passphrase");
     fs::write(&passphrase, "hunter2\n").unwrap();
     let backup = |args: &[&str]| {
@@ -55,6 +61,47 @@ fn a_backup_survives_a_kill_and_restores_into_a_new_cluster() {
         psql(&node, &["SELECT count(*) FROM t JOIN u USING (id) WHERE t.v = repeat(md5(id::text), 500)"])
             .contains("990")
     );
+}
+
+#[test]
+fn a_continuous_backup_survives_a_kill_and_restores_to_a_time() {
+    let root = tempfile::tempdir().unwrap();
+    let url = repository_url(root.path());
+    let backup = |args: &[&str]| run(&[&["backup"], args, &[&url]].concat());
+    let (store, host) = (root.path().join("store"), format!("127.0.0.1:{}", free_port()));
+    let node = Node::start(&store, &["--rpc-addr", &host]);
+    assert!(backup(&["create", "--continuous", "--host", &host]).0);
+    psql(&node, &["CREATE TABLE t AS SELECT generate_series(1, 1000) AS id", "DELETE FROM t WHERE id > 990"]);
+    node.kill();
+    let copy = root.path().join("copy");
+    assert!(Command::new("cp").arg("-a").args([&store, &copy]).status().unwrap().success());
+    let (node, start) = (Node::start(&store, &["--rpc-addr", &host]), Instant::now());
+    let time = psql(&node, &["SELECT now()"]).lines().nth(2).unwrap().trim().to_owned();
+    let is_archived = |job: &str| job.contains("continuous") && job.rsplit("| ").next() > Some(time.as_str());
+    while !psql(&node, &["SHOW JOBS"]).lines().any(is_archived) {
+        assert!(start.elapsed() < Duration::from_secs(120));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    psql(&node, &["DROP TABLE t"]);
+    let (_, stdout, stderr) =
+        backup(&["restore", "--host", &host, "--database", "postgres", "--table", "t", "--as-of", &time]);
+    assert!(stdout.contains(&format!("{time}: 990 rows")), "{stdout}{stderr}");
+    // This waits for another record.
+    psql(
+        &node,
+        &[&format!("RESTORE DATABASE postgres FROM '{url}' AS OF SYSTEM TIME '-1ms' WITH (new_name = 'r')")],
+    );
+    node.kill();
+    let node = Node::start(&copy, &[]);
+    while !psql(&node, &["SHOW JOBS"]).contains("is ahead of this cluster") {
+        assert!(start.elapsed() < Duration::from_secs(120));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert!(backup(&["verify"]).0);
+    if let Some(directory) = url.strip_prefix("file://") {
+        fs::remove_dir_all(format!("{directory}/changes")).unwrap();
+        assert!(backup(&["verify"]).1.contains("is missing"));
+    }
 }
 
 #[test]

@@ -146,7 +146,8 @@ pub async fn advance(txn: &mut Txn, counter: u64, floor: u64, count: u64) -> Res
     Ok(previous)
 }
 
-fn decode(stored: &[u8]) -> Result<u64> {
+/// Decodes the stored value of one of the [`counters`].
+pub fn decode(stored: &[u8]) -> Result<u64> {
     let malformed = |_| SqlError::new(SqlState::DATA_CORRUPTED, "stored counter is malformed");
     stored.try_into().map(u64::from_le_bytes).map_err(malformed)
 }

@@ -21,6 +21,7 @@ use super::manifest::{DATA, data_directory, entries_digest};
 use super::pipeline::{Pipeline, compute};
 use super::repository::{Repository, is_damage};
 use super::snapshot::Snapshot;
+use super::throttle::Throttle;
 use super::{entries, open_job_repository, set_backup_metric};
 use crate::Result;
 use crate::jobs::owner::{CheckpointTimer, Claim, JobHandler};
@@ -31,7 +32,7 @@ use crate::proto::{
 };
 
 /// Size of a new segment before compression. An existing one is divided at twice this size.
-const SEGMENT_BYTES: usize = 1_500_000;
+pub(super) const SEGMENT_BYTES: usize = 1_500_000;
 
 pub struct BackupJob;
 
@@ -185,7 +186,8 @@ impl Export<'_> {
         previous: &PreviousSegments,
         segments: &mut Vec<Segment>,
     ) -> Result<()> {
-        let (mut saved, mut next) = (segments.len(), self.position_after(segments.last()));
+        let (mut saved, mut next) = (segments.len(), self.snapshot.position_after(segments.last()));
+        let mut throttle = Throttle::start(self.claim).await?;
         let mut timer = CheckpointTimer::start(&self.claim.node);
         loop {
             while pipeline.has_room()
@@ -200,7 +202,8 @@ impl Export<'_> {
                 let wanted = Segment { index, start, end: end.unwrap_or_default(), ..Segment::default() };
                 let max_bytes = if old.is_some() { 2 * SEGMENT_BYTES } else { SEGMENT_BYTES };
                 let (segment, entries) = self.snapshot.read_segment(&wanted, max_bytes).await?;
-                next = self.position_after(Some(&segment));
+                throttle.wait(entries.len()).await?;
+                next = self.snapshot.position_after(Some(&segment));
                 pipeline.start(write_segment(
                     self.repository.clone(),
                     self.new_object_name(),
@@ -221,22 +224,12 @@ impl Export<'_> {
                 };
                 self.checkpoint.exported =
                     Some(self.repository.write(self.new_object_name(), list.encode_to_vec()).await?);
-                let estimate = self.estimate_fraction(self.position_after(segments.last()));
+                let estimate = self.estimate_fraction(self.snapshot.position_after(segments.last()));
                 self.progress.fraction = self.progress.fraction.max(estimate);
                 self.claim.save(&self.checkpoint, self.progress).await?;
                 (saved, timer) = (segments.len(), CheckpointTimer::start(&self.claim.node));
             }
         }
-    }
-
-    /// Returns the index and key at which the segment after `last` starts, or `None` at the end.
-    fn position_after(&self, last: Option<&Segment>) -> Option<(Oid, Bytes)> {
-        let next_index = match last {
-            Some(last) if !last.end.is_empty() => return Some((last.index, last.end.clone())),
-            Some(last) => last.index + 1,
-            None => 0,
-        };
-        self.snapshot.indexes.range(next_index..).next().map(|(index, _)| (*index, Bytes::new()))
     }
 
     /// Estimates from the sizes of the engine's files which part of the data precedes `position`.
@@ -290,7 +283,7 @@ impl Export<'_> {
 
 /// Stores the `entries` of a segment in at most one new object. `old` is the segment of the
 /// previous backup that starts at the same key.
-async fn write_segment(
+pub(super) async fn write_segment(
     repository: Repository,
     name: String,
     mut segment: Segment,

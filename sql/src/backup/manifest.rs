@@ -143,7 +143,7 @@ impl Repository {
     }
 
     /// Deletes the backups of the same scope as `latest` that are not needed to restore to any time
-    /// within `retention_micros` before it, and then the data that no backup refers to.
+    /// within `retention_micros` before it, and then the data and the archive that no backup needs.
     ///
     /// Manifests go first, so an interruption leaves no incomplete backup. Objects newer than
     /// `latest` stay, because a former owner may execute this while the next backup is running.
@@ -166,7 +166,9 @@ impl Repository {
             let used = self.objects_of(backup).await?;
             unused.retain(|name| !used.contains(name));
         }
-        self.delete(unused.into_iter().collect()).await
+        self.delete(unused.into_iter().collect()).await?;
+        let oldest = backups.iter().find(|backup| backup.database == latest.database);
+        self.expire_archive(oldest.unwrap_or(latest)).await
     }
 }
 

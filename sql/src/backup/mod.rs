@@ -2,7 +2,10 @@
 //!
 //! This file checks a request and creates its job, so that most mistakes are reported before a job
 //! exists. `export` and `restore` are the jobs, and `repository` and `manifest` the stored format.
+//! `archive` has both for continuous backups.
 
+pub(crate) mod archive;
+mod choose;
 mod entries;
 pub(crate) mod export;
 mod manifest;
@@ -11,27 +14,34 @@ mod repository;
 pub(crate) mod restore;
 mod snapshot;
 mod storage;
+mod throttle;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::{Catalog, DescriptorKind};
 use cairn_sql_ddl::restore::{Selection, decode_catalog};
-use cairn_sql_types::Oid;
+use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Datum, Oid, TextContext, Type, TypeKind, text_of};
 use cairn_txn::CancelToken;
 
 use crate::jobs::{self, env, job_env, store};
-use crate::proto::{BackupContents, BackupPayload, JobKind, JobSpec, RepositoryAccess, RestorePayload};
+use crate::proto::{BackupPayload, JobKind, JobRecord, JobSpec, RepositoryAccess, RestorePayload};
 use crate::session::SqlNode;
 use crate::{Result, SqlError, SqlState};
+use archive::RestorePoint;
 
 pub use crate::proto::BackupManifest;
+pub use archive::Archive;
 pub(crate) use repository::MISSING_OBJECT;
 pub use repository::Repository;
 pub use storage::{ObjectStorage, StorageError};
+
+const DROPPED_HINT: &str = "If it has been dropped, restore to an earlier time.";
 
 /// The arguments of BACKUP. It has no `Debug` form, because it contains secrets.
 pub struct BackupRequest {
@@ -41,6 +51,8 @@ pub struct BackupRequest {
     pub database: Option<String>,
     /// Do not reuse the objects of the previous backup.
     pub is_full: bool,
+    /// Keep archiving all commits.
+    pub is_continuous: bool,
     /// Afterwards, delete the backups that a restore to this period does not need.
     pub retention_micros: Option<u64>,
 }
@@ -53,7 +65,8 @@ pub struct RestoreRequest {
     pub database: Option<String>,
     /// Restore only this table of `database`.
     pub table: Option<RestoredTable>,
-    /// Use the newest backup at or before this time, in microseconds since the Unix epoch.
+    /// The time to restore to, in microseconds since the Unix epoch. Without an archive, the newest
+    /// backup at or before it is used.
     pub as_of: Option<u64>,
     pub new_name: Option<String>,
 }
@@ -87,26 +100,37 @@ pub fn start_restore<'a>(
 
 /// Opens or creates the repository, and returns the job for a backup into it.
 pub(crate) async fn prepare_backup(node: &SqlNode, user: &str, request: BackupRequest) -> Result<JobSpec> {
-    let BackupRequest { url, passphrase, database, is_full, retention_micros } = request;
+    let BackupRequest { url, passphrase, database, is_full, is_continuous, retention_micros } = request;
     if passphrase.as_deref() == Some("") {
         return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "the passphrase must not be empty"));
     }
     node.refresh_catalog(&CancelToken::default()).await?;
-    let mut description = "BACKUP".to_owned();
     if let Some(name) = &database {
         node.catalog().database_named(name).ok_or_else(|| undefined_database(name))?;
-        description += &format!(" DATABASE {}", quote_identifier(name));
     }
     let cluster = node.db().store().identity().cluster;
     let repository = repository_at(node, &url)?.open_or_create(passphrase.as_deref(), cluster).await?;
     let payload = BackupPayload { repository: repository.access(&url), database, is_full, retention_micros };
-    Ok(JobSpec {
-        description: format!("{description} INTO '{}'", repository.location()),
-        resource: repository.header.id,
+    let mut spec = backup_spec(node, user, &repository, &payload);
+    if is_continuous {
+        spec.set_kind(JobKind::ContinuousBackup);
+        spec.description += " WITH (continuous)";
+        // It excludes only other continuous backups of the same scope.
+        let scope = repository.scope_id(payload.database.as_deref());
+        spec.resource = [&spec.resource[..], &scope.to_be_bytes()].concat().into();
+    }
+    Ok(spec)
+}
+
+fn backup_spec(node: &SqlNode, user: &str, repository: &Repository, payload: &BackupPayload) -> JobSpec {
+    let subject = payload.database.as_ref().map(|name| format!(" DATABASE {}", quote_identifier(name)));
+    JobSpec {
+        description: format!("BACKUP{} INTO '{}'", subject.unwrap_or_default(), repository.location()),
+        resource: repository.header.id.clone(),
         is_exclusive: true,
         pins_history: true,
-        ..JobSpec::new(node, JobKind::Backup, user, &payload)
-    })
+        ..JobSpec::new(node, JobKind::Backup, user, payload)
+    }
 }
 
 /// Chooses the backup, checks that the restore is possible, and returns its job.
@@ -120,16 +144,23 @@ pub(crate) async fn prepare_restore(node: &SqlNode, user: &str, request: Restore
         return invalid("the new name must have 1 to 63 bytes");
     }
     let repository = repository_at(node, &url)?.open(passphrase.as_deref()).await?;
-    let manifest = choose_backup(&repository, database.as_ref(), as_of).await?;
-    let contents: BackupContents = repository.read_message(&manifest.contents).await?;
+    let now = env(node).clock.wall_micros();
+    let (manifest, timestamp) =
+        choose::choose_restore_point(&repository, database.as_deref(), as_of, now).await?;
+    let contents = RestorePoint::read(&repository, &manifest, timestamp).await?.contents;
     node.refresh_catalog(&CancelToken::default()).await?;
     let target = node.catalog();
     let mut source = decode_catalog(&contents.descriptors, &contents.roles, &target)?;
-    let mut payload =
-        RestorePayload { repository: repository.access(&url), manifest, ..RestorePayload::default() };
+    let mut payload = RestorePayload {
+        repository: repository.access(&url),
+        manifest,
+        timestamp: timestamp.0,
+        ..RestorePayload::default()
+    };
     let mut subject = String::new();
     if let Some(name) = database {
-        source.database = source.database_named(&name).ok_or_else(|| undefined_database(&name))?.id;
+        source.database =
+            source.database_named(&name).ok_or_else(|| undefined_database(&name).hint(DROPPED_HINT))?.id;
         subject = format!(" DATABASE {}", quote_identifier(&name));
         (payload.source, payload.name) = (source.database, name);
     }
@@ -152,22 +183,6 @@ pub(crate) async fn prepare_restore(node: &SqlNode, user: &str, request: Restore
     })
 }
 
-async fn choose_backup(
-    repository: &Repository,
-    database: Option<&String>,
-    as_of: Option<u64>,
-) -> Result<BackupManifest> {
-    let covers = |backup: &BackupManifest| {
-        database.map_or(backup.database.is_none(), |name| backup.databases.contains(name))
-    };
-    repository.find_backup(as_of.unwrap_or(u64::MAX), &covers).await?.ok_or_else(|| {
-        let subject = database.map_or("the whole cluster".to_owned(), |name| format!("database \"{name}\""));
-        let when = if as_of.is_some() { " at or before that time" } else { "" };
-        let message = format!("\"{}\" has no backup of {subject}{when}", repository.location());
-        SqlError::new(SqlState::UNDEFINED_OBJECT, message).hint("SHOW BACKUPS lists the backups.")
-    })
-}
-
 /// Finds a table in the current database of a backup's catalog.
 fn find_table(source: &Catalog, table: &RestoredTable) -> Result<Oid> {
     let name = &table.name;
@@ -178,7 +193,7 @@ fn find_table(source: &Catalog, table: &RestoredTable) -> Result<Oid> {
             SqlState::UNDEFINED_TABLE,
             format!("table \"{name}\" does not exist in the backup"),
         )
-        .hint("If it was dropped before the latest backup, choose an earlier one by its time.")),
+        .hint(DROPPED_HINT)),
     }
 }
 
@@ -196,6 +211,26 @@ pub(crate) async fn refresh_backup_metric(node: &SqlNode) -> Result<()> {
     let mut txn = store::begin(node).await?;
     set_backup_metric(node, counter::read(&mut txn, counters::LAST_BACKUP).await?);
     Ok(())
+}
+
+/// Updates this node's metric of the archive lag from the unfinished jobs.
+pub(crate) fn set_archive_metric(node: &SqlNode, jobs: &[JobRecord]) {
+    let archives = jobs.iter().filter(|job| job.spec.kind() == JobKind::ContinuousBackup);
+    let oldest = archives.map(|job| job.progress.archived_time.max(job.created)).min();
+    node.metrics().archived_time.store(oldest.unwrap_or(0), Ordering::Relaxed);
+}
+
+/// Returns the age of the newest commit that all continuous backups have archived, or `None` if
+/// there are none. This node learns of their progress once a second.
+pub fn archive_lag(node: &SqlNode) -> Option<Duration> {
+    let archived = node.metrics().archived_time.load(Ordering::Relaxed);
+    (archived != 0).then(|| Duration::from_micros(env(node).clock.wall_micros().saturating_sub(archived)))
+}
+
+/// Formats microseconds since the Unix epoch as a timestamp in UTC.
+pub fn format_time(unix_micros: u64) -> String {
+    let time = Datum::Timestamp(unix_micros as i64 - EPOCH_UNIX_MICROS);
+    text_of(&time, Type::new(TypeKind::TimestampTz), &TextContext::default()).unwrap_or_default().to_string()
 }
 
 fn set_backup_metric(node: &SqlNode, micros: u64) {

@@ -27,16 +27,27 @@ impl<T: Send + 'static> Pipeline<T> {
         self.in_flight.len() < MAX_IN_FLIGHT
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Returns whether the oldest task has finished.
+    pub fn is_ready(&self) -> bool {
+        self.in_flight.front().is_some_and(|oldest| !oldest.is_empty())
+    }
+
     pub fn start(&mut self, task: impl Future<Output = Result<T>> + Send + 'static) {
         let (sender, receiver) = oneshot::channel();
         self.runtime.spawn("backup segment", Box::pin(async move { drop(sender.send(task.await)) }));
         self.in_flight.push_back(receiver);
     }
 
-    /// Waits for the oldest task. Returns `None` if there is none.
+    /// Waits for the oldest task. Returns `None` if there is none. The wait can be canceled.
     pub async fn take(&mut self) -> Result<Option<T>> {
-        let Some(oldest) = self.in_flight.pop_front() else { return Ok(None) };
-        oldest.await.map_err(|_| TxnError::Unavailable(UnavailableCause::NodeStopping))?.map(Some)
+        let Some(oldest) = self.in_flight.front_mut() else { return Ok(None) };
+        let outcome = oldest.await;
+        self.in_flight.pop_front();
+        outcome.map_err(|_| TxnError::Unavailable(UnavailableCause::NodeStopping))?.map(Some)
     }
 
     /// Waits for the remaining tasks and discards their results.

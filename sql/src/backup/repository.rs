@@ -13,6 +13,7 @@ use bytes::Bytes;
 use cairn_kv::env::{BoxFuture, Rng, Runtime};
 use prost::Message;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+use ring::hmac;
 
 use super::pipeline::compute;
 use super::{ObjectStorage, StorageError};
@@ -127,6 +128,15 @@ impl Repository {
     /// Returns the argument for [`Repository::reopen`].
     pub(super) fn access(&self, url: &str) -> RepositoryAccess {
         RepositoryAccess { url: url.to_owned(), id: self.header.id.clone(), key: self.key.clone() }
+    }
+
+    /// Returns the number that stands for a database, or 0 for the cluster, in the names of archive
+    /// objects. In an encrypted repository it does not reveal the name.
+    pub(super) fn scope_id(&self, database: Option<&str>) -> u64 {
+        let Some(name) = database else { return 0 };
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.key.as_ref().unwrap_or(&self.header.id));
+        let tag = hmac::sign(&key, format!("archive scope {name}").as_bytes());
+        u64::from_be_bytes(*tag.as_ref().first_chunk().expect("a tag has 32 bytes"))
     }
 
     /// Returns the URL without credentials.

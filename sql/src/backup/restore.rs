@@ -9,28 +9,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::FIRST_USER_OID;
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::rowenc::large_object::{entry_owner, storage_index_id};
+use cairn_sql_catalog::settings::Settings;
 use cairn_sql_ddl::garbage::{self, GarbageReason};
 use cairn_sql_ddl::restore::{
     IndexRewriter, ReservedOids, RestorePlan, RestoreScope, Selection, decode_catalog,
 };
-use cairn_sql_exec::dml::load::CHUNK_BYTES;
 use cairn_sql_types::Oid;
 use cairn_txn::{Db, Isolation, Txn, TxnOptions};
 
+use super::archive::{RestorePoint, SegmentPart, SegmentParts};
+use super::open_job_repository;
 use super::pipeline::{Pipeline, compute};
 use super::repository::Repository;
-use super::{entries, open_job_repository};
+use super::snapshot::indexes_of;
+use super::throttle::Throttle;
 use crate::jobs::owner::{CheckpointTimer, Claim, JobHandler};
 use crate::jobs::store;
-use crate::proto::{
-    BackupContents, JobProgress, JobRecord, OidRange, RestoreCheckpoint, RestorePayload, Segment,
-};
+use crate::proto::{JobProgress, JobRecord, OidRange, RestoreCheckpoint, RestorePayload, Segment};
 use crate::{Result, SqlError, SqlState};
+
+/// Loads are almost as large as a command can be. Each becomes a file, and the engine ingests files
+/// one at a time, with several syncs and work in proportion to the number of files.
+const MAX_LOAD_BYTES: usize = (4 << 20) - (256 << 10);
+
+/// Number of segments of the usual size that fit in a load.
+const PARTS_PER_LOAD: usize = 2;
 
 pub struct RestoreJob;
 
@@ -48,16 +57,22 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let node = &claim.node;
     let payload: RestorePayload = job.spec.decode_payload(node)?;
     let repository = open_job_repository(node, &payload.repository).await?;
-    let contents: BackupContents = repository.read_message(&payload.manifest.contents).await?;
+    let timestamp = Timestamp(payload.timestamp.max(payload.manifest.timestamp));
+    let point = RestorePoint::read(&repository, &payload.manifest, timestamp).await?;
     node.refresh_catalog(&claim.stop).await?;
-    let source = decode_catalog(&contents.descriptors, &contents.roles, &node.catalog())?;
+    let source = decode_catalog(&point.contents.descriptors, &point.contents.roles, &node.catalog())?;
     let mut restore = Restore {
         claim,
         repository,
-        contents,
+        point: &point,
+        row_indexes: source
+            .all()
+            .flat_map(indexes_of)
+            .filter_map(|(index, has_rows)| has_rows.then_some(index))
+            .collect(),
         selection: Arc::new(Selection::new(source, payload.scope())?),
         checkpoint: store::decode(&job.checkpoint)?,
-        progress: JobProgress { backup_time: payload.manifest.micros(), ..job.progress },
+        progress: JobProgress { backup_time: timestamp.micros(), ..job.progress },
     };
     restore.reserve_oids().await?;
     let plan = restore.plan()?;
@@ -75,20 +90,30 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
 struct Restore<'a> {
     claim: &'a Claim,
     repository: Repository,
-    contents: BackupContents,
+    point: &'a RestorePoint,
+    /// The indexes in the backup that hold the rows of a table.
+    row_indexes: BTreeSet<Oid>,
     selection: Arc<Selection>,
     checkpoint: RestoreCheckpoint,
     progress: JobProgress,
 }
 
-impl Restore<'_> {
+/// Consecutive parts of one index.
+struct LoadedParts {
+    parts: Vec<SegmentPart>,
+    entries: u64,
+    /// Uncompressed.
+    bytes: usize,
+}
+
+impl<'a> Restore<'a> {
     /// Reserves new OIDs for the unfinished indexes and, in the first attempt, for all objects.
     async fn reserve_oids(&mut self) -> Result<()> {
         let (node, checkpoint) = (&self.claim.node, &mut self.checkpoint);
         let objects = if checkpoint.first_oid == 0 { self.selection.oids() } else { Vec::new() };
         let remaining = self.selection.indexes().len() - checkpoint.loaded_count();
         let (floor, count) =
-            (self.contents.next_oid.max(FIRST_USER_OID.into()), (objects.len() + remaining) as u64);
+            (self.point.contents.next_oid.max(FIRST_USER_OID.into()), (objects.len() + remaining) as u64);
         let mut txn = store::begin(node).await?;
         let unallocated = counter::advance(&mut txn, counters::OIDS, floor, count).await?;
         let Ok(end) = i32::try_from(unallocated.max(floor) + count).map(i32::cast_unsigned) else {
@@ -100,8 +125,8 @@ impl Restore<'_> {
                 objects.iter().all(|oid| *oid < FIRST_USER_OID || u64::from(*oid) >= unallocated);
             checkpoint.matched = flatten(&self.selection.check_target(&node.catalog())?);
             // Inserts do not check hidden row ids for duplicates (invariant `restored-row-ids`).
-            counter::advance(&mut txn, counters::ROW_IDS, self.contents.next_row_id.max(1), 0).await?;
-            counter::advance(&mut txn, counters::ROW_ID_FLOOR, self.contents.next_row_id, 0).await?;
+            counter::advance(&mut txn, counters::ROW_IDS, self.point.contents.next_row_id.max(1), 0).await?;
+            counter::advance(&mut txn, counters::ROW_ID_FLOOR, self.point.contents.next_row_id, 0).await?;
         }
         for index in checkpoint.loading.start..checkpoint.loading.end {
             garbage::list(&mut txn, index, GarbageReason::Dropped).await?;
@@ -109,7 +134,7 @@ impl Restore<'_> {
         checkpoint.loading = OidRange { start: end - remaining as Oid, end };
         self.claim.save_in(&mut txn, &*checkpoint, self.progress).await?;
         txn.commit().await?;
-        node.raise_row_id_floor(self.contents.next_row_id);
+        node.raise_row_id_floor(self.point.contents.next_row_id);
         Ok(())
     }
 
@@ -121,44 +146,56 @@ impl Restore<'_> {
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message));
         }
         let is_same_cluster = self.repository.header.cluster[..] == node.db().store().identity().cluster;
-        plan.check_stored_oids(is_same_cluster, &|index| {
-            self.contents.segments_of(index).is_ok_and(|all| all.iter().any(|segment| segment.base.is_some()))
-        })?;
+        plan.check_stored_oids(is_same_cluster, &|index| self.point.may_have_entries(index))?;
         Ok(plan)
     }
 
-    async fn load_indexes(&mut self, plan: &RestorePlan, pipeline: &mut Pipeline<()>) -> Result<()> {
-        let (node, rewriters) = (&self.claim.node, plan.index_rewriters()?);
-        let (mut loaded, mut pending) = (Vec::<&Segment>::new(), Vec::<&Segment>::new());
-        for (position, index) in self.selection.indexes().into_iter().enumerate() {
-            let list = if position < self.checkpoint.loaded_count() { &mut loaded } else { &mut pending };
-            list.extend(self.contents.segments_of(index)?);
-        }
-        self.progress.rows = loaded.iter().map(|segment| segment.rows).sum();
-        self.progress.bytes = loaded.iter().map(|segment| segment.bytes()).sum();
-        let total_bytes = self.progress.bytes + pending.iter().map(|segment| segment.bytes()).sum::<u64>();
-        let (mut timer, mut started) = (CheckpointTimer::start(node), 0);
-        for segment in &pending {
+    fn parts_of(&self, indexes: &BTreeSet<Oid>) -> Result<SegmentParts<'a>> {
+        let settings = Settings::with_cluster_defaults("", &self.claim.node.catalog().roles);
+        SegmentParts::new(self.point, indexes, (settings.number("maintenance_work_mem") as usize) << 10)
+    }
+
+    /// Returns the stored size of the segments of `indexes`.
+    fn bytes_of(&self, indexes: &[Oid]) -> Result<u64> {
+        let bytes = |segments: &[Segment]| segments.iter().map(Segment::bytes).sum::<u64>();
+        indexes.iter().map(|index| self.point.contents.segments_of(*index).map(bytes)).sum()
+    }
+
+    async fn load_indexes(&mut self, plan: &RestorePlan, pipeline: &mut Pipeline<LoadedParts>) -> Result<()> {
+        let (node, rewriters, indexes) =
+            (&self.claim.node, plan.index_rewriters()?, self.selection.indexes());
+        let (loaded, pending) = indexes.split_at(self.checkpoint.loaded_count());
+        (self.progress.rows, self.progress.bytes) = (self.checkpoint.loaded_rows, self.bytes_of(loaded)?);
+        let (total_bytes, mut timer) = (self.bytes_of(&indexes)?, CheckpointTimer::start(node));
+        let mut throttle = Throttle::start(self.claim).await?;
+        let mut parts = self.parts_of(&pending.iter().copied().collect())?;
+        loop {
             self.claim.check()?;
-            while pipeline.has_room()
-                && let Some(next) = pending.get(started)
-            {
-                let rewriter = rewriters[&next.index].clone();
-                pipeline.start(load_segment(
-                    node.db().clone(),
-                    self.repository.clone(),
-                    rewriter,
-                    (*next).clone(),
-                ));
-                started += 1;
+            while pipeline.has_room() {
+                let mut batch: Vec<SegmentPart> = Vec::new();
+                while batch.len() < PARTS_PER_LOAD
+                    && batch.last().is_none_or(|last| !last.end.is_empty())
+                    && let Some(part) = parts.next_part(&self.repository, self.claim).await?
+                {
+                    batch.push(part);
+                }
+                let Some(first) = batch.first() else { break };
+                let rewriter = rewriters[&first.segment.index].clone();
+                pipeline.start(load_parts(node.db().clone(), self.repository.clone(), rewriter, batch));
             }
-            pipeline.take().await?;
-            self.progress.rows += segment.rows;
-            self.progress.bytes += segment.bytes();
+            let Some(loaded) = pipeline.take().await? else { break };
+            throttle.wait(loaded.bytes).await?;
+            if self.row_indexes.contains(&loaded.parts[0].segment.index) {
+                self.progress.rows += loaded.entries;
+            }
+            for part in loaded.parts.iter().filter(|part| part.end == part.segment.end) {
+                self.progress.bytes += part.segment.bytes();
+                if part.end.is_empty() {
+                    self.checkpoint.finish_index();
+                    self.checkpoint.loaded_rows = self.progress.rows;
+                }
+            }
             self.progress.fraction = self.progress.bytes as f64 / total_bytes.max(1) as f64;
-            if segment.end.is_empty() {
-                self.checkpoint.finish_index();
-            }
             if timer.is_due(node) {
                 self.claim.save(&self.checkpoint, self.progress).await?;
             }
@@ -176,6 +213,7 @@ impl Restore<'_> {
         txn.begin_statement().await?;
         let owners = self.write_large_objects(plan, &mut txn).await?;
         let positions: BTreeMap<Oid, Bytes> = self
+            .point
             .contents
             .sequences
             .iter()
@@ -195,23 +233,18 @@ impl Restore<'_> {
         let mut owners = BTreeSet::new();
         for database in self.selection.databases() {
             let prefix = index_prefix(storage_index_id(plan.new_oid(database)));
-            for segment in self.contents.segments_of(storage_index_id(database))? {
+            let mut parts = self.parts_of(&BTreeSet::from([storage_index_id(database)]))?;
+            while let Some(part) = parts.next_part(&self.repository, self.claim).await? {
                 let mut rows: Vec<(Bytes, Bytes)> = Vec::new();
-                entries::for_each(
-                    &self.repository.read_segment(segment).await?,
-                    segment.span(),
-                    |key, value| {
-                        let key = [&prefix[..], key].concat();
-                        let owner = entry_owner(&key, value)?;
-                        owners.extend(owner);
-                        let value = owner.map_or_else(
-                            || value.to_vec(),
-                            |owner| plan.new_role(owner).to_be_bytes().to_vec(),
-                        );
-                        rows.push((key.into(), value.into()));
-                        Ok(())
-                    },
-                )?;
+                part.for_each(&self.repository.read_segment(&part.segment).await?, |key, value| {
+                    let key = [&prefix[..], key].concat();
+                    let owner = entry_owner(&key, value)?;
+                    owners.extend(owner);
+                    let value = owner
+                        .map_or_else(|| value.to_vec(), |owner| plan.new_role(owner).to_be_bytes().to_vec());
+                    rows.push((key.into(), value.into()));
+                    Ok(())
+                })?;
                 if !rows.is_empty() {
                     txn.insert_new(rows).await?;
                 }
@@ -221,28 +254,36 @@ impl Restore<'_> {
     }
 }
 
-async fn load_segment(
+async fn load_parts(
     db: Arc<Db>,
     repository: Repository,
     rewriter: Arc<IndexRewriter>,
-    segment: Segment,
-) -> Result<()> {
-    let entries = repository.read_segment(&segment).await?;
+    parts: Vec<SegmentPart>,
+) -> Result<LoadedParts> {
+    let mut segments = Vec::new();
+    for part in &parts {
+        segments.push(repository.read_segment(&part.segment).await?);
+    }
     let rewrite = move || {
-        let (mut loads, mut load, mut scratch) = (Vec::new(), Vec::new(), Vec::new());
-        entries::for_each(&entries, segment.span(), |key, value| {
-            if !load.is_empty() && load.len() + key.len() + value.len() > CHUNK_BYTES {
-                loads.push(std::mem::take(&mut load));
-            }
-            rewriter.pack(key, value, &mut scratch, &mut load)
-        })?;
-        loads.extend(Some(load).filter(|load| !load.is_empty()));
-        Ok(loads)
+        let (mut loads, mut scratch, mut entries) = (Vec::<Vec<u8>>::new(), Vec::new(), 0);
+        // Each key gains its index prefix.
+        let capacity = (segments.iter().map(Vec::len).sum::<usize>() / 2 * 3).min(MAX_LOAD_BYTES);
+        for (part, stored) in parts.iter().zip(segments) {
+            part.for_each(&stored, |key, value| {
+                if loads.last().is_none_or(|load| load.len() + key.len() + value.len() > MAX_LOAD_BYTES) {
+                    loads.push(Vec::with_capacity(capacity));
+                }
+                entries += 1;
+                rewriter.pack(key, value, &mut scratch, loads.last_mut().expect("there is a load"))
+            })?;
+        }
+        Ok((LoadedParts { parts, entries, bytes: loads.iter().map(Vec::len).sum() }, loads))
     };
-    for load in compute(&*repository.runtime, rewrite).await? {
+    let (loaded, loads) = compute(&*repository.runtime, rewrite).await?;
+    for load in loads {
         db.load(load.into(), false, None).await?;
     }
-    Ok(())
+    Ok(loaded)
 }
 
 fn flatten(pairs: &BTreeMap<Oid, Oid>) -> Vec<Oid> {

@@ -14,7 +14,7 @@ use cairn_sql_catalog::descriptor::sequence::snapshot_position;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_end, index_prefix};
 use cairn_sql_catalog::rowenc::large_object;
-use cairn_sql_catalog::{Descriptor, codec};
+use cairn_sql_catalog::{Descriptor, SequenceDesc, codec};
 use cairn_sql_types::Oid;
 use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
 
@@ -58,16 +58,30 @@ impl Snapshot {
             }
             None => roles.push(catalog.roles.cluster().clone()),
         }
-        let mut indexes = BTreeMap::new();
-        for object in &objects {
-            let own = object.as_table().into_iter().flat_map(|table| &table.indexes);
-            indexes.extend(own.enumerate().map(|(position, index)| (index.id, position == 0)));
-            indexes.extend(
-                object.as_database().map(|database| (large_object::storage_index_id(database.id), false)),
-            );
-        }
+        let indexes = objects.iter().flat_map(indexes_of).collect();
         let roles = roles.iter().map(|role| role.encode().into()).collect();
         Ok(Snapshot { node: node.clone(), timestamp, objects, roles, indexes })
+    }
+
+    /// Returns a snapshot without a catalog, to which the caller adds indexes.
+    pub fn empty(node: &Arc<SqlNode>, timestamp: u64) -> Snapshot {
+        Snapshot {
+            node: node.clone(),
+            timestamp,
+            objects: Vec::new(),
+            roles: Vec::new(),
+            indexes: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the index and key at which the segment after `last` starts, or `None` at the end.
+    pub fn position_after(&self, last: Option<&Segment>) -> Option<(Oid, Bytes)> {
+        let next_index = match last {
+            Some(last) if !last.end.is_empty() => return Some((last.index, last.end.clone())),
+            Some(last) => last.index + 1,
+            None => 0,
+        };
+        self.indexes.range(next_index..).next().map(|(index, _)| (*index, Bytes::new()))
     }
 
     pub fn database_names(&self) -> Vec<String> {
@@ -92,10 +106,17 @@ impl Snapshot {
             contents.descriptors.push(codec::encode(object)?.into());
             if let Some(sequence) = object.as_table().and_then(|table| table.sequence.as_ref()) {
                 let state = snapshot_position(self.node.db(), &mut txn, sequence).await?.encode();
-                contents.sequences.push(SequencePosition { sequence: object.id, state });
+                let logged = Some(Snapshot::logged_position(&mut txn, sequence).await?);
+                contents.sequences.push(SequencePosition { sequence: object.id, state, logged });
             }
         }
         Ok(contents)
+    }
+
+    /// Returns the encoded position up to which a sequence can advance without another write.
+    pub async fn logged_position(txn: &mut Txn, sequence: &SequenceDesc) -> Result<Bytes> {
+        let counter = sequence.counter();
+        Ok(counter.decode(txn.get(&counter.key).await?.as_deref())?.encode())
     }
 
     /// Reads the entries in the span of `wanted`, and stops early after `max_bytes`. Returns the
@@ -131,10 +152,19 @@ impl Snapshot {
         Ok((segment, encoded))
     }
 
-    async fn begin(&self) -> Result<Txn> {
+    /// Begins a read at the timestamp.
+    pub async fn begin(&self) -> Result<Txn> {
         let as_of = Some(Timestamp(self.timestamp));
         let mut txn = self.node.db().begin(TxnOptions { read_only: true, as_of, ..TxnOptions::default() });
         txn.begin_statement().await?;
         Ok(txn)
     }
+}
+
+/// Returns the indexes that store an object's data, and whether each holds the rows of a table.
+pub fn indexes_of(object: &Descriptor) -> impl Iterator<Item = (Oid, bool)> {
+    let own = object.as_table().into_iter().flat_map(|table| &table.indexes);
+    let large_objects =
+        object.as_database().map(|database| (large_object::storage_index_id(database.id), false));
+    own.enumerate().map(|(position, index)| (index.id, position == 0)).chain(large_objects)
 }

@@ -9,6 +9,7 @@
 //! and `scheduler` adopts and creates jobs.
 
 pub(crate) mod owner;
+pub(crate) mod pin_limits;
 mod row_ttl;
 pub(crate) mod schedule;
 mod scheduler;
@@ -193,9 +194,12 @@ impl JobSpec {
 
 impl JobRecord {
     /// Returns the result for a client that waits for the job, or `None` while it is in progress.
-    /// A paused job gives 55000, a canceled one 57014, and a failed one its own error.
+    /// A paused job gives 55000, a canceled one 57014, and a failed one its own error. A
+    /// continuous backup succeeds in this sense with its first backup.
     pub fn outcome(&self) -> Option<Result<()>> {
+        let is_archiving = self.spec.kind() == JobKind::ContinuousBackup && self.progress.backup_time != 0;
         let state = match (self.state(), &self.error) {
+            (JobState::Running, _) if is_archiving => return Some(Ok(())),
             (JobState::Running | JobState::Canceling | JobState::Failing, _) => return None,
             (JobState::Succeeded, _) => return Some(Ok(())),
             (JobState::Failed, Some(error)) => return Some(Err(error.to_sql_error())),
@@ -235,6 +239,7 @@ impl JobKind {
         match self {
             JobKind::Unknown => "unknown",
             JobKind::Backup => "backup",
+            JobKind::ContinuousBackup => "continuous backup",
             JobKind::Restore => "restore",
             JobKind::RowTtl => "row ttl",
         }

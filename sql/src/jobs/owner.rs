@@ -16,6 +16,7 @@ use prost::Message;
 use super::row_ttl::RowTtlJob;
 use super::store::{self, retry_conflicts};
 use super::{FORMAT, env, now};
+use crate::backup::archive::job::ArchiveJob;
 use crate::backup::export::BackupJob;
 use crate::backup::restore::RestoreJob;
 use crate::proto::{JobError, JobKind, JobProgress, JobRecord, JobSpec, JobState};
@@ -67,13 +68,14 @@ pub(super) fn handler(spec: &JobSpec) -> Option<&'static dyn JobHandler> {
         _ if spec.format > FORMAT => None,
         JobKind::Unknown => None,
         JobKind::Backup => Some(&BackupJob),
+        JobKind::ContinuousBackup => Some(&ArchiveJob),
         JobKind::Restore => Some(&RestoreJob),
         JobKind::RowTtl => Some(&RowTtlJob),
     }
 }
 
 /// Starts running a job that this node has just claimed.
-pub(super) fn spawn(node: &Arc<SqlNode>, job: &JobRecord) {
+pub fn spawn(node: &Arc<SqlNode>, job: &JobRecord) {
     let Some(handler) = handler(&job.spec) else { return };
     tracing::debug!(job = job.id, claim = job.claim, description = job.spec.description, "claimed a job");
     let claim = Claim { node: node.clone(), job: job.id, number: job.claim, stop: CancelToken::default() };
@@ -129,6 +131,10 @@ impl Claim {
     }
 
     async fn run(self, handler: &'static dyn JobHandler, kind: JobKind) {
+        // A continuous backup resumes as soon as it can, and waits for its storage until its pin
+        // expires.
+        let is_continuous = kind == JobKind::ContinuousBackup;
+        let max_delay = if is_continuous { HEARTBEAT_INTERVAL } else { MAX_RETRY_DELAY };
         let (mut retries, mut furthest) = (0, 0.0);
         loop {
             let outcome = match self.update(&|_| {}).await {
@@ -145,7 +151,7 @@ impl Claim {
             let Err(error) = outcome else { continue };
             let may_retry = match error.state() {
                 SqlState::CANNOT_CONNECT_NOW | SqlState::COMPLETION_UNKNOWN | SqlState::DEADLOCK => true,
-                SqlState::IO_ERROR => retries < MAX_IO_RETRIES,
+                SqlState::IO_ERROR => is_continuous || retries < MAX_IO_RETRIES,
                 _ => error.fields().retryable,
             };
             let record_error = |job: &mut JobRecord| {
@@ -155,7 +161,7 @@ impl Claim {
                 }
             };
             let runtime = &env(&self.node).runtime;
-            let delay = (FIRST_RETRY_DELAY * (1 << retries.min(16))).min(MAX_RETRY_DELAY);
+            let delay = (FIRST_RETRY_DELAY * (1 << retries.min(16))).min(max_delay);
             retries += 1;
             match self.update(&record_error).await {
                 Ok(None) => break,

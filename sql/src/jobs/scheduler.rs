@@ -1,7 +1,8 @@
 //! The background task that adopts abandoned jobs and creates the jobs that are due.
 //!
 //! Every node has one, but only that of the job table's leaseholder acts. It makes each change in a
-//! transaction that checks the reason again, so two schedulers at once do no harm.
+//! transaction that checks the reason again, so two schedulers at once do no harm. The others only
+//! update their metrics and check the limits on history pins.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,11 +15,11 @@ use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_txn::TxnError;
 
 use super::row_ttl::RowTtlScheduler;
-use super::{now, owner, schedule, store};
-use crate::backup::refresh_backup_metric;
-use crate::proto::{JobError, JobRecord, JobState, Schedule};
+use super::{now, owner, pin_limits, schedule, store};
+use crate::Result;
+use crate::backup::{archive_lag, refresh_backup_metric, set_archive_metric};
+use crate::proto::{JobKind, JobRecord, JobState, Schedule};
 use crate::session::SqlNode;
-use crate::{Result, SqlError, SqlState};
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -28,14 +29,16 @@ const IDLE_TICKS: u64 = 60;
 /// A job without a heartbeat for this long gets a new owner.
 const CLAIM_TIMEOUT_MICROS: u64 = 10_000_000;
 
-/// A job that holds a history pin fails after it has been paused for this long, because the pin
-/// stops garbage collection in the whole cluster.
-const MAX_PINNED_PAUSE_HOURS: u64 = 24;
+/// The same for a continuous backup, for which the delay is data at risk.
+const ARCHIVE_CLAIM_TIMEOUT_MICROS: u64 = 2_500_000;
+
+/// Number of ticks between two checks of the limits on history pins.
+const PIN_CHECK_TICKS: u64 = 10;
 
 pub(super) async fn run(node: Weak<SqlNode>, runtime: Arc<dyn Runtime>) {
     let (mut row_ttl, mut ticks) = (RowTtlScheduler::default(), 0_u64);
     while let Some(node) = node.upgrade() {
-        if let Err(error) = run_round(&node, &mut row_ttl, ticks.is_multiple_of(IDLE_TICKS)).await {
+        if let Err(error) = run_round(&node, &mut row_ttl, ticks).await {
             tracing::debug!(%error, "could not schedule jobs; will retry");
         }
         drop(node);
@@ -44,18 +47,30 @@ pub(super) async fn run(node: Weak<SqlNode>, runtime: Arc<dyn Runtime>) {
     }
 }
 
-async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, reads_when_idle: bool) -> Result<()> {
+async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, ticks: u64) -> Result<()> {
+    let reads_when_idle = ticks.is_multiple_of(IDLE_TICKS);
     if reads_when_idle {
         refresh_backup_metric(node).await?;
     }
-    if !node.db().serves(&index_prefix(ids::JOBS)) {
-        return Ok(());
-    }
+    let is_scheduling = node.db().serves(&index_prefix(ids::JOBS));
+    let last_table = if is_scheduling { ids::SCHEDULES } else { ids::JOBS };
     let (mut jobs, mut schedules) = (Vec::<JobRecord>::new(), Vec::<Schedule>::new());
-    if reads_when_idle || has_local_rows(node).map_err(TxnError::Storage)? {
+    if reads_when_idle
+        || archive_lag(node).is_some()
+        || has_local_rows(node, last_table).map_err(TxnError::Storage)?
+    {
         let mut txn = store::begin(node).await?;
         jobs = store::scan(&mut txn, ids::JOBS).await?;
-        schedules = store::scan(&mut txn, ids::SCHEDULES).await?;
+        if is_scheduling {
+            schedules = store::scan(&mut txn, ids::SCHEDULES).await?;
+        }
+    }
+    set_archive_metric(node, &jobs);
+    if ticks.is_multiple_of(PIN_CHECK_TICKS) && jobs.iter().any(|job| job.spec.pins_history) {
+        pin_limits::enforce(node).await?;
+    }
+    if !is_scheduling {
+        return Ok(());
     }
     for job in &jobs {
         if needs_owner(node, job) {
@@ -72,11 +87,11 @@ async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, reads_whe
     row_ttl.create_due_jobs(node, &jobs).await
 }
 
-/// Returns whether the local replica has any job or schedule. A transaction would advance the
-/// clock's durable bound, and so make an idle node write to its disk.
-fn has_local_rows(node: &SqlNode) -> cairn_kv::Result<bool> {
+/// Returns whether the local replica has any row from the jobs to `last_table`. A transaction would
+/// advance the clock's durable bound, and so make an idle node write to its disk.
+fn has_local_rows(node: &SqlNode, last_table: u32) -> cairn_kv::Result<bool> {
     let engine = node.db().store().engine();
-    let (start, end) = (index_prefix(ids::JOBS), index_end(ids::SCHEDULES));
+    let (start, end) = (index_prefix(ids::JOBS), index_end(last_table));
     let mut rows = engine.iter(Cf::Data, &start, &end)?;
     rows.seek_to_first();
     while let Some((key, value)) = rows.entry() {
@@ -91,22 +106,17 @@ fn has_local_rows(node: &SqlNode) -> cairn_kv::Result<bool> {
 fn needs_owner(node: &SqlNode, job: &JobRecord) -> bool {
     let idle_micros = now(node).saturating_sub(job.updated);
     let has_restarted = job.owner == node.db().node() && job.updated < node.started;
+    let is_archive = job.spec.kind() == JobKind::ContinuousBackup;
+    let timeout_micros = if is_archive { ARCHIVE_CLAIM_TIMEOUT_MICROS } else { CLAIM_TIMEOUT_MICROS };
     owner::handler(&job.spec).is_some()
-        && match job.state() {
-            JobState::Paused => job.spec.pins_history && idle_micros > MAX_PINNED_PAUSE_HOURS * 3_600_000_000,
-            _ => has_restarted || idle_micros > CLAIM_TIMEOUT_MICROS,
-        }
+        && job.state() != JobState::Paused
+        && (has_restarted || idle_micros > timeout_micros)
 }
 
 async fn adopt(node: &Arc<SqlNode>, id: u64) -> Result<()> {
     let mut txn = store::begin(node).await?;
     let job: Option<JobRecord> = store::lock(&mut txn, ids::JOBS, id).await?;
     let Some(mut job) = job.filter(|job| needs_owner(node, job)) else { return Ok(()) };
-    if job.state() == JobState::Paused {
-        let message = format!("the job was paused for more than {MAX_PINNED_PAUSE_HOURS} hours");
-        job.error = Some(JobError::new(&SqlError::new(SqlState::SNAPSHOT_TOO_OLD, message)));
-        job.set_state(JobState::Failing);
-    }
     let previous_owner = job.owner;
     job.assign(node.db().node(), now(node));
     store::put(&mut txn, ids::JOBS, id, &job).await?;

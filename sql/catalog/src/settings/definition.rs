@@ -378,9 +378,27 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         "maintenance_work_mem",
         "64MB",
         SettingKind::Int(1024, 2147483647, Unit::Kilobytes),
-        "Memory for sorting during an index build.",
+        "Memory for sorting during an index build or a point-in-time restore.",
+    ),
+    setting(
+        "max_backup_rate",
+        "0",
+        SettingKind::Int(0, i32::MAX as i64, Unit::Kilobytes),
+        "Uncompressed data per second that each backup or restore processes; 0 means no limit.",
     ),
     setting("max_connections", "1000", SettingKind::Fixed, "Maximum number of connections to this node."),
+    setting(
+        "max_history_pin_age",
+        "1d",
+        SettingKind::Int(-1, i32::MAX as i64, Unit::Seconds),
+        "A backup fails if it needs older history than this; -1 means no limit.",
+    ),
+    setting(
+        "max_history_pin_size",
+        "100GB",
+        SettingKind::Int(-1, i32::MAX as i64, Unit::Kilobytes),
+        "A backup fails if it keeps more history than this on a node; -1 means no limit.",
+    ),
     setting("max_identifier_length", "63", SettingKind::Fixed, "Maximum identifier length."),
     setting("max_index_keys", "32", SettingKind::Fixed, "Maximum number of index columns."),
     setting(
@@ -478,6 +496,9 @@ static CLUSTER_ONLY: &[&str] = &[
     "autovacuum_naptime",
     "log_connections",
     "log_disconnections",
+    "max_backup_rate",
+    "max_history_pin_age",
+    "max_history_pin_size",
 ];
 
 /// Parameters that only superusers can change. For PostgreSQL's parameters, as in version 15.

@@ -11,7 +11,9 @@ use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::{Datum, Interval, Type, TypeKind};
 use cairn_txn::unless_canceled;
 
-use crate::backup::{self, BackupManifest, BackupRequest, MISSING_OBJECT, RestoreRequest, RestoredTable};
+use crate::backup::{
+    self, Archive, BackupManifest, BackupRequest, MISSING_OBJECT, RestoreRequest, RestoredTable,
+};
 use crate::jobs::{self, JobRecord, schedule};
 use crate::proto::{JobSpec, Schedule};
 use crate::session::prepared::describe::text_column;
@@ -36,6 +38,7 @@ pub(crate) fn columns(statement: &JobStatement) -> Option<Vec<OutputColumn>> {
             ("rows", NUMBER),
             ("bytes", NUMBER),
             ("new_bytes", NUMBER),
+            ("restorable_until", TIME),
         ],
         JobStatement::ShowJobs => &[
             ("job_id", NUMBER),
@@ -51,6 +54,7 @@ pub(crate) fn columns(statement: &JobStatement) -> Option<Vec<OutputColumn>> {
             ("bytes", NUMBER),
             ("error", TEXT),
             ("warnings", TEXT),
+            ("archived_until", TIME),
         ],
         JobStatement::ShowSchedules => &[
             ("name", TEXT),
@@ -100,14 +104,20 @@ pub(super) async fn execute(
             let passphrase = options.take_value("passphrase")?;
             options.finish()?;
             let repository = backup::repository_at(&node, &url.0)?;
-            let listed = async { repository.open(passphrase.as_deref()).await?.backups().await };
+            let listed = async {
+                let repository = repository.open(passphrase.as_deref()).await?;
+                let (backups, archive) = (repository.backups().await?, repository.archive().await?);
+                let rows =
+                    backups.into_iter().map(|backup| backup.map(|backup| backup_row(&backup, &archive)));
+                Ok::<Vec<_>, SqlError>(rows.collect())
+            };
             let backups = match unless_canceled(&cancel, listed).await? {
                 Err(error) if error.state() == MISSING_OBJECT => vec![Err(error)],
                 backups => backups?,
             };
             for backup in backups {
                 match backup {
-                    Ok(backup) => rows.push(backup_row(&backup)),
+                    Ok(row) => rows.push(row),
                     Err(error) => session.send_notice(Severity::Warning, &error, sink),
                 }
             }
@@ -118,6 +128,13 @@ pub(super) async fn execute(
         JobStatement::CreateSchedule { name, every, backup } => {
             let interval_micros = parse_duration("EVERY", every)?;
             let request = backup_request(backup, Options(backup.options.clone()))?;
+            if request.is_continuous {
+                return Err(SqlError::new(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    "a continuous backup cannot be scheduled",
+                )
+                .hint("Start it once with BACKUP. It runs until it is canceled."));
+            }
             let spec = unless_canceled(&cancel, backup::prepare_backup(&node, &user, request)).await??;
             schedule::create(&node, &name.name, interval_micros, &spec).await?;
         }
@@ -218,16 +235,12 @@ async fn run_job(
 }
 
 fn backup_request(backup: &Backup, mut options: Options) -> Result<BackupRequest> {
-    if options.take_flag("continuous")? {
-        return Err(
-            SqlError::unsupported("continuous backup").hint("Use CREATE SCHEDULE for periodic backups.")
-        );
-    }
     let request = BackupRequest {
         url: backup.url.0.clone(),
         passphrase: options.take_value("passphrase")?,
         database: backup.database.as_ref().map(|database| database.name.clone()),
         is_full: options.take_flag("full")?,
+        is_continuous: options.take_flag("continuous")?,
         retention_micros: options
             .take_value("retention")?
             .map(|text| parse_duration("retention", &text))
@@ -298,7 +311,7 @@ fn option_error(option: &JobOption, problem: &str) -> SqlError {
         .at(option.name.position)
 }
 
-fn backup_row(backup: &BackupManifest) -> Vec<Datum> {
+fn backup_row(backup: &BackupManifest, archive: &Archive) -> Vec<Datum> {
     vec![
         time(backup.micros()),
         backup.database.as_deref().map_or(Datum::Null, text),
@@ -306,6 +319,7 @@ fn backup_row(backup: &BackupManifest) -> Vec<Datum> {
         number(backup.rows),
         number(backup.bytes),
         number(backup.new_bytes),
+        archive.restorable_until(backup).map_or(Datum::Null, |end| time(end.micros())),
     ]
 }
 
@@ -324,6 +338,7 @@ fn job_row(job: &JobRecord) -> Vec<Datum> {
         number(job.progress.bytes),
         job.error.as_ref().map_or(Datum::Null, |error| text(&error.message)),
         if job.warnings.is_empty() { Datum::Null } else { text(&job.warnings.join("; ")) },
+        if job.progress.archived_time == 0 { Datum::Null } else { time(job.progress.archived_time) },
     ]
 }
 

@@ -104,6 +104,9 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
             .filter(|_| vacuum.verbose)
             .for_each(|target| report_verbose(cx, "vacuuming", &target.table, sink));
         if vacuum.purge_history {
+            for warning in Box::pin(crate::jobs::pin_limits::purge_warnings(cx.node())).await? {
+                cx.send_notice(Severity::Warning, &warning, sink);
+            }
             // Remove dropped tables first, because compacting them needs space that may be missing.
             // Collecting a span without keys only raises the threshold.
             let no_keys = (Bytes::new(), Bytes::from_static(&[0]));

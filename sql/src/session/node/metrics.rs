@@ -1,5 +1,8 @@
 //! SQL metrics that a node exports at `/metrics`.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -14,6 +17,8 @@ pub struct SqlMetrics {
     pub(crate) errors: Counter,
     /// The time of the cluster's latest backup in seconds since the Unix epoch, or 0.
     pub last_backup: Gauge,
+    /// The basis of [`crate::backup::archive_lag`] in microseconds since the Unix epoch, or 0.
+    pub(crate) archived_time: Arc<AtomicU64>,
     pub(crate) commits: Counter,
     pub(crate) rollbacks: Counter,
     pub(crate) deadlocks: Counter,
@@ -33,6 +38,7 @@ impl Default for SqlMetrics {
             execution,
             errors: Counter::default(),
             last_backup: Gauge::default(),
+            archived_time: Arc::default(),
             commits: Counter::default(),
             rollbacks: Counter::default(),
             deadlocks: Counter::default(),

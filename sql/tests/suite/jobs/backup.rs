@@ -99,7 +99,7 @@ fn only_administrators_use_jobs() {
                 "CREATE ROLE plain LOGIN CREATEDB CREATEROLE; CREATE ROLE monitor LOGIN IN ROLE pg_monitor
              CREATE DATABASE own OWNER plain
              BACKUP INTO 'b'
-             BACKUP INTO 'b' WITH (continuous) => 0A000
+             CREATE SCHEDULE c EVERY '1h' FOR BACKUP INTO 'b' WITH (continuous) => 22023
              BACKUP INTO 'b' WITH (new_name = 'x') => 42601
              BACKUP INTO 'b' WITH (full, full) => 42601
              BACKUP DATABASE absent INTO 'b' => 3D000
@@ -205,4 +205,18 @@ fn redaction_handles_invalid_statements() {
     ] {
         assert_eq!(redact::statement(sql), expected);
     }
+}
+
+#[test]
+fn the_rate_of_a_job_can_be_limited() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin.sql("CREATE TABLE t AS SELECT repeat('x', 1000) FROM generate_series(1, 100)").await;
+        admin.sql("ALTER SYSTEM SET max_backup_rate = '10kB'").await;
+        let seconds = || node.db().store().env().clock.monotonic_nanos() / 1_000_000_000;
+        for sql in ["BACKUP INTO 'b'", "RESTORE TABLE t FROM 'b' WITH (new_name = 'u')"] {
+            let start = seconds();
+            admin.sql(sql).await;
+            assert!((9..=12).contains(&(seconds() - start)), "{sql}");
+        }
+    });
 }

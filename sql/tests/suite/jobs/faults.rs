@@ -23,7 +23,7 @@ use crate::world::SeededRng;
 const TABLES: &str =
     "DO $$BEGIN FOR n IN 1..20 LOOP EXECUTE format('CREATE TABLE t%s AS SELECT 1 AS v', n); END LOOP; END$$";
 
-async fn collect_garbage(node: &Arc<SqlNode>) {
+pub async fn collect_garbage(node: &Arc<SqlNode>) {
     node.db().collect_all_garbage(&Default::default()).await.unwrap();
     cairn_sql_ddl::garbage::collect(node.env()).await.unwrap();
 }
@@ -159,7 +159,7 @@ fn damage_to_any_object_publishes_nothing() {
 }
 
 /// Opens the SQL layer on a node that has just started.
-async fn open_node(cluster: &Cluster, node: usize, storage: &MemoryStorage) -> Arc<SqlNode> {
+pub async fn open_node(cluster: &Cluster, node: usize, storage: &MemoryStorage) -> Arc<SqlNode> {
     loop {
         if let Ok(sql) = SqlNode::open(cluster.db(node).expect("node is running")).await {
             storage.start_jobs(&sql);
@@ -198,10 +198,14 @@ async fn run_with_crashes(
     panic!("{sql} did not finish");
 }
 
+pub fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
+    let variable = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
+    (variable("CAIRN_FIRST_SEED", 0)..).take(variable("CAIRN_SEEDS", default_count) as usize)
+}
+
 #[test]
 fn backups_under_load_are_consistent_despite_crashes() {
-    let variable = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    for seed in (variable("CAIRN_FIRST_SEED", 0)..).take(variable("CAIRN_SEEDS", 3) as usize) {
+    for seed in seeds(3) {
         println!("seed {seed}");
         // Only the job's pin keeps the snapshot.
         let cluster = Cluster::new(seed, DbConfig { gc_ttl_micros: 0, ..config() });

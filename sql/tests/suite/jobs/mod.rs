@@ -1,6 +1,7 @@
 //! Jobs, backups, restores, row TTL and other ways to recover data, in simulation.
 
 mod backup;
+mod continuous;
 mod faults;
 mod historical_source;
 mod restore;
@@ -11,8 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_sql::session::{ClientInfo, Session, SqlNode};
+use cairn_txn::DbConfig;
 
-use crate::nodes::{Client, with_node};
+use crate::nodes::{Client, config};
+use crate::world::World;
 use storage::MemoryStorage;
 
 /// Runs a test on a new single-node cluster that runs jobs against `storage`. Clusters with
@@ -22,10 +25,21 @@ fn with_cluster<F: Future<Output = ()> + Send + 'static>(
     storage: &MemoryStorage,
     test: impl FnOnce(Arc<SqlNode>, Client, MemoryStorage) -> F + Send + 'static,
 ) {
-    let storage = storage.clone();
-    with_node(seed, move |_, node| {
+    with_configured_cluster(seed, config(), storage, test);
+}
+
+fn with_configured_cluster<F: Future<Output = ()> + Send + 'static>(
+    seed: u64,
+    config: DbConfig,
+    storage: &MemoryStorage,
+    test: impl FnOnce(Arc<SqlNode>, Client, MemoryStorage) -> F + Send + 'static,
+) {
+    let (world, storage) = (World::new(seed), storage.clone());
+    let db = world.open(config);
+    world.executor.run(async move {
+        let node = SqlNode::open(db).await.expect("opens");
         storage.start_jobs(&node);
-        test(node.clone(), connect(&node, "postgres", "postgres"), storage)
+        test(node.clone(), connect(&node, "postgres", "postgres"), storage).await;
     });
 }
 

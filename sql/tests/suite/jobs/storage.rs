@@ -80,7 +80,8 @@ impl Connection {
         name: &str,
         execute: impl FnOnce(&mut Objects, String) -> T + Send + 'static,
     ) -> BoxFuture<'static, Result<T, StorageError>> {
-        let (Connection { service, env, location }, is_data) = (self.clone(), name.starts_with("data/"));
+        let (Connection { service, env, location }, is_data) =
+            (self.clone(), name.starts_with("data/") || name.starts_with("changes/"));
         let key = format!("{location}/{name}");
         let latency = if is_data { service.state().data_latency_ms } else { 0 };
         Box::pin(async move {

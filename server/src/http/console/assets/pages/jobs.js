@@ -25,7 +25,7 @@ export function mount(root) {
   const updateOthers = tableCard(root, 'Other jobs', 'Newest first', 'There are no other jobs.');
   return async () => {
     const jobs = (await view('jobs')).sort((a, b) => b.created.localeCompare(a.created));
-    updateBackups(COLUMNS, jobs.filter(job => job.kind === 'backup'));
-    updateOthers(COLUMNS, jobs.filter(job => job.kind !== 'backup'));
+    updateBackups(COLUMNS, jobs.filter(job => job.kind.endsWith('backup')));
+    updateOthers(COLUMNS, jobs.filter(job => !job.kind.endsWith('backup')));
   };
 }

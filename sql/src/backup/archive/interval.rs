@@ -1,0 +1,131 @@
+//! Writes the objects for one interval of the archive: the new indexes and the change files.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_kv::changes::ChangeQuery;
+use cairn_sql_catalog::rowenc::key::index_prefix;
+use cairn_sql_catalog::rowenc::large_object::storage_index_id;
+use cairn_sql_types::Oid;
+use cairn_txn::{CancelToken, Db, unless_canceled};
+
+use super::take_change;
+use crate::Result;
+use crate::backup::export::{SEGMENT_BYTES, write_segment};
+use crate::backup::pipeline::Pipeline;
+use crate::backup::repository::Repository;
+use crate::backup::snapshot::Snapshot;
+use crate::proto::{ArchiveRecord, CatalogChange, ChangeFile, Segment};
+
+/// Size before compression at which a change file ends.
+const FILE_BYTES: usize = 2 << 20;
+
+/// The timestamps `(after, upto]`, and what the catalog says about them.
+pub(super) struct Interval {
+    pub after: Timestamp,
+    pub upto: Timestamp,
+    /// Each with a snapshot of the indexes that it publishes.
+    pub catalog: Vec<(CatalogChange, Snapshot)>,
+    /// The indexes to archive, and the timestamps after which their changes count.
+    pub indexes: BTreeMap<Oid, Timestamp>,
+}
+
+/// What the exports of one attempt share.
+pub(super) struct Exporter {
+    pub db: Arc<Db>,
+    pub repository: Repository,
+    pub scope: u64,
+    pub stop: CancelToken,
+}
+
+impl Exporter {
+    /// Writes the objects of an interval, and returns the record that refers to them.
+    pub(super) async fn export(self: Arc<Exporter>, interval: Interval) -> Result<ArchiveRecord> {
+        // The changes go first, while they are still buffered.
+        let (files, mut catalog) = (self.export_changes(&interval).await?, Vec::new());
+        for (mut change, new_indexes) in interval.catalog {
+            change.written.segments = self.export_indexes(&new_indexes, interval.upto).await?;
+            catalog.push(change);
+        }
+        Ok(ArchiveRecord { after: interval.after.0, upto: interval.upto.0, catalog, files })
+    }
+
+    async fn export_indexes(&self, snapshot: &Snapshot, upto: Timestamp) -> Result<Vec<Segment>> {
+        let (mut pipeline, mut segments) = (Pipeline::new(&self.repository.runtime), Vec::new());
+        let mut next = snapshot.position_after(None);
+        loop {
+            while pipeline.has_room()
+                && let Some((index, start)) = next.take()
+            {
+                let wanted = Segment { index, start, ..Segment::default() };
+                let (segment, entries) =
+                    unless_canceled(&self.stop, snapshot.read_segment(&wanted, SEGMENT_BYTES)).await??;
+                next = snapshot.position_after(Some(&segment));
+                let name = self.repository.new_change_object_name(self.scope, upto);
+                pipeline.start(write_segment(self.repository.clone(), name, segment, entries, None));
+            }
+            let Some(segment) = pipeline.take().await? else { return Ok(segments) };
+            segments.push(segment);
+        }
+    }
+
+    async fn export_changes(&self, interval: &Interval) -> Result<Vec<ChangeFile>> {
+        let Interval { after, upto, .. } = *interval;
+        // The large objects of the initial databases are the first user data.
+        let [start, end] =
+            [storage_index_id(0), Oid::MAX].map(|index| Bytes::copy_from_slice(&index_prefix(index)));
+        let query = ChangeQuery { start, end, after, upto, ..ChangeQuery::default() };
+        let mut reader = self.db.read_changes(query);
+        let (mut pipeline, mut files) = (Pipeline::new(&self.repository.runtime), Vec::new());
+        loop {
+            let (mut file, mut changes) = (ChangeFile::default(), Vec::new());
+            while changes.len() < FILE_BYTES
+                && let Some(page) = reader.next_page(&self.stop).await?
+            {
+                interval.add_page(&page, &mut file, &mut changes)?;
+            }
+            if changes.is_empty() {
+                break;
+            }
+            if !pipeline.has_room() {
+                files.extend(pipeline.take().await?);
+            }
+            let repository = self.repository.clone();
+            let name = repository.new_change_object_name(self.scope, upto);
+            pipeline.start(async move {
+                Ok(ChangeFile { object: repository.write(name, changes).await?, ..file })
+            });
+        }
+        while let Some(file) = pipeline.take().await? {
+            files.push(file);
+        }
+        Ok(files)
+    }
+}
+
+impl Interval {
+    fn add_page(&self, mut page: &[u8], file: &mut ChangeFile, changes: &mut Vec<u8>) -> Result<()> {
+        let mut last_key = None;
+        changes.reserve(page.len());
+        while let Some((index, change)) = take_change(&mut page)? {
+            if self.indexes.get(&index).is_none_or(|since| change.ts <= *since) {
+                continue;
+            }
+            if changes.is_empty() {
+                file.first_key = Bytes::copy_from_slice(change.key);
+            }
+            if file.indexes.last() != Some(&index) {
+                file.indexes.push(index);
+            }
+            change.encode(changes);
+            last_key = Some(change.key);
+            file.count += 1;
+        }
+        if let Some(key) = last_key {
+            file.last_key = Bytes::copy_from_slice(key);
+        }
+        Ok(())
+    }
+}
