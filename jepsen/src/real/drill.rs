@@ -5,6 +5,7 @@
 //! every node, and the bank's checker finds no lost or partial transfer.
 
 mod damage;
+mod restore;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -40,6 +41,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub enum Runbook {
     /// Kill all nodes, and restart them on new addresses.
     NewAddresses,
+    /// Destroy a cluster with a continuous backup, and restore several points in time.
+    Restore,
     /// Delete the first node's store, join an empty one, and decommission the old id.
     LostStore,
     /// Flip a byte in a file of a leaseholder, and wait until its store has been replaced.
@@ -89,6 +92,11 @@ pub async fn run(
     let clients = start_clients(&sql_addresses(&cluster));
     wait_for_commits(&bank).await?;
     match runbook {
+        Runbook::Restore => {
+            let destroyed = restore::archive_and_destroy(&mut cluster, directory, &bank, &rng).await?;
+            clients.stop().await;
+            return Ok(format!("{}; {}", bank.summary(), destroyed.restore(directory).await?));
+        }
         Runbook::NewAddresses => change_addresses(&mut cluster).await?,
         Runbook::LostStore => replace_lost_store(&mut cluster).await?,
         Runbook::Corruption => damage::corrupt_a_file(&mut cluster, &bank).await?,
