@@ -20,6 +20,10 @@ Each such row takes 2 * --runs * --seconds. To run everything that has a target:
 TPC-C alone takes about three minutes, and writes tpcc.json and tpcc.md:
 
     make bench BENCH=--tpcc
+
+Backup, restore and archiving take about two minutes, and write backup.json and backup.md:
+
+    make bench BENCH='--backup --seconds 8 --scale 20'
 """
 
 import argparse
@@ -31,6 +35,7 @@ import statistics
 import tempfile
 
 import applications
+import backup
 import bulk
 import limits
 import oltp
@@ -53,6 +58,8 @@ BOUNDS = {
     r"PL/pgSQL loop": 1.0,
     r"COPY of [\d,]+ rows,": 0.9,
     r"CREATE INDEX": 0.7,
+    r"BACKUP": 2.0,
+    r"RESTORE": 3.0,
     r"UPDATE|DELETE": 0.5,
     r"pgbench -i": 0.5,
     r"(count|sum|TPC-H Q\d|top 100) over": 0.6,
@@ -80,7 +87,8 @@ def main():
     parser.add_argument("--bounded", action="store_true", help="skip pgbench rows without a target")
     parser.add_argument("--tpcc", action="store_true", help="only TPC-C, on one node")
     parser.add_argument("--nodes", type=int, choices=[1, replicated.NODES], default=1, help=replicated.__doc__.splitlines()[0])
-    parser.add_argument("--scale", type=int, default=50, help="pgbench scale with --nodes 3")
+    parser.add_argument("--backup", action="store_true", help=backup.__doc__)
+    parser.add_argument("--scale", type=int, default=50, help="pgbench scale with --nodes 3 or --backup")
     parser.add_argument("--limits", action="store_true", help=limits.__doc__.splitlines()[0])
     parser.add_argument("--large-rows", type=int, default=2_000_000, help="with --limits: rows per large transaction")
     parser.add_argument("--range-mib", type=int, default=128, help="with --limits: maximum range size")
@@ -106,6 +114,10 @@ def main():
         try:
             for peer in peers:
                 peer.start()
+            if args.backup:
+                results = replicated.run_metadata(args) | backup.measure(args, peers, pathlib.Path(root), compare)
+                lines = [*comparison(args, results, results["backup"]), *backup.report(results["archiving"]), ""]
+                return publish(args, "backup", results, "\n".join(lines))
             if args.tpcc:
                 results = replicated.run_metadata(args) | {"tpcc": [tpcc.measure(args, peers, compare)]}
                 return publish(args, "tpcc", results, "\n".join([*comparison(args, results, results["tpcc"]), ""]))
