@@ -15,8 +15,8 @@
 //! - [`sim`]: a deterministic implementation of the environment, driven by a seed.
 
 mod affected_keys;
-pub mod damage;
 pub mod changes;
+pub mod damage;
 pub mod effects;
 pub mod encoding;
 pub mod engine;

@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_kv::damage::DamageFlag;
 use cairn_kv::changes::ChangeBuffer;
+use cairn_kv::damage::DamageFlag;
 use cairn_kv::effects::Effects;
 use cairn_kv::engine::{Cf, SharedEngine};
 use cairn_kv::env::{BoxFuture, Env, NodeId};
