@@ -221,6 +221,10 @@ async fn run_job(
         return Ok(vec![number(id), text("running"), Datum::Null, Datum::Null, Datum::Null]);
     }
     let job = jobs::wait(&node, id, &cancel).await?;
+    // A restore commits its row just before it publishes its objects in this node's cache.
+    if let Err(error) = node.refresh_catalog(&cancel).await {
+        tracing::debug!(job = id, %error, "could not refresh the catalog after a job");
+    }
     for warning in &job.warnings {
         session.send_notice(Severity::Warning, &SqlError::new(SqlState::WARNING, warning.clone()), sink);
     }
