@@ -96,11 +96,11 @@ impl Store {
 
 #[test]
 fn random_queries_match_the_writes() {
-    for seed in 0..24 {
+    for seed in 0..24_u64 {
         let (rng, mut store) = (SimRng::stream(seed, "changes"), Store::new());
         let random_key = || key(rng.below(3), rng.below(6));
         // Large values make pages end within the versions of a key.
-        let value_bytes = if seed % 4 == 0 { 300_000 } else { 20 };
+        let value_bytes = if seed.is_multiple_of(4) { 300_000 } else { 20 };
         for step in 0..100 {
             if step == 10 {
                 store.buffer.keep_recording(&store.hlc, (value_bytes + 200) * rng.between(2, 100) as usize);

@@ -123,9 +123,9 @@ fn every_version_arrives_once_despite_faults() {
         println!("seed {seed}");
         let config = DbConfig {
             // Transactions of several keys write intents, which outlast the feed's lag.
-            max_buffer_bytes: if seed % 2 == 0 { 1000 } else { 1 << 20 },
+            max_buffer_bytes: if seed.is_multiple_of(2) { 1000 } else { 1 << 20 },
             resolve_lag_micros: if seed % 4 < 2 { 300_000 } else { 0 },
-            change_buffer_bytes: if seed % 3 == 0 { 4000 } else { 1 << 20 },
+            change_buffer_bytes: if seed.is_multiple_of(3) { 4000 } else { 1 << 20 },
             ..DbConfig::default()
         };
         let (cluster, rng) = (Cluster::new(seed, config), SimRng::stream(seed, "feed"));
