@@ -61,6 +61,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     links: BTreeMap<(NodeId, NodeId), Link>,
+    frames_sent: BTreeMap<Channel, u64>,
     inboxes: BTreeMap<(NodeId, Channel), Inbox>,
     /// For each slow link and channel, the time at which its queued frames will have been
     /// transmitted.
@@ -95,6 +96,11 @@ impl SimNetwork {
     /// Returns the configuration of the direction from `from` to `to`.
     pub fn link(&self, from: NodeId, to: NodeId) -> Link {
         self.shared.state.lock().links.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// Returns the number of frames that all nodes have sent on `channel`, including lost ones.
+    pub fn frames_sent(&self, channel: Channel) -> u64 {
+        self.shared.state.lock().frames_sent.get(&channel).copied().unwrap_or(0)
     }
 
     /// Resets all links to the default.
@@ -157,6 +163,7 @@ impl Transport for Endpoint {
             return;
         }
         let shared = &self.network.shared;
+        *shared.state.lock().frames_sent.entry(channel).or_default() += 1;
         let from = self.node;
         let link = self.network.link(from, to);
         let lost = link.cut || shared.rng.below(1000) < link.lost_per_mille;
