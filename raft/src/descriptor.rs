@@ -98,18 +98,18 @@ impl ShardDescriptor {
         Some(next)
     }
 
-    /// Moves the ranges that start in `[start, end)` to the new shard `shard`, and returns the
-    /// descriptors of this shard and the new one. Returns `None` unless a range other than the
-    /// first starts at `start`.
+    /// Moves the ranges that start in the ascending `spans` to the new shard `shard`, and returns
+    /// the descriptors of this shard and the new one. Returns `None` unless a range other than the
+    /// first starts where the spans start.
     pub(crate) fn split(
         &self,
-        start: &Bytes,
-        end: &Bytes,
+        spans: &[(Bytes, Bytes)],
         shard: ShardId,
     ) -> Option<(ShardDescriptor, ShardDescriptor)> {
+        let (start, _) = spans.first()?;
+        let moves = |range: &mut Range| spans.iter().any(|(start, end)| in_span(&range.start, start, end));
         let mut parent = self.next_generation();
-        let mut ranges: Vec<Range> =
-            parent.ranges.extract_if(1.., |range| in_span(&range.start, start, end)).collect();
+        let mut ranges: Vec<Range> = parent.ranges.extract_if(1.., moves).collect();
         ranges.first_mut().filter(|first| first.start == *start)?.id = shard;
         let child = ShardDescriptor {
             shard,

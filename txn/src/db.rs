@@ -34,6 +34,7 @@ use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::lock_table::LockEntry;
 use crate::leaseholder::lease::lifecycle;
 use crate::leaseholder::lease::resume::ReportedTxn;
+use crate::leaseholder::strong_locks::StrongLocks;
 use crate::monitoring::LockWaitCounters;
 use crate::rpc::convert::malformed;
 use crate::rpc::endpoint::RpcEndpoint;
@@ -73,6 +74,9 @@ pub struct DbConfig {
     /// Keys at or above this one identify objects rather than rows. They are locked but never
     /// written, and their locks are granted in arrival order.
     pub object_keys_start: Bytes,
+    /// A lock key with this first byte belongs to the same shard as the key that follows the byte
+    /// ([`Txn::check_references`]).
+    pub existence_lock_prefix: Option<u8>,
     /// The span of object keys that identify catalog objects. Every shard keeps locks on these
     /// ([`crate::gateway::catalog`]).
     pub catalog_locks: Option<(Bytes, Bytes)>,
@@ -100,6 +104,9 @@ pub struct DbConfig {
     /// How long a transaction may stay at the head of a contention queue while others wait, in
     /// microseconds. The default, 0, disables the queues ([`crate::gateway::contention_queue`]).
     pub contention_wait_micros: u64,
+    /// The keys from this one on leave the first shard if the cluster has spare nodes
+    /// ([`Db::set_has_spare_nodes`]).
+    pub user_data_start: Option<Bytes>,
     /// Policy for automatic splits and merges (default: disabled).
     pub sizing: Option<SplitPolicy>,
     /// Enables parallel commit: a multi-shard commit writes its record concurrently with its
@@ -192,6 +199,7 @@ impl Default for DbConfig {
             max_buffer_bytes: (4 << 20) - (64 << 10),
             max_locks: 65_536,
             object_keys_start: Bytes::new(),
+            existence_lock_prefix: None,
             catalog_locks: None,
             catalog_span: None,
             subscribed_span: None,
@@ -202,6 +210,7 @@ impl Default for DbConfig {
             tombstone_span_min_keys: 64,
             tombstone_span_lag_micros: 50_000,
             contention_wait_micros: 0,
+            user_data_start: None,
             sizing: None,
             parallel_commit: true,
             faults: TestingKnobs::default(),
@@ -228,6 +237,11 @@ pub struct Db {
     /// The catalog versions of other shards that are known to be covered by one of the first shard.
     pub(crate) covered_versions: Mutex<CoveredVersions>,
     pub(crate) remote_range_sizes: Mutex<RangeSizes>,
+    /// One shard of each node that held leases when all were last asked; empty if unknown.
+    pub(crate) shard_per_node: Mutex<Vec<ShardId>>,
+    pub(crate) strong_locks: Arc<StrongLocks>,
+    /// See [`Db::set_has_spare_nodes`]. `None` until that is called.
+    pub(crate) has_spare_nodes: Mutex<Option<bool>>,
     /// Whether this node transfers away every lease that it acquires.
     pub(crate) is_drained: AtomicBool,
     resumed_txns: AtomicU64,
@@ -316,6 +330,9 @@ impl Db {
             is_multi_shard: AtomicBool::new(false),
             covered_versions: Mutex::default(),
             remote_range_sizes: Mutex::default(),
+            shard_per_node: Mutex::default(),
+            strong_locks: Arc::default(),
+            has_spare_nodes: Mutex::default(),
             is_drained: AtomicBool::new(false),
             resumed_txns: AtomicU64::new(0),
             gc_threshold: AtomicU64::new(0),
@@ -380,18 +397,16 @@ impl Db {
         )
     }
 
-    /// Returns whether this node holds the first shard's lease and that shard contains
-    /// `[start, end)`.
+    /// Returns whether this node holds the lease of a shard that contains `[start, end)`.
     pub fn has_lease_of(&self, start: &[u8], end: &[u8]) -> bool {
-        self.first_shard
-            .leaseholder()
-            .is_some_and(|first| !first.has_lost_lease() && first.owns_span(start, end))
+        let leaseholder = self.shard(self.shard_id_of(start)).leaseholder();
+        leaseholder.is_some_and(|local| !local.has_lost_lease() && local.owns_span(start, end))
     }
 
-    /// Returns whether `[start, end)` is within the first shard, on whichever node that is led.
-    pub fn is_in_first_shard(&self, start: &[u8], end: &[u8]) -> bool {
+    /// Returns whether `[start, end)` is within one shard, on whichever node that is led.
+    pub fn is_in_one_shard(&self, start: &[u8], end: &[u8]) -> bool {
         let ranges = self.store().cached_ranges();
-        ranges.covering(start, end).is_some_and(|over| over.iter().all(|range| range.shard == FIRST_SHARD))
+        ranges.covering(start, end).is_some_and(|over| over.iter().all(|range| range.shard == over[0].shard))
     }
 
     /// Returns whether this node is the leaseholder for `key`.
@@ -920,7 +935,7 @@ impl Db {
     pub fn has_read_blocking_lock(&self) -> bool {
         let has_closed = |leaseholder: &Arc<Leaseholder>| leaseholder.locks.has_read_blocking_lock();
         self.first_shard.with_target(|target| matches!(target, Target::Local(first) if has_closed(first)))
-            || self.is_multi_shard() && self.other_leaseholders.read().values().any(has_closed)
+            || self.is_multi_shard() && self.strong_locks.blocks_reads()
     }
 
     /// Returns the locks, held or requested, in the lock tables on this node. They include those of

@@ -46,4 +46,5 @@ pub use gateway::span_reader::SpanReader;
 pub use leaseholder::catalog_version::CatalogVersion;
 pub use leaseholder::concurrency::admit::unless_canceled;
 pub use shards::sizing::SplitPolicy;
+pub use shards::sizing::load::ShardLoad;
 pub use txn::{CancelToken, Isolation, OuterStatement, ReadView, Savepoint, Scan, Txn, TxnOptions, Value};

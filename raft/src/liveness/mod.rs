@@ -17,10 +17,14 @@
 //!   it may still be leading under the older one.
 //! - Support is extended only while the requester shows that it receives the responses. A store
 //!   that can send but not receive could otherwise neither lead nor be replaced.
+//! - On a slow link, the requester asks for longer support. The supporter extends its monotonic
+//!   wait by the same amount, also across a restart.
+//! - Stores with different maximum clock offsets do not support each other.
 //!
 //! The design follows CockroachDB's leader leases (SIGMOD 2026). [`StoreLiveness`] is a state
 //! machine without I/O, run by a task in [`crate::store::cluster`].
 
+mod round_trip;
 pub(crate) mod support_file;
 
 use std::collections::BTreeMap;
@@ -31,6 +35,7 @@ use cairn_kv::hlc::Hlc;
 use cairn_kv::{Error, Result, Timestamp};
 use prost::Message as _;
 
+use self::round_trip::{MAX_EXTENSION_MICROS, RoundTrips, support_extension_micros};
 pub use crate::proto::{LivenessMessage, Support};
 use crate::proto::{PersistedLiveness, PersistedSupport};
 
@@ -64,6 +69,17 @@ pub struct LivenessConfig {
 }
 
 impl LivenessConfig {
+    /// Sets the maximum clock offset. A leaseholder cannot use that much of its support, so a
+    /// larger offset lengthens the support, and with it a failover.
+    pub fn with_max_offset(self, max_offset: Duration) -> LivenessConfig {
+        let increase = max_offset.saturating_sub(Duration::from_micros(self.max_offset_micros));
+        LivenessConfig {
+            support: self.support + increase,
+            max_offset_micros: max_offset.as_micros() as u64,
+            ..self
+        }
+    }
+
     /// Returns the measured clock offset above which a node stops itself (invariant `clock-bound`).
     pub fn tolerated_offset_micros(&self) -> u64 {
         self.max_offset_micros * 4 / 5
@@ -90,8 +106,10 @@ struct GrantedSupport {
     persisted_until: Timestamp,
     /// The highest expiration that this incarnation has sent, or zero if it has sent none.
     sent_until: Timestamp,
-    /// Monotonic time of the last grant, or of this store's startup.
+    /// Monotonic time of the last grant, or of this store's startup, plus the extension.
     promised_nanos: u64,
+    /// The largest extension granted in this epoch.
+    extension_micros: u64,
 }
 
 /// Support that another store grants to this one.
@@ -110,6 +128,8 @@ pub struct ReceivedSupport {
 struct ClockOffset {
     micros: u64,
     measured_nanos: u64,
+    /// Whether the other store is configured with another maximum offset.
+    has_other_limit: bool,
 }
 
 /// Simultaneous readings of all clocks, as input to the state machines.
@@ -139,9 +159,11 @@ pub struct StoreLiveness {
     granted: BTreeMap<NodeId, GrantedSupport>,
     received: BTreeMap<NodeId, ReceivedSupport>,
     offsets: BTreeMap<NodeId, ClockOffset>,
+    round_trips: BTreeMap<NodeId, RoundTrips>,
     /// Number of times that support for this store has started, with a new supporter incarnation or
     /// epoch.
     support_starts: u64,
+    /// Monotonic time of the startup, plus the largest extension that was in force before it.
     started_nanos: u64,
     /// The latest expiration that earlier incarnations may have granted.
     promised_before: Timestamp,
@@ -174,7 +196,8 @@ impl StoreLiveness {
                         until,
                         persisted_until: until,
                         sent_until: Timestamp::ZERO,
-                        promised_nanos: now.nanos,
+                        promised_nanos: now.nanos + g.extension_micros * 1000,
+                        extension_micros: g.extension_micros,
                     },
                 )
             })
@@ -184,12 +207,13 @@ impl StoreLiveness {
             incarnation: persisted.incarnation + 1,
             first_epoch: persisted.epoch + 1,
             epochs: BTreeMap::new(),
+            started_nanos: granted.values().map(|g| g.promised_nanos).fold(now.nanos, u64::max),
             promised_before: granted.values().map(|g| g.until).max().unwrap_or_default(),
             granted,
             received: BTreeMap::new(),
             offsets: BTreeMap::new(),
+            round_trips: BTreeMap::new(),
             support_starts: 0,
-            started_nanos: now.nanos,
             has_all_tombstones: persisted.has_all_tombstones,
         })
     }
@@ -207,6 +231,7 @@ impl StoreLiveness {
             store: *store,
             epoch: g.epoch,
             until: g.persisted_until.0,
+            extension_micros: g.extension_micros,
         });
         let epoch = self.epochs.values().copied().max().unwrap_or(0).max(self.first_epoch);
         let StoreLiveness { incarnation, has_all_tombstones, .. } = *self;
@@ -254,12 +279,14 @@ impl StoreLiveness {
 
     /// Builds a support request for `store`.
     pub fn request(&self, store: NodeId, now: ClockReading) -> LivenessMessage {
-        let until = now.hlc.add_micros(self.config.support.as_micros() as u64).0;
+        let extension_micros = support_extension_micros(self.round_trip(store));
+        let until = now.hlc.add_micros(self.config.support.as_micros() as u64 + extension_micros).0;
         let epoch = self.epoch(store);
         let acked = self.support_from(store).filter(|received| received.epoch == epoch);
         LivenessMessage {
             request: Some(Support { epoch, until }),
             request_nanos: now.nanos,
+            extension_micros,
             acked_until: acked.map_or(0, |received| received.until.0),
             ..self.message(now)
         }
@@ -269,6 +296,7 @@ impl StoreLiveness {
         LivenessMessage {
             format: FORMAT,
             incarnation: self.incarnation,
+            max_offset_micros: self.config.max_offset_micros,
             wall_micros: now.wall_micros,
             ..LivenessMessage::default()
         }
@@ -293,21 +321,28 @@ impl StoreLiveness {
         }
         let request = message.request?;
         let response = LivenessMessage { echo_nanos: message.request_nanos, ..self.message(now) };
-        if self.is_too_far_ahead(request, now) {
+        let extension_micros = message.extension_micros.min(MAX_EXTENSION_MICROS);
+        if self.is_too_far_ahead(request, extension_micros, now) || self.has_other_limit(message) {
             // Grant nothing, but respond with our clock reading so that the requester can detect
             // its faulty clock.
             return Some(response);
         }
-        let grant = self.handle_request(from, request, Timestamp(message.acked_until), now)?;
+        let grant =
+            self.handle_request(from, request, Timestamp(message.acked_until), extension_micros, now)?;
         Some(LivenessMessage { grant: Some(grant), ..response })
     }
 
     /// Returns whether a request implies a clock beyond the maximum offset. Granting it would block
     /// this store's votes for too long. Compares with the wall clock, because the hybrid clock may
     /// have been advanced by the faulty one.
-    fn is_too_far_ahead(&self, request: Support, now: ClockReading) -> bool {
+    fn is_too_far_ahead(&self, request: Support, extension_micros: u64, now: ClockReading) -> bool {
         let limit = self.config.support.as_micros() as u64 + self.config.max_offset_micros;
-        request.until > Timestamp::from_micros(now.wall_micros + limit).0
+        request.until > Timestamp::from_micros(now.wall_micros + limit + extension_micros).0
+    }
+
+    /// Returns whether the sender is configured with another maximum clock offset.
+    fn has_other_limit(&self, message: &LivenessMessage) -> bool {
+        ![0, self.config.max_offset_micros].contains(&message.max_offset_micros)
     }
 
     /// Measures the clock offset from a response. The peer read its wall clock at some point during
@@ -317,7 +352,20 @@ impl StoreLiveness {
         let (theirs, latest) = (response.wall_micros, now.wall_micros);
         let earliest = latest.saturating_sub(round_trip / 1000);
         let micros = if theirs > latest { theirs - latest } else { earliest.saturating_sub(theirs) };
-        self.offsets.insert(from, ClockOffset { micros, measured_nanos: now.nanos });
+        let has_other_limit = self.has_other_limit(response);
+        self.offsets.insert(from, ClockOffset { micros, measured_nanos: now.nanos, has_other_limit });
+        self.round_trips.entry(from).or_default().record(Duration::from_nanos(round_trip));
+    }
+
+    /// Returns the estimated round-trip time to `store`, or zero if it has never responded.
+    pub fn round_trip(&self, store: NodeId) -> Duration {
+        self.round_trips.get(&store).map_or(Duration::ZERO, RoundTrips::estimate)
+    }
+
+    /// Returns whether a majority of the `stores` stores has another maximum clock offset.
+    pub fn has_minority_max_offset(&self, stores: usize) -> bool {
+        self.offsets.values().filter(|offset| offset.has_other_limit).count()
+            > stores.max(self.offsets.len() + 1) / 2
     }
 
     /// Returns a lower bound, in microseconds, on this store's clock offset from a majority of the
@@ -328,7 +376,8 @@ impl StoreLiveness {
             |offset: &&ClockOffset| now.nanos < offset.measured_nanos + OFFSET_TTL.as_nanos() as u64;
         let mut off: Vec<u64> = self.offsets.values().filter(is_recent).map(|offset| offset.micros).collect();
         off.sort_unstable_by(|a, b| b.cmp(a));
-        off.get(stores / 2).copied().unwrap_or(0)
+        // Stores that share no shard with this one count only if they respond.
+        off.get(stores.max(off.len() + 1) / 2).copied().unwrap_or(0)
     }
 
     fn handle_request(
@@ -336,6 +385,7 @@ impl StoreLiveness {
         to: NodeId,
         request: Support,
         acked_until: Timestamp,
+        extension_micros: u64,
         now: ClockReading,
     ) -> Option<Support> {
         let mut granted = Timestamp(request.until);
@@ -352,7 +402,7 @@ impl StoreLiveness {
             }
             Some(existing) if request.epoch == existing.epoch => {
                 let max_unacked = (self.config.heartbeat * MAX_UNACKED_HEARTBEATS).as_micros() as u64;
-                let limit = acked_until.add_micros(max_unacked);
+                let limit = acked_until.add_micros(max_unacked + extension_micros);
                 if acked_until <= now.hlc || limit <= existing.sent_until {
                     // Repeat the last grant without extending it. What an earlier incarnation sent
                     // is unknown, because the persisted value is higher.
@@ -367,6 +417,8 @@ impl StoreLiveness {
             Some(existing) if !existing.until.is_zero() => return None,
             _ => {}
         }
+        let (promised_before, extended_before) =
+            existing.map_or((0, 0), |existing| (existing.promised_nanos, existing.extension_micros));
         self.granted.insert(
             to,
             GrantedSupport {
@@ -374,7 +426,8 @@ impl StoreLiveness {
                 until,
                 persisted_until,
                 sent_until,
-                promised_nanos: now.nanos,
+                promised_nanos: promised_before.max(now.nanos + extension_micros * 1000),
+                extension_micros: extended_before.max(extension_micros),
             },
         );
         Some(Support { until: granted.0, ..request })
@@ -417,6 +470,7 @@ impl StoreLiveness {
             if now.hlc > granted.until && now.nanos >= granted.promised_nanos + duration {
                 tracing::info!(store, epoch = granted.epoch, "withdrew liveness support: heartbeat expired");
                 (granted.until, granted.persisted_until) = (Timestamp::ZERO, Timestamp::ZERO);
+                granted.extension_micros = 0;
                 withdrawn = true;
             }
         }

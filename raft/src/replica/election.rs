@@ -30,9 +30,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of times that the wait for an election is doubled.
 const MAX_ELECTION_BACKOFFS: u32 = 2;
 
-/// Number of log syncs to allow for an election: the candidate's, a voter's, and those already in
-/// progress when its messages arrive.
-const SYNCS_PER_ELECTION: u64 = 5;
+/// Number of log syncs and message delays to allow for an election. The syncs are the candidate's,
+/// a voter's, and those already in progress when its messages arrive.
+const STEPS_PER_ELECTION: u64 = 5;
 
 /// Time without a message from a leader after which a replica asks whether it is still a member.
 const MEMBERSHIP_QUERY_DELAY: Duration = Duration::from_secs(5);
@@ -143,9 +143,9 @@ impl Replica {
     }
 
     /// Steps down if a leadership transfer has timed out. Returns whether it did.
-    pub(super) fn check_transfer_timeout(&mut self, now: ClockReading, sync_nanos: u64) -> bool {
+    pub(super) fn check_transfer_timeout(&mut self, now: ClockReading, step_nanos: u64) -> bool {
         let is_late = |transfer: LeadershipTransfer| {
-            now.nanos >= transfer.until_nanos + SYNCS_PER_ELECTION * sync_nanos
+            now.nanos >= transfer.until_nanos + STEPS_PER_ELECTION * step_nanos
         };
         let timed_out = self.transfer_target().is_some() && self.election.transfer.is_some_and(is_late);
         if timed_out {
@@ -363,7 +363,7 @@ impl Replica {
         liveness: &StoreLiveness,
         now: ClockReading,
         leader_timeout: Duration,
-        sync_nanos: u64,
+        step_nanos: u64,
         random: impl Fn() -> u64,
     ) -> Result<bool> {
         if self.election.was_last_leader
@@ -389,7 +389,7 @@ impl Replica {
             // Earlier campaigns may have failed only because that store was down.
             (self.election.campaign_at, self.election.has_campaigned) = (None, false);
         }
-        let slack = SYNCS_PER_ELECTION * sync_nanos;
+        let slack = STEPS_PER_ELECTION * step_nanos;
         if self.is_election_in_progress(now, slack, &random) {
             return Ok(false);
         }
@@ -413,7 +413,8 @@ impl Replica {
             }
         };
         if is_due {
-            self.election.campaign_at = Some(now.nanos + jitter / 2 + random() % jitter);
+            self.election.campaign_at =
+                Some(now.nanos + self.round_trip_nanos(liveness) + jitter / 2 + random() % jitter);
             (self.election.has_campaigned, self.election.must_campaign) = (true, false);
             self.campaign()?;
         }

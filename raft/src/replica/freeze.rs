@@ -135,7 +135,8 @@ impl RaftLoop {
             inner.cluster.wake_ticker();
             let now = inner.env.clock.monotonic_nanos();
             let mut since = since.unwrap_or(now);
-            any |= self.decide_merge(inner, source, freeze, now >= since + ABORT_AFTER_NANOS);
+            let round_trip = self.replicas[&source].round_trip_nanos(&inner.cluster.liveness.read());
+            any |= self.decide_merge(inner, source, freeze, now >= since + ABORT_AFTER_NANOS + round_trip);
             let replica = &self.replicas[&source];
             if now >= since + TRANSFER_AFTER_NANOS && replica.is_leader() && self.must_stay_frozen(replica) {
                 let random = inner.env.rng.next_u64() as usize % replica.peers.len().max(1);

@@ -347,18 +347,26 @@ impl Replica {
         random: impl Fn() -> u64,
     ) -> Result<bool> {
         self.ticks += 1;
+        // Each step of an election is a sync followed by a message.
+        let step_nanos = sync_nanos + self.round_trip_nanos(liveness) / 2;
         if self.is_leader() {
             let mut is_idle = self.transfer_target().is_none()
                 && self.outgoing_snapshots.is_empty()
                 && !is_joint(&self.descriptor);
-            if !self.check_transfer_timeout(now, sync_nanos) {
+            if !self.check_transfer_timeout(now, step_nanos) {
                 self.tick_snapshots(now);
                 self.maybe_leave_joint(liveness, now);
                 is_idle &= !self.send_heartbeats(liveness, now);
             }
             return Ok(is_idle);
         }
-        self.maybe_campaign(liveness, now, leader_timeout, sync_nanos, random)
+        self.maybe_campaign(liveness, now, leader_timeout, step_nanos, random)
+    }
+
+    /// Returns the longest round-trip time to a responsive replica of the shard.
+    fn round_trip_nanos(&self, liveness: &StoreLiveness) -> u64 {
+        let responsive = self.peers().filter(|store| liveness.supports(*store).is_some());
+        responsive.map(|store| liveness.round_trip(store).as_nanos() as u64).max().unwrap_or(0)
     }
 
     /// Returns the monotonic time at which an idle replica next needs a tick, assuming no activity

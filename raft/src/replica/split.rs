@@ -45,12 +45,11 @@ use crate::store::waiter::Reply;
 use crate::store::{Lease, ProposeError, StoreInner, StoreTestingKnobs};
 use crate::wal::shard_log::{FIRST_TERM, ShardLog};
 
-/// A request to move the keys from `start` on to a new shard.
+/// A request to move keys to a new shard.
 pub(crate) struct SplitRequest {
-    pub(crate) start: Bytes,
-    /// Ranges that start at or after this key stay. Empty means unbounded.
-    pub(crate) end: Bytes,
-    /// The reason for the boundary at `start`, unless a manual split is there already.
+    /// The ranges that start in these spans move. Ascending and not empty.
+    pub(crate) spans: Vec<(Bytes, Bytes)>,
+    /// The reason for the new shard's start, unless a manual split is there already.
     pub(crate) split_reason: SplitReason,
 }
 
@@ -179,12 +178,12 @@ impl RaftLoop {
         &mut self,
         inner: &StoreInner,
         (shard, lease): (ShardId, Lease),
-        SplitRequest { start, end, split_reason }: &SplitRequest,
+        SplitRequest { spans, split_reason }: &SplitRequest,
         now: Timestamp,
     ) -> Result<(ShardDescriptor, ShardDescriptor), ProposeError> {
         let replica = self.leased_replica(inner, shard, lease, now)?;
         replica.check_stable_descriptor()?;
-        let before = Arc::clone(&replica.descriptor);
+        let (before, (start, _)) = (Arc::clone(&replica.descriptor), &spans[0]);
         let is_manual = before
             .ranges
             .iter()
@@ -192,7 +191,7 @@ impl RaftLoop {
         let reason = if is_manual { SplitReason::Manual } else { *split_reason };
         let id = self.allocate_id(inner)?;
         let boundary = BoundaryChange { key: start.clone(), split_reason: Some(reason.into()), range: id };
-        let split = before.with_boundary(&boundary).and_then(|divided| divided.split(start, end, id));
+        let split = before.with_boundary(&boundary).and_then(|divided| divided.split(spans, id));
         split.ok_or_else(|| ProposeError::Unavailable(format!("shard {shard} cannot be split at this key")))
     }
 

@@ -46,11 +46,18 @@ const DISK_STALL_POLL_NANOS: u64 = 10_000_000;
 /// a new epoch.
 const STARTUP_GRACE_FACTOR: u32 = 3;
 
+/// With more peers than this, the liveness task pauses after each step. A step takes time in
+/// proportion to the number of peers, so it should handle several messages.
+const MAX_UNBATCHED_PEERS: usize = 16;
+const LIVENESS_BATCH_INTERVAL: Duration = Duration::from_millis(10);
+
 /// A store's state about its peers, shared with the background tasks.
 pub(crate) struct Cluster {
     pub(crate) liveness: RwLock<StoreLiveness>,
     /// The other stores that have replicas of this store's shards.
     pub(crate) peers: RwLock<BTreeSet<NodeId>>,
+    /// See [`crate::Store::set_members`].
+    pub(crate) members: RwLock<BTreeSet<NodeId>>,
     /// Whether the store has ever had peers. If so, the background tasks are running.
     has_peers: AtomicBool,
     start_lock: tokio::sync::Mutex<()>,
@@ -78,6 +85,7 @@ impl Cluster {
         Cluster {
             liveness: RwLock::new(liveness),
             peers: RwLock::default(),
+            members: RwLock::default(),
             has_peers: AtomicBool::new(false),
             start_lock: tokio::sync::Mutex::new(()),
             grace_ends_nanos: AtomicU64::new(u64::MAX),
@@ -130,13 +138,14 @@ impl Cluster {
 
     /// See [`crate::Store::is_unresponsive`].
     pub(crate) fn is_unresponsive(&self, node: NodeId, clock: &dyn Clock) -> bool {
-        if !self.peers.read().contains(&node) {
+        let shares_shard = self.peers.read().contains(&node);
+        if !shares_shard && !self.members.read().contains(&node) {
             return false;
         }
         let liveness = self.liveness.read();
         liveness.supports(node).is_none()
             && (liveness.has_promised(node)
-                || clock.monotonic_nanos() >= self.grace_ends_nanos.load(Ordering::Relaxed))
+                || shares_shard && clock.monotonic_nanos() >= self.grace_ends_nanos.load(Ordering::Relaxed))
     }
 
     fn is_disk_stalled(&self, nanos: u64) -> bool {
@@ -222,6 +231,10 @@ async fn run_liveness(weak: Weak<StoreInner>, mut file: SupportFile) {
             // faulty clock.
             inner.fail(&error);
         }
+        drop(inner);
+        if schedule.len() > MAX_UNBATCHED_PEERS {
+            env.runtime.sleep(LIVENESS_BATCH_INTERVAL).await;
+        }
     }
 }
 
@@ -252,10 +265,10 @@ impl HeartbeatState {
 /// Sends the support requests that are due. Returns the time until the next one.
 fn send_heartbeats(inner: &StoreInner, schedule: &mut HeartbeatSchedule) -> Duration {
     let (heartbeat, now) = (inner.config.liveness.heartbeat, inner.read_clocks());
-    let peers = inner.cluster.peers.read();
-    schedule.retain(|peer, _| peers.contains(peer));
+    let (peers, members) = (inner.cluster.peers.read(), inner.cluster.members.read());
+    schedule.retain(|peer, _| peers.contains(peer) || members.contains(peer));
     let mut next_request = now.nanos + heartbeat.as_nanos() as u64;
-    for peer in &*peers {
+    for peer in peers.union(&members) {
         let heartbeat_state = schedule.entry(*peer).or_default();
         if now.nanos >= heartbeat_state.next {
             if inner.cluster.is_disk_stalled(now.nanos) {
@@ -313,6 +326,12 @@ async fn step_liveness(
     // Stop as soon as a bad clock is detected. Each further support request would delay this
     // store's replacement.
     let stores = inner.cluster.peers.read().len() + 1;
+    if liveness.has_minority_max_offset(stores) {
+        let millis = inner.config.liveness.max_offset_micros / 1000;
+        return Err(format!(
+            "this node's maximum clock offset of {millis} ms differs from that of most nodes"
+        ));
+    }
     let offset = liveness.majority_offset_micros(stores, now);
     let tolerated = inner.config.liveness.tolerated_offset_micros();
     if offset > tolerated {

@@ -179,7 +179,7 @@ enum LeaseProposals {
 pub(crate) struct RaftLoop {
     pub(crate) log: Log,
     pub(crate) replicas: BTreeMap<ShardId, Replica>,
-    record: RecordWriter,
+    pub(super) record: RecordWriter,
     /// Replies to internal work in the current batch.
     batch_replies: Vec<Reply>,
     /// Replies to descriptor changes in the current step. They are held until the descriptors are
@@ -839,16 +839,19 @@ impl RaftLoop {
                 ended_markers.push((*shard, marker.number()));
             }
         }
-        let position = if must_write {
-            let position = self.write(inner).await?;
+        let mut committed = Vec::new();
+        for (shard, rd, ..) in &mut ready {
+            if !rd.committed_entries().is_empty() {
+                committed.push((*shard, rd));
+            }
+        }
+        let position = self.apply_and_write(inner, committed, must_write).await?;
+        if must_write {
             ended_markers
                 .into_iter()
                 .try_for_each(|(shard, number)| self.end_marker(inner, shard, number))?;
             self.split_parents.clear();
-            position
-        } else {
-            self.log.position()
-        };
+        }
         if let [(shard, rd, entries, _)] = &ready[..]
             && let [entry] = &entries[..]
             && rd.committed_entries().is_empty()

@@ -6,6 +6,7 @@
 pub(crate) mod checksum;
 pub(crate) mod cluster;
 pub(crate) mod driver;
+mod early_apply;
 pub(crate) mod flush;
 pub(crate) mod logger;
 pub(crate) mod message_handling;
@@ -356,6 +357,11 @@ impl Store {
         self.inner.leases.read().get(&shard).map(|(lease, _)| *lease)
     }
 
+    /// Returns the shards whose leases this store believes that it holds, in ascending order.
+    pub fn leased_shards(&self) -> Vec<ShardId> {
+        self.inner.leases.read().keys().copied().collect()
+    }
+
     /// Returns the node that leads the shard or is about to, according to the local replica.
     /// Without a local replica, uses the range cache.
     pub fn leaseholder_hint(&self, shard: ShardId) -> Option<NodeId> {
@@ -393,9 +399,21 @@ impl Store {
         }
     }
 
-    /// Returns whether `node` shares a shard with this store and has sent no heartbeat for a full
-    /// support duration. A node that has not been heard from since startup gets a longer grace
-    /// period.
+    /// Sets the stores with which this one exchanges heartbeats even if they share no shard. This
+    /// detects failed gateways and faulty clocks, and measures round trips.
+    pub fn set_members(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        let others = nodes.into_iter().filter(|node| *node != self.inner.identity.store).collect();
+        *self.inner.cluster.members.write() = others;
+    }
+
+    /// Returns the estimated round-trip time to `node`, or zero if it is unknown.
+    pub fn round_trip(&self, node: NodeId) -> Duration {
+        self.inner.cluster.liveness.read().round_trip(node)
+    }
+
+    /// Returns whether `node` is expected to send heartbeats, but has sent none for a full support
+    /// duration. A node that has not been heard from since startup counts only if it shares a shard
+    /// with this store, and gets a longer grace period.
     pub fn is_unresponsive(&self, node: NodeId) -> bool {
         self.inner.cluster.is_unresponsive(node, &*self.inner.env.clock)
     }

@@ -38,6 +38,15 @@ impl Default for RangeCache {
 impl RangeCache {
     /// Merges descriptors into the cache. Returns whether the set of shards changed.
     pub(crate) fn update(&mut self, descriptors: impl IntoIterator<Item = Arc<RangeDescriptor>>) -> bool {
+        // Most gossip is not news, and must not cost a copy of the cache.
+        let is_news = |new: &Arc<RangeDescriptor>| {
+            let known = self.ranges.covering(&new.start, &new.end).unwrap_or_default();
+            known.iter().any(|old| old.generation < new.generation)
+        };
+        let descriptors: Vec<_> = descriptors.into_iter().filter(is_news).collect();
+        if descriptors.is_empty() {
+            return false;
+        }
         let mut ranges: Vec<Arc<RangeDescriptor>> = self.ranges.iter().cloned().collect();
         let mut changed = false;
         for new in descriptors {
@@ -48,9 +57,11 @@ impl RangeCache {
         }
         let before = std::mem::replace(&mut self.ranges, Arc::new(Ranges::new(ranges.iter())));
         debug_assert!(self.ranges.cover_all_keys(), "the range cache covers the whole key space");
-        let shard_ids = self.ranges.shard_ids();
-        self.leases.retain(|shard, _| shard_ids.contains(shard));
-        before.shard_ids() != shard_ids
+        let shards_changed = before.shard_ids() != self.ranges.shard_ids();
+        if shards_changed {
+            self.leases.retain(|shard, _| self.ranges.has_shard(*shard));
+        }
+        shards_changed
     }
 }
 

@@ -1,9 +1,8 @@
 //! An index of ranges by key, for the local replicas or for the range cache.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::version::in_span;
 
 use super::{RangeId, ShardId};
@@ -15,7 +14,11 @@ pub struct Ranges {
     ranges: Vec<Arc<RangeDescriptor>>,
     start_keys: Vec<Bytes>,
     shard_ids: Vec<ShardId>,
-    last_reassigned_at: Timestamp,
+    cover_all_keys: bool,
+    /// The shard and position of each range, ascending.
+    by_shard: Vec<(ShardId, usize)>,
+    /// The id and position of each range, ascending. Built on first use.
+    by_id: OnceLock<Vec<(RangeId, usize)>>,
 }
 
 impl Ranges {
@@ -26,11 +29,13 @@ impl Ranges {
         if let Some(first) = start_keys.first_mut() {
             *first = Bytes::new();
         }
-        let mut shard_ids: Vec<ShardId> = ranges.iter().map(|range| range.shard).collect();
-        shard_ids.sort_unstable();
+        let mut by_shard: Vec<(ShardId, usize)> = ranges.iter().map(|range| range.shard).zip(0..).collect();
+        by_shard.sort_unstable();
+        let mut shard_ids: Vec<ShardId> = by_shard.iter().map(|(shard, _)| *shard).collect();
         shard_ids.dedup();
-        let last_reassigned_at = Timestamp(ranges.iter().map(|range| range.reassigned_at).max().unwrap_or(0));
-        Ranges { ranges, start_keys, shard_ids, last_reassigned_at }
+        let mut new = Ranges { ranges, start_keys, shard_ids, by_shard, ..Ranges::default() };
+        new.cover_all_keys = new.covering(&[], &[]).is_some();
+        new
     }
 
     /// Returns the range that contains `key`.
@@ -41,7 +46,24 @@ impl Ranges {
 
     /// Returns the range with this id. The first range of a shard has the id of the shard.
     pub fn get(&self, range: RangeId) -> Option<&Arc<RangeDescriptor>> {
-        self.ranges.iter().find(|found| found.range == range)
+        let by_id = self.by_id.get_or_init(|| {
+            let mut by_id: Vec<_> = self.ranges.iter().map(|range| range.range).zip(0..).collect();
+            by_id.sort_unstable();
+            by_id
+        });
+        let (id, position) = *by_id.get(by_id.partition_point(|(id, _)| *id < range))?;
+        (id == range).then(|| &self.ranges[position])
+    }
+
+    /// Returns the ranges of a shard, in key order.
+    pub fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = &Arc<RangeDescriptor>> {
+        let rest = &self.by_shard[self.by_shard.partition_point(|(id, _)| *id < shard)..];
+        rest.iter().take_while(move |(id, _)| *id == shard).map(|(_, position)| &self.ranges[*position])
+    }
+
+    /// Returns whether any of the ranges belongs to the shard.
+    pub fn has_shard(&self, shard: ShardId) -> bool {
+        self.shard_ids.binary_search(&shard).is_ok()
     }
 
     /// Returns the range whose end key is `at`.
@@ -67,7 +89,7 @@ impl Ranges {
 
     /// Returns whether the ranges cover the whole key space.
     pub fn cover_all_keys(&self) -> bool {
-        self.covering(&[], &[]).is_some()
+        self.cover_all_keys
     }
 
     /// Returns the key spans that no range covers.
@@ -96,19 +118,13 @@ impl Ranges {
 
     /// Returns whether the shard is known to have been merged away.
     pub fn is_shard_dissolved(&self, shard: ShardId) -> bool {
-        !self.shard_ids.contains(&shard)
-            && (self.cover_all_keys() || self.iter().any(|range| range.range == shard))
-    }
-
-    /// Returns the latest time at which any of the ranges changed shards, or zero if none has.
-    pub fn last_reassigned_at(&self) -> Timestamp {
-        self.last_reassigned_at
+        !self.has_shard(shard) && (self.cover_all_keys || self.get(shard).is_some())
     }
 
     /// Returns a shard's keys as sorted, coalesced spans. An empty end key means unbounded.
     pub fn shard_spans(&self, shard: ShardId) -> Vec<(Bytes, Bytes)> {
         let mut spans: Vec<(Bytes, Bytes)> = Vec::new();
-        for range in self.ranges.iter().filter(|range| range.shard == shard) {
+        for range in self.of_shard(shard) {
             match spans.last_mut() {
                 Some((_, end)) if *end == range.start => *end = range.end.clone(),
                 _ => spans.push((range.start.clone(), range.end.clone())),

@@ -78,6 +78,18 @@ impl Store {
         split_reason: SplitReason,
         lease: Lease,
     ) -> Result<(), ProposeError> {
+        self.split_off_spans(vec![(start.clone(), end.clone())], split_reason, lease).await
+    }
+
+    /// Like [`Store::split_shard`], for several ascending spans that all move to one new shard. The
+    /// caller creates the range boundaries after the first.
+    pub async fn split_off_spans(
+        &self,
+        spans: Vec<(Bytes, Bytes)>,
+        split_reason: SplitReason,
+        lease: Lease,
+    ) -> Result<(), ProposeError> {
+        let Some((start, _)) = spans.first() else { return Ok(()) };
         if self.is_alone() {
             // A single-node store relies on its lease never changing, to avoid checking it.
             let reason = "cannot create a shard on a single-node cluster";
@@ -89,7 +101,7 @@ impl Store {
         if self.descriptor(shard).is_some_and(|descriptor| descriptor.start == *start) {
             return Ok(());
         }
-        let request = SplitRequest { start: start.clone(), end: end.clone(), split_reason };
+        let request = SplitRequest { spans, split_reason };
         self.inner.submit(|reply| WorkItem::Split { shard, lease, request, reply }).await.map(|_| ())
     }
 

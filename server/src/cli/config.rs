@@ -45,6 +45,10 @@ pub struct ConfigFile {
     pub superuser_reserved_connections: Option<usize>,
     /// `--dead-node-timeout`
     pub dead_node_timeout: Option<ConfigDuration>,
+    /// `--replication-factor`
+    pub replication_factor: Option<usize>,
+    /// `--max-clock-offset`
+    pub max_clock_offset: Option<ConfigDuration>,
     /// `--history-retention`
     pub history_retention: Option<ConfigDuration>,
     /// `--lease-rebalancing`
@@ -53,6 +57,8 @@ pub struct ConfigFile {
     pub range_max_size: Option<ByteSize>,
     /// `--shard-max-size`
     pub shard_max_size: Option<ByteSize>,
+    /// `--shard-max-load`
+    pub shard_max_load: Option<u64>,
     /// `--consistency-check-interval`
     pub consistency_check_interval: Option<ConfigDuration>,
     /// `--log-level`

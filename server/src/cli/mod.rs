@@ -256,6 +256,19 @@ struct StartArgs {
     #[arg(long, value_name = "TIME", env = "CAIRN_DEAD_NODE_TIMEOUT", hide_env_values = true, value_parser = parse_duration)]
     dead_node_timeout: Option<Duration>,
 
+    /// Number of voting replicas of each shard, 3 or 5 [default: 3]
+    ///
+    /// The leaseholder's value applies, so use the same value on all nodes.
+    #[arg(long, value_name = "N", env = "CAIRN_REPLICATION_FACTOR", hide_env_values = true)]
+    replication_factor: Option<usize>,
+
+    /// Maximum offset between the clocks of two nodes, from 10ms to 500ms [default: 100ms]
+    ///
+    /// A node stops if its value differs from that of most others, so changing it requires stopping
+    /// all nodes. A failover takes longer by as much as the value exceeds 100ms.
+    #[arg(long, value_name = "TIME", env = "CAIRN_MAX_CLOCK_OFFSET", hide_env_values = true, value_parser = parse_duration)]
+    max_clock_offset: Option<Duration>,
+
     /// How long old row versions stay readable with AS OF SYSTEM TIME, at most 365d [default:
     /// 10min]
     ///
@@ -263,7 +276,7 @@ struct StartArgs {
     #[arg(long, value_name = "TIME", env = "CAIRN_HISTORY_RETENTION", hide_env_values = true, value_parser = parse_duration)]
     history_retention: Option<Duration>,
 
-    /// Transfer leases away from this node when it is busier than others [default: on]
+    /// Transfer leases toward their clients, and away from busy nodes [default: on]
     #[arg(long, value_name = "on|off", env = "CAIRN_LEASE_REBALANCING", hide_env_values = true)]
     lease_rebalancing: Option<Switch>,
 
@@ -274,9 +287,14 @@ struct StartArgs {
     #[arg(long, value_name = "SIZE", env = "CAIRN_RANGE_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
     range_max_size: Option<usize>,
 
-    /// Split shards larger than this in two, in clusters of more than three nodes [default: 8GiB]
+    /// Split shards larger than this in two, if there are more nodes than replicas [default: 8GiB]
     #[arg(long, value_name = "SIZE", env = "CAIRN_SHARD_MAX_SIZE", hide_env_values = true, value_parser = parse_bytes)]
     shard_max_size: Option<usize>,
+
+    /// Split shards with more reads and commits per second than this, if there are more nodes than
+    /// replicas [default: 10000]
+    #[arg(long, value_name = "N", env = "CAIRN_SHARD_MAX_LOAD", hide_env_values = true)]
+    shard_max_load: Option<u64>,
 
     /// Verbosity of the log on standard error [default: info]
     #[arg(long, value_name = "LEVEL", env = "CAIRN_LOG_LEVEL", hide_env_values = true)]
@@ -469,6 +487,13 @@ fn start(args: StartArgs) -> Result<()> {
             .map_or(defaults.lease_rebalancing, |switch| switch == Switch::On),
         history_retention: (args.history_retention.or(file.history_retention.map(|time| time.0)))
             .unwrap_or(defaults.history_retention),
+        replication_factor: args
+            .replication_factor
+            .or(file.replication_factor)
+            .unwrap_or(defaults.replication_factor),
+        max_clock_offset: (args.max_clock_offset.or(file.max_clock_offset.map(|time| time.0)))
+            .unwrap_or(defaults.max_clock_offset),
+        shard_max_load: args.shard_max_load.or(file.shard_max_load).unwrap_or(defaults.shard_max_load),
         range_max_bytes: args.range_max_size.or(file.range_max_size.map(|size| size.0)),
         shard_max_bytes: args.shard_max_size.or(file.shard_max_size.map(|size| size.0)),
         disk_reserve_bytes: args.disk_reserve.or(file.disk_reserve.map(|size| size.0)),
@@ -480,6 +505,15 @@ fn start(args: StartArgs) -> Result<()> {
     if config.history_retention > MAX_HISTORY_RETENTION {
         let seconds = config.history_retention.as_secs();
         return Err(Error::new(format!("--history-retention is {seconds}s, but the maximum is 365d")));
+    }
+    if ![3, 5].contains(&config.replication_factor) {
+        return Err(Error::new("--replication-factor must be 3 or 5"));
+    }
+    if !(10..=500).contains(&config.max_clock_offset.as_millis()) {
+        return Err(Error::new("--max-clock-offset must be between 10ms and 500ms"));
+    }
+    if config.shard_max_load < 100 {
+        return Err(Error::new("--shard-max-load must be at least 100"));
     }
     // Catches a value given without its unit, which would put every row in its own range.
     if config.range_max_bytes.is_some_and(|bytes| bytes < 64 << 10) {

@@ -50,7 +50,7 @@ use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 use message::{Peer, ShardWeight};
 use node_file::NodeFile;
 
-/// The first shard, which holds the catalog. Every node has a replica of it.
+/// The first shard, which holds the catalog. It has at most 5 replicas.
 pub const SYSTEM_SHARD: ShardId = cairn_raft::store::FIRST_SHARD;
 
 /// Id of the node that bootstraps a cluster.
@@ -73,9 +73,11 @@ pub struct NodeState {
     pub sessions: Arc<SessionRegistry>,
     /// Downtime after which another node's replicas are replaced.
     pub dead_node_timeout: Duration,
+    /// Number of voters per shard, if there are enough nodes.
+    pub replication_factor: usize,
     /// Whether the node transfers leases and splits shards to balance load.
     pub lease_rebalancing: bool,
-    /// Load of each shard whose lease this node holds, in log entries per second.
+    /// Load of each shard whose lease this node holds, in operations per second.
     pub loads: Mutex<BTreeMap<ShardId, u64>>,
     /// Latest known weight of each shard.
     pub weights: Mutex<Vec<ShardWeight>>,
@@ -157,6 +159,7 @@ impl NodeState {
             sessions,
             locality: config.locality.clone(),
             dead_node_timeout: config.dead_node_timeout,
+            replication_factor: config.replication_factor,
             lease_rebalancing: config.lease_rebalancing,
             loads: Mutex::default(),
             weights: Mutex::default(),

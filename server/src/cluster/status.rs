@@ -85,9 +85,11 @@ pub async fn collect_statuses(node_state: &NodeState) -> Vec<NodeStatus> {
     let mut this = local_status(node_state).await;
     let mut peers: BTreeMap<u64, Peer> =
         node_state.peers().into_iter().map(|peer| (peer.node, peer)).collect();
+    let round_trip = |node: &u64| node_state.storage().map(|storage| storage.store.round_trip(*node));
+    let limit = STATUS_TIMEOUT + 5 * peers.keys().filter_map(round_trip).max().unwrap_or_default();
     // Prefer the registry, which is more recent, if its range is available.
     if let Some(storage) = node_state.storage()
-        && let Ok(Ok(members)) = timeout(STATUS_TIMEOUT, registry::members(&storage.db)).await
+        && let Ok(Ok(members)) = timeout(limit, registry::members(&storage.db)).await
     {
         peers.extend(members.into_iter().map(|member| (member.peer.node, member.peer)));
     }
@@ -100,7 +102,7 @@ pub async fn collect_statuses(node_state: &NodeState) -> Vec<NodeStatus> {
     }
     // Not an async closure: rustc 1.95 fails on one here during incremental compilation.
     let others = peers.into_values().map(|peer| async move {
-        match timeout(STATUS_TIMEOUT, admin::node_status(&node_state.links, &peer.rpc_address)).await {
+        match timeout(limit, admin::node_status(&node_state.links, &peer.rpc_address)).await {
             Ok(Ok(mut status)) if status.peer.node == peer.node => {
                 status.peer.is_leaving = peer.is_leaving;
                 status

@@ -83,6 +83,10 @@ pub struct NodeConfig {
     /// Downtime after which another node's replicas are replaced, in shards whose lease this node
     /// holds.
     pub dead_node_timeout: Duration,
+    /// Number of voters of the shards that this node leads: 3 or 5.
+    pub replication_factor: usize,
+    /// Maximum offset between the clocks of two nodes. Must be the same on all nodes.
+    pub max_clock_offset: Duration,
     /// Whether the node transfers leases and splits shards to balance load.
     pub lease_rebalancing: bool,
     /// Split threshold for the ranges that this node leads. `None` uses the default of
@@ -91,6 +95,8 @@ pub struct NodeConfig {
     /// Split threshold for the shards that this node leads. `None` uses the default of
     /// [`cairn_txn::SplitPolicy`].
     pub shard_max_bytes: Option<usize>,
+    /// Reads and commits per second above which a shard that this node leads may be split.
+    pub shard_max_load: u64,
     /// Free disk space below which the cluster refuses writes. `None` chooses it from the size of
     /// the file system.
     pub disk_reserve_bytes: Option<usize>,
@@ -118,9 +124,14 @@ impl Default for NodeConfig {
             max_connections: 1000,
             superuser_reserved_connections: None,
             dead_node_timeout: Duration::from_secs(300),
+            replication_factor: crate::cluster::allocator::placement::REPLICATION_FACTOR,
+            max_clock_offset: Duration::from_micros(
+                cairn_raft::StoreConfig::default().liveness.max_offset_micros,
+            ),
             lease_rebalancing: true,
             range_max_bytes: None,
             shard_max_bytes: None,
+            shard_max_load: cairn_txn::SplitPolicy::default().busy_operations_per_sec,
             disk_reserve_bytes: None,
             consistency_check_interval: Duration::from_secs(86_400),
             history_retention: Duration::from_micros(cairn_txn::DbConfig::default().gc_ttl_micros),

@@ -115,7 +115,8 @@ impl NodeStartup {
             transport: apply_hook(self.hooks.transport, Arc::clone(&self.transport) as _),
         };
         let engine = apply_hook(self.hooks.engine, engine);
-        let store_config = StoreConfig { damage: state.repair.damage.clone(), ..self.hooks.store };
+        let liveness = self.hooks.store.liveness.with_max_offset(self.config.max_clock_offset);
+        let store_config = StoreConfig { liveness, damage: state.repair.damage.clone(), ..self.hooks.store };
         let store = Store::open_or_bootstrap(env.clone(), engine, store_config, bootstrap_config).await;
         let store = store.map_err(|error| store_error(&path, &error))?;
         let identity = store.identity();
@@ -143,7 +144,12 @@ impl NodeStartup {
         };
         let shard_bytes = self.config.shard_max_bytes.map_or(sizing.shard_bytes, |bytes| bytes as u64);
         // Splitting a busy shard only helps if one of the leases can then move to another node.
-        let sizing = SplitPolicy { shard_bytes, split_busy_shards: self.config.lease_rebalancing, ..sizing };
+        let sizing = SplitPolicy {
+            shard_bytes,
+            busy_operations_per_sec: self.config.shard_max_load,
+            split_busy_shards: self.config.lease_rebalancing,
+            ..sizing
+        };
         let config = DbConfig {
             cluster_version: state.file.versions().active,
             gc_ttl_micros: self.config.history_retention.as_micros() as u64,

@@ -7,10 +7,11 @@
 use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
+use futures_util::future::select_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{CONNECT_TIMEOUT, wire};
+use super::{CONNECT_TIMEOUT, REDIAL_DELAY, wire};
 use crate::tls::{Keyring, NodeProtocol, Stream};
 
 /// Dials and accepts connections between nodes, with TLS if it has a keyring.
@@ -20,7 +21,16 @@ pub struct NodeConnector(pub Option<Arc<Keyring>>);
 impl NodeConnector {
     /// Connects to the node at `address`.
     pub async fn connect(&self, address: &str, purpose: NodeProtocol) -> io::Result<Stream> {
-        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let attempt = |number: u32| {
+            Box::pin(async move {
+                if number > 0 {
+                    tokio::time::sleep(REDIAL_DELAY * number).await;
+                }
+                TcpStream::connect(address).await
+            })
+        };
+        let socket =
+            timeout(CONNECT_TIMEOUT, select_all([0, 1, 2].map(attempt))).await.map(|(first, ..)| first);
         let socket =
             socket.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))??;
         socket.set_nodelay(true)?;

@@ -64,8 +64,12 @@ const MAX_FRAME_BYTES: usize = 16 << 20;
 /// Capacity of each send queue. Frames that do not fit are dropped.
 const QUEUE_BYTES: usize = 64 << 20;
 
-/// Time limit for a TCP connect, after which the peer is dialed again.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// A TCP connect that takes this long gets a second attempt beside it. Its first packet may be
+/// lost, which the kernel notices only after a second, or the peer may be distant.
+const REDIAL_DELAY: Duration = Duration::from_millis(250);
+
+/// Time limit for a TCP connect with all its attempts.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Initial and maximum time limit for establishing the streams to a peer; see
 /// [`handshake_timeouts`].
@@ -74,12 +78,12 @@ const HANDSHAKE_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(250), Du
 /// Minimum and maximum delay between attempts to connect to a peer.
 const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 
-/// A peer that cannot reach this node dials it at least once in this time: the connect timeout and
+/// A peer that cannot reach this node dials it at least once in this time: the redial delay and
 /// the longest backoff, with a margin.
 const REDIAL_WINDOW: Duration = Duration::from_millis(600);
 
-/// Interval between keepalive probes, and the time limit for each response. Without probes, TCP's
-/// exponential retransmission backoff would delay recovery after a partition heals.
+/// Interval between keepalive probes, and the time limit for each response in addition to the round
+/// trip. Without probes, TCP's exponential backoff would delay recovery after a partition heals.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A peer that sends no probe for this long is considered gone. Also the keepalive timeout of Admin
@@ -432,12 +436,13 @@ async fn keep_connected(
     let mut backoff = RECONNECT_BACKOFF.0;
     let mut has_logged = false;
     loop {
+        let dialed_at = Instant::now();
         let hello = hello.with_versions(*versions.lock());
         let error = match timeout(time_limit, open_streams(&links, &hello, &address)).await {
             Ok(Ok(opened)) => {
                 tracing::debug!(node, address, "connected to peer");
                 let connected_at = Instant::now();
-                let error = send_until_broken(opened, &streams).await;
+                let error = send_until_broken(opened, &streams, connected_at - dialed_at).await;
                 if connected_at.elapsed() > RECONNECT_BACKOFF.1 * 2 {
                     (backoff, has_logged) = (RECONNECT_BACKOFF.0, false);
                 }
@@ -472,10 +477,12 @@ async fn open_streams(
     try_join(wire::connect(links, address, hello.for_probes()), try_join_all(connects)).await
 }
 
-/// Sends frames until a stream breaks, and returns the error.
+/// Sends frames until a stream breaks, and returns the error. `handshake` is the time that it took
+/// to open the streams.
 async fn send_until_broken(
     (probe_stream, sockets): (Stream, Vec<Stream>),
     streams: &PeerStreams,
+    handshake: Duration,
 ) -> io::Error {
     let sockets = sockets.into_iter().map(FrameWriter::new);
     let connect = |(stream, writer): (&'_ OutgoingChannel, FrameWriter)| {
@@ -489,7 +496,7 @@ async fn send_until_broken(
     let writing = writing.map(|(stream, socket)| Box::pin(stream.run_writer(socket)));
     tokio::select! {
         biased;
-        error = wire::probe(probe_stream) => error,
+        error = wire::probe(probe_stream, handshake) => error,
         (error, ..) = select_all(writing) => error,
     }
 }

@@ -8,6 +8,7 @@
 use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use cairn_kv::env::{Channel, NodeId};
@@ -134,15 +135,17 @@ fn invalid(message: &'static str) -> io::Error {
 }
 
 /// Sends keepalive probes until one times out or the stream breaks.
-pub async fn probe(mut socket: Stream) -> io::Error {
+/// `round_trip` is an upper bound that the probes then tighten.
+pub async fn probe(mut socket: Stream, mut round_trip: Duration) -> io::Error {
     loop {
         let probe_data = async {
             socket.write_all(&[1]).await?;
             socket.flush().await?;
             read_some(&mut socket).await
         };
-        match timeout(super::PROBE_INTERVAL, probe_data).await {
-            Ok(Ok(())) => {}
+        let sent_at = Instant::now();
+        match timeout(super::PROBE_INTERVAL + round_trip, probe_data).await {
+            Ok(Ok(())) => round_trip = round_trip.min(sent_at.elapsed()),
             Ok(Err(error)) => return error,
             Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "keepalive probe timed out"),
         }

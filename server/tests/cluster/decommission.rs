@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
-use crate::process::{Cluster, Node, NodeStatus, connect, run};
+use crate::process::{Cluster, Node, NodeStatus, connect, free_port, run};
 
 /// A client that continuously inserts single rows.
 struct InsertWorkload {
@@ -212,4 +212,13 @@ fn the_last_node_is_neither_drained_nor_decommissioned() {
         let (success, output, error) = run(&["node", command, "--host", &node.rpc_address(), "1"]);
         assert!(!success && error.contains(message), "{output}{error}");
     }
+}
+
+#[test]
+fn node_with_another_maximum_clock_offset_stops() {
+    let root = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(root.path(), 3);
+    let (store, join) = (root.path().join("other"), [cluster.nodes[0].rpc_port]);
+    let options = ["--max-clock-offset", "250ms"];
+    assert!(!Node::launch_with_options(&store, free_port(), free_port(), &join, &options).wait_for_exit());
 }

@@ -539,6 +539,7 @@ impl Session {
         self.prune_read_points(fetch.read_point);
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.txn.begin_statement().await?;
+        txn.txn.limit_reads(|| super::commands::ranges::read_spans(executable));
         if txn.explicit && txn.txn.has_strict_snapshot() {
             // As in PostgreSQL, take the snapshot before waiting for any row, even if no row is
             // read.

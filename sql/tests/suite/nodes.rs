@@ -31,6 +31,7 @@ pub fn config() -> DbConfig {
         catalog_span,
         subscribed_span,
         history_pin_span: Some(SqlNode::history_pin_span()),
+        existence_lock_prefix: Some(cairn_sql_catalog::rowenc::EXISTENCE_LOCK),
         contention_wait_micros: 500_000,
         ..DbConfig::default()
     }

@@ -4,15 +4,16 @@
 //! With one shard, the requests that a statement sends anyway confirm that its tables are not being
 //! altered and that its plan is current ([`crate::leaseholder::catalog_version`]). This module
 //! preserves that with several shards. Ordinary statements are frequent and contact one
-//! leaseholder; schema changes are rare and contact all.
+//! leaseholder; schema changes are rare and contact each node.
 //!
 //! # Locks
 //!
 //! Reading and writing rows takes *weak* table locks, which do not conflict with each other. Any
 //! leaseholder can grant them, so the transaction uses its current participant. A *strong* lock is
-//! one that conflicts with some weak lock. It is taken at all shards, in order of shard id. SHARE
-//! UPDATE EXCLUSIVE, which lies between the two groups, is taken at the first shard only. Any two
-//! conflicting locks therefore meet in at least one lock table.
+//! one that conflicts with some weak lock. It is taken at the first shard, as is SHARE UPDATE
+//! EXCLUSIVE, which lies between the two groups. The gateway then announces a strong lock to all
+//! nodes, which stop granting conflicting weak locks (`leaseholder::strong_locks`). Finally it
+//! takes the lock at those shards that still have conflicting holders, and so waits for them.
 //!
 //! A commit confirms each lock at the shard that granted it (invariant `validate-locks`,
 //! [`crate::leaseholder::commit::two_phase`]). Deadlocks are detected as for any other lock
@@ -42,48 +43,38 @@
 //! only if it has changed. No state is handed over and no timeout has to expire: a paused or
 //! partitioned node has no valid lease, so it neither confirms locks nor issues snapshots.
 //!
-//! A shard can be split off at any time without the gateway's knowledge. A notification therefore
-//! names a span of *keys*, and a leaseholder rejects it unless it owns them all. Together, the
-//! spans cover the whole key space. A transaction with strong locks uses the spans from when it
-//! took the first such lock. A shard that gains keys discards all its locks
-//! ([`crate::shards::admin`]), so success proves that no shard has been created since. Otherwise
-//! the commit fails, as it must, because the new shard may have granted weak locks. A shard created
+//! A shard can be split off at any time without the gateway's knowledge. The responses to a
+//! notification therefore prove that they cover the whole key space (`all_nodes`). A shard created
 //! after the notification starts with a new lease. A gateway that knows of only one shard sends no
 //! notifications, and a leaseholder that knows better rejects its commit.
 //!
 //! # Costs
 //!
-//! A schema change needs all leaseholders, and fails with 40001 if a shard is created concurrently.
-//! A transaction that upgrades a weak lock can deadlock with another strong request that is waiting
-//! for it at a later shard. A single lock table would have let the upgrade go first.
+//! A schema change needs all leaseholders. A transaction that upgrades a weak lock can deadlock
+//! with another strong request that is waiting for it at another shard. A single lock table would
+//! have let the upgrade go first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, injected};
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
-use futures_util::future::try_join_all;
 
 use super::deadlock::with_deadlock_detection;
 use super::participant::{Participant, RequestContext, TxnParts};
-use crate::db::Target;
 use crate::leaseholder::catalog_version::{CatalogVersion, overlaps_span};
-use crate::leaseholder::commit::leaseholder_changed;
+use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::concurrency::slot::KeyHash;
-use crate::rpc::convert::malformed;
-use crate::rpc::{NotifyCatalogRequest, RequestBody, ResponseBody, Span};
-use crate::shards::split_by_shard;
+use crate::rpc::NodeRequest;
 use crate::state::held_locks::LockRelease;
 use crate::strength::StrengthSet;
 use crate::txn::ParticipantState;
-use crate::{Db, Isolation, LockStrength, Txn, TxnError};
+use crate::{Db, Isolation, LockEntry, LockStrength, Txn, TxnError};
 
 /// A version that matches no leaseholder and no cached catalog.
 const UNKNOWN: CatalogVersion = CatalogVersion { lease: u64::MAX, count: u64::MAX };
-
-/// The whole key space, as spans with the id of the shard that owns each.
-pub(crate) type ShardSpans = Vec<(ShardId, Bytes, Bytes)>;
 
 /// Catalog versions of other shards, and the first shard's version that covers them. All only
 /// increase.
@@ -103,12 +94,7 @@ pub(crate) struct DeferredLocks {
 /// The notification that a commit sends to all leaseholders between its prepare and validate
 /// phases. Empty for most commits.
 #[derive(Default)]
-pub(crate) struct CatalogNotification {
-    spans: ShardSpans,
-    /// Whether the commit writes to the catalog. If not, it holds strong locks and only checks that
-    /// they were taken at every shard.
-    writes_catalog: bool,
-}
+pub(crate) struct CatalogNotification(Option<NodeRequest>);
 
 impl Db {
     /// Fetches the current catalog version, waiting for catalog commits in flight. The result
@@ -165,18 +151,9 @@ impl Db {
         overlaps_span(self.config.catalog_locks.as_ref(), key, key)
     }
 
-    /// Returns whether a lock must be taken at all shards.
+    /// Returns whether a lock conflicts with weak locks, which any shard may grant.
     pub(crate) fn is_strong_lock(&self, key: &[u8], strength: LockStrength) -> bool {
         strength >= LockStrength::Share && self.is_catalog_lock(key)
-    }
-
-    /// Returns the shard boundaries according to the range cache.
-    fn shard_spans(&self) -> Result<ShardSpans, TxnError> {
-        if !self.is_multi_shard() {
-            return Ok(vec![(FIRST_SHARD, Bytes::new(), Bytes::new())]);
-        }
-        split_by_shard(&self.store().cached_ranges(), &Bytes::new(), &Bytes::new())
-            .ok_or_else(leaseholder_changed)
     }
 }
 
@@ -274,7 +251,9 @@ impl Txn {
     /// Chooses the shard for a weak lock. If the transaction already holds a lock on the object, it
     /// uses the same shard; elsewhere it might queue behind a request that is waiting for it.
     pub(crate) fn shard_for_weak_lock(&self, key: &[u8], hash: KeyHash) -> ShardId {
-        let holder = self.participants.find_first(|state| state.locks.find(key, hash).is_some());
+        let holders = self.participants.iter().filter(|state| state.locks.find(key, hash).is_some());
+        // The first shard has the lowest id, and any strong lock.
+        let holder = holders.min_by_key(|state| state.shard_id);
         holder.unwrap_or(self.participants.current()).shard_id
     }
 
@@ -287,32 +266,14 @@ impl Txn {
         self.check_may_lock(strength, 0)?;
         self.release_unused_locks().await?;
         let (hash, current) = (KeyHash::of(key), self.current_shard());
-        let mut shard_ids = BTreeSet::new();
-        if self.db.is_strong_lock(key, strength) {
-            if self.strong_lock_shards.is_none() {
-                self.strong_lock_shards = Some(self.db.shard_spans()?);
-            }
-            shard_ids.extend(self.strong_lock_shards.iter().flatten().map(|(shard_id, ..)| *shard_id));
-        } else if strength == LockStrength::ShareUpdateExclusive {
-            shard_ids.insert(FIRST_SHARD);
+        let mut taken = Vec::new();
+        let outcome = if self.db.is_strong_lock(key, strength) {
+            self.take_strong_lock((key, hash), strength, &mut taken).await
         } else {
-            shard_ids.insert(self.shard_for_weak_lock(key, hash));
-        }
-        let (mut taken, mut outcome) = (Vec::new(), Ok(()));
-        for shard_id in shard_ids {
-            self.route_to_shard(shard_id)?;
-            let before = self
-                .participants
-                .current()
-                .locks
-                .find(key, hash)
-                .map_or(StrengthSet::NONE, |lock| lock.strengths());
-            outcome = self.lock_at_participant(key, hash, strength, 0, false).await;
-            if outcome.is_err() {
-                break;
-            }
-            taken.push((shard_id, before));
-        }
+            let is_weak = strength < LockStrength::ShareUpdateExclusive;
+            let shard_id = if is_weak { self.shard_for_weak_lock(key, hash) } else { FIRST_SHARD };
+            self.lock_at_shard(shard_id, (key, hash), strength).await.map(drop)
+        };
         // Undo a partial acquisition: the transaction may continue from a savepoint, and must not
         // block others then.
         for (shard_id, retained) in taken.into_iter().filter(|_| outcome.is_err()) {
@@ -328,6 +289,59 @@ impl Txn {
         }
         self.route_to_shard(current)?;
         outcome
+    }
+
+    /// Takes a strong lock. Appends each shard that grants it to `taken`, with the strengths that
+    /// the transaction held there before.
+    async fn take_strong_lock(
+        &mut self,
+        (key, hash): (&[u8], KeyHash),
+        strength: LockStrength,
+        taken: &mut Vec<(ShardId, StrengthSet)>,
+    ) -> Result<(), TxnError> {
+        let before = self.lock_at_shard(FIRST_SHARD, (key, hash), strength).await?;
+        taken.push((FIRST_SHARD, before));
+        if self.db.first_shard.client.has_seen_other_shards.load(Ordering::SeqCst) {
+            self.db.is_multi_shard.store(true, Ordering::SeqCst);
+        }
+        if before.covers(strength) || !self.db.is_multi_shard() {
+            return Ok(());
+        }
+        let requester = Requester { owner: 0, session: self.options.session, node: self.db.node };
+        let lock = LockEntry { key: Bytes::copy_from_slice(key), requester, strength, granted: true };
+        let announcement = NodeRequest { increments_version: false, strong_locks: vec![lock].into() };
+        loop {
+            let (_, mut conflicting) =
+                self.db.ask_all_nodes(&announcement, None, &self.options.cancel).await?;
+            conflicting.retain(|shard_id| taken.iter().all(|(locked, _)| locked != shard_id));
+            // The holders at all shards finish concurrently, so most need no request of their own.
+            if let Some(&shard_id) = conflicting.first() {
+                if self.db.find_shard(shard_id).is_none() {
+                    self.db.refresh_range_cache().await;
+                }
+                taken.push((shard_id, self.lock_at_shard(shard_id, (key, hash), strength).await?));
+            }
+            if conflicting.len() <= 1 {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Locks an object at one shard, and returns the strengths that were held there before.
+    async fn lock_at_shard(
+        &mut self,
+        shard_id: ShardId,
+        (key, hash): (&[u8], KeyHash),
+        strength: LockStrength,
+    ) -> Result<StrengthSet, TxnError> {
+        self.route_to_shard(shard_id)?;
+        let before = self
+            .participants
+            .current()
+            .locks
+            .find(key, hash)
+            .map_or(StrengthSet::NONE, |lock| lock.strengths());
+        self.lock_at_participant(key, hash, strength, 0, false).await.map(|()| before)
     }
 
     /// Marks the catalog versions received so far as possibly outdated. The SQL layer calls this
@@ -359,14 +373,6 @@ impl Txn {
             .fold(covering(self.participants.current()), CatalogVersion::max)
     }
 
-    /// Returns whether the transaction's strong locks, if any, were taken at all currently known
-    /// shards.
-    pub(crate) fn strong_locks_cover_all_shards(&self) -> bool {
-        self.strong_lock_shards
-            .as_ref()
-            .is_none_or(|keys| self.db.shard_spans().is_ok_and(|now| now == *keys))
-    }
-
     /// Builds the notification for a commit that writes the given spans, each described by its
     /// first and last key.
     pub(crate) fn catalog_notification<'k>(
@@ -375,52 +381,21 @@ impl Txn {
     ) -> Result<CatalogNotification, TxnError> {
         let writes_catalog =
             written.any(|(first, last)| overlaps_span(self.db.config.catalog_span.as_ref(), first, last));
-        let spans = match &self.strong_lock_shards {
-            _ if !self.db.is_multi_shard() => return Ok(CatalogNotification::default()),
-            Some(spans) => spans.clone(),
-            None if writes_catalog => self.db.shard_spans()?,
-            None => return Ok(CatalogNotification::default()),
-        };
-        Ok(CatalogNotification {
-            spans,
-            writes_catalog: writes_catalog && !injected!(self.db.faults(), no_catalog_notice),
-        })
+        let increments_version = !injected!(self.db.faults(), no_catalog_notice);
+        let request = || NodeRequest { increments_version, ..NodeRequest::default() };
+        Ok(CatalogNotification((writes_catalog && self.db.is_multi_shard()).then(request)))
     }
 }
 
 impl CatalogNotification {
     /// Returns whether there is nothing to send.
     pub(crate) fn is_empty(&self) -> bool {
-        self.spans.is_empty()
+        self.0.is_none()
     }
 
     /// Notifies all leaseholders, and returns a lower bound for the commit timestamp.
     pub(crate) async fn send(&self, ctx: &RequestContext<'_>) -> Result<Timestamp, TxnError> {
-        let (db, cancel) = (ctx.db, &ctx.options.cancel);
-        let responses = self.spans.iter().map(|(shard_id, start, end)| async move {
-            // The first shard counts the commit when it prepares it.
-            let increments_version = self.writes_catalog && *shard_id != FIRST_SHARD;
-            let request = NotifyCatalogRequest {
-                span: Span { start: start.clone(), end: end.clone() },
-                increments_version,
-            };
-            match db.shard(*shard_id).target() {
-                Target::Local(leaseholder) => {
-                    leaseholder.handle_catalog_notification(db.node, &request, cancel).await
-                }
-                Target::Remote(client) => {
-                    match client
-                        .send_idempotent(None, RequestBody::NotifyCatalog(request), None, cancel)
-                        .await?
-                        .body
-                    {
-                        ResponseBody::Timestamp(ts) => Ok(Timestamp(ts)),
-                        _ => Err(malformed()),
-                    }
-                }
-            }
-        });
-        let responses: Vec<_> = responses.collect();
-        Ok(try_join_all(responses).await?.into_iter().fold(Timestamp::ZERO, Timestamp::max))
+        let Some(request) = &self.0 else { return Ok(Timestamp::ZERO) };
+        Ok(Box::pin(ctx.db.ask_all_nodes(request, None, &ctx.options.cancel)).await?.0)
     }
 }

@@ -16,6 +16,7 @@
 //! - [`disk_full`]: refuses writes while a node is short of disk space
 //! - [`counters`]: counters that roll back with savepoints
 
+pub(crate) mod all_nodes;
 pub(crate) mod batch;
 pub(crate) mod catalog;
 pub mod commit;

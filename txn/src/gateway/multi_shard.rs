@@ -16,14 +16,15 @@
 //!   only taken locks so far, the timestamp comes with the next lock. It can also request a global
 //!   snapshot ([`Txn::fix_snapshot`]).
 //! - The other levels cannot move a snapshot once it has been used. They acquire a *global*
-//!   snapshot, which is above the clocks of all leaseholders. Single-row statements under READ
-//!   COMMITTED are exempt.
+//!   snapshot, which is above the clocks of all leaseholders. Under READ COMMITTED, a single-row
+//!   statement is exempt, and one that declares its spans asks only their leaseholders
+//!   ([`Txn::limit_reads`]).
 //! - For a statement planned without table locks, each leaseholder that issues a timestamp also
 //!   checks its catalog version ([`super::catalog`]).
 //!
 //! # Global snapshots with unavailable shards
 //!
-//! The gateway asks all leaseholders concurrently, but waits only for the maximum clock offset. No
+//! The gateway asks each node once (`all_nodes`), but waits only for the maximum offset. No
 //! hybrid clock is ahead of all wall clocks, so after that time every clock has passed what any
 //! clock showed at the start. The current participant can then issue the timestamp alone, under its
 //! own catalog version. An unavailable shard thus delays unrelated transactions by that time, but
@@ -39,16 +40,17 @@
 //! Transactions are serializable. Real-time order is preserved between transactions that share a
 //! key or a gateway, but not between others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::{Ranges, ShardId};
+use cairn_raft::{Ranges, ShardId, Store};
 use futures_util::future::join_all;
 
 use super::participant::{Participant, RequestContext};
 use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::rpc::NodeRequest;
 use crate::state::read_set::ReadSet;
 use crate::txn::ParticipantState;
 use crate::{Isolation, Scan, Txn, TxnError};
@@ -86,9 +88,7 @@ impl Txn {
         if may_miss {
             let (known, read_ts) = (self.db.store().cached_ranges(), self.snapshot.read_ts);
             // Moving the snapshot can fail, so do it only if this particular shard has gained keys.
-            if read_ts <= known.last_reassigned_at()
-                && known.iter().any(|range| range.shard == shard_id && read_ts.0 <= range.reassigned_at)
-            {
+            if known.of_shard(shard_id).any(|range| read_ts.0 <= range.reassigned_at) {
                 self.participants.current_mut().is_snapshot_valid = false;
             }
         }
@@ -153,12 +153,12 @@ impl Txn {
     /// Acquires the snapshot, or advances it until it is valid at the current participant.
     pub(crate) async fn acquire_multi_shard_snapshot(&mut self) -> Result<Timestamp, TxnError> {
         self.ensure_pinned().await?;
-        let ts = self.get_shard_timestamp(self.needs_global_snapshot()).await?;
+        let ts = match self.needs_global_snapshot() {
+            true => self.get_fixed_timestamp(self.statement.read_spans.as_deref()).await?,
+            false => self.get_shard_timestamp(false).await?,
+        };
         if self.snapshot.is_pending {
             self.adopt_snapshot(ts)?;
-            if self.needs_global_snapshot() {
-                self.pin_at_all_shards()?;
-            }
         } else {
             self.refresh_all_participants(ts).await?;
         }
@@ -175,22 +175,13 @@ impl Txn {
             }
         }
         if !sources.is_empty() {
-            let ts = self.get_max_timestamp(|_| sources.clone()).await?;
+            let ts = self.get_max_timestamp(|_| Some(sources.clone())).await?;
             self.refresh_all_participants(ts).await?;
             for state in self.participants.iter_mut() {
                 state.is_snapshot_valid |= shard_ids.contains(&state.shard_id);
             }
         }
         Ok(())
-    }
-
-    /// Pins a snapshot that cannot move at all shards, because any of them may be read much later.
-    fn pin_at_all_shards(&mut self) -> Result<(), TxnError> {
-        let current = self.current_shard();
-        for shard in self.db.shards() {
-            self.route_to_shard(shard.id)?;
-        }
-        self.route_to_shard(current)
     }
 
     /// Makes the snapshot global, so that it never has to move for another shard. Used if the
@@ -202,7 +193,6 @@ impl Txn {
         if may_move && self.db.is_multi_shard() {
             let ts = self.get_shard_timestamp(true).await?;
             self.refresh_all_participants(ts).await?;
-            self.pin_at_all_shards()?;
             self.participants.iter_mut().for_each(|state| state.is_snapshot_valid = true);
         }
         self.snapshot.is_fixed = true;
@@ -219,45 +209,57 @@ impl Txn {
     /// `is_global`.
     pub(crate) async fn get_shard_timestamp(&self, is_global: bool) -> Result<Timestamp, TxnError> {
         if is_global {
-            let store = self.db.store();
-            let mut offset = store.env().runtime.sleep(store.max_offset());
-            // The spans cover all keys, so a request fails if there is a shard unknown to this
-            // node.
-            let all = |known: &Ranges| with_spans(known, known.shard_ids().iter().copied());
-            tokio::select! {
-                biased;
-                ts = self.get_max_timestamp(all) => match ts {
-                    Err(TxnError::Retry { .. }) => unless_canceled(&self.options.cancel, offset).await?,
-                    ts => return ts,
-                },
-                () = &mut offset => {}
-            }
+            return self.get_fixed_timestamp(None).await;
         }
-        self.get_max_timestamp(|_| vec![(self.current_shard(), Vec::new())]).await
+        self.get_max_timestamp(|_| Some(vec![(self.current_shard(), Vec::new())])).await
+    }
+
+    /// Returns a timestamp above the clocks of the leaseholders of `spans`, or of all keys.
+    async fn get_fixed_timestamp(&self, spans: Option<&[(Bytes, Bytes)]>) -> Result<Timestamp, TxnError> {
+        let store = self.db.store();
+        let mut offset = store.env().runtime.sleep(store.max_offset());
+        tokio::select! {
+            biased;
+            ts = self.get_max_timestamp(|known| sources_for(store, known, spans?)) => match ts {
+                Err(TxnError::Retry { .. }) => unless_canceled(&self.options.cancel, offset).await?,
+                ts => return ts,
+            },
+            () = &mut offset => self.db.shard_per_node.lock().clear(),
+        }
+        self.get_max_timestamp(|_| Some(vec![(self.current_shard(), Vec::new())])).await
     }
 
     /// Returns a timestamp above the clocks of the leaseholders of `keys`, which must not be empty.
     pub(crate) async fn get_timestamp_for_keys(&self, keys: &[Bytes]) -> Result<Timestamp, TxnError> {
         self.get_max_timestamp(|known| {
             let shard_id_of = |key: &Bytes| known.find(key).expect("the range cache covers all keys").shard;
-            with_spans(known, keys.iter().map(shard_id_of).collect::<BTreeSet<_>>())
+            Some(with_spans(known, keys.iter().map(shard_id_of).collect::<BTreeSet<_>>()))
         })
         .await
     }
 
     /// Returns the highest timestamp from the shards that `chosen` selects from the range cache.
+    /// `None` selects all.
     async fn get_max_timestamp(
         &self,
-        chosen: impl Fn(&Ranges) -> Vec<TimestampSource>,
+        chosen: impl Fn(&Ranges) -> Option<Vec<TimestampSource>>,
     ) -> Result<Timestamp, TxnError> {
         let (db, cancel, expected) = (&self.db, &self.options.cancel, self.snapshot.expected_catalog);
         loop {
             let known = db.store().cached_ranges();
-            let requests = chosen(&known).into_iter().map(|(shard_id, keys)| async move {
-                let expected = expected.map(|planned| db.expected_version_at(shard_id, planned));
-                db.shard(shard_id).get_timestamp(db.node, keys, expected, cancel).await
-            });
-            let ts: Result<Vec<Timestamp>, TxnError> = join_all(requests).await.into_iter().collect();
+            let ts = match chosen(&known) {
+                Some(sources) => {
+                    let requests = sources.into_iter().map(|(shard_id, keys)| async move {
+                        let expected = expected.map(|planned| db.expected_version_at(shard_id, planned));
+                        db.shard(shard_id).get_timestamp(db.node, keys, expected, cancel).await
+                    });
+                    join_all(requests)
+                        .await
+                        .into_iter()
+                        .try_fold(Timestamp::ZERO, |max, ts| ts.map(|ts| ts.max(max)))
+                }
+                None => db.ask_all_nodes(&NodeRequest::default(), expected, cancel).await.map(|(ts, _)| ts),
+            };
             if matches!(ts, Err(TxnError::Retry { .. })) && !Arc::ptr_eq(&known, &db.store().cached_ranges())
             {
                 continue;
@@ -266,7 +268,7 @@ impl Txn {
             // catalog is unchanged, and the shard only has a new lease or was not contacted before.
             let is_stale = matches!(ts, Err(TxnError::StaleCatalog));
             if !is_stale || Some(unless_canceled(cancel, db.fetch_catalog_version()).await??) != expected {
-                return Ok(ts?.into_iter().max().expect("at least one shard was asked"));
+                return ts;
             }
         }
     }
@@ -303,6 +305,32 @@ async fn refresh_all<const N: usize>(
 
 /// A shard to ask for a timestamp, and the spans that it must own.
 type TimestampSource = (ShardId, Vec<(Bytes, Bytes)>);
+
+/// Returns the shards that own `spans`, each with its parts. Returns `None` if two of them are led
+/// by one node and there are more than a few, in which case it is cheaper to ask each node.
+fn sources_for(store: &Store, known: &Ranges, spans: &[(Bytes, Bytes)]) -> Option<Vec<TimestampSource>> {
+    const FEW_SHARDS: usize = 4;
+    let mut parts: BTreeMap<ShardId, Vec<(Bytes, Bytes)>> = BTreeMap::new();
+    let mut nodes = BTreeSet::new();
+    for (start, end) in spans {
+        let mut next = start.clone();
+        while next < *end {
+            let range = known.find(&next)?;
+            let upto = if range.end.is_empty() { end } else { end.min(&range.end) };
+            let of_shard = parts.entry(range.shard).or_insert_with(|| {
+                nodes.insert(store.leaseholder_hint(range.shard));
+                Vec::new()
+            });
+            let from = of_shard.pop_if(|(_, last)| *last == next).map_or(next, |(from, _)| from);
+            of_shard.push((from, upto.clone()));
+            next = upto.clone();
+            if parts.len() > FEW_SHARDS.max(nodes.len()) {
+                return None;
+            }
+        }
+    }
+    (!parts.is_empty()).then(|| parts.into_iter().collect())
+}
 
 /// Pairs shards with their spans. Both must come from the same version of the range cache, or the
 /// keys of a shard that was just merged away would be in no request.

@@ -15,6 +15,7 @@
 //! savepoint.
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::injected;
 use cairn_kv::mvcc::SeqNum;
 use hashbrown::HashTable;
@@ -124,9 +125,7 @@ impl Txn {
         let mut found = vec![false; to_check.len()];
         let are_locked = locks.len() == to_check.len();
         let now = if self.db.is_multi_shard() {
-            Box::pin(self.lock_objects_by_shard(locks)).await?;
-            // This is above every commit of the previous lock holders at those shards.
-            Box::pin(self.get_timestamp_for_keys(to_check)).await?
+            Box::pin(self.lock_to_read_by_shard(locks, to_check)).await?
         } else {
             let TxnParts { participant, ctx, locks: held, .. } = self.parts();
             participant.lock_to_read(&ctx, held, locks, to_check).await?
@@ -176,8 +175,26 @@ impl Txn {
         gone.map_or(Ok(()), |position| Err(read_write_conflict(&keys[position])))
     }
 
-    /// Locks objects at the shards that own them.
-    async fn lock_objects_by_shard(&mut self, mut locks: Vec<(Bytes, LockStrength)>) -> Result<(), TxnError> {
+    /// Locks objects at the shards that own them, and returns a timestamp for reading `keys`. It is
+    /// above every commit of the previous lock holders at the keys' shards.
+    async fn lock_to_read_by_shard(
+        &mut self,
+        mut locks: Vec<(Bytes, LockStrength)>,
+        keys: &[Bytes],
+    ) -> Result<Timestamp, TxnError> {
+        self.route_to_key(&keys[0])?;
+        let current = self.participants.current();
+        let is_here = |key: &Bytes| self.db.shard_id_of(key) == current.shard_id;
+        let is_new = |(key, _): &(Bytes, LockStrength)| {
+            is_here(key) && current.locks.find(key, KeyHash::of(key)).is_none()
+        };
+        if !locks.is_empty() && locks.iter().all(is_new) && keys.iter().all(is_here) {
+            let TxnParts { participant, ctx, locks: held, .. } = self.parts();
+            let lock = participant.lock_to_read(&ctx, held, locks, keys);
+            return with_deadlock_detection(ctx.db, ctx.options, lock).await;
+        }
+        self.prefetch_existence_locks(&locks).await?;
+        locks.sort_by_cached_key(|(key, _)| self.db.shard_id_of(key));
         while let Some((first, _)) = locks.first() {
             self.route_to_key(first)?;
             let is_other_shard =
@@ -188,7 +205,7 @@ impl Txn {
             let lock = participant.lock_objects(&ctx, held, std::mem::replace(&mut locks, rest));
             with_deadlock_detection(ctx.db, ctx.options, lock).await?;
         }
-        Ok(())
+        self.get_timestamp_for_keys(keys).await
     }
 
     /// Returns whether `key` is certain to exist when this transaction commits.

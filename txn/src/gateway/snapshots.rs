@@ -13,7 +13,7 @@ use cairn_kv::Timestamp;
 
 use crate::Db;
 
-/// The age at which a snapshot is reported to all shards, and the interval between checks.
+/// The interval between checks, and the age at which a snapshot is reported to all shards.
 const LONG_SNAPSHOT_AGE: Duration = Duration::from_millis(250);
 
 /// How long a leaseholder may be unaware of a snapshot used at another shard: twice

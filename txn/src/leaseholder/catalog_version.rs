@@ -17,15 +17,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Leaseholder;
 use super::commit::leaseholder_changed;
-use crate::rpc::{NodeId, NotifyCatalogRequest, WireCatalogVersion};
-use crate::state::held_locks::{HeldLock, HeldLocks};
-use crate::{CancelToken, TxnError};
+use crate::TxnError;
+use crate::rpc::{NodeId, WireCatalogVersion};
 
 /// Identifies the set of catalog commits by other gateways. If it is unchanged, a gateway's cached
 /// catalog is current.
@@ -94,6 +92,11 @@ impl CatalogCommitCounter {
         overlaps_span(self.span.as_ref(), first, last).then(|| self.begin_any(node))
     }
 
+    /// Counts a commit by `node` at the first shard.
+    pub(crate) fn count_notification(self: &Arc<CatalogCommitCounter>, node: NodeId) {
+        drop(self.begin_any(node));
+    }
+
     fn begin_any(self: &Arc<CatalogCommitCounter>, node: NodeId) -> CatalogCommit {
         self.counts.lock().entry(node).or_default().in_flight += 1;
         CatalogCommit { counter: Arc::clone(self), node }
@@ -156,41 +159,20 @@ pub(crate) fn overlaps_span(span: Option<&(Bytes, Bytes)>, first: &[u8], last: &
 }
 
 impl Leaseholder {
-    /// Handles the notification of a catalog commit by `node`. Returns a timestamp above all
-    /// snapshots issued under the previous catalog version.
-    pub(crate) async fn handle_catalog_notification(
-        &self,
-        node: NodeId,
-        notification: &NotifyCatalogRequest,
-        cancel: &CancelToken,
-    ) -> Result<Timestamp, TxnError> {
-        if !self.owns_span(&notification.span.start, &notification.span.end) {
-            return Err(leaseholder_changed());
-        }
-        if notification.increments_version {
-            drop(self.catalog_commits.begin_any(node));
-        }
-        let ts = self.get_timestamp().await?;
-        self.confirm_read(ts, cancel).await?;
-        Ok(ts)
-    }
-
     /// Rejects a single-shard commit that would have to notify other shards, of which its gateway
     /// is not aware yet. `written` is its first and last key.
     pub(super) fn check_no_notification_needed(
         &self,
-        locks: &HeldLocks,
+
         written: Option<(&Bytes, &Bytes)>,
     ) -> Result<(), TxnError> {
         if self.keys.is_none() {
             return Ok(());
         }
-        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
-        let is_strong =
-            |lock: &HeldLock| lock.strengths().iter().any(|held| db.is_strong_lock(&lock.key, held));
+
         let writes_catalog = written
             .is_some_and(|(first, last)| overlaps_span(self.catalog_commits.span.as_ref(), first, last));
-        if writes_catalog || locks.iter().any(is_strong) { Err(leaseholder_changed()) } else { Ok(()) }
+        if writes_catalog { Err(leaseholder_changed()) } else { Ok(()) }
     }
 }
 

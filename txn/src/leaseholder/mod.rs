@@ -24,6 +24,7 @@ pub mod lease;
 pub mod remote_txn;
 pub mod serve;
 pub mod snapshot_registry;
+pub(crate) mod strong_locks;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -38,10 +39,11 @@ use parking_lot::Mutex;
 use self::catalog_version::CatalogCommitCounter;
 use self::remote_txn::GatewayRegistry;
 use self::snapshot_registry::SnapshotRegistry;
+use self::strong_locks::WeakLockGate;
+use crate::gateway::all_nodes::coverage_of;
 use crate::gc::CompactionTracker;
 use crate::rpc::inline_tasks::InlineSpawner;
-use crate::shards::sizing::load::CommitSampler;
-use crate::shards::sizing::shard_policy::FootprintSampler;
+use crate::shards::sizing::load::LoadSampler;
 use crate::{CancelToken, Db, TestingKnobs, TxnError, UnavailableCause};
 use commands::sequences::Sequences;
 use commands::subscription::SpanSubscription;
@@ -68,15 +70,15 @@ pub struct Leaseholder {
     pub last_writes: LastWrites,
     /// The sessions of recent commits.
     pub committers: RecentCommitters,
-    /// A sample of the keys written by recent commits, for load-based splits.
-    pub(crate) samples: CommitSampler,
-    /// Like `samples`, but including the keys read and locked. Collected only in a cluster.
-    pub(crate) footprints: FootprintSampler,
+    /// Counts and samples reads, locks and commits. Used only in a cluster.
+    pub(crate) load_sampler: LoadSampler,
     /// The tombstone span cache.
     pub tombstone_spans: Arc<TombstoneCache>,
     /// The latches of in-flight writes.
     pub latches: Arc<Latches>,
     pub locks: Arc<LockTable>,
+    /// `None` at the first shard, which holds the strong locks itself.
+    weak_lock_gate: Option<WeakLockGate>,
     pub intent_holders: IntentHolders,
     /// The snapshots in use.
     pub snapshots: SnapshotRegistry,
@@ -95,6 +97,8 @@ pub struct Leaseholder {
     pub(crate) lease: Lease,
     /// The shard's keys, or `None` if it owns the whole key space.
     keys: Option<ShardKeys>,
+    /// The coverage checksum of those keys.
+    pub(crate) coverage: u64,
     /// When the shard last gained keys from another one; zero if it never has.
     pub(crate) keys_gained_at: Timestamp,
     /// The transactions that are prepared here for a multi-shard commit.
@@ -141,7 +145,7 @@ impl Leaseholder {
     pub fn new(db: &Arc<Db>, shard_id: ShardId, lease: Lease) -> Leaseholder {
         let (store, config) = (Arc::clone(db.store()), &db.config);
         let ranges = store.ranges();
-        let keys = ShardKeys::of(&ranges, shard_id, &config.object_keys_start);
+        let keys = ShardKeys::of(&ranges, shard_id, config);
         let since = ranges.get(shard_id).map(|range| range.reassigned_at);
         let thresholds = store.thresholds();
         let floor = lease.start.max(thresholds.tombstone).max(thresholds.gc);
@@ -160,11 +164,11 @@ impl Leaseholder {
             last_writes: LastWrites::new(floor),
             committers: RecentCommitters::default(),
             inline_tasks: db.first_shard.client.inline_tasks.clone(),
-            samples: CommitSampler::default(),
-            footprints: FootprintSampler::default(),
+            load_sampler: LoadSampler::default(),
             tombstone_spans,
             latches: Arc::new(Latches::new(Arc::clone(&slots), invalidated)),
             locks: LockTable::new(config.object_keys_start.clone()),
+            weak_lock_gate: WeakLockGate::new(db, shard_id),
             intent_holders: IntentHolders::default(),
             snapshots: SnapshotRegistry::new(thresholds.gc),
             resolve_lag: Duration::from_micros(config.resolve_lag_micros),
@@ -174,6 +178,7 @@ impl Leaseholder {
             shard_id,
             lease,
             keys,
+            coverage: coverage_of(&ranges.shard_spans(shard_id)),
             keys_gained_at: Timestamp(since.unwrap_or(0)),
             prepared: PreparedTxns::default(),
             blocks_new_intents: AtomicBool::new(false),

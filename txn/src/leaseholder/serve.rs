@@ -206,6 +206,7 @@ impl Leaseholder {
             // A range has moved to another shard, and the gateway does not know yet.
             return Ok(self.wrong_shard());
         }
+        self.record_remote_reads(gateway.node, &body);
         let expected_catalog = expected_catalog.map(CatalogVersion::from);
         let no_cancel = CancelToken::default();
         // Point reads are sequenced if they follow object locks.
@@ -240,14 +241,16 @@ impl Leaseholder {
                 let ts = self.get_timestamp().await?;
                 self.confirm_read(ts, &no_cancel).await.map(|()| ResponseBody::Timestamp(ts.0))
             }
+            RequestBody::ForNode(request) => {
+                self.serve_for_node(gateway.node, &request, &no_cancel).await.map(ResponseBody::ForNode)
+            }
             RequestBody::GetCatalogVersion(_) => {
                 return self.stable_catalog_version(gateway.node).await.map(|_| DONE);
             }
-            RequestBody::NotifyCatalog(notification) => {
-                return self
-                    .handle_catalog_notification(gateway.node, &notification, &no_cancel)
+            RequestBody::ListStrongLocks(awaited) => {
+                return Box::pin(self.list_strong_locks(awaited))
                     .await
-                    .map(|ts| ResponseBody::Timestamp(ts.0));
+                    .map(|locks| ResponseBody::Locks(locks.into()));
             }
             RequestBody::WaitForSpanCommit(known) => {
                 return self.handle_long_poll(known.into()).await.map(ResponseBody::SpanCommitCount);
@@ -880,7 +883,7 @@ impl Leaseholder {
             }
         }
         let written = commit.writes.first().zip(commit.writes.last());
-        self.check_no_notification_needed(locks, written.map(|(first, last)| (&first.key, &last.key)))?;
+        self.check_no_notification_needed(written.map(|(first, last)| (&first.key, &last.key)))?;
         self.add_reads(reads, &commit.reads);
         let request = CommitArgs {
             requester: ctx.txn.requester,
@@ -913,7 +916,6 @@ impl Leaseholder {
         let holder = ctx.txn.holder().ok_or_else(leaseholder_changed)?;
         let RemoteTxnState { locks, reads, .. } = ctx.state;
         self.check_no_notification_needed(
-            locks,
             holder.written_bounds().as_ref().map(|(first, last)| (first, last)),
         )?;
         self.add_reads(reads, &commit.reads);

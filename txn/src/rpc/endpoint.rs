@@ -41,14 +41,14 @@ use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient};
 use crate::Db;
 use crate::proto::{Frame, FrameKind};
 
-/// Minimum interval between probes for a call.
+/// Minimum interval between probes for a call, in addition to the round-trip time.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often one task checks for calls that need a probe. A timer per call would wake the runtime
 /// for every call.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// A call fails if the peer sends nothing about it for this long.
+/// A call fails if the peer sends nothing about it for this long, plus 3 round trips.
 const PEER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Maximum number of calls executing at once. Further requests are dropped, and accepted when they
@@ -173,13 +173,15 @@ impl RpcEndpoint {
     fn send_probes(&self) -> bool {
         let now = self.env.clock.monotonic_nanos();
         let mut due: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
+        let server = self.server();
         let mut all = self.waiting.lock();
         for (call, waiting) in all.iter_mut() {
-            if now < waiting.probed_nanos + PROBE_INTERVAL.as_nanos() as u64 {
+            let round_trip = server.as_ref().map_or(Duration::ZERO, |db| db.store().round_trip(waiting.node));
+            if now < waiting.probed_nanos + (PROBE_INTERVAL + round_trip).as_nanos() as u64 {
                 continue;
             }
             waiting.probed_nanos = now;
-            if now > waiting.confirmed_nanos + PEER_TIMEOUT.as_nanos() as u64 {
+            if now > waiting.confirmed_nanos + (PEER_TIMEOUT + 3 * round_trip).as_nanos() as u64 {
                 // The receiver may have been dropped.
                 let _ = waiting.sender.send(CallEvent::TimedOut);
             } else {
@@ -401,6 +403,7 @@ fn is_cheap(request: &Request) -> bool {
             | RequestBody::LockBatch(_)
             | RequestBody::Get(_)
             | RequestBody::GetTimestamp(_)
+            | RequestBody::ForNode(_)
             | RequestBody::GetTimestampForSpans(_),
         ) => true,
         Some(

@@ -11,10 +11,8 @@
 //! others left by a predecessor, even if they belonged to two participants of one multi-shard
 //! commit. Its timestamps are above every read that was served for those keys. In addition:
 //!
-//! - **No transaction is resumed** under a lease that has gained keys. A strong catalog lock is
-//!   taken at all shards that exist at the time, and a shard may have been created and merged away
-//!   since ([`crate::gateway::catalog`]). Also, a commit that was rejected because its keys had
-//!   moved must stay rejected when they return.
+//! - **No transaction is resumed** under a lease that has gained keys. A commit that was rejected
+//!   because its keys had moved must stay rejected when they return.
 //! - A snapshot that was valid at this shard may be below commits that the other shard had
 //!   acknowledged, so the gateway acquires it again ([`crate::gateway::multi_shard`]).
 //! - A request for a shard that no longer exists fails at the gateway, with the same error as a
@@ -25,6 +23,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::version::in_span;
 use cairn_raft::ShardId;
 
 use crate::db::Target;
@@ -32,11 +31,9 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::lease::keys::routing_key;
 use crate::rpc::{NodeId, RequestBody, SplitAt};
-use crate::{CancelToken, Db, TxnError, UnavailableCause};
-
-/// Limits the number of shards, because some snapshots need a timestamp from every shard.
-pub(crate) const MAX_SHARDS: usize = 64;
+use crate::{CancelToken, Db, LockEntry, TxnError, UnavailableCause};
 
 /// How long to retry transient failures: a lease transfer in progress, a lagging replica, or a
 /// large transaction.
@@ -64,9 +61,7 @@ impl Db {
             return self.retry_transient(cancel, || self.split(at)).await;
         }
         self.check_shard_split(at)?;
-        if ranges.shard_ids().len() >= MAX_SHARDS {
-            return Err(TxnError::TooLarge(format!("a cluster can have at most {MAX_SHARDS} shards")));
-        }
+
         // The new shard extends to the next manual split.
         self.retry_transient(cancel, || self.split(end)).await?;
         let split = || async {
@@ -221,7 +216,8 @@ impl Db {
     /// long, and for any transaction with intents.
     pub async fn should_keep_lease(&self, shard_id: ShardId) -> bool {
         let Some(leaseholder) = self.shard(shard_id).leaseholder() else { return false };
-        leaseholder.has_long_held_locks(LONG_LOCK_DURATION, Some(self.node)).await
+        leaseholder.has_long_held_locks(LONG_LOCK_DURATION, &[]).await
+            || self.strong_locks.holder_nodes(self).await.contains(&self.node)
     }
 
     /// For a shard led by this node, returns the shard that it will be merged into once both have
@@ -231,8 +227,7 @@ impl Db {
         let (merge_target, requested_at) = (*self.find_shard(shard_id)?.leaseholder()?.merge_target.lock())?;
         let is_current =
             self.store().env().clock.monotonic_nanos() < requested_at + RETRY_TIMEOUT.as_nanos() as u64;
-        (is_current && self.store().cached_ranges().shard_ids().contains(&merge_target))
-            .then_some(merge_target)
+        (is_current && self.store().cached_ranges().has_shard(merge_target)).then_some(merge_target)
     }
 
     /// Fails unless the shard has a leaseholder that serves requests.
@@ -326,14 +321,19 @@ impl Leaseholder {
         }
     }
 
-    /// Returns whether any transaction has intents, or holds locks both now and after `interval`.
-    /// If `node` is given, only the locks of that node's local, non-resumable transactions count.
-    pub(crate) async fn has_long_held_locks(&self, interval: Duration, node: Option<NodeId>) -> bool {
+    /// Returns whether any transaction has intents, or holds locks both now and after `interval`
+    /// that the next lease would not restore. Those are the locks of local transactions that are
+    /// not resumable, and row locks in the spans that are `moving` to another shard.
+    pub(crate) async fn has_long_held_locks(&self, interval: Duration, moving: &[(Bytes, Bytes)]) -> bool {
+        let node = self.store.identity().store;
+        let prefix = self.db.upgrade().and_then(|db| db.config.existence_lock_prefix);
         let owners = || -> BTreeSet<_> {
-            let sessions = node.map(|node| self.gateways.owners(node)).unwrap_or_default();
-            let all = self.locks.list().into_iter().map(|lock| lock.requester);
-            let owners = all.filter(|who| node.is_none_or(|node| who.node == node)).map(|who| who.owner);
-            owners.filter(|owner| !sessions.contains(owner)).collect()
+            let resumable = self.gateways.owners(node);
+            let is_lost = |LockEntry { key, requester, .. }: &LockEntry| {
+                requester.node == node && !resumable.contains(&requester.owner)
+                    || moving.iter().any(|(start, end)| in_span(routing_key(key, prefix), start, end))
+            };
+            self.locks.list().into_iter().filter(is_lost).map(|lock| lock.requester.owner).collect()
         };
         let before = owners();
         self.store.env().runtime.sleep(interval).await;

@@ -34,6 +34,7 @@ use crate::gateway::participant::client::{CommitStatus, LeaseholderClient};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
+use crate::leaseholder::lease::keys::routing_key;
 use crate::rpc::convert::malformed;
 use crate::rpc::{NodeId, RequestBody, ResponseBody, Span, Spans};
 use crate::{CancelToken, Db, Scan, TxnError};
@@ -57,8 +58,8 @@ pub(crate) struct Shard {
     pub(crate) lease_task: TaskSlot,
 }
 
-/// Ensures that exactly one task does a per-shard job. The task exits when the shard is merged
-/// away. A stale range cache can hide a shard for a while, after which a new task starts.
+/// Ensures that exactly one task does a per-shard job. The task exits when the job ends, as
+/// when the shard is merged away. A new task starts if the job comes back.
 #[derive(Default)]
 pub(crate) struct TaskSlot(AtomicBool);
 
@@ -216,6 +217,7 @@ impl Db {
         if !objects.is_empty() && key >= &objects[..] {
             return FIRST_SHARD;
         }
+        let key = routing_key(key, self.config.existence_lock_prefix);
         self.store().cached_ranges().find(key).map_or(FIRST_SHARD, |range| range.shard)
     }
 
@@ -251,7 +253,7 @@ impl Db {
     /// Looks up a shard id received from another node. Returns `None` if the range cache has no
     /// such shard.
     pub(crate) fn find_shard(&self, shard_id: ShardId) -> Option<Arc<Shard>> {
-        let is_known = || self.store().cached_ranges().shard_ids().contains(&shard_id);
+        let is_known = || self.store().cached_ranges().has_shard(shard_id);
         (shard_id == FIRST_SHARD || is_known()).then(|| self.shard(shard_id))
     }
 
@@ -292,6 +294,12 @@ impl Db {
         let others = self.other_shards.read();
         let others = others.values().filter(|shard| !ranges.is_shard_dissolved(shard.id));
         std::iter::once(&self.first_shard).chain(others).map(Arc::clone).collect()
+    }
+
+    /// Returns whether this node has the leaseholders of all known shards.
+    pub(crate) fn leads_all_shards(&self) -> bool {
+        let shards = self.store().cached_ranges().shard_ids().len();
+        self.has_lease() && self.other_leaseholders.read().len() + 1 >= shards
     }
 
     /// Returns the leaseholders on this node.

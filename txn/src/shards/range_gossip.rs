@@ -7,12 +7,12 @@
 //!   keys change only between leases, so gateways are normally up to date.
 //! - A leaseholder that receives a request for keys it does not own rejects it and returns its
 //!   range cache.
-//! - A node that lacks replicas of some ranges polls the other nodes at startup and every second.
+//! - A node that lacks replicas of some ranges polls all nodes at startup, and 4 every second.
 //!   This delivers missed updates, and details that do not affect correctness: splits within a
 //!   shard, replica placement and range sizes. No descriptors are sent if both caches have the same
 //!   digest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -32,6 +32,10 @@ const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while the range cache has keys with no known descriptor.
 const FAST_GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Number of nodes polled per interval. Each passes on what it has learned, so an update reaches
+/// all nodes in a logarithmic number of intervals.
+const GOSSIP_FANOUT: usize = 4;
+
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sizes in bytes of the ranges without a local replica, as reported by their leaseholders.
@@ -41,13 +45,22 @@ impl Db {
     /// Updates the range cache from all nodes that respond. Does nothing if this node has replicas
     /// of all ranges.
     pub async fn refresh_range_cache(&self) {
+        self.poll_gossip(usize::MAX).await;
+    }
+
+    /// Like [`Db::refresh_range_cache`], but asks at most `max_nodes` nodes, chosen at random.
+    async fn poll_gossip(&self, max_nodes: usize) {
         let (store, client) = (self.store(), &self.first_shard.client);
         if store.ranges().cover_all_keys() {
             return;
         }
         let digest = digest(&store.cached_ranges());
-        let others = client.peers().into_iter().filter(|node| !store.is_unresponsive(*node));
-        let requests = others.map(|node| async move {
+        let mut others = client.peers();
+        others.retain(|node| !store.is_unresponsive(*node));
+        while others.len() > max_nodes {
+            others.swap_remove(store.env().rng.next_u64() as usize % others.len());
+        }
+        let requests = others.into_iter().map(|node| async move {
             let Some(ResponseBody::Gossip(response)) =
                 client.call_node(node, RequestBody::Gossip(digest)).await
             else {
@@ -66,18 +79,20 @@ impl Db {
             _ = responses => {}
             () = store.env().runtime.sleep(RESPONSE_TIMEOUT) => {}
         }
-        let known: BTreeSet<RangeId> = store.cached_ranges().iter().map(|range| range.range).collect();
-        self.remote_range_sizes.lock().retain(|range, _| known.contains(range));
+        let known = store.cached_ranges();
+        self.remote_range_sizes.lock().retain(|range, _| known.get(*range).is_some());
         // Registers new shards, so that transactions start routing by key.
         drop(self.shards());
     }
 
-    /// Returns the approximate size on disk of the ranges that overlap `[start, end)` and have no
-    /// local replica. Each range counts in full, with its last reported size.
+    /// Returns the approximate size on disk of the ranges that start in `[start, end)` and have no
+    /// local replica. Each range counts in full, with its last reported size. An earlier range does
+    /// not count, because many small tables may share it.
     pub fn remote_bytes(&self, start: &[u8], end: &[u8]) -> u64 {
         let (known, sizes) = (self.store().cached_ranges(), self.remote_range_sizes.lock());
         let ranges = known.covering(start, end).unwrap_or_default().iter();
-        let remote = ranges.filter(|range| self.store().descriptor(range.shard).is_none());
+        let remote = ranges
+            .filter(|range| range.start[..] >= *start && self.store().descriptor(range.shard).is_none());
         remote.filter_map(|range| sizes.get(&range.range)).sum()
     }
 
@@ -129,7 +144,7 @@ impl Db {
         };
         let led = local.shard_ids().iter().filter_map(|&shard_id| {
             let lease = store.lease(shard_id)?.sequence;
-            let shard = local.iter().filter(|range| range.shard == shard_id);
+            let shard = local.of_shard(shard_id);
             let missing_at_peer =
                 shard.filter(|range| range.replicas.iter().all(|replica| replica.store != node));
             Some(LedShard { shard_id, lease, sizes: missing_at_peer.filter_map(size).collect() })
@@ -154,7 +169,7 @@ impl Descriptors {
 /// Background task that polls for range gossip. Started once a node lacks a replica of some range.
 pub(crate) async fn run_range_gossip(db: Weak<Db>) {
     while let Some(db) = db.upgrade() {
-        db.refresh_range_cache().await;
+        db.poll_gossip(GOSSIP_FANOUT).await;
         let knows_all = db.store().cached_ranges().iter().all(|range| range.generation > 0);
         let runtime = Arc::clone(&db.store().env().runtime);
         drop(db);

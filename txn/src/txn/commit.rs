@@ -85,11 +85,7 @@ impl Txn {
     /// Returns false if the locks are lost or the transaction has written intents. The caller then
     /// needs a new transaction.
     pub fn restart(&mut self) -> bool {
-        if self.finished
-            || self.intents.is_some()
-            || !self.strong_locks_cover_all_shards()
-            || !self.participants.current_mut().participant.restart()
-        {
+        if self.finished || self.intents.is_some() || !self.participants.current_mut().participant.restart() {
             return false;
         }
         for rank in 1..self.participants.count() {
@@ -106,6 +102,7 @@ impl Txn {
         self.statement.validates_scans = false;
         self.statement.is_skip_locked_scan = false;
         self.statement.is_single_row = false;
+        self.statement.read_spans = None;
         self.statement.has_read = false;
         self.snapshot.has_view = false;
         self.snapshot.expected_catalog = None;

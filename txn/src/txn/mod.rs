@@ -35,7 +35,7 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_raft::store::FIRST_SHARD;
 
 use crate::gateway::batch::locks::LockPrefetch;
-use crate::gateway::catalog::{DeferredLocks, ShardSpans};
+use crate::gateway::catalog::DeferredLocks;
 use crate::gateway::commit::post_commit::PostCommit;
 use crate::gateway::contention_queue::WriteCandidates;
 use crate::gateway::counters::Increment;
@@ -85,9 +85,6 @@ pub struct Txn {
     pub(crate) deferred_locks: Option<DeferredLocks>,
     /// Set while the running statement expects locks ([`Txn::expect_locks`]).
     pub(crate) lock_prefetch: Option<Box<LockPrefetch>>,
-    /// The shards that existed when the transaction first requested a strong lock
-    /// ([`crate::gateway::catalog`]).
-    pub(crate) strong_lock_shards: Option<ShardSpans>,
     /// The sequence number of new writes.
     pub(crate) write_seq: SeqNum,
     /// The sequence numbers of savepoints and views.
@@ -136,7 +133,6 @@ impl Txn {
             min_commit_ts: Timestamp::ZERO,
             deferred_locks: None,
             lock_prefetch: None,
-            strong_lock_shards: None,
             write_seq: 1,
             marks: Vec::new(),
             prune_marks_at: PRUNE_MARKS_THRESHOLD,

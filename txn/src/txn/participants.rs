@@ -94,14 +94,6 @@ impl Participants {
         states
     }
 
-    /// Returns the first participant in request order that satisfies `predicate`.
-    pub(crate) fn find_first(
-        &self,
-        predicate: impl Fn(&ParticipantState) -> bool,
-    ) -> Option<&ParticipantState> {
-        self.iter().filter(|state| predicate(state)).min_by_key(|state| state.rank)
-    }
-
     /// Returns the participant at position `rank` in request order.
     pub(super) fn at_rank_mut(&mut self, rank: usize) -> &mut ParticipantState {
         let index = self.index_of_rank(rank);

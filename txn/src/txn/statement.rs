@@ -4,6 +4,7 @@
 //! does not see its own writes (invariant `write-sequence-numbers`). Nested statements, views and
 //! latest reads change the read position temporarily and then restore it.
 
+use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, injected};
 
@@ -59,6 +60,8 @@ pub(crate) struct StatementState {
     pub(crate) has_read: bool,
     /// READ COMMITTED: the statement's snapshot may move ([`Txn::mark_single_row`]).
     pub(crate) is_single_row: bool,
+    /// See [`Txn::limit_reads`].
+    pub(crate) read_spans: Option<Vec<(Bytes, Bytes)>>,
     pub(super) nesting: Nesting,
     /// The read sequence numbers of the enclosing statements.
     pub(super) outer_read_seqs: Vec<SeqNum>,
@@ -110,6 +113,7 @@ impl Txn {
         self.statement.start_seq = self.statement.read_seq;
         self.read_points.0.clear();
         (self.statement.has_read, self.statement.is_single_row) = (false, false);
+        self.statement.read_spans = None;
         if self.options.isolation == Isolation::ReadCommitted
             && self.options.as_of.is_none()
             && (self.snapshot.read_ts.is_zero() || !injected!(self.db.config.faults, one_snapshot))
@@ -130,6 +134,18 @@ impl Txn {
         self.statement.is_single_row = self.options.isolation == Isolation::ReadCommitted && is_own_snapshot;
     }
 
+    /// Declares the bounded spans within which the new statement reads at its snapshot, if `spans`
+    /// knows them. Under READ COMMITTED, only their leaseholders are then asked for the snapshot.
+    #[inline]
+    pub fn limit_reads(&mut self, spans: impl FnOnce() -> Option<Vec<(Bytes, Bytes)>>) {
+        if self.db.is_multi_shard()
+            && self.options.isolation == Isolation::ReadCommitted
+            && self.statement.nesting == Nesting::TopLevel
+        {
+            self.statement.read_spans = spans();
+        }
+    }
+
     /// Begins a part of the running statement that behaves like a statement of its own: it sees the
     /// writes of earlier parts, and gets a new snapshot under READ COMMITTED.
     /// [`Txn::restart_statement`] still restarts the whole statement.
@@ -141,6 +157,7 @@ impl Txn {
         if self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
             self.snapshot.is_pending = true;
             (self.statement.has_read, self.statement.is_single_row) = (false, false);
+            self.statement.read_spans = None;
         }
     }
 
@@ -152,6 +169,7 @@ impl Txn {
     /// statement sees.
     pub fn enter_statement(&mut self, frozen: bool) -> OuterStatement {
         let read_state = self.save_read_state();
+        self.statement.read_spans = None;
         // The outer statement will use its snapshot again. At the other levels there is only the
         // transaction's snapshot.
         self.snapshot.has_view |=

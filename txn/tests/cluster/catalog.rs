@@ -367,7 +367,7 @@ fn deadlock_on_deferred_table_locks_is_broken() {
 }
 
 #[test]
-fn schema_change_fails_if_a_shard_is_created_under_its_lock() {
+fn strong_lock_applies_to_a_shard_that_is_created_under_it() {
     // The third node has no replicas. It learns of shards from the other nodes, unless it is
     // isolated.
     for (gateway, strength) in [(1, Some(SchemaChange)), (2, Some(SchemaChange)), (2, None)] {
@@ -391,11 +391,18 @@ fn schema_change_fails_if_a_shard_is_created_under_its_lock() {
                 for key in ["a", "a2"] {
                     txn.put(bytes(key), bytes("changed")).await.expect("the transaction is still open");
                 }
-                let outcome = txn.commit().await;
-                assert!(
-                    matches!(outcome, Err(TxnError::Retry { .. })),
-                    "{gateway} {strength:?}: {outcome:?}"
-                );
+                let other = cluster.db(first).expect("node is running");
+                let (plan_version, mut writer) = (current_version(&other).await, begin(&other, 2));
+                writer.prefer_shard_of(|| Some(bytes("m"))).expect("known");
+                let is_granted = writer.try_lock(TABLE.as_bytes(), RowExclusive).await.expect("available");
+                assert_eq!(is_granted, strength.is_none());
+                match txn.commit().await {
+                    // The gateway did not know that it has to notify another shard.
+                    Err(TxnError::Retry { .. }) if strength.is_none() => return,
+                    outcome => outcome.expect("commit"),
+                };
+                writer.lock(TABLE.as_bytes(), RowExclusive).await.expect("released");
+                assert_ne!(writer.catalog_version(), plan_version);
             });
         }
     }
@@ -582,5 +589,76 @@ fn table_lock_is_validated_if_only_a_nested_statement_has_read() {
         txn.leave_statement(outer);
         let committed = txn.commit().await;
         assert!(matches!(committed, Err(TxnError::Retry { .. })), "{committed:?}");
+    });
+}
+
+#[test]
+fn strong_lock_is_taken_only_where_it_has_to_wait() {
+    let cluster = Cluster::new(11, config(TestingKnobs::default()));
+    cluster.run(async {
+        let (nodes, dbs) = setup_shards(&cluster).await;
+        let (mut changer, mut writer) = (begin(&dbs[0], 1), begin(&dbs[0], 2));
+        changer.lock(TABLE.as_bytes(), SchemaChange).await.expect("free");
+        assert!(dbs[1].local_locks().is_empty() && dbs[2].local_locks().is_empty());
+        // A node that has missed the announcement takes over.
+        cluster.crash(nodes[2]);
+        cluster.start(nodes[2]).await;
+        while cluster.wait_for_leaseholder(b"t", 3_000).await != nodes[2] {
+            cluster.transfer_lease_of(b"t", nodes[2]).await;
+            cluster.sleep_ms(50).await;
+        }
+        writer.get_for_update(b"t").await.expect("free");
+        let waits = async {
+            let outcome = writer.lock(TABLE.as_bytes(), RowExclusive).await;
+            writer.rollback().await;
+            outcome
+        };
+        let (victim, survivor) = futures_util::join!(waits, changer.get_for_update(b"t"));
+        assert!(
+            matches!(victim, Err(TxnError::Deadlock { .. })) && survivor.is_ok(),
+            "{victim:?} {survivor:?}"
+        );
+    });
+}
+
+#[test]
+fn waiter_at_another_shard_fences_the_dead_holder_of_a_strong_lock() {
+    let cluster = Cluster::new(12, config(TestingKnobs::default()));
+    cluster.run(async {
+        let (nodes, dbs) = setup_shards(&cluster).await;
+        let mut changer = begin(&dbs[2], 1);
+        changer.lock(TABLE.as_bytes(), SchemaChange).await.expect("free");
+        cluster.isolate(nodes[2]);
+        let start_ms = cluster.now_ms();
+        lock_at(&mut begin(&dbs[1], 2), "m", TABLE, RowExclusive).await.expect("granted");
+        assert!((300..800).contains(&(cluster.now_ms() - start_ms)));
+    });
+}
+
+#[test]
+fn consecutive_strong_locks_do_not_starve_a_weak_lock_at_another_shard() {
+    let cluster = Cluster::new(13, config(TestingKnobs::default()));
+    cluster.run(async {
+        let (_, dbs) = setup_shards(&cluster).await;
+        let rounds = std::cell::Cell::new(0);
+        let change = async |session| {
+            for _ in 0..10 {
+                let mut changer = begin(&dbs[0], session);
+                changer.lock(TABLE.as_bytes(), SchemaChange).await.expect("granted");
+                cluster.sleep_ms(20).await;
+                changer.rollback().await;
+                rounds.set(rounds.get() + 1);
+            }
+        };
+        let write = async {
+            cluster.sleep_ms(10).await;
+            let mut writer = begin(&dbs[1], 3);
+            lock_at(&mut writer, "m", TABLE, RowExclusive).await.expect("granted");
+            let granted_in = rounds.get();
+            cluster.sleep_ms(100).await;
+            assert!(granted_in <= 3 && rounds.get() == granted_in, "{granted_in} {rounds:?}");
+            writer.rollback().await;
+        };
+        futures_util::join!(change(1), change(2), write);
     });
 }

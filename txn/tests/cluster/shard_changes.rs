@@ -108,9 +108,8 @@ fn no_task_outlives_its_shard() {
         let leader = cluster.start_all().await;
         let check_tasks = async |shards: usize| {
             cluster.sleep_ms(2_000).await;
-            for name in ["lease_lifecycle", "gateway heartbeats"] {
-                assert_eq!(cluster.running_tasks(name), shards * NODES, "{name}");
-            }
+            assert_eq!(cluster.running_tasks("lease_lifecycle"), shards);
+            assert_eq!(cluster.running_tasks("gateway heartbeats"), shards * NODES);
         };
         check_tasks(1).await;
         // The shard starts at the same key each time.
@@ -455,7 +454,11 @@ fn small_shard_from_a_split_by_size_is_merged() {
 fn load_based_shard_split_is_undone_after_a_long_idle_period() {
     let cluster = Cluster::new(
         1,
-        config(SplitPolicy { busy_commits_per_sec: 16, split_busy_shards: false, ..SplitPolicy::default() }),
+        config(SplitPolicy {
+            busy_operations_per_sec: 16,
+            split_busy_shards: false,
+            ..SplitPolicy::default()
+        }),
     );
     cluster.run(async {
         let node = cluster.start_all().await;
@@ -489,10 +492,9 @@ fn load_based_shard_split_is_undone_after_a_long_idle_period() {
     });
 }
 
-fn add_fourth_peer(cluster: &Cluster) {
+fn declare_spare_nodes(cluster: &Cluster) {
     for node in 0..NODES {
-        let others = (0..=NODES).filter(|other| *other != node).map(id);
-        cluster.db(node).expect("node is running").set_peers(others.collect());
+        cluster.db(node).expect("node is running").set_has_spare_nodes(true);
     }
 }
 
@@ -521,11 +523,11 @@ fn busy_shard_splits_only_if_that_helps_and_does_no_harm() {
         LoadPattern::WithHeldLock,
     ] {
         let cluster =
-            Cluster::new(2, config(SplitPolicy { busy_commits_per_sec: 400, ..SplitPolicy::default() }));
+            Cluster::new(2, config(SplitPolicy { busy_operations_per_sec: 600, ..SplitPolicy::default() }));
         cluster.run(async {
             let first = cluster.start_all().await;
             if load != LoadPattern::ThreeNodes {
-                add_fourth_peer(&cluster);
+                declare_spare_nodes(&cluster);
             }
             let mut long =
                 cluster.db((first + 1) % NODES).expect("node is running").begin(TxnOptions::default());
@@ -587,7 +589,7 @@ fn large_shard_splits_if_there_are_more_than_three_nodes() {
             .expect("node is running");
         cluster.sleep_ms(40 * CHECK_INTERVAL_MS).await;
         assert_eq!(shard_bounds(&cluster, node), [""; 0]);
-        add_fourth_peer(&cluster);
+        declare_spare_nodes(&cluster);
         cluster.run_on(node, write(Arc::clone(&db), rows('a', 1), Some("1"))).await.expect("node is running");
         cluster.sleep_ms(60 * CHECK_INTERVAL_MS).await;
         let found = shard_bounds(&cluster, node);

@@ -309,6 +309,8 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
         ..SplitPolicy::default()
     };
     let sizing = if config.multi_shard { SplitPolicy { shard_bytes: 8 << 10, ..sizing } } else { sizing };
+    // Only multi-shard runs allow for the weaker real-time order between shards.
+    db.user_data_start = db.user_data_start.filter(|_| config.multi_shard);
     db.sizing = config.resizes.then_some(sizing);
     let world = Arc::new(SimCluster::new(config.seed, bootstrap_nodes, joining, store, db, config.timeline));
     let run = ClusterRun {
@@ -597,7 +599,7 @@ impl ClusterRun<'_> {
         let has_replica = |node: &usize| {
             let store = self.world.store(*node);
             store.is_some_and(|store| {
-                !self.world.has_dynamic_membership() || store.descriptor(FIRST_SHARD).is_some()
+                !self.world.has_dynamic_membership() || !store.ranges().shard_ids().is_empty()
             })
         };
         for node in self.nodes().filter(has_replica) {

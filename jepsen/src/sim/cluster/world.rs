@@ -268,7 +268,11 @@ impl SimCluster {
         let is_placed = |range: &RangeDescriptor| {
             let voters = range.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count();
             let dead = range.replicas.iter().any(|replica| self.is_dead(replica.store as usize - 1));
-            let replicas = if range.shard == FIRST_SHARD { living } else { self.voters() };
+            let replicas = if range.shard == FIRST_SHARD {
+                living.min(placement::MAX_REPLICAS.max(self.voters()))
+            } else {
+                self.voters()
+            };
             voters == self.voters() && range.replicas.len() == replicas && !dead
         };
         self.shard_ids().into_iter().find_map(|shard_id| {
@@ -290,13 +294,10 @@ impl SimCluster {
         })
     }
 
-    /// Returns true if the node serves SQL and has the first shard, but lacks the replicas of some
-    /// other shard.
+    /// Returns true if the node serves SQL and has replicas of some shards, but not of all.
     pub fn lacks_shards(&self, node: usize) -> bool {
         let ranges = self.layers(node).map(|layers| layers.store.ranges());
-        ranges.is_some_and(|ranges| {
-            ranges.get(FIRST_SHARD).is_some() && self.shard_ids().len() > ranges.shard_ids().len()
-        })
+        ranges.is_some_and(|ranges| (1..self.shard_ids().len()).contains(&ranges.shard_ids().len()))
     }
 
     /// Describes each node's view of the replicas and leaders of its ranges.
@@ -509,12 +510,15 @@ impl ReplicaContent {
 /// who decommissions and recommissions nodes.
 async fn run_reconciler(world: Weak<SimCluster>, db: Arc<Db>) {
     let store = Arc::clone(db.store());
-    let mut reconciler = ReplicaReconciler::new(Arc::clone(&db), DEAD_NODE_TIMEOUT);
+    let Some((voters, nodes)) = world.upgrade().map(|world| (world.voters(), world.machines.len())) else {
+        return;
+    };
+    let mut reconciler = ReplicaReconciler::new(Arc::clone(&db), DEAD_NODE_TIMEOUT, voters);
     let mut members = Vec::new();
     loop {
         store.env().runtime.sleep(Duration::from_millis(RECONCILE_INTERVAL_MS)).await;
         let leads = !leased_shards(&store).is_empty();
-        if (leads || members.is_empty())
+        if (leads || members.len() < nodes)
             && let Ok(known) = registry::members(&db).await
         {
             members = known.into_iter().map(|member| member.peer).collect();

@@ -1,7 +1,7 @@
 //! The replica allocator: chooses the nodes for a shard's replicas in clusters that have more nodes
 //! than a shard has voters.
 //!
-//! The first shard, which holds the catalog, is on every node ([`placement`]). Every other
+//! The first shard, which holds the catalog, also has learners ([`placement`]). Every other
 //! shard has only its voters, so the cluster can hold more data than one node. A *replica move*
 //! adds a learner on the target node, swaps it with the source voter in one joint change once it
 //! has caught up, and then removes the source replica. The number of copies therefore never drops.
@@ -47,16 +47,19 @@ pub(crate) mod scenarios;
 pub mod weights;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_kv::env::NodeId;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::{ReplicaProgress, ShardId};
 
-use placement::{ClusterView, REPLICATION_FACTOR, ReplicaChanges, is_config_stable};
+use placement::{ClusterView, ReplicaChanges, is_config_stable};
 
 /// Load of a voting replica, in addition to its shard's weight.
 pub const VOTER_BASE_LOAD: u64 = 100;
+
+/// Only this many of the least loaded nodes of each locality are considered as targets of a move.
+const TARGETS_PER_LOCALITY: usize = 3;
 
 /// The nodes that hold a shard's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,7 +137,7 @@ impl NodeLoads {
 impl ClusterView<'_> {
     /// Returns true if more nodes remain in the cluster than a shard needs for its voters.
     pub fn has_spare_nodes(&self) -> bool {
-        self.members.iter().filter(|peer| !peer.is_leaving).count() > REPLICATION_FACTOR
+        self.members.iter().filter(|peer| !peer.is_leaving).count() > self.replication_factor
     }
 
     /// Returns the next move of each shard that needs one, by shard id.
@@ -147,10 +150,30 @@ impl ClusterView<'_> {
         let mut shards: Vec<&ShardPlacement> = shards.iter().collect();
         shards.sort_by_key(|shard| (shard.learners.is_empty(), shard.shard_id));
         let (mut max_loads, mut moves) = (min_loads.clone(), BTreeMap::new());
+        // The possible targets of each locality, least loaded first.
+        let mut by_locality: BTreeMap<&str, BTreeSet<(u64, NodeId)>> = BTreeMap::new();
+        for peer in self.members.iter().filter(|peer| self.can_hold_lease(peer.node)) {
+            by_locality
+                .entry(&peer.locality)
+                .or_default()
+                .insert((max_loads.get(peer.node).total(), peer.node));
+        }
         for shard in shards {
-            if let Some(replica_move) = self.choose_move(shard, &min_loads, &max_loads) {
+            let mut targets: Vec<NodeId> =
+                shard.learners.iter().copied().filter(|node| self.can_hold_lease(*node)).collect();
+            for nodes in by_locality.values() {
+                let spares = nodes.iter().map(|(_, node)| *node).filter(|node| !shard.voters.contains(node));
+                targets.extend(spares.take(TARGETS_PER_LOCALITY));
+            }
+            if let Some(replica_move) = self.choose_move(shard, &targets, &min_loads, &max_loads) {
+                let (target, before) = (replica_move.target, max_loads.get(replica_move.target).total());
                 min_loads.remove(replica_move.source, shard);
-                max_loads.add(replica_move.target, shard);
+                max_loads.add(target, shard);
+                for nodes in by_locality.values_mut() {
+                    if nodes.remove(&(before, target)) {
+                        nodes.insert((max_loads.get(target).total(), target));
+                    }
+                }
                 moves.insert(shard.shard_id, replica_move);
             }
         }
@@ -162,6 +185,7 @@ impl ClusterView<'_> {
     fn choose_move(
         &self,
         shard: &ShardPlacement,
+        targets: &[NodeId],
         min_loads: &NodeLoads,
         max_loads: &NodeLoads,
     ) -> Option<ReplicaMove> {
@@ -174,9 +198,9 @@ impl ClusterView<'_> {
             // quorum.
             return None;
         }
-        let spares = self.members.iter().map(|peer| peer.node);
-        let spares = spares.filter(|node| self.can_hold_lease(*node) && !voters.contains(node));
-        let all = spares.flat_map(|target| voters.iter().map(move |&source| ReplicaMove { source, target }));
+        let all = targets
+            .iter()
+            .flat_map(|&target| voters.iter().map(move |&source| ReplicaMove { source, target }));
         let current_overlap = self.locality_overlap(voters);
         let ranked = all.filter_map(|replica_move| {
             let ReplicaMove { source, target } = replica_move;
@@ -267,7 +291,7 @@ mod tests {
     use cairn_kv::sim::SimRng;
 
     use super::super::message::Peer;
-    use super::placement::DowntimeTracker;
+    use super::placement::{DowntimeTracker, REPLICATION_FACTOR};
     use super::*;
 
     /// Returns nodes 1 to `count`, spread over `zones` zones.
@@ -370,7 +394,11 @@ mod tests {
                     Some(node) => members[node as usize - 1].is_leaving = true,
                     None => {}
                 }
-                let nodes = ClusterView { members: &members, downtime: &downtime_with_dead(count, &dead) };
+                let nodes = ClusterView {
+                    members: &members,
+                    downtime: &downtime_with_dead(count, &dead),
+                    replication_factor: 3,
+                };
                 let moved = converge(&nodes, &mut shards, &dead, &rng);
                 assert!(moved <= REPLICATION_FACTOR * shards.len(), "seed {seed}: {moved} votes have moved");
                 let staying: Vec<NodeId> = (1..=count).filter(|node| Some(*node) != gone).collect();
@@ -396,7 +424,7 @@ mod tests {
         let (members, downtime) = (members(4, 1), downtime_with_dead(4, &[]));
         let mut shards = new_shards(8, 3);
         shards.iter_mut().for_each(|shard| shard.leader = Some(1 + shard.shard_id % 3));
-        let nodes = ClusterView { members: &members, downtime: &downtime };
+        let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
         let moved = converge(&nodes, &mut shards, &[], &SimRng::stream(0, "seats"));
         assert!(moved <= shards.len(), "{moved} votes have moved");
         assert_eq!([1, 2, 3, 4].map(|node| count_votes(&shards, node)), [6; 4]);
@@ -406,7 +434,7 @@ mod tests {
     #[test]
     fn spreads_heavy_shards_when_replica_counts_are_even() {
         let (members, downtime) = (members(5, 1), downtime_with_dead(5, &[]));
-        let nodes = ClusterView { members: &members, downtime: &downtime };
+        let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
         let mut shards = new_shards(7, 3);
         shards[..3].iter_mut().for_each(|shard| shard.weight = 2_000);
         for (shard, node) in shards[3..].iter_mut().zip([1, 2, 3, 1]) {
@@ -420,7 +448,7 @@ mod tests {
     #[test]
     fn idle_shards_do_not_move_away_from_a_busy_one() {
         let (members, downtime) = (members(5, 1), downtime_with_dead(5, &[]));
-        let nodes = ClusterView { members: &members, downtime: &downtime };
+        let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
         let (mut shards, rng) = (new_shards(10, 3), SimRng::stream(0, "seats"));
         converge(&nodes, &mut shards, &[], &rng);
         shards[0].weight = 5_000;
@@ -452,7 +480,7 @@ mod tests {
             let rng = SimRng::stream(seed, "weights");
             let (count, zones) = (rng.between(5, 9), *rng.choose(&[1, 3]));
             let (members, downtime) = (members(count, zones), downtime_with_dead(count, &[]));
-            let nodes = ClusterView { members: &members, downtime: &downtime };
+            let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
             let mut shards = weighted_shards(&rng);
             let moved = converge(&nodes, &mut shards, &[], &rng);
             assert!(moved <= REPLICATION_FACTOR * shards.len(), "seed {seed}: {moved} votes have moved");
@@ -469,7 +497,7 @@ mod tests {
             let rng = SimRng::stream(seed, "noise");
             let (count, zones) = (rng.between(5, 9), *rng.choose(&[1, 3]));
             let (members, downtime) = (members(count, zones), downtime_with_dead(count, &[]));
-            let nodes = ClusterView { members: &members, downtime: &downtime };
+            let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
             let (mut shards, lag) = (weighted_shards(&rng), seed % 4);
             let (mut past, mut copies) = (Vec::new(), 0);
             for round in 0..30_usize {
@@ -516,7 +544,7 @@ mod tests {
     fn decommissioning_node_loses_replicas_of_shards_awaiting_merge() {
         let (mut members, downtime) = (members(5, 1), downtime_with_dead(5, &[]));
         members[3].is_leaving = true;
-        let nodes = ClusterView { members: &members, downtime: &downtime };
+        let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
         let replica = |store: NodeId| ReplicaProgress {
             store,
             replica: store,
@@ -545,7 +573,7 @@ mod tests {
         let (members, mut downtime) = (members(5, 1), DowntimeTracker::new(Duration::from_secs(300)));
         downtime.observe(0, true, (1..=5).map(|node| (node, node != 2)));
         let mut shards = new_shards(4, 5);
-        let nodes = ClusterView { members: &members, downtime: &downtime };
+        let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
         converge(&nodes, &mut shards, &[2], &SimRng::stream(0, "seats"));
         assert_eq!(shards, new_shards(4, 5));
     }

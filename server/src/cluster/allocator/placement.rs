@@ -1,15 +1,15 @@
 //! Replica placement policy: pure functions from node liveness and replica progress to the next
 //! membership changes.
 //!
-//! A range has 3 voters if there are that many nodes. Every other node has a learner, which stays
-//! nearly up to date and can immediately replace a voter that is dead or being decommissioned. The
-//! replacement is one joint consensus change in which both quorums consist of responsive replicas,
-//! so a live quorum exists at all times. A voter for which there is no replacement keeps its vote.
-//! Learners on dead or decommissioning nodes are removed, because they would hold back log
-//! truncation. A node gets a new replica once it is reliably back.
+//! A shard has 3 or 5 voters if there are that many nodes, and learners up to a total of
+//! [`MAX_REPLICAS`]. A learner stays nearly up to date and can immediately replace a voter that is
+//! dead or being decommissioned. The replacement is one joint consensus change in which both
+//! quorums consist of responsive replicas, so a live quorum exists at all times. A voter for which
+//! there is no replacement keeps its vote. Learners on dead or decommissioning nodes are removed,
+//! because they would hold back log truncation. A node gets a new replica once it is reliably back.
 //!
-//! This applies to the first shard always, and to all shards in clusters of up to 3 nodes. In
-//! larger clusters the other shards have voters only; see [`crate::cluster::allocator`].
+//! This applies to the first shard, and to all shards in clusters without spare nodes. In larger
+//! clusters the other shards have voters only; see [`crate::cluster::allocator`].
 //!
 //! **Voters are spread across localities.** Candidate sets are compared by their closest pair
 //! first, because one failure that takes out both loses the quorum. A vote moves between healthy
@@ -25,8 +25,11 @@ use cairn_raft::command::ReplicaRole;
 
 use crate::cluster::message::Peer;
 
-/// Number of voters per range, if there are enough nodes.
+/// The default and lowest number of voters per shard, if there are enough nodes.
 pub const REPLICATION_FACTOR: usize = 3;
+
+/// Maximum number of replicas of a shard, not counting those that are being replaced.
+pub const MAX_REPLICAS: usize = 5;
 
 /// Caps the time counted between two observations, because this process may itself have been
 /// paused.
@@ -106,11 +109,24 @@ pub struct ClusterView<'a> {
     /// All nodes in the registry.
     pub members: &'a [Peer],
     pub downtime: &'a DowntimeTracker,
+    /// Number of voters per shard, if there are enough nodes.
+    pub replication_factor: usize,
 }
 
 impl ClusterView<'_> {
+    fn peer(&self, node: NodeId) -> Option<&Peer> {
+        // The registry lists consecutive ids from 1, so the search is rarely needed.
+        let guess = self.members.get((node as usize).wrapping_sub(1));
+        guess.into_iter().chain(self.members).find(|peer| peer.node == node)
+    }
+
+    /// Returns the locality tiers of a node, broadest first.
+    pub(crate) fn tiers(&self, node: NodeId) -> impl Iterator<Item = &str> {
+        self.peer(node).map_or("", |peer| peer.locality.as_str()).split_terminator(',')
+    }
+
     fn is_leaving(&self, node: NodeId) -> bool {
-        self.members.iter().any(|peer| peer.node == node && peer.is_leaving)
+        self.peer(node).is_some_and(|peer| peer.is_leaving)
     }
 
     /// Returns true if the node is dead or being decommissioned, so that its replicas must be
@@ -127,17 +143,39 @@ impl ClusterView<'_> {
             && self.can_hold_lease(replica.store)
     }
 
-    /// Returns the next changes for a shard that has a replica on every node.
-    pub fn plan_full_replication(&self, replicas: &[ReplicaProgress]) -> ReplicaChanges {
-        let (added, removed) = (self.learners_to_add(replicas), self.learners_to_remove(replicas));
-        ReplicaChanges { added, removed, voters: self.better_voters(replicas) }
+    /// Returns the next changes for a shard that has learners besides its voters.
+    pub fn plan_with_learners(&self, replicas: &[ReplicaProgress]) -> ReplicaChanges {
+        if !is_config_stable(replicas) {
+            return ReplicaChanges::default();
+        }
+        let (voters, wanted) = (self.better_voters(replicas), self.wanted_replicas(replicas));
+        if voters.is_some() {
+            return ReplicaChanges { voters, ..ReplicaChanges::default() };
+        }
+        let learners = replicas.iter().filter(|replica| replica.role == ReplicaRole::Learner);
+        let removed: Vec<NodeId> =
+            learners.map(|replica| replica.store).filter(|node| !wanted.contains(node)).collect();
+        let lacks = |node: &NodeId| !replicas.iter().any(|replica| replica.store == *node);
+        ReplicaChanges { added: wanted.into_iter().filter(lacks).collect(), removed, voters }
     }
 
-    /// Returns the reliable nodes that lack a replica and should get one.
-    pub fn learners_to_add(&self, replicas: &[ReplicaProgress]) -> Vec<NodeId> {
-        let lacks = |node: &NodeId| !replicas.iter().any(|replica| replica.store == *node);
-        let staying = self.members.iter().filter(|peer| !peer.is_leaving).map(|peer| peer.node);
-        staying.filter(lacks).filter(|node| self.downtime.is_reliable(*node)).collect()
+    /// Returns the nodes of the voters that can stay, followed by those that should have learners.
+    /// Learners go where they add most diversity, and otherwise stay where they are.
+    fn wanted_replicas(&self, replicas: &[ReplicaProgress]) -> Vec<NodeId> {
+        let staying = |role| {
+            let nodes = replicas.iter().filter(|replica| replica.role == role).map(|replica| replica.store);
+            nodes.filter(|node| !self.must_vacate(*node)).collect::<Vec<NodeId>>()
+        };
+        let (mut wanted, learners) = (staying(ReplicaRole::Voter), staying(ReplicaRole::Learner));
+        while wanted.len() < MAX_REPLICAS.max(self.replication_factor) {
+            let reliable =
+                self.members.iter().map(|peer| peer.node).filter(|node| self.can_hold_lease(*node));
+            let candidates = learners.iter().copied().chain(reliable).filter(|node| !wanted.contains(node));
+            let overlap_with = |node: &NodeId| self.locality_overlap(&[&wanted[..], &[*node]].concat());
+            let Some(next) = candidates.min_by_key(overlap_with) else { break };
+            wanted.push(next);
+        }
+        wanted
     }
 
     /// Returns the desired voters, or `None` if the current ones should stay.
@@ -153,16 +191,21 @@ impl ClusterView<'_> {
             of_role(ReplicaRole::Learner).filter(is_ready).map(|replica| replica.store).collect();
         let (mut best, mut to_replace): (Vec<NodeId>, Vec<NodeId>) =
             voters.iter().partition(|node| !self.must_vacate(**node));
-        if to_replace.is_empty() && voters.len() >= REPLICATION_FACTOR {
+        if to_replace.is_empty() && voters.len() >= self.replication_factor {
             // Do not move votes for diversity while a voter is unhealthy: the others are needed for
             // the quorum.
             let all_healthy = of_role(ReplicaRole::Voter).all(|replica| is_ready(&replica));
+            if voters.len() > self.replication_factor {
+                // The setting was lowered. Drop the voter that adds least diversity.
+                let without = |at: usize| [&voters[..at], &voters[at + 1..]].concat();
+                let fewer =
+                    (0..voters.len()).rev().map(without).min_by_key(|rest| self.locality_overlap(rest));
+                return fewer.filter(|_| all_healthy);
+            }
             return self.diversify_voters(&voters, &ready).filter(|_| all_healthy);
         }
-        // Replace one voter at a time. A shard's ranges change one after another, and a single
-        // store must lead all of them. As long as two nodes keep their votes in every range, one of
-        // them can do so even if a node dies in the meantime.
-        let max_promotions = if voters.len() < REPLICATION_FACTOR { REPLICATION_FACTOR } else { 1 };
+        // Replace one voter at a time, so that the old and the new quorum mostly coincide.
+        let max_promotions = if voters.len() < self.replication_factor { self.replication_factor } else { 1 };
         for _ in 0..max_promotions {
             let overlap_with = |node: &NodeId| self.locality_overlap(&[&best[..], &[*node]].concat());
             let Some(farthest) = ready.iter().copied().min_by_key(overlap_with) else { break };
@@ -173,12 +216,10 @@ impl ClusterView<'_> {
         to_replace.sort_by_key(|node| self.downtime.is_down(*node));
         best.append(&mut to_replace);
         // With 2 voters, the failure of either blocks the range. So the second voter waits for a
-        // third.
-        let voter_count = if best.len() >= REPLICATION_FACTOR {
-            REPLICATION_FACTOR.max(voters.len())
-        } else {
-            voters.len()
-        };
+        // third, and likewise the fourth for a fifth.
+        let reached =
+            [self.replication_factor, REPLICATION_FACTOR].into_iter().find(|count| best.len() >= *count);
+        let voter_count = reached.unwrap_or(0).max(voters.len());
         best.truncate(voter_count);
         let is_same = best.iter().collect::<BTreeSet<_>>() == voters.iter().collect();
         (!is_same).then_some(best)
@@ -202,11 +243,7 @@ impl ClusterView<'_> {
     /// order. A lexicographically smaller result is more diverse. Nodes that are not known to
     /// differ count as maximally close.
     pub(crate) fn locality_overlap(&self, nodes: &[NodeId]) -> Vec<usize> {
-        let tiers = |node: NodeId| {
-            let peer = self.members.iter().find(|peer| peer.node == node);
-            peer.map_or("", |peer| peer.locality.as_str()).split_terminator(',')
-        };
-        let shared = |a, b| tiers(a).zip(tiers(b)).position(|(a, b)| a != b).unwrap_or(usize::MAX);
+        let shared = |a, b| self.tiers(a).zip(self.tiers(b)).position(|(a, b)| a != b).unwrap_or(usize::MAX);
         let mut all = Vec::new();
         for (index, node) in nodes.iter().enumerate() {
             all.extend(nodes[..index].iter().map(|other| shared(*node, *other)));
@@ -313,7 +350,7 @@ mod tests {
         dead_nodes: &[NodeId],
     ) -> Option<Vec<NodeId>> {
         let (members, downtime) = (members(9, leaving), with_dead_nodes(dead_nodes));
-        ClusterView { members: &members, downtime: &downtime }.better_voters(replicas)
+        ClusterView { members: &members, downtime: &downtime, replication_factor: 3 }.better_voters(replicas)
     }
 
     #[test]
@@ -385,7 +422,9 @@ mod tests {
             let role = |node| if voters.contains(&node) { Voter } else { Learner };
             let replicas: Vec<_> =
                 members.iter().map(|peer| replica(peer.node, role(peer.node), true)).collect();
-            let Some(better) = (ClusterView { members, downtime: &downtime }).better_voters(&replicas) else {
+            let Some(better) = (ClusterView { members, downtime: &downtime, replication_factor: 3 })
+                .better_voters(&replicas)
+            else {
                 voters.sort_unstable();
                 return voters;
             };
@@ -412,7 +451,11 @@ mod tests {
         let downtime = with_dead_nodes(&[]);
         let lagging = [(1, Voter), (2, Voter), (3, Voter), (5, Learner)]
             .map(|(node, role)| replica(node, role, node != 3));
-        assert_eq!(ClusterView { members: &zones, downtime: &downtime }.better_voters(&lagging), None);
+        assert_eq!(
+            ClusterView { members: &zones, downtime: &downtime, replication_factor: 3 }
+                .better_voters(&lagging),
+            None
+        );
     }
 
     #[test]
@@ -423,7 +466,8 @@ mod tests {
             let draw = |_| format!("region={},zone={},rack={}", rng.below(2), rng.below(3), rng.below(2));
             let members = with_localities(&(0..count).map(draw).collect::<Vec<_>>());
             let voters = converge(&members, &[], if seed % 2 == 0 { vec![1] } else { vec![1, 2, 3] });
-            let nodes = ClusterView { members: &members, downtime: &with_dead_nodes(&[]) };
+            let nodes =
+                ClusterView { members: &members, downtime: &with_dead_nodes(&[]), replication_factor: 3 };
             for number in 0..count.pow(3) {
                 let others =
                     [number % count, number / count % count, number / count / count].map(|index| index + 1);
@@ -438,9 +482,9 @@ mod tests {
     #[test]
     fn adds_learners_to_healthy_nodes_and_removes_others() {
         let (members, downtime) = (members(6, &[5, 6]), with_dead_nodes(&[3, 4]));
-        let nodes = ClusterView { members: &members, downtime: &downtime };
+        let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
         let replicas = [replica(1, Voter, true), replica(3, Learner, true), replica(5, Learner, true)];
-        assert_eq!(nodes.learners_to_add(&replicas), [2]);
+        assert_eq!(nodes.plan_with_learners(&replicas).added, [2]);
         assert_eq!(nodes.learners_to_remove(&replicas), [3, 5]);
         assert!(
             nodes.learners_to_remove(&[replica(3, Voter, true), replica(5, VoterIncoming, true)]).is_empty()

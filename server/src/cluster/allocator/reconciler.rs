@@ -2,9 +2,8 @@
 //! [`placement`](super::placement) and [`shard_placement`](crate::cluster::allocator), and
 //! transfers leases.
 //!
-//! Each node reconciles the shards whose leases it holds. It
-//! makes one change at a time. Any change may fail, in which case the next round plans again from
-//! the current state.
+//! Each node reconciles the shards whose leases it holds. It makes one change at a time in each.
+//! Any change may fail, in which case the next round plans again from the current state.
 //!
 //! A new replica starts as a learner and is promoted once it has caught up, so a quorum never
 //! depends on a replica that cannot vote yet. Every node tracks the downtime of the others, so that
@@ -21,12 +20,12 @@ use cairn_raft::command::{RangeDescriptor, ReplicaRole};
 use cairn_raft::{ProposeError, ReplicaProgress, ShardId, Store};
 use cairn_txn::Db;
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::ShardPlacement;
-use super::lease_rebalancer::{LeaseTransfer, LoadTracker, ShardLease, next_transfer};
-use super::placement::{ClusterView, DowntimeTracker, REPLICATION_FACTOR, ReplicaChanges};
+use super::lease_rebalancer::{LoadTracker, ShardLease, plan_transfers};
+use super::placement::{ClusterView, DowntimeTracker, MAX_REPLICAS, ReplicaChanges};
 use super::weights::{ShardSample, ShardWeights};
+use super::{ReplicaMove, ShardPlacement};
 use crate::cluster::message::{NodeStatus, Peer};
 use crate::cluster::{NodeState, SYSTEM_SHARD, registry};
 use crate::connection::registry::ShutdownPhase;
@@ -34,18 +33,20 @@ use crate::connection::registry::ShutdownPhase;
 /// Interval between reconciliation rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Events start a round early, but a burst of lease changes must not start one each.
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(20);
+
 /// A node without leases reads the registry once per this many rounds.
 const REGISTRY_REFRESH_ROUNDS: u32 = 10;
 
-/// After this many rounds without an event, the node polls the status of the other nodes and may
-/// transfer a lease to a less loaded one.
+/// Once per this many round intervals, the node polls the status of the other nodes and may
+/// transfer leases.
 const REBALANCE_ROUNDS: u32 = 3;
 
-/// After a transfer, the lease stays at its new node and the old node keeps its other leases for
-/// this long. The new loads need this time to be measured.
+/// A new lease stays at its node for this long, during which its load is measured.
 const LEASE_TRANSFER_COOLDOWN: Duration = Duration::from_secs(20);
 
-/// A node that does not report its status within this time is assumed to have no load.
+/// A node that does not report its status within this time, plus 5 round trips, gets no lease.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Optional replica moves and removals wait this long after a lease transfer or after keys moved to
@@ -58,8 +59,7 @@ const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the ids of the shards whose leases this store holds.
 pub fn leased_shards(store: &Store) -> Vec<ShardId> {
-    let ranges = store.ranges();
-    ranges.shard_ids().iter().copied().filter(|shard_id| store.lease(*shard_id).is_some()).collect()
+    store.leased_shards()
 }
 
 /// Returns true if the store has no replicas, which completes the decommissioning of its node.
@@ -73,6 +73,15 @@ fn shard_bytes(store: &Store, shard_id: ShardId) -> u64 {
     spans.iter().filter_map(|(start, end)| store.engine().approximate_size(Cf::Data, start, end).ok()).sum()
 }
 
+/// How a shard's replicas are placed.
+#[derive(Clone, Copy)]
+enum PlacementPolicy {
+    /// By the allocator, which has planned this move.
+    VotersOnly(Option<ReplicaMove>),
+    /// See [`placement`](super::placement).
+    WithLearners,
+}
+
 /// Moves the replicas and leases of the shards that a store leads to the nodes where they belong.
 pub struct ReplicaReconciler {
     db: Arc<Db>,
@@ -81,13 +90,12 @@ pub struct ReplicaReconciler {
     downtime: DowntimeTracker,
     loads: LoadTracker,
     weights: ShardWeights,
-    /// Monotonic time of the last lease transfer for load balancing.
-    last_transfer_nanos: Option<u64>,
+    replication_factor: usize,
 }
 
 impl ReplicaReconciler {
     /// Creates a reconciler that replaces nodes after `dead_node_timeout` of downtime.
-    pub fn new(db: Arc<Db>, dead_node_timeout: Duration) -> ReplicaReconciler {
+    pub fn new(db: Arc<Db>, dead_node_timeout: Duration, replication_factor: usize) -> ReplicaReconciler {
         let (store, move_delay) = (Arc::clone(db.store()), REPLICA_MOVE_DELAY.min(dead_node_timeout));
         ReplicaReconciler {
             db,
@@ -96,22 +104,20 @@ impl ReplicaReconciler {
             downtime: DowntimeTracker::new(dead_node_timeout),
             loads: LoadTracker::default(),
             weights: ShardWeights::default(),
-            last_transfer_nanos: None,
+            replication_factor,
         }
     }
 
-    /// Returns true if the node has a replica, according to the locally applied descriptors.
-    fn has_replica(&self, node: NodeId) -> bool {
-        let ranges = self.store.ranges();
-        let shard_ids = ranges.shard_ids().iter().filter_map(|shard_id| self.store.descriptor(*shard_id));
-        shard_ids.into_iter().any(|shard_id| shard_id.replicas.iter().any(|replica| replica.store == node))
+    fn view<'a>(&'a self, members: &'a [Peer]) -> ClusterView<'a> {
+        ClusterView { members, downtime: &self.downtime, replication_factor: self.replication_factor }
     }
 
-    /// Returns true if, according to the range cache, the node is a voter in any shard.
-    fn is_voter(&self, node: NodeId) -> bool {
-        let ranges = self.store.cached_ranges();
-        let mut replicas = ranges.iter().flat_map(|range| &range.replicas);
-        replicas.any(|replica| replica.store == node && replica.role() != ReplicaRole::Learner)
+    /// Returns the nodes that have a replica of any shard, according to the range cache.
+    fn nodes_with_replicas(&self) -> BTreeSet<NodeId> {
+        let known = self.store.cached_ranges();
+        let mut nodes = BTreeSet::new();
+        nodes.extend(known.iter().flat_map(|range| &range.replicas).map(|replica| replica.store));
+        nodes
     }
 
     /// Returns the shards that are replicated on a subset of the nodes, as placed by the allocator.
@@ -120,10 +126,11 @@ impl ReplicaReconciler {
         if !nodes.has_spare_nodes() {
             return Vec::new();
         }
-        let others = known.shard_ids().iter().filter(|shard_id| **shard_id != SYSTEM_SHARD);
+        let has_learners = |shard_id| shard_id == SYSTEM_SHARD && self.replication_factor < MAX_REPLICAS;
+        let others = known.shard_ids().iter().filter(|shard_id| !has_learners(**shard_id));
         others
             .filter_map(|shard_id| self.shard_placement(*shard_id))
-            .filter(|placement| placement.voters.len() >= REPLICATION_FACTOR)
+            .filter(|placement| placement.voters.len() == self.replication_factor)
             .collect()
     }
 
@@ -142,24 +149,30 @@ impl ReplicaReconciler {
         })
     }
 
-    /// Returns true if the delay after the last lease change and the last shard reassignment has
-    /// passed.
+    /// Returns true if the delay after the shard's last lease change has passed.
     fn is_move_delay_over(&self, shard_id: ShardId) -> bool {
         let Some(lease) = self.store.lease(shard_id) else { return false };
-        let since = lease.start.max(self.store.cached_ranges().last_reassigned_at());
-        self.store.env().clock.wall_micros() >= since.micros() + self.move_delay.as_micros() as u64
+        self.store.env().clock.wall_micros() >= lease.start.micros() + self.move_delay.as_micros() as u64
     }
 
     /// Records which nodes are up. Every node calls this about once per second, with or without a
     /// lease. `connected` lists the connected nodes.
     pub fn observe_liveness(&mut self, members: &[Peer], connected: &[NodeId]) {
         let own_id = self.store.identity().store;
-        let replicas = self.store.descriptor(SYSTEM_SHARD).map(|d| d.replicas.clone()).unwrap_or_default();
-        // Stores with replicas exchange liveness heartbeats. Unlike a connection, these show that
-        // the peer is responsive.
+        let with_replicas = self.nodes_with_replicas();
+        let present = members.iter().filter(|peer| !peer.is_leaving).map(|peer| peer.node);
+        self.store.set_members(present.chain(with_replicas.iter().copied()));
+        let replicas =
+            self.store.cached_ranges().get(SYSTEM_SHARD).map(|d| d.replicas.clone()).unwrap_or_default();
+        // Unlike a connection, liveness heartbeats show that the peer is responsive. A new node may
+        // not have sent any yet.
         let is_up = |node: NodeId| {
             node == own_id
-                || if self.has_replica(node) { self.store.supports(node) } else { connected.contains(&node) }
+                || if with_replicas.contains(&node) {
+                    self.store.supports(node)
+                } else {
+                    connected.contains(&node)
+                }
         };
         let voters = replicas.iter().filter(|replica| replica.role() != ReplicaRole::Learner);
         let (up, down): (Vec<NodeId>, Vec<NodeId>) =
@@ -169,24 +182,29 @@ impl ReplicaReconciler {
         let observed: Vec<_> = nodes.into_iter().map(|node| (node, is_up(node))).collect();
         let nanos = self.store.env().clock.monotonic_nanos();
         self.downtime.observe(nanos, up.len() > down.len(), observed);
+        let nodes = self.view(members);
+        let usable = members.iter().filter(|peer| !nodes.must_vacate(peer.node)).count();
+        self.db.set_has_spare_nodes(usable > self.replication_factor);
     }
 
     /// Performs the next changes for all shards that this node leads. Returns true if there were
     /// any.
     pub async fn reconcile(&self, members: &[Peer]) -> Result<bool, ProposeError> {
-        let (mut is_changed, mut failed) = (false, None);
-        let nodes = ClusterView { members, downtime: &self.downtime };
+        let nodes = self.view(members);
+        let allocated = self.allocated_shards(&nodes);
+        let moves = nodes.plan_moves(&allocated);
+        let mut changes = Vec::new();
         for shard_id in leased_shards(&self.store) {
-            match self.reconcile_shard(shard_id, &nodes).await {
-                Ok(changed) => is_changed |= changed,
-                Err(error) => failed = Some(error),
-            }
+            let policy = match allocated.binary_search_by_key(&shard_id, |placement| placement.shard_id) {
+                Ok(_) => PlacementPolicy::VotersOnly(moves.get(&shard_id).copied()),
+                Err(_) => PlacementPolicy::WithLearners,
+            };
+            changes.push(self.reconcile_shard(shard_id, policy, &nodes));
         }
-        failed.map_or(Ok(is_changed), Err)
+        join_all(changes).await.into_iter().try_fold(false, |any, changed| Ok(changed? || any))
     }
 
-    /// Measures and returns the load of each shard that this node leads, in entries per second.
-    /// Returns nothing if the cluster has only one shard, because there is nothing to balance.
+    /// Measures and returns the load of each shard that this node leads, in operations per second.
     pub async fn measure_load(&mut self) -> BTreeMap<ShardId, u64> {
         let (store, own_id) = (&self.store, self.store.identity().store);
         let mut readings = BTreeMap::new();
@@ -202,94 +220,89 @@ impl ReplicaReconciler {
             }
         }
         let nanos = store.env().clock.monotonic_nanos();
-        self.loads.measure(nanos, readings.iter().map(|(shard_id, reading)| (*shard_id, reading.entries)));
-        self.weights.measure(nanos, readings);
-        self.loads.rates()
-    }
-
-    /// Records the shard weights reported by other nodes.
-    fn update_remote_weights(&mut self, others: &[NodeStatus]) {
-        let reported = others.iter().flat_map(|other| other.weights.iter().copied());
-        self.weights.merge_reported(
-            reported,
-            self.store.cached_ranges().shard_ids(),
-            &leased_shards(&self.store),
+        let leased = leased_shards(store);
+        self.loads.measure(
+            nanos,
+            leased.iter().filter_map(|shard_id| Some((*shard_id, self.db.shard_load(*shard_id)?))),
         );
+        self.weights.measure(nanos, readings);
+        leased.into_iter().map(|shard_id| (shard_id, self.loads.rate(shard_id))).collect()
     }
 
-    /// Transfers one lease to a less loaded node, if the rebalancer calls for it. Returns true if a
-    /// lease was transferred.
+    /// Records the loads and weights that other nodes report for their shards.
+    pub fn update_remote_loads(&mut self, others: &[NodeStatus]) {
+        let known = self.store.cached_ranges();
+        let weights = others.iter().flat_map(|other| other.weights.iter().copied());
+        self.weights.merge_reported(weights, known.shard_ids(), &leased_shards(&self.store));
+        let loads = others
+            .iter()
+            .flat_map(|other| other.leased_shards.iter().copied().zip(other.loads.iter().copied()));
+        self.loads.merge_reported(loads, |shard_id| known.has_shard(shard_id));
+    }
+
+    /// Transfers the leases of this node that the rebalancer wants elsewhere.
     pub async fn rebalance_leases(
-        &mut self,
+        &self,
         members: &[Peer],
         others: &[NodeStatus],
-    ) -> Result<bool, ProposeError> {
-        let (store, clock) = (&self.store, &self.store.env().clock);
-        let cooldown_nanos = LEASE_TRANSFER_COOLDOWN.as_nanos() as u64;
-        if self
-            .last_transfer_nanos
-            .is_some_and(|last_transfer| clock.monotonic_nanos() < last_transfer + cooldown_nanos)
-        {
-            return Ok(false);
-        }
-        let (nodes, rates) = (ClusterView { members, downtime: &self.downtime }, self.loads.rates());
-        let remote_loads: BTreeMap<ShardId, u64> = others
-            .iter()
-            .flat_map(|other| other.leased_shards.iter().copied().zip(other.loads.iter().copied()))
-            .collect();
+    ) -> Result<(), ProposeError> {
+        let (store, own_id, nodes) = (&self.store, self.store.identity().store, self.view(members));
         let (accepting, known) = (nodes_accepting_leases(others), store.cached_ranges());
-        let shard = |shard_id: &ShardId| {
-            let candidates = voters_of(known.get(*shard_id)?).into_iter().filter(|node| {
-                nodes.can_hold_lease(*node) && (*node == store.identity().store || accepting.contains(node))
-            });
-            let load = rates.get(shard_id).or_else(|| remote_loads.get(shard_id)).copied().unwrap_or(0);
-            Some(ShardLease {
-                shard_id: *shard_id,
-                leaseholder: store.leaseholder_hint(*shard_id)?,
-                load,
-                candidates: candidates.collect(),
-            })
-        };
-        // Skip this round if a shard has no known leaseholder: an election is probably in progress.
-        let Some(shards) = known.shard_ids().iter().map(shard).collect::<Option<Vec<ShardLease>>>() else {
-            return Ok(false);
-        };
-        let next = next_transfer(&shards).filter(|next| next.from == store.identity().store);
-        let Some((LeaseTransfer { shard_id, to, .. }, lease)) =
-            next.and_then(|next| Some((next, store.lease(next.shard_id)?)))
-        else {
-            return Ok(false);
-        };
-        let in_cooldown =
-            clock.wall_micros() < lease.start.micros() + LEASE_TRANSFER_COOLDOWN.as_micros() as u64;
-        if in_cooldown || self.db.should_keep_lease(shard_id).await {
-            return Ok(false);
+        let cooled_down = store.env().clock.wall_micros() - LEASE_TRANSFER_COOLDOWN.as_micros() as u64;
+        let mut shards = Vec::new();
+        for &shard_id in known.shard_ids() {
+            let Some((leaseholder, range)) = store.leaseholder_hint(shard_id).zip(known.get(shard_id)) else {
+                continue;
+            };
+            let mut candidates = Vec::new();
+            if store.lease(shard_id).is_some_and(|lease| lease.start.micros() <= cooled_down) {
+                let is_eligible = |node: &NodeId| {
+                    *node == own_id || nodes.can_hold_lease(*node) && accepting.contains(node)
+                };
+                let voters: Vec<NodeId> = voters_of(range).into_iter().filter(is_eligible).collect();
+                candidates = self.loads.closest_to_clients(shard_id, own_id, &voters, &nodes);
+            }
+            shards.push(ShardLease { shard_id, leaseholder, load: self.loads.rate(shard_id), candidates });
         }
-        let Some(progress) = store.progress(shard_id).await else { return Ok(false) };
+        let transfers =
+            plan_transfers(&shards).into_iter().map(|(shard_id, to)| self.try_transfer(shard_id, to, &nodes));
+        join_all(transfers).await.into_iter().collect()
+    }
+
+    /// Starts a lease transfer, unless it would abort a long transaction or the target lags.
+    async fn try_transfer(
+        &self,
+        shard_id: ShardId,
+        to: NodeId,
+        nodes: &ClusterView<'_>,
+    ) -> Result<(), ProposeError> {
+        if self.db.should_keep_lease(shard_id).await {
+            return Ok(());
+        }
+        let progress = self.store.progress(shard_id).await.unwrap_or_default();
         if !nodes.lease_candidates(&progress).contains(&to) {
-            return Ok(false);
+            return Ok(());
         }
-        tracing::info!(shard = shard_id, node = to, "started a lease transfer to a less loaded node");
-        store.transfer_leadership(shard_id, to).await?;
-        self.last_transfer_nanos = Some(clock.monotonic_nanos());
-        Ok(true)
+        tracing::info!(shard = shard_id, node = to, "started a lease transfer for rebalancing");
+        self.store.transfer_leadership(shard_id, to).await
     }
 
     async fn reconcile_shard(
         &self,
         shard_id: ShardId,
+        policy: PlacementPolicy,
         nodes: &ClusterView<'_>,
     ) -> Result<bool, ProposeError> {
         let store = &self.store;
         let Some(progress) = store.progress(shard_id).await else { return Ok(false) };
-        let ReplicaChanges { added, removed, voters } = self.plan_changes(shard_id, nodes, &progress);
-        for &node in &added {
-            tracing::info!(node, "started adding a learner");
-            store.add_learner(shard_id, node).await?;
-        }
+        let ReplicaChanges { added, removed, voters } = self.plan_changes(shard_id, policy, nodes, &progress);
         for &node in &removed {
             tracing::info!(node, "started removing a replica");
             store.remove_replica(shard_id, node).await?;
+        }
+        for &node in &added {
+            tracing::info!(node, "started adding a learner");
+            store.add_learner(shard_id, node).await?;
         }
         if let Some(voters) = &voters {
             tracing::info!(?voters, "started a voter change");
@@ -307,12 +320,11 @@ impl ReplicaReconciler {
     fn plan_changes(
         &self,
         shard_id: ShardId,
+        policy: PlacementPolicy,
         nodes: &ClusterView<'_>,
         progress: &[ReplicaProgress],
     ) -> ReplicaChanges {
-        let allocated = self.allocated_shards(nodes);
-        if allocated.iter().any(|placement| placement.shard_id == shard_id) {
-            let replica_move = nodes.plan_moves(&allocated).remove(&shard_id);
+        if let PlacementPolicy::VotersOnly(replica_move) = policy {
             let other = self.db.pending_merge_target(shard_id).and_then(|other| self.shard_placement(other));
             let is_forced = replica_move.is_some_and(|replica_move| nodes.must_vacate(replica_move.source));
             return match other.filter(|other| other.voters.iter().all(|node| nodes.can_hold_lease(*node))) {
@@ -326,11 +338,7 @@ impl ReplicaReconciler {
                 },
             };
         }
-        let mut plan = nodes.plan_full_replication(progress);
-        // Keep the learners of a node that is a voter anywhere, because the first shard is how all
-        // stores learn whether the node is up.
-        plan.removed.retain(|node| !self.is_voter(*node));
-        plan
+        nodes.plan_with_learners(progress)
     }
 }
 
@@ -345,12 +353,14 @@ pub async fn run(state: Arc<NodeState>) {
         unreachable!("the reconciler starts after the store is open")
     };
     let mut changes = storage.store.lease_changes();
-    let mut reconciler = ReplicaReconciler::new(Arc::clone(&storage.db), state.dead_node_timeout);
+    let mut reconciler =
+        ReplicaReconciler::new(Arc::clone(&storage.db), state.dead_node_timeout, state.replication_factor);
     // Use the saved peers and this node until the registry is readable: placement depends on the
     // node count.
     let mut members = state.peers();
     members.push(state.peer());
     let mut rounds = 0;
+    let mut rebalanced_at = Instant::now();
     let mut held = None;
     let mut last_error = String::new();
     loop {
@@ -380,22 +390,26 @@ pub async fn run(state: Arc<NodeState>) {
         let connected = connected_nodes(&state);
         reconciler.observe_liveness(&members, &connected);
         for peer in members.iter().filter(|peer| peer.is_leaving && !connected.contains(&peer.node)) {
-            if has_replica && !reconciler.has_replica(peer.node) {
+            if has_replica && !reconciler.nodes_with_replicas().contains(&peer.node) {
                 transport.remove_peer(peer.node);
             }
         }
-        let is_due = storage.store.cached_ranges().shard_ids().len() > 1
-            && rounds % REBALANCE_ROUNDS == REBALANCE_ROUNDS - 1;
+        let is_due =
+            !storage.store.is_alone() && rebalanced_at.elapsed() >= ROUND_INTERVAL * REBALANCE_ROUNDS;
+        if is_due {
+            rebalanced_at = Instant::now();
+        }
         let should_rebalance = is_due
             && has_lease
             && state.sessions.phase() == ShutdownPhase::Serving
             && state.lease_rebalancing;
         // Collect weights even without a lease, because this node may be the next leaseholder.
-        let needs_weights =
-            is_due && ClusterView { members: &members, downtime: &reconciler.downtime }.has_spare_nodes();
+        let needs_weights = is_due
+            && storage.store.cached_ranges().shard_ids().len() > 1
+            && reconciler.view(&members).has_spare_nodes();
         let reported =
             if should_rebalance || needs_weights { fetch_peer_statuses(&state).await } else { Vec::new() };
-        reconciler.update_remote_weights(&reported);
+        reconciler.update_remote_loads(&reported);
         *state.weights.lock() = reconciler.weights.all();
         if has_lease {
             if state.sessions.phase() != ShutdownPhase::Serving && state.sessions.count() == 0 {
@@ -435,6 +449,7 @@ pub async fn run(state: Arc<NodeState>) {
             }
             () = sleep(ROUND_INTERVAL) => rounds += 1,
         }
+        sleep(MIN_ROUND_INTERVAL).await;
     }
 }
 
@@ -442,7 +457,12 @@ pub async fn run(state: Arc<NodeState>) {
 async fn fetch_peer_statuses(state: &NodeState) -> Vec<NodeStatus> {
     let peers = state.peers();
     let requests = peers.iter().map(|peer| {
-        timeout(STATUS_TIMEOUT, crate::cluster::admin::node_status(&state.links, &peer.rpc_address))
+        let round_trip =
+            state.storage().map_or(Duration::ZERO, |storage| storage.store.round_trip(peer.node));
+        timeout(
+            STATUS_TIMEOUT + 5 * round_trip,
+            crate::cluster::admin::node_status(&state.links, &peer.rpc_address),
+        )
     });
     join_all(requests).await.into_iter().flatten().flatten().collect()
 }

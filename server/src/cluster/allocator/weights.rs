@@ -17,7 +17,7 @@ use crate::cluster::message::ShardWeight;
 const AVERAGING_WINDOW: Duration = Duration::from_secs(600);
 
 /// Size that weighs as much as one entry per second. A shard at the size threshold for splitting
-/// then weighs half as much as one at the load threshold.
+/// then weighs as much as one with 1,000 commits per second.
 const BYTES_PER_WEIGHT_UNIT: u64 = 8 << 20;
 
 /// A leaseholder's measurement of one shard.
@@ -64,7 +64,7 @@ impl ShardWeights {
     }
 
     /// Adopts the weights reported by other leaseholders, except for the shards in `led`. Forgets
-    /// shards that are not in `shard_ids`.
+    /// shards that are not in the ascending `shard_ids`.
     pub fn merge_reported(
         &mut self,
         reported: impl IntoIterator<Item = ShardWeight>,
@@ -73,7 +73,7 @@ impl ShardWeights {
     ) {
         let others = reported.into_iter().filter(|weight| !led.contains(&weight.shard_id));
         self.by_shard.extend(others.map(|weight| (weight.shard_id, weight)));
-        self.by_shard.retain(|shard_id, _| shard_ids.contains(shard_id));
+        self.by_shard.retain(|shard_id, _| shard_ids.binary_search(shard_id).is_ok());
     }
 
     /// Returns a shard's weight in entries per second, or 0 if it is unknown.

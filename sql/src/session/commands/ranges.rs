@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use cairn_raft::command::ReplicaRole;
-use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{RangeId, SplitReason};
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
@@ -57,14 +56,29 @@ fn split_reason(boundary: SplitReason) -> &'static str {
     }
 }
 
-/// Returns whether this node can bulk load the table. All of the table must be in the catalog's
-/// shard, as new tables are. If it has keys that could collide with existing ones (`has_keys`),
-/// this node must hold that lease.
+/// Returns whether this node can bulk load the table. Each of its indexes must be within one
+/// shard, as new ones are. If it has keys that could collide with existing ones (`has_keys`), this
+/// node must hold those leases.
 pub(crate) fn can_bulk_load(db: &Db, table: &TableDesc, has_keys: bool) -> bool {
     table.indexes.iter().all(|index| {
         let (start, end) = (key::index_prefix(index.id), key::index_end(index.id));
-        db.has_lease_of(&start, &end) || !has_keys && db.is_in_first_shard(&start, &end)
+        db.has_lease_of(&start, &end) || !has_keys && db.is_in_one_shard(&start, &end)
     })
+}
+
+/// Returns the spans of all indexes that the plan may read, unless it may read other keys too.
+pub(crate) fn read_spans(executable: &Executable) -> Option<Vec<(Bytes, Bytes)>> {
+    let plan = &executable.plan;
+    if executable.may_leak()
+        || executable.reads_catalog
+        || executable.reads_other_keys
+        || !plan.inheritance_trees.is_empty()
+    {
+        return None;
+    }
+    let span =
+        |id| (Bytes::copy_from_slice(&key::index_prefix(id)), Bytes::copy_from_slice(&key::index_end(id)));
+    Some(executable.tables.iter().flat_map(|table| &table.indexes).map(|index| span(index.id)).collect())
 }
 
 /// Returns whether the plan may read from more than one shard.
@@ -90,8 +104,8 @@ pub(crate) fn may_span_shards(db: &Db, executable: &Executable) -> bool {
 /// Waits for the transactions that have locked a relation against writers, and returns a
 /// transaction that keeps new such locks off `table` until it is dropped.
 ///
-/// These locks are held at every shard that existed when they were taken, so a change of the set of
-/// shards voids them, whichever relation they are on. Honours `lock_timeout` and cancellation.
+/// A change of the set of shards ends leases, which can abort these transactions, whichever
+/// relation they have locked. Honours `lock_timeout` and cancellation.
 async fn lock_for_shard_change(view: &SessionContext, table: Oid) -> Result<Txn> {
     let db = view.node.db();
     let (first, end) = SqlNode::object_lock_span();
@@ -183,7 +197,7 @@ pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Re
         keys.push(Bytes::from(key));
     }
     // A new shard holds keys of one index only. Everything after the index, including all
-    // future tables, stays in the catalog's shard.
+    // future tables, stays in its current shard.
     let end = Bytes::copy_from_slice(&key::index_end(table.indexes[position].id));
     if split.new_shard {
         // Split in descending key order, so that each range changes its shard only once.
@@ -329,12 +343,9 @@ fn send_ranges(
     }
     let id = table.indexes[position].id;
     let (first, index_end) = (key::index_prefix(id), key::index_end(id));
+    let objects = StoreObjects::from_catalog(&cx.view().catalog);
     let store = cx.node().db().store();
-    let (ranges, objects) = (store.cached_ranges(), StoreObjects::read(&**store.engine())?);
-    // Formatting the keys requires a local replica of the catalog.
-    if store.descriptor(FIRST_SHARD).is_none() {
-        return Err(SqlError::unsupported("SHOW RANGES on a node that has no replica of the catalog"));
-    }
+    let ranges = store.cached_ranges();
     let columns = columns();
     if describe {
         sink.row_description(&columns, &[]);

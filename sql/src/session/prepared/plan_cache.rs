@@ -74,6 +74,8 @@ pub struct Executable {
     pub reads_catalog: bool,
     /// Whether it reads `cairn_internal`.
     pub reads_store: bool,
+    /// Whether it may read keys outside `tables` by itself, such as large objects.
+    pub reads_other_keys: bool,
     /// Whether it may depend on the catalog or on roles but reads no table, so that executing it
     /// would not detect schema changes on other nodes.
     pub needs_catalog_check: bool,
@@ -123,6 +125,7 @@ impl Executable {
             strengths,
             reads_catalog,
             reads_store,
+            reads_other_keys: reads_other_keys(&plan.root) || policy_subqueries().next().is_some(),
             needs_catalog_check,
             writes: plan.changes_rows || plan.locks_rows,
             plan: plan.clone(),
@@ -170,6 +173,14 @@ impl Executable {
         has_roles
             && self.tables.iter().all(|t| catalog.table(t.id).is_some_and(|now| now.version == t.version))
     }
+}
+
+/// Returns whether a plan has an operator that may read keys outside the plan's tables.
+fn reads_other_keys(node: &Node) -> bool {
+    let is_blocking = |source: &RowSource| matches!(source, RowSource::Blocking { .. });
+    matches!(&node.op, Op::SystemScan { .. })
+        || matches!(&node.op, Op::FunctionScan { sources, .. } if sources.iter().any(is_blocking))
+        || cairn_sql_planner::plan::physical::children(node).into_iter().any(reads_other_keys)
 }
 
 /// Returns whether a plan calls user-defined routines.

@@ -128,15 +128,7 @@ const SYSTEM: [(Oid, &str); 13] = [
 impl StoreObjects {
     /// Reads all descriptor versions in a store.
     pub fn read(engine: &dyn Engine) -> Result<StoreObjects> {
-        crate::install();
-        let initial = Catalog::default();
-        let named = |object: &Descriptor| (object.id, (object.schema, object.name.clone()));
-        let mut objects = StoreObjects {
-            indexes: BTreeMap::new(),
-            names: initial.all().map(named).collect(),
-            types: BTreeMap::new(),
-            context: TextContext::default(),
-        };
+        let mut objects = StoreObjects::initial();
         let (start, end) = (key::index_prefix(ids::DESCRIPTORS), key::index_end(ids::DESCRIPTORS));
         let mut outcome = Ok(());
         mvcc::versions(engine, &start, &end, &mut |found| {
@@ -147,10 +139,33 @@ impl StoreObjects {
         })
         .map_err(storage_error)?;
         outcome?;
-        let named = objects.names.iter().map(|(id, (parent, name))| (*id, objects.qualified(*parent, name)));
-        let names = StoreNames { objects: named.collect(), types: std::mem::take(&mut objects.types) };
-        objects.context.names = Some(Arc::new(names));
-        Ok(objects)
+        Ok(objects.with_context())
+    }
+
+    /// Collects the objects of a catalog. Unlike [`StoreObjects::read`], this needs no local
+    /// replica.
+    pub fn from_catalog(catalog: &Catalog) -> StoreObjects {
+        let mut objects = StoreObjects::initial();
+        catalog.all().for_each(|object| objects.add(object));
+        objects.with_context()
+    }
+
+    fn initial() -> StoreObjects {
+        crate::install();
+        let named = |object: &Descriptor| (object.id, (object.schema, object.name.clone()));
+        StoreObjects {
+            indexes: BTreeMap::new(),
+            names: Catalog::default().all().map(named).collect(),
+            types: BTreeMap::new(),
+            context: TextContext::default(),
+        }
+    }
+
+    fn with_context(mut self) -> StoreObjects {
+        let named = self.names.iter().map(|(id, (parent, name))| (*id, self.qualified(*parent, name)));
+        let names = StoreNames { objects: named.collect(), types: std::mem::take(&mut self.types) };
+        self.context.names = Some(Arc::new(names));
+        self
     }
 
     pub fn context(&self) -> &TextContext {

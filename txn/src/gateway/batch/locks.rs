@@ -165,6 +165,33 @@ impl Txn {
         Ok(())
     }
 
+    /// Takes those of the existence locks that need no waiting, at all their shards in parallel.
+    pub(crate) async fn prefetch_existence_locks(
+        &mut self,
+        locks: &[(Bytes, LockStrength)],
+    ) -> Result<(), TxnError> {
+        let mut batches = ShardBatches::new();
+        for (position, (key, strength)) in locks.iter().enumerate() {
+            let lock = ExpectedLock { key: key.clone(), strength: *strength, kind: LockKind::Object };
+            if !batches.push(self.shard_of(key), (position, lock), key.len()) {
+                break;
+            }
+        }
+        if batches.groups.len() < 2 {
+            return Ok(());
+        }
+        self.take_deferred_locks(true).await?;
+        self.open_participants(&batches.shard_ids()).await?;
+        let (ctx, participants) = self.batch_participants();
+        let mut requests = Vec::new();
+        for state in participants {
+            if let Some(locks) = batches.groups.remove(&state.shard_id) {
+                requests.push(lock_batch(state, &ctx, locks, Timestamp::ZERO));
+            }
+        }
+        join_all(requests).await.into_iter().try_for_each(|outcome| outcome.map(drop))
+    }
+
     /// Returns whether the current participant has a lock on `key` that a statement has requested.
     pub(crate) fn holds_used_lock(&self, key: &[u8]) -> bool {
         self.participants.current().locks.find(key, KeyHash::of(key)).is_some()

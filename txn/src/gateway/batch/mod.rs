@@ -65,7 +65,7 @@ impl Txn {
     /// on predicting keys.
     pub fn should_prefetch(&self) -> bool {
         self.participants.current().participant.is_remote()
-            || self.db.is_multi_shard() && self.db.shards().iter().any(|shard| self.is_remote_shard(shard.id))
+            || self.db.is_multi_shard() && (self.options.is_resumable || !self.db.leads_all_shards())
     }
 
     fn is_remote_shard(&self, shard_id: ShardId) -> bool {

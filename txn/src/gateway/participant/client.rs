@@ -5,7 +5,7 @@
 //! numbers the sequenced requests of one transaction.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -97,6 +97,8 @@ pub struct LeaseholderClient {
     confirmed_until: AtomicU64,
     open_txns: Mutex<OpenTxns>,
     gc_threshold: AtomicU64,
+    /// Whether any response has stated that other shards exist.
+    pub(crate) has_seen_other_shards: AtomicBool,
     follower_reads: AtomicU64,
     /// Number of commits that this gateway stopped waiting for, but that may still arrive at the
     /// leaseholder.
@@ -219,6 +221,7 @@ impl LeaseholderClient {
             confirmed_until: AtomicU64::new(0),
             open_txns: Mutex::default(),
             gc_threshold: AtomicU64::new(0),
+            has_seen_other_shards: AtomicBool::new(false),
             follower_reads: AtomicU64::new(0),
             abandoned_commits: AtomicU64::new(0),
             abandoned_commit_ended: Notify::new(),
@@ -280,7 +283,7 @@ impl LeaseholderClient {
             return Some(self.report_open_txns(node, lease, false));
         }
         let (local, is_multi_shard) = (self.store.ranges(), self.store.cached_ranges().shard_ids().len() > 1);
-        let shard = local.iter().filter(|range| is_multi_shard && range.shard == self.shard_id);
+        let shard = local.of_shard(self.shard_id).filter(|_| is_multi_shard);
         let ranges = shard.map(|range| (**range).clone()).collect();
         let mut request = new_request(None, RequestBody::ListOpenTxns(ListOpenTxnsRequest { lease, ranges }));
         let encoded = self.encode(&mut request, self.gateway());
@@ -317,7 +320,7 @@ impl LeaseholderClient {
         tokio::select! {
             biased;
             outcome = outcome => outcome.ok().flatten(),
-            () = runtime.sleep(UNRESPONSIVE_NODE_TIMEOUT) => None,
+            () = runtime.sleep(UNRESPONSIVE_NODE_TIMEOUT + self.store.round_trip(node)) => None,
         }
     }
 
@@ -771,6 +774,9 @@ impl LeaseholderClient {
         }
         if !self.store.observe(Timestamp(response.now)) {
             return Err(clock_too_far_ahead(&self.store, Timestamp(response.now), Some(node)));
+        }
+        if response.is_multi_shard {
+            self.has_seen_other_shards.store(true, Ordering::SeqCst);
         }
         self.gc_threshold.fetch_max(response.gc_threshold, Ordering::SeqCst);
         let catalog_version = CatalogVersion { lease: response.lease, count: response.catalog_commit_count };

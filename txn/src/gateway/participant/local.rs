@@ -117,6 +117,7 @@ impl LocalParticipant {
         out: &mut Vec<u8>,
     ) -> Result<PointResult, TxnError> {
         self.leaseholder.check_key(key)?;
+        self.leaseholder.record_read(self.requester.node, key);
         if let Some(exists) = self.own_intent(ctx, key, out)? {
             return Ok(PointResult { exists, slot_version: SlotVersion(0), is_own: true, read_ts: at });
         }
@@ -164,6 +165,7 @@ impl LocalParticipant {
         row: &mut RowCallback<'_>,
     ) -> Result<ScanResult, TxnError> {
         let cancel = &ctx.options.cancel;
+        self.leaseholder.record_read(self.requester.node, &scan.start);
         let ScanChunk { rows, resume } = if ctx.is_skip_locked_scan {
             self.leaseholder.check_span(&scan.start, &scan.end)?;
             let (span, own) = ((&scan.start[..], &scan.end[..]), self.holder.as_ref());
@@ -251,6 +253,7 @@ impl LocalParticipant {
         out: &mut Vec<u8>,
     ) -> Result<LockedReadResult, TxnError> {
         self.leaseholder.check_key(key)?;
+        self.leaseholder.record_read(self.requester.node, key);
         if let Some(exists) = self.own_intent(ctx, key, out)? {
             let (ts, slot_version) = (Timestamp::ZERO, SlotVersion(0));
             return Ok(LockedReadResult {

@@ -36,7 +36,7 @@ use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::intents::holder::{IntentHolder, WaitCondition};
 use crate::state::held_locks::{HeldLocks, ObservedVersion};
 use crate::strength::StrengthSet;
-use crate::{CancelToken, LockStrength, TxnError};
+use crate::{CancelToken, LockEntry, LockStrength, TxnError};
 
 /// Limits how long a request may wait.
 #[derive(Clone, Copy)]
@@ -132,6 +132,21 @@ impl Leaseholder {
         self.wait_for_lock(attempt, wait_policy).await?;
         let (table, owner) = (Arc::clone(&self.locks), requester.owner);
         let guard = LockGuard { table, owner, key: key.clone(), hash, before, kept: false };
+        if self.weak_lock_gate.as_ref().is_some_and(|gate| gate.may_block(key, strength)) {
+            let request = LockEntry { key: key.clone(), requester, strength, granted: false };
+            while !self.may_keep_weak_lock(&request, before) {
+                self.locks.downgrade(owner, key, hash, before);
+                self.wait_for_strong_locks(&request, before, wait_policy).await?;
+                let attempt = match wait_policy.waits() {
+                    true => self.locks.lock(requester, key, hash, strength),
+                    false => self
+                        .locks
+                        .try_lock(requester, key, hash, strength)
+                        .map_err(|_| TxnError::LockTimeout)?,
+                };
+                self.wait_for_lock(attempt, wait_policy).await?;
+            }
+        }
         // A writer without a lock checks the lock table after latching, and large transactions
         // write their intents under those latches. So check latches first, then intents.
         self.wait_for_writes_and_intents(requester, own, &guard, strength, wait_policy).await?;

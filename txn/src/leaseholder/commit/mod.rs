@@ -133,9 +133,7 @@ impl Leaseholder {
         let commit_ts = self.validate_and_choose(&mut latch, &mut writes, context, floor).await?;
         let own = OwnWrites { latch: Some(latch.set()), ..OwnWrites::default() };
         let refresh_from = (isolation == Isolation::Serializable).then_some(read_ts);
-        if !self.store.is_alone() {
-            self.footprints.record(node != self.store.identity().store, &writes, locks.as_slice(), reads);
-        }
+        self.record_commit_load(node, &writes, locks.as_slice(), reads);
         self.validate_reads(&writes, locks, reads, (refresh_from, commit_ts), own, wait_policy.cancel)
             .await?;
         if !injected!(self.faults, forget_writes) {

@@ -83,7 +83,6 @@ impl Leaseholder {
         early_ack: bool,
         cancel: &CancelToken,
     ) -> Result<Option<InFlightCommand>, TxnError> {
-        self.samples.record(&effects.writes);
         self.propose_inner(lease, effects, Some(latch), early_ack, cancel).await
     }
 

@@ -85,6 +85,8 @@ struct Inner {
     validated_waits: Vec<(Requester, oneshot::Sender<()>)>,
     /// The keys with an ACCESS EXCLUSIVE holder or waiter, and the shared count of them.
     read_blocking: (BTreeSet<Bytes>, Arc<AtomicUsize>),
+    /// See [`LockTable::set_external_wait`].
+    external_waits: BTreeMap<LockOwner, Vec<LockEntry>>,
     /// The first object key.
     objects: Bytes,
 }
@@ -189,6 +191,15 @@ impl LockTable {
         let mut inner = self.inner.lock();
         let attempt = inner.try_lock(requester, key, hash, strength);
         attempt.ok_or_else(|| inner.wait_for_validated(requester.owner, key, hash, strength))
+    }
+
+    /// Returns the channel with which [`LockTable::try_lock`] would fail, without taking a lock.
+    pub(crate) fn wait_for_validated(
+        &self,
+        key: &[u8],
+        strength: LockStrength,
+    ) -> Option<oneshot::Receiver<()>> {
+        self.inner.lock().wait_for_validated(0, key, KeyHash::of(key), strength)
     }
 
     /// Returns whether any object has an ACCESS EXCLUSIVE holder or waiter. If so, reads that
@@ -325,20 +336,32 @@ impl LockTable {
         true
     }
 
+    /// Adds `entries` to the listings of this table, or removes them if there are none. They are a
+    /// request of `owner` that waits outside the queues, and the locks elsewhere that block it.
+    pub(crate) fn set_external_wait(&self, owner: LockOwner, entries: Vec<LockEntry>) {
+        let waits = &mut self.inner.lock().external_waits;
+        if entries.is_empty() {
+            waits.remove(&owner);
+        } else {
+            waits.insert(owner, entries);
+        }
+    }
+
     /// Lists all locks in key order. For each key, the holders come first, then the waiters in
     /// queue order.
     pub fn list(&self) -> Vec<LockEntry> {
         let inner = self.inner.lock();
         let mut list: Vec<_> = inner.entries.iter().flat_map(|entry| inner.list(entry)).collect();
+        list.extend(inner.external_waits.values().flatten().cloned());
         drop(inner);
-        list.sort_by(|a, b| a.key.cmp(&b.key));
-        list
+        in_listing_order(list)
     }
 
     /// Like [`LockTable::list`], but only for keys that have waiters.
     pub fn wait_queues(&self) -> Vec<LockEntry> {
         let inner = self.inner.lock();
-        inner.contended().flat_map(|entry| inner.list(entry)).collect()
+        let queued = inner.contended().flat_map(|entry| inner.list(entry));
+        in_listing_order(queued.chain(inner.external_waits.values().flatten().cloned()).collect())
     }
 
     /// Describes all entries in key order, for tests and debugging.
@@ -363,6 +386,12 @@ impl LockTable {
         }
         text
     }
+}
+
+fn in_listing_order(mut list: Vec<LockEntry>) -> Vec<LockEntry> {
+    list.sort_by(|a, b| (&a.key, !a.granted).cmp(&(&b.key, !b.granted)));
+    list.dedup();
+    list
 }
 
 fn abbreviation(strength: LockStrength) -> &'static str {

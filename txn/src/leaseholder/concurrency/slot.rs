@@ -20,7 +20,7 @@ pub struct KeyHash(pub u64);
 
 impl KeyHash {
     /// Hashes a key. The function is the same across runs and machines, which deterministic
-    /// simulation requires.
+    /// simulation and coverage checksums require.
     pub fn of(key: &[u8]) -> KeyHash {
         const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
         let fold = |a: u64, b: u64| {

@@ -50,7 +50,7 @@ impl Leaseholder {
         self.db.upgrade().is_some_and(|db| self.locks.is_node_blocking(node, |key| db.is_catalog_lock(key)))
     }
 
-    async fn fence_gateway(self: &Arc<Leaseholder>, gateway: GatewayId) -> Result<(), TxnError> {
+    pub(crate) async fn fence_gateway(self: &Arc<Leaseholder>, gateway: GatewayId) -> Result<(), TxnError> {
         let value = Some(local_keys::gateway_fence_value(Timestamp(gateway.incarnation)));
         let local = vec![RawWrite { key: self.fence_key(gateway.node)?, value }];
         let marker = Effects { format: EFFECTS_FORMAT, local, ..Effects::default() };

@@ -13,32 +13,39 @@ use cairn_kv::effects::BulkLoad;
 use cairn_kv::version::in_span;
 use cairn_raft::{Ranges, ShardId};
 
-use crate::TxnError;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::rpc::{Reads, RequestBody, Span, Write};
+use crate::{DbConfig, TxnError};
 
 /// The keys of one shard in a multi-shard cluster.
 pub struct ShardKeys {
     /// Ascending and not adjacent.
     spans: Vec<(Bytes, Bytes)>,
-    /// [`crate::DbConfig::object_keys_start`], if set. Keys from here on identify lockable objects,
+    /// [`DbConfig::object_keys_start`], if set. Keys from here on identify lockable objects,
     /// such as tables. They belong to no range; gateways choose the shard that locks them.
     objects: Option<Bytes>,
+    existence_lock_prefix: Option<u8>,
+}
+
+/// Returns the key that determines the shard of `key` ([`DbConfig::existence_lock_prefix`]).
+pub(crate) fn routing_key(key: &[u8], existence_lock_prefix: Option<u8>) -> &[u8] {
+    existence_lock_prefix.and_then(|prefix| key.strip_prefix(&[prefix])).unwrap_or(key)
 }
 
 impl ShardKeys {
     /// Returns the keys of a shard, or `None` if it owns the whole key space.
-    pub fn of(ranges: &Ranges, shard_id: ShardId, objects: &Bytes) -> Option<ShardKeys> {
+    pub fn of(ranges: &Ranges, shard_id: ShardId, config: &DbConfig) -> Option<ShardKeys> {
         let spans = ranges.shard_spans(shard_id);
         if spans.first().is_some_and(|(start, end)| start.is_empty() && end.is_empty()) {
             return None;
         }
-        let objects = (!objects.is_empty()).then(|| objects.clone());
-        Some(ShardKeys { spans, objects })
+        let objects = Some(config.object_keys_start.clone()).filter(|start| !start.is_empty());
+        Some(ShardKeys { spans, objects, existence_lock_prefix: config.existence_lock_prefix })
     }
 
     fn contains(&self, key: &[u8]) -> bool {
+        let key = routing_key(key, self.existence_lock_prefix);
         self.spans.iter().any(|(start, end)| in_span(key, start, end))
             || self.objects.as_ref().is_some_and(|first| key >= &first[..])
     }
@@ -102,7 +109,6 @@ impl ShardKeys {
             RequestBody::DropBoundary(at) => self.contains(&at.key),
             RequestBody::ClearSpan(clear) => span(&clear.span),
             RequestBody::Resolve(conclude) => conclude.txns.iter().all(|request| span(&request.span)),
-            RequestBody::NotifyCatalog(warn) => span(&warn.span),
             RequestBody::GetTimestampForSpans(over) => over.spans.iter().all(span),
             RequestBody::CollectGarbage(collect) => collect.spans.iter().all(span),
             RequestBody::ReadChanges(read) => self.contains_span(&read.start, &read.end),
@@ -177,7 +183,7 @@ mod tests {
     #[test]
     fn contains_only_own_keys() {
         let spans = vec![(bytes(""), bytes("c")), (bytes("m"), bytes(""))];
-        let keys = ShardKeys { spans, objects: None };
+        let keys = ShardKeys { spans, objects: None, existence_lock_prefix: None };
         assert!(keys.contains(b"b") && !keys.contains(b"c") && keys.contains(b"m") && keys.contains(b"z"));
         assert!(
             keys.contains_span(b"a", b"c")

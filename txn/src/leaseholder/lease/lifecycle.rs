@@ -35,6 +35,7 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::strong_locks::forget_released_locks;
 use crate::shards::Shard;
 use crate::shards::range_gossip::run_range_gossip;
 use crate::shards::sizing::{min_split_key, run_split_merge};
@@ -251,7 +252,6 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
     if !leaseholder.owns_span(b"", b"") {
         // From now on, this node's transactions must route by key.
         db.is_multi_shard.store(true, Ordering::SeqCst);
-        drop(db.shards());
     }
     if shard.id != FIRST_SHARD {
         db.other_leaseholders.write().insert(shard.id, Arc::clone(&leaseholder));
@@ -290,9 +290,10 @@ async fn monitor_gateways(leaseholder: Weak<Leaseholder>) {
 }
 
 /// Spawns the background tasks of each shard as it appears, until the store or `db` is gone. Each
-/// shard has its own lease task, so that none delays another.
+/// lease of this store has its own task, so that none delays another.
 pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
     let (mut is_gossiping, mut is_reporting) = (false, false);
+    let mut known_shards: Vec<ShardId> = Vec::new();
     loop {
         let Some(strong_db) = db.upgrade() else { return };
         let store = strong_db.store();
@@ -300,16 +301,22 @@ pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
             is_gossiping = true;
             store.env().runtime.spawn("range gossip", Box::pin(run_range_gossip(Weak::clone(&db))));
         }
-        let shards = strong_db.shards();
-        if !is_reporting && shards.len() > 1 {
+        let cached = store.cached_ranges();
+        if cached.shard_ids() != known_shards {
+            for shard_id in cached.shard_ids().iter().filter(|id| known_shards.binary_search(id).is_err()) {
+                strong_db.shard(*shard_id).client.start_heartbeats();
+            }
+            known_shards = cached.shard_ids().to_vec();
+        }
+        if !is_reporting && known_shards.len() > 1 {
             is_reporting = true;
+            store.env().runtime.spawn("strong locks", Box::pin(forget_released_locks(Weak::clone(&db))));
             store
                 .env()
                 .runtime
                 .spawn("long snapshot reports", Box::pin(report_long_snapshots(Weak::clone(&db))));
         }
-        for shard in shards {
-            shard.client.start_heartbeats();
+        for shard in store.leased_shards().into_iter().map(|shard_id| strong_db.shard(shard_id)) {
             if shard.lease_task.try_claim() {
                 let task = track_lease(Weak::clone(&db), shard.id, store.lease_changes());
                 store.env().runtime.spawn("lease_lifecycle", Box::pin(task));
@@ -322,7 +329,7 @@ pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
     }
 }
 
-/// Tracks the lease of one shard, until the shard is merged away.
+/// Tracks the lease of one shard, until the store no longer holds it.
 async fn track_lease(db: Weak<Db>, shard_id: ShardId, mut changes: LeaseChanges) {
     loop {
         let Some(strong_db) = db.upgrade() else { return };
@@ -332,7 +339,8 @@ async fn track_lease(db: Weak<Db>, shard_id: ShardId, mut changes: LeaseChanges)
             strong_db.store().env().runtime.sleep(RETRY_INTERVAL).await;
             continue;
         }
-        if shard.leaseholder().is_none() && shard.lease_task.release_if_ended(|| shard.client.is_shard_gone())
+        if shard.leaseholder().is_none()
+            && shard.lease_task.release_if_ended(|| strong_db.store().lease(shard_id).is_none())
         {
             return;
         }

@@ -60,7 +60,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::mvcc::TxnId;
 use cairn_kv::{Timestamp, injected};
-use futures_util::future::OptionFuture;
 use prost::Message;
 use tokio::sync::mpsc;
 
@@ -77,7 +76,7 @@ use crate::rpc::{
 use crate::state::held_locks::{HeldLocks, ObservedVersion};
 use crate::{LockStrength, TxnError};
 
-/// How long a new leaseholder waits for the gateways' reports.
+/// How long a new leaseholder waits for a gateway's report, in addition to 1.5 round trips.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The timeout for a gateway whose store is unresponsive. Usually it is dead, and waiting prolongs
@@ -105,13 +104,18 @@ impl Leaseholder {
         let (sender, mut responses) = mpsc::unbounded_channel();
         for node in nodes {
             let (client, sender, lease) = (Arc::clone(client), sender.clone(), self.lease.sequence);
-            let short_timeout =
-                self.store.is_unresponsive(node).then(|| runtime.sleep(UNRESPONSIVE_REPORT_TIMEOUT));
+            let timeout = runtime.sleep(match self.store.is_unresponsive(node) {
+                true => UNRESPONSIVE_REPORT_TIMEOUT,
+                false => REPORT_TIMEOUT + self.store.round_trip(node) * 3 / 2,
+            });
             let request = async move {
                 let response = tokio::select! {
                     biased;
                     response = client.request_open_txns(node, lease) => response,
-                    Some(()) = OptionFuture::from(short_timeout) => None,
+                    () = timeout => {
+                        tracing::info!(node, "timed out waiting for a gateway's open transactions");
+                        None
+                    }
                 };
                 // The receiver may have been dropped.
                 let _ = sender.send(response);
@@ -119,20 +123,11 @@ impl Leaseholder {
             runtime.spawn("collect open transactions", Box::pin(request));
         }
         drop(sender);
-        let (mut timeout, mut reported) = (runtime.sleep(REPORT_TIMEOUT), Vec::new());
-        loop {
-            tokio::select! {
-                biased;
-                response = responses.recv() => match response {
-                    Some(response) => reported.extend(response.into_iter().flat_map(|response| self.accept_report(response))),
-                    None => return reported,
-                },
-                () = &mut timeout => {
-                    tracing::info!("timed out waiting for a gateway's open transactions");
-                    return reported;
-                }
-            }
+        let mut reported = Vec::new();
+        while let Some(response) = responses.recv().await {
+            reported.extend(response.into_iter().flat_map(|response| self.accept_report(response)));
         }
+        reported
     }
 
     fn accept_report(&self, response: Bytes) -> Vec<ReportedTxn> {

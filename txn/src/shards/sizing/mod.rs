@@ -2,7 +2,7 @@
 //! ([`shard_policy`]).
 //!
 //! While there is activity, a task of each leaseholder periodically checks how its ranges have
-//! grown ([`cairn_raft::Store::take_stats_deltas`]) and which keys commits write ([`load`]). A
+//! grown ([`cairn_raft::Store::take_stats_deltas`]) and which keys are accessed ([`load`]). A
 //! [`planner::RangePlanner`] decides what to do, without side effects. Sizes are updated as
 //! commands are applied, so a range is scanned ([`size_scan`]) only to find its middle, or if its
 //! size matters and is uncertain.
@@ -12,6 +12,7 @@
 //! lease.
 
 pub(crate) mod load;
+mod load_split;
 mod planner;
 pub(crate) mod shard_policy;
 mod size_scan;
@@ -42,9 +43,9 @@ pub struct SplitPolicy {
     /// Whether to split on a single-node cluster too (default false: a single node has only one
     /// shard, so it gains nothing).
     pub split_on_single_node: bool,
-    /// The commit rate at which a shard counts as busy (default 2,000 per second).
-    pub busy_commits_per_sec: u64,
-    /// With more than three nodes, a shard is split if it exceeds this size (default 8 GiB).
+    /// The reads and commits per second at which a shard counts as busy (default 10,000).
+    pub busy_operations_per_sec: u64,
+    /// If there are spare nodes, a shard is split if it exceeds this size (default 8 GiB).
     pub shard_bytes: u64,
     /// Whether a busy shard is split too, if that would help (default true).
     pub split_busy_shards: bool,
@@ -57,7 +58,7 @@ impl Default for SplitPolicy {
         SplitPolicy {
             max_bytes: 128 << 20,
             split_on_single_node: false,
-            busy_commits_per_sec: 2_000,
+            busy_operations_per_sec: 10_000,
             shard_bytes: 8 << 30,
             split_busy_shards: true,
             check_interval: Duration::from_secs(1),
@@ -82,14 +83,12 @@ pub(crate) async fn run_split_merge(leaseholder: Weak<Leaseholder>, policy: Spli
         lowest,
         planner: RangePlanner::new(policy),
         shard_policy: ShardPolicy::default(),
-        commits: 0,
-        nanos: None,
     };
-    // The number of entries that the store has applied, and the checks since that changed or there
-    // was work.
+    // The store's applied entries plus the shard's operations, and the checks since that changed or
+    // there was work.
     let (mut applied, mut idle) = (0, 0);
     while let Some(leaseholder) = next_tick(policy.check_interval, &leaseholder).await {
-        let now = leaseholder.store.stats().commits;
+        let now = leaseholder.store.stats().commits + leaseholder.load_sampler.load().operations;
         if std::mem::replace(&mut applied, now) != now {
             idle = 0;
         }
@@ -111,9 +110,6 @@ struct SplitMergeRunner {
     lowest: Bytes,
     planner: RangePlanner,
     shard_policy: ShardPolicy,
-    /// The leaseholder's commit count and the monotonic time at the last check.
-    commits: u64,
-    nanos: Option<u64>,
 }
 
 impl SplitMergeRunner {
@@ -127,18 +123,11 @@ impl SplitMergeRunner {
         }
         let growth = store.take_stats_deltas(leaseholder.shard_id).await.map_err(store_unavailable)?;
         let ranges = store.ranges();
-        let shard = ranges.iter().filter(|range| range.shard == leaseholder.shard_id);
+        let shard = ranges.of_shard(leaseholder.shard_id);
         let lowest = &self.lowest;
         self.planner.set_ranges(shard, |range| estimate_size(leaseholder, range, lowest));
-        let (commits, nanos) = (leaseholder.samples.commits(), store.env().clock.monotonic_nanos());
-        let elapsed = self.nanos.replace(nanos).map_or(u64::MAX, |before| (nanos - before).max(1));
-        let before = std::mem::replace(&mut self.commits, commits);
-        let per_second = (commits - before).saturating_mul(1_000_000_000) / elapsed;
-        self.planner.observe(&growth);
 
-        if !is_alone {
-            self.shard_policy.observe(&self.sizing, leaseholder, per_second);
-        }
+        self.planner.observe(&growth);
 
         let (actions, mut read) = (self.planner.plan(is_alone), 0);
         for step in &actions {

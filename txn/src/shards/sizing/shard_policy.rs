@@ -1,51 +1,47 @@
 //! The policy for splitting and merging shards automatically.
 //!
 //! Both operations end leases ([`crate::shards::admin`]), and a multi-shard commit takes twice as
-//! long. They are therefore done rarely, and only in clear cases. With three nodes no shard is
-//! split: every node would still apply all writes, and multi-row reads would permanently need two
-//! leaseholders. With more nodes:
+//! long. They are therefore done rarely, and only in clear cases. Without spare nodes no shard is
+//! split, because every node would still apply all writes. With spare nodes:
 //!
-//! - **A busy shard** is split where its commits are halved, if hardly any of them wrote, read or
-//!   locked on both sides, and at least half came from other nodes. Otherwise the clients on the
-//!   leaseholder's node would lose more than the others gain. This applies only while there are
-//!   fewer shards than nodes.
+//! - **The first shard** gives all user data to a new shard, so that logins and schema changes do
+//!   not depend on that data's size or load. It takes that shard back if the spare nodes leave.
+//! - **A busy shard** is split where that relieves it ([`super::load_split`]), if at least half of
+//!   its load comes from other nodes. Otherwise the clients on the leaseholder's node would lose
+//!   more than the others gain.
 //! - **A large shard** is split in the middle.
 //!
 //! **A shard is merged away** once it is empty, if it was created automatically or its table was
 //! dropped. A shard created for size is also merged if it is far smaller than a split leaves it.
-//! A shard created for load is merged if
-//! it is equally small and has long had far less load than a split leaves it.
+//! A shard created for load is merged if it is equally small and has long had far less load than a
+//! split leaves it.
 //!
 //! The policy converges. A split leaves a non-empty shard, and a split for size at least 1/4 of the
-//! size limit, while a merge requires an empty shard or at most 1/8. A split for load leaves half
-//! the load, while a merge requires 1/16.
+//! size limit, while a merge requires an empty shard or at most 1/8. A split for load leaves 1/4
+//! of the load, while a merge requires 1/16.
 //!
-//! **Transactions** that hold locks on moving keys cannot be resumed as they can after a lease
-//! transfer. A shard is therefore not split while any transaction has held locks in it for a tenth
-//! of the check interval, so only short transactions are aborted. Shards are not merged while any
-//! lock is held in either.
-
-use std::sync::atomic::{AtomicU64, Ordering};
+//! **Transactions** keep their advisory locks, weak table locks and the row locks on keys that
+//! stay, as in a lease transfer. One with a row lock on a moving key must retry. A split therefore
+//! waits for such locks if they are held for long, but only for [`MAX_POSTPONED_CHECKS`]. It always
+//! waits for schema changes and large transactions. Shards are not merged while any lock is held in
+//! either.
 
 use bytes::Bytes;
-use cairn_kv::encoding::prefix_end;
-use cairn_kv::engine::BEYOND_ALL_KEYS;
+use cairn_kv::engine::Cf;
 use cairn_raft::command::RangeDescriptor;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, SplitReason};
 
 use super::SplitPolicy;
-use super::load::{CommitBounds, CommitSampler, SplitCandidate, find_load_split};
+use super::load::ShardLoad;
+use super::load_split::find_load_split;
 use super::planner::RangePlanner;
 use crate::gc::has_versions;
 use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
-use crate::leaseholder::commit::{KeyWrite, leaseholder_changed};
-use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::rpc::Span;
-use crate::shards::admin::MAX_SHARDS;
-use crate::state::held_locks::HeldLock;
-use crate::state::read_set::ReadSet;
-use crate::{CancelToken, TxnError};
+use crate::{CancelToken, Db, TxnError};
 
 /// Consecutive checks in which a shard must be busy before it is split. Also the number of checks
 /// under one lease before a shard can count as small.
@@ -55,70 +51,61 @@ const BUSY_CHECKS: u32 = 30;
 /// of its clients should not undo the split.
 const COLD_CHECKS: u32 = 20 * BUSY_CHECKS;
 
-/// No shard is created automatically beyond this number. The rest is reserved for manual splits.
-const MAX_AUTOMATIC_SHARDS: usize = MAX_SHARDS / 2;
+/// Consecutive checks with spare nodes before user data leaves the first shard. A node that joins
+/// to replace another is spare only briefly.
+const SPARE_CHECKS: u32 = 30;
 
-/// With at most this many nodes, every node has all ranges.
-const REPLICAS: usize = 3;
-
-/// Samples the key bounds of recent commits, including the keys that they read and locked.
-#[derive(Default)]
-pub(crate) struct FootprintSampler {
-    samples: CommitSampler,
-    /// The number of commits from other nodes' gateways.
-    remote_commits: AtomicU64,
-}
-
-impl FootprintSampler {
-    /// Records a single-shard commit.
-    #[inline]
-    pub(crate) fn record(&self, is_remote: bool, writes: &[KeyWrite], locks: &[HeldLock], reads: &ReadSet) {
-        if is_remote {
-            self.remote_commits.fetch_add(1, Ordering::Relaxed);
-        }
-        if let Some(number) = self.samples.count() {
-            self.add_sample(number, writes, locks, reads);
-        }
-    }
-
-    #[cold]
-    fn add_sample(&self, number: u64, writes: &[KeyWrite], locks: &[HeldLock], reads: &ReadSet) {
-        let written = writes.first().into_iter().chain(writes.last()).map(|write| &write.key[..]);
-        let locked = locks.iter().filter(|lock| !lock.is_object_lock()).map(|lock| &lock.key[..]);
-        let points = (0..reads.point_count()).map(|index| reads.point(index)).chain(reads.referenced());
-        let spans = reads.spans().iter();
-        let bounds = spans
-            .flat_map(|(start, end)| [&start[..], if end.is_empty() { BEYOND_ALL_KEYS } else { &end[..] }]);
-        let keys = written.chain(locked).chain(points.map(|point| point.key)).chain(bounds);
-        if let Some((first, last)) = keys.map(|key| (key, key)).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))) {
-            self.samples.add_sample(number, first, last);
-        }
-    }
-}
+/// Checks for which a split waits for transactions that it would abort.
+const MAX_POSTPONED_CHECKS: u32 = 60;
 
 /// A shard's load history under the current lease.
 #[derive(Default)]
 pub(super) struct ShardPolicy {
-    /// Consecutive checks in which it was busy, with at least half of the commits from other nodes.
+    /// Consecutive checks in which it was busy.
     busy: u32,
     /// Consecutive checks in which it had little load.
     cold: u32,
-    /// The total and remote commit counts at the last check.
-    commits: (u64, u64),
+    /// Consecutive checks in which the cluster had spare nodes.
+    spare: u32,
+    /// Consecutive checks in which a split has waited for transactions.
+    postponed: u32,
     checks: u32,
+    /// The number of operations and the monotonic time at the last check.
+    last_check: Option<(u64, u64)>,
+    /// The load before the current run of busy checks.
+    before_busy: ShardLoad,
+}
+
+/// The ascending spans that a split moves, and its reason.
+struct PlannedSplit(Vec<(Bytes, Bytes)>, SplitReason);
+
+impl Db {
+    /// Sets whether the cluster has more usable nodes than a shard has replicas. Shards are split
+    /// automatically only then.
+    pub fn set_has_spare_nodes(&self, has_spare_nodes: bool) {
+        *self.has_spare_nodes.lock() = Some(has_spare_nodes);
+    }
 }
 
 impl ShardPolicy {
-    /// Records one check, with the commit rate since the last one.
-    pub(super) fn observe(&mut self, policy: &SplitPolicy, leaseholder: &Leaseholder, per_second: u64) {
+    /// Records one check.
+    fn observe(&mut self, policy: &SplitPolicy, leaseholder: &Leaseholder, has_spare_nodes: bool) {
+        let (load, nanos) =
+            (leaseholder.load_sampler.load(), leaseholder.store.env().clock.monotonic_nanos());
+        let per_second = self.last_check.replace((load.operations, nanos)).map_or(0, |(before, since)| {
+            (load.operations - before).saturating_mul(1_000_000_000) / (nanos - since).max(1)
+        });
+        let is_busy =
+            has_spare_nodes && policy.split_busy_shards && per_second >= policy.busy_operations_per_sec;
+        let count = |checks: u32, holds: bool| if holds { checks.saturating_add(1) } else { 0 };
         self.checks = self.checks.saturating_add(1);
-        let FootprintSampler { samples, remote_commits } = &leaseholder.footprints;
-        let now = (samples.commits(), remote_commits.load(Ordering::Relaxed));
-        let before = std::mem::replace(&mut self.commits, now);
-        let is_busy = per_second >= policy.busy_commits_per_sec && 2 * (now.1 - before.1) >= now.0 - before.0;
-        self.busy = if is_busy && policy.split_busy_shards { self.busy.saturating_add(1) } else { 0 };
-        self.cold =
-            if per_second <= policy.busy_commits_per_sec / 16 { self.cold.saturating_add(1) } else { 0 };
+        self.busy = count(self.busy, is_busy);
+        self.cold = count(self.cold, per_second <= policy.busy_operations_per_sec / 16);
+        self.spare = count(self.spare, has_spare_nodes);
+        leaseholder.load_sampler.set_samples_keys(is_busy);
+        if self.busy <= 1 {
+            self.before_busy = load;
+        }
     }
 
     /// Splits or merges the shard if that is due and currently possible. Returns whether anything
@@ -131,18 +118,27 @@ impl ShardPolicy {
         lowest: &Bytes,
     ) -> Result<bool, TxnError> {
         let (store, db) = (&leaseholder.store, leaseholder.db.upgrade().ok_or_else(leaseholder_changed)?);
-        let others = db.first_shard.client.peers();
-        if others.iter().any(|node| store.is_unresponsive(*node)) {
+        let has_spare_nodes = *db.has_spare_nodes.lock();
+        self.observe(policy, leaseholder, has_spare_nodes == Some(true));
+        let descriptor = store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?;
+        if descriptor.replicas.iter().any(|replica| store.is_unresponsive(replica.store)) {
             // Do not add to an ongoing outage.
             return Ok(false);
         }
         // Sizes are only estimates at the start of a lease.
         let is_small = self.checks >= BUSY_CHECKS && is_small(&planner.sizes(), policy);
-        if let Some(shard_id) = merge_target(leaseholder, is_small, self.cold >= COLD_CHECKS)? {
+        let target = match &db.config.user_data_start {
+            Some(start) if *start == descriptor.start => {
+                (has_spare_nodes == Some(false) && self.checks >= SPARE_CHECKS).then_some(FIRST_SHARD)
+            }
+            _ => merge_target(leaseholder, is_small, self.cold >= COLD_CHECKS)?,
+        };
+        if let Some(shard_id) = target {
             let (destination, no_cancel) = (db.shard(shard_id), CancelToken::default());
             // Check for locks before transferring the lease there. While it waited, lease
             // rebalancing would keep moving it away.
-            let is_unlocked = db.lock_table(&destination, &no_cancel).await?.is_empty();
+            let is_unlocked = db.lock_table(&destination, &no_cancel).await?.is_empty()
+                && db.strong_locks.holder_nodes(&db).await.is_empty();
             let is_free = |at: &Leaseholder| at.intent_holders.is_empty() && at.locks.list().is_empty();
             if is_unlocked && is_free(leaseholder) && destination.leaseholder().is_none_or(|at| is_free(&at))
             {
@@ -154,30 +150,89 @@ impl ShardPolicy {
             }
             return Ok(true);
         }
-        let (shards, nodes) = (store.cached_ranges().shard_ids().len(), others.len() + 1);
-        if shards >= MAX_AUTOMATIC_SHARDS || nodes <= REPLICAS {
-            return Ok(false);
+        match self.plan_split(policy, &db, leaseholder, planner, lowest)? {
+            Some(split) => self.split(policy, &db, leaseholder, split).await.map(|()| true),
+            None => {
+                self.postponed = 0;
+                Ok(false)
+            }
         }
-        let mut part = size_split_span(&planner.sizes(), policy.shard_bytes, lowest)
-            .map(|span| (span, SplitReason::Size));
-        if part.is_none() && shards < nodes && self.busy >= BUSY_CHECKS {
+    }
+
+    fn plan_split(
+        &mut self,
+        policy: &SplitPolicy,
+        db: &Db,
+        leaseholder: &Leaseholder,
+        planner: &RangePlanner,
+        lowest: &Bytes,
+    ) -> Result<Option<PlannedSplit>, TxnError> {
+        let planned = |spans: Vec<(Bytes, Bytes)>, reason| {
+            Ok((!spans.is_empty()).then_some(PlannedSplit(spans, reason)))
+        };
+        if self.spare == 0 {
+            return Ok(None);
+        }
+        let by_size = size_split_span(&planner.sizes(), policy.shard_bytes, lowest);
+        if let Some(start) =
+            db.config.user_data_start.as_ref().filter(|_| leaseholder.shard_id == FIRST_SHARD)
+        {
+            let is_due = self.spare >= SPARE_CHECKS || by_size.is_some();
+            return if is_due {
+                planned(leaseholder.own_parts(start, &Bytes::new()), SplitReason::Size)
+            } else {
+                Ok(None)
+            };
+        }
+        if let Some(Span { start, end }) = by_size {
+            return planned(vec![(start, end)], SplitReason::Size);
+        }
+        if self.busy < BUSY_CHECKS {
+            return Ok(None);
+        }
+        let (before, now) = (&self.before_busy, &leaseholder.load_sampler.load());
+        let local = |load: &ShardLoad| load.by_gateway.get(&db.node).copied().unwrap_or(0);
+        let is_mostly_remote = 2 * (local(now) - local(before)) <= now.operations - before.operations;
+        let spans = if is_mostly_remote { load_split_spans(leaseholder, lowest)? } else { Vec::new() };
+        if spans.is_empty() {
             self.busy = 0;
-            let (written, footprints) =
-                (leaseholder.samples.since(0), leaseholder.footprints.samples.since(0));
-            part = load_split_span(&written, &footprints, lowest).map(|span| (span, SplitReason::Load));
         }
-        let Some((span, boundary)) = part else { return Ok(false) };
-        if leaseholder.has_long_held_locks(policy.check_interval / 10, None).await {
-            return Ok(true);
+        planned(spans, SplitReason::Load)
+    }
+
+    /// Executes a split, unless it should wait for transactions.
+    async fn split(
+        &mut self,
+        policy: &SplitPolicy,
+        db: &Db,
+        leaseholder: &Leaseholder,
+        PlannedSplit(spans, reason): PlannedSplit,
+    ) -> Result<(), TxnError> {
+        let store = &leaseholder.store;
+        // Object locks sort after all rows, and do not move.
+        let mut rows = spans.clone();
+        if let Some((_, end)) = rows.last_mut().filter(|(_, end)| end.is_empty()) {
+            end.clone_from(&db.config.object_keys_start);
         }
-        if !span.end.is_empty() && leaseholder.owns_key(&span.end) {
-            store.split_with_reason(&span.end, boundary).await.map_err(store_unavailable)?;
+        self.postponed = self.postponed.saturating_add(1);
+        if self.postponed <= MAX_POSTPONED_CHECKS
+            && leaseholder.has_long_held_locks(policy.check_interval / 10, &rows).await
+            || !db.strong_locks.holder_nodes(db).await.is_empty()
+            || !leaseholder.intent_holders.is_empty()
+            || leaseholder.locks.list().iter().any(|lock| db.is_strong_lock(&lock.key, lock.strength))
+        {
+            return Ok(());
         }
-        leaseholder
-            .move_keys_out(store.split_shard((&span.start, &span.end), boundary, leaseholder.lease))
-            .await?;
-        tracing::info!(shard = leaseholder.shard_id, ?boundary, "split a shard");
-        Ok(true)
+        for (start, end) in &spans {
+            for bound in [start, end] {
+                if !bound.is_empty() && leaseholder.owns_key(bound) {
+                    store.split_with_reason(bound, reason).await.map_err(store_unavailable)?;
+                }
+            }
+        }
+        leaseholder.move_keys_out(store.split_off_spans(spans, reason, leaseholder.lease)).await?;
+        tracing::info!(shard = leaseholder.shard_id, ?reason, "split a shard");
+        Ok(())
     }
 }
 
@@ -231,17 +286,27 @@ fn size_split_span(sizes: &[(&RangeDescriptor, u64)], max_bytes: u64, lowest: &B
     is_worthwhile.then(|| Span { start: first.start.clone(), end: end.clone() })
 }
 
-/// Returns the span with the upper half of the `written` commits, up to the end of their last table
-/// or index, provided that few of the `footprints` would span both shards.
-fn load_split_span(written: &[CommitBounds], footprints: &[CommitBounds], lowest: &Bytes) -> Option<Span> {
-    let start = find_load_split(written, lowest)?;
-    let end =
-        Bytes::from(prefix_end(written.iter().map(|commit| &commit.last).max()?.get(..INDEX_PREFIX_LEN)?));
-    // A scan's end key may be exactly `end`, which must not count as crossing.
-    let after_end = Bytes::from([&end[..], &[0]].concat());
-    let is_good = SplitCandidate::evaluate(start.clone(), footprints).is_good()
-        && SplitCandidate::evaluate(after_end, footprints).is_seldom_crossed();
-    (is_good && !end.is_empty()).then_some(Span { start, end })
+/// Returns the spans that a split by load should move. Each starts at a stored key or at an
+/// existing boundary, so that no boundary falls between the versions of a row.
+fn load_split_spans(leaseholder: &Leaseholder, lowest: &Bytes) -> Result<Vec<(Bytes, Bytes)>, TxnError> {
+    let shard = leaseholder.store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?;
+    let mut spans = Vec::new();
+    for (from, to) in find_load_split(&leaseholder.load_sampler.footprints(), lowest) {
+        // A shard keeps its start key.
+        for (start, end) in
+            leaseholder.own_parts(&from, &to).into_iter().filter(|(start, _)| *start > shard.start)
+        {
+            if start > from {
+                spans.push((start, end));
+                continue;
+            }
+            let mut rows = leaseholder.engine().iter(Cf::Data, &start, &end)?;
+            rows.seek_to_first();
+            spans.extend(rows.entry().map(|(key, _)| (Bytes::copy_from_slice(key), end.clone())));
+            rows.status()?;
+        }
+    }
+    Ok(spans)
 }
 
 #[cfg(test)]

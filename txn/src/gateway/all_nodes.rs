@@ -1,0 +1,166 @@
+//! Reaches all leaseholders with one request per node: for a global snapshot, for the notification
+//! of a catalog commit, and to announce a strong lock.
+//!
+//! The leaseholders on a node share its clock. The gateway therefore asks one of them, which
+//! responds for all whose leases are valid. That leaseholder also checks its catalog version, so
+//! whichever node supplies the highest timestamp has done so ([`super::catalog`]).
+//!
+//! The gateway must know that the responses account for every key, although its range cache may be
+//! stale. Each response carries a *coverage checksum*: the sum of `hash(end) - hash(start)` over
+//! the spans that the node serves. The terms of adjacent spans cancel, so the responses add up to
+//! the checksum of the whole key space exactly if there is no gap or overlap, barring a collision
+//! of 64-bit hashes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_kv::Timestamp;
+use cairn_raft::ShardId;
+use cairn_raft::store::FIRST_SHARD;
+use futures_util::future::join_all;
+
+use crate::db::Target;
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::leaseholder_changed;
+use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::rpc::convert::malformed;
+use crate::rpc::{NodeId, NodeRequest, NodeResponse, RequestBody, ResponseBody};
+use crate::{CancelToken, CatalogVersion, Db, LockEntry, TxnError, UnavailableCause, unless_canceled};
+
+/// The delay between attempts grows by this much, from zero to [`MAX_BACKOFF`].
+const BACKOFF_STEP: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_millis(30);
+
+/// How long to wait for a shard that has no leaseholder.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Db {
+    /// Has the leaseholders of all keys execute `request`, possibly more than once. Returns a
+    /// timestamp above their clocks, and the ascending [`NodeResponse::conflicting_shards`].
+    /// `planned` is the first shard's catalog version that must still be current.
+    pub(crate) async fn ask_all_nodes(
+        &self,
+        request: &NodeRequest,
+        planned: Option<CatalogVersion>,
+        cancel: &CancelToken,
+    ) -> Result<(Timestamp, Vec<ShardId>), TxnError> {
+        let env = self.store().env();
+        let deadline = env.clock.monotonic_nanos() + RETRY_TIMEOUT.as_nanos() as u64;
+        let (mut sources, mut backoff) = (self.shard_per_node.lock().clone(), Duration::ZERO);
+        while env.clock.monotonic_nanos() < deadline {
+            let requests: Vec<_> =
+                sources.iter().map(|shard_id| self.ask_node(*shard_id, request, planned, cancel)).collect();
+            let mut by_node = BTreeMap::new();
+            for response in join_all(requests).await {
+                match response {
+                    Ok(response) => by_node.insert(response.node, response),
+                    Err(TxnError::Retry { .. }) => continue,
+                    Err(error) => return Err(error),
+                };
+            }
+            let coverage = by_node.values().map(|response| response.coverage).fold(0, u64::wrapping_add);
+            if coverage == coverage_of(&[(Bytes::new(), Bytes::new())]) {
+                if by_node.len() < sources.len() {
+                    // Fewer requests will do next time.
+                    self.shard_per_node.lock().clear();
+                }
+                let ts = Timestamp(by_node.values().map(|response| response.ts).fold(0, u64::max));
+                let mut conflicting: Vec<ShardId> =
+                    by_node.into_values().flat_map(|response| response.conflicting_shards).collect();
+                conflicting.sort_unstable();
+                return Ok((ts, conflicting));
+            }
+            if !backoff.is_zero() {
+                unless_canceled(cancel, env.runtime.sleep(backoff)).await?;
+            }
+            if backoff == MAX_BACKOFF - BACKOFF_STEP {
+                // The missing keys may be on a node of whose leases this one knows nothing.
+                unless_canceled(cancel, Box::pin(self.refresh_range_cache())).await?;
+            }
+            backoff = MAX_BACKOFF.min(backoff + BACKOFF_STEP);
+            sources = self.one_shard_per_node();
+            self.shard_per_node.lock().clone_from(&sources);
+        }
+        let reason = format!("not all shards had a leaseholder within {} ms", RETRY_TIMEOUT.as_millis());
+        Err(TxnError::Unavailable(UnavailableCause::Store(reason)))
+    }
+
+    /// Returns the lowest shard id of each presumed leaseholder's node.
+    fn one_shard_per_node(&self) -> Vec<ShardId> {
+        let mut by_node = BTreeMap::new();
+        for &shard_id in self.store().cached_ranges().shard_ids() {
+            by_node.entry(self.store().leaseholder_hint(shard_id)).or_insert(shard_id);
+        }
+        by_node.into_values().collect()
+    }
+
+    async fn ask_node(
+        &self,
+        shard_id: ShardId,
+        request: &NodeRequest,
+        planned: Option<CatalogVersion>,
+        cancel: &CancelToken,
+    ) -> Result<NodeResponse, TxnError> {
+        let expected = planned.map(|planned| self.expected_version_at(shard_id, planned));
+        match self.shard(shard_id).target() {
+            Target::Local(leaseholder) => {
+                let response = leaseholder.serve_for_node(self.node, request, cancel).await?;
+                leaseholder.check_catalog_version(self.node, expected).map(|()| response)
+            }
+            Target::Remote(client) => {
+                let request = RequestBody::ForNode(request.clone());
+                match client.send_idempotent(None, request, expected, cancel).await?.body {
+                    ResponseBody::ForNode(response) => Ok(response),
+                    _ => Err(malformed()),
+                }
+            }
+        }
+    }
+}
+
+impl Leaseholder {
+    /// Executes a request of `gateway` on behalf of all leaseholders on this node.
+    pub(crate) async fn serve_for_node(
+        &self,
+        gateway: NodeId,
+        request: &NodeRequest,
+        cancel: &CancelToken,
+    ) -> Result<NodeResponse, TxnError> {
+        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
+        let strong_locks: Vec<LockEntry> = request.strong_locks.clone().into();
+        db.strong_locks.add(&strong_locks);
+        // List them first: a lease that starts later may follow commits above the timestamp.
+        let (all, mut conflicting_shards) = (db.local_leaseholders(), Vec::new());
+        // The first shard counts a catalog commit when it prepares it, and holds the strong locks.
+        for other in all.iter().filter(|other| other.shard_id != FIRST_SHARD) {
+            if request.increments_version {
+                other.catalog_commits.count_notification(gateway);
+            }
+            if strong_locks.iter().any(|lock| other.has_conflicting_holder(lock)) {
+                conflicting_shards.push(other.shard_id);
+            }
+        }
+        let ts = self.get_timestamp().await?;
+        self.confirm_read(ts, cancel).await?;
+        let is_valid = |other: &&Arc<Leaseholder>| self.store.can_serve(other.shard_id, other.lease, ts);
+        let coverage = all.iter().filter(is_valid).map(|other| other.coverage).fold(0, u64::wrapping_add);
+        Ok(NodeResponse { node: self.store.identity().store, ts: ts.0, coverage, conflicting_shards })
+    }
+}
+
+/// Returns the coverage checksum of disjoint spans. An empty end key means no upper bound.
+pub(crate) fn coverage_of(spans: &[(Bytes, Bytes)]) -> u64 {
+    let hash = |key: &[u8]| KeyHash::of(key).0;
+    let upper = |end: &Bytes| if end.is_empty() { 0 } else { hash(end) };
+    spans.iter().map(|(start, end)| upper(end).wrapping_sub(hash(start))).fold(0, u64::wrapping_add)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn checksum_is_the_same_in_all_versions() {
+        assert_eq!(super::coverage_of(&[("a".into(), "longer than a word".into())]), 0xe54e_c4dd_a9fb_f4a5);
+    }
+}
