@@ -26,6 +26,8 @@ enum Command {
     Sim(command::sim::SimArgs),
     /// Simulate a cluster in the same way, with network partitions and message loss.
     Cluster(command::cluster::ClusterArgs),
+    /// Simulate large and distant clusters, and write tables and charts of the results.
+    Scale(command::scale::ScaleArgs),
     /// Run a cluster of real processes with injected faults, workloads and an availability probe.
     Real(command::real::RealArgs),
     /// Perform the operator guide's runbooks on real processes under the bank workload.
@@ -39,6 +41,7 @@ fn main() -> ExitCode {
     match Cli::parse().command {
         Command::Sim(arguments) => command::sim::run(&arguments),
         Command::Cluster(arguments) => command::cluster::run(&arguments),
+        Command::Scale(arguments) => command::scale::run(&arguments),
         Command::Real(arguments) => command::real::run(&arguments),
         Command::Drill(arguments) => command::drill::run(&arguments),
         Command::Node(arguments) => command::node::run(&arguments),

@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod drill;
 pub mod node;
 pub mod real;
+pub mod scale;
 pub mod sim;
 
 use std::process::ExitCode;

@@ -14,6 +14,7 @@ pub mod config;
 pub mod kv_client;
 pub mod node;
 pub mod runner;
+pub mod scale;
 pub mod sql_client;
 pub mod traced_client;
 

@@ -29,7 +29,12 @@ impl SqlClient {
     /// Opens a session with the process id `id`.
     pub fn new(node: &Arc<SqlNode>, id: u32) -> Result<SqlClient, SqlError> {
         // The checkers assume SERIALIZABLE unless a workload requests another level.
-        let settings = vec![("default_transaction_isolation".into(), "serializable".into())];
+        SqlClient::with_isolation(node, id, "serializable")
+    }
+
+    /// Like [`SqlClient::new`], with this `default_transaction_isolation`.
+    pub fn with_isolation(node: &Arc<SqlNode>, id: u32, isolation: &str) -> Result<SqlClient, SqlError> {
+        let settings = vec![("default_transaction_isolation".into(), isolation.into())];
         let client = ClientInfo {
             user: "postgres".into(),
             database: "postgres".into(),

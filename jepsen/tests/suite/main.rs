@@ -7,4 +7,5 @@ mod injected_bugs;
 mod multi_shard;
 mod node_replacement;
 mod same_answers;
+mod scale;
 mod split_merge;

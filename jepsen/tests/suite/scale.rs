@@ -1,0 +1,183 @@
+//! Growth without manual placement, and clusters on slow networks.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_jepsen::sim::scale::cluster::{ScaleCluster, Topology};
+use cairn_jepsen::sim::scale::{self, Clients};
+use cairn_raft::command::ReplicaRole;
+use cairn_raft::store::FIRST_SHARD;
+use cairn_txn::SplitPolicy;
+
+/// Returns a cluster that checks for splits 10 times as often as usual.
+fn eager(nodes: usize, busy_operations_per_sec: u64) -> Topology {
+    let check_interval = Duration::from_millis(100);
+    let split_policy = SplitPolicy { check_interval, busy_operations_per_sec, ..SplitPolicy::default() };
+    Topology { split_policy, ..Topology::local(nodes) }
+}
+
+/// Returns the start key and the id of each shard of a table or index.
+async fn shards_of(cluster: &ScaleCluster, node: usize, object: &str) -> Vec<(String, u64)> {
+    let parse = |row: &String| {
+        let columns: Vec<&str> = row.split('|').collect();
+        (columns[0].to_owned(), columns[3].parse().unwrap())
+    };
+    let mut shards: Vec<_> =
+        cluster.sql(node, &format!("SHOW RANGES FROM {object}")).await.iter().map(parse).collect();
+    shards.dedup_by_key(|(_, shard)| *shard);
+    shards
+}
+
+/// Returns the number of voters and of all replicas of each shard.
+fn replica_counts(cluster: &ScaleCluster) -> Vec<(usize, usize)> {
+    let known = cluster.db(0).store().cached_ranges();
+    let shards = known.iter().filter(|range| range.starts_shard()).map(|range| &range.replicas);
+    shards
+        .map(|all| (all.iter().filter(|replica| replica.role() == ReplicaRole::Voter).count(), all.len()))
+        .collect()
+}
+
+#[test]
+fn shards_spread_evenly_and_messages_do_not_grow_with_them() {
+    let (few, many) = (scale::balance(1, 6, 12), scale::balance(1, 6, 70));
+    let [replicas, leases] = many.imbalance[many.converged_secs];
+    assert!(replicas < 1.1 && leases < 1.3, "{replicas} {leases}");
+    for (index, (name, _)) in scale::STATEMENTS.iter().enumerate() {
+        assert!(
+            many.messages[index] <= 1.3 * few.messages[index],
+            "{name}: {:?} {:?}",
+            few.messages,
+            many.messages
+        );
+    }
+}
+
+#[test]
+fn user_data_leaves_the_first_shard_while_there_are_spare_nodes() {
+    ScaleCluster::run(1, eager(7, 10_000), async |cluster| {
+        cluster.create_tables(1, 1).await;
+        let mut holders = [0, 1, 2].map(|node| cluster.connect(node));
+        for holder in &mut holders {
+            holder.query("SELECT pg_advisory_lock_shared(1)").await.unwrap();
+        }
+        cluster.sleep(5_000).await;
+        assert_eq!(replica_counts(cluster), [(3, 3)]);
+
+        cluster.start_spare_nodes().await;
+        cluster.sleep(20_000).await;
+        assert_eq!(replica_counts(cluster), [(3, 5), (3, 3)]);
+        assert_eq!(cluster.sql(6, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'").await, ["3"]);
+        assert!(cluster.db(6).store().descriptor(FIRST_SHARD).is_none());
+        cluster
+            .sql(6, "CREATE TABLE new AS SELECT generate_series(1, 3000) id; CREATE INDEX by_id ON new (id)")
+            .await;
+        assert_eq!(cluster.sql(5, "SELECT count(*) FROM new").await, ["3000"]);
+        let shards = shards_of(cluster, 6, "TABLE t").await;
+        assert!(shards[0].1 != FIRST_SHARD && shards == shards_of(cluster, 6, "INDEX by_id").await);
+
+        for holder in &mut holders {
+            holder.query("SELECT pg_advisory_unlock_all()").await.unwrap();
+        }
+        (3..7).for_each(|node| cluster.decommission(node));
+        cluster.sleep(20_000).await;
+        assert_eq!(replica_counts(cluster), [(3, 3)]);
+    });
+}
+
+#[test]
+fn shards_follow_the_replication_factor() {
+    ScaleCluster::run(2, eager(6, 10_000), async |cluster| {
+        cluster.start_spare_nodes().await;
+        for (factor, expected) in [(5, [(5, 5), (5, 5)]), (3, [(3, 5), (3, 3)])] {
+            cluster.replication_factor.store(factor, Ordering::SeqCst);
+            cluster.sleep(18_000).await;
+            assert_eq!(replica_counts(cluster), expected);
+        }
+    });
+}
+
+#[test]
+fn reads_split_tables_with_a_common_leading_key_at_the_same_value() {
+    ScaleCluster::run(3, eager(4, 1_000), async |cluster| {
+        let tables = "CREATE TABLE tenants (id int PRIMARY KEY);
+            CREATE TABLE items (tenant int, id int, PRIMARY KEY (tenant, id));
+            INSERT INTO tenants SELECT generate_series(1, 2);
+            INSERT INTO items SELECT id, generate_series(1, 3) FROM tenants";
+        cluster.sql(0, tables).await;
+        cluster.start_spare_nodes().await;
+        cluster.sleep(6_000).await;
+        for client in 0..8 {
+            let (mut session, world, tenant) =
+                (cluster.connect(client / 2), Arc::clone(cluster), 1 + client % 2);
+            let reads = format!(
+                "SELECT FROM tenants WHERE id = {tenant}; SELECT FROM items WHERE tenant = {tenant} AND id = 2"
+            );
+            cluster.spawn(client / 2, async move {
+                loop {
+                    session.query(&reads).await.unwrap();
+                    world.sleep(10).await;
+                }
+            });
+        }
+        cluster.sleep(4_000).await;
+        let (tenants, items) =
+            (shards_of(cluster, 0, "TABLE tenants").await, shards_of(cluster, 0, "TABLE items").await);
+        assert!(tenants.len() == 2 && items.len() == 2, "{tenants:?} {items:?}");
+        assert!(
+            tenants[1].0 == "2" && items[1].0.starts_with('2') && tenants[1].1 == items[1].1,
+            "{tenants:?} {items:?}"
+        );
+    });
+}
+
+#[test]
+fn lease_follows_its_clients() {
+    ScaleCluster::run(4, Topology::local(3), async |cluster| {
+        cluster.create_tables(1, 1).await;
+        let (node, clients) = (usize::from(cluster.db(0).has_lease()), Arc::new(Clients::default()));
+        cluster.sleep(15_000).await;
+        clients.spawn(cluster, node, 0);
+        cluster.sleep(10_000).await;
+        assert!(cluster.db(node).has_lease());
+        clients.stop_and_check(cluster, node).await;
+    });
+}
+
+#[test]
+fn remote_transactions_survive_a_lease_transfer_on_a_slow_network() {
+    for round_trip_ms in [70, 300] {
+        let topology = Topology { regions: 3, round_trip_ms, rebalances_leases: false, ..Topology::local(3) };
+        ScaleCluster::run(5, topology, async |cluster| {
+            cluster.create_tables(1, 1).await;
+            let from = (0..3).find(|node| cluster.db(*node).has_lease()).unwrap();
+            let (to, mut session) = ((from + 1) % 3, cluster.connect((from + 2) % 3));
+            session.query("BEGIN; UPDATE t SET n = 1 WHERE id = 0").await.unwrap();
+            cluster.sql(from, &format!("ALTER RANGE 1 RELOCATE LEASE TO {}", to + 1)).await;
+            assert_eq!(cluster.db(to).resumed_txn_count(), 1, "{round_trip_ms} ms");
+            session.query("COMMIT").await.unwrap();
+            cluster.crash(to);
+            assert_eq!(cluster.sql(from, "UPDATE t SET n = n + 1 WHERE id = 0 RETURNING n").await, ["2"]);
+        });
+    }
+}
+
+/// Commands of this size are applied on the pool, while the log syncs other entries.
+#[test]
+fn large_commits_in_several_shards_apply_in_order_on_all_replicas() {
+    ScaleCluster::run(6, Topology::local(3), async |cluster| {
+        cluster.create_tables(3, 1).await;
+        cluster.sql(0, "ALTER TABLE t ADD filler text").await;
+        let writer = async |id: u64| {
+            for _ in 0..10 {
+                let sql = format!("UPDATE t SET n = n + 1, filler = repeat(n::text, 40000) WHERE id = {id}");
+                cluster.sql(id as usize % 3, &sql).await;
+            }
+        };
+        futures_util::future::join_all([0, 1, 8, 9, 16, 17].map(writer)).await;
+        let leaseholder = (0..3).find(|node| cluster.db(*node).has_lease()).unwrap();
+        cluster.crash(leaseholder);
+        let complete = "SELECT count(*) FROM t WHERE n = 10 AND filler = repeat('9', 40000)";
+        assert_eq!(cluster.sql((leaseholder + 1) % 3, complete).await, ["6"]);
+    });
+}
