@@ -3,6 +3,7 @@
 
 sysbench.cmdline.options = {
   warehouses = {"Number of warehouses", 2},
+  home = {"The warehouse of all clients, or 0 for a random one per transaction", 0},
   items = {"Number of items", 100000},
   customers = {"Customers per district", 3000},
 }
@@ -160,7 +161,8 @@ function event()
   for _, entry in ipairs(MIX) do
     if draw <= entry[1] then
       run("BEGIN ISOLATION LEVEL READ COMMITTED")
-      run(entry[2](uniform(1, sysbench.opt.warehouses), uniform(1, DISTRICTS)) or "COMMIT")
+      local home = sysbench.opt.home > 0 and sysbench.opt.home or uniform(1, sysbench.opt.warehouses)
+      run(entry[2](home, uniform(1, DISTRICTS)) or "COMMIT")
       return
     end
   end

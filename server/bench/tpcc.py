@@ -43,11 +43,11 @@ def measure(args, peers, compare):
     return compare(name, rates, less_is_better=False)
 
 
-def run(peer, sizes, seconds):
+def run(peer, sizes, seconds, clients=CLIENTS):
     """Returns the transactions per second of one run."""
     command = ["sysbench", str(HERE / "tpcc.lua"), "--db-driver=pgsql", "--pgsql-host=127.0.0.1"]
     command += [f"--pgsql-port={peer.port}", "--pgsql-user=postgres", "--pgsql-db=postgres"]
-    command += [*(f"--{size}" for size in sizes), f"--threads={CLIENTS}", f"--time={seconds}", "run"]
+    command += [*(f"--{size}" for size in sizes), f"--threads={clients}", f"--time={seconds}", "run"]
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode != 0:
         sys.exit(f"{peer.name}: TPC-C: {done.stdout}{done.stderr}")
