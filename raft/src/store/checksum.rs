@@ -135,7 +135,7 @@ impl ReplicaHasher {
         let crc = crc32c::crc32c(&local_keys::thresholds_value(&thresholds));
         Ok(ReplicaHasher {
             view: engine.snapshot()?,
-            // The applied state and the descriptor are omitted. Binaries may encode them differently.
+            // Omit the applied state and the descriptor. Binaries may encode them differently.
             remaining: engine_spans(&keys, &keys, &[]).into(),
             thresholds: thresholds.into(),
             checksum: ReplicaChecksum { entries: 0, crc },

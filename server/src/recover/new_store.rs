@@ -73,7 +73,7 @@ impl RecoveryPlan {
         drop(directory);
         fs::rename(built, &target).and_then(|()| File::open(parent)?.sync_all()).map_err(failure)?;
 
-        // A salvaged store can have wrong rows, or files that were ingested after the end of its log.
+        // A salvaged store can have wrong rows, or files ingested after the end of its log.
         let is_suspect = self.damaged_source().is_some() || self.outcome == Outcome::Inconsistent;
         let problems = if is_suspect { verify::find_problems(&target).await? } else { Vec::new() };
         Ok(RecoveryReport { keys, discarded, problems })
