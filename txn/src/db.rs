@@ -20,6 +20,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::cluster_version::{BINARY_VERSIONS, ClusterVersion};
+use crate::fragment::FragmentRunner;
 use crate::gateway::catalog::CoveredVersions;
 use crate::gateway::commit::hook::CommitHook;
 use crate::gateway::contention_queue::ContentionQueues;
@@ -221,6 +222,7 @@ impl Default for DbConfig {
 /// A node's transaction gateway. It also hosts the leaseholders of the shards that this node leads.
 pub struct Db {
     pub(crate) cluster_version: AtomicU32,
+    pub(crate) fragment_runner: OnceLock<FragmentRunner>,
     pub(crate) config: DbConfig,
     store: Arc<Store>,
     pub(crate) node: NodeId,
@@ -321,6 +323,7 @@ impl Db {
         let client = LeaseholderClient::new(Arc::clone(&store), (remote, inline_tasks), node, hints).await?;
         Ok(Arc::new(Db {
             cluster_version: AtomicU32::new(config.cluster_version),
+            fragment_runner: OnceLock::new(),
             config,
             store,
             node,

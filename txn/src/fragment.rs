@@ -9,10 +9,12 @@
 //! cancellation. If the fragment fails for any reason, the leaseholder *declines* the remaining
 //! rows and the gateway reads them itself.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use tokio::sync::Semaphore;
 
 use crate::cluster_version::Gate;
 use crate::gateway::participant::TxnParts;
@@ -20,7 +22,7 @@ use crate::leaseholder::commands::read::RowCallback;
 use crate::leaseholder::serve::MAX_RESPONSE_BYTES;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 pub use crate::proto::{ScanFragmentRequest, ScanFragmentResponse};
-use crate::{CancelToken, Scan, Txn, TxnError};
+use crate::{CancelToken, Db, Scan, Txn, TxnError};
 
 /// Maximum size of an encoded fragment.
 pub const MAX_FRAGMENT_BYTES: usize = 256 << 10;
@@ -31,10 +33,19 @@ const MAX_RESULT_BYTES: usize = 2 << 20;
 /// A request starts no further chunk after 100 ms.
 const MAX_REQUEST_NANOS: u64 = 100_000_000;
 
+/// A chunk that gets no worker permit within this time is declined.
+const MAX_PERMIT_WAIT: Duration = Duration::from_millis(500);
+
 /// Decodes a fragment, or returns `None` if this binary cannot run it.
 pub type FragmentDecoder = fn(&[u8]) -> Option<Box<dyn Fragment>>;
 
-static DECODER: OnceLock<FragmentDecoder> = OnceLock::new();
+/// What the layer above provides to run fragments.
+#[derive(Clone)]
+pub struct FragmentRunner {
+    pub decode: FragmentDecoder,
+    /// Each chunk takes a permit, so that queries cannot occupy all of the node's shared threads.
+    pub permits: Arc<Semaphore>,
+}
 
 /// A decoded fragment.
 pub trait Fragment: Send {
@@ -43,9 +54,11 @@ pub trait Fragment: Send {
     fn evaluate(&self, scan: &mut dyn FnMut(&mut RowCallback<'_>)) -> Option<Bytes>;
 }
 
-/// Sets the decoder of this process. Until then, its leaseholders decline all fragments.
-pub fn register_decoder(decoder: FragmentDecoder) {
-    DECODER.get_or_init(|| decoder);
+impl Db {
+    /// Lets this node run fragments. Until then, its leaseholders decline them.
+    pub fn set_fragment_runner(&self, runner: FragmentRunner) {
+        self.fragment_runner.get_or_init(|| runner);
+    }
 }
 
 impl Txn {
@@ -111,24 +124,25 @@ impl Leaseholder {
         self.admit_scan(&span.start, &span.end, read_ts, OwnWrites::default(), cancel).await?;
         let env = self.store.env();
         let deadline = env.clock.monotonic_nanos() + MAX_REQUEST_NANOS;
-        let fragment = DECODER.get().and_then(|decode| decode(&fragment));
+        let runner = self.db.upgrade().and_then(|db| db.fragment_runner.get().cloned());
         let mut response =
             ScanFragmentResponse { resume: Some(span.start), read_ts: read_ts.0, ..Default::default() };
-        let mut bytes = 0;
+        let (mut bytes, mut decoded) = (0, None);
         while let Some(start) = response.resume.clone() {
             let mut chunk = None;
-            let result = fragment.as_ref().and_then(|fragment| {
-                fragment.evaluate(&mut |row| {
-                    chunk = Some(self.scan_chunk(
-                        (&start, &span.end),
-                        false,
-                        read_ts,
-                        None,
-                        std::iter::empty(),
-                        row,
-                    ));
+            let evaluation = async {
+                let runner = runner.as_ref()?;
+                let _permit = runner.permits.acquire().await.ok()?;
+                decoded.get_or_insert_with(|| (runner.decode)(&fragment)).as_ref()?.evaluate(&mut |row| {
+                    let rest = (&start, &span.end);
+                    chunk = Some(self.scan_chunk(rest, false, read_ts, None, std::iter::empty(), row));
                 })
-            });
+            };
+            let result = tokio::select! {
+                biased;
+                result = evaluation => result,
+                () = env.runtime.sleep(MAX_PERMIT_WAIT) => None,
+            };
             let result = result.filter(|result| result.len() <= MAX_RESULT_BYTES);
             let Some((chunk, result)) = chunk.transpose()?.zip(result) else {
                 response.is_declined = true;

@@ -27,6 +27,7 @@ use cairn_sql_catalog::store::{self, system_key};
 use cairn_sql_catalog::system::inspect::InspectedStore;
 use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, settings};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+use cairn_txn::fragment::FragmentRunner;
 use cairn_txn::{CancelToken, CatalogVersion, Db, LockEntry, Txn, TxnOptions, unless_canceled};
 use parking_lot::{Mutex, RwLock};
 
@@ -110,7 +111,11 @@ pub struct ExecEnv {
 impl ExecEnv {
     /// Loads the catalog, and first initializes it if the store is new.
     pub async fn open(db: Arc<Db>, inspected: InspectedStore) -> Result<Arc<ExecEnv>> {
-        cairn_txn::fragment::register_decoder(crate::pushdown::fragment::decode);
+        let workers = WorkerPool::default();
+        db.set_fragment_runner(FragmentRunner {
+            decode: crate::pushdown::fragment::decode,
+            permits: workers.permits.clone(),
+        });
         spill::remove_stale_files(&*db.store().env().temporary).map_err(cairn_txn::TxnError::Storage)?;
         settings::bootstrap(&db, &[]).await?;
         let watch = db.fetch_catalog_version().await?;
@@ -153,7 +158,7 @@ impl ExecEnv {
             oids: Counter::new(system_key(ids::COUNTERS, counters::OIDS), FIRST_USER_OID as u64, 64),
             row_ids: Counter::new(system_key(ids::COUNTERS, counters::ROW_IDS), 1, 1 << 20),
             sequences: Sequences::default(),
-            workers: WorkerPool::default(),
+            workers,
             statistics: StatisticsCache::default(),
             building: Mutex::default(),
             garbage_notify: Arc::new(tokio::sync::Notify::new()),

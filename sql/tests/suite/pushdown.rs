@@ -4,6 +4,7 @@ use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
 use cairn_txn::DbConfig;
 use cairn_txn::cluster_version::Gate;
+use cairn_txn::fragment::FragmentRunner;
 
 use crate::cluster::{Cluster, NODES, delayed, id};
 use crate::nodes::{Client, config};
@@ -40,6 +41,7 @@ fn with_fixture(cluster_version: u32, test: impl AsyncFnOnce(Fixture<'_>)) {
     cluster.run(async {
         let first = cluster.start_all().await;
         let mut local = Client::new(&SqlNode::open(cluster.db(first).unwrap()).await.unwrap(), 1);
+        let _other_replica = SqlNode::open(cluster.db(1 - first).unwrap()).await.unwrap();
         local.sql(SCHEMA).await;
         local.sql("ALTER TABLE t SPLIT AT VALUES (400) WITH NEW SHARD").await;
         cluster.sleep_ms(2_000).await;
@@ -159,5 +161,19 @@ fn a_statement_that_waits_for_a_fragment_can_be_canceled() {
         };
         let (outcome, ()) = futures_util::join!(remote.run("SELECT count(*) FROM t"), cancel);
         assert_eq!(outcome.unwrap_err().state(), SqlState::QUERY_CANCELED);
+    });
+}
+
+#[test]
+fn a_leaseholder_without_free_workers_declines_fragments() {
+    let cluster =
+        Cluster::with_initial_voters(0, config(), vec![vec![id(0), id(1)], vec![id(0), id(1)], Vec::new()]);
+    cluster.run(async {
+        let db = cluster.db(cluster.start_all().await).unwrap();
+        let permits = tokio::sync::Semaphore::new(0).into();
+        db.set_fragment_runner(FragmentRunner { decode: |_| panic!("there is no permit"), permits });
+        let mut remote = Client::new(&SqlNode::open(cluster.db(GATEWAY).unwrap()).await.unwrap(), 2);
+        remote.sql("CREATE TABLE u (a int); INSERT INTO u VALUES (1), (2)").await;
+        assert_eq!(remote.sql("SELECT sum(a) FROM u").await, ["3"]);
     });
 }

@@ -38,7 +38,7 @@ pub fn set_cpus(cpus: usize) {
 
 /// A node's limit on concurrent workers.
 pub struct WorkerPool {
-    permits: Arc<Semaphore>,
+    pub(crate) permits: Arc<Semaphore>,
     submitted: AtomicU64,
     completed: AtomicU64,
 }

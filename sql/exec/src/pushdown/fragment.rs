@@ -1,5 +1,6 @@
 //! The part of a plan that can run at a leaseholder, and its evaluation on one chunk of rows.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -226,7 +227,16 @@ impl CompiledPartial {
 impl Fragment for Evaluator {
     fn evaluate(&self, scan: &mut dyn FnMut(&mut RowCallback<'_>)) -> Option<Bytes> {
         let mut chunk = self.start_chunk();
-        scan(&mut |key, value| chunk.add(key, value));
+        // A panic while decoding must neither stop the node nor unwind through the storage scan.
+        let mut has_panicked = false;
+        scan(&mut |key, value| {
+            let added = catch_unwind(AssertUnwindSafe(|| chunk.add(key, value)));
+            has_panicked |= added.is_err();
+            added.unwrap_or(false)
+        });
+        if has_panicked {
+            return None;
+        }
         // This also enforces the node's SQL memory budget.
         run_with_time_limit(|| {
             encode_batch(&self.finish_chunk(chunk, &EvalContext::constant())?, &self.kinds)
