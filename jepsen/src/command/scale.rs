@@ -130,7 +130,7 @@ fn regions(args: &ScaleArgs) -> Outcome<String> {
          rows of one shard. After {} s, the region with the catalog's lease fails, together with its\n\
          clients. No acknowledged update is lost.\n\n\
          | | ms |\n|---|---:|\n\
-         | Median update latency at the start | {initial} |\n\
+         | Mean update latency at the start | {initial} |\n\
          | Once the leases have followed their clients | {healthy} |\n\
          | With two regions | {degraded} |\n\
          | From the failure until one node has committed in every shard | {} |\n\n\

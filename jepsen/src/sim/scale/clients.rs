@@ -46,13 +46,11 @@ impl Clients {
         assert!(expected.contains(&sum), "the rows have {sum} increments instead of {expected:?}");
     }
 
-    /// Returns the ascending latencies of the updates that ended in a period, all in milliseconds.
+    /// Returns the latencies of the updates that ended in a period, all in milliseconds.
     pub(super) fn latencies(&self, period: Range<u64>) -> Vec<u64> {
         let commits = self.commits.lock();
-        let mut latencies: Vec<u64> =
-            commits.iter().filter(|(_, end)| period.contains(end)).map(|(start, end)| end - start).collect();
-        latencies.sort_unstable();
-        latencies
+
+        commits.iter().filter(|(_, end)| period.contains(end)).map(|(start, end)| end - start).collect()
     }
 }
 

@@ -49,7 +49,7 @@ pub struct RegionLoss {
     pub commits: Vec<usize>,
     /// The second in which the region failed.
     pub failed_at_secs: usize,
-    /// Median latency of an update in ms: at the start, before the failure and at the end.
+    /// Mean latency of an update in ms: at the start, before the failure and at the end.
     pub latency_ms: [u64; 3],
     /// Time from the failure until every shard had committed again.
     pub outage_ms: u64,
@@ -133,14 +133,14 @@ pub fn lose_region(seed: u64, nodes: usize, shards: u64, round_trip_ms: u64) -> 
             let latencies = |second: u64, len: u64| {
                 clients.latencies(start + second * 1_000..start + (second + len) * 1_000)
             };
-            let median = |second: u64| {
-                let sorted = latencies(second, 3);
-                sorted[sorted.len() / 2]
+            let mean = |second: u64| {
+                let all = latencies(second, 3);
+                all.iter().sum::<u64>() / all.len() as u64
             };
             RegionLoss {
                 commits: (0..end).map(|second| latencies(second, 1).len()).collect(),
                 failed_at_secs: HEALTHY_SECS as usize,
-                latency_ms: [1, HEALTHY_SECS - 3, end - 3].map(median),
+                latency_ms: [1, HEALTHY_SECS - 3, end - 3].map(mean),
                 outage_ms,
             }
         },
