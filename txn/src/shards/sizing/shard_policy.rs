@@ -22,9 +22,9 @@
 //!
 //! **Transactions** keep their advisory locks, weak table locks and the row locks on keys that
 //! stay, as in a lease transfer. One with a row lock on a moving key must retry. A split therefore
-//! waits for such locks if they are held for long, but only for [`MAX_POSTPONED_CHECKS`]. It always
-//! waits for schema changes and large transactions. Shards are not merged while any lock is held in
-//! either.
+//! waits for such locks if they are held for long, but only for [`MAX_POSTPONED_CHECKS`]. It waits
+//! much longer for schema changes, and always for large transactions. Shards are not merged while
+//! any lock is held in either.
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
@@ -57,6 +57,9 @@ const SPARE_CHECKS: u32 = 30;
 
 /// Checks for which a split waits for transactions that it would abort.
 const MAX_POSTPONED_CHECKS: u32 = 60;
+
+/// Checks for which a split waits for strong table locks, whose holder may be building an index.
+const MAX_SCHEMA_CHANGE_CHECKS: u32 = 3_600;
 
 /// A shard's load history under the current lease.
 #[derive(Default)]
@@ -217,9 +220,8 @@ impl ShardPolicy {
         self.postponed = self.postponed.saturating_add(1);
         if self.postponed <= MAX_POSTPONED_CHECKS
             && leaseholder.has_long_held_locks(policy.check_interval / 10, &rows).await
-            || !db.strong_locks.holder_nodes(db).await.is_empty()
+            || self.postponed <= MAX_SCHEMA_CHANGE_CHECKS && has_strong_locks(db, leaseholder).await
             || !leaseholder.intent_holders.is_empty()
-            || leaseholder.locks.list().iter().any(|lock| db.is_strong_lock(&lock.key, lock.strength))
         {
             return Ok(());
         }
@@ -234,6 +236,12 @@ impl ShardPolicy {
         tracing::info!(shard = leaseholder.shard_id, ?reason, "split a shard");
         Ok(())
     }
+}
+
+/// Returns whether any table has a strong lock. With only one shard, none is announced.
+async fn has_strong_locks(db: &Db, leaseholder: &Leaseholder) -> bool {
+    !db.strong_locks.holder_nodes(db).await.is_empty()
+        || leaseholder.locks.list().iter().any(|lock| db.is_strong_lock(&lock.key, lock.strength))
 }
 
 /// Returns the preceding shard if this one should be merged into it.
