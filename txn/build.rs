@@ -9,7 +9,7 @@ fn main() {
         .bytes(["."])
         .btree_map(["."])
         .boxed(".cairn.txn.Failure.cause")
-        .boxed(".cairn.txn.PrepareRequest.validate")
+        .boxed(".cairn.txn.PrepareRequest.vote")
         .message_attribute(".cairn.txn.GatewayId", "#[derive(PartialOrd, Ord)]")
         .extern_path(".cairn.kv.BulkLoad", "::cairn_kv::effects::BulkLoad")
         .extern_path(".cairn.kv.ProvisionalValue", "::cairn_kv::mvcc::ProvisionalValue")

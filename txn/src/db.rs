@@ -110,10 +110,9 @@ pub struct DbConfig {
     pub user_data_start: Option<Bytes>,
     /// Policy for automatic splits and merges (default: disabled).
     pub sizing: Option<SplitPolicy>,
-    /// Enables parallel commit: a multi-shard commit writes its record concurrently with its
-    /// intents (default true, [`crate::leaseholder::commit::parallel`]). Otherwise the record
-    /// follows the intents, as it always does for commits with many keys.
-    pub parallel_commit: bool,
+    /// Whether a multi-shard commit first tries a timestamp of the gateway's choice, which saves a
+    /// round trip (default true). Tests disable it to exercise negotiation.
+    pub propose_commit_ts: bool,
     /// Injected bugs. For tests only.
     pub faults: TestingKnobs,
 }
@@ -172,8 +171,7 @@ cairn_kv::bug_switches! {
         /// Lets readers skip the intents of a multi-shard commit as if they had pushed it, without
         /// the anchor's knowledge.
         pub push_prepared: bool,
-        /// Makes an anchor report a transaction without a record as aborted, yet lets it commit
-        /// later.
+        /// Makes an anchor report an undecided transaction as aborted, yet lets it commit later.
         pub unrecorded_abort: bool,
         /// Uses a snapshot from one shard's leaseholder at any other, regardless of that one's
         /// clock.
@@ -184,8 +182,10 @@ cairn_kv::bug_switches! {
         pub presume_abort: bool,
         /// Makes a participant that has lost its coordinator commit without asking the anchor.
         pub presume_commit: bool,
-        /// Writes a staging transaction's intent or record even after reporting it as missing.
-        pub late_intents: bool,
+        /// Logs a vote even after reporting it as missing.
+        pub late_votes: bool,
+        /// Removes a prepare record before the anchor has stored the outcome.
+        pub forget_vote: bool,
     }
 }
 
@@ -213,7 +213,7 @@ impl Default for DbConfig {
             contention_wait_micros: 0,
             user_data_start: None,
             sizing: None,
-            parallel_commit: true,
+            propose_commit_ts: true,
             faults: TestingKnobs::default(),
         }
     }
@@ -250,9 +250,9 @@ pub struct Db {
     /// The highest value that [`Db::gc_threshold`] has returned. A new leaseholder may report a
     /// lower one.
     gc_threshold: AtomicU64,
-    /// Number of upcoming multi-shard commits that skip the one-round attempt, because one was
+    /// Number of upcoming multi-shard commits that propose no timestamp, because one was
     /// rejected recently.
-    pub(crate) one_round_backoff: AtomicU64,
+    pub(crate) proposal_backoff: AtomicU64,
     pub(crate) contention_queues: Arc<ContentionQueues>,
     broadcast_handler: OnceLock<BroadcastHandler>,
     pub(crate) commit_hook: OnceLock<CommitHook>,
@@ -339,7 +339,7 @@ impl Db {
             is_drained: AtomicBool::new(false),
             resumed_txns: AtomicU64::new(0),
             gc_threshold: AtomicU64::new(0),
-            one_round_backoff: AtomicU64::new(0),
+            proposal_backoff: AtomicU64::new(0),
             contention_queues: Arc::default(),
             broadcast_handler: OnceLock::new(),
             commit_hook: OnceLock::new(),

@@ -32,6 +32,8 @@ mod shard_changes;
 #[path = "cluster/shards.rs"]
 mod shards;
 mod support;
+#[path = "cluster/votes.rs"]
+mod votes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -325,13 +327,13 @@ fn run_nemesis_with(
     }
     let workload = Arc::new(workload);
     let WorkloadConfig { max_buffer_bytes, max_locks, .. } = *workload;
-    let parallel_commit = seed % 4 != 3;
+    let propose_commit_ts = seed % 4 != 3;
     let resolve_lag_micros = if multi_shard && seed.is_multiple_of(3) { 20_000 } else { 0 };
     let config = DbConfig {
         max_buffer_bytes,
         max_locks,
         resolve_lag_micros,
-        parallel_commit,
+        propose_commit_ts,
         faults,
         ..DbConfig::default()
     };

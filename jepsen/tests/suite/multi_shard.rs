@@ -20,7 +20,7 @@ fn event(at_ms: u64, node: usize, fault: ClusterFault) -> FaultEvent {
 }
 
 /// Returns a run with 4 clients of one workload on 3 shards, each led by a different node. One of
-/// the faults is armed every `every_ms`. Parallel commit is off, and indexes stay in the catalog's
+/// the faults is armed every `every_ms`. Commits negotiate, and indexes stay in the catalog's
 /// shard.
 fn three_shard_config(
     seed: u64,
@@ -42,13 +42,13 @@ fn three_shard_config(
         fault_ms,
         events: Some(events),
         clients: vec![workload; 4],
-        parallel_commit: false,
+        propose_commit_ts: false,
         by_index: false,
         ..ClusterConfig::multi_shard(seed, 3)
     }
 }
 
-fn assert_atomic_under_all_faults(parallel_commit: bool) {
+fn assert_atomic_under_all_faults(propose_commit_ts: bool) {
     let mut stats = CrossShardStats::default();
     for seed in 0..30 {
         let Some((fault, _)) = stats.missing() else { return };
@@ -59,7 +59,7 @@ fn assert_atomic_under_all_faults(parallel_commit: bool) {
         };
         let config =
             three_shard_config(seed, Workload::Bank, &COMMIT_STEPS.map(|step| (fault, step)), every_ms);
-        let report = run(&ClusterConfig { parallel_commit, ..config });
+        let report = run(&ClusterConfig { propose_commit_ts, ..config });
         assert_eq!(report.failure, None, "seed {seed}, {fault:?}");
         stats.add(&report.cross_shard);
     }
@@ -67,12 +67,12 @@ fn assert_atomic_under_all_faults(parallel_commit: bool) {
 }
 
 #[test]
-fn two_phase_commit_is_atomic() {
+fn commit_at_a_negotiated_timestamp_is_atomic() {
     assert_atomic_under_all_faults(false);
 }
 
 #[test]
-fn parallel_commit_is_atomic() {
+fn commit_at_a_proposed_timestamp_is_atomic() {
     assert_atomic_under_all_faults(true);
 }
 
@@ -108,7 +108,7 @@ const PARTIAL_TRANSFER_MESSAGES: [&str; 4] = ["sum to", "half a transaction", "i
 
 #[test]
 fn detects_aborting_intents_without_checking_the_record() {
-    let faults = [(TargetedFault::OtherMoves, CommitPhase::Validated); 5];
+    let faults = [(TargetedFault::OtherMoves, CommitPhase::Committed); 5];
     assert_detected(
         ClusterInjectedBug::PresumeAbort,
         |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
@@ -118,17 +118,17 @@ fn detects_aborting_intents_without_checking_the_record() {
 
 #[test]
 fn detects_recovery_that_commits_an_aborted_transaction() {
-    let faults = [(TargetedFault::CoordinatorDies, CommitPhase::Validated); 2];
+    let faults = [(TargetedFault::OtherMoves, CommitPhase::Prepared); 5];
     assert_detected(
         ClusterInjectedBug::PresumeCommit,
-        |seed| three_shard_config(seed, Workload::Bank, &faults, FAILOVER_MS),
+        |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
         &PARTIAL_TRANSFER_MESSAGES,
     );
 }
 
 #[test]
 fn detects_commit_after_the_anchor_reported_no_record() {
-    let faults = [(TargetedFault::OtherMoves, CommitPhase::Validated); 5];
+    let faults = [(TargetedFault::OtherMoves, CommitPhase::Committed); 5];
     assert_detected(
         ClusterInjectedBug::UnrecordedAbort,
         |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),

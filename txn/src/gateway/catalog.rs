@@ -23,8 +23,8 @@
 //!
 //! A catalog commit is in flight at the first shard's leaseholder from the moment it is prepared.
 //! *After that*, it **notifies** all other leaseholders. Each increments its own catalog version
-//! and returns a timestamp, which becomes a lower bound for the commit. Only then does the commit
-//! enter the validate phase.
+//! and returns a timestamp, which becomes a lower bound for the commit. Only then do the
+//! participants vote.
 //!
 //! The first shard answers a request for its catalog version only when no catalog commit is in
 //! flight. The response **covers** the versions of other shards that the gateway had seen *before*
@@ -91,8 +91,8 @@ pub(crate) struct DeferredLocks {
     planned: CatalogVersion,
 }
 
-/// The notification that a commit sends to all leaseholders between its prepare and validate
-/// phases. Empty for most commits.
+/// The notification that a commit sends to all leaseholders between its prepare and vote
+/// steps. Empty for most commits.
 #[derive(Default)]
 pub(crate) struct CatalogNotification(Option<NodeRequest>);
 

@@ -84,8 +84,7 @@ pub struct Leaseholder {
     pub snapshots: SnapshotRegistry,
     /// Delay between a commit and the resolution of its intents.
     resolve_lag: Duration,
-    /// The open batch of cleanup work. While there is one, a task is waiting to flush it.
-    cleanup_batch: Mutex<Option<CleanupBatch>>,
+    cleanup_batch: Mutex<CleanupBatch>,
     /// Resolve requests waiting to be sent to other shards, for commits anchored here.
     resolve_queue: ResolveQueue,
     /// Runs cleanup after a commit has been acknowledged.

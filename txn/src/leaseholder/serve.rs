@@ -21,8 +21,8 @@ use super::commands::skip_locked_scan::SkippedCommits;
 use super::commands::write_blocks::WriteBlocksArgs;
 use super::commands::write_intents::WriteIntentsArgs;
 use super::commit::propose::store_unavailable;
-use super::commit::record::RecordSpan;
-use super::commit::two_phase::{PrepareArgs, PrepareMode, ValidateArgs};
+use super::commit::two_phase::Outcome;
+use super::commit::two_phase::vote::{PrepareArgs, PrepareMode};
 use super::commit::with_intents::CommitIntentsArgs;
 use super::commit::{CommitArgs, TxnIdentity, leaseholder_changed};
 use super::concurrency::lock_table::Requester;
@@ -269,21 +269,16 @@ impl Leaseholder {
             }
             RequestBody::QueryCommit(find) => {
                 // The gateway has abandoned this commit, so make sure that it cannot proceed.
-                self.block_one_round_commits(&find.identity.anchor);
-                self.quiesce_prepared(&TxnIdentity::try_from(&find.identity)?.txn_id).await?;
-                let found = self.find_commit_marker(&find.identity).await?;
+                self.force_decision(&TxnIdentity::try_from(&find.identity)?.txn_id).await?;
+                let found = self.find_commit_marker_from(&find.identity, Timestamp(find.commit_ts)).await?;
                 return self.confirm_lease(&no_cancel).await.map(|()| found);
             }
-            RequestBody::QueryOutcome(query) => {
-                let identity = TxnIdentity::try_from(&query.identity)?;
-                self.block_one_round_commits(&identity.anchor);
-                if query.is_urgent && !injected!(self.faults, unrecorded_abort) {
-                    self.quiesce_prepared(&identity.txn_id).await?;
-                }
-                return self.outcome_of(&identity).await.map(ResponseBody::TxnOutcome);
+            RequestBody::QueryOutcome(identity) => {
+                let identity = TxnIdentity::try_from(&identity)?;
+                return self.handle_query_outcome(&identity).await.map(ResponseBody::TxnOutcome);
             }
-            RequestBody::QueryIntents(query) => {
-                return self.handle_query_intents(&query).await.map(ResponseBody::IntentsPresent);
+            RequestBody::QueryVotes(query) => {
+                return self.handle_query_votes(&query).await.map(ResponseBody::VotesLogged);
             }
             RequestBody::Resolve(resolve) => return self.handle_resolve(&resolve.txns).await.map(|()| DONE),
             RequestBody::Split(split) => return self.split(&split.key).await.map(|()| DONE),
@@ -331,7 +326,6 @@ impl Leaseholder {
         let identity = match &request.body {
             Some(RequestBody::Commit(commit)) => &commit.identity,
             Some(RequestBody::CommitIntents(commit)) => &commit.identity,
-            Some(RequestBody::CommitPrepared(decide)) => &decide.identity,
             _ => return Ok(ResponseBody::GatewayExpired(Done {})),
         };
         self.gateways.wait_until_closed(request.gateway, request.txn.ok_or_else(malformed)?.number).await;
@@ -521,7 +515,7 @@ impl Leaseholder {
         let begins = match &body {
             RequestBody::Commit(commit) => commit.lease == self.lease.sequence,
             RequestBody::Load(load) => load.lease == self.lease.sequence,
-            RequestBody::CommitIntents(_) | RequestBody::CommitPrepared(_) | RequestBody::End(_) => false,
+            RequestBody::CommitIntents(_) | RequestBody::End(_) => false,
             _ => true,
         };
         let begin = || Requester { owner: self.new_owner(), session: txn.session, node: gateway.node };
@@ -543,9 +537,13 @@ impl Leaseholder {
             }
         };
         let is_last = body.is_final();
-        if !matches!(body, RequestBody::Validate(_) | RequestBody::CommitPrepared(_) | RequestBody::End(_)) {
+        if !matches!(body, RequestBody::Vote(_) | RequestBody::End(_)) {
             // Any other request means that the gateway has abandoned the commit in progress.
-            self.abandon_prepared(&mut state);
+            if let Some(prepared) = state.prepared.take() {
+                let is_aborted = matches!(body, RequestBody::AbortPrepared(_));
+                self.end_prepared(&prepared, if is_aborted { Outcome::Aborted } else { Outcome::Unknown });
+                state.reads.clear();
+            }
             if std::mem::take(&mut state.is_validated) {
                 self.locks.set_validated(remote_txn.requester.owner, false);
             }
@@ -578,8 +576,8 @@ impl Leaseholder {
             RequestBody::Commit(commit) => self.handle_commit(ctx, commit).await,
             RequestBody::CommitIntents(commit) => self.handle_commit_intents(ctx, commit).await,
             RequestBody::Prepare(prepare) => self.handle_prepare(ctx, prepare).await,
-            RequestBody::Validate(validate) => self.handle_validate(ctx, validate).await,
-            RequestBody::CommitPrepared(decide) => self.handle_commit_prepared(ctx, decide).await,
+            RequestBody::Vote(vote) => self.handle_vote(ctx, vote).await,
+            RequestBody::AbortPrepared(_) => Ok(DONE),
             RequestBody::End(end) => self.handle_end(ctx, end).await,
             RequestBody::CollectGarbage(collect) => {
                 let spans = collect.spans.into_iter().map(|span| (span.start, span.end));
@@ -621,7 +619,6 @@ impl Leaseholder {
         match body {
             RequestBody::Commit(commit) => self.find_commit_marker(&commit.identity).await,
             RequestBody::CommitIntents(commit) => self.find_commit_marker(&commit.identity).await,
-            RequestBody::CommitPrepared(request) => self.find_commit_marker(&request.identity).await,
             RequestBody::End(end) if end.confirm_at == 0 => {
                 // Record the end, so that any of its requests still in transit are rejected.
                 self.gateways.record_ended(gateway, txn, DONE);
@@ -638,6 +635,15 @@ impl Leaseholder {
     /// latched the anchor key, or belongs to an intent holder that is being ended, and this waits
     /// for it.
     async fn find_commit_marker(&self, identity: &WireTxnIdentity) -> Result<ResponseBody, TxnError> {
+        self.find_commit_marker_from(identity, Timestamp::ZERO).await
+    }
+
+    /// Like [`Leaseholder::find_commit_marker`], for a commit at or above `min_ts`.
+    async fn find_commit_marker_from(
+        &self,
+        identity: &WireTxnIdentity,
+        min_ts: Timestamp,
+    ) -> Result<ResponseBody, TxnError> {
         let TxnIdentity { txn_id, anchor, start_ts } = TxnIdentity::try_from(identity)?;
         if !self.owns_key(&anchor) {
             return Ok(self.wrong_shard());
@@ -661,7 +667,7 @@ impl Leaseholder {
         }
         // Read the threshold after the marker: a compaction filter drops only markers at or below a
         // threshold that is already visible here.
-        if start_ts <= self.store.thresholds().marker {
+        if start_ts.max(min_ts) <= self.store.thresholds().marker {
             let reason = "its commit marker may have been garbage-collected";
             return Err(TxnError::Ambiguous(reason.into()));
         }
@@ -937,30 +943,25 @@ impl Leaseholder {
         ctx: SequencedContext<'_>,
         prepare: rpc::PrepareRequest,
     ) -> Result<ResponseBody, TxnError> {
-        let rpc::PrepareRequest { commit, waits, has_intents, ignored, validate } = prepare;
+        let rpc::PrepareRequest { commit, waits, has_intents, ignored, vote } = prepare;
         let RemoteTxnState { locks, reads, prepared, .. } = ctx.state;
+        let holder = has_intents.then(|| ctx.txn.holder().ok_or_else(leaseholder_changed)).transpose()?;
         self.add_reads(reads, &commit.reads);
-        if has_intents {
-            let holder = ctx.txn.holder().ok_or_else(leaseholder_changed)?;
-            let (prepared_txn, ts) =
-                self.prepare_intents(&holder, ctx.node, decode_seq_ranges(&ignored)).await?;
-            *prepared = Some(prepared_txn);
-            return Ok(ResponseBody::Prepared(ts.0));
-        }
         let request = PrepareArgs {
             requester: ctx.txn.requester,
-            node: ctx.node,
             identity: TxnIdentity::try_from(&commit.identity)?,
             isolation: commit.level().into(),
             read_ts: Timestamp(commit.read_ts),
             floor: Timestamp(commit.floor),
-            writes: decode_writes(commit.writes, locks, false)?,
-            reads: &*reads,
-            mode: match &validate {
-                Some(validate) => PrepareMode::At(Timestamp(validate.commit_ts)),
-                None if waits => PrepareMode::Wait,
-                None => PrepareMode::NoWait,
+            writes: if commit.writes.is_empty() {
+                Vec::new()
+            } else {
+                decode_writes(commit.writes, locks, false)?
             },
+            holder,
+            ignored: decode_seq_ranges(&ignored),
+            reads: &*reads,
+            mode: PrepareMode::new(waits, vote.as_deref()),
             wait_policy: ctx.wait_policy,
         };
         let result = self.prepare(request).await;
@@ -970,60 +971,22 @@ impl Leaseholder {
         }
         let Some((prepared_txn, ts)) = result? else { return Ok(ResponseBody::Prepared(0)) };
         *prepared = Some(prepared_txn);
-        if let Some(validate) = validate {
-            self.handle_validate(ctx, *validate).await?;
+        if let Some(vote) = vote {
+            self.handle_vote(ctx, *vote).await?;
         }
         Ok(ResponseBody::Prepared(ts.0))
     }
 
-    async fn handle_validate(
+    async fn handle_vote(
         self: &Arc<Leaseholder>,
         ctx: SequencedContext<'_>,
-        validate: rpc::ValidateRequest,
+        vote: rpc::VoteRequest,
     ) -> Result<ResponseBody, TxnError> {
-        let isolation = validate.level().into();
         let RemoteTxnState { locks, reads, prepared, is_validated, .. } = ctx.state;
-        if validate.writes_intents && prepared.is_none() {
-            return Err(leaseholder_changed());
-        }
+        let prepared = prepared.as_ref().ok_or_else(leaseholder_changed)?;
         *is_validated = true;
         self.locks.set_validated(ctx.txn.requester.owner, true);
-        self.add_reads(reads, &validate.reads);
-        let request = ValidateArgs {
-            isolation,
-            read_ts: Timestamp(validate.read_ts),
-            commit_ts: Timestamp(validate.commit_ts),
-            locks: locks.iter(),
-            reads: &mut *reads,
-            writes_intents: validate.writes_intents,
-            staging: validate.staging,
-            wait_policy: ctx.wait_policy,
-        };
-        let validated = self.validate_prepared(prepared.as_ref(), request).await;
-        // Another attempt sends its own reads.
-        reads.clear();
-        validated.map(|()| DONE)
-    }
-
-    async fn handle_commit_prepared(
-        self: &Arc<Leaseholder>,
-        ctx: SequencedContext<'_>,
-        request: rpc::CommitPreparedRequest,
-    ) -> Result<ResponseBody, TxnError> {
-        let prepared = ctx.state.prepared.as_ref().ok_or_else(leaseholder_changed)?;
-        let remote_spans =
-            request.remote_spans.into_iter().map(|rpc::Span { start, end }| RecordSpan { start, end });
-        let committed =
-            self.commit_prepared(prepared, remote_spans.collect(), ctx.wait_policy.cancel).await?;
-        Ok(ResponseBody::Committed(committed.0))
-    }
-
-    /// Ends the prepared state of a commit that the gateway has abandoned.
-    fn abandon_prepared(self: &Arc<Leaseholder>, state: &mut RemoteTxnState) {
-        if let Some(prepared) = state.prepared.take() {
-            self.end_prepared(&prepared, Timestamp::ZERO);
-            state.reads.clear();
-        }
+        self.vote(prepared, vote, locks, reads, ctx.wait_policy.cancel).await.map(|()| DONE)
     }
 
     async fn handle_end(
@@ -1031,8 +994,10 @@ impl Leaseholder {
         ctx: SequencedContext<'_>,
         end: rpc::EndRequest,
     ) -> Result<ResponseBody, TxnError> {
-        if let Some(prepared) = &ctx.state.prepared {
-            self.end_prepared(prepared, Timestamp(end.committed));
+        if let Some(prepared) = &ctx.state.prepared
+            && end.committed != 0
+        {
+            self.end_prepared(prepared, Outcome::Committed(Timestamp(end.committed)));
         }
         if end.confirm_at != 0 {
             let (locks, cancel) = (ctx.state.locks.iter(), ctx.wait_policy.cancel);
@@ -1057,7 +1022,7 @@ impl Leaseholder {
     /// its locks.
     async fn clean_up_remote_txn(self: &Arc<Leaseholder>, remote_txn: &RemoteTxn, state: RemoteTxnState) {
         if let Some(prepared) = &state.prepared {
-            self.end_committed_prepared(prepared, Timestamp::ZERO).await;
+            self.end_prepared_before_unlock(prepared, Outcome::Unknown).await;
         }
         if let Some(holder) = remote_txn.holder()
             && let Some(done) = self.abort_intents(&holder)

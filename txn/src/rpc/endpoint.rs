@@ -407,7 +407,7 @@ fn is_cheap(request: &Request) -> bool {
             | RequestBody::GetTimestampForSpans(_),
         ) => true,
         Some(
-            RequestBody::CommitPrepared(_)
+            RequestBody::AbortPrepared(_)
             | RequestBody::End(_)
             | RequestBody::Heartbeat(_)
             | RequestBody::Sequences(_),

@@ -5,16 +5,15 @@ pub use crate::proto::request::Body as RequestBody;
 pub use crate::proto::response::Body as ResponseBody;
 pub use crate::proto::{
     AddReadsRequest, AppliedEntry, CancelRequest, CauseKind, ClearSpanRequest, CollectGarbageRequest,
-    CommitIntentsRequest, CommitPreparedRequest, CommitRequest, Descriptors, Done, EmptyRequest, EndRequest,
-    Failure, FailureKind, GatewayId, GetRequest, GetResponse, GetResult, GossipResponse, HeartbeatRequest,
-    HeartbeatResponse, KeyValue, LedShard, ListOpenTxnsRequest, ListedLock, LoadRequest, LockList,
-    LockRequest, LockResponse, LockSkipLockedRequest, LockSkipLockedResponse, LockedKey, NodeRequest,
-    NodeResponse, NotLeaseholder, ObjectLock, ObjectLocks, OpenLock, OpenTxn, OpenTxnsResponse,
-    OwnIntentView, PrepareRequest, QueryCommitRequest, QueryIntentsRequest, QueryOutcomeRequest, ReadLocked,
-    Reads, RefreshRequest, ReleaseRequest, ReleasedLock, Request, ResolveRequest, ResolveTxn, Response,
-    ScanRequest, ScanResponse, SlotVersions, Span, Spans, SplitAt, StagingInfo, TxnOutcome, TxnRef,
-    ValidateRequest, WaitQueues, WireCatalogVersion, WireCause, WireCheckedSpan, WireIsolation,
-    WirePointRead, WireRetryReason, WireTxnIdentity, Write, WriteIntentsRequest,
+    CommitIntentsRequest, CommitRequest, Descriptors, Done, EmptyRequest, EndRequest, Failure, FailureKind,
+    GatewayId, GetRequest, GetResponse, GetResult, GossipResponse, HeartbeatRequest, HeartbeatResponse,
+    KeyValue, LedShard, ListOpenTxnsRequest, ListedLock, LoadRequest, LockList, LockRequest, LockResponse,
+    LockSkipLockedRequest, LockSkipLockedResponse, LockedKey, NodeRequest, NodeResponse, NotLeaseholder,
+    ObjectLock, ObjectLocks, OpenLock, OpenTxn, OpenTxnsResponse, OwnIntentView, PrepareRequest,
+    QueryCommitRequest, QueryVotesRequest, ReadLocked, Reads, RefreshRequest, ReleaseRequest, ReleasedLock,
+    Request, ResolveRequest, ResolveTxn, Response, ScanRequest, ScanResponse, SlotVersions, Span, Spans,
+    SplitAt, TxnOutcome, TxnRef, VoteRequest, WaitQueues, WireCatalogVersion, WireCause, WireCheckedSpan,
+    WireIsolation, WirePointRead, WireRetryReason, WireTxnIdentity, Write, WriteIntentsRequest,
 };
 pub use crate::proto::{
     BatchedLock, LockBatchRequest, LockBatchResponse, ScanBatchRequest, ScanBatchResponse,
@@ -27,7 +26,6 @@ impl RequestBody {
             self,
             RequestBody::Commit(_)
                 | RequestBody::CommitIntents(_)
-                | RequestBody::CommitPrepared(_)
                 | RequestBody::End(_)
                 | RequestBody::CollectGarbage(_)
                 | RequestBody::Load(_)

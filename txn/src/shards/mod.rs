@@ -263,17 +263,20 @@ impl Db {
     /// `under` is the shard and lease sequence under which the commit was proposed, if that lease
     /// may still be in force. If the anchor now belongs to another shard, that shard's lease is
     /// necessarily later.
+    ///
+    /// `min_ts` is a lower bound for the commit timestamp, or zero.
     pub(crate) async fn query_commit_status(
         &self,
         identity: &TxnIdentity,
         under: Option<(ShardId, u64)>,
+        min_ts: Timestamp,
         reason: String,
         cancel: &CancelToken,
     ) -> Result<Timestamp, TxnError> {
         loop {
             let shard = self.shard(self.shard_id_of(&identity.anchor));
             let lease = under.filter(|(shard_id, _)| *shard_id == shard.id).map_or(0, |(_, lease)| lease);
-            match shard.client.query_commit_status(identity, lease, cancel).await {
+            match shard.client.query_commit_status(identity, lease, min_ts, cancel).await {
                 CommitStatus::Committed(ts) => return Ok(ts),
                 CommitStatus::NotCommitted => return Err(leaseholder_changed()),
                 CommitStatus::Unknown => return Err(TxnError::Ambiguous(reason)),

@@ -126,9 +126,9 @@ fn cleanup_of_multi_shard_commits_is_batched() {
         cluster.sleep_ms(200).await;
         let (entries, peer_frames) = (entries(&cluster, nodes.first) - before.0, peer_frames() - before.1);
         println!("{entries} entries, {peer_frames} requests between leaseholders");
-        // Each commit needs one entry with intents per shard, and little else.
+        // Each commit needs one entry with intents per shard. The cleanup joins those entries.
         let commits = (CLIENTS * TXNS_PER_CLIENT) as u64;
-        assert!((2 * commits..2 * commits + commits / 3).contains(&entries), "{entries} entries");
+        assert!((2 * commits..2 * commits + commits / 10).contains(&entries), "{entries} entries");
         assert!(peer_frames <= commits / 10, "{peer_frames} requests between leaseholders");
         let mut spawned = cluster.spawned.lock().clone();
         spawned.retain(|name| *name != "log spare");

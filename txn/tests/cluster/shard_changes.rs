@@ -261,27 +261,25 @@ fn shard_split_divides_intent_blocks() {
 /// any moment.
 #[test]
 fn record_survives_a_merge_with_its_intents() {
-    let cluster = Cluster::new(1, DbConfig { parallel_commit: false, ..DbConfig::default() });
+    let cluster = Cluster::new(1, DbConfig::default());
     cluster.run(async {
         let node = start_with_two_shards(&cluster).await;
         let db = cluster.db(node).expect("node is running");
         let (store, joins) = (Arc::clone(db.store()), Arc::clone(db.store()));
         db.set_commit_hook(Box::new(move |progress, _| {
-            if progress == CommitPhase::Validated {
-                let store = Arc::clone(&joins);
-                let merge_after_commit = async move {
-                    store.env().runtime.sleep(Duration::from_micros(10)).await;
+            let store = Arc::clone(&joins);
+            Box::pin(async move {
+                if progress == CommitPhase::Committed {
                     merge_shards_now(&store).await;
-                };
-                joins.env().runtime.spawn("client", Box::pin(merge_after_commit));
-            }
-            Box::pin(async {})
+                }
+            })
         }));
         let watch = async {
-            let mut merged_while_pending = false;
-            for _ in 0..5_000 {
+            let (mut has_voted, mut merged_while_pending) = (false, false);
+            for _ in 0..10_000 {
                 cluster.outside.executor.runtime().sleep(Duration::from_micros(20)).await;
-                let is_pending = has_version(&store, b"a") && !has_version(&store, b"t");
+                has_voted |= has_records(&store);
+                let is_pending = has_voted && !(has_version(&store, b"a") && has_version(&store, b"t"));
                 assert!(
                     !is_pending || has_records(&store),
                     "the record is gone while writes are still pending"
@@ -299,7 +297,7 @@ fn record_survives_a_merge_with_its_intents() {
 /// participant to end.
 #[test]
 fn shard_that_gains_the_anchor_before_preparing_keeps_no_latch() {
-    let cluster = Cluster::new(1, DbConfig { parallel_commit: false, ..DbConfig::default() });
+    let cluster = Cluster::new(1, DbConfig { propose_commit_ts: false, ..DbConfig::default() });
     cluster.run(async {
         let first = cluster.start_all().await;
         let (other, gateway) = ((first + 1) % NODES, (first + 2) % NODES);

@@ -1,5 +1,5 @@
-//! Tests of transactions that span shards with leaseholders on different nodes: two-phase and
-//! parallel commit, recovery after crashes and lease changes, snapshot consistency, distributed
+//! Tests of transactions that span shards with leaseholders on different nodes: two-phase
+//! commit, recovery after crashes and lease changes, snapshot consistency, distributed
 //! deadlock detection, and delayed duplicate requests.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, delayed, id, is_retr
 const KEYS: [&str; 3] = ["a", "m", "t"];
 
 /// Creates the three shards, each with its leaseholder on a different node.
-async fn setup_shards(cluster: &Cluster) {
+pub async fn setup_shards(cluster: &Cluster) {
     let first = cluster.start_all().await;
     for (number, key) in KEYS.iter().enumerate().skip(1) {
         cluster.split_new_shard(&bytes(key), (first + number) % NODES).await;
@@ -50,7 +50,7 @@ async fn get_all(db: &Arc<Db>, isolation: Isolation) -> Result<Vec<Option<Bytes>
 }
 
 /// Reads all keys, retrying on retryable errors.
-async fn get_all_with_retry(db: &Arc<Db>) -> Vec<Option<Bytes>> {
+pub async fn get_all_with_retry(db: &Arc<Db>) -> Vec<Option<Bytes>> {
     loop {
         let outcome = get_all(db, Isolation::Serializable).await;
         if !is_retryable(&outcome) {
@@ -151,9 +151,9 @@ async fn put_blindly(db: Arc<Db>, keys: &[&'static str]) -> Result<(), TxnError>
 
 /// Returns the number of network round trips that a commit of all three keys takes, from the
 /// leaseholder of the first key.
-fn commit_round_trips(parallel_commit: bool, multi_shard: bool) -> u64 {
+fn commit_round_trips(propose_commit_ts: bool, multi_shard: bool) -> u64 {
     const ONE_WAY_MS: u64 = 20;
-    let cluster = Cluster::new(1, DbConfig { parallel_commit, ..DbConfig::default() });
+    let cluster = Cluster::new(1, DbConfig { propose_commit_ts, ..DbConfig::default() });
     cluster.run(async {
         if multi_shard {
             setup_shards(&cluster).await;
@@ -191,10 +191,9 @@ fn commit_round_trips(parallel_commit: bool, multi_shard: bool) -> u64 {
 }
 
 #[test]
-fn a_parallel_commit_saves_two_round_trips() {
-    // The other leaseholders prepare and validate, and the intents and the record are replicated. A
-    // parallel commit overlaps these steps.
-    assert_eq!((commit_round_trips(false, true), commit_round_trips(true, true)), (4, 2));
+fn a_proposed_timestamp_saves_a_round_trip() {
+    // One to negotiate, one to request the votes, and one to replicate them.
+    assert_eq!((commit_round_trips(false, true), commit_round_trips(true, true)), (3, 2));
 }
 
 #[test]
@@ -285,7 +284,7 @@ fn recovery_of_a_staging_transaction_matches_the_reported_outcome() {
     let (late_intent, late_record): ([&[u8]; 2], [&[u8]; 2]) = ([b"t", b"m"], [b"m", b"t"]);
     for keys in [late_intent, late_record] {
         assert_eq!(find_wrong_outcome(keys, TestingKnobs::default()), None, "{keys:?}");
-        let faults = TestingKnobs { late_intents: true, ..TestingKnobs::default() };
+        let faults = TestingKnobs { late_votes: true, ..TestingKnobs::default() };
         assert!(find_wrong_outcome(keys, faults).is_some(), "{keys:?}: the injected bug was not detected");
     }
 }
@@ -343,7 +342,7 @@ fn commit_is_pushed_above_accesses_after_its_timestamp_was_chosen() {
             for key in KEYS {
                 txn.put(bytes(key), bytes("new")).await.expect("put");
             }
-            let committed = txn.commit().await.expect("falls back to two-phase commit");
+            let committed = txn.commit().await.expect("falls back to negotiation");
             assert!(committed.0 > between.load(Ordering::SeqCst), "{key}, {writes}");
             assert_eq!(get_all_with_retry(&db).await, vec![Some(bytes("new")); KEYS.len()]);
         });
@@ -601,8 +600,8 @@ fn blocks_over_in_doubt_intents_are_resolved_after_them() {
 
 #[test]
 fn keys_can_be_read_within_a_second_of_their_coordinators_death() {
-    for (seed, step) in (0..8).zip([CommitPhase::Prepared, CommitPhase::Validated].into_iter().cycle()) {
-        let cluster = Cluster::new(seed, DbConfig { parallel_commit: seed < 4, ..DbConfig::default() });
+    for (seed, step) in (0..8).zip([CommitPhase::Prepared, CommitPhase::Committed].into_iter().cycle()) {
+        let cluster = Cluster::new(seed, DbConfig { propose_commit_ts: seed < 4, ..DbConfig::default() });
         cluster.run(async {
             setup_shards(&cluster).await;
             cluster.sleep_ms(seed * 60).await;
@@ -622,7 +621,7 @@ fn keys_can_be_read_within_a_second_of_their_coordinators_death() {
             cluster.crash(gateway);
             let died = cluster.now_ms();
             let found = get_all_with_retry(&cluster.db(reader).expect("node is running")).await;
-            let has_committed = seed < 4 && step == CommitPhase::Validated;
+            let has_committed = step == CommitPhase::Committed;
             assert!(found.iter().all(|value| value.is_some() == has_committed), "seed {seed}: {found:?}");
             assert!(cluster.now_ms() - died < 1_000, "seed {seed}: after {} ms", cluster.now_ms() - died);
         });
@@ -679,7 +678,7 @@ fn pause_commit(db: &Db, step: CommitPhase) -> Arc<CommitPause> {
     hold
 }
 
-async fn within_a_second<T>(cluster: &Cluster, future: impl Future<Output = T>) -> T {
+pub async fn within_a_second<T>(cluster: &Cluster, future: impl Future<Output = T>) -> T {
     tokio::select! {
         biased;
         output = future => output,
@@ -687,7 +686,7 @@ async fn within_a_second<T>(cluster: &Cluster, future: impl Future<Output = T>) 
     }
 }
 
-/// When its parallel commit is rejected, the transaction must still be able to learn that it has
+/// When its proposed timestamp is rejected, the transaction must still be able to learn that it has
 /// not committed.
 #[test]
 fn transaction_older_than_marker_retention_commits_despite_a_reader() {
@@ -718,11 +717,13 @@ fn transaction_older_than_marker_retention_commits_despite_a_reader() {
     });
 }
 
-/// The status query for the rejected parallel commit waits for the other transaction's latch at the
-/// anchor. That transaction waits for an intent that the parallel commit wrote on another shard.
+/// The other transaction's latch makes the anchor reject the proposal. That transaction waits for an
+/// intent that the rejected attempt wrote on another shard.
 #[test]
-fn rejected_parallel_commit_does_not_deadlock_on_its_anchor_latch() {
-    let cluster = Cluster::new(1, DbConfig::default());
+fn rejected_proposal_does_not_deadlock_on_its_anchor_latch() {
+    // A commit to the subscribed span negotiates, so it holds its latches when it pauses.
+    let subscribed_span = Some((bytes("b"), bytes("c")));
+    let cluster = Cluster::new(1, DbConfig { subscribed_span, ..DbConfig::default() });
     cluster.run(async {
         setup_shards(&cluster).await;
         let [tries, reads] = [0, 1].map(|node| cluster.db(node).expect("node is running"));
@@ -732,11 +733,13 @@ fn rejected_parallel_commit_does_not_deadlock_on_its_anchor_latch() {
         for key in [b"a", b"t"] {
             txn.get(key).await.expect("readable");
         }
-        txn.put(bytes("a"), bytes("other")).await.expect("put");
+        for key in ["a", "b"] {
+            txn.put(bytes(key), bytes("other")).await.expect("put");
+        }
         cluster.sleep_ms(10).await;
         let commits = async {
             tried.reached.notified().await;
-            // This read pushes `txn` above the parallel commit, so `txn` needs to know that
+            // This read pushes `txn` above the first attempt, so `txn` needs to know that
             // commit's outcome.
             cluster.sleep_ms(10).await;
             reads.begin(TxnOptions::default()).get(b"a").await.expect("readable");
@@ -750,8 +753,8 @@ fn rejected_parallel_commit_does_not_deadlock_on_its_anchor_latch() {
         };
         let all = async { futures_util::join!(put_blindly(Arc::clone(&tries), &["a", "t"]), commits, meet) };
         let (blind, reading, ()) = within_a_second(&cluster, all).await;
-        blind.expect("falls back to two-phase commit");
-        reading.expect("the parallel commit had no effect");
+        blind.expect("falls back to negotiation");
+        reading.expect("the first attempt had no effect");
         assert_eq!(get_all_with_retry(&tries).await, [Some(bytes("new")), None, Some(bytes("new"))]);
     });
 }
@@ -796,13 +799,13 @@ fn transaction_with_lost_state_cannot_commit_after_a_savepoint_rollback() {
 /// a transaction that waits for them.
 #[test]
 fn intents_found_by_a_new_leaseholder_make_the_anchor_abort() {
-    let cluster = Cluster::new(1, DbConfig { parallel_commit: false, ..DbConfig::default() });
+    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
     cluster.run(async {
         setup_shards(&cluster).await;
         let (gateway, next) =
             (cluster.wait_for_leaseholder(b"a", 0).await, cluster.wait_for_leaseholder(b"m", 0).await);
         let db = cluster.db(gateway).expect("node is running");
-        let pause = pause_commit(&db, CommitPhase::Validated);
+        let pause = pause_commit(&db, CommitPhase::Prepared);
         let moves = async {
             pause.reached.notified().await;
             while cluster.wait_for_leaseholder(b"t", 1_000).await != next {
@@ -1125,7 +1128,7 @@ fn skip_locked_gets_the_lock_of_a_commit_whose_gateway_died_after_the_ack() {
 /// The failed transaction keeps its locks for a restart.
 #[test]
 fn nowait_does_not_wait_beyond_a_failed_commit() {
-    let cluster = Cluster::new(1, DbConfig::default());
+    let cluster = Cluster::new(1, DbConfig { propose_commit_ts: false, ..DbConfig::default() });
     cluster.run(async {
         setup_shards(&cluster).await;
         let (gateway, slow, remote) = (

@@ -1,8 +1,9 @@
-//! A one-round parallel commit over three shards (invariant `record-recovery`).
+//! A commit over three shards at a proposed timestamp (invariants `record-decides` and
+//! `record-recovery`).
 //!
-//! The gateway's requests arrive at any time or never, leases change, and status recovery may start
-//! while the gateway is still waiting. Shard 0 is the anchor. It writes the staging record in the
-//! same entry as its intents.
+//! The gateway's requests arrive at any time, repeatedly or never, leases change, and status
+//! recovery may start while the gateway is still waiting. Shard 0 is the anchor. A commit at a
+//! negotiated timestamp has a subset of these behaviors, because nothing prepares after a vote.
 
 use stateright::Property;
 
@@ -10,105 +11,155 @@ use super::{Protocol, Steps, Variant, assert_correct, assert_violates};
 
 const SHARDS: usize = 3;
 
-const ATOMIC: &str = "no shard aborts a transaction that is acknowledged or visible";
+const ATOMIC: &str = "the client and all shards see the same outcome";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Bug {
-    /// A query for a missing intent does not prevent a later one.
-    LateIntent,
-    /// A participant resolves its intent on the gateway's word, while the record is still staging.
-    ResolveEarly,
-    /// The record is removed while intents remain.
+    /// A query for a missing vote does not prevent a later one.
+    LateVote,
+    /// A query does not wait for a vote that is being replicated.
+    IgnoreVoteInFlight,
+    /// A participant removes its prepare record when the gateway reports the commit.
+    ForgetVote,
+    /// The anchor removes its record while intents remain.
     RemoveRecordEarly,
+    /// A new leaseholder refuses a resent request, which its predecessor may have executed.
+    RefuseResentRequest,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq)]
-enum Participant {
+enum Writes {
     #[default]
-    Waiting,
-    /// Its entry is proposed but not committed.
-    Prepared,
-    Intent,
-    Committed,
-    /// It has removed its intent, or will never write one.
-    Aborted,
+    Absent,
+    /// The entry with the intents and the record is proposed but not committed.
+    InFlight,
+    Intents,
+    Resolved {
+        is_committed: bool,
+    },
 }
 
-#[derive(Clone, Copy, Debug, Hash, PartialEq)]
-enum Record {
-    Staging,
-    Committed,
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq)]
+struct Shard {
+    writes: Writes,
+    has_record: bool,
+    /// Whether this and all later leaseholders reject the commit timestamp.
+    is_barred: bool,
+    /// The response that the gateway has received.
+    response: Option<bool>,
+    /// What status recovery at the anchor's current leaseholder has found.
+    found: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, Hash, PartialEq)]
 struct CrossShardCommit {
-    shards: [Participant; SHARDS],
-    record: Option<Record>,
-    /// The successful responses that are on their way to the gateway.
-    votes: [bool; SHARDS],
-    is_acknowledged: bool,
-    /// What status recovery at the anchor's current leaseholder has found.
-    has_intent: [Option<bool>; SHARDS],
+    shards: [Shard; SHARDS],
+    /// Whether the anchor's record is marked as committed.
+    is_explicit: bool,
+}
+
+impl CrossShardCommit {
+    /// Returns the outcome that follows from one answer per shard, if any does.
+    fn tally(&self, answer: fn(Shard) -> Option<bool>) -> Option<bool> {
+        let answers = self.shards.map(answer);
+        if answers.contains(&Some(false)) { Some(false) } else { (!answers.contains(&None)).then_some(true) }
+    }
+
+    fn reported(&self) -> Option<bool> {
+        self.tally(|shard| shard.response)
+    }
+
+    fn resolve(&mut self, at: usize, is_committed: bool) {
+        if self.shards[at].writes == Writes::Intents {
+            self.shards[at].writes = Writes::Resolved { is_committed };
+        }
+        self.shards[at].has_record &= is_committed;
+    }
+
+    fn is_finished(&self, is_committed: bool) -> bool {
+        self.shards[..2].iter().all(|shard| shard.writes == Writes::Resolved { is_committed })
+            && self.shards.iter().all(|shard| !shard.has_record)
+    }
 }
 
 impl Protocol for CrossShardCommit {
     type Bug = Bug;
 
     fn steps(&self, bug: Option<Bug>, steps: &mut Steps<Self>) {
-        use Participant::{Aborted, Committed, Intent, Prepared, Waiting};
-        let (is_staging, is_committed) =
-            (self.record == Some(Record::Staging), self.record == Some(Record::Committed));
+        use Writes::{Absent, InFlight, Intents};
+        let anchor = self.shards[0];
+        let is_staging = anchor.has_record && !self.is_explicit;
+        let bars = bug != Some(Bug::LateVote);
+        let is_quiescent = |shard: Shard| shard.writes != InFlight || bug == Some(Bug::IgnoreVoteInFlight);
         for (at, shard) in self.shards.into_iter().enumerate() {
-            steps.add("prepare", shard == Waiting, |s| s.shards[at] = Prepared);
-            steps.add("write intent", shard == Prepared, |s| {
-                (s.shards[at], s.votes[at]) = (Intent, true);
-                if at == 0 {
-                    s.record = Some(Record::Staging);
-                }
+            // The leaseholder confirms its lease at the commit timestamp before it votes or refuses.
+            steps.add("vote", !shard.is_barred, |s| {
+                (s.shards[at].writes, s.shards[at].is_barred) = (InFlight, true);
             });
-            steps.add("reject or lose the lease", matches!(shard, Waiting | Prepared), |s| {
-                s.shards[at] = Aborted
+            let may_refuse = !shard.is_barred || bug == Some(Bug::RefuseResentRequest);
+            steps.add("refuse", may_refuse && shard.response.is_none(), |s| {
+                (s.shards[at].response, s.shards[at].is_barred) = (Some(false), true);
             });
-            // A query waits for an entry in flight.
-            steps.add("query intent", is_staging && shard != Prepared, |s| {
-                s.has_intent[at] = Some(shard == Intent);
-                if shard == Waiting && bug != Some(Bug::LateIntent) {
-                    s.shards[at] = Aborted;
-                }
+            steps.add("lose the entry", shard.writes == InFlight, |s| s.shards[at].writes = Absent);
+            steps.add("log the vote", shard.writes == InFlight, |s| {
+                (s.shards[at].writes, s.shards[at].has_record) = (Intents, true);
             });
-            let may_resolve = is_committed || self.is_acknowledged && bug == Some(Bug::ResolveEarly);
-            steps.add("resolve", shard == Intent && may_resolve, |s| s.shards[at] = Committed);
-            steps.add(
-                "find no record",
-                shard == Intent && self.record.is_none() && self.shards[0] != Prepared,
-                |s| {
-                    s.shards[at] = Aborted;
-                    if s.shards[0] == Waiting {
-                        s.shards[0] = Aborted;
-                    }
-                },
-            );
+            let has_voted = !matches!(shard.writes, Absent | InFlight);
+            steps.add("respond", has_voted && shard.response.is_none(), |s| {
+                s.shards[at].response = Some(true)
+            });
+            steps.add("query the vote", is_staging && is_quiescent(shard), |s| {
+                s.shards[at].found = Some(shard.has_record);
+                s.shards[at].is_barred |= bars;
+            });
+            if at == 0 || !has_voted {
+                continue;
+            }
+            steps.add("follow the gateway", self.reported().is_some(), |s| {
+                s.resolve(at, self.reported() == Some(true));
+                s.shards[at].has_record &= bug != Some(Bug::ForgetVote);
+            });
+            // A split can separate the intents from the record, so each asks on its own.
+            let anchor_answers = !is_staging && is_quiescent(anchor);
+            steps.add("follow the anchor", anchor_answers, |s| {
+                s.shards[0].is_barred |= bars;
+                s.resolve(at, anchor.has_record);
+            });
+            steps.add("remove the prepare record", anchor_answers, |s| {
+                s.shards[0].is_barred |= bars;
+                s.shards[at].has_record = false;
+            });
         }
-        steps.add("acknowledge", self.votes == [true; SHARDS], |s| s.is_acknowledged = true);
-        steps.add("restart recovery", true, |s| s.has_intent = [None; SHARDS]);
-        let has_all = self.is_acknowledged || self.has_intent == [Some(true); SHARDS];
-        steps.add("mark committed", is_staging && has_all, |s| s.record = Some(Record::Committed));
-        steps.add("abort", is_staging && self.has_intent.contains(&Some(false)), |s| s.record = None);
-        let is_resolved = !self.shards.contains(&Intent) || bug == Some(Bug::RemoveRecordEarly);
-        steps.add("remove record", is_committed && is_resolved, |s| s.record = None);
+        steps.add("restart recovery", true, |s| s.shards.iter_mut().for_each(|shard| shard.found = None));
+        for is_committed in [self.reported(), self.tally(|shard| shard.found)].into_iter().flatten() {
+            steps.add("store the outcome", is_staging, |s| {
+                s.is_explicit = is_committed;
+                s.resolve(0, is_committed);
+            });
+        }
+        let is_resolved = self.shards.iter().all(|shard| shard.writes != Intents);
+        let may_remove = is_resolved || bug == Some(Bug::RemoveRecordEarly);
+        steps.add("remove the record", self.is_explicit && may_remove, |s| s.shards[0].has_record = false);
     }
 
     fn properties() -> Vec<Property<Variant<Self>>> {
         vec![
             Property::always(ATOMIC, |_, s: &Self| {
-                let has_committed = s.is_acknowledged || s.shards.contains(&Participant::Committed);
-                !(has_committed && s.shards.contains(&Participant::Aborted))
+                let is_seen = |is_committed| {
+                    s.reported() == Some(is_committed)
+                        || s.shards.iter().any(|shard| shard.writes == Writes::Resolved { is_committed })
+                };
+                let lacks_writes = s.shards.iter().any(|shard| shard.writes == Writes::Absent);
+                !(is_seen(true) && (is_seen(false) || lacks_writes))
             }),
             Property::sometimes("recovery commits without the gateway", |_, s: &Self| {
-                !s.is_acknowledged && s.record.is_none() && s.shards == [Participant::Committed; SHARDS]
+                s.reported().is_none() && s.is_finished(true)
             }),
-            Property::sometimes("recovery aborts a staged transaction", |_, s: &Self| {
-                s.votes[0] && s.shards == [Participant::Aborted; SHARDS]
+            Property::sometimes("recovery aborts without the gateway", |_, s: &Self| {
+                s.reported().is_none() && s.is_finished(false)
+            }),
+            Property::sometimes("a participant resolves before the anchor", |_, s: &Self| {
+                !s.is_explicit && s.shards[1].writes == Writes::Resolved { is_committed: true }
             }),
         ]
     }
@@ -121,7 +172,8 @@ fn commit_is_atomic() {
 
 #[test]
 fn detects_broken_variants() {
-    for bug in [Bug::LateIntent, Bug::ResolveEarly, Bug::RemoveRecordEarly] {
+    use Bug::{ForgetVote, IgnoreVoteInFlight, LateVote, RefuseResentRequest, RemoveRecordEarly};
+    for bug in [LateVote, IgnoreVoteInFlight, ForgetVote, RemoveRecordEarly, RefuseResentRequest] {
         assert_violates::<CrossShardCommit>(bug, ATOMIC);
     }
 }

@@ -102,7 +102,7 @@ pub enum ClusterInjectedBug {
     PresumeAbort,
     /// Intents whose coordinator is lost are assumed to be committed.
     PresumeCommit,
-    /// An anchor that has no transaction record yet reports that there will never be one.
+    /// An anchor reports an undecided transaction as aborted, yet commits it later.
     UnrecordedAbort,
     /// Readers skip prepared intents as if they had pushed them.
     PushPrepared,
@@ -112,9 +112,10 @@ pub enum ClusterInjectedBug {
     StaleSlotVersions,
     /// A leaseholder never cleans up the transactions of a dead gateway.
     KeepDeadGateways,
-    /// A participant that reported an intent of a staging transaction as missing still writes it
-    /// later.
-    LateIntents,
+    /// A participant that reported its vote as missing still logs it later.
+    LateVotes,
+    /// A participant removes its prepare record before the anchor has stored the outcome.
+    ForgetVote,
     /// Values read under a lock that a savepoint rollback releases are not added to the read set.
     ForgetReleased,
 }
@@ -138,8 +139,8 @@ pub struct ClusterConfig {
     pub resizes: bool,
     /// Delay some frames by seconds, so that they arrive under later leases.
     pub stragglers: bool,
-    /// Write the transaction record in parallel with the intents, where possible.
-    pub parallel_commit: bool,
+    /// Let gateways propose the timestamps of multi-shard commits, where possible.
+    pub propose_commit_ts: bool,
     /// Duration of fault injection in virtual milliseconds.
     pub fault_ms: u64,
     /// The fault schedule. `None` generates one from the seed.
@@ -170,7 +171,7 @@ impl ClusterConfig {
             by_index: false,
             resizes: false,
             stragglers: false,
-            parallel_commit: true,
+            propose_commit_ts: true,
             fault_ms: 8_000,
             events: None,
             clients,
@@ -197,11 +198,11 @@ impl ClusterConfig {
         let rng = SimRng::stream(seed, "workloads");
         let workloads =
             [*rng.choose(&cross_shard_workloads), all[seed as usize % all.len()], *rng.choose(&all)];
-        let parallel_commit = !rng.one_in(3);
+        let propose_commit_ts = !rng.one_in(3);
         ClusterConfig {
             multi_shard: true,
             by_index: true,
-            parallel_commit,
+            propose_commit_ts,
             clients: workloads.repeat(3),
             ..ClusterConfig::new(seed, nodes)
         }
@@ -302,7 +303,7 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
     let bootstrap_nodes =
         if config.multi_shard { config.nodes.min(REPLICATION_FACTOR) } else { config.nodes };
     let joining = config.nodes + config.spares - bootstrap_nodes;
-    db.parallel_commit = config.parallel_commit;
+    db.propose_commit_ts = config.propose_commit_ts;
     let sizing = SplitPolicy {
         max_bytes: 2 << 10,
         check_interval: Duration::from_millis(50),
@@ -408,7 +409,8 @@ fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) 
         Some(ClusterInjectedBug::ServeUnownedKeys) => db.faults.serve_unowned_keys = true,
         Some(ClusterInjectedBug::StaleSlotVersions) => db.faults.stale_slot_versions = true,
         Some(ClusterInjectedBug::KeepDeadGateways) => db.faults.keep_dead_gateways = true,
-        Some(ClusterInjectedBug::LateIntents) => db.faults.late_intents = true,
+        Some(ClusterInjectedBug::LateVotes) => db.faults.late_votes = true,
+        Some(ClusterInjectedBug::ForgetVote) => db.faults.forget_vote = true,
         Some(ClusterInjectedBug::ForgetReleased) => db.faults.forget_released = true,
     }
     (store, db)

@@ -18,8 +18,7 @@ use tokio::sync::{Notify, oneshot};
 use super::world::SimCluster;
 
 /// The commit steps after which a fault can be injected.
-pub const COMMIT_STEPS: [CommitPhase; 3] =
-    [CommitPhase::Prepared, CommitPhase::Validated, CommitPhase::Committed];
+pub const COMMIT_STEPS: [CommitPhase; 2] = [CommitPhase::Prepared, CommitPhase::Committed];
 
 /// A commit reaches its next step within this many polls of its node.
 const POLLS_PER_STEP: u64 = 30;
@@ -28,7 +27,7 @@ const POLLS_PER_STEP: u64 = 30;
 /// for the new leaseholder to ask about the transaction.
 const MAX_PAUSE_MICROS: u64 = 60_000;
 
-/// A fault to inject into a commit that has writes in several shards.
+/// A fault to inject into a commit that involves several shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TargetedFault {
     /// The gateway loses power.
@@ -95,7 +94,7 @@ impl fmt::Display for CrossShardStats {
 struct PausedCommit {
     fault: (TargetedFault, CommitPhase),
     gateway: usize,
-    /// The shards that it writes to, starting with the anchor's.
+    /// Its participants, starting with the anchor's.
     shard_ids: Vec<ShardId>,
     /// Dropping this resumes the commit.
     resume: oneshot::Sender<()>,

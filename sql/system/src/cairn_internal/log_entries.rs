@@ -1,5 +1,6 @@
 //! `cairn_internal.log_entries`: the Raft log, one row per entry.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_kv::effects::Effects;
@@ -113,14 +114,22 @@ impl CommandTxn {
             let id = TxnId::try_from(&span.txn_id[..]).ok();
             return Ok(CommandTxn { id, committed: Timestamp(span.commit_ts) });
         }
+        if let Some(write) = effects.writes.first()
+            && let Some(id) = removed_intents(effects)?.get(&write.key[..])
+        {
+            return Ok(CommandTxn { id: Some(*id), committed: Timestamp(write.ts) });
+        }
         let lock =
             effects.locks.first().map(|lock| parse_lock_key(&lock.key)).transpose().map_err(storage_error)?;
-        // A command with both locks and writes replaces intents with committed versions.
-        let committed = effects
-            .writes
-            .first()
-            .filter(|_| lock.is_some())
-            .map_or(Timestamp::ZERO, |write| Timestamp(write.ts));
-        Ok(CommandTxn { id: lock.map(|(_, _, id)| id), committed })
+        Ok(CommandTxn { id: lock.map(|(_, _, id)| id), committed: Timestamp::ZERO })
     }
+}
+
+/// Returns the transaction of each intent that a command removes, by key. One command can replace
+/// the intents of several transactions with their committed versions.
+pub(super) fn removed_intents(effects: &Effects) -> Result<BTreeMap<&[u8], TxnId>> {
+    let removals = effects.locks.iter().filter(|lock| lock.value.is_none());
+    removals
+        .map(|lock| parse_lock_key(&lock.key).map(|(key, _, id)| (key, id)).map_err(storage_error))
+        .collect()
 }

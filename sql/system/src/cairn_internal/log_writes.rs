@@ -15,7 +15,7 @@ use cairn_sql_catalog::system::inspect::{ColumnFilters, InspectedStore, StoreRow
 use cairn_sql_types::{Datum, Result};
 use cairn_txn::leaseholder::commit::record::{RecordStatus, TxnRecord};
 
-use super::log_entries::{CommandTxn, reader, state};
+use super::log_entries::{CommandTxn, reader, removed_intents, state};
 use super::objects::{StoreObjects, storage_error};
 use super::{BATCH_ROWS, hlc, key_columns, number, text, time};
 
@@ -23,8 +23,8 @@ table! {
     "log_writes" 13905 { "table_name" Text, "index_name" Text, "key" Text, "row" Json, "operation" Text, "transaction_id" Uuid, "committed_at" TimestampTz, "state" Text, "shard_id" Int8, "log_index" Int8, "hlc" Text }
 }
 
-/// The state of a parallel commit whose outcome is not in the log. It has committed if all its
-/// intents exist.
+/// The state of a multi-shard commit whose outcome is not in the log. It has committed if all its
+/// participants have voted.
 const STAGING: &str = "staging";
 
 /// The commit timestamp and state of each transaction that wrote intents.
@@ -63,11 +63,20 @@ fn build_commit_index(mut reader: LogReader) -> Result<CommitIndex> {
                     Some(record) if record.status() == RecordStatus::Staging => {
                         commits.entry(id).or_insert((Timestamp(record.commit_ts), STAGING));
                     }
+                    Some(record) if record.status() == RecordStatus::Committed => {
+                        commits.insert(id, (Timestamp(record.commit_ts), state(entry.status)));
+                    }
                     None if commits.get(&id).is_some_and(|(_, state)| *state == STAGING) => {
                         commits.remove(&id);
                     }
                     _ => {}
                 }
+            }
+            let removed = removed_intents(effects)?;
+            for write in &effects.writes {
+                commits.extend(
+                    removed.get(&write.key[..]).map(|id| (*id, (Timestamp(write.ts), state(entry.status)))),
+                );
             }
             // Skip the common case of a one-entry commit, which holds its own writes and a marker.
             if let CommandTxn { id: Some(id), committed } = CommandTxn::from_effects(effects)?
@@ -101,14 +110,14 @@ impl Writes {
         let Some(Body::Command(effects)) = entry.payload.as_ref().map(|payload| &payload.body) else {
             return Ok(());
         };
-        let transaction = CommandTxn::from_effects(effects)?;
+        let (transaction, removed) = (CommandTxn::from_effects(effects)?, removed_intents(effects)?);
         let is_selected = |key: &[u8]| self.spans.iter().any(|(start, end)| in_span(key, start, end));
         for write in effects.writes.iter().filter(|write| is_selected(&write.key)) {
             let operation = if write.value.is_some() { "write" } else { "delete" };
             let outcome = (Timestamp(write.ts), state(entry.status));
             rows.push(self.row(
                 entry,
-                (transaction.id, outcome),
+                (removed.get(&write.key[..]).copied().or(transaction.id), outcome),
                 &write.key,
                 operation,
                 write.value.as_ref(),

@@ -72,7 +72,7 @@ impl Scenario {
             closed_lag_micros: *rng.choose(&[200_000, usual.closed_lag_micros]),
             tombstone_span_min_keys: *rng.choose(&[2, usual.tombstone_span_min_keys]),
             contention_wait_micros: *rng.choose(&[0, 5_000, usual.contention_wait_micros]),
-            parallel_commit: !rng.one_in(4),
+            propose_commit_ts: !rng.one_in(4),
             faults: bugs,
             ..usual
         };

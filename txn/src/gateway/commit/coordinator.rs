@@ -1,51 +1,62 @@
 //! The commit coordinator: the gateway's half of two-phase commit across shards.
 //!
-//! It takes the participants through the prepare, validate and commit phases.
-//! [`crate::leaseholder::commit::two_phase`] describes the protocol and argues its correctness;
-//! [`crate::leaseholder::commit::parallel`] covers parallel commit.
+//! It chooses the commit timestamp, collects the votes and reports the outcome.
+//! [`crate::leaseholder::commit::two_phase`] describes the protocol and argues its correctness.
 //!
 //! A transaction that involves only one shard at commit time bypasses the protocol.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_raft::ShardId;
+use cairn_raft::store::FIRST_SHARD;
 use futures_util::future::join_all;
 
 use super::hook::CommitPhase;
 use crate::gateway::catalog::CatalogNotification;
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext, ValidateParams};
+use crate::gateway::participant::{CommitWrites, RequestContext};
 use crate::leaseholder::catalog_version::overlaps_span;
-use crate::leaseholder::commit::parallel::staging_keys;
 use crate::leaseholder::commit::propose::{commit_abandoned, with_grace};
-use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
+use crate::leaseholder::commit::record::RecordSpan;
+use crate::leaseholder::commit::two_phase::Outcome;
+use crate::leaseholder::commit::{KeyWrite, TxnIdentity, leaseholder_changed};
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::rpc::{Span, StagingInfo};
+use crate::rpc::VoteRequest;
 use crate::state::buffer::BufferEntry;
 use crate::state::held_locks::HeldLock;
 use crate::txn::{ParticipantState, new_txn_id};
-use crate::{CancelToken, Txn, TxnError};
+use crate::{CancelToken, Isolation, RetryReason, Txn, TxnError};
 
-/// Number of commits that skip the one-round attempt after one was rejected. A rejected attempt has
+/// Number of commits that propose no timestamp after one was rejected. A rejected attempt has
 /// written intents in vain, which costs several times what the saved round trip gains, so it should
 /// be rare on keys that are constantly read and written.
-const ONE_ROUND_BACKOFF: u64 = 32;
+const PROPOSAL_BACKOFF: u64 = 32;
 
 /// A transaction's writes, grouped by shard.
 type WritesByShard = BTreeMap<ShardId, Vec<KeyWrite>>;
 
 /// The state of one multi-shard commit.
-struct CommitCoordinator {
+struct CommitCoordinator<'a> {
+    ctx: RequestContext<'a>,
     identity: TxnIdentity,
     read_ts: Timestamp,
-    /// The shard that owns the anchor key.
-    anchor_shard: ShardId,
-    /// For each shard with writes, what it commits and the span that contains those keys.
-    parts: BTreeMap<ShardId, (PrepareInput, (Bytes, Bytes))>,
+    /// The commit timestamp must exceed this; zero if there is no such bound.
+    floor: Timestamp,
+    /// [`VoteRequest::participants`].
+    spans: Vec<RecordSpan>,
     notification: CatalogNotification,
+}
+
+/// One participant of a multi-shard commit.
+struct CommitPart<'a> {
+    state: &'a mut ParticipantState,
+    /// Its buffered writes, ascending by key.
+    writes: Vec<KeyWrite>,
+    /// The key under which it logs its vote.
+    record_key: Bytes,
 }
 
 impl Txn {
@@ -97,8 +108,6 @@ impl Txn {
 
     /// Commits writes that are ascending by key and not empty.
     async fn commit_by_shard(&mut self, mut writes: WritesByShard) -> Result<Timestamp, TxnError> {
-        // If the first shard has writes, it is the anchor. A schema change is then counted in the
-        // catalog version before its locks are released.
         let (anchor_shard, anchored) = writes.first_key_value().expect("there are writes");
         let (anchor_shard, identity_key) = (*anchor_shard, anchored[0].key.clone());
         self.route_to_shard(anchor_shard)?;
@@ -120,16 +129,15 @@ impl Txn {
         for shard_id in writes.keys().rev() {
             self.route_to_shard(*shard_id)?;
         }
-        let (identity, read_ts) = (self.new_identity(identity_key), self.snapshot.read_ts);
-        let parts = writes.into_iter().map(|(shard_id, keys)| {
-            let span = span_of(&keys[0].key, &keys[keys.len() - 1].key);
-            let writes =
-                CommitWrites { identity: identity.clone(), read_ts, floor: self.commit_floor(), keys };
-            (shard_id, (PrepareInput::Writes(writes), span))
-        });
-        let parts = parts.collect();
-        self.run_two_phase_commit(CommitCoordinator { identity, read_ts, anchor_shard, parts, notification })
-            .await
+        let bounds = |keys: &[KeyWrite]| (keys[0].key.clone(), keys[keys.len() - 1].key.clone());
+        let bounds = writes.iter().map(|(shard_id, keys)| (*shard_id, bounds(keys))).collect();
+        self.run_two_phase_commit(
+            (self.new_identity(identity_key), anchor_shard),
+            bounds,
+            writes,
+            notification,
+        )
+        .await
     }
 
     /// Commits a transaction that involves several shards and whose writes are all intents.
@@ -138,332 +146,261 @@ impl Txn {
         notification: CatalogNotification,
     ) -> Result<Timestamp, TxnError> {
         let intents = self.intents.as_deref().expect("it has intents");
-        let parts = intents
-            .bounds
-            .iter()
-            .map(|(shard_id, (first, last))| (*shard_id, (PrepareInput::Intents, span_of(first, last))));
-        let (identity, anchor_shard, parts) =
-            (intents.identity.clone(), intents.anchor_shard, parts.collect());
-        self.run_two_phase_commit(CommitCoordinator {
-            identity,
-            read_ts: self.snapshot.read_ts,
-            anchor_shard,
-            parts,
-            notification,
-        })
-        .await
+        let (anchor, bounds) = ((intents.identity.clone(), intents.anchor_shard), intents.bounds.clone());
+        self.run_two_phase_commit(anchor, bounds, WritesByShard::new(), notification).await
     }
 
+    /// Commits at every shard that has writes, reads or locks. `bounds` has the first and last
+    /// written key of each shard.
     async fn run_two_phase_commit(
         &mut self,
-        mut coordinator: CommitCoordinator,
+        (identity, anchor_shard): (TxnIdentity, ShardId),
+        mut bounds: BTreeMap<ShardId, (Bytes, Bytes)>,
+        mut writes: WritesByShard,
+        notification: CatalogNotification,
     ) -> Result<Timestamp, TxnError> {
+        assert!(bounds.contains_key(&anchor_shard), "the anchor shard has writes (record-decides)");
+        let (read_ts, floor) = (self.snapshot.read_ts, self.commit_floor());
         let (ctx, mut participants) = self.all_participants();
-        for state in &mut participants {
+        participants.sort_by_key(|state| state.shard_id != anchor_shard);
+        let (mut parts, mut spans) = (Vec::new(), Vec::new());
+        for state in participants {
             state.end_statement();
+            let (first, last) = match bounds.remove(&state.shard_id) {
+                Some(written) => written,
+                None if !state.has_locks() && state.earlier_reads.is_empty() => continue,
+                // Any key of the shard can hold the record.
+                None => {
+                    let ranges = ctx.db.store().cached_ranges();
+                    let start = &ranges.get(state.shard_id).ok_or_else(leaseholder_changed)?.start;
+                    (start.clone(), start.clone())
+                }
+            };
+            let record_key = if state.shard_id == anchor_shard { &identity.anchor } else { &first }.clone();
+            spans.push(RecordSpan { start: first, end: next_key(&last).into() });
+            parts.push(CommitPart {
+                writes: writes.remove(&state.shard_id).unwrap_or_default(),
+                state,
+                record_key,
+            });
         }
-        let staging = coordinator.staging_record(&ctx, &participants);
-        let is_staged = staging.is_some();
-        let outcome = coordinator.commit(&ctx, &mut participants, staging).await;
-        match &outcome {
-            Ok(commit_ts) => {
-                coordinator.report_progress(&ctx, CommitPhase::Committed).await;
-                // Until a staging record is marked committed, only the anchor may act on the
-                // outcome. The others ask it.
-                let notified = participants
-                    .iter_mut()
-                    .filter(|state| (state.shard_id == coordinator.anchor_shard) == is_staged);
-                join_all(notified.map(|state| state.participant.notify_committed(*commit_ts))).await;
-            }
-            // The transaction may restart with its locks, so release only the prepared state.
-            Err(TxnError::Retry { .. }) => {
-                coordinator.abandon(&ctx, &mut participants).await;
-            }
-            Err(_) => {}
+        assert!(bounds.is_empty(), "every shard with writes has a participant");
+        if parts.iter().map(|part| &part.record_key).collect::<BTreeSet<_>>().len() < parts.len() {
+            // A key has moved between two participants, and one vote would count for both.
+            return Err(leaseholder_changed());
         }
-        outcome
-    }
-}
-
-/// Returns the span from `first` to `last`, inclusive.
-fn span_of(first: &Bytes, last: &Bytes) -> (Bytes, Bytes) {
-    (first.clone(), next_key(last).into())
-}
-
-impl CommitCoordinator {
-    /// Returns whether a participant takes part in the commit: it has writes, locks or reads.
-    fn involves(&self, state: &ParticipantState) -> bool {
-        let has_dependencies = state.has_locks() || !state.earlier_reads.is_empty();
-        has_dependencies || self.parts.contains_key(&state.shard_id)
-    }
-
-    /// Returns the spans with intents at shards other than the anchor's.
-    fn remote_spans(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let others = self.parts.iter().filter(|(shard_id, _)| **shard_id != self.anchor_shard);
-        others.map(|(_, (_, span))| span.clone())
-    }
-
-    /// Returns the staging record, if the commit qualifies for parallel commit
-    /// ([`crate::leaseholder::commit::parallel`]).
-    fn staging_record(
-        &self,
-        ctx: &RequestContext<'_>,
-        participants: &[&mut ParticipantState],
-    ) -> Option<StagingInfo> {
-        let config = &ctx.db.config;
-        let all_write = participants.iter().filter(|state| self.involves(state)).count() == self.parts.len();
-        // A catalog commit must be counted in the catalog version before the client is
-        // acknowledged.
-        let writes_catalog = |(first, end_key): &(Bytes, Bytes)| {
-            config
-                .catalog_span
-                .as_ref()
-                .is_some_and(|(start, end)| start < end_key && (end.is_empty() || first < end))
-        };
-        if !config.parallel_commit || !all_write || self.parts.values().any(|(_, span)| writes_catalog(span))
-        {
-            return None;
-        }
-        let writes = self.parts.values().map(|(input, _)| match input {
-            PrepareInput::Writes(writes) => Some(&writes.keys),
-            PrepareInput::Intents => None,
-        });
-        let keys =
-            staging_keys(writes.collect::<Option<Vec<_>>>()?.into_iter().flatten().map(|write| &write.key))?;
-        Some(StagingInfo {
-            keys,
-            remote_spans: self.remote_spans().map(|(start, end)| Span { start, end }).collect(),
-        })
-    }
-
-    async fn commit(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        participants: &mut [&mut ParticipantState],
-        mut staging: Option<StagingInfo>,
-    ) -> Result<Timestamp, TxnError> {
-        let has_side = |shard_id: &ShardId| participants.iter().any(|state| state.shard_id == *shard_id);
-        assert!(self.parts.keys().all(has_side), "every shard with writes has a participant");
-        assert!(self.parts.contains_key(&self.anchor_shard), "the anchor shard has writes (record-decides)");
-        if let Some(staging) = staging.as_ref().filter(|_| self.should_try_one_round(ctx, participants)) {
-            if let Some(commit_ts) = self.try_one_round(ctx, participants, staging).await? {
-                return Ok(commit_ts);
-            }
-            ctx.db.one_round_backoff.store(ONE_ROUND_BACKOFF, Ordering::Relaxed);
-            self.renew_txn_id(ctx);
-        }
-        // Keys referenced by foreign keys may be newer than the snapshot, and a participant without
-        // writes proposes no timestamp.
-        let has_references = participants.iter().any(|state| !state.earlier_reads.has_no_references());
-        let min_ts = if has_references { ctx.db.now().await? } else { Timestamp::ZERO };
-        let commit_ts = self.prepare(ctx, participants).await?.max(min_ts);
-        let commit_ts = commit_ts.max(self.notification.send(ctx).await?);
-        let is_staged = staging.is_some();
-        // Validate concurrently: each participant may wait for a transaction that waits for this
-        // one at another shard.
-        let validated = join_all(participants.iter_mut().filter(|state| self.involves(state)).map(|state| {
-            let is_anchor = state.shard_id == self.anchor_shard;
-            let writes_intents = if is_anchor { is_staged } else { self.parts.contains_key(&state.shard_id) };
-            let staging = staging.take_if(|_| is_anchor);
-            let validation = ValidateParams { read_ts: self.read_ts, commit_ts, writes_intents, staging };
-            state.participant.validate(ctx, &mut state.locks, &mut state.earlier_reads, validation)
-        }));
-        let validated = validated.await.into_iter().collect::<Result<(), TxnError>>();
-        if validated.is_ok() {
-            self.report_progress(ctx, CommitPhase::Validated).await;
-        }
-        match validated {
-            Ok(()) if is_staged => Ok(commit_ts),
-            Err(error) if is_staged => {
-                self.recover_outcome(ctx, participants, error.to_string()).await?.ok_or(error)
-            }
-            Ok(()) => {
-                let anchor_state = participants
-                    .iter_mut()
-                    .find(|state| state.shard_id == self.anchor_shard)
-                    .expect("the anchor shard has a participant");
-                anchor_state
-                    .participant
-                    .commit_prepared(ctx, &self.identity, self.remote_spans().collect())
-                    .await
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Returns whether to attempt a parallel commit in one round. Two kinds of commit are excluded:
-    ///
-    /// - Commits that notify other leaseholders or subscribers, whose timestamp must be above those
-    ///   leaseholders' clocks.
-    /// - Commits with unlocked reads, which may be serializable only at the lowest possible
-    ///   timestamp.
-    fn should_try_one_round(&self, ctx: &RequestContext<'_>, participants: &[&mut ParticipantState]) -> bool {
-        let has_read = |state: &ParticipantState| {
-            state.earlier_reads.point_count() > 0 || !state.earlier_reads.spans().is_empty()
-        };
-        let subscribed = ctx.db.config.subscribed_span.as_ref();
-        let is_subscribed =
-            self.parts.values().any(|(_, (first, end_key))| overlaps_span(subscribed, first, end_key));
-        let counts_down = |remaining: u64| remaining.checked_sub(1);
-        self.notification.is_empty()
-            && !is_subscribed
-            && !participants.iter().any(|state| has_read(state))
-            && ctx
-                .db
-                .one_round_backoff
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, counts_down)
-                .is_err()
-    }
-
-    /// Prepares and validates at all participants in one round, at a timestamp from this node's
-    /// clock. Returns `None` if a participant rejected the timestamp and the attempt is aborted.
-    async fn try_one_round(
-        &self,
-        ctx: &RequestContext<'_>,
-        participants: &mut [&mut ParticipantState],
-        staging: &StagingInfo,
-    ) -> Result<Option<Timestamp>, TxnError> {
-        // The clock is above every response that the transaction has received, and hence above its
-        // snapshot.
-        let commit_ts = ctx.db.now().await?;
-        self.report_progress(ctx, CommitPhase::Prepared).await;
         // Start local participants last, because they would delay sending the remote requests.
-        participants.sort_by_key(|state| !state.participant.is_remote());
-        let parts = participants
-            .iter_mut()
-            .filter_map(|state| Some((self.parts.get(&state.shard_id)?.0.clone(), state)));
-        let validated = join_all(parts.map(|(input, state)| {
-            let staging = (state.shard_id == self.anchor_shard).then(|| staging.clone());
-            let validation =
-                ValidateParams { read_ts: self.read_ts, commit_ts, writes_intents: true, staging };
-            state.participant.prepare_and_validate(
-                ctx,
-                &mut state.locks,
-                &mut state.earlier_reads,
-                input,
-                validation,
-            )
-        }));
-        match validated.await.into_iter().collect::<Result<Vec<bool>, TxnError>>() {
-            Ok(validated) if !validated.contains(&false) => {
-                self.report_progress(ctx, CommitPhase::Validated).await;
-                Ok(Some(commit_ts))
+        parts.sort_by_key(|part| !part.state.participant.is_remote());
+        CommitCoordinator { ctx, identity, read_ts, floor, spans, notification }.commit(&mut parts).await
+    }
+}
+
+impl CommitCoordinator<'_> {
+    async fn commit(&mut self, parts: &mut [CommitPart<'_>]) -> Result<Timestamp, TxnError> {
+        if let Some(proposed) = self.propose_timestamp(parts).await? {
+            match self.commit_at(parts, proposed, true).await {
+                Err(TxnError::Retry { reason: RetryReason::LeaseholderChanged, .. }) => {}
+                // It may still be able to commit at its snapshot, without a refresh.
+                Err(TxnError::Retry { reason: RetryReason::ReadWriteConflict, .. })
+                    if proposed == self.read_ts.next_odd() => {}
+                outcome => return outcome.map(|()| proposed),
             }
-            // An earlier leaseholder may have executed the same request successfully.
-            Ok(_) => {
-                self.recover_outcome(ctx, participants, "a leaseholder rejected the commit timestamp".into())
-                    .await
+            self.ctx.db.proposal_backoff.store(PROPOSAL_BACKOFF, Ordering::Relaxed);
+            // The votes of the failed attempt must not count for the next one.
+            self.identity.txn_id = new_txn_id(self.ctx.db);
+        }
+        let negotiated = self.negotiate_timestamp(parts).await;
+        if matches!(negotiated, Err(TxnError::Retry { .. })) {
+            // The transaction may restart with its locks, so release only the prepared state.
+            self.end_prepared(parts, Outcome::Aborted).await;
+        }
+        let commit_ts = negotiated?;
+        self.commit_at(parts, commit_ts, false).await.map(|()| commit_ts)
+    }
+
+    /// Returns a commit timestamp that all participants are likely to accept, if there is one.
+    async fn propose_timestamp(&self, parts: &[CommitPart<'_>]) -> Result<Option<Timestamp>, TxnError> {
+        let db = self.ctx.db;
+        let is_subscribed = |part: &CommitPart<'_>| {
+            let bounds = part.writes.first().zip(part.writes.last());
+            bounds.is_some_and(|(first, last)| {
+                overlaps_span(db.config.subscribed_span.as_ref(), &first.key, &last.key)
+            })
+        };
+        // Intents cannot move to a new transaction id after a rejection. A commit that notifies
+        // leaseholders or subscribers must be above those leaseholders' clocks.
+        if !db.config.propose_commit_ts
+            || self.ctx.intents.is_some()
+            || !self.notification.is_empty()
+            || parts.iter().any(is_subscribed)
+            || db
+                .proposal_backoff
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
+                .is_ok()
+        {
+            return Ok(None);
+        }
+        // The clock is above every response that the transaction has received. But with unlocked
+        // reads, the transaction may be serializable only at a timestamp close to its snapshot.
+        let now = db.now().await?;
+        let has_reads = parts.iter().any(|part| !part.state.earlier_reads.is_empty());
+        let stays_low =
+            self.ctx.options.isolation == Isolation::Serializable && has_reads && !has_references(parts);
+        Ok(Some(if stays_low { self.read_ts.max(self.floor).next_odd().min(now) } else { now }))
+    }
+
+    /// Prepares all participants, and returns the lowest timestamp at which all can commit.
+    async fn negotiate_timestamp(&self, parts: &mut [CommitPart<'_>]) -> Result<Timestamp, TxnError> {
+        let ctx = &self.ctx;
+        let min_ts = if has_references(parts) { ctx.db.now().await? } else { self.read_ts };
+        // Wait only at the participant that was blocked last, while nothing is latched elsewhere.
+        let mut waiting = 0;
+        loop {
+            let (blocked, others) = parts.split_at_mut(waiting);
+            let mut lowest = Vec::new();
+            if let [part] = blocked {
+                lowest.push(
+                    with_deadlock_detection(ctx.db, ctx.options, self.prepare(part, true, None)).await?,
+                );
             }
-            Err(error) => {
-                self.recover_outcome(ctx, participants, error.to_string()).await?.map(Some).ok_or(error)
+            for prepared in join_all(others.iter_mut().map(|part| self.prepare(part, false, None))).await {
+                lowest.push(prepared?);
             }
+            let Some(blocked) = lowest.iter().position(Option::is_none) else {
+                let commit_ts = lowest.into_iter().flatten().fold(min_ts, Timestamp::max);
+                return Ok(commit_ts.max(self.notification.send(ctx).await?));
+            };
+            self.end_prepared(parts, Outcome::Aborted).await;
+            parts.swap(0, blocked);
+            waiting = 1;
         }
     }
 
-    /// Switches to a new transaction id, so that leftovers of the failed attempt cannot be
-    /// attributed to the next one.
-    fn renew_txn_id(&mut self, ctx: &RequestContext<'_>) {
-        self.identity.txn_id = new_txn_id(ctx.db);
-        for (input, _) in self.parts.values_mut() {
-            if let PrepareInput::Writes(writes) = input {
-                writes.identity = self.identity.clone();
-            }
+    /// Collects the votes for `commit_ts`, and reports the outcome to the participants. They must
+    /// be prepared unless the timestamp `is_proposed`. Fails with [`leaseholder_changed`] if a
+    /// proposal is rejected. Every error except `Ambiguous` means that the attempt has aborted.
+    async fn commit_at(
+        &self,
+        parts: &mut [CommitPart<'_>],
+        commit_ts: Timestamp,
+        is_proposed: bool,
+    ) -> Result<(), TxnError> {
+        self.report_progress(parts, CommitPhase::Prepared).await;
+        // Vote concurrently: each participant may wait for a transaction that waits for this one at
+        // another shard.
+        let votes = join_all(parts.iter_mut().map(|part| self.vote(part, commit_ts, is_proposed))).await;
+        let is_refused = votes.iter().any(|vote| match vote {
+            Err(TxnError::Retry { reason, .. }) => *reason != RetryReason::LeaseholderChanged,
+            vote => matches!(vote, Ok(false)),
+        });
+        let error = votes.into_iter().find_map(Result::err);
+        if is_refused {
+            self.end_prepared(parts, Outcome::Aborted).await;
+            return Err(error.unwrap_or_else(leaseholder_changed));
         }
+        if let Some(error) = error {
+            Box::pin(self.recover_outcome(parts, commit_ts, error)).await?;
+        }
+        self.report_progress(parts, CommitPhase::Committed).await;
+        self.end_prepared(parts, Outcome::Committed(commit_ts)).await;
+        // The first shard must count a catalog commit before the client is acknowledged. A
+        // leaseholder that has lost the transaction has changed the catalog version too.
+        if !self.notification.is_empty()
+            && let Some(part) = parts.iter_mut().find(|part| part.state.shard_id == FIRST_SHARD)
+            && let Err(error) = self.release_locks(part).await
+            && !matches!(error, TxnError::Retry { .. })
+        {
+            return Err(TxnError::Ambiguous(error.to_string()));
+        }
+        Ok(())
     }
 
-    /// Asks the anchor for the outcome of a parallel commit after a participant failed with
-    /// `reason`. That participant may still have written its intents, which would have committed
-    /// the transaction.
-    ///
-    /// Returns `None` if the transaction has not committed and never will.
+    /// Asks the anchor for the outcome after a participant, which may have voted, failed with
+    /// `error`. Returns that error if the transaction has aborted.
     async fn recover_outcome(
         &self,
-        ctx: &RequestContext<'_>,
-        participants: &mut [&mut ParticipantState],
-        reason: String,
-    ) -> Result<Option<Timestamp>, TxnError> {
-        // Release the prepared state first. The anchor waits for a writer of its key, and that
-        // writer may be waiting for our latches at another shard.
-        self.abandon(ctx, participants).await;
-        let no_cancel = CancelToken::default();
-        let found = ctx.db.query_commit_status(&self.identity, None, reason, &no_cancel);
-        match with_grace(ctx.db.store(), &ctx.options.cancel, found).await.ok_or_else(commit_abandoned)? {
-            Err(TxnError::Retry { .. }) => Ok(None),
-            Err(error) => Err(error),
-            Ok(commit_ts) => {
-                // The leaseholders no longer treat the transaction as validated, so release its
-                // locks before acknowledging, as far as possible.
-                join_all(
-                    participants
-                        .iter_mut()
-                        .map(|state| state.participant.end(ctx, &state.locks, Timestamp::ZERO)),
-                )
-                .await;
-                Ok(Some(commit_ts))
-            }
-        }
+        parts: &mut [CommitPart<'_>],
+        commit_ts: Timestamp,
+        error: TxnError,
+    ) -> Result<(), TxnError> {
+        // End the prepared state first. The anchor waits for a writer of its key, and that writer
+        // may be waiting for our latches at another shard.
+        self.end_prepared(parts, Outcome::Unknown).await;
+        let (db, no_cancel) = (self.ctx.db, CancelToken::default());
+        let found = db.query_commit_status(&self.identity, None, commit_ts, error.to_string(), &no_cancel);
+        match with_grace(db.store(), &self.ctx.options.cancel, found).await.ok_or_else(commit_abandoned)? {
+            Err(TxnError::Retry { .. }) => return Err(error),
+            found => found?,
+        };
+        // The leaseholders no longer treat the transaction as validated, so release its locks
+        // before acknowledging, as far as possible.
+        join_all(parts.iter_mut().map(|part| self.release_locks(part))).await;
+        Ok(())
     }
 
-    /// Latches the writes at all participants, and returns the lowest timestamp at which all can
-    /// commit.
     async fn prepare(
         &self,
-        ctx: &RequestContext<'_>,
-        participants: &mut [&mut ParticipantState],
-    ) -> Result<Timestamp, TxnError> {
-        // Wait at one participant at most, while nothing is latched elsewhere: the only one, or the
-        // one that was blocked in the last attempt.
-        let mut awaited = (self.parts.len() == 1).then_some(self.anchor_shard);
-        loop {
-            let first = self.prepare_at(ctx, participants, |state| Some(state) == awaited, true);
-            let mut prepared = with_deadlock_detection(ctx.db, ctx.options, first).await?;
-            prepared.extend(self.prepare_at(ctx, participants, |state| Some(state) != awaited, false).await?);
-            let busy = prepared.iter().find(|(_, ts)| ts.is_none()).map(|(shard_id, _)| *shard_id);
-            if busy.is_none() {
-                let chosen = prepared.into_iter().filter_map(|(_, ts)| ts);
-                let commit_ts = chosen.fold(self.read_ts, Timestamp::max);
-                self.report_progress(ctx, CommitPhase::Prepared).await;
-                return Ok(commit_ts);
-            }
-            self.abandon(ctx, participants).await;
-            awaited = busy;
-        }
+        part: &mut CommitPart<'_>,
+        waits: bool,
+        vote: Option<VoteRequest>,
+    ) -> Result<Option<Timestamp>, TxnError> {
+        let ParticipantState { participant, locks, earlier_reads, .. } = &mut *part.state;
+        let (identity, keys) = (self.identity.clone(), part.writes.clone());
+        let writes = CommitWrites { identity, read_ts: self.read_ts, floor: self.floor, keys };
+        participant.prepare(&self.ctx, locks, earlier_reads, writes, waits, vote).await
     }
 
-    /// Prepares at the selected participants. A `None` timestamp means that other transactions
-    /// block that participant.
-    async fn prepare_at(
+    /// Requests one vote. Returns false if the participant rejects the proposed timestamp.
+    async fn vote(
         &self,
-        ctx: &RequestContext<'_>,
-        participants: &mut [&mut ParticipantState],
-        is_selected: impl Fn(ShardId) -> bool,
-        waits: bool,
-    ) -> Result<Vec<(ShardId, Option<Timestamp>)>, TxnError> {
-        let selected = participants.iter_mut().filter(|state| is_selected(state.shard_id));
-        let parts = selected.filter_map(|state| Some((self.parts.get(&state.shard_id)?.0.clone(), state)));
-        let prepared = join_all(parts.map(|(input, state)| async move {
-            let prepared =
-                state.participant.prepare(ctx, &mut state.locks, &state.earlier_reads, input, waits);
-            prepared.await.map(|ts| (state.shard_id, ts))
-        }));
-        prepared.await.into_iter().collect()
+        part: &mut CommitPart<'_>,
+        commit_ts: Timestamp,
+        is_proposed: bool,
+    ) -> Result<bool, TxnError> {
+        let vote = VoteRequest {
+            commit_ts: commit_ts.0,
+            refresh_from: (self.ctx.options.isolation == Isolation::Serializable).then_some(self.read_ts.0),
+            record_key: part.record_key.clone(),
+            participants: if part.record_key == self.identity.anchor {
+                self.spans.clone()
+            } else {
+                Vec::new()
+            },
+        };
+        if is_proposed {
+            return Ok(self.prepare(part, false, Some(vote)).await?.is_some());
+        }
+        let ParticipantState { participant, locks, earlier_reads, .. } = &mut *part.state;
+        participant.vote(&self.ctx, locks, earlier_reads, vote).await.map(|()| true)
+    }
+
+    /// Ends the prepared state at all participants. Latches may be released asynchronously.
+    async fn end_prepared(&self, parts: &mut [CommitPart<'_>], outcome: Outcome) {
+        let mut ended = Vec::new();
+        for CommitPart { state, .. } in parts {
+            ended.push(state.participant.end_prepared(&self.ctx, &mut state.locks, outcome));
+        }
+        join_all(ended).await;
+    }
+
+    /// Ends the transaction at a remote participant, and waits for the response.
+    async fn release_locks(&self, part: &mut CommitPart<'_>) -> Result<(), TxnError> {
+        part.state.participant.end(&self.ctx, &part.state.locks, Timestamp::ZERO).await
     }
 
     /// Calls the test hook, if there is one.
-    async fn report_progress(&self, ctx: &RequestContext<'_>, to: CommitPhase) {
-        if let Some(hook) = ctx.db.commit_hook.get() {
-            let others = self.parts.keys().copied().filter(|shard_id| *shard_id != self.anchor_shard);
-            let shard_ids = std::iter::once(self.anchor_shard).chain(others).collect();
+    async fn report_progress(&self, parts: &[CommitPart<'_>], to: CommitPhase) {
+        if let Some(hook) = self.ctx.db.commit_hook.get() {
+            let mut shard_ids: Vec<ShardId> = parts.iter().map(|part| part.state.shard_id).collect();
+            shard_ids
+                .swap(0, parts.iter().position(|part| part.record_key == self.identity.anchor).unwrap_or(0));
             hook(to, shard_ids).await;
         }
     }
+}
 
-    /// Releases the prepared state at all participants. Some latches may be released
-    /// asynchronously.
-    async fn abandon(&self, ctx: &RequestContext<'_>, participants: &mut [&mut ParticipantState]) {
-        join_all(
-            participants.iter_mut().map(|state| state.participant.abandon_prepared(ctx, &mut state.locks)),
-        )
-        .await;
-    }
+/// Returns whether the transaction has foreign key dependencies. Those keys may be newer than the
+/// snapshot, so the commit must take the current time.
+fn has_references(parts: &[CommitPart<'_>]) -> bool {
+    parts.iter().any(|part| !part.state.earlier_reads.has_no_references())
 }

@@ -10,18 +10,15 @@ use crate::Db;
 /// ([`crate::leaseholder::commit::two_phase`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CommitPhase {
-    /// The commit timestamp is chosen. The writes are latched at all shards, except in a one-round
-    /// commit.
+    /// The commit timestamp is chosen. The writes are latched at all shards, unless the gateway
+    /// proposes the timestamp.
     Prepared,
-    /// All participants have validated at the commit timestamp and written their intents. With a
-    /// staging record, the transaction is now committed.
-    Validated,
     /// The transaction is committed, but neither the client nor the participants have been
     /// notified.
     Committed,
 }
 
-/// Called after each phase with the ids of the shards that have writes, the anchor's first. The
+/// Called after each phase with the ids of the participating shards, the anchor's first. The
 /// commit continues when the returned future completes.
 pub type CommitHook = Box<dyn Fn(CommitPhase, Vec<ShardId>) -> BoxFuture<'static, ()> + Send + Sync>;
 

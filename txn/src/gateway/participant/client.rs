@@ -566,9 +566,14 @@ impl LeaseholderClient {
         &self,
         identity: &TxnIdentity,
         lease: u64,
+        min_ts: Timestamp,
         cancel: &CancelToken,
     ) -> CommitStatus {
-        let body = RequestBody::QueryCommit(QueryCommitRequest { identity: identity.into(), lease });
+        let body = RequestBody::QueryCommit(QueryCommitRequest {
+            identity: identity.into(),
+            lease,
+            commit_ts: min_ts.0,
+        });
         match unless_canceled(cancel, self.call(None, new_request(None, body))).await {
             Ok(Ok(Reply { body: ResponseBody::Committed(ts), .. })) => CommitStatus::Committed(Timestamp(ts)),
             Ok(Err(RequestError::UnknownTxn)) => CommitStatus::NotCommitted,
@@ -904,7 +909,7 @@ pub struct RemoteTxnHandle {
     is_lost: bool,
     /// Whether a commit was sent and not answered.
     has_unanswered_commit: bool,
-    /// The commit timestamp, if another shard has committed the transaction; otherwise zero.
+    /// The commit timestamp, if all participants have voted; otherwise zero.
     committed: Timestamp,
 }
 
@@ -1063,12 +1068,11 @@ impl RemoteTxnHandle {
     /// Ends the transaction without a commit. Unless `confirm_at` is zero, the versions observed
     /// under locks are validated at it.
     pub async fn end(&mut self, confirm_at: Timestamp, cancel: &CancelToken) -> Result<(), TxnError> {
-        let end = EndRequest { confirm_at: confirm_at.0, committed: 0, is_unawaited: false };
+        let end = EndRequest { confirm_at: confirm_at.0, committed: self.committed.0, is_unawaited: false };
         self.send_final(RequestBody::End(end), cancel).await.map(|_| ())
     }
 
-    /// Records that the anchor has committed the transaction. The writes validated here take effect
-    /// when this handle is closed.
+    /// Records that all participants have voted. The request that ends the transaction reports it.
     pub fn set_committed(&mut self, at: Timestamp) {
         self.committed = at;
     }

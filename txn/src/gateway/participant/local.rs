@@ -15,23 +15,23 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
-    CommitWrites, IntentConditions, LockedReadResult, PointResult, PrepareInput, RequestContext, ScanResult,
-    ValidateParams, add_released_reads, is_in_batch,
+    CommitWrites, IntentConditions, LockedReadResult, PointResult, RequestContext, ScanResult,
+    add_released_reads, is_in_batch,
 };
 use crate::gateway::commit::post_commit::PostCommit;
 use crate::leaseholder::commands::lock::{LockGuard, SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::{IntentView, RowCallback, ScanChunk};
 use crate::leaseholder::commands::write_blocks::WriteBlocksArgs;
 use crate::leaseholder::commands::write_intents::WriteIntentsArgs;
-use crate::leaseholder::commit::record::RecordSpan;
-use crate::leaseholder::commit::two_phase::{PrepareArgs, PrepareMode, PreparedTxn, ValidateArgs};
+use crate::leaseholder::commit::two_phase::vote::{PrepareArgs, PrepareMode};
+use crate::leaseholder::commit::two_phase::{Outcome, PreparedTxn};
 use crate::leaseholder::commit::with_intents::CommitIntentsArgs;
 use crate::leaseholder::commit::{CommitArgs, KeyWrite, TxnIdentity, leaseholder_changed};
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::{Leaseholder, OwnWrites};
-use crate::rpc::NodeId;
+use crate::rpc::{NodeId, VoteRequest};
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::read_set::ReadSet;
@@ -426,76 +426,50 @@ impl LocalParticipant {
     pub(crate) async fn prepare(
         &mut self,
         ctx: &RequestContext<'_>,
-        reads: &ReadSet,
-        input: PrepareInput,
-        mode: PrepareMode,
+        locks: &HeldLocks,
+        reads: &mut ReadSet,
+        writes: CommitWrites,
+        waits: bool,
+        vote: Option<VoteRequest>,
     ) -> Result<Option<Timestamp>, TxnError> {
-        let PrepareInput::Writes(CommitWrites { identity, read_ts, floor, keys }) = input else {
-            let ignored = ctx.intents.expect("the transaction has intents").ignored.clone();
-            let prepared =
-                self.leaseholder.prepare_intents(self.intent_holder(), self.requester.node, ignored).await?;
-            self.prepared = Some(prepared.0);
-            return Ok(Some(prepared.1));
-        };
+        let CommitWrites { identity, read_ts, floor, keys } = writes;
         let request = PrepareArgs {
             requester: self.requester,
-            node: self.requester.node,
             identity,
             isolation: ctx.options.isolation,
             read_ts,
             floor,
             writes: keys,
-            reads,
-            mode,
+            holder: self.holder.clone(),
+            ignored: ctx.intents.map_or(Vec::new(), |intents| intents.ignored.clone()),
+            reads: &*reads,
+            mode: PrepareMode::new(waits, vote.as_ref()),
             wait_policy: ctx.wait_policy(),
         };
         let Some((prepared, ts)) = self.leaseholder.prepare(request).await? else { return Ok(None) };
         self.prepared = Some(prepared);
+        if let Some(vote) = vote {
+            self.vote(ctx, locks, reads, vote).await?;
+        }
         Ok(Some(ts))
     }
 
-    pub(crate) async fn validate(
+    pub(crate) async fn vote(
         &self,
         ctx: &RequestContext<'_>,
         locks: &HeldLocks,
         reads: &mut ReadSet,
-        validation: ValidateParams,
+        vote: VoteRequest,
     ) -> Result<(), TxnError> {
-        let ValidateParams { read_ts, commit_ts, writes_intents, staging } = validation;
-        let request = ValidateArgs {
-            isolation: ctx.options.isolation,
-            read_ts,
-            commit_ts,
-            locks: locks.iter(),
-            reads,
-            writes_intents,
-            staging,
-            wait_policy: ctx.wait_policy(),
-        };
-        self.leaseholder.validate_prepared(self.prepared.as_ref(), request).await
-    }
-
-    pub(crate) async fn commit_prepared(
-        &self,
-        ctx: &RequestContext<'_>,
-        identity: &TxnIdentity,
-        remote_spans: Vec<(Bytes, Bytes)>,
-    ) -> Result<Timestamp, TxnError> {
         let prepared = self.prepared.as_ref().ok_or_else(leaseholder_changed)?;
-        let remote_spans = remote_spans.into_iter().map(|(start, end)| RecordSpan { start, end }).collect();
-        let outcome = self.leaseholder.commit_prepared(prepared, remote_spans, &ctx.options.cancel).await;
-        self.resolve_ambiguity(ctx, identity, outcome).await
+        self.leaseholder.vote(prepared, vote, locks, reads, &ctx.options.cancel).await
     }
 
-    pub(crate) fn abandon_prepared(&mut self) {
-        if let Some(prepared) = self.prepared.take() {
-            self.leaseholder.end_prepared(&prepared, Timestamp::ZERO);
-        }
-    }
-
-    pub(crate) async fn notify_committed(&mut self, at: Timestamp) {
-        if let Some(prepared) = self.prepared.take() {
-            self.leaseholder.end_committed_prepared(&prepared, at).await;
+    pub(crate) async fn end_prepared(&mut self, outcome: Outcome) {
+        let Some(prepared) = self.prepared.take() else { return };
+        match outcome {
+            Outcome::Committed(_) => self.leaseholder.end_prepared_before_unlock(&prepared, outcome).await,
+            _ => self.leaseholder.end_prepared(&prepared, outcome),
         }
     }
 
@@ -510,7 +484,14 @@ impl LocalParticipant {
         match outcome {
             Err(TxnError::Ambiguous(reason)) if !ctx.db.store().is_closed() => {
                 let under = (self.leaseholder.shard_id, self.leaseholder.lease.sequence);
-                Box::pin(ctx.db.query_commit_status(identity, Some(under), reason, &ctx.options.cancel)).await
+                Box::pin(ctx.db.query_commit_status(
+                    identity,
+                    Some(under),
+                    Timestamp::ZERO,
+                    reason,
+                    &ctx.options.cancel,
+                ))
+                .await
             }
             outcome => outcome,
         }
@@ -536,7 +517,9 @@ impl LocalParticipant {
     /// that work releases.
     pub(crate) fn close(&mut self, locks: &HeldLocks) -> Option<PostCommit> {
         drop(self.begin_abort());
-        self.abandon_prepared();
+        if let Some(prepared) = self.prepared.take() {
+            self.leaseholder.end_prepared(&prepared, Outcome::Unknown);
+        }
         let locks = locks.iter().map(|lock| (&lock.key, lock.hash));
         self.leaseholder.locks.release_all(self.requester.owner, locks);
         let post_commit = self.post_commit.get_mut().take()?;

@@ -25,11 +25,11 @@ use crate::db::Target;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::{SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::RowCallback;
-use crate::leaseholder::commit::two_phase::PrepareMode;
+use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
-use crate::rpc::StagingInfo;
+use crate::rpc::VoteRequest;
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::read_set::ReadSet;
@@ -179,16 +179,6 @@ impl IntentConditions {
     }
 }
 
-/// Parameters of the validate phase of a multi-shard commit.
-pub(crate) struct ValidateParams {
-    pub(crate) read_ts: Timestamp,
-    pub(crate) commit_ts: Timestamp,
-    /// Whether to write the prepared values as intents.
-    pub(crate) writes_intents: bool,
-    /// The staging record to write with them. Set only for the anchor's shard.
-    pub(crate) staging: Option<StagingInfo>,
-}
-
 /// Writes that are committed by a single Raft command.
 #[derive(Clone)]
 pub(crate) struct CommitWrites {
@@ -196,17 +186,8 @@ pub(crate) struct CommitWrites {
     pub(crate) read_ts: Timestamp,
     /// The commit timestamp must exceed this; zero if there is no such bound.
     pub(crate) floor: Timestamp,
-    /// Ascending by key; never empty.
+    /// Ascending by key. Empty only for a participant of a multi-shard commit.
     pub(crate) keys: Vec<KeyWrite>,
-}
-
-/// What one participant of a multi-shard commit prepares.
-#[derive(Clone)]
-pub(crate) enum PrepareInput {
-    /// Buffered writes.
-    Writes(CommitWrites),
-    /// The intents that it already has.
-    Intents,
 }
 
 impl Participant {
@@ -527,92 +508,52 @@ impl Participant {
         }
     }
 
-    /// Runs the prepare phase of a multi-shard commit, and returns the lowest timestamp at which
-    /// the writes can commit. If other transactions block it, waits for them if `waits` is set, and
+    /// Runs the prepare step of a multi-shard commit, and returns the lowest timestamp at which
+    /// this shard can commit. If other transactions block it, waits for them if `waits` is set, and
     /// otherwise returns `None`.
+    ///
+    /// With a `vote`, it also votes, or returns `None` if it rejects that vote's timestamp.
     pub(crate) async fn prepare(
         &mut self,
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
-        reads: &ReadSet,
-        input: PrepareInput,
+        reads: &mut ReadSet,
+        writes: CommitWrites,
         waits: bool,
+        vote: Option<VoteRequest>,
     ) -> Result<Option<Timestamp>, TxnError> {
         match self {
-            Participant::Local(local) => {
-                local
-                    .prepare(ctx, reads, input, if waits { PrepareMode::Wait } else { PrepareMode::NoWait })
-                    .await
-            }
-            Participant::Remote(remote) => remote.prepare(ctx, locks, reads, input, waits, None).await,
+            Participant::Local(local) => local.prepare(ctx, locks, reads, writes, waits, vote).await,
+            Participant::Remote(remote) => remote.prepare(ctx, locks, reads, writes, waits, vote).await,
         }
     }
 
-    /// Runs the prepare and validate phases together, at a given commit timestamp. Returns false,
-    /// without writing intents, if the writes cannot be prepared at that timestamp.
-    pub(crate) async fn prepare_and_validate(
+    /// Checks that the prepared transaction's reads and locks at this shard hold at the commit
+    /// timestamp, and logs the vote.
+    pub(crate) async fn vote(
         &mut self,
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &mut ReadSet,
-        input: PrepareInput,
-        validation: ValidateParams,
-    ) -> Result<bool, TxnError> {
-        match self {
-            Participant::Local(local) => {
-                if local.prepare(ctx, reads, input, PrepareMode::At(validation.commit_ts)).await?.is_none() {
-                    return Ok(false);
-                }
-                local.validate(ctx, locks, reads, validation).await.map(|()| true)
-            }
-            Participant::Remote(remote) => {
-                Ok(remote.prepare(ctx, locks, reads, input, false, Some(validation)).await?.is_some())
-            }
-        }
-    }
-
-    /// Runs the validate phase: checks that the transaction's reads and locks at this shard hold at
-    /// the commit timestamp.
-    pub(crate) async fn validate(
-        &mut self,
-        ctx: &RequestContext<'_>,
-        locks: &mut HeldLocks,
-        reads: &mut ReadSet,
-        validation: ValidateParams,
+        vote: VoteRequest,
     ) -> Result<(), TxnError> {
         match self {
-            Participant::Local(local) => local.validate(ctx, locks, reads, validation).await,
-            Participant::Remote(remote) => remote.validate(ctx, locks, reads, validation).await,
+            Participant::Local(local) => local.vote(ctx, locks, reads, vote).await,
+            Participant::Remote(remote) => remote.vote(ctx, locks, vote).await,
         }
     }
 
-    /// Commits the anchor's writes, and thereby the transaction.
-    pub(crate) async fn commit_prepared(
+    /// Ends the prepared state, if there is one, and keeps the locks. A remote leaseholder learns
+    /// of a commit only when the transaction ends.
+    pub(crate) async fn end_prepared(
         &mut self,
         ctx: &RequestContext<'_>,
-        identity: &TxnIdentity,
-        remote_spans: Vec<(Bytes, Bytes)>,
-    ) -> Result<Timestamp, TxnError> {
+        locks: &mut HeldLocks,
+        outcome: Outcome,
+    ) {
         match self {
-            Participant::Local(local) => local.commit_prepared(ctx, identity, remote_spans).await,
-            Participant::Remote(remote) => remote.commit_prepared(ctx, identity, remote_spans).await,
-        }
-    }
-
-    /// Releases the prepared state without committing.
-    pub(crate) async fn abandon_prepared(&mut self, ctx: &RequestContext<'_>, locks: &mut HeldLocks) {
-        match self {
-            Participant::Local(local) => local.abandon_prepared(),
-            Participant::Remote(remote) => remote.abandon_prepared(ctx, locks).await,
-        }
-    }
-
-    /// Reports that the anchor has committed the transaction, so that the writes prepared here take
-    /// effect.
-    pub(crate) async fn notify_committed(&mut self, at: Timestamp) {
-        match self {
-            Participant::Local(local) => local.notify_committed(at).await,
-            Participant::Remote(remote) => remote.notify_committed(at),
+            Participant::Local(local) => local.end_prepared(outcome).await,
+            Participant::Remote(remote) => remote.end_prepared(ctx, locks, outcome).await,
         }
     }
 

@@ -132,7 +132,7 @@ impl SentRequest {
             },
             decides_outcome: matches!(
                 &request.body,
-                Some(RequestBody::Commit(_) | RequestBody::CommitIntents(_) | RequestBody::CommitPrepared(_))
+                Some(RequestBody::Commit(_) | RequestBody::CommitIntents(_))
             ),
             intent_identity: match &request.body {
                 Some(RequestBody::WriteIntents(write)) => Some(write.identity.clone()),
@@ -144,9 +144,7 @@ impl SentRequest {
                 // response.
                 Some(RequestBody::CommitIntents(_)) => true,
                 // Only this leaseholder knows which keys are latched.
-                Some(RequestBody::Prepare(_) | RequestBody::Validate(_) | RequestBody::CommitPrepared(_)) => {
-                    true
-                }
+                Some(RequestBody::Prepare(_) | RequestBody::Vote(_)) => true,
                 _ => false,
             },
             is_last: request.body.as_ref().is_some_and(RequestBody::is_final),

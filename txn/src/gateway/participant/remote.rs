@@ -21,25 +21,25 @@ use cairn_kv::{Timestamp, injected};
 use self::batch::Prefetched;
 use super::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
 use super::{
-    CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, PrepareInput, RequestContext,
-    ScanResult, ValidateParams, add_released_reads, is_in_batch,
+    CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, RequestContext, ScanResult,
+    add_released_reads, is_in_batch,
 };
 use crate::fragment::{ScanFragmentRequest, ScanFragmentResponse};
 use crate::gateway::follower::LocalScan;
-use crate::gateway::intents::Intents;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::SkipLockedParams;
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback, merge, overlay_write};
+use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::rpc::convert::{encode_reads, encode_seq_ranges, malformed};
 use crate::rpc::{
-    AddReadsRequest, CommitIntentsRequest, CommitPreparedRequest, CommitRequest, EmptyRequest, GetRequest,
-    GetResult, LockRequest, LockResponse, LockSkipLockedRequest, LockSkipLockedResponse, LockedKey,
-    ObjectLock, ObjectLocks, OwnIntentView, PrepareRequest, ReadLocked, Reads, RefreshRequest,
-    ReleaseRequest, ReleasedLock, RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span,
-    ValidateRequest, WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
+    AddReadsRequest, CommitIntentsRequest, CommitRequest, EmptyRequest, GetRequest, GetResult, LockRequest,
+    LockResponse, LockSkipLockedRequest, LockSkipLockedResponse, LockedKey, ObjectLock, ObjectLocks,
+    OwnIntentView, PrepareRequest, ReadLocked, Reads, RefreshRequest, ReleaseRequest, ReleasedLock,
+    RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span, VoteRequest,
+    WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
 };
 use crate::state::buffer::{BufferEntry, ReadPoints as SeenPoints, WriteBuffer};
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
@@ -85,8 +85,7 @@ pub(crate) struct RemoteParticipant {
     flushes: u64,
     /// Object locks to send with the next sequenced request.
     deferred: Option<PendingObjectLocks>,
-    /// Whether a multi-shard commit is in progress, in which case the leaseholder already has the
-    /// read set.
+    /// Whether the leaseholder may have prepared a multi-shard commit.
     has_prepared: bool,
     /// The local leaseholder that the transaction called directly before it became resumable, if
     /// any.
@@ -924,7 +923,9 @@ impl RemoteParticipant {
                 let reason = "its keys have moved to another leaseholder";
                 // The lease under which the commit was sent has ended, and every later owner of the
                 // keys has a later lease.
-                ctx.db.query_commit_status(identity, None, reason.into(), &ctx.options.cancel).await
+                ctx.db
+                    .query_commit_status(identity, None, Timestamp::ZERO, reason.into(), &ctx.options.cancel)
+                    .await
             }
         }
     }
@@ -954,83 +955,52 @@ impl RemoteParticipant {
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &ReadSet,
-        input: PrepareInput,
+        writes: CommitWrites,
         waits: bool,
-        validation: Option<ValidateParams>,
+        vote: Option<VoteRequest>,
     ) -> Result<Option<Timestamp>, TxnError> {
         let reads = self.send_excess_reads(ctx, locks, reads).await?;
-        // Even if validation fails, the writes are prepared.
-        self.has_prepared |= validation.is_some();
-        let validate =
-            validation.map(|validation| Box::new(validate_request(ctx, validation, Reads::default())));
-        let prepare = match input {
-            PrepareInput::Writes(writes) => {
-                let commit = commit_request(ctx, &writes, reads);
-                PrepareRequest { commit, waits, has_intents: false, ignored: Vec::new(), validate }
-            }
-            PrepareInput::Intents => {
-                let Intents { identity, ignored, .. } = ctx.intents.expect("the transaction has intents");
-                let commit = CommitRequest { identity: identity.into(), reads, ..CommitRequest::default() };
-                PrepareRequest {
-                    commit,
-                    waits,
-                    has_intents: true,
-                    ignored: encode_seq_ranges(ignored),
-                    validate,
-                }
-            }
+        let intents = ctx.intents.filter(|intents| intents.bounds.contains_key(&self.client().shard_id()));
+        let prepare = PrepareRequest {
+            commit: commit_request(ctx, &writes, reads),
+            waits,
+            has_intents: intents.is_some(),
+            ignored: intents.map_or(Vec::new(), |intents| encode_seq_ranges(&intents.ignored)),
+            vote: vote.map(Box::new),
         };
+        // Even if the vote fails, the writes are prepared.
+        self.has_prepared = prepare.vote.is_some();
         let response = self.send_sequenced(ctx, locks, RequestBody::Prepare(prepare)).await?;
-        match response.body {
-            ResponseBody::Prepared(0) => Ok(None),
-            ResponseBody::Prepared(ts) => {
-                self.has_prepared = true;
-                Ok(Some(Timestamp(ts)))
-            }
-            _ => Err(malformed()),
-        }
+        let ResponseBody::Prepared(ts) = response.body else { return Err(malformed()) };
+        self.has_prepared = ts != 0;
+        Ok(self.has_prepared.then_some(Timestamp(ts)))
     }
 
-    pub(crate) async fn validate(
+    pub(crate) async fn vote(
         &mut self,
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
-        reads: &ReadSet,
-        validation: ValidateParams,
+        vote: VoteRequest,
     ) -> Result<(), TxnError> {
-        let reads = if self.has_prepared {
-            Reads::default()
-        } else {
-            self.send_excess_reads(ctx, locks, reads).await?
-        };
-        // A participant that only has locks must also be notified if the commit is abandoned.
-        self.has_prepared = true;
-        let validate = validate_request(ctx, validation, reads);
-        self.send_sequenced(ctx, locks, RequestBody::Validate(validate)).await.map(|_| ())
+        self.send_sequenced(ctx, locks, RequestBody::Vote(vote)).await.map(|_| ())
     }
 
-    pub(crate) async fn commit_prepared(
+    pub(crate) async fn end_prepared(
         &mut self,
         ctx: &RequestContext<'_>,
-        identity: &TxnIdentity,
-        remote_spans: Vec<(Bytes, Bytes)>,
-    ) -> Result<Timestamp, TxnError> {
-        let remote_spans = remote_spans.into_iter().map(|(start, end)| Span { start, end }).collect();
-        let request = CommitPreparedRequest { identity: identity.into(), remote_spans };
-        let status = self.handle.commit(RequestBody::CommitPrepared(request), &ctx.options.cancel).await?;
-        self.finish_commit(ctx, identity, status).await
-    }
-
-    pub(crate) async fn abandon_prepared(&mut self, ctx: &RequestContext<'_>, locks: &mut HeldLocks) {
+        locks: &mut HeldLocks,
+        outcome: Outcome,
+    ) {
+        let request = match outcome {
+            Outcome::Committed(at) => return self.handle.set_committed(at),
+            Outcome::Aborted => RequestBody::AbortPrepared(EmptyRequest {}),
+            // Any sequenced request outside the commit protocol ends the prepared state.
+            Outcome::Unknown => noop_request(),
+        };
         if std::mem::take(&mut self.has_prepared) && self.handle.is_open() {
-            // Any sequenced request outside the commit protocol abandons the prepared state. If
-            // this one fails, so will all later ones.
-            let _ = self.send_with_catalog_check(ctx, locks, noop_request(), None).await;
+            // If this fails, the next request or the end of the transaction takes its place.
+            let _ = self.send_with_catalog_check(ctx, locks, request, None).await;
         }
-    }
-
-    pub(crate) fn notify_committed(&mut self, at: Timestamp) {
-        self.handle.set_committed(at);
     }
 
     /// Ends the remote transaction, if there is one, without a commit.
@@ -1087,12 +1057,6 @@ fn commit_request(ctx: &RequestContext<'_>, writes: &CommitWrites, reads: Reads)
         reads,
         lease: 0,
     }
-}
-
-fn validate_request(ctx: &RequestContext<'_>, validation: ValidateParams, reads: Reads) -> ValidateRequest {
-    let ValidateParams { read_ts, commit_ts, writes_intents, staging } = validation;
-    let level = WireIsolation::from(ctx.options.isolation).into();
-    ValidateRequest { level, read_ts: read_ts.0, commit_ts: commit_ts.0, reads, writes_intents, staging }
 }
 
 /// Returns a sequenced request that has no effect of its own.

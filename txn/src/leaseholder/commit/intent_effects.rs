@@ -13,11 +13,17 @@ use super::TxnIdentity;
 /// Framing bytes per version, lock or record in a command.
 pub(crate) const WRITE_FRAME: usize = 8;
 
-/// Builds the commands that write values as intents. The first also writes `record`.
+/// Builds effects that only write or remove records and commit markers.
+pub(crate) fn record_effects(local: Vec<RawWrite>) -> Effects {
+    Effects { format: EFFECTS_FORMAT, local, ..Effects::default() }
+}
+
+/// Builds the commands that write values as intents. The last also writes `record`, which therefore
+/// proves that all intents were written.
 pub(crate) fn intent_commands(
     identity: &TxnIdentity,
     writes: Vec<VersionWrite>,
-    record: Option<RawWrite>,
+    record: RawWrite,
 ) -> Vec<Effects> {
     let (anchor, start_ts, txn_id) = (identity.anchor.clone(), identity.start_ts.0, identity.txn_id);
     let locks = writes.into_iter().map(|write| {
@@ -35,18 +41,18 @@ pub(crate) fn intent_commands(
         RawWrite { key, value: Some(intent.encode_to_vec().into()) }
     });
     // Intents are larger than the writes that they represent, so one command may not be enough.
-    let empty = || Effects { format: EFFECTS_FORMAT, ..Effects::default() };
-    let first = Effects { local: record.into_iter().collect(), ..empty() };
-    let (mut bytes, mut commands) = (first.encoded_len(), vec![first]);
+    let last = record_effects(vec![record]);
+    let (mut bytes, mut commands) = (last.encoded_len(), vec![last]);
     for lock in locks {
         let len = lock.encoded_len() + WRITE_FRAME;
         if bytes + len > MAX_COMMAND_BYTES {
-            commands.push(empty());
+            commands.push(record_effects(Vec::new()));
             bytes = 0;
         }
         bytes += len;
         commands.last_mut().expect("never empty").locks.push(lock);
     }
+    commands.rotate_left(1);
     commands
 }
 

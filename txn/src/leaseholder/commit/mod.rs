@@ -24,7 +24,6 @@
 //! ([`crate::leaseholder::commit::two_phase`]).
 
 pub(crate) mod intent_effects;
-pub mod parallel;
 pub mod propose;
 pub mod record;
 pub mod two_phase;

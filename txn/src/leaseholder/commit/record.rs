@@ -5,12 +5,12 @@
 //! resolution. An abort resolves the intents and removes the record. After a crash, pending means
 //! aborted.
 //!
-//! A small multi-shard commit starts with a *staging* record instead
-//! ([`crate::leaseholder::commit::parallel`]).
+//! In a multi-shard commit, the anchor's record is *staging* before it is committed. Each other
+//! participant stores a *prepare record* under a key of its own ([`super::two_phase`]).
 
-use bytes::Bytes;
 use cairn_kv::effects::RawWrite;
 use cairn_kv::engine::Cf;
+use cairn_kv::mvcc::TxnId;
 use cairn_kv::{Error, Timestamp, local_keys};
 use prost::Message;
 
@@ -21,9 +21,11 @@ pub use crate::proto::{RecordSpan, RecordStatus, TxnRecord};
 /// The format of pending and committed records.
 const RECORD_FORMAT: u32 = 1;
 
-/// The format of staging records, which older binaries must
-/// not simply remove. It is the newest format that this binary reads.
-const NEWEST_FORMAT: u32 = 2;
+/// The format of staging records that list keys. This binary only reads it.
+const KEY_LIST_FORMAT: u32 = 2;
+
+/// The format of staging and prepare records. It is the newest format that this binary reads.
+const NEWEST_FORMAT: u32 = 3;
 
 impl TxnRecord {
     /// Builds the record that accompanies a transaction's first intents.
@@ -50,31 +52,45 @@ impl TxnRecord {
             commit_ts: commit_ts.0,
             spans,
             ignored_seqs,
-            keys: Vec::new(),
+            ..TxnRecord::default()
         }
     }
 
-    /// Builds the record of a transaction that is committed once each of `keys`, which lie in
-    /// `spans`, has its intent.
+    /// Builds the anchor's vote. `spans` has one entry per participant, the anchor's first.
     pub fn staging(
         identity: &TxnIdentity,
         commit_ts: Timestamp,
         spans: Vec<RecordSpan>,
-        keys: Vec<Bytes>,
+        ignored_seqs: Vec<u32>,
     ) -> TxnRecord {
-        let committed = TxnRecord::committed(identity, commit_ts, spans, Vec::new());
-        TxnRecord { format: NEWEST_FORMAT, status: RecordStatus::Staging.into(), keys, ..committed }
+        let committed = TxnRecord::committed(identity, commit_ts, spans, ignored_seqs);
+        TxnRecord { format: NEWEST_FORMAT, status: RecordStatus::Staging.into(), ..committed }
     }
 
-    /// Builds the write that stores this record.
+    /// Builds the vote of a participant other than the anchor.
+    pub fn prepared(identity: &TxnIdentity, commit_ts: Timestamp) -> TxnRecord {
+        let staging = TxnRecord::staging(identity, commit_ts, Vec::new(), Vec::new());
+        TxnRecord { status: RecordStatus::Prepared.into(), anchor: identity.anchor.clone(), ..staging }
+    }
+
+    /// Builds the write that stores this record under the anchor key.
     pub fn to_write(&self, identity: &TxnIdentity) -> RawWrite {
-        let key = local_keys::txn_record(&identity.anchor, &identity.txn_id);
-        RawWrite { key, value: Some(self.encode_to_vec().into()) }
+        self.to_write_at(&identity.anchor, &identity.txn_id)
     }
 
-    /// Builds the write that removes a transaction's record.
+    /// Builds the write that stores this record under `key`.
+    pub fn to_write_at(&self, key: &[u8], txn_id: &TxnId) -> RawWrite {
+        RawWrite { key: local_keys::txn_record(key, txn_id), value: Some(self.encode_to_vec().into()) }
+    }
+
+    /// Builds the write that removes the record under a transaction's anchor key.
     pub fn removal(identity: &TxnIdentity) -> RawWrite {
-        RawWrite { key: local_keys::txn_record(&identity.anchor, &identity.txn_id), value: None }
+        TxnRecord::removal_at(&identity.anchor, &identity.txn_id)
+    }
+
+    /// Builds the write that removes a transaction's record under `key`.
+    pub fn removal_at(key: &[u8], txn_id: &TxnId) -> RawWrite {
+        RawWrite { key: local_keys::txn_record(key, txn_id), value: None }
     }
 
     /// Decodes a stored record.
@@ -89,7 +105,7 @@ impl TxnRecord {
                 Err(Error::Corruption("local: bad transaction record".into()))
             }
             // A binary with one Raft group per range kept committed writes in such a record.
-            (NEWEST_FORMAT, RecordStatus::Committed) => Err(Error::Corruption(
+            (KEY_LIST_FORMAT, RecordStatus::Committed) => Err(Error::Corruption(
                 "local: a commit over several ranges is unfinished: start the previous version once".into(),
             )),
             _ => Ok(record),

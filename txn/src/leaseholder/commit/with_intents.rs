@@ -60,16 +60,6 @@ pub(crate) struct CommitCountGuards {
     _subscription: Option<SubscribedCommit>,
 }
 
-/// The contents of a commit record.
-#[derive(Clone, Copy)]
-pub(crate) struct CommitDecision<'a> {
-    pub(crate) commit_ts: Timestamp,
-    /// Inclusive ranges of rolled-back sequence numbers.
-    pub(crate) ignored: &'a [(SeqNum, SeqNum)],
-    /// The spans of the transaction's intents in other shards.
-    pub(crate) remote_spans: &'a [RecordSpan],
-}
-
 impl Leaseholder {
     /// Commits the transaction and returns the commit timestamp. After an error the caller must
     /// abort it, unless [`IntentHolder::claim_ending`] shows that it is already being ended.
@@ -97,10 +87,9 @@ impl Leaseholder {
         let (sender, outcome) = oneshot::channel();
         let (leaseholder, holder, ignored) = (Arc::clone(self), Arc::clone(holder), ignored.to_vec());
         let task = async move {
-            let decision = CommitDecision { commit_ts, ignored: &ignored, remote_spans: &[] };
             // The receiver may have been dropped.
             let respond = |outcome| drop(sender.send(outcome));
-            commit_and_resolve(&leaseholder, &holder, decision, guards, respond).await;
+            commit_and_resolve(&leaseholder, &holder, commit_ts, &ignored, guards, respond).await;
         };
         let task = cairn_raft::trace::inherit(Box::pin(task));
         self.store.env().runtime.spawn("commit of a large transaction", task);
@@ -172,10 +161,11 @@ impl Leaseholder {
 }
 
 /// Writes the commit record, passes the outcome to `respond`, and resolves the intents.
-pub(crate) async fn commit_and_resolve(
+async fn commit_and_resolve(
     leaseholder: &Arc<Leaseholder>,
     holder: &Arc<IntentHolder>,
-    CommitDecision { commit_ts, ignored, remote_spans }: CommitDecision<'_>,
+    commit_ts: Timestamp,
+    ignored: &[(SeqNum, SeqNum)],
     guards: CommitCountGuards,
     respond: impl FnOnce(Result<Timestamp, TxnError>),
 ) {
@@ -185,8 +175,7 @@ pub(crate) async fn commit_and_resolve(
     let own = spans
         .chunks(merged)
         .map(|group| RecordSpan { start: group[0].0.clone(), end: group[group.len() - 1].1.clone() });
-    let recorded = own.chain(remote_spans.iter().cloned()).collect();
-    let record = TxnRecord::committed(identity, commit_ts, recorded, ignored_seqs.clone());
+    let record = TxnRecord::committed(identity, commit_ts, own.collect(), ignored_seqs.clone());
     // The record must be removed later, even if every earlier flush failed and wrote none.
     holder.will_record();
     let effects = Effects {
@@ -209,19 +198,7 @@ pub(crate) async fn commit_and_resolve(
             drop(guards);
             respond(Ok(commit_ts));
             leaseholder.delay_resolution().await;
-            resolve_and_finish(
-                leaseholder,
-                holder,
-                &spans,
-                (commit_ts, &ignored_seqs),
-                !remote_spans.is_empty(),
-            )
-            .await;
-            if !remote_spans.is_empty() {
-                Arc::clone(leaseholder)
-                    .resolve_remote_intents(identity.clone(), commit_ts, remote_spans.to_vec())
-                    .await;
-            }
+            resolve_and_finish(leaseholder, holder, &spans, (commit_ts, &ignored_seqs), false).await;
         }
         Err(error @ TxnError::Ambiguous(_)) => {
             holder.mark_outcome_unknown();

@@ -1,19 +1,10 @@
-//! Asynchronous, batched intent resolution after multi-shard commits
-//! ([`crate::leaseholder::commit::two_phase`]).
+//! The anchor's resolve requests after multi-shard commits
+//! ([`crate::leaseholder::commit::two_phase::finish`]).
 //!
-//! Resolving each transaction separately would take as many Raft entries again as committing it,
-//! plus a request to every other shard. Correctness does not depend on *when* it happens: the keys
-//! stay latched until their versions are in place, and a new leaseholder finds the record and the
-//! intents. The work is therefore delayed and batched:
-//!
-//! 1. Local resolutions share a Raft entry ([`super::cleanup_batch`]). At the anchor, the
-//!    same entry marks staging records as committed.
-//! 2. Resolve requests for other shards are batched into one RPC per shard. A participant with
-//!    intents waits for that request, and asks the anchor only if it does not arrive.
-//!
-//! A request that waits for one of the keys ends the delay at its leaseholder, whose query in turn
-//! ends the delay at the anchor. It waits no longer than it would have without batching, had it
-//! arrived right after the acknowledgement.
+//! No client waits for them, because participants learn the outcome from the gateway or ask for it.
+//! They are therefore delayed, and batched into one RPC per shard. A request names a span that the
+//! leaseholder must own entirely, so after a shard split both shards are asked. A late or duplicate
+//! request is harmless, because transaction ids are never reused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,19 +17,16 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::TxnError;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::TxnIdentity;
 use crate::leaseholder::commit::record::{RecordSpan, TxnRecord};
 use crate::leaseholder::intents::cleanup_batch::{notify_all, split_into_commands};
 use crate::rpc::{RequestBody, ResolveRequest, ResolveTxn, Span};
 use crate::shards::split_by_shard;
-use crate::{CancelToken, TxnError};
 
 /// How long resolve requests are batched.
 const RESOLVE_BATCH_DELAY: Duration = Duration::from_millis(50);
-
-/// How long a participant with intents waits for the resolve request before it asks the anchor.
-pub(crate) const RESOLVE_REQUEST_TIMEOUT: Duration = RESOLVE_BATCH_DELAY.saturating_mul(5);
 
 /// Resolve requests by destination shard, each with a channel that reports its success. While there
 /// are any, a task is waiting to send them.
@@ -56,26 +44,26 @@ impl Leaseholder {
         commit_ts: Timestamp,
         spans: Vec<RecordSpan>,
     ) {
-        let txn_id = Bytes::copy_from_slice(&identity.txn_id);
-        while !self.try_resolve_remote(&txn_id, commit_ts, &spans).await {
+        while !self.try_resolve_remote(&identity, commit_ts, &spans).await {
             if self.has_lost_lease() || self.db.strong_count() == 0 {
                 // The next leaseholder will find the record.
                 return;
             }
             self.store.env().runtime.sleep(RESOLVE_BATCH_DELAY).await;
         }
-        self.queue_record_removal(vec![TxnRecord::removal(&identity)]);
+        // If this fails, the next leaseholder will find the record.
+        let _ = self.remove_records_batched(vec![TxnRecord::removal(&identity)]).await;
     }
 
     /// Sends resolve requests to all shards that own part of `spans`, and returns whether all
     /// succeeded.
     async fn try_resolve_remote(
         self: &Arc<Leaseholder>,
-        txn_id: &Bytes,
+        identity: &TxnIdentity,
         commit_ts: Timestamp,
         spans: &[RecordSpan],
     ) -> bool {
-        let mut results = Vec::new();
+        let (txn_id, mut results) = (Bytes::copy_from_slice(&identity.txn_id), Vec::new());
         for span in spans {
             let Some(parts) = split_by_shard(&self.store.cached_ranges(), &span.start, &span.end) else {
                 return false;
@@ -85,8 +73,13 @@ impl Leaseholder {
             for (shard_id, start, end) in
                 parts.into_iter().filter(|(_, start, end)| !self.owns_span(start, end))
             {
-                let request =
-                    ResolveTxn { txn_id: txn_id.clone(), span: Span { start, end }, commit_ts: commit_ts.0 };
+                let has_record = start == span.start && start != identity.anchor;
+                let request = ResolveTxn {
+                    txn_id: txn_id.clone(),
+                    span: Span { start, end },
+                    commit_ts: commit_ts.0,
+                    has_record,
+                };
                 results.push(self.queue_resolve(shard_id, request));
             }
         }
@@ -129,17 +122,8 @@ impl Leaseholder {
 
     /// Sends resolve requests to a shard's leaseholder.
     async fn send_resolves(&self, shard_id: ShardId, txns: Vec<ResolveTxn>) -> Result<(), TxnError> {
-        let shard = self.db.upgrade().ok_or(TxnError::Canceled)?.shard(shard_id);
         for txns in split_into_commands(txns) {
-            shard
-                .client
-                .send_idempotent(
-                    None,
-                    RequestBody::Resolve(ResolveRequest { txns }),
-                    None,
-                    &CancelToken::default(),
-                )
-                .await?;
+            self.send_to_shard(shard_id, RequestBody::Resolve(ResolveRequest { txns })).await?;
         }
         Ok(())
     }

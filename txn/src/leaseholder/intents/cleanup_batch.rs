@@ -1,136 +1,90 @@
 //! Batches the cleanup after multi-shard commits ([`super::async_resolve`]): the resolution of
 //! intents in this shard, and the removal of transaction records.
 //!
-//! The keys stay latched until their batch is applied. A request that waits for such a latch
-//! flushes the batch at once.
+//! The work waits in a queue and joins the shard's next vote, so under load it needs no log entries
+//! of its own. It is proposed separately, with all other queued work, after a short delay or as soon
+//! as a request waits for one of its keys.
 
+use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
+use cairn_kv::effects::{Effects, RawWrite};
 use cairn_raft::ProposeError;
 use cairn_raft::store::MAX_COMMAND_BYTES;
-use futures_util::future::{join, join_all};
 use prost::Message;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use crate::TxnError;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::intent_effects::WRITE_FRAME;
-use crate::leaseholder::concurrency::latch::LatchSet;
+use crate::leaseholder::commit::intent_effects::{WRITE_FRAME, record_effects};
 
-/// How long a batch stays open, unless a request waits for one of its keys.
+/// How long cleanup work waits for an entry to join.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// The effects that resolve a transaction's intents in this shard. They must be applied atomically
-/// and only once.
-struct PendingResolution {
-    effects: Effects,
-    /// Receives whether they were applied. Dropped if that is unknown.
-    is_applied: oneshot::Sender<bool>,
-}
+/// Cleanup work joins an entry only up to this total size, because a client may be waiting for it.
+const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// Cleanup work that is replicated together.
+/// Cleanup work that has not been proposed yet.
 #[derive(Default)]
 pub(crate) struct CleanupBatch {
-    /// Removals of transaction records that are no longer needed.
-    removals: Vec<RawWrite>,
-    /// Intent resolutions of multi-shard commits. Their keys are latched, so no two share one.
-    resolutions: Vec<PendingResolution>,
-    flush_now: Arc<Notify>,
+    /// Effects in arrival order, each with a channel that reports that they were applied. Their
+    /// keys are latched, so no two write the same one.
+    queued: BTreeMap<u64, (Effects, oneshot::Sender<()>)>,
+    last_number: u64,
 }
 
 impl Leaseholder {
-    /// Applies versions, intent removals and record changes as one Raft entry: with the next batch,
-    /// or at once if a request waits for the `latched` keys.
-    ///
-    /// Returns whether they were applied, or `None` if that is unknown.
-    pub(crate) async fn resolve_batched(
-        self: &Arc<Leaseholder>,
-        effects: Effects,
-        latched: &LatchSet,
-    ) -> Option<bool> {
-        let (is_applied, mut outcome) = oneshot::channel();
-        let flush_now = self.add_to_batch(|batch| {
-            batch.resolutions.push(PendingResolution { effects, is_applied });
-            Arc::clone(&batch.flush_now)
-        });
+    /// Applies per-key effects atomically and at most once. Stops waiting for other work when
+    /// `urgent` completes. Returns false if they may not have been applied.
+    pub(crate) async fn apply_batched(&self, effects: Effects, urgent: impl Future<Output = ()>) -> bool {
+        let (sender, mut applied) = oneshot::channel();
+        let number = {
+            let batch = &mut *self.cleanup_batch.lock();
+            batch.last_number += 1;
+            batch.queued.insert(batch.last_number, (effects, sender));
+            batch.last_number
+        };
         tokio::select! {
             biased;
-            outcome = &mut outcome => return outcome.ok(),
-            () = latched.contended() => flush_now.notify_one(),
+            applied = &mut applied => return applied.is_ok(),
+            () = urgent => {}
+            () = self.store.env().runtime.sleep(BATCH_DELAY) => {}
         }
-        outcome.await.ok()
+        let queued = self.cleanup_batch.lock().queued.remove(&number);
+        match queued {
+            Some((effects, _)) => Box::pin(self.replicate_with_cleanup(effects)).await.is_ok(),
+            None => applied.await.is_ok(),
+        }
     }
 
-    /// Adds work to the open batch, starting one if necessary.
-    fn add_to_batch<T>(self: &Arc<Leaseholder>, add: impl FnOnce(&mut CleanupBatch) -> T) -> T {
-        let mut slot = self.cleanup_batch.lock();
-        if let Some(batch) = &mut *slot {
-            return add(batch);
-        }
-        let batch = slot.insert(CleanupBatch::default());
-        let added = add(batch);
-        let (flush_now, weak) = (Arc::clone(&batch.flush_now), Arc::downgrade(self));
-        drop(slot);
-        let runtime = Arc::clone(&self.store.env().runtime);
-        let task = async move {
-            tokio::select! {
-                biased;
-                () = flush_now.notified() => {}
-                () = runtime.sleep(BATCH_DELAY) => {}
+    /// Like [`Leaseholder::replicate`], but adds queued cleanup work to the entry.
+    pub(crate) async fn replicate_with_cleanup(&self, mut effects: Effects) -> Result<(), ProposeError> {
+        let (mut bytes, mut senders) = (effects.encoded_len(), Vec::new());
+        while let Some(oldest) = self.cleanup_batch.lock().queued.first_entry() {
+            bytes += oldest.get().0.encoded_len();
+            if bytes > MAX_BATCH_BYTES {
+                break;
             }
-            let Some(leaseholder) = weak.upgrade() else { return };
-            let batch = leaseholder.cleanup_batch.lock().take();
-            let CleanupBatch { removals, resolutions, .. } = batch.expect("only this task takes it");
-            let ((), removed) =
-                join(leaseholder.propose_resolutions(resolutions), leaseholder.remove_records(removals))
-                    .await;
-            if let Err(error) = removed {
-                tracing::debug!(%error, "failed to remove transaction records; leaving them to recovery");
-            }
-        };
-        let (name, task) = ("flush cleanup batch", Box::pin(task));
-        if self.store.is_alone() {
-            // On a single node the task may have to sync the log itself, so it must not run inline.
-            self.store.env().runtime.spawn(name, task);
-        } else {
-            self.inline_tasks.spawn(name, task);
+            let (more, sender) = oldest.remove();
+            merge_effects(&mut effects, more);
+            senders.push(sender);
         }
-        added
+        self.replicate(effects).await?;
+        notify_all(senders, ());
+        Ok(())
     }
 
-    /// Proposes resolutions in as few entries as possible.
-    async fn propose_resolutions(&self, resolutions: Vec<PendingResolution>) {
-        let (mut entries, mut bytes) = (Vec::<(Effects, Vec<oneshot::Sender<bool>>)>::new(), 0);
-        for PendingResolution { effects, is_applied } in resolutions {
-            let len = effects.encoded_len();
-            bytes += len;
-            match entries.last_mut() {
-                Some((all, senders)) if bytes <= MAX_COMMAND_BYTES / 2 => {
-                    merge_effects(all, effects);
-                    senders.push(is_applied);
-                }
-                _ => {
-                    entries.push((effects, vec![is_applied]));
-                    bytes = len;
-                }
-            }
+    /// Like [`Leaseholder::remove_records`], but waits for other work to share the entry with.
+    pub(crate) async fn remove_records_batched(
+        self: &Arc<Leaseholder>,
+        removals: Vec<RawWrite>,
+    ) -> Result<(), TxnError> {
+        if removals.is_empty() || self.apply_batched(record_effects(removals.clone()), pending()).await {
+            return Ok(());
         }
-        let proposed = entries.into_iter().map(|(effects, senders)| async move {
-            let outcome = self.replicate(effects).await;
-            if !matches!(outcome, Err(ProposeError::Ambiguous(_))) {
-                notify_all(senders, outcome.is_ok());
-            }
-        });
-        join_all(proposed).await;
-    }
-
-    /// Queues the removal of transaction records that are no longer needed.
-    pub(crate) fn queue_record_removal(self: &Arc<Leaseholder>, removals: Vec<RawWrite>) {
-        if !removals.is_empty() {
-            self.add_to_batch(|batch| batch.removals.extend(removals));
-        }
+        Box::pin(self.remove_records(removals)).await
     }
 
     /// Removes transaction records. Fails only if the lease ends.
@@ -139,7 +93,7 @@ impl Leaseholder {
         removals: Vec<RawWrite>,
     ) -> Result<(), TxnError> {
         for local in split_into_commands(removals) {
-            self.propose_until_done(Effects { format: EFFECTS_FORMAT, local, ..Effects::default() }).await?;
+            self.propose_until_done(record_effects(local)).await?;
         }
         Ok(())
     }
@@ -173,7 +127,7 @@ fn merge_effects(all: &mut Effects, more: Effects) {
     all.local.extend(local);
 }
 
-pub(super) fn notify_all(senders: Vec<oneshot::Sender<bool>>, outcome: bool) {
+pub(super) fn notify_all<T: Copy>(senders: Vec<oneshot::Sender<T>>, outcome: T) {
     for sender in senders {
         // The receiver may have been dropped.
         let _ = sender.send(outcome);

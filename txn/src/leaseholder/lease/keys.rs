@@ -97,12 +97,10 @@ impl ShardKeys {
             RequestBody::Prepare(prepare) => {
                 self.contains_writes(&prepare.commit.writes) && self.contains_reads(&prepare.commit.reads)
             }
-            RequestBody::Validate(settle) => self.contains_reads(&settle.reads),
             // Only the anchor's owner can state that a record does not exist.
-            RequestBody::CommitPrepared(decide) => self.contains(&decide.identity.anchor),
             RequestBody::QueryCommit(find) => self.contains(&find.identity.anchor),
-            RequestBody::QueryOutcome(query) => self.contains(&query.identity.anchor),
-            RequestBody::QueryIntents(query) => query.keys.iter().all(|key| self.contains(key)),
+            RequestBody::QueryOutcome(identity) => self.contains(&identity.anchor),
+            RequestBody::QueryVotes(query) => query.keys.iter().all(|key| self.contains(key)),
             RequestBody::Split(split) | RequestBody::SplitWithNewShard(split) | RequestBody::Merge(split) => {
                 self.contains(&split.key)
             }

@@ -22,7 +22,7 @@
 //! its intents are latched and that shard is asked for the outcome. If the anchor is here, other
 //! shards may still have intents and need the record ([`crate::leaseholder::commit::two_phase`]).
 //! The intents of a transaction with a staging record are latched too, until its outcome is
-//! determined ([`crate::leaseholder::commit::parallel`]).
+//! determined ([`crate::leaseholder::commit::two_phase::status`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +37,7 @@ use crate::TxnError;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::TxnIdentity;
 use crate::leaseholder::commit::record::{RecordSpan, RecordStatus, TxnRecord};
+use crate::leaseholder::commit::two_phase::finish::InDoubtIntents;
 use crate::leaseholder::commit::with_intents::resolve_and_finish;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::lock_table::Requester;
@@ -152,16 +153,17 @@ pub async fn recover(
             resumed.insert(txn_id, unfinished);
         } else if let Some((keys, write_ts)) = unfinished.in_doubt.take() {
             in_background.insert(txn_id);
-            let staging = staging.get(&txn_id).copied().cloned();
-            if staging.is_none() && (has_blocks || unfinished.is_large()) {
+            let identity = unfinished.identity.clone();
+            let intents = if has_blocks || unfinished.is_large() {
                 let UnfinishedTxn { identity, spans, samples, blocks, .. } = unfinished;
                 let (requester, spans) = (anonymous_requester(leaseholder), (&spans[..], samples));
-                in_doubt_list.push(
+                InDoubtIntents::Holder(
                     leaseholder.intent_holders.recover_in_doubt(identity, requester, spans, blocks, write_ts),
-                );
+                )
             } else {
-                leaseholder.recover_prepared(unfinished.identity, keys, write_ts, staging);
-            }
+                InDoubtIntents::Keys(keys, write_ts)
+            };
+            in_doubt_list.push((identity, intents));
         } else {
             all.push(unfinished);
         }
@@ -197,25 +199,32 @@ pub async fn recover(
         let last = shared_record.is_none().then(|| TxnRecord::removal(&unfinished.identity));
         leaseholder.resolve(txn_id, &unfinished.spans, (commit_ts, &ignored), last, None).await?;
     }
-    in_doubt_list.into_iter().for_each(|holder| leaseholder.recover_prepared_large(holder));
-    // These records have no intents: the lease ended after the resolution or, for staging records,
-    // before the intents arrived.
-    let left = read_records(leaseholder)?.into_iter().filter(|((_, txn_id), record)| {
-        let is_resumed = to_resume.contains(txn_id) && record.status() == RecordStatus::Pending;
-        !in_background.contains(txn_id) && !is_resumed
-    });
-    let mut removals = Vec::new();
-    for ((anchor, txn_id), record) in left {
-        let identity = TxnIdentity { txn_id, anchor, start_ts: Timestamp(record.start_ts) };
-        if has_remote_intents(leaseholder, &record) {
-            let commit_ts = Timestamp(record.commit_ts);
-            let task = Arc::clone(leaseholder).resolve_remote_intents(identity, commit_ts, record.spans);
-            leaseholder.store.env().runtime.spawn("resolve a recovered multi-shard commit", Box::pin(task));
-            continue;
+    let (runtime, mut removals) = (&leaseholder.store.env().runtime, Vec::new());
+    for ((key, txn_id), record) in read_records(leaseholder)? {
+        let identity = TxnIdentity { txn_id, anchor: key.clone(), start_ts: Timestamp(record.start_ts) };
+        match record.status() {
+            RecordStatus::Prepared => {
+                let identity = TxnIdentity { anchor: record.anchor, ..identity };
+                let task = Arc::clone(leaseholder).remove_recovered_vote(identity, key);
+                runtime.spawn("remove a recovered vote", Box::pin(task));
+            }
+            _ if in_background.contains(&txn_id) => {}
+            RecordStatus::Pending if to_resume.contains(&txn_id) => {}
+            // The remaining records have no intents in this shard.
+            RecordStatus::Staging => in_doubt_list.push((identity, InDoubtIntents::None)),
+            _ if has_remote_intents(leaseholder, &record) => {
+                let commit_ts = Timestamp(record.commit_ts);
+                let task = Arc::clone(leaseholder).resolve_remote_intents(identity, commit_ts, record.spans);
+                runtime.spawn("resolve a recovered multi-shard commit", Box::pin(task));
+            }
+            _ => removals.push(TxnRecord::removal(&identity)),
         }
-        removals.push(TxnRecord::removal(&identity));
     }
     leaseholder.remove_records(removals).await?;
+    for (identity, intents) in in_doubt_list {
+        let staging = staging.get(&identity.txn_id).copied().cloned();
+        leaseholder.recover_prepared(identity, anonymous_requester(leaseholder), intents, staging);
+    }
     Ok(resumed)
 }
 
