@@ -36,6 +36,7 @@ pub use lease::changes::LeaseChanges;
 pub use lease::closed_timestamp::ClosedTimestamp;
 pub use snapshot::SnapshotConfig;
 pub use store::checksum::ReplicaChecksum;
+pub use store::fault_points::FaultPoint;
 pub use store::metrics::StoreMetrics;
 pub use store::waiter::CommitNotifier;
 pub use store::{

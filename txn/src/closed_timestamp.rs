@@ -8,6 +8,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
+use cairn_raft::FaultPoint;
 
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::lease::lifecycle::next_tick;
@@ -55,5 +56,6 @@ pub async fn stop_commits_until(leaseholder: &Leaseholder, ts: Timestamp) -> Res
     while let Err(obstacle) = leaseholder.admit_span(b"", b"", (ts, Timestamp::ZERO), OwnWrites::default()) {
         leaseholder.wait_for(obstacle, ts, &no_cancel).await?;
     }
+    leaseholder.store.fault_point(FaultPoint::CommitsStopped, leaseholder.shard_id).await;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use cairn_jepsen::sim::cluster::fault_points::FaultPointStats;
 use cairn_jepsen::sim::cluster::targeted::CrossShardStats;
 use cairn_jepsen::sim::cluster::{self, ClusterConfig, ClusterInjectedBug};
 use cairn_jepsen::workload::Workload;
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use super::{for_each_seed, verdict};
 
 /// A multi-shard run with at least this many virtual seconds of faults in total must have injected
-/// every kind of targeted fault after every commit step.
+/// every kind of targeted fault after every commit step, and reached every fault point.
 const FULL_COVERAGE_SECONDS: u64 = 800;
 
 #[derive(clap::Args)]
@@ -85,6 +86,7 @@ struct ClusterTotals {
     virtual_ms: AtomicU64,
     failed: AtomicU64,
     cross_shard: Mutex<CrossShardStats>,
+    fault_points: Mutex<FaultPointStats>,
     max_cleanup_ms: AtomicU64,
 }
 
@@ -106,6 +108,7 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
         virtual_ms,
         failed,
         cross_shard,
+        fault_points,
         max_cleanup_ms,
     } = totals;
     let (seeds, failed, elapsed) = (seeds.into_inner(), failed.into_inner(), started.elapsed().as_secs_f64());
@@ -125,11 +128,19 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
         println!(
             "{cross_shard}\na dead coordinator's transactions were cleaned up within {max_cleanup_ms} ms"
         );
-        if args.nodes + args.spares > REPLICATION_FACTOR as u64 {
+        let moves_replicas = args.nodes + args.spares > REPLICATION_FACTOR as u64;
+        if moves_replicas {
             let commits = commits_while_sparse.into_inner();
             println!("{commits} commits while a node lacked the replicas of a shard");
         }
         let is_long = seeds * args.seconds >= FULL_COVERAGE_SECONDS && args.workloads.is_empty();
+        let fault_points = fault_points.into_inner();
+        println!("{fault_points}");
+        let unreached = fault_points.unreached(moves_replicas);
+        if is_long && !unreached.is_empty() {
+            println!("FAILED: the fault points {unreached:?} were never reached");
+            return ExitCode::FAILURE;
+        }
         if let Some(missing) = cross_shard.missing().filter(|_| is_long) {
             println!("FAILED: {missing:?} was never exercised");
             return ExitCode::FAILURE;
@@ -174,6 +185,7 @@ fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
         total.fetch_add(value, Ordering::SeqCst);
     }
     totals.cross_shard.lock().add(&report.cross_shard);
+    totals.fault_points.lock().add(&report.fault_points);
     totals.max_cleanup_ms.fetch_max(report.cleanup_ms, Ordering::SeqCst);
     if args.quiet && report.failure.is_none() {
         return;

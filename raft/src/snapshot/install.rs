@@ -20,6 +20,7 @@ use crate::command::{ReplicaTombstone, decode_descriptor};
 use crate::replica::{ReceivedMessage, Replica};
 use crate::store::StoreInner;
 use crate::store::driver::RaftLoop;
+use crate::store::fault_points::FaultPoint;
 use crate::store::flush::flush_engine;
 use crate::store::open::LocalState;
 use crate::wal::record::RedoMarker;
@@ -138,6 +139,7 @@ impl RaftLoop {
             record.marker_end(shard, marker.number());
         }
         self.write(inner).await?;
+        inner.fault_point(FaultPoint::SnapshotMarkerLogged, shard).await;
         for (absorbed_shard, end) in removed {
             self.end_removal(inner, absorbed_shard, end)?;
         }
@@ -151,6 +153,7 @@ impl RaftLoop {
         inner.publish_lease(shard, None);
         inner.closed_timestamps.invalidate(shard);
         ingest(&*inner.env.runtime, &inner.engine, tables).await?;
+        inner.fault_point(FaultPoint::SnapshotIngested, shard).await;
 
         let local = LocalState::read(&*inner.engine)?;
         let (Some(descriptor), Some(state)) = (local.descriptor(shard), local.state(shard)) else {
@@ -212,6 +215,7 @@ impl RaftLoop {
         let marker = self.begin_removal(inner, shard);
         self.new_record().marker(shard, &marker);
         self.write(inner).await?;
+        inner.fault_point(FaultPoint::RemovalMarkerLogged, shard).await;
         self.end_removal(inner, shard, marker)
     }
 

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use super::driver::WorkItem;
 use crate::ShardId;
 use crate::command::{decode_descriptor, decode_shard_state};
+use crate::store::fault_points::FaultPoint;
 use crate::store::{StoreError, StoreInner};
 
 /// Counters and state that decide when to flush.
@@ -177,6 +178,7 @@ impl StoreInner {
             filter = Thresholds { gc: ahead, tombstone: ahead, marker: ahead }.into();
         }
         self.engine.set_filter_thresholds(filter);
+        self.fault_point(FaultPoint::EngineFlushed, super::FIRST_SHARD).await;
         self.truncate(flushed, ended).await?;
         self.stats.flushes.fetch_add(1, Ordering::Relaxed);
         Ok(())

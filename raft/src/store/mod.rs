@@ -7,6 +7,7 @@ pub(crate) mod checksum;
 pub(crate) mod cluster;
 pub(crate) mod driver;
 mod early_apply;
+pub mod fault_points;
 pub(crate) mod flush;
 pub(crate) mod logger;
 pub(crate) mod message_handling;
@@ -43,6 +44,7 @@ use crate::liveness::{ClockReading, LivenessConfig, StoreLiveness};
 use crate::replica::Replica;
 use crate::replica::membership::{self, ReplicaChange};
 use crate::snapshot::{SnapshotConfig, SnapshotQueue};
+use crate::store::fault_points::{FaultHook, FaultPoint};
 use crate::wal::segment::Identity;
 use cluster::Cluster;
 use driver::{Inspector, RaftLoop, WorkItem, WorkQueue};
@@ -139,6 +141,8 @@ cairn_kv::bug_switches! {
     /// Deliberate bugs, which tests enable to prove that the simulator finds them.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct StoreTestingKnobs {
+        /// Calls the hook at each [`FaultPoint`]. This is not a bug.
+        pub fault_points: bool,
         /// The log is written but never synced.
         pub skip_sync: bool,
         /// Support is granted before it is durable, and a restarted store skips the monotonic wait
@@ -613,6 +617,7 @@ impl Store {
     /// first transfers leadership, and the new leader completes the change.
     pub async fn change_voters(&self, shard: ShardId, voters: &[NodeId]) -> Result<(), ProposeError> {
         self.begin_voter_change(shard, voters).await?;
+        self.fault_point(FaultPoint::VoterChangeBegun, shard).await;
         let mut target = voters.to_vec();
         target.sort_unstable();
         target.dedup();
@@ -790,6 +795,7 @@ pub(crate) struct StoreInner {
     descriptors: RwLock<BTreeMap<ShardId, Arc<ShardDescriptor>>>,
     ranges: RwLock<Arc<Ranges>>,
     split_merge_locks: Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
+    fault_hook: std::sync::OnceLock<FaultHook>,
     range_cache: RwLock<RangeCache>,
     members_changed: tokio::sync::Notify,
     pub(crate) flush: FlushState,
@@ -830,6 +836,7 @@ impl StoreInner {
             descriptors: RwLock::default(),
             ranges: RwLock::default(),
             split_merge_locks: Mutex::default(),
+            fault_hook: std::sync::OnceLock::new(),
             range_cache: RwLock::default(),
             members_changed: tokio::sync::Notify::new(),
             flush: FlushState::default(),

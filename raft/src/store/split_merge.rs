@@ -12,6 +12,7 @@ use super::driver::WorkItem;
 use super::{Lease, ProposeError, ShardId, Store, StoreInner};
 use crate::command::SplitReason;
 use crate::replica::{BoundaryRequest, SplitRequest};
+use crate::store::fault_points::FaultPoint;
 
 /// How long [`Store::merge_shards`] waits for the outcome after the freeze.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,6 +120,7 @@ impl Store {
     ) -> Result<(), ProposeError> {
         let mut changes = self.lease_changes();
         self.inner.submit(|reply| WorkItem::Freeze { shard: source, lease, target, reply }).await?;
+        self.fault_point(FaultPoint::ShardFrozen, source).await;
         let mut timeout = self.inner.env.runtime.sleep(MERGE_TIMEOUT);
         while !self.descriptor(target).is_some_and(|merged| merged.has_absorbed(source)) {
             if self.lease(source).is_some() {

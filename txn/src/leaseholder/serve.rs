@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, injected, local_keys};
+use cairn_raft::FaultPoint;
 use prost::Message;
 
 use super::catalog_version::CatalogVersion;
@@ -100,6 +101,7 @@ impl Leaseholder {
             Some(request) => (request.gateway.node, self.dispatch(request, &mut is_registered).await),
             None => (0, Err(malformed())),
         };
+        self.store.fault_point(FaultPoint::RequestExecuted, self.shard_id).await;
         let is_refused = matches!(
             result,
             Ok(ResponseBody::UnknownTxn(_)
@@ -170,6 +172,7 @@ impl Leaseholder {
         if request.shard_id != self.shard_id || self.has_lost_lease() {
             return Ok(self.not_leaseholder(false));
         }
+        self.store.fault_point(FaultPoint::RequestAccepted, self.shard_id).await;
         self.advance_clock(Timestamp(request.now), Some(request.gateway.node)).await?;
         let creates_state = match &request.body {
             Some(RequestBody::WriteIntents(_) | RequestBody::Load(_)) => true,

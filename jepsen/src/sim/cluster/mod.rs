@@ -17,6 +17,7 @@
 //! transactions within seconds.
 
 mod client;
+pub mod fault_points;
 pub mod schedule;
 pub mod targeted;
 mod world;
@@ -38,6 +39,7 @@ use cairn_server::node::layers;
 use cairn_txn::{CancelToken, DbConfig, SplitPolicy};
 
 use self::client::SimConnection;
+use self::fault_points::FaultPointStats;
 use self::schedule::{ClusterFault, FaultEvent};
 use self::targeted::{CrossShardStats, TargetedFault};
 use self::world::SimCluster;
@@ -229,6 +231,7 @@ pub struct ClusterReport {
     pub commits_while_sparse: u64,
     /// Multi-shard commits and the targeted faults that hit them.
     pub cross_shard: CrossShardStats,
+    pub fault_points: FaultPointStats,
     /// Virtual milliseconds from the final coordinator crash until all transactions were cleaned
     /// up.
     pub cleanup_ms: u64,
@@ -248,6 +251,7 @@ pub fn run(config: &ClusterConfig) -> ClusterReport {
     let events = config.events.clone().unwrap_or_else(|| {
         let nodes = config.nodes + config.spares;
         let mut events = schedule::generate(config.seed, nodes, config.fault_ms);
+        events.extend(fault_points::generate(config.seed, nodes, config.fault_ms));
         if config.spares > 0 {
             events.extend(schedule::generate_departures(config.seed, nodes, config.fault_ms));
         }
@@ -279,6 +283,7 @@ pub fn run(config: &ClusterConfig) -> ClusterReport {
         follower_reads: 0,
         commits_while_sparse: 0,
         cross_shard: CrossShardStats::default(),
+        fault_points: FaultPointStats::default(),
         cleanup_ms: 0,
         virtual_time: Duration::ZERO,
         digest: Default::default(),
@@ -344,6 +349,7 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
         follower_reads: run.follower_reads.load(Ordering::SeqCst),
         commits_while_sparse: run.commits_while_sparse.load(Ordering::SeqCst),
         cross_shard: world.interceptor.stats(),
+        fault_points: world.fault_points.stats(),
         cleanup_ms: run.cleanup_ms.load(Ordering::SeqCst),
         virtual_time: Duration::from_nanos(world.harness.clock.now_nanos()),
         digest: world.harness.trace.digest(),
@@ -378,6 +384,7 @@ fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) 
         contention_wait_micros: if injected_bug.is_none() { 5_000 } else { 0 },
         ..layers::db_config()
     };
+    store.faults.fault_points = true;
     match injected_bug {
         None => {}
         Some(ClusterInjectedBug::ServeBeyondSupport) => store.faults.serve_beyond_support = true,
@@ -814,6 +821,7 @@ impl ClusterRun<'_> {
                 }
             }
             ClusterFault::Targeted(blow, step) => world.interceptor.arm(Some((blow, step))),
+            ClusterFault::AtPoint(point, fault) => world.fault_points.arm(point, fault, *event),
             ClusterFault::Flush => {
                 if let Some(store) = world.store(node) {
                     // Fails only if the store does, which is detected elsewhere.
@@ -882,6 +890,7 @@ impl ClusterRun<'_> {
         world.network.heal();
         world.end_outages();
         world.interceptor.arm(None);
+        world.fault_points.disarm();
         for machine in &world.machines {
             machine.env.crash_after_polls(u64::from(u32::MAX));
             machine.env.crash_after_operations(u32::MAX);

@@ -4,9 +4,11 @@
 use std::fmt;
 
 use cairn_kv::sim::SimRng;
+use cairn_raft::FaultPoint;
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use cairn_txn::CommitPhase;
 
+use super::fault_points::PointFault;
 use super::targeted::{COMMIT_STEPS, TargetedFault};
 
 /// Maximum skew between clocks. It is below the maximum offset that nodes tolerate.
@@ -79,6 +81,8 @@ pub enum ClusterFault {
     TakeLease(u64),
     /// Arms a targeted fault for the next multi-shard commit, on any node, that reaches this step.
     Targeted(TargetedFault, CommitPhase),
+    /// Arms a fault for the next task, on any node, that reaches this fault point.
+    AtPoint(FaultPoint, PointFault),
     /// Flushes the engine.
     Flush,
     /// Runs a full garbage collection.

@@ -27,6 +27,7 @@ use cairn_server::node::layers::{self, Layers};
 use cairn_txn::{Db, DbConfig};
 use parking_lot::Mutex;
 
+use super::fault_points::{self, FaultPoints};
 use super::targeted::CommitInterceptor;
 
 /// Downtime after which a node's replicas are replaced.
@@ -46,6 +47,7 @@ pub struct SimCluster {
     pub crashes: AtomicU64,
     /// Injects targeted faults into multi-shard commits.
     pub interceptor: Arc<CommitInterceptor>,
+    pub fault_points: FaultPoints,
     store: StoreConfig,
     db: DbConfig,
     /// Number of nodes that bootstrap the cluster. Any further nodes join it, and in that case dead
@@ -91,6 +93,7 @@ impl SimCluster {
             next_session_id: AtomicU32::new(1),
             crashes: AtomicU64::new(0),
             interceptor: Arc::default(),
+            fault_points: FaultPoints::default(),
             store,
             db,
             bootstrap_nodes,
@@ -150,7 +153,7 @@ impl SimCluster {
         env.executor.runtime().spawn("node", Box::pin(task));
     }
 
-    async fn open(&self, node: usize) -> Result<Layers, String> {
+    async fn open(self: &Arc<SimCluster>, node: usize) -> Result<Layers, String> {
         let machine = &self.machines[node];
         let env = machine.env.env_with_transport(self.network.endpoint(self.id(node), &machine.env));
         let bootstrap_nodes = (0..self.bootstrap_nodes).filter(|_| node < self.bootstrap_nodes);
@@ -161,6 +164,7 @@ impl SimCluster {
                 .await;
         let store = store.map_err(|error| format!("the store does not open: {error}"))?;
         self.nodes.lock()[node].store = Some(Arc::clone(&store));
+        fault_points::attach(self, node, &store);
         let db = Db::open(Arc::clone(&store), self.db.clone()).await.map_err(|error| error.to_string())?;
         self.interceptor.attach(node, &db);
         db.set_peers((0..self.machines.len()).filter(|other| *other != node).map(|n| self.id(n)).collect());

@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{self, SeqNum};
+use cairn_raft::FaultPoint;
 
 use super::read::{BlockReader, IntentView};
 use crate::leaseholder::Leaseholder;
@@ -147,6 +148,7 @@ impl Leaseholder {
                 self.wait_for_lock(attempt, wait_policy).await?;
             }
         }
+        self.store.fault_point(FaultPoint::LockGranted, self.shard_id).await;
         // A writer without a lock checks the lock table after latching, and large transactions
         // write their intents under those latches. So check latches first, then intents.
         self.wait_for_writes_and_intents(requester, own, &guard, strength, wait_policy).await?;

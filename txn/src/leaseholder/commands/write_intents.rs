@@ -14,6 +14,7 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, SeqNum, Strength};
 use cairn_kv::{Timestamp, injected, version};
+use cairn_raft::FaultPoint;
 use prost::Message;
 
 use super::lock::WaitPolicy;
@@ -160,6 +161,7 @@ impl Leaseholder {
             local: pending.map(|record| record.to_write(identity)).into_iter().collect(),
             ..Effects::default()
         };
+        self.store.fault_point(FaultPoint::IntentsValidated, self.shard_id).await;
         holder.track_write(latch.set());
         self.propose(lease, effects, Some(latch), wait_policy.cancel).await
     }

@@ -37,6 +37,7 @@ use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::{self, TxnId};
 use cairn_kv::{Timestamp, injected, local_keys};
+use cairn_raft::FaultPoint;
 use cairn_raft::store::FIRST_SHARD;
 
 use super::commands::lock::{LockGuard, WaitPolicy};
@@ -141,6 +142,7 @@ impl Leaseholder {
         self.committers.record(commit_ts, requester.session);
         // A reader below the latches' timestamp does not wait for them.
         assert_eq!(latch.set().held_at(), commit_ts, "the latches are held at the commit timestamp");
+        self.store.fault_point(FaultPoint::CommitValidated, self.shard_id).await;
         let effects = self.evaluate(writes, &identity, commit_ts);
         let proposed = self.propose_commit(lease, effects, latch, early_ack, wait_policy.cancel);
         let in_flight = proposed.await?;

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
 use cairn_kv::mvcc::SeqNum;
+use cairn_raft::FaultPoint;
 use tokio::sync::oneshot;
 
 use super::commit_marker;
@@ -226,6 +227,7 @@ pub(crate) async fn resolve_and_finish(
         // Lock waiters now wait only for the resolution of their own key.
         leaseholder.locks.release_discovered(holder.requester.owner);
     }
+    leaseholder.store.fault_point(FaultPoint::ResolutionDue, leaseholder.shard_id).await;
     let resolved = if holder.has_record() {
         let identity = &holder.identity;
         let removes_record = !keep_record && leaseholder.owns_key(&identity.anchor);

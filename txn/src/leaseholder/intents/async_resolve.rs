@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_raft::ShardId;
+use cairn_raft::{FaultPoint, ShardId};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -51,6 +51,7 @@ impl Leaseholder {
             }
             self.store.env().runtime.sleep(RESOLVE_BATCH_DELAY).await;
         }
+        self.store.fault_point(FaultPoint::RemoteIntentsResolved, self.shard_id).await;
         // If this fails, the next leaseholder will find the record.
         let _ = self.remove_records_batched(vec![TxnRecord::removal(&identity)]).await;
     }

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
 use cairn_kv::mvcc::TxnId;
 use cairn_kv::{Timestamp, injected};
+use cairn_raft::FaultPoint;
 use parking_lot::Mutex;
 
 use super::holder::IntentHolder;
@@ -94,6 +95,7 @@ impl Leaseholder {
             self.wait_for_write_capacity().await?;
             let began = env.clock.monotonic_nanos();
             self.propose_until_done(effects).await?;
+            self.store.fault_point(FaultPoint::SpanResolved, self.shard_id).await;
             self.record_resolved(&start, &end, commit_ts);
             match holder {
                 Some(holder) => holder.mark_resolved(&start, &end),

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, local_keys};
+use cairn_raft::FaultPoint;
 
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
@@ -59,6 +60,7 @@ impl Leaseholder {
             node = gateway.node,
             "fenced an unresponsive gateway that was blocking other transactions"
         );
+        self.store.fault_point(FaultPoint::FenceLogged, self.shard_id).await;
         self.end_remote_txns(self.gateways.expire(gateway));
         Ok(())
     }

@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, injected};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{Lease, LeaseChanges, ProposeError, ShardId, SplitReason};
+use cairn_raft::{FaultPoint, Lease, LeaseChanges, ProposeError, ShardId, SplitReason};
 
 use super::{recovery, resume};
 use crate::closed_timestamp::run_closer;
@@ -113,6 +113,7 @@ impl Leaseholder {
         let mut timeout = self.store.env().runtime.sleep(WAIT_TIMEOUT);
         let outcome = loop {
             if self.intent_holders.is_empty() {
+                self.store.fault_point(FaultPoint::SplitAllowed, self.shard_id).await;
                 break change.await.map_err(store_unavailable);
             }
             tokio::select! {
@@ -226,7 +227,9 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
         // resumes no transaction ([`crate::shards::admin`]).
         reported.clear();
     }
+    store.fault_point(FaultPoint::OpenTxnsCollected, shard.id).await;
     let unfinished = recovery::recover(&leaseholder, &resume::with_intents(&reported)).await?;
+    store.fault_point(FaultPoint::TxnsRecovered, shard.id).await;
     let gc_threshold = store.thresholds().gc.max(Timestamp(1));
     db.add_resumed_txns(leaseholder.resume_txns(reported, unfinished)?);
     let grace_pin =

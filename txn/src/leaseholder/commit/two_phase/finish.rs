@@ -18,6 +18,7 @@ use bytes::Bytes;
 use cairn_kv::effects::{Effects, RawWrite};
 use cairn_kv::mvcc::TxnId;
 use cairn_kv::{Timestamp, injected};
+use cairn_raft::FaultPoint;
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::leaseholder::Leaseholder;
@@ -172,6 +173,7 @@ impl Leaseholder {
             prepared.writes.holder.iter().for_each(|holder| holder.mark_outcome_unknown());
             return prepared.update(|state| state.stage = Stage::Interrupted);
         };
+        self.store.fault_point(FaultPoint::OutcomeStored, self.shard_id).await;
         self.prepared.unregister(&prepared);
         if let Some((_, record)) = vote
             && record.status() == RecordStatus::Staging
@@ -203,6 +205,7 @@ impl Leaseholder {
             outcome = reported => outcome,
             outcome = async { Box::pin(self.find_outcome(identity, staging, writes.held_at())).await } => outcome?,
         };
+        self.store.fault_point(FaultPoint::OutcomeLearned, self.shard_id).await;
         let (commit_ts, ignored) = (Timestamp(outcome.commit_ts), &outcome.ignored[..]);
         let has_committed = !commit_ts.is_zero();
         let local = match (staging, vote) {

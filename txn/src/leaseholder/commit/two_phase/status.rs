@@ -25,7 +25,7 @@ use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{self, Strength, TxnId};
 use cairn_kv::{Timestamp, injected, local_keys};
-use cairn_raft::ShardId;
+use cairn_raft::{FaultPoint, ShardId};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
@@ -51,6 +51,7 @@ impl Leaseholder {
             self.force_decision(&identity.txn_id).await?;
         }
         let record = self.read_record(identity)?.unwrap_or_default();
+        self.store.fault_point(FaultPoint::OutcomeQueried, self.shard_id).await;
         match record.status() {
             RecordStatus::Committed => {
                 Ok(TxnOutcome { commit_ts: record.commit_ts, ignored: record.ignored_seqs })
@@ -87,6 +88,7 @@ impl Leaseholder {
                 self.engine().get(Cf::Local, &local_keys::txn_record(key, &txn_id), &mut stored)?
             };
         }
+        self.store.fault_point(FaultPoint::VotesQueried, self.shard_id).await;
         self.confirm_lease(&no_cancel).await.map(|()| are_logged)
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::ProposeError;
+use cairn_raft::{FaultPoint, ProposeError};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::leaseholder::commands::lock::WaitPolicy;
@@ -118,6 +118,7 @@ impl Leaseholder {
             }
             guards.latch = Some(latch);
         }
+        self.store.fault_point(FaultPoint::PrepareLatched, self.shard_id).await;
         let latched = guards.latch.as_ref().map(|latch| Arc::clone(latch.set()));
         let writes = PreparedWrites { latched, values: writes, holder, ignored: Some(ignored) };
         let lowest = writes.held_at().max(read_ts);
@@ -172,6 +173,7 @@ impl Leaseholder {
         }
         // Needed even if the transaction has only locks here: they are valid only under this lease.
         self.confirm_read(commit_ts, cancel).await?;
+        self.store.fault_point(FaultPoint::VoteValidated, self.shard_id).await;
         let record = if record_key == identity.anchor {
             TxnRecord::staging(identity, commit_ts, participants, encode_seq_ranges(ignored))
         } else {
@@ -198,6 +200,7 @@ impl Leaseholder {
                 Ok::<(), ProposeError>(())
             };
             let result = replicated.await;
+            leaseholder.store.fault_point(FaultPoint::VoteReplicated, leaseholder.shard_id).await;
             prepared.update(|state| state.is_voting = false);
             result
         };

@@ -1,0 +1,128 @@
+//! Faults at the named protocol steps of the production code ([`FaultPoint`]).
+//!
+//! The seed enables a subset of the points, and the schedule arms them at random times. An armed
+//! point stays armed until some node reaches it, so rare steps are hit as often as common ones.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_kv::env::Runtime;
+use cairn_kv::sim::SimRng;
+use cairn_raft::{FaultPoint, Store};
+use parking_lot::Mutex;
+
+use super::schedule::{ClusterFault, FaultEvent};
+use super::world::SimCluster;
+
+/// What happens while a task is paused at a fault point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PointFault {
+    /// Only the other tasks continue.
+    Pause,
+    /// The node loses power.
+    Crash,
+    /// The shard's lease is transferred to the node of the event, or to the next if that is the
+    /// paused one.
+    MoveLease,
+}
+
+/// For each point that was reached, the number of faults injected there.
+#[derive(Clone, Debug, Default)]
+pub struct FaultPointStats(BTreeMap<FaultPoint, u64>);
+
+impl FaultPointStats {
+    pub fn add(&mut self, other: &FaultPointStats) {
+        for (point, faults) in &other.0 {
+            *self.0.entry(*point).or_default() += faults;
+        }
+    }
+
+    /// Returns the points that a multi-shard run should have reached and has not.
+    pub fn unreached(&self, moves_replicas: bool) -> Vec<FaultPoint> {
+        let needs_moves =
+            |point| matches!(point, FaultPoint::RemovalMarkerLogged | FaultPoint::VoterChangeBegun);
+        let expected = FaultPoint::ALL.iter().copied().filter(|point| moves_replicas || !needs_moves(*point));
+        expected.filter(|point| !self.0.contains_key(point)).collect()
+    }
+}
+
+impl fmt::Display for FaultPointStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} of {} fault points reached; faults injected: {:?}",
+            self.0.len(),
+            FaultPoint::ALL.len(),
+            self.0
+        )
+    }
+}
+
+/// The fault points of all nodes.
+#[derive(Default)]
+pub struct FaultPoints {
+    armed: Mutex<BTreeMap<FaultPoint, (PointFault, FaultEvent)>>,
+    stats: Mutex<FaultPointStats>,
+}
+
+impl FaultPoints {
+    /// Pauses the next task that reaches `point` for the event's duration, and injects `fault`.
+    pub fn arm(&self, point: FaultPoint, fault: PointFault, event: FaultEvent) {
+        self.armed.lock().insert(point, (fault, event));
+    }
+
+    pub fn disarm(&self) {
+        self.armed.lock().clear();
+    }
+
+    pub fn stats(&self) -> FaultPointStats {
+        self.stats.lock().clone()
+    }
+}
+
+/// Installs the hook on the store of a node.
+pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
+    let world = Arc::downgrade(world);
+    store.set_fault_hook(Box::new(move |point, shard_id| {
+        let world = world.upgrade()?;
+        let armed = world.fault_points.armed.lock().remove(&point);
+        *world.fault_points.stats.lock().0.entry(point).or_default() += u64::from(armed.is_some());
+        let (fault, event) = armed?;
+        world
+            .harness
+            .trace
+            .note("nemesis", || format!("{fault:?} at {point:?}: node {}, shard {shard_id}", node + 1));
+        let env = &world.machines[node].env;
+        match fault {
+            PointFault::Pause => {}
+            PointFault::Crash => env.crash_after_polls(1),
+            PointFault::MoveLease => {
+                let to = (event.node + usize::from(event.node == node)) % world.machines.len();
+                world.transfer_lease(shard_id, to, || {});
+            }
+        }
+        Some(env.executor.runtime().sleep(Duration::from_millis(event.duration_ms)))
+    }));
+}
+
+/// Generates the events that arm fault points during `ms` milliseconds.
+pub fn generate(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
+    use PointFault::{Crash, MoveLease, Pause};
+    let rng = SimRng::stream(seed, "schedule of fault points");
+    let enabled: Vec<FaultPoint> = FaultPoint::ALL.iter().copied().filter(|_| rng.one_in(3)).collect();
+    let (mut events, mut at_ms) = (Vec::new(), 200);
+    while at_ms < ms && !enabled.is_empty() {
+        // A crash stops most work for half a second, so it is the rarest.
+        let fault = if rng.one_in(12) { Crash } else { *rng.choose(&[Pause, MoveLease]) };
+        events.push(FaultEvent {
+            at_ms,
+            node: rng.below(nodes as u64) as usize,
+            fault: ClusterFault::AtPoint(*rng.choose(&enabled), fault),
+            duration_ms: *rng.choose(&[2, 10, 10, 40, 40, 150, 700]),
+        });
+        at_ms += rng.between(20, 500);
+    }
+    events
+}
