@@ -28,6 +28,8 @@ enum Command {
     Cluster(command::cluster::ClusterArgs),
     /// Simulate large and distant clusters, and write tables and charts of the results.
     Scale(command::scale::ScaleArgs),
+    /// Reintroduce past bugs one at a time, and report which of them random simulations find.
+    PastBugs(command::past_bugs::PastBugsArgs),
     /// Run a cluster of real processes with injected faults, workloads and an availability probe.
     Real(command::real::RealArgs),
     /// Perform the operator guide's runbooks on real processes under the bank workload.
@@ -42,6 +44,7 @@ fn main() -> ExitCode {
         Command::Sim(arguments) => command::sim::run(&arguments),
         Command::Cluster(arguments) => command::cluster::run(&arguments),
         Command::Scale(arguments) => command::scale::run(&arguments),
+        Command::PastBugs(arguments) => command::past_bugs::run(&arguments),
         Command::Real(arguments) => command::real::run(&arguments),
         Command::Drill(arguments) => command::drill::run(&arguments),
         Command::Node(arguments) => command::node::run(&arguments),

@@ -3,6 +3,7 @@
 pub mod cluster;
 pub mod drill;
 pub mod node;
+pub mod past_bugs;
 pub mod real;
 pub mod scale;
 pub mod sim;

@@ -18,9 +18,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::{self, Row};
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::ShardId;
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use smallvec::smallvec;
@@ -188,7 +188,9 @@ impl Txn {
         match self.write_bulk(&rows, Precondition::Absent).await {
             // The caller may catch the error and act on it, so the key must still exist at commit.
             // This statement may have written it itself.
-            Err(TxnError::Exists { key }) if self.tracks_reads() => {
+            Err(TxnError::Exists { key })
+                if self.tracks_reads() && !injected!(self.db.faults(), forget_bulk_duplicate) =>
+            {
                 let read_seq = std::mem::replace(&mut self.statement.read_seq, self.write_seq);
                 let exists = Box::pin(self.exists_now(&key)).await;
                 self.statement.read_seq = read_seq;

@@ -180,7 +180,11 @@ impl Leaseholder {
             Some(RequestBody::Commit(_)) => false,
             // A single store gets a new lease only by restarting, and its clock may be far ahead
             // afterwards.
-            _ => self.lease.sequence > 1 && !self.store.is_alone(),
+            _ => {
+                self.lease.sequence > 1
+                    && !self.store.is_alone()
+                    && !injected!(self.faults, late_first_request)
+            }
         };
         if creates_state
             && request.txn.is_some_and(|txn| txn.request_seq == 1)
@@ -873,6 +877,7 @@ impl Leaseholder {
     fn has_intents_or_record(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
         Ok(self.intent_holders.find(&identity.txn_id).is_some()
             || self.prepared.find(&identity.txn_id).is_some()
+                && !injected!(self.faults, rewrite_recovered_intents)
             || self.owns_key(&identity.anchor) && self.read_record(identity)?.is_some())
     }
 

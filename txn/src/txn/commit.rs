@@ -4,8 +4,8 @@
 //! [`crate::gateway::intents`] and [`crate::gateway::commit::coordinator`].
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::TxnId;
+use cairn_kv::{Timestamp, injected};
 use futures_util::future::join_all;
 
 use super::statement::Nesting;
@@ -137,7 +137,11 @@ impl Txn {
         // seen newer keys.
         let must_recheck_references = self.snapshot.read_ts != self.snapshot.start_ts
             || self.has_undone_writes && !self.options.is_strict;
-        if self.buffer.is_empty() && must_recheck_references && self.tracks_reads() {
+        if self.buffer.is_empty()
+            && must_recheck_references
+            && self.tracks_reads()
+            && !injected!(self.db.faults(), unchecked_read_only_references)
+        {
             Box::pin(self.validate_references_at_snapshot()).await?;
         }
         if self.db.is_multi_shard() && !self.commits_with_locks() {
@@ -146,7 +150,8 @@ impl Txn {
         if self.buffer.is_empty() {
             // A remote leaseholder serves reads even if it has lost the transaction's table locks,
             // so confirm those.
-            let has_tables = self.participants.current().participant.is_remote()
+            let has_tables = !injected!(self.db.faults(), unconfirmed_table_locks)
+                && self.participants.current().participant.is_remote()
                 && self.participants.current().locks.iter().any(|lock| self.db.is_catalog_lock(&lock.key));
             let confirm_at = if has_tables || self.has_locked_reads() {
                 self.snapshot.highest_read_ts()

@@ -18,6 +18,7 @@
 
 mod client;
 pub mod fault_points;
+pub mod past_bugs;
 pub mod schedule;
 pub mod targeted;
 mod world;
@@ -36,7 +37,7 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, SnapshotConfig, Store, StoreConfig};
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
 use cairn_server::node::layers;
-use cairn_txn::{CancelToken, DbConfig, SplitPolicy};
+use cairn_txn::{CancelToken, DbConfig, SplitPolicy, TestingKnobs};
 
 use self::client::SimConnection;
 use self::fault_points::FaultPointStats;
@@ -150,6 +151,8 @@ pub struct ClusterConfig {
     /// One client is started for each entry.
     pub clients: Vec<Workload>,
     pub injected_bug: Option<ClusterInjectedBug>,
+    /// Further injected bugs; see [`past_bugs`].
+    pub txn_bugs: TestingKnobs,
     /// Whether to print the timeline or keep its tail.
     pub timeline: Option<Timeline>,
 }
@@ -178,6 +181,7 @@ impl ClusterConfig {
             events: None,
             clients,
             injected_bug: None,
+            txn_bugs: TestingKnobs::default(),
             timeline: None,
         }
     }
@@ -303,7 +307,7 @@ pub fn shrink(config: &ClusterConfig, events: &[FaultEvent], tries: usize) -> Ve
 }
 
 fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
-    let (store, mut db) = configs(config.injected_bug);
+    let (store, mut db) = configs(config.injected_bug, config.txn_bugs);
     // As in a real cluster of this size, each shard is on 3 of the nodes.
     let bootstrap_nodes =
         if config.multi_shard { config.nodes.min(REPLICATION_FACTOR) } else { config.nodes };
@@ -364,7 +368,7 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
 
 /// Returns configurations with limits so small that log segments roll over, flushes run, Raft
 /// snapshots are needed and garbage is collected within one simulation.
-fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) {
+fn configs(injected_bug: Option<ClusterInjectedBug>, faults: TestingKnobs) -> (StoreConfig, DbConfig) {
     let mut store = StoreConfig {
         segment_bytes: 128 << 10,
         flush_log_bytes: 512 << 10,
@@ -382,6 +386,7 @@ fn configs(injected_bug: Option<ClusterInjectedBug>) -> (StoreConfig, DbConfig) 
         remote_scan_rows: 2,
         // The detection rates of the injected bugs were measured without the contention queue.
         contention_wait_micros: if injected_bug.is_none() { 5_000 } else { 0 },
+        faults,
         ..layers::db_config()
     };
     store.faults.fault_points = true;

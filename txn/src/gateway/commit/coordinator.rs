@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 use futures_util::future::join_all;
@@ -86,7 +86,8 @@ impl Txn {
         for state in participants {
             // Reads at other shards may depend on a table lock held here. Also, a remote
             // leaseholder serves reads even if it has lost the transaction.
-            let needs_table_locks = has_others || state.participant.is_remote();
+            let needs_table_locks = has_others
+                || state.participant.is_remote() && !injected!(ctx.db.faults(), unconfirmed_table_locks);
             let matters = |lock: &HeldLock| {
                 lock.observed.is_some() || needs_table_locks && ctx.db.is_catalog_lock(&lock.key)
             };
@@ -245,14 +246,14 @@ impl CommitCoordinator<'_> {
         let now = db.now().await?;
         let has_reads = parts.iter().any(|part| !part.state.earlier_reads.is_empty());
         let stays_low =
-            self.ctx.options.isolation == Isolation::Serializable && has_reads && !has_references(parts);
+            self.ctx.options.isolation == Isolation::Serializable && has_reads && !self.has_references(parts);
         Ok(Some(if stays_low { self.read_ts.max(self.floor).next_odd().min(now) } else { now }))
     }
 
     /// Prepares all participants, and returns the lowest timestamp at which all can commit.
     async fn negotiate_timestamp(&self, parts: &mut [CommitPart<'_>]) -> Result<Timestamp, TxnError> {
         let ctx = &self.ctx;
-        let min_ts = if has_references(parts) { ctx.db.now().await? } else { self.read_ts };
+        let min_ts = if self.has_references(parts) { ctx.db.now().await? } else { self.read_ts };
         // Wait only at the participant that was blocked last, while nothing is latched elsewhere.
         let mut waiting = 0;
         loop {
@@ -397,10 +398,13 @@ impl CommitCoordinator<'_> {
             hook(to, shard_ids).await;
         }
     }
-}
 
-/// Returns whether the transaction has foreign key dependencies. Those keys may be newer than the
-/// snapshot, so the commit must take the current time.
-fn has_references(parts: &[CommitPart<'_>]) -> bool {
-    parts.iter().any(|part| !part.state.earlier_reads.has_no_references())
+    /// Returns whether the transaction has foreign key dependencies. Those keys may be newer than
+    /// the snapshot, so the commit must take the current time.
+    fn has_references(&self, parts: &[CommitPart<'_>]) -> bool {
+        parts.iter().any(|part| {
+            !part.state.earlier_reads.has_no_references()
+                && !(injected!(self.ctx.db.faults(), commit_below_reference) && part.writes.is_empty())
+        })
+    }
 }

@@ -1027,6 +1027,9 @@ impl RemoteParticipant {
 /// that the gateway does not know of ([`crate::gateway::multi_shard`]). `at` is the read timestamp,
 /// or zero if this request acquired the snapshot.
 fn check_snapshot(ctx: &RequestContext<'_>, at: Timestamp, response: &Reply) -> Result<(), TxnError> {
+    if injected!(ctx.db.faults(), snapshot_misses_shard) {
+        return Ok(());
+    }
     if !ctx.needs_global_snapshot {
         // The keys may have belonged to another shard when the snapshot was acquired. The statement
         // is retried with a later one.

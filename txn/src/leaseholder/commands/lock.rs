@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{self, SeqNum};
+use cairn_kv::{Timestamp, injected};
 use cairn_raft::FaultPoint;
 
 use super::read::{BlockReader, IntentView};
@@ -220,7 +220,9 @@ impl Leaseholder {
         key: &[u8],
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
-        if BlockReader::new(own).find(self.engine(), key)?.is_none() {
+        if BlockReader::new(own).find(self.engine(), key)?.is_none()
+            || injected!(self.faults, ignore_intents_below_block)
+        {
             return Ok(());
         }
         while let Some(below) = self.intent_of_other(key, Some(own))? {

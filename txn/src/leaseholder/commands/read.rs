@@ -334,7 +334,9 @@ impl Leaseholder {
         }
         // Resolution invalidates the tombstone span cache only after writing, so bypass the cache
         // while intents are unresolved.
-        let tombstone_spans = unresolved.is_empty().then_some(&*self.tombstone_spans);
+        let tombstone_spans = (unresolved.is_empty()
+            || injected!(self.faults, tombstone_cache_while_resolving))
+        .then_some(&*self.tombstone_spans);
         let mut views: Vec<IntentView<'_>> = unresolved.iter().map(|holder| holder.as_versions()).collect();
         views.extend(own.filter(|own| own.holder.may_overlap(start, end)));
         if views.is_empty() {

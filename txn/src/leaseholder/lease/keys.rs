@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
+use cairn_kv::injected;
 use cairn_kv::version::in_span;
 use cairn_raft::{Ranges, ShardId};
 
@@ -131,12 +132,20 @@ impl Leaseholder {
     /// Fails with a retryable error unless the shard owns `key`.
     #[inline]
     pub fn check_key(&self, key: &[u8]) -> Result<(), TxnError> {
-        if self.owns_key(key) { Ok(()) } else { Err(leaseholder_changed()) }
+        if self.owns_key(key) || injected!(self.faults, local_unowned_keys) {
+            Ok(())
+        } else {
+            Err(leaseholder_changed())
+        }
     }
 
     /// Like [`Leaseholder::check_key`], for `[start, end)`.
     pub fn check_span(&self, start: &[u8], end: &[u8]) -> Result<(), TxnError> {
-        if self.owns_span(start, end) { Ok(()) } else { Err(leaseholder_changed()) }
+        if self.owns_span(start, end) || injected!(self.faults, local_unowned_keys) {
+            Ok(())
+        } else {
+            Err(leaseholder_changed())
+        }
     }
 
     /// Like [`Leaseholder::check_key`], for all keys of a bulk load.

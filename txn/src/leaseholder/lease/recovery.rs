@@ -31,7 +31,7 @@ use bytes::Bytes;
 use cairn_kv::engine::{Cf, EngineIter};
 use cairn_kv::mvcc::{self, Strength, TxnId, block};
 use cairn_kv::version::{in_span, physical_end};
-use cairn_kv::{Timestamp, local_keys};
+use cairn_kv::{Timestamp, injected, local_keys};
 
 use crate::TxnError;
 use crate::leaseholder::Leaseholder;
@@ -150,11 +150,18 @@ pub async fn recover(
         (found.values().any(|unfinished| !unfinished.blocks.is_empty()), Vec::new());
     for (txn_id, mut unfinished) in found {
         if to_resume.contains(&txn_id) && committed(&unfinished).is_none() {
+            if injected!(leaseholder.faults, skip_last_resumed_intent)
+                && let Some((_, end)) = unfinished.spans.last_mut()
+            {
+                *end = next_key(end).into();
+            }
             resumed.insert(txn_id, unfinished);
         } else if let Some((keys, write_ts)) = unfinished.in_doubt.take() {
             in_background.insert(txn_id);
             let identity = unfinished.identity.clone();
-            let intents = if has_blocks || unfinished.is_large() {
+            let intents = if has_blocks && !injected!(leaseholder.faults, blocks_before_in_doubt)
+                || unfinished.is_large()
+            {
                 let UnfinishedTxn { identity, spans, samples, blocks, .. } = unfinished;
                 let (requester, spans) = (anonymous_requester(leaseholder), (&spans[..], samples));
                 InDoubtIntents::Holder(

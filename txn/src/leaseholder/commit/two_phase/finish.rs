@@ -66,7 +66,10 @@ impl Leaseholder {
             drop(prepared.take_guards());
             return self.prepared.unregister(prepared);
         }
-        if prepared.writes_catalog && outcome == Outcome::Unknown {
+        if prepared.writes_catalog
+            && outcome == Outcome::Unknown
+            && !injected!(self.faults, unannounced_abandoned_ddl)
+        {
             // Its locks may be released before the outcome is known.
             self.catalog_commits.invalidate();
         }

@@ -152,7 +152,10 @@ impl Leaseholder {
         // Raise the timestamp before waiting for anything, because others may be waiting for it.
         writes.raise(commit_ts);
         self.check_key(&record_key)?;
-        if record_key != identity.anchor && self.owns_key(&identity.anchor) {
+        if record_key != identity.anchor
+            && self.owns_key(&identity.anchor)
+            && !injected!(self.faults, vote_beside_anchor)
+        {
             // The anchor has moved here. This shard would ask itself for the outcome and wait
             // forever.
             return Err(leaseholder_changed());

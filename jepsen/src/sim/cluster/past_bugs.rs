@@ -1,0 +1,64 @@
+//! Past bugs that measure the general search.
+//!
+//! Each of these bugs passed the simulator of its time, and the description of its fix credits no
+//! seed. The list was fixed before any was tried against the search. To raise the score, improve the
+//! workloads and faults; do not change the list or aim a schedule at one bug.
+
+use cairn_kv::sim::SimRng;
+use cairn_txn::TestingKnobs;
+use clap::ValueEnum;
+
+use super::ClusterConfig;
+use crate::workload::Workload;
+
+/// A bug that was fixed, and the switch that brings it back.
+pub struct PastBug {
+    /// The field of [`TestingKnobs`], which describes the bug.
+    pub name: &'static str,
+    /// The Git commit that fixed it.
+    pub fix: &'static str,
+    pub knobs: TestingKnobs,
+}
+
+macro_rules! past_bugs {
+    ($($name:ident: $fix:literal,)*) => {
+        vec![$(PastBug {
+            name: stringify!($name),
+            fix: $fix,
+            knobs: TestingKnobs { $name: true, ..TestingKnobs::default() },
+        }),*]
+    };
+}
+
+pub fn all() -> Vec<PastBug> {
+    past_bugs! {
+        commit_below_reference: "36b49220",
+        late_first_request: "e30f5d2d",
+        vote_beside_anchor: "6f2c9121",
+        rewrite_recovered_intents: "8f7cec45",
+        blocks_before_in_doubt: "20637b44",
+        skip_last_resumed_intent: "ea290c79",
+        tombstone_cache_while_resolving: "b2c51e9d",
+        local_unowned_keys: "46cafc0b",
+        forget_bulk_duplicate: "8697a6d8",
+        unchecked_read_only_references: "88b7d66a",
+        unconfirmed_table_locks: "04902fee",
+        ignore_intents_below_block: "ba5ef704",
+        snapshot_misses_shard: "f3e3a65a",
+        unannounced_abandoned_ddl: "8a787940",
+        abandon_rejected_cleanup: "bc47bd0c",
+    }
+}
+
+/// Returns the run of the general search for a seed, which draws from all options and workloads.
+pub fn search_config(seed: u64) -> ClusterConfig {
+    let rng = SimRng::stream(seed, "general search");
+    let mut config = ClusterConfig::multi_shard(seed, 3);
+    config.clients.extend([*rng.choose(Workload::value_variants()); 3]);
+    ClusterConfig {
+        spares: if rng.one_in(3) { 2 } else { 0 },
+        resizes: rng.one_in(4),
+        stragglers: rng.one_in(2),
+        ..config
+    }
+}
