@@ -61,15 +61,15 @@
 //!   until the lease changes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::TombstoneCache;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::slot::{KeyHash, Slots};
+use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex};
 use crate::leaseholder::catalog_version::CatalogCommit;
 use crate::leaseholder::commands::subscription::SubscribedCommit;
 

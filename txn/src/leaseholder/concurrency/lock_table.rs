@@ -31,15 +31,15 @@ mod deadlock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::slot::KeyHash;
+use super::sync::{AtomicUsize, Mutex};
 use crate::rpc::NodeId;
 use crate::strength::StrengthSet;
 use crate::{DeadlockCycle, LockStrength};

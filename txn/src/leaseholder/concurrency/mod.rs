@@ -8,4 +8,8 @@ pub mod last_write;
 pub mod latch;
 pub mod lock_table;
 pub mod slot;
+mod sync;
 pub mod timestamp_cache;
+
+#[cfg(test)]
+mod interleavings;

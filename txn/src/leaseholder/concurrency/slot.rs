@@ -7,9 +7,11 @@
 //!
 //! [`super::latch`] describes how readers and writers use slots, and why no read is missed.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use cairn_kv::Timestamp;
+
+use super::sync::{AtomicU32, AtomicU64};
 
 /// log₂ of the number of slots (1 MiB in total).
 const SLOT_BITS: u32 = 16;

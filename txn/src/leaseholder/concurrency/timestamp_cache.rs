@@ -14,13 +14,13 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use parking_lot::RwLock;
 
 use super::slot::{KeyHash, Slots};
+use super::sync::{AtomicU64, RwLock};
 
 /// Maximum number of steps in the span reads.
 const MAX_STEPS: usize = 4096;
