@@ -951,7 +951,7 @@ impl Leaseholder {
         ctx: SequencedContext<'_>,
         prepare: rpc::PrepareRequest,
     ) -> Result<ResponseBody, TxnError> {
-        let rpc::PrepareRequest { commit, waits, has_intents, ignored, vote } = prepare;
+        let rpc::PrepareRequest { commit, waits, has_intents, ignored, vote, is_anchor } = prepare;
         let RemoteTxnState { locks, reads, prepared, .. } = ctx.state;
         let holder = has_intents.then(|| ctx.txn.holder().ok_or_else(leaseholder_changed)).transpose()?;
         self.add_reads(reads, &commit.reads);
@@ -966,6 +966,7 @@ impl Leaseholder {
             } else {
                 decode_writes(commit.writes, locks, false)?
             },
+            is_anchor,
             holder,
             ignored: decode_seq_ranges(&ignored),
             reads: &*reads,

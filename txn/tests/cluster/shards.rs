@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::sim::Link;
+use cairn_raft::FaultPoint;
 use cairn_txn::{
     CancelToken, CommitPhase, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn, TxnError, TxnOptions,
 };
@@ -849,23 +850,18 @@ fn late_duplicate_of_the_first_request_does_not_undo_a_commit() {
         futures_util::join!(txn.put(bytes("t"), bytes("new")), heal_for_resend)
             .0
             .expect("first intent is written");
-        for (from, to) in [(anchor, other), (other, anchor)] {
-            cluster.network.set_link(id(from), id(to), Link { cut: true, ..Link::default() });
-        }
-        // The transaction commits, but its gateway notifies no participant.
-        let pause = pause_commit(&db, CommitPhase::Committed);
-        tokio::select! {
-            biased;
-            outcome = txn.commit() => panic!("the gateway reaches both: {outcome:?}"),
-            () = pause.reached.notified() => {}
-        }
+        // The other shard does not act on the outcome, so its next leaseholder needs the record.
+        cluster.db(other).expect("node is running").store().set_fault_hook(Box::new(|point, _| {
+            if point == FaultPoint::OutcomeLearned { Some(Box::pin(std::future::pending())) } else { None }
+        }));
+        txn.commit().await.expect("no conflict");
         drop(txn);
         // Start a new lease on the same node.
         cluster.split_new_shard(&bytes("p"), anchor).await;
         cluster.sleep_ms(2_000).await;
         older.rollback().await;
         cluster.sleep_ms(1_000).await;
-        cluster.network.heal();
+        cluster.crash(other);
         assert_eq!(get_all_with_retry(&db).await, [None, Some(bytes("new")), Some(bytes("new"))]);
     });
 }

@@ -141,8 +141,9 @@ impl Cluster {
             Arc::new(TrackingRuntime(env.runtime, Arc::clone(&self.spawned), Arc::clone(&self.ended)));
         let voters = self.initial_voters[node].clone();
         let bootstrap = BootstrapConfig { cluster: Some([7; 16]), store: id(node), voters };
-        let store =
+        let mut store =
             StoreConfig { segment_bytes: 64 << 10, hlc_lead_micros: 50_000, ..StoreConfig::default() };
+        store.faults.fault_points = true;
         let (engine, config) = (machine.traced_engine(), self.config.clone());
         let others = self.nodes().filter(|other| *other != node).map(id).collect();
         let opened = Arc::new(Mutex::new(None));

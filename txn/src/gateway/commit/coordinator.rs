@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use super::hook::CommitPhase;
 use crate::gateway::catalog::CatalogNotification;
 use crate::gateway::deadlock::with_deadlock_detection;
-use crate::gateway::participant::{CommitWrites, RequestContext};
+use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext};
 use crate::leaseholder::catalog_version::overlaps_span;
 use crate::leaseholder::commit::propose::{commit_abandoned, with_grace};
 use crate::leaseholder::commit::record::RecordSpan;
@@ -348,7 +348,8 @@ impl CommitCoordinator<'_> {
         let ParticipantState { participant, locks, earlier_reads, .. } = &mut *part.state;
         let (identity, keys) = (self.identity.clone(), part.writes.clone());
         let writes = CommitWrites { identity, read_ts: self.read_ts, floor: self.floor, keys };
-        participant.prepare(&self.ctx, locks, earlier_reads, writes, waits, vote).await
+        let input = PrepareInput { writes, is_anchor: part.record_key == self.identity.anchor, waits, vote };
+        participant.prepare(&self.ctx, locks, earlier_reads, input).await
     }
 
     /// Requests one vote. Returns false if the participant rejects the proposed timestamp.

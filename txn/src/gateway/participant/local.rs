@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
-    CommitWrites, IntentConditions, LockedReadResult, PointResult, RequestContext, ScanResult,
+    CommitWrites, IntentConditions, LockedReadResult, PointResult, PrepareInput, RequestContext, ScanResult,
     add_released_reads, is_in_batch,
 };
 use crate::gateway::commit::post_commit::PostCommit;
@@ -428,9 +428,7 @@ impl LocalParticipant {
         ctx: &RequestContext<'_>,
         locks: &HeldLocks,
         reads: &mut ReadSet,
-        writes: CommitWrites,
-        waits: bool,
-        vote: Option<VoteRequest>,
+        PrepareInput { writes, is_anchor, waits, vote }: PrepareInput,
     ) -> Result<Option<Timestamp>, TxnError> {
         let CommitWrites { identity, read_ts, floor, keys } = writes;
         let request = PrepareArgs {
@@ -440,6 +438,7 @@ impl LocalParticipant {
             read_ts,
             floor,
             writes: keys,
+            is_anchor,
             holder: self.holder.clone(),
             ignored: ctx.intents.map_or(Vec::new(), |intents| intents.ignored.clone()),
             reads: &*reads,

@@ -190,6 +190,16 @@ pub(crate) struct CommitWrites {
     pub(crate) keys: Vec<KeyWrite>,
 }
 
+/// What one participant of a multi-shard commit prepares.
+pub(crate) struct PrepareInput {
+    pub(crate) writes: CommitWrites,
+    pub(crate) is_anchor: bool,
+    /// Whether to wait for conflicting transactions.
+    pub(crate) waits: bool,
+    /// If set, the participant prepares at exactly this vote's timestamp, and then votes.
+    pub(crate) vote: Option<VoteRequest>,
+}
+
 impl Participant {
     /// Creates a participant for the first shard.
     #[inline]
@@ -509,22 +519,17 @@ impl Participant {
     }
 
     /// Runs the prepare step of a multi-shard commit, and returns the lowest timestamp at which
-    /// this shard can commit. If other transactions block it, waits for them if `waits` is set, and
-    /// otherwise returns `None`.
-    ///
-    /// With a `vote`, it also votes, or returns `None` if it rejects that vote's timestamp.
+    /// this shard can commit. Returns `None` if it is blocked or rejects the proposed timestamp.
     pub(crate) async fn prepare(
         &mut self,
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &mut ReadSet,
-        writes: CommitWrites,
-        waits: bool,
-        vote: Option<VoteRequest>,
+        input: PrepareInput,
     ) -> Result<Option<Timestamp>, TxnError> {
         match self {
-            Participant::Local(local) => local.prepare(ctx, locks, reads, writes, waits, vote).await,
-            Participant::Remote(remote) => remote.prepare(ctx, locks, reads, writes, waits, vote).await,
+            Participant::Local(local) => local.prepare(ctx, locks, reads, input).await,
+            Participant::Remote(remote) => remote.prepare(ctx, locks, reads, input).await,
         }
     }
 

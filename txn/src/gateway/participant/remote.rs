@@ -21,8 +21,8 @@ use cairn_kv::{Timestamp, injected};
 use self::batch::Prefetched;
 use super::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
 use super::{
-    CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, RequestContext, ScanResult,
-    add_released_reads, is_in_batch,
+    CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, PrepareInput, RequestContext,
+    ScanResult, add_released_reads, is_in_batch,
 };
 use crate::fragment::{ScanFragmentRequest, ScanFragmentResponse};
 use crate::gateway::follower::LocalScan;
@@ -955,9 +955,7 @@ impl RemoteParticipant {
         ctx: &RequestContext<'_>,
         locks: &mut HeldLocks,
         reads: &ReadSet,
-        writes: CommitWrites,
-        waits: bool,
-        vote: Option<VoteRequest>,
+        PrepareInput { writes, is_anchor, waits, vote }: PrepareInput,
     ) -> Result<Option<Timestamp>, TxnError> {
         let reads = self.send_excess_reads(ctx, locks, reads).await?;
         let intents = ctx.intents.filter(|intents| intents.bounds.contains_key(&self.client().shard_id()));
@@ -967,6 +965,7 @@ impl RemoteParticipant {
             has_intents: intents.is_some(),
             ignored: intents.map_or(Vec::new(), |intents| encode_seq_ranges(&intents.ignored)),
             vote: vote.map(Box::new),
+            is_anchor,
         };
         // Even if the vote fails, the writes are prepared.
         self.has_prepared = prepare.vote.is_some();

@@ -31,8 +31,9 @@ use crate::{CancelToken, Isolation, TxnError};
 /// The arguments of [`Leaseholder::prepare`].
 pub struct PrepareArgs<'a> {
     pub requester: Requester,
-    /// The anchor key may belong to another shard.
     pub identity: TxnIdentity,
+    /// Whether this is the shard that must own the anchor key.
+    pub is_anchor: bool,
     pub isolation: Isolation,
     pub read_ts: Timestamp,
     /// The commit timestamp must exceed this; zero if there is no such bound.
@@ -80,8 +81,15 @@ impl Leaseholder {
         request: PrepareArgs<'_>,
     ) -> Result<Option<(Arc<PreparedTxn>, Timestamp)>, TxnError> {
         let PrepareArgs { requester, identity, isolation, read_ts, floor, mut writes, .. } = request;
-        let PrepareArgs { holder, ignored, reads, mode, wait_policy, .. } = request;
+        let PrepareArgs { holder, ignored, reads, mode, wait_policy, is_anchor, .. } = request;
         self.lease()?;
+        if is_anchor {
+            self.check_key(&identity.anchor)?;
+        } else if self.owns_key(&identity.anchor) && !injected!(self.faults, vote_beside_anchor) {
+            // The anchor has moved here. This shard would ask itself for the outcome and wait
+            // forever.
+            return Err(leaseholder_changed());
+        }
         if let PrepareMode::At(ts) = mode {
             if ts <= self.lease.start {
                 return Err(leaseholder_changed());
@@ -152,14 +160,6 @@ impl Leaseholder {
         // Raise the timestamp before waiting for anything, because others may be waiting for it.
         writes.raise(commit_ts);
         self.check_key(&record_key)?;
-        if record_key != identity.anchor
-            && self.owns_key(&identity.anchor)
-            && !injected!(self.faults, vote_beside_anchor)
-        {
-            // The anchor has moved here. This shard would ask itself for the outcome and wait
-            // forever.
-            return Err(leaseholder_changed());
-        }
         self.advance_clock(commit_ts, None).await?;
         let own = OwnWrites {
             latch: writes.latched.as_ref(),
