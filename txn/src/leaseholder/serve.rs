@@ -287,7 +287,12 @@ impl Leaseholder {
             RequestBody::QueryVotes(query) => {
                 return self.handle_query_votes(&query).await.map(ResponseBody::VotesLogged);
             }
-            RequestBody::Resolve(resolve) => return self.handle_resolve(&resolve.txns).await.map(|()| DONE),
+            RequestBody::Resolve(resolve) => {
+                return self
+                    .handle_resolve(&resolve.txns)
+                    .await
+                    .map(|()| ResponseBody::Timestamp(self.lease.start.0));
+            }
             RequestBody::Split(split) => return self.split(&split.key).await.map(|()| DONE),
             RequestBody::SplitWithNewShard(split) => {
                 return self.split_with_new_shard(&split.key).await.map(|()| DONE);

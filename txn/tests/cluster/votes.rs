@@ -8,8 +8,9 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
 use cairn_kv::env::Clock;
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength};
 use cairn_kv::sim::Link;
+use cairn_raft::FaultPoint;
 use cairn_txn::leaseholder::commit::record::{RecordSpan, RecordStatus, TxnRecord};
-use cairn_txn::{Db, DbConfig, Isolation, TestingKnobs, Txn, TxnOptions};
+use cairn_txn::{CancelToken, Db, DbConfig, Isolation, TestingKnobs, Txn, TxnOptions};
 use prost::Message;
 
 use super::bytes;
@@ -116,6 +117,60 @@ fn recovery_needs_the_vote_of_a_shard_that_was_only_read() {
     }
 }
 
+/// Stops every task that reaches `point` in one of the shards that `is_selected` accepts.
+fn stall(
+    cluster: &Cluster,
+    point: FaultPoint,
+    is_selected: impl Fn(u64) -> bool + Copy + Send + Sync + 'static,
+) {
+    for db in (0..NODES).filter_map(|node| cluster.db(node)) {
+        db.store().set_fault_hook(Box::new(move |reached, shard| {
+            if reached == point && is_selected(shard) { Some(Box::pin(std::future::pending())) } else { None }
+        }));
+    }
+}
+
+fn shard_of(db: &Db, key: &str) -> u64 {
+    db.store().ranges().find(key.as_bytes()).expect("it has a replica").shard
+}
+
+#[test]
+fn cleanup_does_not_need_a_shard_between_the_written_keys() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let (_, db) = start(&cluster).await;
+        db.create_shard(&bytes("u"), &bytes("v"), &CancelToken::default()).await.expect("created");
+        cluster.sleep_ms(200).await;
+        let between = shard_of(&db, "u");
+        assert_eq!(shard_of(&db, "t"), shard_of(&db, "w"));
+        stall(&cluster, FaultPoint::RequestAccepted, move |shard| shard == between);
+        begin(&db, Isolation::Serializable, &[], &["a", "t", "w"]).await.commit().await.expect("no conflict");
+        cluster.sleep_ms(500).await;
+        assert_nothing_is_left(&**db.store().engine(), &db);
+    });
+}
+
+#[test]
+fn record_outlives_intents_that_a_split_separates_from_their_vote() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let ([_, _, other], db) = start(&cluster).await;
+        let voters = [shard_of(&db, "a"), shard_of(&db, "t")];
+        stall(&cluster, FaultPoint::OpenTxnsCollected, move |shard| !voters.contains(&shard));
+        begin(&db, Isolation::Serializable, &[], &["a", "t", "w"]).await.commit().await.expect("no conflict");
+        let splits = cluster.db(other).expect("node is running");
+        cluster.spawn(other, async move { drop(splits.split_with_new_shard(&bytes("v")).await) });
+        cluster.sleep_ms(1_000).await;
+        let intents = mvcc::locks(&**db.store().engine(), b"t", b"x", 9).expect("readable");
+        assert_eq!(intents.len(), 1, "only the new shard still has its intent");
+        drop(db);
+        (0..NODES).for_each(|node| cluster.crash(node));
+        let db = cluster.db(cluster.start_all().await).expect("node is running");
+        cluster.sleep_ms(2_000).await;
+        assert_eq!(super::get(&db, "w").await.expect("readable"), Some(bytes("new")));
+    });
+}
+
 /// Writes the records and intents of formats 1 and 2, and has new leaseholders recover them.
 #[test]
 fn commits_stored_without_prepare_records_are_resolved() {
@@ -165,7 +220,7 @@ fn commits_stored_without_prepare_records_are_resolved() {
                     ..Effects::default()
                 };
                 let store = Arc::clone(cluster.db(node).expect("node is running").store());
-                let shard = store.ranges().find(key.as_bytes()).expect("it has a replica").shard;
+                let shard = shard_of(&db, key);
                 store.propose(shard, store.lease(shard).expect("it leads"), effects).await.expect("applied");
             }
             drop(db);

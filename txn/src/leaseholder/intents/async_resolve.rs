@@ -21,21 +21,52 @@ use crate::TxnError;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::TxnIdentity;
 use crate::leaseholder::commit::record::{RecordSpan, TxnRecord};
+use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::intents::cleanup_batch::{notify_all, split_into_commands};
-use crate::rpc::{RequestBody, ResolveRequest, ResolveTxn, Span};
+use crate::rpc::convert::malformed;
+use crate::rpc::{RequestBody, ResolveRequest, ResolveTxn, ResponseBody, Span};
 use crate::shards::split_by_shard;
 
 /// How long resolve requests are batched.
 const RESOLVE_BATCH_DELAY: Duration = Duration::from_millis(50);
 
-/// Resolve requests by destination shard, each with a channel that reports its success. While there
-/// are any, a task is waiting to send them.
+/// Resolve requests by destination shard, each with a channel that receives the start of the lease
+/// under which it succeeded. While there are any, a task is waiting to send them.
 #[derive(Default)]
 pub(crate) struct ResolveQueue(Mutex<BTreeMap<ShardId, Vec<QueuedResolve>>>);
 
-type QueuedResolve = (ResolveTxn, oneshot::Sender<bool>);
+type QueuedResolve = (ResolveTxn, oneshot::Sender<Timestamp>);
 
 impl Leaseholder {
+    /// Sends one resolve request per participant, to the owner of its prepare record, because a span
+    /// may enclose the keys of many unrelated shards. Returns the spans that may still have intents.
+    ///
+    /// Every lease after a vote starts at or above the commit timestamp. A valid lease that started
+    /// below it is thus the one that voted, and has all of that participant's intents (invariant
+    /// `keys-fixed-per-lease`).
+    pub(crate) async fn resolve_at_voters(
+        self: &Arc<Leaseholder>,
+        identity: &TxnIdentity,
+        commit_ts: Timestamp,
+        participants: &[RecordSpan],
+    ) -> Vec<RecordSpan> {
+        let (txn_id, mut results) = (Bytes::copy_from_slice(&identity.txn_id), Vec::new());
+        for RecordSpan { start, .. } in participants {
+            let Ok(shard_id) = self.shard_of(start) else { return participants.to_vec() };
+            let span = Span { start: start.clone(), end: next_key(start).into() };
+            let request =
+                ResolveTxn { txn_id: txn_id.clone(), span, commit_ts: commit_ts.0, has_record: true };
+            results.push(self.queue_resolve(shard_id, request));
+        }
+        let mut remaining = Vec::new();
+        for (span, result) in participants.iter().zip(results) {
+            if !result.await.is_ok_and(|lease_start| lease_start < commit_ts) {
+                remaining.push(span.clone());
+            }
+        }
+        remaining
+    }
+
     /// Has the other shards resolve the intents of a transaction that committed here, then removes
     /// its record. Its local writes must already be applied.
     pub(crate) async fn resolve_remote_intents(
@@ -84,7 +115,7 @@ impl Leaseholder {
                 results.push(self.queue_resolve(shard_id, request));
             }
         }
-        join_all(results).await.into_iter().all(|succeeded| succeeded == Ok(true))
+        join_all(results).await.into_iter().all(|succeeded| succeeded.is_ok())
     }
 
     /// Queues a resolve request for a shard.
@@ -92,7 +123,7 @@ impl Leaseholder {
         self: &Arc<Leaseholder>,
         shard_id: ShardId,
         request: ResolveTxn,
-    ) -> oneshot::Receiver<bool> {
+    ) -> oneshot::Receiver<Timestamp> {
         let (sender, succeeded) = oneshot::channel();
         let mut requests = self.resolve_queue.0.lock();
         let is_first = requests.is_empty();
@@ -108,11 +139,10 @@ impl Leaseholder {
                 // share a sync.
                 let sent = requests.into_iter().map(|(shard_id, requests)| async move {
                     let (requests, senders) = requests.into_iter().unzip();
-                    let sent = leaseholder.send_resolves(shard_id, requests).await;
-                    if let Err(error) = &sent {
-                        tracing::debug!(%error, "failed to resolve remote intents; will retry");
+                    match leaseholder.send_resolves(shard_id, requests).await {
+                        Ok(lease_start) => notify_all(senders, lease_start),
+                        Err(error) => tracing::debug!(%error, "failed to resolve remote intents; will retry"),
                     }
-                    notify_all(senders, sent.is_ok());
                 });
                 join_all(sent).await;
             };
@@ -121,11 +151,15 @@ impl Leaseholder {
         succeeded
     }
 
-    /// Sends resolve requests to a shard's leaseholder.
-    async fn send_resolves(&self, shard_id: ShardId, txns: Vec<ResolveTxn>) -> Result<(), TxnError> {
+    /// Sends resolve requests to a shard, and returns the start of the newest lease that responded.
+    async fn send_resolves(&self, shard_id: ShardId, txns: Vec<ResolveTxn>) -> Result<Timestamp, TxnError> {
+        let mut newest = 0;
         for txns in split_into_commands(txns) {
-            self.send_to_shard(shard_id, RequestBody::Resolve(ResolveRequest { txns })).await?;
+            let response =
+                self.send_to_shard(shard_id, RequestBody::Resolve(ResolveRequest { txns })).await?;
+            let ResponseBody::Timestamp(lease_start) = response else { return Err(malformed()) };
+            newest = lease_start.max(newest);
         }
-        Ok(())
+        Ok(Timestamp(newest))
     }
 }

@@ -182,7 +182,12 @@ impl Leaseholder {
             && record.status() == RecordStatus::Staging
             && !commit_ts.is_zero()
         {
-            self.resolve_remote_intents(prepared.identity.clone(), commit_ts, record.spans).await;
+            // After a lease change, even the anchor's own intents may be in other shards.
+            let spans = match prepared.writes.ignored {
+                Some(_) => self.resolve_at_voters(&prepared.identity, commit_ts, &record.spans[1..]).await,
+                None => record.spans,
+            };
+            self.resolve_remote_intents(prepared.identity.clone(), commit_ts, spans).await;
         }
     }
 

@@ -177,7 +177,7 @@ impl Leaseholder {
         Ok(TxnOutcome { commit_ts: record.commit_ts, ignored: record.ignored_seqs.clone() })
     }
 
-    fn shard_of(&self, key: &[u8]) -> Result<ShardId, TxnError> {
+    pub(crate) fn shard_of(&self, key: &[u8]) -> Result<ShardId, TxnError> {
         Ok(self.db.upgrade().ok_or_else(leaseholder_changed)?.shard_id_of(key))
     }
 
