@@ -44,6 +44,9 @@ pub struct ClusterArgs {
     /// Delay some frames by seconds, so that they arrive under later leases.
     #[arg(long)]
     stragglers: bool,
+    /// Draw the enabled kinds of fault and the limits of transactions from the seed.
+    #[arg(long)]
+    swarm: bool,
     /// Workloads to run, one client each, instead of those chosen by the seed.
     #[arg(long = "workload", value_enum, value_delimiter = ',')]
     workloads: Vec<Workload>,
@@ -157,6 +160,7 @@ fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
         spares: args.spares as usize,
         resizes: args.resize,
         stragglers: args.stragglers,
+        swarm: args.swarm,
         timeline: args.trace.then_some(Timeline::Print),
         ..base_plan(seed, args.nodes as usize)
     };
@@ -217,13 +221,14 @@ fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
         let named = args.workloads.iter().filter_map(Workload::to_possible_value);
         let workloads: String = named.map(|name| format!(" --workload {}", name.get_name())).collect();
         text += &format!(
-            "reproduce: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{}{}{workloads} --trace\n",
+            "reproduce: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{}{}{}{workloads} --trace\n",
             args.nodes,
             args.spares,
             args.seconds,
             if args.multi_shard { " --multi-shard" } else { "" },
             if args.resize { " --resize" } else { "" },
             if args.stragglers { " --stragglers" } else { "" },
+            if args.swarm { " --swarm" } else { "" },
         );
     }
     print!("{text}");

@@ -20,6 +20,7 @@ mod client;
 pub mod fault_points;
 pub mod past_bugs;
 pub mod schedule;
+mod swarm;
 pub mod targeted;
 mod world;
 
@@ -142,6 +143,8 @@ pub struct ClusterConfig {
     pub resizes: bool,
     /// Delay some frames by seconds, so that they arrive under later leases.
     pub stragglers: bool,
+    /// Draw the enabled kinds of fault and the limits of transactions from the seed.
+    pub swarm: bool,
     /// Let gateways propose the timestamps of multi-shard commits, where possible.
     pub propose_commit_ts: bool,
     /// Duration of fault injection in virtual milliseconds.
@@ -176,6 +179,7 @@ impl ClusterConfig {
             by_index: false,
             resizes: false,
             stragglers: false,
+            swarm: false,
             propose_commit_ts: true,
             fault_ms: 8_000,
             events: None,
@@ -273,6 +277,9 @@ pub fn run(config: &ClusterConfig) -> ClusterReport {
         if config.stragglers {
             events.extend(schedule::generate_stragglers(config.seed, nodes, config.fault_ms));
         }
+        if config.swarm {
+            swarm::disable_faults(config.seed, &mut events);
+        }
         events.sort_by_key(|event| event.at_ms);
         events
     });
@@ -313,6 +320,9 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
         if config.multi_shard { config.nodes.min(REPLICATION_FACTOR) } else { config.nodes };
     let joining = config.nodes + config.spares - bootstrap_nodes;
     db.propose_commit_ts = config.propose_commit_ts;
+    if config.swarm {
+        swarm::draw_limits(config.seed, &mut db);
+    }
     let sizing = SplitPolicy {
         max_bytes: 2 << 10,
         check_interval: Duration::from_millis(50),

@@ -59,6 +59,7 @@ pub fn search_config(seed: u64) -> ClusterConfig {
         spares: if rng.one_in(3) { 2 } else { 0 },
         resizes: rng.one_in(4),
         stragglers: rng.one_in(2),
+        swarm: true,
         ..config
     }
 }
