@@ -166,6 +166,9 @@ impl Leaseholder {
             holder: writes.holder.as_ref(),
             is_multi_shard: true,
         };
+        if !writes.values.is_empty() {
+            self.record_commit_load(prepared.requester.node, &writes.values, locks.iter().as_slice(), reads);
+        }
         let interval = (refresh_from.map(Timestamp), commit_ts);
         self.validate_reads(&writes.values, locks.iter(), reads, interval, own, cancel).await?;
         let ignored = writes.ignored.as_deref().unwrap_or_default();
