@@ -212,7 +212,8 @@ cairn_kv::bug_switches! {
         pub ignore_intents_below_block: bool,
         /// Uses a snapshot that may miss the commits of a shard that the gateway does not know.
         pub snapshot_misses_shard: bool,
-        /// Keeps the catalog version when a schema change with an unknown outcome releases its locks.
+        /// Keeps the catalog version when a schema change with an unknown outcome releases its
+        /// locks.
         pub unannounced_abandoned_ddl: bool,
         /// Gives up the cleanup after a transaction if Raft rejects it while the lease continues.
         pub abandon_rejected_cleanup: bool,

@@ -89,7 +89,8 @@ impl Store {
         let _ = self.inner.fault_hook.set(hook);
     }
 
-    /// Marks a protocol step. The caller must await the result, which is always ready in production.
+    /// Marks a protocol step. The caller must await the result, which is always ready in
+    /// production.
     #[inline]
     pub fn fault_point(&self, point: FaultPoint, shard: ShardId) -> OptionFuture<BoxFuture<'static, ()>> {
         self.inner.fault_point(point, shard)

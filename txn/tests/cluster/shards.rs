@@ -718,8 +718,8 @@ fn transaction_older_than_marker_retention_commits_despite_a_reader() {
     });
 }
 
-/// The other transaction's latch makes the anchor reject the proposal. That transaction waits for an
-/// intent that the rejected attempt wrote on another shard.
+/// The other transaction's latch makes the anchor reject the proposal. That transaction waits for
+/// an intent that the rejected attempt wrote on another shard.
 #[test]
 fn rejected_proposal_does_not_deadlock_on_its_anchor_latch() {
     // A commit to the subscribed span negotiates, so it holds its latches when it pauses.

@@ -92,7 +92,8 @@ impl Protocol for CrossShardCommit {
         let bars = bug != Some(Bug::LateVote);
         let is_quiescent = |shard: Shard| shard.writes != InFlight || bug == Some(Bug::IgnoreVoteInFlight);
         for (at, shard) in self.shards.into_iter().enumerate() {
-            // The leaseholder confirms its lease at the commit timestamp before it votes or refuses.
+            // The leaseholder confirms its lease at the commit timestamp before it votes or
+            // refuses.
             steps.add("vote", !shard.is_barred, |s| {
                 (s.shards[at].writes, s.shards[at].is_barred) = (InFlight, true);
             });

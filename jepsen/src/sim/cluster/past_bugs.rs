@@ -1,8 +1,8 @@
 //! Past bugs that measure the general search.
 //!
 //! Each of these bugs passed the simulator of its time, and the description of its fix credits no
-//! seed. The list was fixed before any was tried against the search. To raise the score, improve the
-//! workloads and faults; do not change the list or aim a schedule at one bug.
+//! seed. The list was fixed before any was tried against the search. To raise the score, improve
+//! the workloads and faults; do not change the list or aim a schedule at one bug.
 
 use cairn_kv::sim::SimRng;
 use cairn_txn::TestingKnobs;

@@ -38,8 +38,9 @@ pub(crate) struct ResolveQueue(Mutex<BTreeMap<ShardId, Vec<QueuedResolve>>>);
 type QueuedResolve = (ResolveTxn, oneshot::Sender<Timestamp>);
 
 impl Leaseholder {
-    /// Sends one resolve request per participant, to the owner of its prepare record, because a span
-    /// may enclose the keys of many unrelated shards. Returns the spans that may still have intents.
+    /// Sends one resolve request per participant, to the owner of its prepare record, because a
+    /// span may enclose the keys of many unrelated shards. Returns the spans that may still have
+    /// intents.
     ///
     /// Every lease after a vote starts at or above the commit timestamp. A valid lease that started
     /// below it is thus the one that voted, and has all of that participant's intents (invariant

@@ -2,8 +2,8 @@
 //! intents in this shard, and the removal of transaction records.
 //!
 //! The work waits in a queue and joins the shard's next vote, so under load it needs no log entries
-//! of its own. It is proposed separately, with all other queued work, after a short delay or as soon
-//! as a request waits for one of its keys.
+//! of its own. It is proposed separately, with all other queued work, after a short delay or as
+//! soon as a request waits for one of its keys.
 
 use std::collections::BTreeMap;
 use std::future::pending;

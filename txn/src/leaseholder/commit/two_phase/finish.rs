@@ -82,7 +82,8 @@ impl Leaseholder {
         }
     }
 
-    /// Like [`Leaseholder::end_prepared`], but returns once the transaction's locks may be released.
+    /// Like [`Leaseholder::end_prepared`], but returns once the transaction's locks may be
+    /// released.
     pub async fn end_prepared_before_unlock(
         self: &Arc<Leaseholder>,
         prepared: &Arc<PreparedTxn>,

@@ -1,4 +1,5 @@
-//! Status recovery: determining the outcome of a multi-shard commit ([`super`]) without its gateway.
+//! Status recovery: determining the outcome of a multi-shard commit ([`super`]) without its
+//! gateway.
 //!
 //! A participant or gateway that lacks the outcome asks the anchor. If the anchor's record is still
 //! staging, its leaseholder queries the prepare record of each listed participant, stores the
