@@ -230,6 +230,25 @@ fn new_shard_has_its_own_thresholds() {
     });
 }
 
+#[test]
+fn shard_split_lets_large_transactions_finish_and_ignores_refused_ones() {
+    let cluster = Cluster::new(1, DbConfig::default());
+    cluster.run(async {
+        let db = cluster.db(cluster.start_all().await).expect("node is running");
+        let [mut running, mut refused] = [(); 2].map(|()| db.begin(TxnOptions::default()));
+        let row = |key| vec![(bytes(key), bytes("1"))];
+        running.insert_new(row("a")).await.expect("free");
+        let writes = async {
+            cluster.sleep_ms(50).await;
+            assert!(matches!(refused.insert_new(row("u")).await, Err(TxnError::Retry { .. })));
+            running.insert_new(row("t")).await.expect("it has begun before the split");
+            running.commit().await.expect("no conflict");
+        };
+        let at = bytes("m");
+        futures_util::join!(db.split_with_new_shard(&at), writes).0.expect("no intents are left");
+    });
+}
+
 /// A range boundary may lie within an intent block, but a shard boundary must not.
 #[test]
 fn shard_split_divides_intent_blocks() {

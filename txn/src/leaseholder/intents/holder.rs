@@ -97,6 +97,8 @@ pub struct IntentHolder {
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
     /// The keys that it has written, or has proposed to write.
     written: Mutex<WrittenKeys>,
+    /// Whether its first intents were refused because of a pending shard split, so it has none.
+    pub(crate) is_refused: AtomicBool,
     /// Whether a task has claimed the right to commit or abort it.
     ending: AtomicBool,
     /// Whether its commit was proposed with an outcome that stays unknown until the node restarts.
@@ -521,6 +523,7 @@ impl IntentHolders {
             blocks: RwLock::default(),
             ignored: OnceLock::new(),
             written: Mutex::default(),
+            is_refused: AtomicBool::new(false),
             ending: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             unresolved: Mutex::default(),
@@ -611,6 +614,11 @@ impl IntentHolders {
 
     pub fn count(&self) -> usize {
         self.count.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether every registered transaction has had its first intents refused.
+    pub(crate) fn are_all_refused(&self) -> bool {
+        self.holders.read().iter().all(|holder| holder.is_refused.load(Ordering::SeqCst))
     }
 
     /// Returns whether no transaction has intents.

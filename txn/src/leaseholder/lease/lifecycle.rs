@@ -35,6 +35,7 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::strong_locks::forget_released_locks;
 use crate::shards::Shard;
 use crate::shards::range_gossip::run_range_gossip;
@@ -112,7 +113,7 @@ impl Leaseholder {
         self.blocks_new_intents.store(true, Ordering::SeqCst);
         let mut timeout = self.store.env().runtime.sleep(WAIT_TIMEOUT);
         let outcome = loop {
-            if self.intent_holders.is_empty() {
+            if self.intent_holders.are_all_refused() {
                 self.store.fault_point(FaultPoint::SplitAllowed, self.shard_id).await;
                 break change.await.map_err(store_unavailable);
             }
@@ -131,9 +132,16 @@ impl Leaseholder {
         outcome
     }
 
-    /// Fails while new intents are blocked. Call this after registering the intent holder.
-    pub(crate) fn check_intents_allowed(&self) -> Result<(), TxnError> {
-        if self.blocks_new_intents.load(Ordering::SeqCst) { Err(leaseholder_changed()) } else { Ok(()) }
+    /// Refuses a transaction's first intents while a split is pending. Later ones are allowed,
+    /// because the split waits for that transaction to end.
+    pub(crate) fn check_intents_allowed(&self, holder: &IntentHolder) -> Result<(), TxnError> {
+        // Clear the flag first. A split that does not see this has already blocked new intents.
+        holder.is_refused.store(false, Ordering::SeqCst);
+        if self.blocks_new_intents.load(Ordering::SeqCst) && holder.written_bounds().is_none() {
+            holder.is_refused.store(true, Ordering::SeqCst);
+            return Err(leaseholder_changed());
+        }
+        Ok(())
     }
 
     /// Returns whether the store has lost the lease.
