@@ -204,6 +204,7 @@ pub fn take(input: &mut &[u8]) -> Result<Element> {
 }
 
 /// Decodes a leading integer without building an [`Element`]. Returns `None` for NULL.
+#[inline]
 pub fn take_i64(input: &mut &[u8]) -> Result<Option<i64>> {
     let mut reader = Reader::new(input)?;
     let value = match reader.marker {
@@ -303,6 +304,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    #[inline]
     fn new(input: &'a [u8]) -> Result<Reader<'a>> {
         let (marker, rest) = input.split_first().ok_or_else(|| corrupt("element expected"))?;
         let flip = if *marker < 0x80 { 0x00 } else { 0xff };
@@ -322,6 +324,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Decodes an integer whose marker has already been read.
+    #[inline]
     fn int(&mut self) -> Result<i64> {
         let marker = self.marker;
         if (INT_INLINE..INT_POSITIVE).contains(&marker) {
@@ -331,12 +334,9 @@ impl<'a> Reader<'a> {
         let len = usize::from(if positive { marker - INT_POSITIVE + 1 } else { INT_FIRST + 8 - marker });
         let (bytes, rest) = self.rest.split_at_checked(len).ok_or_else(|| corrupt("cut short"))?;
         self.rest = rest;
-        let mut whole = [if positive { 0x00 } else { 0xff }; 8];
-        for (to, from) in whole[8 - len..].iter_mut().zip(bytes) {
-            *to = from ^ self.flip;
-        }
-        let value = i64::from_be_bytes(whole);
-        let redundant = len > 1 && whole[8 - len] == if positive { 0x00 } else { 0xff };
+        let sign = if positive { 0 } else { -1 };
+        let value = bytes.iter().fold(sign, |value: i64, byte| value << 8 | i64::from(byte ^ self.flip));
+        let redundant = len > 1 && bytes[0] ^ self.flip == sign as u8;
         if redundant || (value > 0) != positive || (INLINE_MIN..=INLINE_MAX).contains(&value) {
             return Err(corrupt("integer is not in its shortest form"));
         }

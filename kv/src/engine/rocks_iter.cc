@@ -59,6 +59,8 @@ constexpr size_t kMostPassed = 4096;
 // steps, and a frequently updated row can have thousands of versions.
 constexpr size_t kMostVersions = 8;
 constexpr size_t kVersionsOfSeek = 10;
+// Distance that a scan loads into the CPU cache ahead of its position in a block.
+constexpr uintptr_t kPrefetchBytes = 2048;
 
 // A consistent view of a column family.
 struct State {
@@ -200,6 +202,9 @@ class Run {
         const Slice value = least_->entries->value();
         page_[count++] = Entry{last_.data(), last_.size(), value.data(), value.size()};
         value_bytes += value.size();
+        if (least_->tables != nullptr && most_ > kFewEntries) {
+          Prefetch(value.data() + value.size());
+        }
       } else if (type != kTypeDeletion && type != kTypeSingleDeletion) {
         Fail(Status::Corruption("entry of an unknown type"));
         break;
@@ -223,6 +228,18 @@ class Run {
     size_t next_table = 0, end_table = 0;
     int level = 0;
   };
+
+  // Each entry's position depends on the length of the previous one, so without this the CPU would
+  // wait for memory once per entry. Prefetching beyond the end of a block is harmless.
+  void Prefetch(const char* next_entry) {
+    const auto position = reinterpret_cast<uintptr_t>(next_entry);
+    if (prefetched_ < position || prefetched_ > position + 2 * kPrefetchBytes) {
+      prefetched_ = position;
+    }
+    for (; prefetched_ < position + kPrefetchBytes; prefetched_ += CACHE_LINE_SIZE) {
+      __builtin_prefetch(reinterpret_cast<const char*>(prefetched_));
+    }
+  }
 
   // Releases the blocks and file iterators pinned for entries already consumed.
   void LetGo() {
@@ -379,6 +396,8 @@ class Run {
   bool hands_over_ = false;
   // Memtable versions stepped over since the last visible entry or seek.
   size_t versions_ = 0;
+  // The address up to which memory has been prefetched.
+  uintptr_t prefetched_ = 0;
   std::unique_ptr<char[]> keys_;
   size_t key_room_ = kKeyBytes;
   size_t most_ = kFewEntries;
