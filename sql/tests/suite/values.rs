@@ -323,3 +323,23 @@ fn binary_snapshot_follows_the_rules_of_the_text_form() {
         assert!(error.to_string().contains("invalid external pg_snapshot data"), "{ids:?}: {error}");
     }
 }
+
+#[test]
+fn stored_numerics_have_a_short_and_a_long_form() {
+    let decode =
+        |bytes: &[u8]| format_value(&decode_datum(bytes, TypeKind::Numeric).unwrap(), TypeKind::Numeric);
+    for (text, stored) in [
+        ("0", &[0x80, 0][..]),
+        ("1.27", &[0x82, 0x7f]),
+        ("1.28", &[0x82, 0x80, 0]),
+        ("-1.28", &[0x82, 0x80]),
+        ("-1.29", &[0x82, 0x7f, 0xff]),
+        ("-9223372036854775808", &[0x80, 0, 0, 0, 0, 0, 0, 0, 0x80]),
+        ("9223372036854775808", &[3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x80, 0]),
+        ("0.0000000000000000001", &[3, 19, 0, 0, 0, 1]),
+    ] {
+        let bytes = encode_datum(&parse_value(text, TypeKind::Numeric), TypeKind::Numeric).unwrap();
+        assert_eq!((&bytes[..], &decode(stored)[..]), (stored, text));
+    }
+    assert_eq!(decode(&[3, 2, 0, 0, 0, 0x7f, 0xff]), "-1.29", "older stores use the long form");
+}

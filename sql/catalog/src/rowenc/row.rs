@@ -302,7 +302,7 @@ pub struct RowReader<'a> {
 
 impl<'a> RowReader<'a> {
     /// Parses and validates the row header.
-    #[inline]
+    #[inline(always)]
     pub fn new(layout: &'a RowLayout, value: &'a [u8]) -> Result<RowReader<'a>> {
         let [format, flags, low, high, ..] = *value else {
             return Err(bad_row("it is too short"));
@@ -327,7 +327,7 @@ impl<'a> RowReader<'a> {
 
     /// Returns the bytes of a stored column, or `None` for NULL. Must not be used for a column that
     /// is only in the key, or that was added after the row was written ([`RowReader::missing`]).
-    #[inline]
+    #[inline(always)]
     pub fn bytes(&self, slot: ColumnSlot) -> Result<Option<&'a [u8]>> {
         if let Some(bitmap) = self.bitmap
             && self.value[bitmap + slot.attribute / 8] & (1 << (slot.attribute % 8)) != 0

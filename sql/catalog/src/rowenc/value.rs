@@ -89,6 +89,11 @@ pub(super) fn put_variable(datum: &Datum, out: &mut Vec<u8>) -> Result<()> {
             Numeric::NaN => out.push(0),
             Numeric::Infinity => out.push(1),
             Numeric::NegInfinity => out.push(2),
+            Numeric::Finite(_) if let Some((digits, scale)) = v.to_scaled() => {
+                let sign_bits = (digits ^ digits >> 63).leading_zeros() as usize;
+                out.push(SHORT_NUMERIC + scale as u8);
+                out.extend_from_slice(&digits.to_le_bytes()[..(64 - sign_bits) / 8 + 1]);
+            }
             Numeric::Finite(v) => {
                 let (int, scale) = v.as_bigint_and_exponent();
                 out.push(3);
@@ -286,21 +291,28 @@ fn invalid_utf8() -> SqlError {
     bad_row("text is not UTF-8")
 }
 
+/// A stored numeric starts with a tag: 0 for NaN, 1 and 2 for the infinities, 3 if a 4-byte scale
+/// follows, or this value plus the scale. The digits follow as a little-endian signed integer.
+const SHORT_NUMERIC: u8 = 0x80;
+
 /// Returns the digits and scale of a stored numeric, if it is finite and fits the compact
 /// representation.
 #[inline]
 pub fn decode_scaled(bytes: &[u8]) -> Option<(i64, u32)> {
-    let [3, a, b, c, d, int @ ..] = bytes else { return None };
-    let scale = u32::from_le_bytes([*a, *b, *c, *d]);
-    let (1..=8, 0..=Decimals::MAX_SCALE) = (int.len(), scale) else { return None };
-    // Sign-extend from the last stored byte.
-    let negative = int[int.len() - 1] >> 7 == 1;
-    let mut all = [if negative { 0xff } else { 0 }; 8];
-    all[..int.len()].copy_from_slice(int);
-    Some((i64::from_le_bytes(all), scale))
+    let (scale, int) = match bytes {
+        [tag @ SHORT_NUMERIC..=u8::MAX, int @ ..] => (u32::from(tag - SHORT_NUMERIC), int),
+        [3, a, b, c, d, int @ ..] => (u32::from_le_bytes([*a, *b, *c, *d]), int),
+        _ => return None,
+    };
+    let (highest, lower) = int.split_last().filter(|_| int.len() <= 8 && scale <= Decimals::MAX_SCALE)?;
+    let digits = lower.iter().rfold(i64::from(*highest as i8), |digits, byte| digits << 8 | i64::from(*byte));
+    Some((digits, scale))
 }
 
 fn decode_numeric(bytes: &[u8]) -> Result<Numeric> {
+    if let Some((digits, scale)) = decode_scaled(bytes) {
+        return Ok(Numeric::from_scaled(digits, scale));
+    }
     Ok(match bytes {
         [0] => Numeric::NaN,
         [1] => Numeric::Infinity,
