@@ -142,7 +142,16 @@ fn select_one(node: &Node, context: &EvalContext, batch: &Batch, rows: RowSelect
         Vector::Const(value) if truth(value) == Some(true) => (0..len).map(|i| rows.at(i)).collect(),
         Vector::Const(_) => Vec::new(),
         Vector::Column(c) => match (c.values(), c.nulls()) {
-            (ColumnValues::Bool(v), None) => (0..len).filter(|i| v[*i]).map(|i| rows.at(i)).collect(),
+            (ColumnValues::Bool(v), None) => {
+                // This loop has no branch that depends on the data, so it has none to mispredict.
+                let (mut selected, mut count) = (vec![0; len], 0);
+                for (i, is_true) in v.iter().enumerate() {
+                    selected[count] = rows.at(i);
+                    count += usize::from(*is_true);
+                }
+                selected.truncate(count);
+                selected
+            }
             _ => (0..len).filter(|i| values.truth(*i) == Some(true)).map(|i| rows.at(i)).collect(),
         },
     })
@@ -283,6 +292,14 @@ impl BatchEvaluator<'_> {
 
     fn in_set(self, left: &Node, items: &[Datum], has_null: bool, kind: TypeKind) -> Result<Vector> {
         let left = self.eval(left)?;
+        // A datum for each string would cost more than the search.
+        if let (TypedOperand::Text(strings), Repr::Text) = (to_typed(&left), kind.repr()) {
+            return Ok(booleans(self.rows.len(), |i| {
+                let order = |item: &Datum| item.as_str().map(str::as_bytes).cmp(&Some(strings.get(i)));
+                let found = items.binary_search_by(order).is_ok();
+                (!left.is_null(i) && (found || !has_null)).then_some(found)
+            }));
+        }
         Ok(booleans(self.rows.len(), |i| truth(&in_set(&left.get(i), items, has_null, kind))))
     }
 

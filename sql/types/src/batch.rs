@@ -485,6 +485,7 @@ impl Column {
         }
         fn strings(v: &Strings, rows: &[u32]) -> Strings {
             let mut out = Strings::default();
+            out.ends.reserve(rows.len());
             rows.iter().for_each(|r| out.push(v.get(*r as usize)));
             out
         }
@@ -558,6 +559,18 @@ impl Column {
         }
     }
 
+    /// Returns whether [`Column::compare_rows`] finds two rows equal.
+    #[inline]
+    pub fn rows_equal(&self, i: usize, other: &Column, j: usize) -> bool {
+        match (&self.values, &other.values) {
+            _ if self.is_null(i) || other.is_null(j) => self.is_null(i) == other.is_null(j),
+            (ColumnValues::I32(a), ColumnValues::I32(b)) => a[i] == b[j],
+            (ColumnValues::I64(a), ColumnValues::I64(b)) => a[i] == b[j],
+            (ColumnValues::Text(a), ColumnValues::Text(b)) if a.get(i) == b.get(j) => true,
+            _ => self.compare_rows(i, other, j).is_eq(),
+        }
+    }
+
     /// Mixes the hash of every row into `hashes`, which must start as zeroes for the first column.
     pub fn hash_rows(&self, hashes: &mut [u64]) {
         fn numbers<T: Copy + Into<i64>>(values: &[T], hashes: &mut [u64]) {
@@ -572,6 +585,7 @@ impl Column {
             ColumnValues::I64(v) if self.nulls.is_none() => return numbers(v, hashes),
             _ => {}
         }
+        let repr = self.kind.repr();
         for (i, hash) in hashes.iter_mut().enumerate() {
             let mut hasher = StableHasher::default();
             hasher.write_u64(*hash);
@@ -580,13 +594,9 @@ impl Column {
                 ColumnValues::I16(v) => hasher.write_i64(v[i].into()),
                 ColumnValues::I32(v) => hasher.write_i64(v[i].into()),
                 ColumnValues::I64(v) => hasher.write_i64(v[i]),
-                ColumnValues::Text(v) if self.kind.repr() != Repr::FoldedText => {
+                ColumnValues::Text(v) if repr != Repr::FoldedText => {
                     let text = v.get(i);
-                    hasher.write(if self.kind.repr() == Repr::Bpchar {
-                        trim_blank_bytes(text)
-                    } else {
-                        text
-                    });
+                    hasher.write(if repr == Repr::Bpchar { trim_blank_bytes(text) } else { text });
                     hasher.write_u8(0);
                 }
                 ColumnValues::Decimal(v) => hash_scaled(v.digits()[i], v.scale().into(), &mut hasher),

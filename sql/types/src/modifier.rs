@@ -201,7 +201,14 @@ pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
         }
         (TypeKind::Numeric, Datum::Numeric(n)) => {
             let (precision, scale) = precision_scale(ty.modifier).expect("typmod is set");
-            Datum::Numeric(Arc::new(numeric::apply_typmod(&n, precision, scale)?))
+            let already_fits = n.to_scaled().is_some_and(|(digits, own_scale)| {
+                own_scale as i32 == scale && (digits.unsigned_abs().max(1).ilog10() as i32) < precision
+            });
+            Datum::Numeric(if already_fits {
+                n
+            } else {
+                Arc::new(numeric::apply_typmod(&n, precision, scale)?)
+            })
         }
         (TypeKind::Time, Datum::Time(t)) => Datum::Time(round_micros(t, ty.modifier)),
         (TypeKind::Timestamp | TypeKind::TimestampTz, Datum::Timestamp(t))

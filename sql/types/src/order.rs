@@ -223,9 +223,7 @@ impl Hasher for StableHasher {
         }
         let rest = chunks.remainder();
         if !rest.is_empty() {
-            let mut last = [0u8; 8];
-            last[..rest.len()].copy_from_slice(rest);
-            self.mix_word(u64::from_le_bytes(last));
+            self.mix_word(rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)));
         }
         self.mix_word(bytes.len() as u64);
     }

@@ -91,21 +91,25 @@ fn match_like(text: &str, tokens: &[LikeToken], ignore_case: bool) -> Result<boo
 }
 
 fn like(text: &str, pattern: &str, escape: Option<char>, ignore_case: bool) -> Result<bool> {
-    // Fast paths for exact, prefix, suffix and substring patterns.
-    if !ignore_case && !pattern.contains(['_', '\\']) && escape == Some('\\') {
-        let inner = pattern.trim_matches('%');
-        if !inner.contains('%') {
-            let (open_start, open_end) = (pattern.starts_with('%'), pattern.ends_with('%'));
-            return Ok(match (open_start, open_end) {
-                _ if inner.is_empty() && open_start => true,
-                (false, false) => text == inner,
-                (false, true) => text.starts_with(inner),
-                (true, false) => text.ends_with(inner),
-                (true, true) => text.contains(inner),
-            });
-        }
+    if !ignore_case && escape == Some('\\') && !pattern.bytes().any(|b| matches!(b, b'_' | b'\\')) {
+        return Ok(match_substrings(text, pattern).is_some());
     }
     match_like(text, &tokenize_like(pattern, escape), ignore_case)
+}
+
+/// Matches a pattern whose only special character is `%`. The leftmost occurrence of each part
+/// leaves the most text for the following parts, so no backtracking is needed.
+fn match_substrings(text: &str, pattern: &str) -> Option<()> {
+    let mut parts = pattern.split(['%']);
+    let rest = text.strip_prefix(parts.next()?)?;
+    let Some(last) = parts.next_back() else { return rest.is_empty().then_some(()) };
+    let mut rest = rest.strip_suffix(last)?;
+    for part in parts {
+        interrupt::checkpoint();
+        // Most rows do not match, and `contains` finds that out several times faster.
+        rest = rest.contains(part).then(|| rest.split_once(part))??.1;
+    }
+    Some(())
 }
 
 fn bytes_like(value: &[u8], pattern: &[u8]) -> Result<bool> {
