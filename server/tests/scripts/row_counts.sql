@@ -61,6 +61,8 @@ SELECT count(*) FROM buyers b, LATERAL (SELECT payer FROM sales WHERE buyer = b.
 --! implied_conditions 100
 SELECT count(*) FROM buyers b JOIN sales s ON s.buyer = b.id WHERE mail = 'm7' AND cents > 5 OR mail = 'm8' AND cents > 9;
 --! or_factoring 100
+SELECT count(*) FROM totals WHERE buyer = 7 AND sum > 100 OR buyer = 7 AND sum < 5;
+--! or_factoring 100
 SELECT count(*) FROM buyers b, totals t WHERE mail = 'm7' AND (buyer = b.id AND sum > 100 OR buyer = b.id AND sum < 5);
 --! parameterized_join 100
 SELECT sum(sum) FROM buyers b LEFT JOIN totals t ON t.buyer = b.id WHERE mail IN ('m7', 'm8');

@@ -10,6 +10,7 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::func::Body;
 use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_parser::ast::{LockWait, RowLock};
+use cairn_sql_planner::optimize::filters_build_side;
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::choice::PruningPlan;
 use cairn_sql_planner::plan::physical::{
@@ -411,6 +412,8 @@ impl Compiler<'_> {
             })),
             Op::HashJoin { kind, left, right, left_keys, right_keys, residual } => {
                 Arc::new(Arc::new(HashJoinPlan {
+                    filters_build_side: filters_build_side(*kind, left.rows, right.rows)
+                        && allows_read_ahead(left),
                     is_parallel: allows_read_ahead(left) && !residual.iter().any(Scalar::is_volatile),
                     kind: *kind,
                     left: self.compile_node(left)?,

@@ -35,13 +35,10 @@ impl RowHashTable {
     }
 
     /// Returns the number of the stored row that equals row `i` of `columns`, whose hash is `hash`.
+    #[inline]
     pub fn find(&self, columns: &[&Column], i: usize, hash: u64) -> Option<usize> {
         let equal = |row: &u32| {
-            let stored = self.columns.iter().zip(columns);
-            self.hashes[*row as usize] == hash
-                && stored
-                    .into_iter()
-                    .all(|(stored_column, other)| stored_column.compare_rows(*row as usize, other, i).is_eq())
+            self.columns.iter().zip(columns).all(|(stored, other)| stored.rows_equal(*row as usize, other, i))
         };
         self.table.find(hash, equal).map(|row| *row as usize)
     }

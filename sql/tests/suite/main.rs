@@ -15,6 +15,7 @@ mod fingerprint;
 mod foreign_keys;
 mod index_conditions;
 mod jobs;
+mod large_inputs;
 mod limits;
 mod locks;
 mod long_transactions;

@@ -244,3 +244,16 @@ fn a_guarded_stable_function_is_not_called() {
         assert_eq!(client.sql("SELECT count(*) FROM pays WHERE false AND id = f(0)").await, ["0"]);
     });
 }
+
+#[test]
+fn a_plan_that_factors_equal_parameters_is_not_used_for_different_ones() {
+    with_payments(|_, mut client| async move {
+        client.sql("PREPARE p AS SELECT id FROM pays WHERE who = $1 AND id < 100 OR who = $2 AND id > 1800 ORDER BY 1").await;
+        assert_plan(&mut client, "EXECUTE p(7, 7)", "Index Cond: (who = $1)").await;
+        for _ in 0..7 {
+            assert_eq!(client.sql("EXECUTE p(7, 7)").await, ["7", "1807"]);
+        }
+        assert_eq!(client.sql("EXECUTE p(7, 8)").await, ["7", "1808"]);
+        assert_eq!(client.sql("EXECUTE p(NULL, 8)").await, ["1808"]);
+    });
+}

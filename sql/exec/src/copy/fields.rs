@@ -74,7 +74,12 @@ impl LineFields {
             let start = self.bytes.len();
             let (mut quoted, mut in_quotes) = (false, false);
             while position < line.len() {
-                let byte = line[position];
+                let (rest, special) =
+                    (&line[position..], if in_quotes { options.escape } else { options.delimiter });
+                let plain = memchr2(options.quote, special, rest).unwrap_or(rest.len());
+                self.bytes.extend_from_slice(&rest[..plain]);
+                position += plain;
+                let Some(&byte) = line.get(position) else { break };
                 if in_quotes {
                     let next = line.get(position + 1).copied();
                     if byte == options.escape
@@ -91,10 +96,8 @@ impl LineFields {
                     }
                 } else if byte == options.quote {
                     (quoted, in_quotes) = (true, true);
-                } else if byte == options.delimiter {
-                    break;
                 } else {
-                    self.bytes.push(byte);
+                    break;
                 }
                 position += 1;
             }

@@ -19,7 +19,7 @@ use crate::parallel::TASK_ROWS;
 use crate::parallel::morsel::MorselMap;
 use crate::row_hash::{MaterializedRows, hash_rows, materialize};
 use crate::scan::runtime_filter::{KeyBloomFilter, RuntimeFilter, RuntimeFilterKind};
-use crate::spill::{MAX_SPILL_DEPTH, RunScan, SpillPartitions, SpillRun};
+use crate::spill::{BufferScan, MAX_SPILL_DEPTH, RowBuffer, RunScan, SpillPartitions, SpillRun};
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
 pub struct HashJoinPlan {
@@ -36,6 +36,8 @@ pub struct HashJoinPlan {
     pub residual: Option<Program>,
     /// Whether workers may probe left rows ahead of the consumer.
     pub is_parallel: bool,
+    /// Whether to read the left rows first, so that their keys can filter the build side.
+    pub filters_build_side: bool,
 }
 
 struct HashJoin {
@@ -110,6 +112,18 @@ fn partition_batch(
     partitions.add(&columns, &hash_rows(&keys, batch.rows), 0..batch.rows as u32)
 }
 
+/// Offers `input` a runtime filter that keeps the rows whose `keys` have one of the given hashes.
+fn push_key_filter(input: &mut dyn Operator, keys: &[Program], hashes: &[u64]) {
+    if let Some(columns) = keys.iter().map(Program::as_column).collect()
+        && let Some(keys) = KeyBloomFilter::new(hashes)
+    {
+        input.push_runtime_filter(&RuntimeFilter {
+            kind: RuntimeFilterKind::JoinKeys(Arc::new(keys)),
+            columns,
+        });
+    }
+}
+
 /// Builds a joined batch from the given left and right row numbers. [`NO_ROW`] yields NULLs.
 pub fn join_rows(
     left: &Batch,
@@ -160,6 +174,9 @@ impl HashJoin {
     /// Builds the hash table from as many right rows as fit in memory. If they do not all fit and
     /// the recursion limit allows it, partitions both inputs instead.
     async fn build(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        if self.plan.filters_build_side && self.level == 0 {
+            Box::pin(self.filter_build_side(cx)).await?;
+        }
         let (rows, is_complete) = materialize(&mut self.right, self.plan.right.kinds(), cx).await?;
         if !is_complete && self.level < MAX_SPILL_DEPTH {
             self.partitions = Some(self.partition_inputs(rows, cx).await?);
@@ -177,31 +194,41 @@ impl HashJoin {
             multi_pass.is_last_pass = is_complete;
         }
         let hash_table = JoinHashTable::new(&self.plan, rows, cx)?;
-        if is_complete && self.level == 0 {
-            self.push_build_keys(&hash_table);
+        let needs_match = matches!(self.plan.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
+        if is_complete && self.level == 0 && needs_match {
+            if !self.plan.filters_build_side {
+                push_key_filter(&mut *self.left, &self.plan.left_keys, &hash_table.hashes);
+            }
             // Without build rows, these joins return nothing, so the probe side need not run.
-            self.left_done = hash_table.rows.rows == 0
-                && matches!(self.plan.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
+            self.left_done |= hash_table.rows.rows == 0;
         }
         self.hash_table = Some(Arc::new(hash_table));
         Ok(())
     }
 
-    /// Pushes a runtime filter of the build keys to the probe side, if the join does not return
-    /// unmatched left rows.
-    fn push_build_keys(&mut self, hash_table: &JoinHashTable) {
-        if !matches!(self.plan.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi) {
-            return;
+    /// Reads ahead in the left input. If all its rows fit in memory, restricts the right input to
+    /// their keys.
+    async fn filter_build_side(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        let mut hashes = Vec::new();
+        let mut bytes = 0;
+        while bytes <= cx.memory.limit() {
+            cx.check_cancel()?;
+            let Some(batch) = self.left.next(cx).await? else {
+                self.left_done = true;
+                break;
+            };
+            let batch = batch.compact();
+            let keys = Program::eval_all(&self.plan.left_keys, cx.eval, &batch)?;
+            hashes.extend(hash_rows(&keys.iter().map(Arc::as_ref).collect::<Vec<_>>(), batch.rows));
+            bytes += batch.memory() + batch.rows * size_of::<u64>();
+            self.steps.push_back(ProbeStep::Unprobed(batch));
         }
-        let columns = self.plan.left_keys.iter().map(Program::as_column).collect::<Option<Vec<_>>>();
-        if let Some(columns) = columns
-            && let Some(keys) = KeyBloomFilter::new(&hash_table.hashes)
-        {
-            self.left.push_runtime_filter(&RuntimeFilter {
-                kind: RuntimeFilterKind::JoinKeys(Arc::new(keys)),
-                columns,
-            });
+        if hashes.is_empty() && self.left_done {
+            self.right = Box::new(BufferScan::new(RowBuffer::new(Arc::default())));
+        } else if self.left_done {
+            push_key_filter(&mut *self.right, &self.plan.right_keys, &hashes);
         }
+        Ok(())
     }
 
     /// Partitions both inputs. `first` holds the right rows that have already been read.
@@ -219,7 +246,12 @@ impl HashJoin {
         }
         let right = right.finish()?;
         let mut left = SpillPartitions::new(plan.left.kinds(), self.level, cx)?;
-        while let Some(batch) = self.left.next(cx).await? {
+        while let Some(ProbeStep::Unprobed(batch)) = self.steps.pop_front() {
+            partition_batch(&plan.left_keys, &batch, &mut left, cx)?;
+        }
+        while !self.left_done
+            && let Some(batch) = self.left.next(cx).await?
+        {
             partition_batch(&plan.left_keys, &batch.compact(), &mut left, cx)?;
             cx.yield_now().await?;
         }

@@ -64,10 +64,7 @@ impl JoinHashTable {
             if key_columns.iter().any(|k| k.is_null(row)) {
                 continue;
             }
-            let equal = |other: &u32| {
-                hashes[*other as usize] == hashes[row]
-                    && key_columns.iter().all(|k| k.compare_rows(row, k, *other as usize).is_eq())
-            };
+            let equal = |other: &u32| key_columns.iter().all(|k| k.rows_equal(row, k, *other as usize));
             match table.find_mut(hashes[row], equal) {
                 Some(head) => next[row] = std::mem::replace(head, row as u32),
                 None => {
@@ -180,12 +177,7 @@ impl JoinHashTable {
             return NO_ROW;
         }
         let equal = |row: &u32| {
-            self.hashes[*row as usize] == hash
-                && self
-                    .keys
-                    .iter()
-                    .zip(keys)
-                    .all(|(build_key, k)| build_key.compare_rows(*row as usize, k, i).is_eq())
+            self.keys.iter().zip(keys).all(|(build_key, k)| build_key.rows_equal(*row as usize, k, i))
         };
         self.table.find(hash, equal).copied().unwrap_or(NO_ROW)
     }

@@ -87,13 +87,17 @@ impl<T: Send + 'static> MorselMap<T> {
 /// Returns whether rows can be fetched from a plan before they are needed, without side effects.
 pub fn allows_read_ahead(node: &Node) -> bool {
     let own = match &node.op {
+        // It has consumed its right input before it returns the first row.
+        Op::HashJoin { left, residual, .. } => {
+            return !residual.iter().any(Scalar::is_volatile) && allows_read_ahead(left);
+        }
         Op::TableScan { filter: condition, .. }
-        | Op::HashJoin { residual: condition, .. }
         | Op::LookupJoin { residual: condition, .. }
         | Op::NestedLoopJoin { on: condition, .. } => !condition.iter().any(Scalar::is_volatile),
         Op::Filter { predicate, .. } => !predicate.is_volatile(),
         Op::Project { exprs, .. } => !exprs.iter().any(Scalar::is_volatile),
         Op::Apply { has_effects, .. } => !has_effects,
+        Op::Values { rows } => !rows.iter().flatten().any(Scalar::is_volatile),
         Op::Append { .. } | Op::Sort { .. } => true,
         // It has consumed its whole input before it returns the first row.
         Op::Aggregate { is_sorted: false, calls, .. } => {

@@ -267,6 +267,10 @@ impl BatchBuilder<'_> {
             .try_for_each(|stored| stored.decode_into(&row, &mut self.columns[stored.output]))
     }
 
+    pub fn is_lazy(&self) -> bool {
+        self.is_lazy
+    }
+
     /// Returns the number of rows added.
     pub fn rows(&self) -> usize {
         self.rows

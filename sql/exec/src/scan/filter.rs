@@ -7,11 +7,12 @@
 use std::sync::Arc;
 
 use cairn_sql_expr::{EvalContext, Program, Scalar};
+use cairn_sql_planner::optimize::is_safe_to_speculate;
 use cairn_sql_types::Result;
 use cairn_sql_types::batch::Batch;
 
 use super::decode::{BatchDecoder, LazyBatch};
-use super::prefilter::{ColumnComparison, Prefilter, PrefilterPass};
+use super::prefilter::{ColumnComparison, EncodedPredicate, Prefilter, PrefilterPass};
 use super::runtime_filter::{RuntimeFilter, RuntimeFilterKind};
 
 /// The conditions and runtime filters that a scanned row must pass.
@@ -24,6 +25,8 @@ pub struct ScanFilter {
     top_n_filters: Vec<RuntimeFilter>,
     /// The predicates that are tested on encoded rows.
     prefilter: Prefilter,
+    /// Whether the prefilter tests all conditions.
+    is_prefilter_complete: bool,
 }
 
 struct ScanCondition {
@@ -31,6 +34,8 @@ struct ScanCondition {
     /// The columns that the condition reads.
     columns: Vec<usize>,
     comparison: Option<ColumnComparison>,
+    /// Whether the condition may raise an error or have side effects.
+    may_fail: bool,
 }
 
 impl ScanFilter {
@@ -47,6 +52,7 @@ impl ScanFilter {
                 program: Program::compile(scalar)?,
                 columns,
                 comparison: ColumnComparison::new(scalar)?,
+                may_fail: !is_safe_to_speculate(scalar),
             })
         };
         let conditions = conditions.iter().map(compile).collect::<Result<_>>()?;
@@ -62,10 +68,24 @@ impl ScanFilter {
     }
 
     /// Enables the prefilter. Called once the scan has turned out to be large.
+    ///
+    /// The prefilter gets nothing that follows a condition that may fail, so that it cannot
+    /// suppress the error. It takes over the runtime filters that it can test.
     pub fn enable_prefilter(&mut self, decoder: &BatchDecoder, eval: &EvalContext) {
-        let conditions = self.conditions.iter().map(|condition| condition.comparison.as_ref());
-        self.prefilter =
-            Prefilter::new(conditions, &mut self.join_filters, &self.top_n_filters, decoder, eval);
+        let mut predicates = Vec::new();
+        let reached_end = self.conditions.iter().all(|condition| {
+            let predicate = condition.comparison.as_ref().and_then(|c| c.to_predicate(decoder, eval));
+            let continues = predicate.is_some() || !condition.may_fail;
+            predicates.extend(predicate);
+            continues
+        });
+        self.is_prefilter_complete = predicates.len() == self.conditions.len();
+        if reached_end {
+            let convert = |filter: &RuntimeFilter| EncodedPredicate::for_runtime_filter(filter, decoder);
+            self.join_filters.retain(|filter| convert(filter).map(|own| predicates.push(own)).is_none());
+            predicates.extend(self.top_n_filters.iter().filter_map(convert));
+        }
+        self.prefilter = Prefilter::new(predicates);
     }
 
     /// Starts a prefilter pass for one chunk of rows.
@@ -76,6 +96,13 @@ impl ScanFilter {
     /// Returns true if every row that passes the prefilter is kept.
     pub fn is_empty(&self) -> bool {
         self.conditions.is_empty() && self.join_filters.is_empty()
+    }
+
+    /// Returns true if many rows that pass the prefilter may still be rejected, so that it pays to
+    /// decode their columns late.
+    pub fn prefers_lazy_decoding(&self) -> bool {
+        !(self.conditions.is_empty() || self.is_prefilter_complete)
+            || !self.join_filters.iter().all(RuntimeFilter::is_ineffective)
     }
 
     /// Returns true if a condition is volatile.

@@ -285,7 +285,11 @@ impl<'a> ScanChunk<'a> {
     /// Starts a chunk of at most `max_rows` rows.
     pub fn new(decoder: &'a BatchDecoder, filter: &'a ScanFilter, max_rows: usize) -> ScanChunk<'a> {
         let max_rows = max_rows.min(SCAN_ROWS);
-        let builder = if filter.is_empty() { decoder.start(max_rows) } else { decoder.start_lazy(max_rows) };
+        let builder = if filter.prefers_lazy_decoding() {
+            decoder.start_lazy(max_rows)
+        } else {
+            decoder.start(max_rows)
+        };
         let prefilter = filter.start_prefilter(decoder);
         ScanChunk {
             prefilter,
@@ -317,7 +321,7 @@ impl<'a> ScanChunk<'a> {
         }
         self.builder.add(key, value)?;
         self.accepted_bytes += value.len();
-        let max = if self.filter.is_empty() { BATCH_BYTES } else { LAZY_CHUNK_BYTES };
+        let max = if self.builder.is_lazy() { LAZY_CHUNK_BYTES } else { BATCH_BYTES };
         Ok(self.builder.rows() < self.max_rows && self.accepted_bytes < max)
     }
 
@@ -334,8 +338,16 @@ impl<'a> ScanChunk<'a> {
     /// Applies the filter and returns the surviving rows.
     pub fn finish(mut self, eval: &EvalContext) -> Result<Batch> {
         self.failure.take().map_or(Ok(()), Err)?;
-        if self.filter.is_empty() {
-            return self.builder.into_batch();
+        if !self.builder.is_lazy() {
+            let mut batch = self.builder.into_batch()?;
+            self.filter.filter(eval, &mut batch)?;
+            // Copy even if all rows are selected, to release the unused capacity.
+            return Ok(match batch.selection.take() {
+                Some(rows) => {
+                    Batch::new(batch.columns.iter().map(|c| Arc::new(c.gather(&rows))).collect(), rows.len())
+                }
+                None => batch,
+            });
         }
         let mut rows = self.builder.take_lazy_batch()?;
         self.filter.filter_lazy(eval, &mut rows)?;

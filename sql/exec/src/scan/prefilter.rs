@@ -33,7 +33,8 @@ pub struct ColumnComparison {
 #[derive(Clone, Default)]
 pub struct Prefilter(Arc<[EncodedPredicate]>);
 
-struct EncodedPredicate {
+/// A test of one column of an encoded row.
+pub struct EncodedPredicate {
     location: EncodedLocation,
     test: EncodedTest,
     stats: FilterStats,
@@ -77,7 +78,7 @@ impl ColumnComparison {
     }
 
     /// Builds the predicate, or returns `None` if the comparison cannot be tested on encoded bytes.
-    fn to_predicate(&self, decoder: &BatchDecoder, eval: &EvalContext) -> Option<EncodedPredicate> {
+    pub fn to_predicate(&self, decoder: &BatchDecoder, eval: &EvalContext) -> Option<EncodedPredicate> {
         let (kind, location) = decoder.locate(self.column)?;
         // Ignore evaluation errors here. The regular filter reports them.
         let value = self.value.eval_row(eval, &[]).ok().filter(|value| !value.is_null())?;
@@ -172,56 +173,16 @@ impl EncodedOperand {
 }
 
 impl Prefilter {
-    /// Builds a prefilter from the leading conditions that are simple comparisons. Runtime filters
-    /// are included only if all conditions are, so that the prefilter cannot suppress an error that
-    /// another condition would raise. Filters that the prefilter takes over are removed from
-    /// `filters`.
-    pub fn new<'a>(
-        mut conditions: impl Iterator<Item = Option<&'a ColumnComparison>>,
-        filters: &mut Vec<RuntimeFilter>,
-        top_n_filters: &[RuntimeFilter],
-        decoder: &BatchDecoder,
-        eval: &EvalContext,
-    ) -> Prefilter {
-        let mut predicates = Vec::new();
-        let is_supported = conditions.all(|condition| {
-            let predicate = condition.and_then(|condition| condition.to_predicate(decoder, eval));
-            let is_supported = predicate.is_some();
-            predicates.extend(predicate);
-            is_supported
-        });
-        if is_supported {
-            let predicate = |filters: &RuntimeFilter| {
-                let [column] = filters.columns[..] else { return None };
-                let (kind, location) = decoder.locate(column)?;
-                let test = match &filters.kind {
-                    RuntimeFilterKind::JoinKeys(keys) if is_integer_type(kind) => {
-                        EncodedTest::JoinKey(Arc::clone(keys))
-                    }
-                    RuntimeFilterKind::TopN(bound)
-                        if is_integer_type(kind) || matches!(location, EncodedLocation::Value(_)) =>
-                    {
-                        EncodedTest::TopN(Arc::clone(bound), kind)
-                    }
-                    _ => return None,
-                };
-                Some(EncodedPredicate { location, test, stats: FilterStats::default() })
-            };
-            filters.retain(|filters| {
-                let predicate = predicate(filters);
-                let keep = predicate.is_none();
-                predicates.extend(predicate);
-                keep
-            });
-            predicates.extend(top_n_filters.iter().filter_map(predicate));
-        }
+    pub fn new(predicates: Vec<EncodedPredicate>) -> Prefilter {
         Prefilter(predicates.into())
     }
 
     /// Starts filtering one batch of rows.
     pub fn start_batch<'a>(&'a self, layout: &'a RowLayout) -> PrefilterPass<'a> {
         let predicates = self.0.iter().filter(|predicate| !predicate.stats.is_ineffective());
-        let predicates: Vec<ActivePredicate<'_>> = predicates.filter_map(ActivePredicate::new).collect();
+        let mut predicates: Vec<ActivePredicate<'_>> = predicates.filter_map(ActivePredicate::new).collect();
+        // The keys are cached because other workers update the statistics meanwhile.
+        predicates.sort_by_cached_key(|active| active.predicate.stats.percent_kept());
         let reads_values =
             predicates.iter().any(|active| matches!(active.predicate.location, EncodedLocation::Value(_)));
         PrefilterPass { layout, predicates, reads_values }
@@ -284,6 +245,24 @@ impl Drop for PrefilterPass<'_> {
 }
 
 impl EncodedPredicate {
+    /// Returns `None` if the filter cannot be tested on encoded bytes.
+    pub fn for_runtime_filter(filter: &RuntimeFilter, decoder: &BatchDecoder) -> Option<EncodedPredicate> {
+        let [column] = filter.columns[..] else { return None };
+        let (kind, location) = decoder.locate(column)?;
+        let test = match &filter.kind {
+            RuntimeFilterKind::JoinKeys(keys) if is_integer_type(kind) => {
+                EncodedTest::JoinKey(Arc::clone(keys))
+            }
+            RuntimeFilterKind::TopN(bound)
+                if is_integer_type(kind) || matches!(location, EncodedLocation::Value(_)) =>
+            {
+                EncodedTest::TopN(Arc::clone(bound), kind)
+            }
+            _ => return None,
+        };
+        Some(EncodedPredicate { location, test, stats: FilterStats::default() })
+    }
+
     #[inline]
     fn may_match(
         &self,

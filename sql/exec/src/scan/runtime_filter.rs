@@ -16,9 +16,12 @@ use parking_lot::Mutex;
 use crate::row_hash::hash_rows;
 
 /// Maximum build side size for a Bloom filter. A larger filter would not stay in the CPU cache.
-const MAX_BLOOM_KEYS: usize = 1 << 18;
+const MAX_BLOOM_KEYS: usize = 1 << 20;
 
 const BITS_PER_KEY: usize = 16;
+
+/// A small filter gets more bits per key, because they cost little and avoid false positives.
+const MIN_BLOOM_WORDS: usize = 256;
 
 /// Number of rows to test before judging whether a filter is effective.
 const MIN_SAMPLE_ROWS: u64 = 1 << 14;
@@ -43,6 +46,12 @@ impl FilterStats {
         self.rejected.fetch_add(rejected as u64, Relaxed);
     }
 
+    /// Returns the share of the tested rows that have passed.
+    pub fn percent_kept(&self) -> u64 {
+        let tested = self.tested.load(Relaxed);
+        tested.saturating_sub(self.rejected.load(Relaxed)) * 100 / tested.max(1)
+    }
+
     /// Returns true if the filter rejects so few rows that testing them costs more than it saves.
     pub fn is_ineffective(&self) -> bool {
         let tested = self.tested.load(Relaxed);
@@ -56,7 +65,7 @@ impl KeyBloomFilter {
         if hashes.len() > MAX_BLOOM_KEYS {
             return None;
         }
-        let words = (hashes.len() * BITS_PER_KEY / 64).next_power_of_two();
+        let words = (hashes.len() * BITS_PER_KEY / 64).next_power_of_two().max(MIN_BLOOM_WORDS);
         let mut keys = KeyBloomFilter { bits: vec![0; words], stats: FilterStats::default() };
         for hash in hashes {
             let (word, bits) = keys.word_and_mask(*hash);

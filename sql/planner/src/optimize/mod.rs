@@ -29,6 +29,8 @@ pub(crate) use access::implication::implies_with;
 pub use cost::{has_outgrown, refresh_table_estimate, table_rows};
 pub use explain::document::{Measurements, explain_document};
 pub use explain::explain;
+pub use join::hash::filters_build_side;
+pub use leakproof::is_safe_to_speculate;
 pub use point::classify_point_plan;
 pub use walk::height;
 

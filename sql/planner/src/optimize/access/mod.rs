@@ -13,6 +13,7 @@ use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Comparison;
 
+use super::cost::operators::{cache_miss_cost, parallel_scan_factor};
 use super::cost::{DEFAULT_ROWS, Estimator, row_width, table_rows, usable_stats};
 use super::rules::simplify;
 use crate::plan::physical::{AccessPath, KeyCondition, Node, Op};
@@ -318,11 +319,14 @@ pub fn best_scan(
         let covering = index == 0 || covers(table, desc, columns);
         let pages = visited * (row_width(schema).max(16) + 32) as f64 / 8192.0;
         let mut cost = visited * (0.01 + 0.0025 * residual.len() as f64) + pages;
+        if covering && !reversed && required.limit.is_none() {
+            cost *= parallel_scan_factor(visited);
+        }
         if is_keyed {
             cost += 0.3;
         }
         if !covering {
-            cost += visited * ROW_FETCH_COST;
+            cost += visited * (ROW_FETCH_COST + cache_miss_cost(rows));
         }
         let penalty = if is_keyed { !settings.enable_indexscan } else { !settings.enable_seqscan };
         if penalty {

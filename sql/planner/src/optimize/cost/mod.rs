@@ -355,6 +355,7 @@ impl<'a> Estimator<'a> {
 
     fn call_selectivity(&self, predicate: &Scalar, function: &'static Builtin, args: &[Scalar]) -> f64 {
         let [left, right] = args else { return DEFAULT_INEQ_SEL };
+        let is_negated_pattern = matches!(function.symbol, "!~~" | "!~~*" | "!~" | "!~*");
         match function.comparison() {
             Some(Comparison::Eq) if is_same_sort_key(left, right) => 1.0,
             Some(Comparison::Eq) => match (self.equality(left, right), self.equality(right, left)) {
@@ -372,6 +373,7 @@ impl<'a> Estimator<'a> {
                 }
             }),
             None if matches!(function.symbol, "~~" | "~~*" | "~" | "~*" | "^@")
+                || is_negated_pattern
                 || matches!(function.symbol, "@>" | "<@" | "&&" | "?" | "?|" | "?&" | "@@" | "@?") =>
             {
                 let found =
@@ -386,7 +388,8 @@ impl<'a> Estimator<'a> {
                         };
                         column_stats.sampled_selectivity(function, &value, right.ty(), context)
                     });
-                found.map_or(DEFAULT_EQ_SEL, |fraction| fraction.max(1e-4))
+                let default = if is_negated_pattern { 1.0 - DEFAULT_EQ_SEL } else { DEFAULT_EQ_SEL };
+                found.map_or(default, |fraction| fraction.max(1e-4))
             }
             None => DEFAULT_INEQ_SEL,
         }

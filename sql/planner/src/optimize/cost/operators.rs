@@ -12,6 +12,14 @@ pub const CPU_OPERATOR_COST: f64 = 0.0025;
 pub const SPAN_REQUEST_COST: f64 = 1.5;
 /// Cost of one key in a batched point read.
 pub const POINT_READ_COST: f64 = 0.25;
+/// Additional cost of a random read in a large table, whose blocks are not in the CPU cache.
+const CACHE_MISS_COST: f64 = 0.7;
+/// Tables up to this size incur no [`CACHE_MISS_COST`], and gain little from a parallel scan.
+const SMALL_TABLE_ROWS: f64 = 50_000.0;
+/// Tables from this size on incur all of [`CACHE_MISS_COST`].
+const LARGE_TABLE_ROWS: f64 = 1_000_000.0;
+/// Assumed speedup of a parallel scan. It is fixed so that all nodes choose the same plans.
+const PARALLEL_SCAN_SPEEDUP: f64 = 2.0;
 /// Penalty for a method that an `enable_*` setting turns off.
 pub const DISABLED_COST: f64 = 1e10;
 
@@ -36,6 +44,17 @@ impl Cost {
     pub fn for_fraction(self, fraction: f64) -> f64 {
         self.startup + (self.total - self.startup) * fraction
     }
+}
+
+/// Returns the cost that the size of a table adds to each seek or point read.
+pub fn cache_miss_cost(table_rows: f64) -> f64 {
+    CACHE_MISS_COST * (table_rows / SMALL_TABLE_ROWS).log(LARGE_TABLE_ROWS / SMALL_TABLE_ROWS).clamp(0.0, 1.0)
+}
+
+/// Returns the factor by which parallel workers reduce the cost of scanning `rows` rows.
+pub fn parallel_scan_factor(rows: f64) -> f64 {
+    let serial = (SMALL_TABLE_ROWS / rows).min(1.0);
+    serial + (1.0 - serial) / PARALLEL_SCAN_SPEEDUP
 }
 
 /// Returns the fraction of `rows` that a limit lets through.

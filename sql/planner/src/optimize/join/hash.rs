@@ -13,12 +13,33 @@ use crate::optimize::properties::{equality_family, equality_operands};
 use crate::plan::PlanSettings;
 use crate::plan::physical::{JoinKind, Op};
 
+/// How many times larger than the probe side a build side must be to be worth filtering.
+const MIN_BUILD_FILTER_RATIO: f64 = 4.0;
+/// Smaller build sides take little time anyway, and the join then returns its first rows sooner.
+const MIN_FILTERED_BUILD_ROWS: f64 = 10_000.0;
+
+/// Returns true if a hash join should read its probe side first, and hash only the build rows that
+/// may match. Other kinds of joins swap their sides instead.
+pub fn filters_build_side(kind: JoinKind, probe_rows: f64, build_rows: f64) -> bool {
+    matches!(kind, JoinKind::Semi | JoinKind::Anti)
+        && build_rows > (probe_rows * MIN_BUILD_FILTER_RATIO).max(MIN_FILTERED_BUILD_ROWS)
+}
+
 /// Returns the cost of a hash join that returns `rows` rows, given each side's rows and cost.
-pub fn hash_join_cost(settings: &PlanSettings, probe: (f64, Cost), build: (f64, Cost), rows: f64) -> Cost {
+pub fn hash_join_cost(
+    settings: &PlanSettings,
+    kind: JoinKind,
+    probe: (f64, Cost),
+    build: (f64, Cost),
+    rows: f64,
+) -> Cost {
     let penalty = if settings.enable_hashjoin { 0.0 } else { DISABLED_COST };
-    let building = build.1.total + build.0 * 3.0 * CPU_TUPLE_COST;
+    let is_filtered = filters_build_side(kind, probe.0, build.0);
+    let hashed = if is_filtered { probe.0 * MIN_BUILD_FILTER_RATIO } else { build.0 };
+    let building = build.1.total + hashed * 3.0 * CPU_TUPLE_COST + (build.0 - hashed) * CPU_OPERATOR_COST;
+    let probing = if is_filtered { Cost { startup: probe.1.total, ..probe.1 } } else { probe.1 };
     // The runtime filter discards most rows without a match before they are decoded.
-    probe.1.plus(building + penalty, probe.0 * CPU_OPERATOR_COST + rows * CPU_TUPLE_COST)
+    probing.plus(building + penalty, probe.0 * CPU_OPERATOR_COST + rows * CPU_TUPLE_COST)
 }
 
 /// Returns the cost of a nested-loop join, given each side's rows and cost.
@@ -48,7 +69,7 @@ impl PhysicalPlanner<'_> {
             }
         }
         let [probe, build] = [&left.node, &right.node].map(|node| (node.rows, Cost::of(node)));
-        let cost = hash_join_cost(self.cx.settings, probe, build, rows).total - left.node.cost;
+        let cost = hash_join_cost(self.cx.settings, kind, probe, build, rows).total - left.node.cost;
         let (appended, right, residual) =
             (appended_columns(kind, &right.columns), Box::new(right.node), conjunction(residual));
         left.then(self.cx, appended, cost, |left, _| Op::HashJoin {

@@ -11,7 +11,7 @@ use crate::optimize::access::{
 };
 use crate::optimize::columns::{ColumnId, IdPlan, all_to_positions, as_column, columns_of};
 use crate::optimize::cost::operators::{
-    CPU_OPERATOR_COST, CPU_TUPLE_COST, POINT_READ_COST, SPAN_REQUEST_COST,
+    CPU_OPERATOR_COST, CPU_TUPLE_COST, POINT_READ_COST, SPAN_REQUEST_COST, cache_miss_cost,
 };
 use crate::optimize::cost::{DEFAULT_ROWS, table_rows, usable_stats};
 use crate::optimize::physical::{Path, PhysicalPlanner};
@@ -65,10 +65,11 @@ impl Lookup {
         // it was analyzed automatically.
         let is_size_known =
             usable_stats(table).is_some_and(|stats| !stats.is_automatic || stats.rows >= DEFAULT_ROWS);
+        let miss = cache_miss_cost(table_rows(table));
         let (probe_cost, fetch_cost) = match (is_size_known, m.access.unique) {
             (false, _) => (5.0 * CPU_TUPLE_COST, 2.0 * CPU_TUPLE_COST),
-            (true, true) => (POINT_READ_COST, ROW_FETCH_COST),
-            (true, false) => (SPAN_REQUEST_COST, ROW_FETCH_COST),
+            (true, true) => (POINT_READ_COST + miss, ROW_FETCH_COST + miss),
+            (true, false) => (SPAN_REQUEST_COST + miss, ROW_FETCH_COST + miss),
         };
         let index = m.access.index;
         let fetches = index > 0 && (m.access.unique || !covers(table, &table.indexes[index], columns));

@@ -89,9 +89,9 @@ impl JoinPlanner<'_> {
             .any(|(a, b)| separates(a, b) || separates(b, a));
         // A hash join loses the order of its input if it spills.
         if has_key && !keeps_order {
-            offer(self, Method::Hash, hash_join_cost(settings, outer, inner, rows));
+            offer(self, Method::Hash, hash_join_cost(settings, kind, outer, inner, rows));
             if matches!(kind, JoinKind::Left | JoinKind::Full) && !is_preferred {
-                offer(self, Method::SwappedHash, hash_join_cost(settings, inner, outer, rows));
+                offer(self, Method::SwappedHash, hash_join_cost(settings, kind, inner, outer, rows));
             }
         }
         // An estimate of few rows is no reason to compare all pairs. It saves little if it is

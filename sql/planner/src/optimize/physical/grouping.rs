@@ -11,17 +11,18 @@ use crate::plan::physical::Op;
 
 impl PhysicalPlanner<'_> {
     pub(super) fn aggregate(&self, plan: &IdPlan, required: &RequiredProperties) -> Path {
-        let Logical::Aggregate { input, keys, calls, .. } = &plan.op else {
+        let Logical::Aggregate { input, keys, calls, empty_sets } = &plan.op else {
             unreachable!("the plan is an aggregation")
         };
         let all = self.build(input, &RequiredProperties::default());
         let input_rows = all.node.rows;
-        let hashed = self.add_aggregate(plan, all, false);
+        let streams = empty_sets.is_empty() && self.should_stream_groups(&all, keys);
+        let unordered = self.add_aggregate(plan, all, streams);
         let alternative = match keys.is_empty() {
             true => self.plan_min_max(input, calls, &plan.schema),
             false => self.aggregate_in_order(plan, input_rows, required),
         };
-        cheaper(hashed, alternative, required)
+        cheaper(unordered, alternative, required)
     }
 
     /// Applies the aggregation at the root of `plan` to `input`.

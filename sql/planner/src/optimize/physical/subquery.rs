@@ -140,7 +140,7 @@ impl PhysicalPlanner<'_> {
         {
             let groups = self.build(&plan, &RequiredProperties::default());
             let sides = [&path.node, &groups.node].map(|node| (node.rows, Cost::of(node)));
-            let cost = hash_join_cost(self.cx.settings, sides[0], sides[1], rows);
+            let cost = hash_join_cost(self.cx.settings, JoinKind::Left, sides[0], sides[1], rows);
             // A hash join loses the order of its input if it spills.
             let effective = match order.is_empty() && required.order.is_empty() {
                 true => cost.for_fraction(limit_fraction(limit, rows)),

@@ -7,9 +7,10 @@ use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_expr::Scalar;
 
 use crate::optimize::access::RequiredProperties;
-use crate::optimize::columns::{IdPlan, all_to_positions};
+use crate::optimize::columns::{IdPlan, all_to_positions, columns_of};
 use crate::optimize::cost::operators::{cost_of_rows, sort_cost, startup_cost};
 use crate::optimize::physical::{Path, PhysicalPlanner, order_of};
+use crate::optimize::properties::Properties;
 use crate::optimize::walk::has_effects;
 use crate::plan::logical::Op as Logical;
 use crate::plan::physical::{Op, SortKey};
@@ -37,9 +38,13 @@ impl PhysicalPlanner<'_> {
     fn bounded_sort(&self, input: &IdPlan, keys: &[SortKey], bound: &Scalar, estimate: f64) -> Path {
         let mut best = self.sort(input, keys, Some(estimate));
         let (all_rows, cost) = (best.node.rows, |path: &Path| cost_of_rows(&path.node, Some(estimate)));
+        let properties = Properties::of(self.cx, input);
         for length in 1..keys.len().min(MAX_PREFIX_KEYS + 1) {
             let prefix: Vec<Scalar> = keys[..length].iter().map(|key| key.expr.clone()).collect();
-            let rows = estimate + all_rows / self.cx.group_count(&prefix, all_rows);
+            // The statistics do not show that a condition leaves only one value of a column.
+            let mut varying = prefix.clone();
+            varying.retain(|key| !columns_of([key]).into_iter().all(|id| properties.is_constant(id)));
+            let rows = estimate + all_rows / self.cx.group_count(&varying, all_rows);
             let is_promising =
                 rows * MIN_REDUCTION < best.node.rows && startup_cost(&best.node) > sort_cost(rows, None);
             if !is_promising || !self.may_try(OptimizerRule::IncrementalSort) {

@@ -1,7 +1,7 @@
-//! Plans GROUP BY and DISTINCT over sorted input for queries with ORDER BY and LIMIT.
+//! Plans GROUP BY and DISTINCT over sorted input.
 //!
 //! If an index returns rows in the order of the groups, execution can stop after the first few
-//! groups instead of reading the whole input.
+//! groups instead of reading the whole input, and needs no large hash table.
 
 use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_expr::Scalar;
@@ -13,7 +13,19 @@ use crate::optimize::physical::{Path, PhysicalPlanner};
 use crate::optimize::properties::{Properties, plain_column};
 use crate::plan::logical::Op;
 
+/// With fewer groups, the hash table stays in the CPU cache, and workers can share the hashing.
+const MIN_STREAMED_GROUPS: f64 = 50_000.0;
+
 impl PhysicalPlanner<'_> {
+    /// Returns true if `input` has many groups, and the rows of each happen to be adjacent.
+    pub fn should_stream_groups(&self, input: &Path, keys: &[Scalar]) -> bool {
+        let Some(leading) = input.order.get(..keys.len()) else { return false };
+        leading.iter().all(|part| keys.iter().any(|key| is_same_sort_key(&part.key, key)))
+            && keys.iter().all(|key| leading.iter().any(|part| is_same_sort_key(&part.key, key)))
+            && self.cx.group_count(keys, input.node.rows) >= MIN_STREAMED_GROUPS
+            && self.cx.is_enabled(OptimizerRule::SortedGrouping)
+    }
+
     /// Plans an aggregation of `input_rows` rows that returns its groups in the required order.
     pub fn aggregate_in_order(
         &self,
