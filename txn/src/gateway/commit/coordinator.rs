@@ -404,8 +404,9 @@ impl CommitCoordinator<'_> {
     /// the snapshot, so the commit must take the current time.
     fn has_references(&self, parts: &[CommitPart<'_>]) -> bool {
         parts.iter().any(|part| {
-            !part.state.earlier_reads.has_no_references()
-                && !(injected!(self.ctx.db.faults(), commit_below_reference) && part.writes.is_empty())
+            let is_ignored =
+                injected!(self.ctx.db.faults(), commit_below_reference) && part.writes.is_empty();
+            !is_ignored && !part.state.earlier_reads.has_no_references()
         })
     }
 }
