@@ -71,7 +71,7 @@ test: suite ## run the test suite; `make check` adds the long simulations and sm
 
 suite: setup
 	.ci/cargo test --doc --workspace
-	.ci/cargo nextest run --workspace
+	.ci/cargo nextest run --workspace --no-fail-fast
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
 simulation: suite ## simulate 500 single-node seeds and 140 cluster seeds (43 with several shards)
