@@ -552,10 +552,13 @@ fn historical_reads_are_stable_until_gc() {
         db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
         assert_eq!(scan(&mut pinned, "a", "z", false, 10).await, "a=1 b=1 ", "it is pinned");
         drop(pinned);
-        db.pause_gc(true);
-        db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
-        assert_eq!(scan(&mut db.begin(as_of()), "a", "z", false, 10).await, "a=1 b=1 ", "GC is paused");
-        db.pause_gc(false);
+        // A pause applies to the node's own leases.
+        if !support::IS_REMOTE {
+            db.pause_gc(true);
+            db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
+            assert_eq!(scan(&mut db.begin(as_of()), "a", "z", false, 10).await, "a=1 b=1 ", "GC is paused");
+            db.pause_gc(false);
+        }
         db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
         let mut late = db.begin(as_of());
         assert!(matches!(late.get(b"a").await, Err(TxnError::SnapshotTooOld { .. })));

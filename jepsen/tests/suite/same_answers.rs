@@ -179,9 +179,10 @@ fn read_state(engine: &dyn Engine) -> State {
                 Cf::History => version::parse_history_key(iter.key()).expect("a version's key").0,
                 _ => iter.key(),
             };
-            // Only the binary is given cluster settings.
+            // Only the binary is given cluster settings and a cluster version.
             let is_settings = user_key == system_key(ids::ROLES, CLUSTER_SETTINGS_ROW.into());
             if is_settings
+                || user_key == system_key(ids::CLUSTER_VERSION, 0)
                 || user_key.starts_with(&index_prefix(ids::NODES))
                 || user_key == cairn_sql_exec::ExecEnv::secret_key()
             {

@@ -77,16 +77,23 @@ fn a_continuous_backup_survives_a_kill_and_restores_to_a_time() {
     assert!(Command::new("cp").arg("-a").args([&store, &copy]).status().unwrap().success());
     let (node, start) = (Node::start(&store, &["--rpc-addr", &host]), Instant::now());
     let time = psql(&node, &["SELECT now()"]).lines().nth(2).unwrap().trim().to_owned();
-    let is_archived = |job: &str| job.contains("continuous") && job.rsplit("| ").next() > Some(time.as_str());
-    while !psql(&node, &["SHOW JOBS"]).lines().any(is_archived) {
-        assert!(start.elapsed() < Duration::from_secs(120));
+    let wait_until_archived_after = |time: &str| loop {
+        let jobs = psql(&node, &["SHOW JOBS"]);
+        let job = jobs.lines().find(|job| job.contains("continuous")).unwrap();
+        let archived_until = job.rsplit("| ").next().unwrap().trim();
+        if archived_until > time {
+            return archived_until.to_owned();
+        }
+        assert!(start.elapsed() < Duration::from_secs(120), "{jobs}");
         std::thread::sleep(Duration::from_millis(100));
-    }
+    };
+    let first_record_end = wait_until_archived_after(&time);
     psql(&node, &["DROP TABLE t"]);
     let (_, stdout, stderr) =
         backup(&["restore", "--host", &host, "--database", "postgres", "--table", "t", "--as-of", &time]);
     assert!(stdout.contains(&format!("{time}: 990 rows")), "{stdout}{stderr}");
-    // This waits for another record.
+    // One record beyond its checkpoint does not prove that a store is old: a crash can leave one.
+    wait_until_archived_after(&first_record_end);
     psql(
         &node,
         &[&format!("RESTORE DATABASE postgres FROM '{url}' AS OF SYSTEM TIME '-1ms' WITH (new_name = 'r')")],

@@ -5,8 +5,8 @@
 use crate::process::Node;
 use crate::session::Session;
 
-/// EXPLAIN does not count the rows that a scan's filter rejects, so a filtered full scan is counted
-/// as this many. No table of the script is smaller.
+/// EXPLAIN does not count the rows that a scan's filter or a runtime filter rejects, so such a full
+/// scan is counted as this many. No table of the script is smaller.
 const FILTERED_SCAN_ROWS: f64 = 500.0;
 
 #[test]
@@ -44,7 +44,8 @@ fn rules_reduce_processed_rows() {
 fn processed_rows(plan: &str) -> f64 {
     let rows_of = |operator: &str| {
         let number = |label| operator.split_once(label)?.1.split([' ', ')']).next()?.parse::<f64>().ok();
-        let is_filtered_scan = operator.contains("Seq Scan") && operator.contains("Filter:");
+        let is_filtered_scan =
+            operator.contains("Seq Scan") && (operator.contains("Filter:") || plan.contains("Hash Cond"));
         Some(
             number("loops=")? * number("rows=")?.max(if is_filtered_scan { FILTERED_SCAN_ROWS } else { 1.0 }),
         )

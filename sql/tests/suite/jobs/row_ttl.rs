@@ -27,7 +27,7 @@ fn expiry_honors_foreign_keys_and_runs_triggers_as_the_owner() {
         admin.sql("COMMIT").await;
         let job = admin.wait_for_job(&node, "succeeded").await;
         assert!(
-            job.ends_with("|148|0|NULL|could not delete 1 of the expired rows (SQLSTATE 23503)"),
+            job.ends_with("|148|0|NULL|could not delete 1 of the expired rows (SQLSTATE 23503)|NULL"),
             "{job}"
         );
         admin
