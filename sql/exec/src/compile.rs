@@ -439,7 +439,15 @@ impl Compiler<'_> {
                 let is_observed = *has_effects && !slots.is_empty() && self.ancestor_effects.is_unknown;
                 let (row_at_a_time, ty) = (may_block(subplan) || is_observed, kinds[kinds.len() - 1]);
                 let memoize = !has_effects && !slots.is_empty() && left.is_none();
-                Arc::new(Arc::new(ApplyPlan { input, subquery, left, row_at_a_time, memoize, ty }))
+                Arc::new(Arc::new(ApplyPlan {
+                    input,
+                    subquery,
+                    left,
+                    has_effects: *has_effects,
+                    row_at_a_time,
+                    memoize,
+                    ty,
+                }))
             }
             Op::Conditional { input, subqueries, value } => Arc::new(Arc::new(ConditionalPlan {
                 row_at_a_time: value.is_volatile() && value.calls_routines()
@@ -461,7 +469,7 @@ impl Compiler<'_> {
             })),
             Op::Aggregate { input, keys, calls, empty_sets, is_sorted } => {
                 let is_pure = |scalar: &Scalar| !scalar.is_volatile() && !scalar.calls_routines();
-                let is_parallel = keys.iter().all(is_pure)
+                let is_pure = keys.iter().all(is_pure)
                     && calls
                         .iter()
                         .all(|call| !call.function.calls_routines() && call.scalars().all(is_pure));
@@ -478,7 +486,7 @@ impl Compiler<'_> {
                     keys,
                     calls,
                     totals: empty_sets,
-                    is_parallel,
+                    is_pure,
                     is_sorted,
                 }))
             }

@@ -30,6 +30,7 @@ mod privileges;
 mod pushdown;
 mod ranges;
 mod retries;
+mod runtime_filters;
 mod schema_changes;
 mod sequences;
 mod serial_replay;

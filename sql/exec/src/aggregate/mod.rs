@@ -26,6 +26,7 @@ use crate::operator::limit::slice;
 use crate::operator::sort::{SortColumn, sort_operator};
 use crate::parallel::TASK_ROWS;
 use crate::row_hash::{RowHashTable, hash_rows};
+use crate::scan::runtime_filter::{KeyFilteredInput, RuntimeFilter};
 use crate::spill::{BufferScan, MAX_SPILL_DEPTH, RowBuffer, RunScan, SpillPartitions, SpillRun};
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
@@ -56,8 +57,9 @@ pub struct AggregatePlan {
     /// Whether the rows of each group are adjacent in the input, so that a group is complete when
     /// the next one starts.
     pub is_sorted: bool,
-    /// Whether workers may evaluate the keys and arguments.
-    pub is_parallel: bool,
+    /// Whether the keys and calls have no side effects and need no session, so that workers may
+    /// evaluate them.
+    pub is_pure: bool,
 }
 
 struct Aggregation {
@@ -114,7 +116,7 @@ struct DistinctArgs {
 
 impl Plan for Arc<AggregatePlan> {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
-        Box::new(Aggregation::new(self, self.input.open(exec_state), 0))
+        Box::new(Aggregation::new(self, Box::new(KeyFilteredInput::new(self.input.open(exec_state))), 0))
     }
 }
 
@@ -518,5 +520,16 @@ impl Operator for Aggregation {
                 self.current_partition = Some(Box::new(part));
             }
         })
+    }
+
+    /// Passes on a filter of grouping columns. It must drop whole groups, because an expression
+    /// between this operator and the join could fail on the aggregates of an incomplete one.
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        if self.plan.is_pure
+            && self.plan.totals.is_empty()
+            && let Some(filter) = filter.remap(|column| self.plan.keys.get(column)?.as_column())
+        {
+            self.input.push_runtime_filter(&filter);
+        }
     }
 }

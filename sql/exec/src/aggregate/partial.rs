@@ -52,7 +52,7 @@ impl Aggregation {
         // Counting rows is cheaper than handing them over.
         let is_trivial = plan.keys.is_empty()
             && plan.calls.iter().all(|call| call.args.is_empty() && call.filter.is_none());
-        if !plan.is_parallel
+        if !plan.is_pure
             || is_trivial
             || self.spill.is_some()
             || self.groups.len() * MIN_ROWS_TO_GROUP > self.rows

@@ -16,6 +16,7 @@ use hashbrown::HashTable;
 use crate::join::nested_loop::set_slots;
 use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
+use crate::scan::runtime_filter::RuntimeFilter;
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
 /// How the rows of a subquery are reduced to a value.
@@ -191,6 +192,8 @@ pub struct ApplyPlan {
     pub subquery: Subquery,
     /// Left operand of IN, ANY or ALL.
     pub left: Option<Program>,
+    /// Whether the subquery has side effects.
+    pub has_effects: bool,
     /// Whether to return one row per batch. This is needed if the subquery has side effects such as
     /// locking: a consumer that fetches one row must acquire only one lock.
     pub row_at_a_time: bool,
@@ -339,5 +342,16 @@ impl Operator for Apply {
             batch.columns.push(Arc::new(column));
             Ok(Some(batch))
         })
+    }
+
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        let width = self.plan.input.kinds().len();
+        if !self.plan.has_effects
+            && !self.plan.row_at_a_time
+            && !self.plan.left.as_ref().is_some_and(Program::is_volatile)
+            && filter.columns.iter().all(|column| *column < width)
+        {
+            self.input.input.push_runtime_filter(filter);
+        }
     }
 }

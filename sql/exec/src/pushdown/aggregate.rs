@@ -211,7 +211,7 @@ impl TwoStagePlan {
             calls: self.final_calls.iter().map(compile_aggregate_call).collect::<Result<_>>()?,
             totals: Vec::new(),
             is_sorted: self.is_sorted,
-            is_parallel: false,
+            is_pure: false,
         });
         Ok(Box::new(SecondStage {
             groups: second.open(state),

@@ -239,8 +239,8 @@ impl Operator for TableScan {
         })
     }
 
-    fn push_runtime_filter(&mut self, wanted: &RuntimeFilter) {
-        self.filter.add_runtime_filter(wanted);
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        self.filter.add_runtime_filter(filter);
     }
 }
 

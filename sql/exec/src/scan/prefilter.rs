@@ -33,7 +33,7 @@ pub struct ColumnComparison {
 #[derive(Clone, Default)]
 pub struct Prefilter(Arc<[EncodedPredicate]>);
 
-/// A test of one column of an encoded row.
+/// A test of an encoded row.
 pub struct EncodedPredicate {
     location: EncodedLocation,
     test: EncodedTest,
@@ -42,8 +42,8 @@ pub struct EncodedPredicate {
 
 enum EncodedTest {
     Compare(Comparison, EncodedOperand),
-    /// A runtime filter from a hash join, on an integer column.
-    JoinKey(Arc<KeyBloomFilter>),
+    /// A runtime filter from a hash join, on integer columns. Has the columns after the first.
+    JoinKey(Arc<KeyBloomFilter>, Vec<EncodedLocation>),
     /// A runtime filter from a top-N sort.
     TopN(Arc<TopNBound>, TypeKind),
 }
@@ -183,8 +183,7 @@ impl Prefilter {
         let mut predicates: Vec<ActivePredicate<'_>> = predicates.filter_map(ActivePredicate::new).collect();
         // The keys are cached because other workers update the statistics meanwhile.
         predicates.sort_by_cached_key(|active| active.predicate.stats.percent_kept());
-        let reads_values =
-            predicates.iter().any(|active| matches!(active.predicate.location, EncodedLocation::Value(_)));
+        let reads_values = predicates.iter().any(|active| active.predicate.reads_value());
         PrefilterPass { layout, predicates, reads_values }
     }
 }
@@ -247,11 +246,15 @@ impl Drop for PrefilterPass<'_> {
 impl EncodedPredicate {
     /// Returns `None` if the filter cannot be tested on encoded bytes.
     pub fn for_runtime_filter(filter: &RuntimeFilter, decoder: &BatchDecoder) -> Option<EncodedPredicate> {
-        let [column] = filter.columns[..] else { return None };
-        let (kind, location) = decoder.locate(column)?;
+        let columns: Vec<_> =
+            filter.columns.iter().map(|column| decoder.locate(*column)).collect::<Option<_>>()?;
+        let (kind, location) = *columns.first()?;
         let test = match &filter.kind {
-            RuntimeFilterKind::JoinKeys(keys) if is_integer_type(kind) => {
-                EncodedTest::JoinKey(Arc::clone(keys))
+            RuntimeFilterKind::JoinKeys(keys) if columns.iter().all(|(kind, _)| is_integer_type(*kind)) => {
+                EncodedTest::JoinKey(
+                    Arc::clone(keys),
+                    columns[1..].iter().map(|(_, location)| *location).collect(),
+                )
             }
             RuntimeFilterKind::TopN(bound)
                 if is_integer_type(kind) || matches!(location, EncodedLocation::Value(_)) =>
@@ -263,6 +266,12 @@ impl EncodedPredicate {
         Some(EncodedPredicate { location, test, stats: FilterStats::default() })
     }
 
+    fn reads_value(&self) -> bool {
+        let is_value = |location: &EncodedLocation| matches!(location, EncodedLocation::Value(_));
+        is_value(&self.location)
+            || matches!(&self.test, EncodedTest::JoinKey(_, rest) if rest.iter().any(is_value))
+    }
+
     #[inline]
     fn may_match(
         &self,
@@ -270,38 +279,49 @@ impl EncodedPredicate {
         row: Option<&RowReader<'_>>,
         bound_value: Option<&EncodedOperand>,
     ) -> bool {
-        let key_bytes;
-        let stored: Option<&[u8]> = match (self.location, row) {
-            (EncodedLocation::Value(slot), Some(row)) if row.missing(slot).is_none() => match row.bytes(slot)
-            {
-                Ok(stored) => stored,
-                Err(_) => return true,
-            },
-            (EncodedLocation::Key(n), _) => {
-                let mut rest = &key[PREFIX_LEN..];
-                let is_valid = (0..n).all(|_| encoding::skip(&mut rest).is_ok());
-                match encoding::take_i64(&mut rest) {
-                    Ok(element) if is_valid => {
-                        key_bytes = element.map(i64::to_le_bytes);
-                        key_bytes.as_ref().map(|bytes| &bytes[..])
-                    }
-                    _ => return true,
-                }
-            }
-            _ => return true,
-        };
+        let mut buffer = [0; 8];
+        let Some(stored) = read_stored(self.location, key, row, &mut buffer) else { return true };
         // NULL fails every comparison and matches no join key, but it may sort first.
         let Some(stored) = stored else { return matches!(self.test, EncodedTest::TopN(..)) };
         match &self.test {
             EncodedTest::Compare(comparison, value) => {
                 value.compare_stored(stored).is_none_or(|order| comparison.holds(order))
             }
-            EncodedTest::JoinKey(keys) => {
-                decode_integer(stored).is_none_or(|key| keys.may_contain(hash_number(0, key)))
+            EncodedTest::JoinKey(keys, rest) => {
+                let add_column = |hash, location: &EncodedLocation| {
+                    Some(hash_number(hash, decode_integer(read_stored(*location, key, row, &mut [0; 8])??)?))
+                };
+                decode_integer(stored)
+                    .and_then(|first| rest.iter().try_fold(hash_number(0, first), add_column))
+                    .is_none_or(|hash| keys.may_contain(hash))
             }
             EncodedTest::TopN(bound, _) => bound_value
                 .and_then(|bound_value| bound_value.compare_stored(stored))
                 .is_none_or(|order| bound.admits(order)),
         }
+    }
+}
+
+/// Returns the stored bytes of a column, `Some(None)` for NULL, or `None` if it cannot be read
+/// without decoding the row. An integer in the key is converted into `buffer`.
+#[inline(always)]
+fn read_stored<'a>(
+    location: EncodedLocation,
+    key: &[u8],
+    row: Option<&'a RowReader<'_>>,
+    buffer: &'a mut [u8; 8],
+) -> Option<Option<&'a [u8]>> {
+    match (location, row) {
+        (EncodedLocation::Value(slot), Some(row)) if row.missing(slot).is_none() => row.bytes(slot).ok(),
+        (EncodedLocation::Key(n), _) => {
+            let mut rest = &key[PREFIX_LEN..];
+            for _ in 0..n {
+                encoding::skip(&mut rest).ok()?;
+            }
+            let Some(element) = encoding::take_i64(&mut rest).ok()? else { return Some(None) };
+            *buffer = element.to_le_bytes();
+            Some(Some(buffer))
+        }
+        _ => None,
     }
 }

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use cairn_sql_types::Datum;
+use cairn_kv::env::BoxFuture;
 use cairn_sql_types::batch::{Batch, Column};
+use cairn_sql_types::{Datum, Result};
 use parking_lot::Mutex;
 
 use crate::row_hash::hash_rows;
+use crate::{Context, Operator};
 
 /// Maximum build side size for a Bloom filter. A larger filter would not stay in the CPU cache.
 const MAX_BLOOM_KEYS: usize = 1 << 20;
@@ -153,10 +155,16 @@ impl RuntimeFilter {
         }
     }
 
-    /// Deselects the rows that certainly have no join match.
+    /// Deselects the rows that certainly have no join match, unless the filter is ineffective.
     pub fn apply(&self, batch: &mut Batch) {
+        if !self.is_ineffective() {
+            self.apply_always(batch);
+        }
+    }
+
+    fn apply_always(&self, batch: &mut Batch) {
         let RuntimeFilterKind::JoinKeys(keys) = &self.kind else { return };
-        if batch.is_empty() || keys.stats.is_ineffective() {
+        if batch.is_empty() {
             return;
         }
         let columns: Vec<&Column> = self.columns.iter().map(|column| &*batch.columns[*column]).collect();
@@ -168,6 +176,44 @@ impl RuntimeFilter {
             None => (0..batch.rows as u32).filter(may_match).collect(),
         });
         keys.stats.record(before, before - batch.len());
+    }
+}
+
+/// An input that applies join filters to all its rows, so that rows with equal keys are either all
+/// kept or all dropped. A scan alone does not guarantee this, because it may stop using a filter.
+pub struct KeyFilteredInput {
+    input: Box<dyn Operator>,
+    filters: Vec<RuntimeFilter>,
+}
+
+impl KeyFilteredInput {
+    pub fn new(input: Box<dyn Operator>) -> KeyFilteredInput {
+        KeyFilteredInput { input, filters: Vec::new() }
+    }
+}
+
+impl Operator for KeyFilteredInput {
+    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
+        if self.filters.is_empty() {
+            return self.input.next(cx);
+        }
+        Box::pin(async move {
+            while let Some(mut batch) = self.input.next(cx).await? {
+                cx.check_cancel()?;
+                self.filters.iter().for_each(|filter| filter.apply_always(&mut batch));
+                if !batch.is_empty() {
+                    return Ok(Some(batch));
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        if let RuntimeFilterKind::JoinKeys(_) = filter.kind {
+            self.input.push_runtime_filter(filter);
+            self.filters.push(filter.clone());
+        }
     }
 }
 

@@ -1,0 +1,43 @@
+//! The Bloom filter of a hash join reaches the probe scan and does not change the result.
+
+use crate::nodes::{Client, with_node};
+
+const SETUP: &str = "CREATE TABLE big (id int PRIMARY KEY, k int, v int);
+    INSERT INTO big SELECT g, g % 2000, nullif(g % 7, 3) FROM generate_series(1, 40000) g;
+    CREATE TABLE small AS SELECT g * 100 AS k, g * 100 % 7 AS v FROM generate_series(1, 10) g";
+
+/// Returns the number of rows that the scan of `big` passes on.
+async fn scanned_rows(client: &mut Client, query: &str) -> usize {
+    let plan = client.sql(&format!("EXPLAIN (ANALYZE, COSTS OFF, TIMING OFF) {query}")).await;
+    let scan =
+        plan.iter().find(|line| line.contains("Seq Scan on big")).unwrap_or_else(|| panic!("{plan:#?}"));
+    scan.split_once("rows=").unwrap().1.split(' ').next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn join_filters_pass_aggregates_and_subqueries() {
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql(SETUP).await;
+        client.sql("SET default_statistics_target = 5; ANALYZE").await;
+        for (query, expected) in [
+            ("SELECT count(*) FROM big JOIN small USING (k, v)", "27"),
+            ("SELECT sum(n) FROM (SELECT k, count(*) n FROM big GROUP BY k) g JOIN small USING (k)", "200"),
+            (
+                "SELECT count(*) FROM (SELECT k FROM big WHERE id > (SELECT s.k FROM small s WHERE s.k = big.k LIMIT 1)
+                 GROUP BY k) g JOIN small USING (k)",
+                "10",
+            ),
+        ] {
+            assert_eq!(client.sql(query).await, [expected], "{query}");
+            assert!(scanned_rows(&mut client, query).await < 1000, "{query}");
+        }
+
+        // The scan stops using this filter, which rejects few rows. An incomplete group would cause
+        // a division by zero.
+        client.sql("CREATE TABLE most AS SELECT generate_series(100, 1999) AS k; ANALYZE most").await;
+        let query = "SELECT sum(one) FROM (SELECT k, 1 / (count(*) / 20) one FROM big GROUP BY k, id % 1) g
+            JOIN most USING (k)";
+        assert_eq!(client.sql(query).await, ["1900"]);
+    });
+}
