@@ -7,6 +7,7 @@
 //! bootstrapping one. A node that has lost its store must not bootstrap one either, whatever its
 //! `--join` list says; see [`check_address_is_unclaimed`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -32,7 +33,7 @@ pub async fn join(
     init_requests: &mut mpsc::Receiver<InitCommand>,
 ) -> Result<(NodeIdentity, Vec<Peer>)> {
     state.file.persist_token()?;
-    let mut last_message = String::new();
+    let mut last_messages: BTreeMap<&str, String> = BTreeMap::new();
     loop {
         for address in addresses.iter().filter(|address| **address != state.rpc_address) {
             match request_join(state, address).await {
@@ -48,9 +49,9 @@ pub async fn join(
                 }
                 Err(status) => {
                     let message = format!("{address}: {}", status.message());
-                    if message != last_message {
+                    if last_messages.get(address.as_str()) != Some(&message) {
                         tracing::info!("not in a cluster yet: {message}");
-                        last_message = message;
+                        last_messages.insert(address.as_str(), message);
                     }
                 }
             }

@@ -57,3 +57,19 @@ async fn wiped_node_does_not_bootstrap_a_second_cluster() {
     wiped.wait_for_output("4 of cluster");
     assert_eq!(count(wiped, "t").await, 1);
 }
+
+#[test]
+fn waiting_node_logs_each_unreachable_address_once() {
+    let root = tempfile::tempdir().unwrap();
+    // Nothing listens on these privileged ports, and no other test can be assigned them.
+    let node = Node::launch(&root.path().join("n"), free_port(), free_port(), &[1, 2]);
+    let entries = || node.log().matches("not in a cluster yet").count();
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while entries() < 2 {
+        assert!(Instant::now() < deadline, "{}", node.log());
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    // The node tries both addresses again every 200 ms.
+    std::thread::sleep(Duration::from_millis(600));
+    assert_eq!(entries(), 2, "{}", node.log());
+}
