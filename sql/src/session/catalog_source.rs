@@ -430,8 +430,7 @@ impl CatalogSource for SessionCatalogSource {
     }
 
     fn settings(&self) -> Vec<SettingEntry> {
-        let all = self.depend_on(DependencyLevel::Volatile).settings.describe_all();
-        all.map(|(info, value, reset)| SettingEntry { info, value, reset }).collect()
+        self.depend_on(DependencyLevel::Volatile).settings.describe_all().collect()
     }
 }
 

@@ -107,13 +107,14 @@ pub(crate) fn apply_default_settings(
     roles: &Roles,
 ) {
     let of_database = database.settings.iter();
-    let all = of_database.clone().filter(|(role, ..)| *role == 0);
-    let own = of_database.filter(|(role, ..)| *role == login.id);
-    for (_, name, value) in all.chain(&login.settings).chain(own) {
+    let all = of_database.clone().filter(|(role, ..)| *role == 0).map(|entry| (entry, "database"));
+    let of_role = login.settings.iter().map(|entry| (entry, "user"));
+    let own = of_database.filter(|(role, ..)| *role == login.id).map(|entry| (entry, "database user"));
+    for ((_, name, value), source) in all.chain(of_role).chain(own) {
         // A newer version may reject a value that an older one stored; that must not block the
         // login. A role also must not use its defaults to assume another identity.
         let allowed = check_identity(settings, login, roles, name, Some(value));
-        if let Err(error) = allowed.and_then(|()| settings.set(name, Some(value), false)) {
+        if let Err(error) = allowed.and_then(|()| settings.set_at_login(name, value, source)) {
             tracing::warn!(setting = name, %error, "ignored an invalid default setting of a role or database");
         }
     }

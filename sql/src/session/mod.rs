@@ -320,7 +320,7 @@ impl Session {
         for (name, value) in &client.settings {
             check_identity(&settings, &login, &catalog.roles, name, Some(value))?;
             Settings::check_privilege(name, || login.is_superuser)?;
-            settings.set(name, Some(value), false)?;
+            settings.set_at_login(name, value, "client")?;
         }
         let acting = resolve_roles(&settings, &login, &catalog.roles);
         settings.set_is_superuser(acting.current.is_superuser, false);

@@ -52,3 +52,27 @@ fn startup_options_cannot_lift_a_superuser_limit() {
         assert_eq!(app.sql("SHOW temp_file_limit").await, ["1MB"]);
     });
 }
+
+#[test]
+fn pg_settings_shows_the_source_of_a_value() {
+    const SOURCE: &str = "SELECT source FROM pg_settings WHERE name = 'work_mem'";
+    with_node(1, |_world, node| async move {
+        let mut admin = Client::new(&node, 1);
+        for (statement, source) in [
+            ("CREATE ROLE app LOGIN", "default"),
+            ("ALTER SYSTEM SET work_mem = '1MB'", "configuration file"),
+            ("ALTER DATABASE postgres SET work_mem = '2MB'", "database"),
+            ("ALTER ROLE app SET work_mem = '3MB'", "user"),
+            ("ALTER ROLE app IN DATABASE postgres SET work_mem = '4MB'", "database user"),
+        ] {
+            admin.sql(statement).await;
+            let mut app = connect(&node, "app", &[]).await.expect("login succeeds");
+            assert_eq!(app.sql(SOURCE).await, [source], "{statement}");
+        }
+        let mut app = connect(&node, "app", &[("work_mem", "5MB")]).await.expect("login succeeds");
+        app.sql("SET work_mem = '5MB'").await;
+        assert_eq!(app.sql(SOURCE).await, ["session"]);
+        app.sql("RESET work_mem").await;
+        assert_eq!(app.sql(SOURCE).await, ["client"]);
+    });
+}

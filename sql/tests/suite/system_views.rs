@@ -133,7 +133,7 @@ impl CatalogSource for SampleCatalog {
             default: "UTC".into(),
             context: SettingContext::User,
         };
-        vec![SettingEntry { info: zone, value: "UTC".into(), reset: "UTC".into() }]
+        vec![SettingEntry { info: zone, value: "UTC".into(), reset: "UTC".into(), source: "default" }]
     }
 
     fn index_size(&self, index: u32) -> Option<u64> {

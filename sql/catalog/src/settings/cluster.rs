@@ -29,8 +29,10 @@ impl Settings {
             return false;
         }
         // The client has already encoded its next message.
+        let encoding = find("client_encoding").expect("it is a built-in setting");
+        let source = self.source(encoding);
         for values in [&mut self.session, &mut self.initial] {
-            Arc::make_mut(values).overridden.extend(find("client_encoding"));
+            Arc::make_mut(values).overridden.entry(encoding).or_insert(source);
         }
         self.apply_cluster_settings(roles);
         true
@@ -52,7 +54,7 @@ impl Settings {
                 }
             }
             for values in [&mut self.session, &mut self.initial] {
-                if !values.overridden.contains(&index) {
+                if !values.overridden.contains_key(&index) {
                     Arc::make_mut(values).builtin[index] = value.clone();
                 }
             }

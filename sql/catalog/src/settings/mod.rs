@@ -27,6 +27,7 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use hashbrown::HashMap;
 
 use crate::role::permission_denied;
+use crate::system::SettingEntry;
 use crate::unsupported;
 use definition::{DEFINITIONS, LEVELS, SettingKind};
 use value::{ParsedSetting, parse, parse_with_previous, split_names, time_zone};
@@ -41,8 +42,8 @@ struct SettingValues {
     /// Indexed like [`DEFINITIONS`].
     builtin: Vec<ParsedSetting>,
     /// Indexes of the values that take precedence over the cluster settings, because they come from
-    /// the database, the role, a startup option or SET.
-    overridden: BTreeSet<usize>,
+    /// the database, the role, a startup option or SET. Each maps to its `pg_settings.source`.
+    overridden: BTreeMap<usize, &'static str>,
     /// User-defined settings. As in PostgreSQL, their names contain a dot.
     custom: BTreeMap<String, Arc<str>>,
 }
@@ -277,13 +278,25 @@ impl Settings {
         }
     }
 
+    /// Sets a parameter before the session starts. `pg_settings` shows `source` as its origin.
+    pub fn set_at_login(&mut self, name: &str, value: &str, source: &'static str) -> Result<()> {
+        self.set(name, Some(value), false)?;
+        if let Some(index) = find(name) {
+            Arc::make_mut(&mut self.session).overridden.insert(index, source);
+        }
+        Ok(())
+    }
+
     /// Like [`Settings::set`], but also accepts parameters that sessions cannot change.
     fn assign(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
         let Some(index) = find(name) else {
             return self.set_custom(name, value, local);
         };
         let definition = &DEFINITIONS[index];
-        let is_override = value.is_some() || self.initial.overridden.contains(&index);
+        let source = match value {
+            Some(_) => Some("session"),
+            None => self.initial.overridden.get(&index).copied(),
+        };
         let value = match value {
             None => self.initial.builtin[index].clone(),
             Some(text) => parse_with_previous(definition, text, &self.current.builtin[index].text, false)?,
@@ -293,9 +306,9 @@ impl Settings {
         if !local {
             let session = Arc::make_mut(&mut self.session);
             session.builtin[index] = value;
-            match is_override {
-                true => session.overridden.insert(index),
-                false => session.overridden.remove(&index),
+            match source {
+                Some(source) => session.overridden.insert(index, source),
+                None => session.overridden.remove(&index),
             };
         }
         Ok(())
@@ -382,9 +395,8 @@ impl Settings {
         DEFINITIONS.iter().enumerate().map(|(index, d)| (d.name, self.display_value(index), d.description))
     }
 
-    /// Returns every setting for `pg_settings`: metadata, current value and reset value. Numbers
-    /// are in the setting's unit.
-    pub fn describe_all(&self) -> impl Iterator<Item = (SettingInfo, String, String)> {
+    /// Returns every setting for `pg_settings`. Numbers are in the setting's unit.
+    pub fn describe_all(&self) -> impl Iterator<Item = SettingEntry> {
         DEFINITIONS.iter().enumerate().map(|(index, definition)| {
             let info = definition.describe();
             let number = |value: &ParsedSetting| match info.kind {
@@ -394,8 +406,18 @@ impl Settings {
             let mode = TxnModes::unpack(self.modes.load(Ordering::Relaxed)).show(definition.name);
             let now = mode.map_or_else(|| number(&self.current.builtin[index]), str::to_owned);
             let reset = number(&self.initial.builtin[index]);
-            (info, now, reset)
+            // SET LOCAL and the transaction modes record no source.
+            let source = if now == reset { self.source(index) } else { "session" };
+            SettingEntry { info, value: now, reset, source }
         })
+    }
+
+    /// Returns PostgreSQL's name for the origin of the session value at `index`.
+    fn source(&self, index: usize) -> &'static str {
+        let is_cluster_setting =
+            self.cluster.iter().any(|(_, name, _)| name.eq_ignore_ascii_case(DEFINITIONS[index].name));
+        let inherited = if is_cluster_setting { "configuration file" } else { "default" };
+        self.session.overridden.get(&index).copied().unwrap_or(inherited)
     }
 
     /// Returns the settings that are reported to the client, with their values.
@@ -518,7 +540,7 @@ impl Settings {
 static DEFAULTS: LazyLock<Arc<SettingValues>> = LazyLock::new(|| {
     let builtin =
         DEFINITIONS.iter().map(|d| parse(d, d.default, true).expect("defaults are valid")).collect();
-    Arc::new(SettingValues { builtin, overridden: BTreeSet::new(), custom: BTreeMap::new() })
+    Arc::new(SettingValues { builtin, overridden: BTreeMap::new(), custom: BTreeMap::new() })
 });
 
 /// Maps each canonical name to its index in [`DEFINITIONS`].

@@ -233,6 +233,8 @@ pub struct SettingEntry {
     pub value: String,
     /// The value that RESET would restore.
     pub reset: String,
+    /// The origin of `value` under PostgreSQL's name, such as `default` or `database`.
+    pub source: &'static str,
 }
 
 /// A cursor, for `pg_cursors`.

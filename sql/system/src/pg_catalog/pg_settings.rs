@@ -23,7 +23,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("short_desc", text(d.description)),
                 ("context", text(d.context.name())),
                 ("vartype", text(d.kind)),
-                ("source", text(if s.value == s.reset { "default" } else { "session" })),
+                ("source", text(s.source)),
                 ("min_val", bound(d.bounds.map(|(min, _)| min))),
                 ("max_val", bound(d.bounds.map(|(_, max)| max))),
                 ("enumvals", if d.values.is_empty() { Datum::Null } else { Datum::array(Text, values) }),
