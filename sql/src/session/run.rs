@@ -432,7 +432,7 @@ impl Session {
             let mut plans = 0;
             loop {
                 let executable = compiled.query.as_ref().expect("a query");
-                if self.try_lock_free_read(executable, compiled.version)
+                if self.try_lock_free_read(executable, compiled.version, fetch.open_only)
                     || self.try_defer_table_locks(executable, compiled.version)
                 {
                     break;

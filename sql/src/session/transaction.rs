@@ -684,12 +684,19 @@ impl Session {
     /// a check fails: changes by other nodes are detected when the snapshot is acquired, and local
     /// ones by [`Session::check_unlocked_plan`]. Plans that call routines do not qualify, because
     /// their statements may acquire or move the snapshot before the plan reads its tables.
-    pub(super) fn try_lock_free_read(&mut self, executable: &Executable, version: u64) -> bool {
+    /// Neither do cursors: they read after their statement has ended, when it cannot be retried.
+    pub(super) fn try_lock_free_read(
+        &mut self,
+        executable: &Executable,
+        version: u64,
+        is_cursor: bool,
+    ) -> bool {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.unlocked = None;
         let reads_only = !executable.writes && !executable.reads_catalog && !executable.calls_routines;
         let reads_only = reads_only && txn.changes.is_empty() && !executable.needs_catalog_check;
-        if txn.explicit || txn.statements > 0 || !reads_only || self.node.db().has_read_blocking_lock() {
+        let is_alone = !txn.explicit && txn.statements == 0 && !is_cursor;
+        if !is_alone || !reads_only || self.node.db().has_read_blocking_lock() {
             return false;
         }
         // Read the watch first. If it is newer than the plan, the version check below fails.

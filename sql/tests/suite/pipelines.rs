@@ -69,3 +69,16 @@ fn procedure_can_commit_after_other_statements_of_a_pipeline() {
         client.0.close().await;
     });
 }
+
+#[test]
+fn holdable_cursor_survives_unrelated_ddl_before_its_commit() {
+    with_node(1, |_, node| async move {
+        let (mut client, mut other) = (Client::new(&node, 1), Client::new(&node, 2));
+        client.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await;
+        send(&mut client, "DECLARE c CURSOR WITH HOLD FOR SELECT n FROM t").await;
+        other.sql("CREATE TABLE unrelated (n int)").await;
+        client.0.sync(false, &mut TextSink::default()).await.expect("the commit succeeds");
+        assert_eq!(client.sql("FETCH ALL FROM c").await, ["1"]);
+        client.0.close().await;
+    });
+}
