@@ -9,7 +9,7 @@ mkdir -p "$2"
 out=$(realpath "$2")
 deploy=$(realpath "$(dirname "$0")")
 repository=$deploy/../..
-version=$("$binary" version | cut -d' ' -f2)
+version=$("$binary" --version | cut -d' ' -f2)
 # A fixed time makes the archives depend only on their contents.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$repository" log -1 --format=%ct 2> /dev/null || date +%s)}
 export SOURCE_DATE_EPOCH
