@@ -7,7 +7,7 @@ spec:
   serviceName: cairn-nodes
   # The first pod cannot become ready alone, because it needs a quorum.
   podManagementPolicy: Parallel
-  # Pods of different versions cannot be mixed, so the operator decides when to restart them.
+  # A ready pod's replicas can still lag, so the operator decides when to restart the next one.
   updateStrategy:
     type: OnDelete
   selector:
