@@ -43,6 +43,11 @@ fn large_scans_filter_and_group_without_losing_rows() {
         let groups = "SELECT sale FROM lines GROUP BY sale HAVING count(*) > 1";
         assert!(explain(&mut client, groups).await.contains("GroupAggregate"));
         assert_eq!(client.sql(groups).await, ["4096", "50000"]);
+        // Each group fits in memory, but the groups of one batch together do not.
+        client.sql("SET work_mem = '64kB'").await;
+        let wide = format!("{groups} AND string_agg(repeat(note, 100), '') <> ''");
+        assert_eq!(client.sql(&wide).await, ["4096", "50000"]);
+        client.sql("RESET work_mem").await;
         for (condition, count) in [
             ("note IN ('n1', 'n2') AND item <= 100", "60"),
             ("note NOT IN ('n1', 'n2') AND item <= 100", "240"),

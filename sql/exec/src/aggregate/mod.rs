@@ -446,6 +446,9 @@ impl Aggregation {
             }
             self.next_group_rows = Some(slice(batch.clone(), last_start, last + 1).compact());
             if last_start > 0 {
+                // These groups are returned at once. Like a hash aggregation before it spills, they
+                // may exceed `work_mem` by the states of one batch.
+                self.measure_at = usize::MAX;
                 self.consume(slice(batch, 0, last_start).compact(), cx).await?;
             }
             return Ok(());
