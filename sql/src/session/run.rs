@@ -848,6 +848,9 @@ impl Session {
         if setvals.is_empty() {
             return Ok(());
         }
+        if let Some(txn) = &mut self.txn {
+            txn.has_called_setval = true;
+        }
         let options = self.derived().view.aux_txn_options();
         for (state, (sequence, position)) in setvals {
             let logged_at = Box::pin(set_position(self.node.db(), &options, &sequence, position)).await?;

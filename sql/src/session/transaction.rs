@@ -60,6 +60,7 @@ pub struct Transaction {
     /// The client requested locks explicitly and relies on them. This does not count as a
     /// statement, so the modes can still be set.
     pub(super) has_explicit_locks: bool,
+    pub has_called_setval: bool,
     /// A statement failed and the transaction continued. The error may have revealed what the
     /// statement read.
     has_reported_error: bool,
@@ -222,6 +223,7 @@ impl Session {
             fatal_conflict: None,
             statements: 0,
             has_explicit_locks: false,
+            has_called_setval: false,
             has_reported_error: false,
             locked: Vec::new(),
             unlocked: None,
@@ -457,6 +459,9 @@ impl Session {
         self.run_deferred_checks().await?;
         if self.local_changes().has_pending_writes() {
             Box::pin(self.write_pending_changes()).await?;
+        }
+        if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.has_called_setval) {
+            Box::pin(txn.restart_waiting_inserts()).await?;
         }
         if self.has_queued_events() {
             let txn = &mut self.txn.as_deref_mut().expect("a transaction is committing").txn;
@@ -890,6 +895,27 @@ impl Transaction {
     /// Returns whether the transaction holds a lock on `relation` that covers `strength`.
     fn has_locked(&self, relation: Oid, strength: LockStrength) -> bool {
         self.locked.iter().any(|(id, held)| *id == relation && StrengthSet::of(*held).covers(strength))
+    }
+
+    /// Makes the commit a schema change if the transaction blocks the writers of a table.
+    ///
+    /// An INSERT with deferred table locks calls `nextval` before it waits. If the lock holder then
+    /// inserts explicit keys and calls `setval`, that value is taken. The INSERT restarts with a
+    /// new one when it finds the catalog changed.
+    async fn restart_waiting_inserts(&mut self) -> Result<()> {
+        for (relation, strength) in &self.locked {
+            if self.changes.has_shared_changes() || !strength.conflicts().contains(LockStrength::RowExclusive)
+            {
+                continue;
+            }
+            self.txn.set_read_only(false);
+            self.txn.begin_statement().await?;
+            if let Some(descriptor) = cairn_sql_catalog::store::touch(&mut self.txn, *relation).await? {
+                self.changes.descriptors.insert(*relation, Some(descriptor));
+                self.changes.count += 1;
+            }
+        }
+        Ok(())
     }
 
     /// Locks a relation until the transaction ends.

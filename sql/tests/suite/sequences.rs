@@ -133,6 +133,20 @@ fn inserts_and_copy_fetch_values_in_batches() {
 }
 
 #[test]
+fn an_insert_that_waits_for_its_table_sees_the_holders_setval() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut loader, mut client) = (Client::new(&local, 1), Client::new(&remote, 2));
+        let insert = "INSERT INTO t DEFAULT VALUES RETURNING id";
+        client.sql("CREATE TABLE t (id serial PRIMARY KEY)").await;
+        assert_eq!(client.sql(insert).await, ["1"]);
+        loader.sql("BEGIN; LOCK TABLE t IN EXCLUSIVE MODE").await;
+        let load = "SELECT pg_sleep(0.3); INSERT INTO t VALUES (2); SELECT setval('t_id_seq', 2); COMMIT";
+        let (inserted, _) = futures_util::join!(client.sql(insert), loader.sql(load));
+        assert_eq!(inserted, ["3"]);
+    });
+}
+
+#[test]
 fn setval_invalidates_cached_values() {
     with_nodes(1, |_, [local, remote]| async move {
         let (mut other, mut client) = (Client::new(&local, 1), Client::new(&remote, 2));
