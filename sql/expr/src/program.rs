@@ -376,6 +376,16 @@ fn compile_construct(scalar: &Scalar, depth: usize, scope: CompileScope<'_>) -> 
         }
         Scalar::InList { left, items, equals } => match constant_items(items, equals, depth, scope)? {
             Some(values) => in_set(child(left)?, values, equals.args[0]),
+            None if is_parameter_list(items, equals) => {
+                let element = items[0].ty().kind;
+                Node::AnyArray(Box::new(AnyArray {
+                    left: child(left)?,
+                    array: Node::Array { items: list(items)?, element },
+                    operator: equals,
+                    types: [left.ty(), Type::new(element)],
+                    all: false,
+                }))
+            }
             None => compile(&in_list_to_or(left, items, equals), depth, scope)?,
         },
         Scalar::AnyArray { left, operator, array, all } => {
@@ -459,13 +469,28 @@ fn constant_items(
     Ok(Some(values))
 }
 
-fn in_set(left: Node, mut items: Vec<Datum>, kind: TypeKind) -> Node {
+fn in_set(left: Node, items: Vec<Datum>, kind: TypeKind) -> Node {
+    let (items, has_null) = sorted_set(items, kind);
+    Node::InSet { left: Box::new(left), items, has_null, kind }
+}
+
+/// Returns whether the items of an `IN` list can form one array for all rows.
+fn is_parameter_list(items: &[Scalar], equals: &Builtin) -> bool {
+    let Some(kind) = items.first().map(|item| item.ty().kind) else { return false };
+    let is_value = |item: &Scalar| matches!(item, Scalar::Param { .. } | Scalar::Const { .. });
+    matches!(equals.kernel, Kernel::Compare(_))
+        && kind.element().is_none()
+        && items.iter().all(|item| is_value(item) && item.ty().kind == kind)
+}
+
+/// Returns the distinct non-NULL items in order, and whether any item is NULL.
+pub(crate) fn sorted_set(mut items: Vec<Datum>, kind: TypeKind) -> (Vec<Datum>, bool) {
     let total = items.len();
     items.retain(|value| !value.is_null());
     let has_null = items.len() < total;
     items.sort_by(|a, b| compare(a, b, kind));
     items.dedup_by(|a, b| compare(a, b, kind).is_eq());
-    Node::InSet { left: Box::new(left), items, has_null, kind }
+    (items, has_null)
 }
 
 /// Rewrites `IN` as `left = item1 OR left = item2 ...`, evaluating `left` only once.

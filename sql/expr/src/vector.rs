@@ -196,7 +196,9 @@ fn evaluate(node: &Node, context: &EvalContext, batch: &Batch, rows: RowSelectio
         Node::Case { whens, otherwise, kind } => evaluator.case(whens, otherwise.as_deref(), *kind),
         Node::Coalesce { args, kind } => evaluator.coalesce(args, *kind),
         Node::MinMax { greatest, args, kind } => evaluator.min_max(*greatest, args, *kind),
-        Node::InSet { left, items, has_null, kind } => evaluator.in_set(left, items, *has_null, *kind),
+        Node::InSet { left, items, has_null, kind } => {
+            Ok(evaluator.in_set(&evaluator.eval(left)?, items, *has_null, *kind))
+        }
         Node::AnyArray(any) => evaluator.quantified(any),
         Node::Array { items, element } => evaluator.array(items, *element),
         Node::Let { values, body } => evaluator.eval_let(values, body),
@@ -290,22 +292,36 @@ impl BatchEvaluator<'_> {
         Ok(Vector::Column(Arc::new(column)))
     }
 
-    fn in_set(self, left: &Node, items: &[Datum], has_null: bool, kind: TypeKind) -> Result<Vector> {
-        let left = self.eval(left)?;
+    fn in_set(self, left: &Vector, items: &[Datum], has_null: bool, kind: TypeKind) -> Vector {
         // A datum for each string would cost more than the search.
-        if let (TypedOperand::Text(strings), Repr::Text) = (to_typed(&left), kind.repr()) {
-            return Ok(booleans(self.rows.len(), |i| {
+        if let (TypedOperand::Text(strings), Repr::Text) = (to_typed(left), kind.repr()) {
+            return booleans(self.rows.len(), |i| {
                 let order = |item: &Datum| item.as_str().map(str::as_bytes).cmp(&Some(strings.get(i)));
                 let found = items.binary_search_by(order).is_ok();
                 (!left.is_null(i) && (found || !has_null)).then_some(found)
-            }));
+            });
         }
-        Ok(booleans(self.rows.len(), |i| truth(&in_set(&left.get(i), items, has_null, kind))))
+        booleans(self.rows.len(), |i| truth(&in_set(&left.get(i), items, has_null, kind)))
     }
 
     fn quantified(self, any: &AnyArray) -> Result<Vector> {
         let left = self.eval(&any.left)?;
         let array = self.eval(&any.array)?;
+        let membership = Kernel::Compare(if any.all { Comparison::Ne } else { Comparison::Eq });
+        // Sorting the items costs about as much as a linear search for log2(items) rows.
+        if let Vector::Const(Datum::Array(array)) = &array
+            && any.operator.kernel == membership
+            && array.items.len().checked_ilog2().is_some_and(|log| self.rows.len() > log as usize + 1)
+        {
+            let kind = any.operator.args[0];
+            let (items, has_null) = crate::program::sorted_set(array.items.to_vec(), kind);
+            let found = self.in_set(&left, &items, has_null, kind);
+            return Ok(if any.all {
+                booleans(self.rows.len(), |i| found.truth(i).map(|is| !is))
+            } else {
+                found
+            });
+        }
         let mut column = Column::new(TypeKind::Bool, self.rows.len());
         for i in 0..self.rows.len() {
             column.push(&any_array(any, self.context, &left.get(i), &array.get(i))?);
@@ -315,6 +331,9 @@ impl BatchEvaluator<'_> {
 
     fn array(self, items: &[Node], element: TypeKind) -> Result<Vector> {
         let vectors = self.eval_all(items)?;
+        if self.rows.len() > 0 && vectors.iter().all(|vector| matches!(vector, Vector::Const(_))) {
+            return Array::construct(element, vectors.iter().map(|v| v.get(0)).collect()).map(Vector::Const);
+        }
         let data = (0..self.rows.len())
             .map(|i| Array::construct(element, vectors.iter().map(|v| v.get(i)).collect()))
             .collect::<Result<_>>()?;

@@ -70,3 +70,29 @@ fn large_scans_filter_and_group_without_losing_rows() {
         assert_eq!(plan.matches("Limit").count(), 1, "{plan}");
     });
 }
+
+#[test]
+fn membership_in_a_parameter_list_has_three_values() {
+    crate::nodes::with_node(1, |_, node| async move {
+        let mut client = crate::nodes::Client::new(&node, 1);
+        client.sql("CREATE TABLE t AS SELECT nullif(g, 1) AS v FROM generate_series(1, 100) g").await;
+        client.sql("SET plan_cache_mode = force_generic_plan").await;
+        for (test, args, true_false_null) in [
+            ("v IN ($1, $2)", "9, 5", "2|97|1"),
+            ("v IN ($1, $2)", "9, NULL", "1|0|99"),
+            ("v = ANY ($1::int8[])", "'{9,5,9,5000000000}'", "2|97|1"),
+            ("v = ANY ($1)", "'{}'", "0|100|0"),
+            ("v <> ALL ($1)", "'{9,NULL}'", "0|1|99"),
+            ("v::text <> ALL ($1)", "'{9,10}'", "97|2|1"),
+        ] {
+            let counts =
+                ["TRUE", "FALSE", "NULL"].map(|value| format!("count(*) FILTER (WHERE ({test}) IS {value})"));
+            client.sql(&format!("DEALLOCATE ALL; PREPARE p AS SELECT {} FROM t", counts.join(", "))).await;
+            assert_eq!(
+                client.sql(&format!("EXECUTE p({args})")).await,
+                [true_false_null],
+                "{test} with {args}"
+            );
+        }
+    });
+}
