@@ -207,11 +207,21 @@ impl<'a> JoinPlanner<'a> {
     fn winner(&self) -> (&Candidate, bool) {
         let cheapest = &self.cheapest[&self.graph.all()];
         match self.preferred.get(&self.graph.all()) {
-            Some(preferred) if self.final_cost(preferred, true) <= self.final_cost(cheapest, false) => {
+            Some(preferred)
+                if self.final_cost(preferred, true) <= self.final_cost(cheapest, false)
+                    && !self.is_too_risky(preferred, cheapest) =>
+            {
                 (preferred, true)
             }
             _ => (cheapest, false),
         }
+    }
+
+    /// Returns whether a plan that relies on stopping early can lose a greater factor against
+    /// `safe`, if no row passes the conditions, than it can gain if its first rows pass.
+    fn is_too_risky(&self, early: &Candidate, safe: &Candidate) -> bool {
+        let safe = self.final_cost(safe, false);
+        self.costed_fraction > self.fraction && early.cost.total * early.cost.startup > safe * safe
     }
 
     fn final_cost(&self, candidate: &Candidate, has_order: bool) -> f64 {
