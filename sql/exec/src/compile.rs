@@ -412,8 +412,11 @@ impl Compiler<'_> {
             })),
             Op::HashJoin { kind, left, right, left_keys, right_keys, residual } => {
                 Arc::new(Arc::new(HashJoinPlan {
-                    filters_build_side: filters_build_side(*kind, left.rows, right.rows)
-                        && allows_read_ahead(left),
+                    filters_build_side: filters_build_side(
+                        *kind,
+                        (left.rows, left.cost),
+                        (right.rows, right.cost),
+                    ) && allows_read_ahead(left),
                     is_parallel: allows_read_ahead(left) && !residual.iter().any(Scalar::is_volatile),
                     kind: *kind,
                     left: self.compile_node(left)?,

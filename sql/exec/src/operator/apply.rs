@@ -16,7 +16,7 @@ use hashbrown::HashTable;
 use crate::join::nested_loop::set_slots;
 use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
-use crate::scan::runtime_filter::RuntimeFilter;
+use crate::scan::runtime_filter::{KeyFilteredInput, RuntimeFilter};
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
 /// How the rows of a subquery are reduced to a value.
@@ -284,7 +284,10 @@ impl Plan for Arc<ApplyPlan> {
         Box::new(Apply {
             plan: self.clone(),
             exec_state: exec_state.clone(),
-            input: InputReader::new(self.input.open(exec_state), self.row_at_a_time),
+            input: InputReader::new(
+                Box::new(KeyFilteredInput::new(self.input.open(exec_state))),
+                self.row_at_a_time,
+            ),
             cached_result: None,
             memo: self.memoize.then(SubqueryMemo::default),
         })

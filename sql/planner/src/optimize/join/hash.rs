@@ -15,14 +15,17 @@ use crate::plan::physical::{JoinKind, Op};
 
 /// How many times larger than the probe side a build side must be to be worth filtering.
 const MIN_BUILD_FILTER_RATIO: f64 = 4.0;
-/// Smaller build sides take little time anyway, and the join then returns its first rows sooner.
-const MIN_FILTERED_BUILD_ROWS: f64 = 10_000.0;
+/// A build side with fewer rows and cost units takes little time anyway, and the join then returns
+/// its first rows sooner.
+const MIN_FILTERED_BUILD: f64 = 10_000.0;
 
 /// Returns true if a hash join should read its probe side first, and hash only the build rows that
-/// may match. Other kinds of joins swap their sides instead.
-pub fn filters_build_side(kind: JoinKind, probe_rows: f64, build_rows: f64) -> bool {
+/// may match. Other kinds of joins swap their sides instead. Takes each side's rows and cost.
+pub fn filters_build_side(kind: JoinKind, probe: (f64, f64), build: (f64, f64)) -> bool {
+    let is_much_more =
+        |build: f64, probe: f64| build > (probe * MIN_BUILD_FILTER_RATIO).max(MIN_FILTERED_BUILD);
     matches!(kind, JoinKind::Semi | JoinKind::Anti)
-        && build_rows > (probe_rows * MIN_BUILD_FILTER_RATIO).max(MIN_FILTERED_BUILD_ROWS)
+        && (is_much_more(build.0, probe.0) || build.0 > probe.0 && is_much_more(build.1, probe.1))
 }
 
 /// Returns the cost of a hash join that returns `rows` rows, given each side's rows and cost.
@@ -34,8 +37,8 @@ pub fn hash_join_cost(
     rows: f64,
 ) -> Cost {
     let penalty = if settings.enable_hashjoin { 0.0 } else { DISABLED_COST };
-    let is_filtered = filters_build_side(kind, probe.0, build.0);
-    let hashed = if is_filtered { probe.0 * MIN_BUILD_FILTER_RATIO } else { build.0 };
+    let is_filtered = filters_build_side(kind, (probe.0, probe.1.total), (build.0, build.1.total));
+    let hashed = if is_filtered { build.0.min(probe.0 * MIN_BUILD_FILTER_RATIO) } else { build.0 };
     let building = build.1.total + hashed * 3.0 * CPU_TUPLE_COST + (build.0 - hashed) * CPU_OPERATOR_COST;
     let probing = if is_filtered { Cost { startup: probe.1.total, ..probe.1 } } else { probe.1 };
     // The runtime filter discards most rows without a match before they are decoded.
