@@ -20,6 +20,7 @@ fn join_filters_pass_aggregates_and_subqueries() {
         let mut client = Client::new(&node, 1);
         client.sql(SETUP).await;
         client.sql("SET default_statistics_target = 5; ANALYZE").await;
+        client.sql("SET cairn.disabled_optimizer_rules = 'parameterized_join'").await;
         for (query, expected) in [
             ("SELECT count(*) FROM big JOIN small USING (k, v)", "27"),
             ("SELECT sum(n) FROM (SELECT k, count(*) n FROM big GROUP BY k) g JOIN small USING (k)", "200"),

@@ -27,6 +27,7 @@ use super::{FragmentClient, remote_span};
 use crate::aggregate::AggregatePlan;
 use crate::compile::compile_aggregate_call;
 use crate::scan::index_cursor::IndexCursor;
+use crate::scan::runtime_filter::RuntimeFilter;
 use crate::statistics::scans::ScanCounter;
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
@@ -50,6 +51,8 @@ struct StageChooser {
     plan: Arc<TwoStagePlan>,
     state: ExecState,
     chosen: Option<Box<dyn Operator>>,
+    /// Runtime filters that arrived before the choice.
+    filters: Vec<RuntimeFilter>,
 }
 
 struct FirstStage {
@@ -226,7 +229,7 @@ fn overload(name: &str, argument: TypeKind) -> Option<&'static Aggregate> {
 
 impl Plan for Arc<TwoStagePlan> {
     fn open(&self, state: &ExecState) -> Box<dyn Operator> {
-        Box::new(StageChooser { plan: self.clone(), state: state.clone(), chosen: None })
+        Box::new(StageChooser { plan: self.clone(), state: state.clone(), chosen: None, filters: Vec::new() })
     }
 }
 
@@ -239,9 +242,16 @@ impl Plan for OpenedInput {
 impl Operator for StageChooser {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         match self.chosen.take().map_or_else(|| self.plan.choose(cx, &self.state), Ok) {
-            Ok(chosen) => self.chosen.insert(chosen).next(cx),
+            Ok(mut chosen) => {
+                self.filters.drain(..).for_each(|filter| chosen.push_runtime_filter(&filter));
+                self.chosen.insert(chosen).next(cx)
+            }
             Err(error) => Box::pin(std::future::ready(Err(error))),
         }
+    }
+
+    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
+        self.filters.push(filter.clone());
     }
 }
 

@@ -288,12 +288,17 @@ impl EncodedPredicate {
                 value.compare_stored(stored).is_none_or(|order| comparison.holds(order))
             }
             EncodedTest::JoinKey(keys, rest) => {
-                let add_column = |hash, location: &EncodedLocation| {
-                    Some(hash_number(hash, decode_integer(read_stored(*location, key, row, &mut [0; 8])??)?))
-                };
-                decode_integer(stored)
-                    .and_then(|first| rest.iter().try_fold(hash_number(0, first), add_column))
-                    .is_none_or(|hash| keys.may_contain(hash))
+                let mut hash = decode_integer(stored).map(|first| hash_number(0, first));
+                for location in rest {
+                    hash = match read_stored(*location, key, row, &mut buffer) {
+                        Some(Some(stored)) => {
+                            hash.zip(decode_integer(stored)).map(|(hash, n)| hash_number(hash, n))
+                        }
+                        Some(None) => return false,
+                        None => return true,
+                    };
+                }
+                hash.is_none_or(|hash| keys.may_contain(hash))
             }
             EncodedTest::TopN(bound, _) => bound_value
                 .and_then(|bound_value| bound_value.compare_stored(stored))
