@@ -227,6 +227,17 @@ impl<'a> IndexQualMatcher<'a> {
         }
     }
 
+    /// Returns `CASE WHEN predicate THEN value END`, with `value` in place of index column `n`. A
+    /// search for it reads nothing if rows with that key would fail the predicate.
+    pub fn guard(&self, n: usize, value: &Scalar, predicate: &Scalar) -> Option<Scalar> {
+        let mut test = (value.ty().kind == self.kind(n)).then(|| predicate.clone())?;
+        crate::optimize::columns::replace(&mut test, &|part| {
+            (self.plain_column(part) == Some(n)).then(|| value.clone())
+        });
+        let whens = (self.is_bound)(&test).then(|| vec![(test, value.clone())])?;
+        Some(Scalar::Case { whens, otherwise: None, ty: value.ty() })
+    }
+
     /// Returns the type of an index column.
     pub fn kind(&self, column: usize) -> TypeKind {
         self.index.columns[column].ty(self.columns.table).kind

@@ -15,6 +15,7 @@ use cairn_sql_expr::func::Comparison;
 
 use super::cost::operators::{cache_miss_cost, parallel_scan_factor};
 use super::cost::{DEFAULT_ROWS, Estimator, row_width, table_rows, usable_stats};
+use super::leakproof::is_leakproof;
 use super::rules::simplify;
 use crate::plan::physical::{AccessPath, KeyCondition, Node, Op};
 use crate::plan::{OutputColumn, PlanSettings};
@@ -214,11 +215,27 @@ pub fn match_index(
         else {
             unreachable!("the condition was matched above")
         };
-        access.prefix.push(value);
+        // A second equality on the column, such as a constant beside a join key, can reject the key
+        // before its many entries are read.
+        let is_second = |(qual, other): &(&Option<IndexQual>, &Scalar)| {
+            qual.as_ref().is_some_and(|IndexQual { condition, exact }| {
+                *exact && condition.column_range() == (n, n) && condition.point_count(&kind).is_some()
+            }) && !other.is_same(&predicates[predicate])
+                && is_leakproof(other)
+        };
+        let second =
+            found.iter().zip(predicates).find(is_second).filter(|_| !desc.unique).map(|(_, other)| other);
+        access.prefix.push(second.and_then(|other| finder.guard(n, &value, other)).unwrap_or(value));
         if exact {
             used.push(predicate);
         }
-        equalities.push(&predicates[predicate]);
+        // A join key that equals a frequent constant finds more entries than the average one.
+        let is_frequent = |other: &&Scalar| {
+            columns.offset > 0
+                && matches!(other, Scalar::Call { .. })
+                && estimator.selectivity(other) > estimator.selectivity(&predicates[predicate])
+        };
+        equalities.push(second.filter(is_frequent).unwrap_or(&predicates[predicate]));
     }
     fraction *= estimator.conjunction_selectivity(equalities);
     access.unique = desc.unique && access.prefix.len() == desc.columns.len();
