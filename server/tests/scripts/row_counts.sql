@@ -17,6 +17,9 @@ CREATE VIEW totals AS SELECT buyer, sum(cents) FROM sales GROUP BY buyer;
 CREATE VIEW latest AS SELECT DISTINCT ON (buyer) buyer, at FROM sales ORDER BY buyer, at DESC;
 CREATE VIEW parties AS SELECT id, buyer AS party FROM sales UNION ALL SELECT id, payer FROM sales;
 CREATE VIEW guarded WITH (security_barrier) AS SELECT * FROM sales WHERE cents >= 0;
+CREATE TABLE refunds (id int PRIMARY KEY, sale int);
+INSERT INTO refunds SELECT g, CASE WHEN g % 200 = 0 THEN g END FROM generate_series(1, 4000) g;
+CREATE INDEX ON refunds (sale);
 ANALYZE;
 
 --! join_order 100
@@ -60,6 +63,8 @@ SELECT id, (SELECT count(*) FROM sales WHERE cents = b.id) FROM buyers b WHERE i
 SELECT count(*) FROM buyers b, LATERAL (SELECT payer FROM sales WHERE buyer = b.id) s WHERE s.payer = 7;
 --! implied_conditions 100
 SELECT count(*) FROM buyers b JOIN sales s ON s.buyer = b.id WHERE mail = 'm7' AND cents > 5 OR mail = 'm8' AND cents > 9;
+--! implied_conditions 100
+SELECT sum(cents) FROM refunds r JOIN sales s ON s.id = r.sale;
 --! or_factoring 100
 SELECT count(*) FROM totals WHERE buyer = 7 AND sum > 100 OR buyer = 7 AND sum < 5;
 --! or_factoring 100

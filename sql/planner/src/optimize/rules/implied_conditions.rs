@@ -2,6 +2,7 @@
 //!
 //! - `a.x = b.x AND b.x = c.x` implies `a.x = c.x`.
 //! - `a.x = b.x AND a.x = 5` implies `b.x = 5`.
+//! - `a.x = b.x` implies `a.x IS NOT NULL`, which is added if most values are NULL.
 //! - `(a.x = 1 AND b.y = 2) OR (a.x = 3 AND b.y = 4)` implies `a.x = 1 OR a.x = 3`.
 
 use std::borrow::Cow;
@@ -24,6 +25,7 @@ use crate::plan::physical::JoinKind;
 const MAX_CLASS_SIZE: usize = 8;
 /// An implied condition that lets more rows through is not worth evaluating.
 const MAX_SELECTIVITY: f64 = 0.9;
+const MAX_NOT_NULL_SELECTIVITY: f64 = 0.5;
 
 pub fn add(cx: &Context<'_>, graph: &mut JoinGraph<'_>) {
     if !cx.is_enabled(OptimizerRule::ImpliedConditions)
@@ -33,6 +35,7 @@ pub fn add(cx: &Context<'_>, graph: &mut JoinGraph<'_>) {
     }
     add_transitive_equalities(cx, graph);
     let mut implied = propagate_constants(cx, graph);
+    reject_null_keys(cx, graph, &mut implied);
     for c in 0..graph.conditions.len() {
         for n in members(graph.conditions[c].inputs) {
             let condition = &graph.conditions[c];
@@ -55,6 +58,23 @@ pub fn add(cx: &Context<'_>, graph: &mut JoinGraph<'_>) {
 fn may_restrict(graph: &JoinGraph<'_>, condition: &Condition, n: usize) -> bool {
     let filters_result = condition.owner.is_none_or(|owner| graph.inputs[owner].kind == JoinKind::Semi);
     condition.owner == Some(n) || filters_result && graph.inputs[n].kind == JoinKind::Inner
+}
+
+/// Adds IS NOT NULL for the join keys that are mostly NULL.
+fn reject_null_keys(cx: &Context<'_>, graph: &JoinGraph<'_>, implied: &mut [Vec<Scalar>]) {
+    for condition in graph.conditions.iter().filter(|condition| condition.operands.is_some()) {
+        for (key, _) in equated_columns(cx, &condition.predicate) {
+            let (n, test) =
+                (graph.input_of(key), Scalar::Not(Box::new(Scalar::IsNull(Box::new(cx.reference(key))))));
+            if may_restrict(graph, condition, n)
+                && cx.selectivity(std::slice::from_ref(&test)) < MAX_NOT_NULL_SELECTIVITY
+                && !implied[n].iter().any(|other| reads_only(other, &[key]))
+                && !Properties::of(cx, &graph.inputs[n].plan).not_null.contains(&key)
+            {
+                implied[n].push(test);
+            }
+        }
+    }
 }
 
 fn add_transitive_equalities(cx: &Context<'_>, graph: &mut JoinGraph<'_>) {
