@@ -49,10 +49,21 @@ impl PhysicalPlanner<'_> {
         schema: &[OutputColumn],
         predicates: &[Scalar],
     ) -> Option<Node> {
-        let (n, branches) = predicates.iter().enumerate().find_map(|(n, p)| match p {
-            Scalar::Or(branches) => Some((n, branches)),
-            _ => None,
-        })?;
+        let plans = (0..predicates.len())
+            .filter_map(|n| self.union_of_branches(table, columns, schema, predicates, n));
+        plans.min_by(|a, b| a.cost.total_cmp(&b.cost))
+    }
+
+    /// Plans an index union for predicate `n`, with the other predicates as a filter.
+    fn union_of_branches(
+        &self,
+        table: &Arc<TableDesc>,
+        columns: &[usize],
+        schema: &[OutputColumn],
+        predicates: &[Scalar],
+        n: usize,
+    ) -> Option<Node> {
+        let Scalar::Or(branches) = &predicates[n] else { return None };
         let key: Vec<usize> = table.indexes[0].positions().collect();
         let mut inputs = Vec::with_capacity(branches.len());
         for branch in branches {
