@@ -13,7 +13,7 @@ use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Comparison;
 
-use super::cost::operators::{cache_miss_cost, parallel_scan_factor};
+use super::cost::operators::{cache_miss_cost, parallel_scan_factor, predicate_cost};
 use super::cost::{DEFAULT_ROWS, Estimator, row_width, table_rows, usable_stats};
 use super::leakproof::is_leakproof;
 use super::rules::simplify;
@@ -335,7 +335,7 @@ pub fn best_scan(
             .collect();
         let covering = index == 0 || covers(table, desc, columns);
         let pages = visited * (row_width(schema).max(16) + 32) as f64 / 8192.0;
-        let mut cost = visited * (0.01 + 0.0025 * residual.len() as f64) + pages;
+        let mut cost = visited * (0.01 + residual.iter().map(predicate_cost).sum::<f64>()) + pages;
         if covering && !reversed && required.limit.is_none() {
             cost *= parallel_scan_factor(visited);
         }

@@ -1,12 +1,17 @@
 //! The costs of operators. A node's total cost is stored in it. Its startup cost, which LIMIT does
 //! not reduce, follows from the totals of the nodes below it.
 
+use cairn_sql_expr::Scalar;
+use cairn_sql_types::TypeKind;
+
 use crate::plan::physical::{Node, Op, children};
 
 /// Cost of processing one row (PostgreSQL's `cpu_tuple_cost`).
 pub const CPU_TUPLE_COST: f64 = 0.01;
 /// Cost of evaluating one expression (PostgreSQL's `cpu_operator_cost`).
 pub const CPU_OPERATOR_COST: f64 = 0.0025;
+/// Cost of decoding and searching a small JSON document or array.
+const DOCUMENT_OPERATOR_COST: f64 = 0.03;
 /// Cost of starting to read a key span, which takes a request to the leaseholder and a seek. This
 /// equals reading about 60 rows.
 pub const SPAN_REQUEST_COST: f64 = 1.5;
@@ -43,6 +48,15 @@ impl Cost {
     /// Returns the cost of producing a fraction of the rows.
     pub fn for_fraction(self, fraction: f64) -> f64 {
         self.startup + (self.total - self.startup) * fraction
+    }
+}
+
+/// Returns the cost of testing one row.
+pub fn predicate_cost(predicate: &Scalar) -> f64 {
+    let is_document = |kind: TypeKind| kind == TypeKind::Jsonb || kind.element().is_some();
+    match predicate.any(&mut |part| matches!(part, Scalar::Column { ty, .. } if is_document(ty.kind))) {
+        true => DOCUMENT_OPERATOR_COST,
+        false => CPU_OPERATOR_COST,
     }
 }
 

@@ -129,7 +129,9 @@ impl PhysicalPlanner<'_> {
         }
         let (rows, each) = (path.node.rows.max(1.0), each + SPAN_REQUEST_COST);
         let limit = required.limit.filter(|_| path.is_sorted_by(&required.order));
-        let repeated = (rows * limit_fraction(limit, rows)).max(MIN_EXECUTIONS) * each;
+        // The limit may be reached as soon as estimated, or never if few rows pass a condition on
+        // the result. The geometric mean of the two is wrong by the smallest factor.
+        let repeated = (rows * limit_fraction(limit, rows).sqrt()).max(MIN_EXECUTIONS) * each;
         let repeated = if has_full_scan(&node) { repeated } else { repeated / MIN_GAIN_OVER_INDEX };
         if repeated > MIN_DECORRELATION_COST
             && self.may_try(OptimizerRule::Decorrelation)
