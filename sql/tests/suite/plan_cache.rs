@@ -257,3 +257,23 @@ fn a_plan_that_factors_equal_parameters_is_not_used_for_different_ones() {
         assert_eq!(client.sql("EXECUTE p(NULL, 8)").await, ["1808"]);
     });
 }
+
+#[test]
+fn a_limit_parameter_bounds_the_sort_only_for_similar_values() {
+    crate::nodes::with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client.sql("CREATE TABLE t AS SELECT g * 7 % 1000 AS v FROM generate_series(1, 1000) g").await;
+        client.sql("PREPARE p (int, int) AS SELECT v FROM t ORDER BY v LIMIT $1 OFFSET $2").await;
+        client.sql("CREATE FUNCTION f(n int) RETURNS SETOF int LANGUAGE plpgsql AS 'BEGIN RETURN QUERY SELECT v FROM t ORDER BY v LIMIT n; END'").await;
+        let plan = client.sql("EXPLAIN EXECUTE p(3, 0)").await;
+        assert!(plan.iter().any(|line| line.contains("Top-N Sort")), "{plan:?}");
+        for limit in [1, 8, 9, 30, 100, 400] {
+            for offset in [0, 8, 9, 30, 100, 400] {
+                let expected: Vec<String> = (offset..offset + limit).map(|v: i32| v.to_string()).collect();
+                assert_eq!(client.sql(&format!("EXECUTE p({limit}, {offset})")).await, expected);
+            }
+            assert_eq!(client.sql(&format!("SELECT count(*) FROM f({limit})")).await, [limit.to_string()]);
+        }
+        assert_eq!(client.sql("EXECUTE p(NULL, NULL)").await.len(), 1000);
+    });
+}

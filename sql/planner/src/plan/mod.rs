@@ -12,7 +12,7 @@ pub mod catalog_independent;
 pub mod choice;
 mod constraints;
 pub mod logical;
-mod parameter_folding;
+pub(crate) mod parameter_folding;
 pub mod physical;
 pub mod print;
 pub mod privileges;

@@ -99,7 +99,7 @@ fn known_truth(condition: &Scalar, settings: &PlanSettings) -> Option<Option<boo
 
 /// Returns whether an expression is an immutable function of parameters. Stable functions do not
 /// qualify, because a retry of the statement uses the same plan at a later time.
-fn depends_only_on_parameters(scalar: &Scalar) -> bool {
+pub(crate) fn depends_only_on_parameters(scalar: &Scalar) -> bool {
     !scalar.any(&mut |part| match part {
         Scalar::Column { .. } | Scalar::Outer { .. } | Scalar::Subquery { .. } | Scalar::Routine { .. } => {
             true

@@ -1,6 +1,7 @@
 //! Plans LIMIT, and tells the operators below it how many rows it can use.
 
 use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::{Comparison, comparison_operator};
 use cairn_sql_parser::ast::LockWait;
 use cairn_sql_types::{Datum, TypeKind};
 
@@ -8,13 +9,17 @@ use super::{Path, PhysicalPlanner};
 use crate::optimize::access::RequiredProperties;
 use crate::optimize::columns::{IdPlan, all_to_positions};
 use crate::optimize::cost::operators::cost_of_rows;
+use crate::optimize::walk::any_operator;
 use crate::plan::logical::Op as Logical;
+use crate::plan::parameter_folding::depends_only_on_parameters;
 use crate::plan::physical::{JoinKind, Node, Op};
 
 /// Scan limit hint for a locking query that probably needs only a few rows.
 const LOCKING_SCAN_ROWS: u64 = 16;
 /// Assumed value of a LIMIT or OFFSET that is not known at planning time.
 const DEFAULT_LIMIT: f64 = 100.0;
+/// Smaller values of a LIMIT or OFFSET parameter share one plan.
+const MIN_ASSUMED_COUNT: i64 = 4;
 
 impl PhysicalPlanner<'_> {
     pub(super) fn limit(&self, plan: &IdPlan) -> Path {
@@ -28,7 +33,10 @@ impl PhysicalPlanner<'_> {
         let returned = estimate(limit);
         let read = returned.map(|rows| rows + estimate(offset).unwrap_or(0.0));
         let bound = row_bound(limit, offset);
-        let mut path = match (&bound, read) {
+        let is_constant = bound.as_ref().and_then(constant_count).is_some();
+        let sorts = || any_operator(input, |op| matches!(op, Logical::Sort { .. }));
+        let assumed = if !is_constant && sorts() { self.assume_row_bound(limit, offset) } else { None };
+        let mut path = match (&bound.clone().or(assumed.map(count_expr)), read) {
             (Some(bound), Some(read)) => self.build_bounded(input, bound, read),
             _ => self.build(input, &RequiredProperties::first_rows(read)),
         };
@@ -37,11 +45,43 @@ impl PhysicalPlanner<'_> {
             path.node = self.late_columns(path.node);
         } else if limit.is_some() {
             limit_locking_scan(&mut path.node, false);
+            if let Some(rows) = assumed.filter(|_| ties.is_empty() && ends_with_sort(&path.node)) {
+                push_limit(&mut path.node, rows as u64);
+                path.node = self.late_columns(path.node);
+            }
         }
         let rows = returned.map_or(path.node.rows, |rows| rows.min(path.node.rows));
         let saved = path.node.cost - cost_of_rows(&path.node, read);
         let (limit, offset, ties) = (limit.clone(), offset.clone(), all_to_positions(ties, &path.columns));
         path.then(self.cx, &[], -saved, |input, _| Op::Limit { input, limit, offset, ties }).with_rows(rows)
+    }
+
+    /// Returns an upper limit for the sum of a LIMIT and an OFFSET that are parameters. The plan
+    /// cache then uses the plan only for values within it.
+    fn assume_row_bound(&self, limit: &Option<Scalar>, offset: &Option<Scalar>) -> Option<i64> {
+        let assume = |count: &Scalar| {
+            constant_count(count).or_else(|| {
+                let value = self.cx.estimator().value(count).filter(|_| depends_only_on_parameters(count))?;
+                let max = value.as_i64()?.max(MIN_ASSUMED_COUNT).checked_mul(2)?;
+                let is_within = Scalar::Call {
+                    function: comparison_operator(Comparison::Le, TypeKind::Int8)?,
+                    args: vec![count.clone(), count_expr(max)],
+                    ty: TypeKind::Bool.into(),
+                    position: usize::MAX,
+                };
+                self.cx.settings.assume_condition(&is_within)??.then_some(max)
+            })
+        };
+        assume(limit.as_ref()?)?.checked_add(offset.as_ref().map_or(Some(0), assume)?)
+    }
+}
+
+fn ends_with_sort(node: &Node) -> bool {
+    match &node.op {
+        Op::Project { input, .. }
+        | Op::LookupJoin { left: input, .. }
+        | Op::LateralJoin { left: input, .. } => ends_with_sort(input),
+        other => matches!(other, Op::Sort { .. }),
     }
 }
 
