@@ -462,3 +462,15 @@ fn index_conditions_work_with_parameters() {
         client.0.close().await;
     });
 }
+
+#[test]
+fn a_second_equality_on_a_key_avoids_reading_its_entries() {
+    crate::nodes::with_node(1, |_, node| async move {
+        let mut client = crate::nodes::Client::new(&node, 1);
+        client.sql("CREATE TABLE t AS SELECT g % 50 AS k, g % 50 AS v FROM generate_series(1, 1000) g; CREATE INDEX ON t (k)").await;
+        client.sql("SET enable_seqscan = off").await;
+        // The division fails if the scan reads a row with key 0.
+        let query = "SELECT (SELECT count(*) FROM t WHERE 9 / v > 0 AND k = g AND k IN (1, 3)) FROM generate_series(0, 3) g";
+        assert_eq!(client.sql(query).await, ["0", "20", "0", "20"]);
+    });
+}

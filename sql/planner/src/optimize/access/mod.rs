@@ -203,12 +203,18 @@ pub fn match_index(
     };
     let mut equalities = Vec::new();
     for n in 0..desc.columns.len() {
-        let equal = found.iter().position(|f| match f {
+        let mut equal = (0..found.len()).filter(|p| match &found[*p] {
             Some(IndexQual { condition: KeyCondition::Compare { column, comparison, value }, .. }) => {
                 *column == n && *comparison == Comparison::Eq && has_unique_match(kind(n), value.ty().kind)
             }
             _ => false,
         });
+        // A lookup join lists its join conditions first, and must search by one of them.
+        let selectivity = |p: &usize| estimator.selectivity(&predicates[*p]);
+        let equal = match columns.offset {
+            0 => equal.min_by(|a, b| selectivity(a).total_cmp(&selectivity(b))),
+            _ => equal.next(),
+        };
         let Some(predicate) = equal else { break };
         let Some(IndexQual { condition: KeyCondition::Compare { value, .. }, exact }) =
             found[predicate].take()
