@@ -22,7 +22,6 @@ use tokio::sync::mpsc;
 use crate::cluster_version::{BINARY_VERSIONS, ClusterVersion};
 use crate::fragment::FragmentRunner;
 use crate::gateway::catalog::CoveredVersions;
-use crate::gateway::commit::hook::CommitHook;
 use crate::gateway::contention_queue::ContentionQueues;
 use crate::gateway::disk_full::DiskFullState;
 use crate::gateway::participant::client::{
@@ -286,7 +285,6 @@ pub struct Db {
     pub(crate) proposal_backoff: AtomicU64,
     pub(crate) contention_queues: Arc<ContentionQueues>,
     broadcast_handler: OnceLock<BroadcastHandler>,
-    pub(crate) commit_hook: OnceLock<CommitHook>,
     pub(crate) lock_waits: LockWaitCounters,
     pub(crate) disk_full: DiskFullState,
     /// See [`Db::pause_gc`].
@@ -373,7 +371,6 @@ impl Db {
             proposal_backoff: AtomicU64::new(0),
             contention_queues: Arc::default(),
             broadcast_handler: OnceLock::new(),
-            commit_hook: OnceLock::new(),
             lock_waits: LockWaitCounters::default(),
             disk_full: DiskFullState::default(),
             is_gc_paused: AtomicBool::new(false),

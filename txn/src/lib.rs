@@ -38,7 +38,6 @@ pub use cairn_txn_types::{
 };
 pub use db::{Db, DbConfig, TestingKnobs};
 pub use gateway::batch::locks::{ExpectedLock, LockKind};
-pub use gateway::commit::hook::CommitPhase;
 pub use gateway::commit::post_commit::PostCommit;
 pub use gateway::contention_queue::WritePredictor;
 pub use gateway::participant::client::LOCK_CHECK_INTERVAL;

@@ -7,7 +7,7 @@ use cairn_jepsen::sim::cluster::schedule::{ClusterFault, FaultEvent};
 use cairn_jepsen::sim::cluster::targeted::{COMMIT_STEPS, CrossShardStats, TargetedFault};
 use cairn_jepsen::sim::cluster::{ClusterConfig, ClusterInjectedBug, run};
 use cairn_jepsen::workload::Workload;
-use cairn_txn::CommitPhase;
+use cairn_raft::FaultPoint;
 
 /// Long enough for a dead leaseholder to be replaced.
 const FAILOVER_MS: u64 = 900;
@@ -25,7 +25,7 @@ fn event(at_ms: u64, node: usize, fault: ClusterFault) -> FaultEvent {
 fn three_shard_config(
     seed: u64,
     workload: Workload,
-    faults: &[(TargetedFault, CommitPhase)],
+    faults: &[(TargetedFault, FaultPoint)],
     every_ms: u64,
 ) -> ClusterConfig {
     let mut events = vec![
@@ -108,7 +108,7 @@ const PARTIAL_TRANSFER_MESSAGES: [&str; 4] = ["sum to", "half a transaction", "i
 
 #[test]
 fn detects_aborting_intents_without_checking_the_record() {
-    let faults = [(TargetedFault::OtherMoves, CommitPhase::Committed); 5];
+    let faults = [(TargetedFault::OtherMoves, FaultPoint::VotesCollected); 5];
     assert_detected(
         ClusterInjectedBug::PresumeAbort,
         |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
@@ -118,7 +118,7 @@ fn detects_aborting_intents_without_checking_the_record() {
 
 #[test]
 fn detects_recovery_that_commits_an_aborted_transaction() {
-    let faults = [(TargetedFault::OtherMoves, CommitPhase::Prepared); 5];
+    let faults = [(TargetedFault::OtherMoves, FaultPoint::TimestampChosen); 5];
     assert_detected(
         ClusterInjectedBug::PresumeCommit,
         |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
@@ -128,7 +128,7 @@ fn detects_recovery_that_commits_an_aborted_transaction() {
 
 #[test]
 fn detects_commit_after_the_anchor_reported_no_record() {
-    let faults = [(TargetedFault::OtherMoves, CommitPhase::Committed); 5];
+    let faults = [(TargetedFault::OtherMoves, FaultPoint::VotesCollected); 5];
     assert_detected(
         ClusterInjectedBug::UnrecordedAbort,
         |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),
@@ -138,7 +138,7 @@ fn detects_commit_after_the_anchor_reported_no_record() {
 
 #[test]
 fn detects_push_of_prepared_intents() {
-    let faults = [(TargetedFault::AnchorMoves, CommitPhase::Committed); 5];
+    let faults = [(TargetedFault::AnchorMoves, FaultPoint::VotesCollected); 5];
     assert_detected(
         ClusterInjectedBug::PushPrepared,
         |seed| three_shard_config(seed, Workload::Bank, &faults, TRANSFER_MS),

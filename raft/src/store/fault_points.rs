@@ -78,10 +78,16 @@ fault_points! {
     VotesQueried,
     /// The anchor has read its record for a participant, and has not confirmed its lease yet.
     OutcomeQueried,
+    /// A gateway has chosen the timestamp of a multi-shard commit. The writes are latched at all
+    /// shards, unless it proposes the timestamp.
+    TimestampChosen,
+    /// A gateway has seen all votes, and has told neither the client nor the participants.
+    VotesCollected,
 }
 
-/// Called at each fault point. The task that has reached it waits for the returned future, if any.
-pub type FaultHook = Box<dyn Fn(FaultPoint, ShardId) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
+/// Called at each fault point with the shards involved: one, or at a gateway all participants,
+/// starting with the anchor's. The task that has reached it waits for the returned future, if any.
+pub type FaultHook = Box<dyn Fn(FaultPoint, &[ShardId]) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
 
 impl Store {
     /// Sets the hook, unless there is one. It is called only if the `fault_points` switch is on.
@@ -95,6 +101,16 @@ impl Store {
     pub fn fault_point(&self, point: FaultPoint, shard: ShardId) -> OptionFuture<BoxFuture<'static, ()>> {
         self.inner.fault_point(point, shard)
     }
+
+    /// Like [`Store::fault_point`], for a step that involves several shards.
+    #[inline]
+    pub fn multi_shard_fault_point(
+        &self,
+        point: FaultPoint,
+        shards: impl FnOnce() -> Vec<ShardId>,
+    ) -> OptionFuture<BoxFuture<'static, ()>> {
+        self.inner.enabled_fault_hook().and_then(|hook| hook(point, &shards())).into()
+    }
 }
 
 impl StoreInner {
@@ -104,7 +120,11 @@ impl StoreInner {
         point: FaultPoint,
         shard: ShardId,
     ) -> OptionFuture<BoxFuture<'static, ()>> {
-        let hook = if injected!(self.config.faults, fault_points) { self.fault_hook.get() } else { None };
-        hook.and_then(|hook| hook(point, shard)).into()
+        self.enabled_fault_hook().and_then(|hook| hook(point, &[shard])).into()
+    }
+
+    #[inline]
+    fn enabled_fault_hook(&self) -> Option<&FaultHook> {
+        if injected!(self.config.faults, fault_points) { self.fault_hook.get() } else { None }
     }
 }

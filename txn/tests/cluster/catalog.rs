@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::sim::Link;
+use cairn_raft::FaultPoint;
 use cairn_txn::LockStrength::{AccessShare, RowExclusive, SchemaChange, Share, ShareUpdateExclusive};
 use cairn_txn::{
-    CancelToken, CatalogVersion, CommitPhase, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn,
-    TxnError, TxnOptions,
+    CancelToken, CatalogVersion, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn, TxnError,
+    TxnOptions,
 };
 
 use super::bytes;
 use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id};
+use super::shards::on_fault_point;
 
 /// The lock keys of two tables. The catalog is at key `a`, and rows are at `m` and `t`.
 const TABLE: &str = "x1";
@@ -314,13 +316,7 @@ fn abandoned_multi_shard_schema_change_is_seen_by_the_next_lock_holder() {
         for key in ["m", "a"] {
             txn.put(bytes(key), bytes("changed")).await.expect("put");
         }
-        dbs[0].set_commit_hook(Box::new(|step, _| {
-            Box::pin(async move {
-                if step == CommitPhase::Committed {
-                    std::future::pending::<()>().await;
-                }
-            })
-        }));
+        on_fault_point(&dbs[0], FaultPoint::VotesCollected, std::future::pending);
         let abandon_commit = async {
             tokio::select! {
                 biased;

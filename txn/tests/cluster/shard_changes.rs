@@ -12,14 +12,13 @@ use cairn_kv::env::{Clock, Runtime};
 use cairn_kv::sim::SimRng;
 use cairn_kv::{Timestamp, encoding, local_keys, mvcc, thresholds};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{SplitReason, Store};
-use cairn_txn::{
-    CancelToken, CommitPhase, Db, DbConfig, LockStrength, SplitPolicy, TestingKnobs, TxnError, TxnOptions,
-};
+use cairn_raft::{FaultPoint, SplitReason, Store};
+use cairn_txn::{CancelToken, Db, DbConfig, LockStrength, SplitPolicy, TestingKnobs, TxnError, TxnOptions};
 
 use super::auto_split_merge::{CHECK_INTERVAL_MS, config, rows, write};
 use super::client::{key, seeds};
 use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id, is_retryable};
+use super::shards::on_fault_point;
 use super::{bytes, get, put_with_retry, run_nemesis_with};
 
 /// Returns the keys at which the owning shard changes, as known to `node`.
@@ -284,15 +283,13 @@ fn record_survives_a_merge_with_its_intents() {
     cluster.run(async {
         let node = start_with_two_shards(&cluster).await;
         let db = cluster.db(node).expect("node is running");
-        let (store, joins) = (Arc::clone(db.store()), Arc::clone(db.store()));
-        db.set_commit_hook(Box::new(move |progress, _| {
-            let store = Arc::clone(&joins);
-            Box::pin(async move {
-                if progress == CommitPhase::Committed {
-                    merge_shards_now(&store).await;
-                }
-            })
-        }));
+        let (store, weak_store) = (Arc::clone(db.store()), Arc::downgrade(db.store()));
+        on_fault_point(&db, FaultPoint::VotesCollected, move || {
+            let store = weak_store.upgrade().expect("node is running");
+            async move {
+                merge_shards_now(&store).await;
+            }
+        });
         let watch = async {
             let (mut has_voted, mut merged_while_pending) = (false, false);
             for _ in 0..10_000 {

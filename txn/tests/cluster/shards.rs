@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_kv::sim::Link;
 use cairn_raft::FaultPoint;
 use cairn_txn::{
-    CancelToken, CommitPhase, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn, TxnError, TxnOptions,
+    CancelToken, Db, DbConfig, Isolation, LockStrength, TestingKnobs, Txn, TxnError, TxnOptions,
 };
 use tokio::sync::Notify;
 
@@ -324,9 +324,9 @@ fn commit_is_pushed_above_accesses_after_its_timestamp_was_chosen() {
             let db = cluster.db(seed as usize % NODES).expect("node is running");
             let (other, between) = (cluster.db(1).expect("node is running"), Arc::new(AtomicU64::new(0)));
             let (other, shared) = (Arc::downgrade(&other), Arc::clone(&between));
-            db.set_commit_hook(Box::new(move |_, _| {
+            on_fault_point(&db, FaultPoint::TimestampChosen, move || {
                 let (other, shared) = (other.upgrade().expect("node is running"), Arc::clone(&shared));
-                Box::pin(async move {
+                async move {
                     if shared.load(Ordering::SeqCst) == 0 {
                         other.store().env().runtime.sleep(Duration::from_millis(5)).await;
                         let mut txn = other.begin(TxnOptions::default());
@@ -337,8 +337,8 @@ fn commit_is_pushed_above_accesses_after_its_timestamp_was_chosen() {
                         }
                         shared.store(txn.commit().await.expect("commit").0, Ordering::SeqCst);
                     }
-                })
-            }));
+                }
+            });
             let mut txn = db.begin(TxnOptions::default());
             for key in KEYS {
                 txn.put(bytes(key), bytes("new")).await.expect("put");
@@ -601,7 +601,9 @@ fn blocks_over_in_doubt_intents_are_resolved_after_them() {
 
 #[test]
 fn keys_can_be_read_within_a_second_of_their_coordinators_death() {
-    for (seed, step) in (0..8).zip([CommitPhase::Prepared, CommitPhase::Committed].into_iter().cycle()) {
+    for (seed, step) in
+        (0..8).zip([FaultPoint::TimestampChosen, FaultPoint::VotesCollected].into_iter().cycle())
+    {
         let cluster = Cluster::new(seed, DbConfig { propose_commit_ts: seed < 4, ..DbConfig::default() });
         cluster.run(async {
             setup_shards(&cluster).await;
@@ -610,19 +612,16 @@ fn keys_can_be_read_within_a_second_of_their_coordinators_death() {
                 (cluster.wait_for_leaseholder(b"a", 0).await, cluster.wait_for_leaseholder(b"m", 0).await);
             let (db, reached) = (cluster.db(gateway).expect("node is running"), Arc::new(Notify::new()));
             let shared = Arc::clone(&reached);
-            db.set_commit_hook(Box::new(move |progress, _| {
-                if progress != step {
-                    return Box::pin(async {});
-                }
+            on_fault_point(&db, step, move || {
                 shared.notify_one();
-                Box::pin(std::future::pending())
-            }));
+                std::future::pending()
+            });
             cluster.spawn(gateway, async move { drop(put_blindly(db, &KEYS).await) });
             reached.notified().await;
             cluster.crash(gateway);
             let died = cluster.now_ms();
             let found = get_all_with_retry(&cluster.db(reader).expect("node is running")).await;
-            let has_committed = step == CommitPhase::Committed;
+            let has_committed = step == FaultPoint::VotesCollected;
             assert!(found.iter().all(|value| value.is_some() == has_committed), "seed {seed}: {found:?}");
             assert!(cluster.now_ms() - died < 1_000, "seed {seed}: after {} ms", cluster.now_ms() - died);
         });
@@ -664,18 +663,29 @@ struct CommitPause {
     resume: Notify,
 }
 
-fn pause_commit(db: &Db, step: CommitPhase) -> Arc<CommitPause> {
+/// Makes every task of a node that reaches `point` wait for `action`.
+pub fn on_fault_point<F: Future<Output = ()> + Send + 'static>(
+    db: &Db,
+    point: FaultPoint,
+    action: impl Fn() -> F + Send + Sync + 'static,
+) {
+    db.store().set_fault_hook(Box::new(
+        move |reached, _| if reached == point { Some(Box::pin(action())) } else { None },
+    ));
+}
+
+fn pause_commit(db: &Db, step: FaultPoint) -> Arc<CommitPause> {
     let (hold, is_first) = (Arc::new(CommitPause::default()), AtomicBool::new(true));
     let pause = Arc::clone(&hold);
-    db.set_commit_hook(Box::new(move |progress, _| {
-        let pause = (progress == step && is_first.swap(false, Ordering::SeqCst)).then(|| Arc::clone(&pause));
-        Box::pin(async move {
+    on_fault_point(db, step, move || {
+        let pause = is_first.swap(false, Ordering::SeqCst).then(|| Arc::clone(&pause));
+        async move {
             if let Some(pause) = pause {
                 pause.reached.notify_one();
                 pause.resume.notified().await;
             }
-        })
-    }));
+        }
+    });
     hold
 }
 
@@ -703,7 +713,7 @@ fn transaction_older_than_marker_retention_commits_despite_a_reader() {
         put_blindly(Arc::clone(&db), &["b"]).await.expect("no conflict");
         cluster.sleep_ms(3_000).await;
         db.collect_all_garbage(&CancelToken::default()).await.expect("collected");
-        let pause = pause_commit(&db, CommitPhase::Prepared);
+        let pause = pause_commit(&db, FaultPoint::TimestampChosen);
         let reader = async {
             pause.reached.notified().await;
             let mut reader = db.begin(TxnOptions::default());
@@ -728,8 +738,10 @@ fn rejected_proposal_does_not_deadlock_on_its_anchor_latch() {
     cluster.run(async {
         setup_shards(&cluster).await;
         let [tries, reads] = [0, 1].map(|node| cluster.db(node).expect("node is running"));
-        let (tried, other) =
-            (pause_commit(&tries, CommitPhase::Prepared), pause_commit(&reads, CommitPhase::Prepared));
+        let (tried, other) = (
+            pause_commit(&tries, FaultPoint::TimestampChosen),
+            pause_commit(&reads, FaultPoint::TimestampChosen),
+        );
         let mut txn = reads.begin(TxnOptions::default());
         for key in [b"a", b"t"] {
             txn.get(key).await.expect("readable");
@@ -806,7 +818,7 @@ fn intents_found_by_a_new_leaseholder_make_the_anchor_abort() {
         let (gateway, next) =
             (cluster.wait_for_leaseholder(b"a", 0).await, cluster.wait_for_leaseholder(b"m", 0).await);
         let db = cluster.db(gateway).expect("node is running");
-        let pause = pause_commit(&db, CommitPhase::Prepared);
+        let pause = pause_commit(&db, FaultPoint::TimestampChosen);
         let moves = async {
             pause.reached.notified().await;
             while cluster.wait_for_leaseholder(b"t", 1_000).await != next {
@@ -851,9 +863,11 @@ fn late_duplicate_of_the_first_request_does_not_undo_a_commit() {
             .0
             .expect("first intent is written");
         // The other shard does not act on the outcome, so its next leaseholder needs the record.
-        cluster.db(other).expect("node is running").store().set_fault_hook(Box::new(|point, _| {
-            if point == FaultPoint::OutcomeLearned { Some(Box::pin(std::future::pending())) } else { None }
-        }));
+        on_fault_point(
+            &cluster.db(other).expect("node is running"),
+            FaultPoint::OutcomeLearned,
+            std::future::pending,
+        );
         txn.commit().await.expect("no conflict");
         drop(txn);
         // Start a new lease on the same node.
@@ -1138,7 +1152,7 @@ fn nowait_does_not_wait_beyond_a_failed_commit() {
         put_blindly(Arc::clone(&db), &["n"]).await.expect("no conflict");
         // This read keeps `txn` from being serialized before that write.
         db.begin(TxnOptions::default()).get(b"t").await.expect("readable");
-        let pause = pause_commit(&db, CommitPhase::Prepared);
+        let pause = pause_commit(&db, FaultPoint::TimestampChosen);
         let tries = async {
             pause.reached.notified().await;
             cluster.network.set_link(id(slow), id(gateway), delayed(100));

@@ -124,8 +124,12 @@ fn stall(
     is_selected: impl Fn(u64) -> bool + Copy + Send + Sync + 'static,
 ) {
     for db in (0..NODES).filter_map(|node| cluster.db(node)) {
-        db.store().set_fault_hook(Box::new(move |reached, shard| {
-            if reached == point && is_selected(shard) { Some(Box::pin(std::future::pending())) } else { None }
+        db.store().set_fault_hook(Box::new(move |reached, shards| {
+            if reached == point && is_selected(shards[0]) {
+                Some(Box::pin(std::future::pending()))
+            } else {
+                None
+            }
         }));
     }
 }

@@ -14,6 +14,7 @@ use cairn_raft::{FaultPoint, Store};
 use parking_lot::Mutex;
 
 use super::schedule::{ClusterFault, FaultEvent};
+use super::targeted::COMMIT_STEPS;
 use super::world::SimCluster;
 
 /// What happens while a task is paused at a fault point.
@@ -80,15 +81,24 @@ impl FaultPoints {
     pub fn stats(&self) -> FaultPointStats {
         self.stats.lock().clone()
     }
+
+    fn count(&self, point: FaultPoint, has_fault: bool) {
+        *self.stats.lock().0.entry(point).or_default() += u64::from(has_fault);
+    }
 }
 
 /// Installs the hook on the store of a node.
 pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
     let world = Arc::downgrade(world);
-    store.set_fault_hook(Box::new(move |point, shard_id| {
-        let world = world.upgrade()?;
+    store.set_fault_hook(Box::new(move |point, shard_ids| {
+        let (world, shard_id) = (world.upgrade()?, shard_ids[0]);
+        if COMMIT_STEPS.contains(&point) {
+            let pause = world.interceptor.intercept(node, point, shard_ids);
+            world.fault_points.count(point, pause.is_some());
+            return pause;
+        }
         let armed = world.fault_points.armed.lock().remove(&point);
-        *world.fault_points.stats.lock().0.entry(point).or_default() += u64::from(armed.is_some());
+        world.fault_points.count(point, armed.is_some());
         let (fault, event) = armed?;
         world
             .harness
@@ -111,7 +121,8 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
 pub fn generate(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
     use PointFault::{Crash, MoveLease, Pause};
     let rng = SimRng::stream(seed, "schedule of fault points");
-    let enabled: Vec<FaultPoint> = FaultPoint::ALL.iter().copied().filter(|_| rng.one_in(3)).collect();
+    let points = FaultPoint::ALL.iter().copied().filter(|point| !COMMIT_STEPS.contains(point));
+    let enabled: Vec<FaultPoint> = points.filter(|_| rng.one_in(3)).collect();
     let (mut events, mut at_ms) = (Vec::new(), 200);
     while at_ms < ms && !enabled.is_empty() {
         // A crash stops most work for half a second, so it is the rarest.

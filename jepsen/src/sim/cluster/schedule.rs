@@ -6,7 +6,6 @@ use std::fmt;
 use cairn_kv::sim::SimRng;
 use cairn_raft::FaultPoint;
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
-use cairn_txn::CommitPhase;
 
 use super::fault_points::PointFault;
 use super::targeted::{COMMIT_STEPS, TargetedFault};
@@ -80,7 +79,7 @@ pub enum ClusterFault {
     /// Transfers the lease of one shard to the node.
     TakeLease(u64),
     /// Arms a targeted fault for the next multi-shard commit, on any node, that reaches this step.
-    Targeted(TargetedFault, CommitPhase),
+    Targeted(TargetedFault, FaultPoint),
     /// Arms a fault for the next task, on any node, that reaches this fault point.
     AtPoint(FaultPoint, PointFault),
     /// Flushes the engine.

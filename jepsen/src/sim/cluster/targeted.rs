@@ -8,17 +8,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::env::Runtime;
+use cairn_kv::env::{BoxFuture, Runtime};
 use cairn_kv::sim::SimRng;
-use cairn_raft::ShardId;
-use cairn_txn::{CommitPhase, Db};
+use cairn_raft::{FaultPoint, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::world::SimCluster;
 
-/// The commit steps after which a fault can be injected.
-pub const COMMIT_STEPS: [CommitPhase; 2] = [CommitPhase::Prepared, CommitPhase::Committed];
+/// The gateway's fault points. Their faults can hit any participant of the commit.
+pub const COMMIT_STEPS: [FaultPoint; 2] = [FaultPoint::TimestampChosen, FaultPoint::VotesCollected];
 
 /// A commit reaches its next step within this many polls of its node.
 const POLLS_PER_STEP: u64 = 30;
@@ -61,7 +60,7 @@ pub struct CrossShardStats {
     /// Commits that their gateways saw succeed.
     pub commits: u64,
     /// Number of injected faults, by fault and preceding step.
-    pub faults: BTreeMap<(TargetedFault, CommitPhase), u64>,
+    pub faults: BTreeMap<(TargetedFault, FaultPoint), u64>,
 }
 
 impl CrossShardStats {
@@ -73,7 +72,7 @@ impl CrossShardStats {
     }
 
     /// Returns a combination of fault and step that was never injected, if any.
-    pub fn missing(&self) -> Option<(TargetedFault, CommitPhase)> {
+    pub fn missing(&self) -> Option<(TargetedFault, FaultPoint)> {
         let mut all = TargetedFault::ALL.into_iter().flat_map(|fault| COMMIT_STEPS.map(|step| (fault, step)));
         all.find(|fault| !self.faults.contains_key(fault))
     }
@@ -92,7 +91,7 @@ impl fmt::Display for CrossShardStats {
 
 /// A commit that is paused until its fault is injected.
 struct PausedCommit {
-    fault: (TargetedFault, CommitPhase),
+    fault: (TargetedFault, FaultPoint),
     gateway: usize,
     /// Its participants, starting with the anchor's.
     shard_ids: Vec<ShardId>,
@@ -103,7 +102,7 @@ struct PausedCommit {
 /// Intercepts multi-shard commits at all gateways.
 #[derive(Default)]
 pub struct CommitInterceptor {
-    armed: Mutex<Option<(TargetedFault, CommitPhase)>>,
+    armed: Mutex<Option<(TargetedFault, FaultPoint)>>,
     paused: Mutex<Vec<PausedCommit>>,
     has_paused: Notify,
     stats: Mutex<CrossShardStats>,
@@ -112,7 +111,7 @@ pub struct CommitInterceptor {
 impl CommitInterceptor {
     /// Injects this fault into the next commit that reaches this step, replacing any armed fault.
     /// `None` disarms.
-    pub fn arm(&self, fault: Option<(TargetedFault, CommitPhase)>) {
+    pub fn arm(&self, fault: Option<(TargetedFault, FaultPoint)>) {
         *self.armed.lock() = fault;
     }
 
@@ -120,23 +119,26 @@ impl CommitInterceptor {
         self.stats.lock().clone()
     }
 
-    /// Installs the commit hook on a node.
-    pub fn attach(self: &Arc<CommitInterceptor>, gateway: usize, db: &Db) {
-        let interceptor = Arc::clone(self);
-        db.set_commit_hook(Box::new(move |progress, shard_ids| {
-            let (resume, resumed) = oneshot::channel();
-            if shard_ids.len() > 1 {
-                interceptor.stats.lock().commits += u64::from(progress == CommitPhase::Committed);
-                if let Some(fault) = interceptor.armed.lock().take_if(|(_, step)| *step == progress) {
-                    interceptor.paused.lock().push(PausedCommit { fault, gateway, shard_ids, resume });
-                    interceptor.has_paused.notify_one();
-                }
-            }
-            Box::pin(async move {
-                // Completes when the sender is dropped; nothing is ever sent.
-                let _ = resumed.await;
-            })
-        }));
+    /// Handles a commit that has reached one of the [`COMMIT_STEPS`]. Returns what it must wait
+    /// for, if a fault is armed there.
+    pub(super) fn intercept(
+        &self,
+        gateway: usize,
+        point: FaultPoint,
+        shard_ids: &[ShardId],
+    ) -> Option<BoxFuture<'static, ()>> {
+        if shard_ids.len() < 2 {
+            return None;
+        }
+        self.stats.lock().commits += u64::from(point == FaultPoint::VotesCollected);
+        let fault = self.armed.lock().take_if(|(_, step)| *step == point)?;
+        let (resume, resumed) = oneshot::channel();
+        self.paused.lock().push(PausedCommit { fault, gateway, shard_ids: shard_ids.to_vec(), resume });
+        self.has_paused.notify_one();
+        Some(Box::pin(async move {
+            // Completes when the sender is dropped; nothing is ever sent.
+            let _ = resumed.await;
+        }))
     }
 
     /// Injects the faults of paused commits. Never returns.
@@ -189,7 +191,7 @@ impl CommitInterceptor {
         self.count(fault);
     }
 
-    fn count(&self, fault: (TargetedFault, CommitPhase)) {
+    fn count(&self, fault: (TargetedFault, FaultPoint)) {
         *self.stats.lock().faults.entry(fault).or_default() += 1;
     }
 }

@@ -166,7 +166,6 @@ impl SimCluster {
         self.nodes.lock()[node].store = Some(Arc::clone(&store));
         fault_points::attach(self, node, &store);
         let db = Db::open(Arc::clone(&store), self.db.clone()).await.map_err(|error| error.to_string())?;
-        self.interceptor.attach(node, &db);
         db.set_peers((0..self.machines.len()).filter(|other| *other != node).map(|n| self.id(n)).collect());
         let sql = layers::open_sql(&db).await.map_err(|error| error.to_string())?;
         if self.has_dynamic_membership() {

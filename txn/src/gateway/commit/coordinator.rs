@@ -10,11 +10,10 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, injected};
-use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{FaultPoint, ShardId};
 use futures_util::future::join_all;
 
-use super::hook::CommitPhase;
 use crate::gateway::catalog::CatalogNotification;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext};
@@ -286,7 +285,7 @@ impl CommitCoordinator<'_> {
         commit_ts: Timestamp,
         is_proposed: bool,
     ) -> Result<(), TxnError> {
-        self.report_progress(parts, CommitPhase::Prepared).await;
+        self.fault_point(parts, FaultPoint::TimestampChosen).await;
         // Vote concurrently: each participant may wait for a transaction that waits for this one at
         // another shard.
         let votes = join_all(parts.iter_mut().map(|part| self.vote(part, commit_ts, is_proposed))).await;
@@ -302,7 +301,7 @@ impl CommitCoordinator<'_> {
         if let Some(error) = error {
             Box::pin(self.recover_outcome(parts, commit_ts, error)).await?;
         }
-        self.report_progress(parts, CommitPhase::Committed).await;
+        self.fault_point(parts, FaultPoint::VotesCollected).await;
         self.end_prepared(parts, Outcome::Committed(commit_ts)).await;
         // The first shard must count a catalog commit before the client is acknowledged. A
         // leaseholder that has lost the transaction has changed the catalog version too.
@@ -390,14 +389,14 @@ impl CommitCoordinator<'_> {
         part.state.participant.end(&self.ctx, &part.state.locks, Timestamp::ZERO).await
     }
 
-    /// Calls the test hook, if there is one.
-    async fn report_progress(&self, parts: &[CommitPart<'_>], to: CommitPhase) {
-        if let Some(hook) = self.ctx.db.commit_hook.get() {
+    async fn fault_point(&self, parts: &[CommitPart<'_>], point: FaultPoint) {
+        let anchor_first = || {
             let mut shard_ids: Vec<ShardId> = parts.iter().map(|part| part.state.shard_id).collect();
             shard_ids
                 .swap(0, parts.iter().position(|part| part.record_key == self.identity.anchor).unwrap_or(0));
-            hook(to, shard_ids).await;
-        }
+            shard_ids
+        };
+        self.ctx.db.store().multi_shard_fault_point(point, anchor_first).await;
     }
 
     /// Returns whether the transaction has foreign key dependencies. Those keys may be newer than

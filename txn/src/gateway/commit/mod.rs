@@ -3,5 +3,4 @@
 
 pub(crate) mod coordinator;
 pub(crate) mod early_conflict;
-pub mod hook;
 pub mod post_commit;
