@@ -43,7 +43,7 @@ use crate::rpc::{
     ClearSpanRequest, CollectGarbageRequest, EmptyRequest, GatewayId, NodeId, Request, RequestBody, Response,
     ResponseBody, RpcClient, Span, SplitAt, WIRE_VERSION, WaitQueues,
 };
-use crate::shards::range_gossip::RangeSizes;
+use crate::shards::remote_sizes::RemoteSizes;
 use crate::shards::{Shard, split_by_shard};
 use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions, UnavailableCause};
 
@@ -268,7 +268,7 @@ pub struct Db {
     pub(crate) is_multi_shard: AtomicBool,
     /// The catalog versions of other shards that are known to be covered by one of the first shard.
     pub(crate) covered_versions: Mutex<CoveredVersions>,
-    pub(crate) remote_range_sizes: Mutex<RangeSizes>,
+    pub(crate) remote_sizes: Mutex<RemoteSizes>,
     /// One shard of each node that held leases when all were last asked; empty if unknown.
     pub(crate) shard_per_node: Mutex<Vec<ShardId>>,
     pub(crate) strong_locks: Arc<StrongLocks>,
@@ -361,7 +361,7 @@ impl Db {
             other_leaseholders: RwLock::default(),
             is_multi_shard: AtomicBool::new(false),
             covered_versions: Mutex::default(),
-            remote_range_sizes: Mutex::default(),
+            remote_sizes: Mutex::default(),
             shard_per_node: Mutex::default(),
             strong_locks: Arc::default(),
             has_spare_nodes: Mutex::default(),

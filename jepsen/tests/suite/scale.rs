@@ -76,6 +76,14 @@ fn user_data_leaves_the_first_shard_while_there_are_spare_nodes() {
         let shards = shards_of(cluster, 6, "TABLE t").await;
         assert!(shards[0].1 != FIRST_SHARD && shards == shards_of(cluster, 6, "INDEX by_id").await);
 
+        // The two tables share a range, of which most nodes have no replica.
+        cluster.sleep(8_000).await;
+        let sizes = "SELECT pg_relation_size('t'), pg_relation_size('new')";
+        let expected = cluster.sql(0, sizes).await;
+        for node in 1..7 {
+            assert_eq!(cluster.sql(node, sizes).await, expected, "node {node}");
+        }
+
         for holder in &mut holders {
             holder.query("SELECT pg_advisory_unlock_all()").await.unwrap();
         }

@@ -43,6 +43,7 @@ use self::strong_locks::WeakLockGate;
 use crate::gateway::all_nodes::coverage_of;
 use crate::gc::CompactionTracker;
 use crate::rpc::inline_tasks::InlineSpawner;
+use crate::shards::remote_sizes::SizeReport;
 use crate::shards::sizing::load::LoadSampler;
 use crate::{CancelToken, Db, TestingKnobs, TxnError, UnavailableCause};
 use commands::sequences::Sequences;
@@ -72,6 +73,7 @@ pub struct Leaseholder {
     pub committers: RecentCommitters,
     /// Counts and samples reads, locks and commits. Used only in a cluster.
     pub(crate) load_sampler: LoadSampler,
+    pub(crate) size_report: Mutex<SizeReport>,
     /// The tombstone span cache.
     pub tombstone_spans: Arc<TombstoneCache>,
     /// The latches of in-flight writes.
@@ -164,6 +166,7 @@ impl Leaseholder {
             committers: RecentCommitters::default(),
             inline_tasks: db.first_shard.client.inline_tasks.clone(),
             load_sampler: LoadSampler::default(),
+            size_report: Mutex::default(),
             tombstone_spans,
             latches: Arc::new(Latches::new(Arc::clone(&slots), invalidated)),
             locks: LockTable::new(config.object_keys_start.clone()),

@@ -9,18 +9,15 @@
 //!   range cache.
 //! - A node that lacks replicas of some ranges polls all nodes at startup, and 4 every second.
 //!   This delivers missed updates, and details that do not affect correctness: splits within a
-//!   shard, replica placement and range sizes. No descriptors are sent if both caches have the same
+//!   shard, replica placement and index sizes. No descriptors are sent if both caches have the same
 //!   digest.
 
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_kv::engine::Cf;
-use cairn_raft::command::RangeDescriptor;
-use cairn_raft::{RangeId, Ranges};
+use cairn_raft::Ranges;
 use futures_util::future::join_all;
 
 use crate::Db;
@@ -37,9 +34,6 @@ const FAST_GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 const GOSSIP_FANOUT: usize = 4;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Sizes in bytes of the ranges without a local replica, as reported by their leaseholders.
-pub(crate) type RangeSizes = BTreeMap<RangeId, u64>;
 
 impl Db {
     /// Updates the range cache from all nodes that respond. Does nothing if this node has replicas
@@ -69,7 +63,7 @@ impl Db {
             store.update_range_cache(response.ranges);
             for LedShard { shard_id, lease, sizes } in response.led_shards {
                 store.update_cached_lease(shard_id, lease, node);
-                self.remote_range_sizes.lock().extend(sizes);
+                self.remote_sizes.lock().extend(sizes.map(|sizes| (shard_id, sizes)));
             }
         });
         let responses = join_all(requests.collect::<Vec<_>>());
@@ -80,20 +74,9 @@ impl Db {
             () = store.env().runtime.sleep(RESPONSE_TIMEOUT) => {}
         }
         let known = store.cached_ranges();
-        self.remote_range_sizes.lock().retain(|range, _| known.get(*range).is_some());
+        self.remote_sizes.lock().retain(|shard_id, _| known.has_shard(*shard_id));
         // Registers new shards, so that transactions start routing by key.
         drop(self.shards());
-    }
-
-    /// Returns the approximate size on disk of the ranges that start in `[start, end)` and have no
-    /// local replica. Each range counts in full, with its last reported size. An earlier range does
-    /// not count, because many small tables may share it.
-    pub fn remote_bytes(&self, start: &[u8], end: &[u8]) -> u64 {
-        let (known, sizes) = (self.store().cached_ranges(), self.remote_range_sizes.lock());
-        let ranges = known.covering(start, end).unwrap_or_default().iter();
-        let remote = ranges
-            .filter(|range| range.start[..] >= *start && self.store().descriptor(range.shard).is_none());
-        remote.filter_map(|range| sizes.get(&range.range)).sum()
     }
 
     /// Marks this node as drained: it transfers away every lease that it acquires, and reports this
@@ -138,16 +121,10 @@ impl Db {
     pub(crate) fn gossip_response(&self, node: NodeId, peer_digest: u64) -> GossipResponse {
         let store = self.store();
         let (known, local) = (store.cached_ranges(), store.ranges());
-        let size = |range: &Arc<RangeDescriptor>| {
-            let bytes = store.engine().approximate_size(Cf::Data, &range.start, &range.end);
-            Some((range.range, bytes.ok()?))
-        };
         let led = local.shard_ids().iter().filter_map(|&shard_id| {
             let lease = store.lease(shard_id)?.sequence;
-            let shard = local.of_shard(shard_id);
-            let missing_at_peer =
-                shard.filter(|range| range.replicas.iter().all(|replica| replica.store != node));
-            Some(LedShard { shard_id, lease, sizes: missing_at_peer.filter_map(size).collect() })
+            let leaseholder = self.find_shard(shard_id).and_then(|shard| shard.leaseholder());
+            Some(LedShard { shard_id, lease, sizes: leaseholder.and_then(|at| at.sizes_for(node)) })
         });
         let ranges = if digest(&known) == peer_digest { Vec::new() } else { Descriptors::of(&known).ranges };
         let is_drained = self.is_drained.load(Ordering::Relaxed);
