@@ -27,6 +27,7 @@ use crate::gateway::disk_full::DiskFullState;
 use crate::gateway::participant::client::{
     LeaseholderClient, LeaseholderHint, RemoteTxnHandle, not_leaseholder_response,
 };
+use crate::gateway::strong_lock_holders::StrongLockHolders;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::leaseholder_changed;
@@ -285,6 +286,7 @@ pub struct Db {
     pub(crate) proposal_backoff: AtomicU64,
     pub(crate) contention_queues: Arc<ContentionQueues>,
     broadcast_handler: OnceLock<BroadcastHandler>,
+    pub(crate) strong_lock_holders: StrongLockHolders,
     pub(crate) lock_waits: LockWaitCounters,
     pub(crate) disk_full: DiskFullState,
     /// See [`Db::pause_gc`].
@@ -371,6 +373,7 @@ impl Db {
             proposal_backoff: AtomicU64::new(0),
             contention_queues: Arc::default(),
             broadcast_handler: OnceLock::new(),
+            strong_lock_holders: StrongLockHolders::default(),
             lock_waits: LockWaitCounters::default(),
             disk_full: DiskFullState::default(),
             is_gc_paused: AtomicBool::new(false),

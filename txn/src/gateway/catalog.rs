@@ -301,6 +301,7 @@ impl Txn {
     ) -> Result<(), TxnError> {
         let before = self.lock_at_shard(FIRST_SHARD, (key, hash), strength).await?;
         taken.push((FIRST_SHARD, before));
+        self.strong_lock_activity.get_or_insert_with(|| self.db.strong_lock_holders.register());
         if self.db.first_shard.client.has_seen_other_shards.load(Ordering::SeqCst) {
             self.db.is_multi_shard.store(true, Ordering::SeqCst);
         }

@@ -32,3 +32,4 @@ pub mod read;
 pub(crate) mod references;
 pub(crate) mod snapshots;
 pub mod span_reader;
+pub(crate) mod strong_lock_holders;

@@ -102,7 +102,7 @@ impl Db {
 
     /// Fetches the gossip state of `node`, which may be this node. Returns `None` if it does not
     /// respond in time.
-    async fn fetch_gossip(&self, node: NodeId) -> Option<GossipResponse> {
+    pub(super) async fn fetch_gossip(&self, node: NodeId) -> Option<GossipResponse> {
         let digest = digest(&self.store().cached_ranges());
         if node == self.node {
             return Some(self.gossip_response(node, digest));
@@ -132,6 +132,7 @@ impl Db {
             ranges,
             led_shards: led.collect(),
             is_drained,
+            has_active_strong_lock: self.strong_lock_holders.is_any_active(),
             snapshot_bytes_sent: store.stats().snapshot_bytes_sent,
         }
     }

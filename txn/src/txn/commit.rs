@@ -237,6 +237,7 @@ impl Txn {
     /// Releases all in-memory state.
     pub(super) fn finish(&mut self) {
         self.finished = true;
+        self.strong_lock_activity = None;
         let current = self.participants.current_mut();
         self.post_commit = current.participant.close(&current.locks);
         for mut state in self.participants.drain_others() {

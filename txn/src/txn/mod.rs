@@ -27,6 +27,7 @@ mod statement;
 mod write;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -83,6 +84,8 @@ pub struct Txn {
     min_commit_ts: Timestamp,
     /// In a multi-shard cluster, object locks that will be taken together with the next row lock.
     pub(crate) deferred_locks: Option<DeferredLocks>,
+    /// Set once the transaction has taken a strong lock ([`crate::gateway::strong_lock_holders`]).
+    pub(crate) strong_lock_activity: Option<Arc<AtomicBool>>,
     /// Set while the running statement expects locks ([`Txn::expect_locks`]).
     pub(crate) lock_prefetch: Option<Box<LockPrefetch>>,
     /// The sequence number of new writes.
@@ -132,6 +135,7 @@ impl Txn {
             statement: StatementState::default(),
             min_commit_ts: Timestamp::ZERO,
             deferred_locks: None,
+            strong_lock_activity: None,
             lock_prefetch: None,
             write_seq: 1,
             marks: Vec::new(),
@@ -240,6 +244,7 @@ impl Txn {
     #[inline]
     pub(crate) fn check_running(&self) -> Result<(), TxnError> {
         assert!(!self.finished, "transaction used after it finished");
+        self.set_active(true);
         if self.options.cancel.is_canceled() { Err(TxnError::Canceled) } else { Ok(()) }
     }
 

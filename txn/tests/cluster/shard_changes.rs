@@ -410,6 +410,37 @@ fn shard_of_a_dropped_table_is_dissolved_once_no_locks_are_held() {
     });
 }
 
+#[test]
+fn automatic_split_waits_for_a_strong_lock_only_while_its_holder_is_active() {
+    let config = DbConfig {
+        user_data_start: Some(bytes("m")),
+        object_keys_start: bytes("~"),
+        catalog_locks: Some((bytes("~t"), bytes("~u"))),
+        ..config(SplitPolicy::default())
+    };
+    let cluster = Cluster::new(1, config);
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        let db = cluster.db((first + 1) % NODES).expect("node is running");
+        let mut holder = db.begin(TxnOptions::default());
+        holder.lock(b"~table", LockStrength::AccessExclusive).await.expect("lock is free");
+        assert!(holder.make_resumable().await);
+        holder.get(b"a").await.expect("readable");
+        declare_spare_nodes(&cluster);
+        cluster.sleep_ms(110 * CHECK_INTERVAL_MS).await;
+        assert!(shard_bounds(&cluster, first).is_empty());
+
+        assert!(holder.make_resumable().await);
+        cluster.sleep_ms(80 * CHECK_INTERVAL_MS).await;
+        assert_eq!(shard_bounds(&cluster, first), ["m"]);
+        let mut other = db.begin(TxnOptions::default());
+        other.get_for_update(b"n").await.expect("lock is free");
+        assert!(!other.try_lock(b"~table", LockStrength::RowExclusive).await.expect("no error"));
+        holder.put(bytes("a"), bytes("1")).await.expect("put");
+        holder.commit().await.expect("it has kept its lock");
+    });
+}
+
 /// The range after the table belongs to another shard.
 #[test]
 fn dropped_table_with_its_own_shard_leaves_no_range() {

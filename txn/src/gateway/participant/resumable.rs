@@ -48,7 +48,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Txn {
     /// Makes the transaction survive the end of this node's leases. Its requests then cost almost
-    /// as much as from another node.
+    /// as much as from another node. It counts as idle until its next operation.
     ///
     /// Does nothing on a single-node cluster, if the lease is in doubt or over, if the transaction
     /// has not begun, or if it holds too many locks to be resumed. Returns false if a later attempt
@@ -57,6 +57,7 @@ impl Txn {
         if self.finished || self.db.store().is_alone() || !self.has_begun() {
             return true;
         }
+        self.set_active(false);
         self.options.is_resumable = true;
         let identity = self.intents.as_ref().map(|intents| WireTxnIdentity::from(&intents.identity));
         let mut is_done = true;

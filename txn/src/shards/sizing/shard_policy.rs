@@ -23,8 +23,10 @@
 //! **Transactions** keep their advisory locks, weak table locks and the row locks on keys that
 //! stay, as in a lease transfer. One with a row lock on a moving key must retry. A split therefore
 //! waits for such locks if they are held for long, but only for [`MAX_POSTPONED_CHECKS`]. It waits
-//! much longer for schema changes, and always for large transactions. Shards are not merged while
-//! any lock is held in either.
+//! much longer for active schema changes, and always for large transactions. Shards are not merged
+//! during a schema change, or while any lock is held in either.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
@@ -72,6 +74,8 @@ pub(super) struct ShardPolicy {
     spare: u32,
     /// Consecutive checks in which a split has waited for transactions.
     postponed: u32,
+    /// Consecutive checks that found strong table locks whose holders were all idle.
+    idle_locks: u32,
     checks: u32,
     /// The number of operations and the monotonic time at the last check.
     last_check: Option<(u64, u64)>,
@@ -141,7 +145,7 @@ impl ShardPolicy {
             // Check for locks before transferring the lease there. While it waited, lease
             // rebalancing would keep moving it away.
             let is_unlocked = db.lock_table(&destination, &no_cancel).await?.is_empty()
-                && db.strong_locks.holder_nodes(&db).await.is_empty();
+                && !self.is_schema_changing(&db, leaseholder).await;
             let is_free = |at: &Leaseholder| at.intent_holders.is_empty() && at.locks.list().is_empty();
             if is_unlocked && is_free(leaseholder) && destination.leaseholder().is_none_or(|at| is_free(&at))
             {
@@ -218,9 +222,9 @@ impl ShardPolicy {
             end.clone_from(&db.config.object_keys_start);
         }
         self.postponed = self.postponed.saturating_add(1);
-        if self.postponed <= MAX_POSTPONED_CHECKS
-            && leaseholder.has_long_held_locks(policy.check_interval / 10, &rows).await
-            || self.postponed <= MAX_SCHEMA_CHANGE_CHECKS && has_strong_locks(db, leaseholder).await
+        if self.postponed <= MAX_SCHEMA_CHANGE_CHECKS && self.is_schema_changing(db, leaseholder).await
+            || self.postponed <= MAX_POSTPONED_CHECKS
+                && leaseholder.has_long_held_locks(policy.check_interval / 10, &rows).await
             || !leaseholder.intent_holders.is_empty()
         {
             return Ok(());
@@ -236,12 +240,23 @@ impl ShardPolicy {
         tracing::info!(shard = leaseholder.shard_id, ?reason, "split a shard");
         Ok(())
     }
-}
 
-/// Returns whether any table has a strong lock. With only one shard, none is announced.
-async fn has_strong_locks(db: &Db, leaseholder: &Leaseholder) -> bool {
-    !db.strong_locks.holder_nodes(db).await.is_empty()
-        || leaseholder.locks.list().iter().any(|lock| db.is_strong_lock(&lock.key, lock.strength))
+    /// Returns whether any table has a strong lock, unless all holders have been idle for
+    /// [`MAX_POSTPONED_CHECKS`]. A migration may pause briefly between its statements.
+    async fn is_schema_changing(&mut self, db: &Db, leaseholder: &Leaseholder) -> bool {
+        let mut nodes = BTreeSet::from_iter(db.strong_locks.holder_nodes(db).await);
+        // With only one shard, no lock is announced.
+        let mut local = leaseholder.locks.list();
+        local.retain(|lock| db.is_strong_lock(&lock.key, lock.strength));
+        nodes.extend(local.iter().map(|lock| lock.requester.node));
+        let mut are_idle = !nodes.is_empty();
+        for &node in &nodes {
+            are_idle =
+                are_idle && db.fetch_gossip(node).await.is_some_and(|state| !state.has_active_strong_lock);
+        }
+        self.idle_locks = if are_idle { self.idle_locks.saturating_add(1) } else { 0 };
+        !nodes.is_empty() && self.idle_locks <= MAX_POSTPONED_CHECKS
+    }
 }
 
 /// Returns the preceding shard if this one should be merged into it.
