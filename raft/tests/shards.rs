@@ -364,6 +364,32 @@ fn leader_that_was_removed_while_isolated_deletes_its_replica() {
 }
 
 #[test]
+fn removed_replica_soon_repeats_a_lost_membership_query() {
+    let world = World::new(1, StoreTestingKnobs::default());
+    world.run(async {
+        let leader = world.start_all().await;
+        let removed = (leader + 1) % 3;
+        write_all(&world, leader, "1", 1_000).await;
+        world.sleep(100).await;
+        // Unlike a voter, a learner does not find out by campaigning.
+        let store = world.store(leader).expect("node is running");
+        let voters = [world.ids[leader], world.ids[(leader + 2) % 3]];
+        store.change_voters(FIRST_SHARD, &voters).await.expect("node is the leader");
+        write_all(&world, leader, "2", 1_000).await;
+        world.sleep(20_000).await;
+        world.crash(removed);
+        world.isolate(removed);
+        store.remove_replica(FIRST_SHARD, world.ids[removed]).await.expect("node is the leader");
+        world.start(removed).await;
+        world.sleep(1_000).await;
+        assert_ne!(ranges(&world, removed), []);
+        world.network.heal();
+        world.sleep(6_000).await;
+        assert_eq!(ranges(&world, removed), []);
+    });
+}
+
+#[test]
 fn replica_removal_recovers_from_a_crash_at_each_step() {
     for operation in 0..24 {
         let world = World::new(operation, StoreTestingKnobs::default());

@@ -37,6 +37,9 @@ const STEPS_PER_ELECTION: u64 = 5;
 /// Time without a message from a leader after which a replica asks whether it is still a member.
 const MEMBERSHIP_QUERY_DELAY: Duration = Duration::from_secs(5);
 
+/// Maximum number of times that the interval between membership queries is doubled.
+const MAX_QUERY_BACKOFFS: u32 = 5;
+
 /// Number of ticks between calls of [`Replica::release_followers`].
 const RELEASE_TICKS: u64 = 4;
 
@@ -79,6 +82,8 @@ pub(super) struct ElectionState {
     last_contact_nanos: u64,
     /// Monotonic time of the last membership query.
     last_query_nanos: u64,
+    /// Number of membership queries since the last message from a leader.
+    queries: u32,
     /// Monotonic time of the next planned campaign.
     campaign_at: Option<u64>,
     /// Whether this replica has campaigned since the shard last had a leader or a store came back.
@@ -284,6 +289,7 @@ impl Replica {
             return false;
         }
         self.election.last_contact_nanos = now.nanos;
+        self.election.queries = 0;
         self.election.was_last_leader = false;
         self.election.reset_timers();
         if known.is_none() {
@@ -438,6 +444,7 @@ impl Replica {
         let is_due = !self.is_leader() && now.nanos >= self.next_membership_query();
         if is_due {
             self.election.last_query_nanos = now.nanos;
+            self.election.queries = self.election.queries.saturating_add(1);
         }
         is_due
     }
@@ -445,8 +452,9 @@ impl Replica {
     /// Returns the monotonic time of the next membership query, unless a leader message arrives
     /// first.
     pub(super) fn next_membership_query(&self) -> u64 {
-        let request = self.election.last_query_nanos.saturating_sub(self.election.last_contact_nanos);
-        self.election.last_contact_nanos + (2 * request).max(MEMBERSHIP_QUERY_DELAY.as_nanos() as u64)
+        let ElectionState { last_contact_nanos, last_query_nanos, queries, .. } = self.election;
+        let backoffs = queries.saturating_sub(1).min(MAX_QUERY_BACKOFFS);
+        last_contact_nanos.max(last_query_nanos) + ((MEMBERSHIP_QUERY_DELAY.as_nanos() as u64) << backoffs)
     }
 
     pub(crate) fn campaign(&mut self) -> Result<()> {
