@@ -133,9 +133,11 @@ fn regions(args: &ScaleArgs) -> Outcome<String> {
          | Mean update latency at the start | {initial} |\n\
          | Once the leases have followed their clients | {healthy} |\n\
          | With two regions | {degraded} |\n\
-         | From the failure until one node has committed in every shard | {} |\n\n\
+         | From the failure until every shard serves requests | {} |\n\
+         | From the failure until new sessions on one node have committed in every shard | {} |\n\
+         | The same commits 10 s later, without a failover | {} |\n\n\
          ![Commits per second](sim-regions.svg)\n",
-        args.round_trip_ms, result.failed_at_secs, result.outage_ms
+        args.round_trip_ms, result.failed_at_secs, result.leaderless_ms, result.outage_ms, result.baseline_ms
     ))
 }
 

@@ -153,6 +153,19 @@ impl ScaleCluster {
         (imbalance, changed_at)
     }
 
+    /// Waits until every shard has a leaseholder that serves, and returns the milliseconds waited.
+    pub async fn wait_for_leaseholders(&self) -> u64 {
+        let (start, nodes) = (self.now_ms(), Vec::from_iter(self.running.lock().values().cloned()));
+        let known = nodes[0].db().store().cached_ranges();
+        for range in known.iter() {
+            while !nodes.iter().any(|sql| sql.db().has_lease_of(&range.start, &range.end)) {
+                assert!(self.now_ms() < start + 30_000, "shard {} has no leaseholder", range.shard);
+                self.sleep(1).await;
+            }
+        }
+        self.now_ms() - start
+    }
+
     /// Runs a query string in a new session, again after a serialization failure. Returns the rows,
     /// with their columns separated by `|`.
     pub async fn sql(&self, node: usize, sql: &str) -> Vec<String> {

@@ -10,6 +10,7 @@ pub mod cluster;
 use std::sync::Arc;
 
 use cairn_kv::env::Channel;
+use futures_util::future::join;
 
 pub use self::clients::{Clients, ROWS_PER_SHARD};
 use self::cluster::{ScaleCluster, Topology};
@@ -51,8 +52,12 @@ pub struct RegionLoss {
     pub failed_at_secs: usize,
     /// Mean latency of an update in ms: at the start, before the failure and at the end.
     pub latency_ms: [u64; 3],
+    /// Time from the failure until every shard had a serving leaseholder again.
+    pub leaderless_ms: u64,
     /// Time from the failure until every shard had committed again.
     pub outage_ms: u64,
+    /// The time that those commits take later, without a failover.
+    pub baseline_ms: u64,
 }
 
 /// Creates `shards` shards on 3 nodes, lets the allocator spread them over `nodes` nodes, and
@@ -126,8 +131,10 @@ pub fn lose_region(seed: u64, nodes: usize, shards: u64, round_trip_ms: u64) -> 
             let lost =
                 (0..nodes).find(|node| cluster.db(*node).has_lease()).expect("a node holds the lease") % 3;
             (lost..nodes).step_by(3).for_each(|node| cluster.crash(node));
-            let outage_ms = cluster.time_update_of_all_shards((lost + 1) % 3, shards).await;
+            let probe = || cluster.time_update_of_all_shards((lost + 1) % 3, shards);
+            let (leaderless_ms, outage_ms) = join(cluster.wait_for_leaseholders(), probe()).await;
             cluster.sleep(DEGRADED_SECS * 1_000).await;
+            let baseline_ms = probe().await;
             clients.stop_and_check(cluster, (lost + 1) % 3).await;
             let end = HEALTHY_SECS + DEGRADED_SECS;
             let latencies = |second: u64, len: u64| {
@@ -141,7 +148,9 @@ pub fn lose_region(seed: u64, nodes: usize, shards: u64, round_trip_ms: u64) -> 
                 commits: (0..end).map(|second| latencies(second, 1).len()).collect(),
                 failed_at_secs: HEALTHY_SECS as usize,
                 latency_ms: [1, HEALTHY_SECS - 3, end - 3].map(mean),
+                leaderless_ms,
                 outage_ms,
+                baseline_ms,
             }
         },
     )
