@@ -22,9 +22,10 @@ const CROSSING_COST: usize = 4;
 /// A split may leave at most this share of the work on the busier side, in percent.
 const MAX_BUSIER_PERCENT: usize = 75;
 
-/// Dividing all indexes is preferred unless it is worse by this many percentage points. The sample
-/// does not show which reads belong to one transaction, so it underrates keeping them together.
-const COLOCATION_BONUS: usize = 10;
+/// A split between tenants is preferred unless it is worse by this many percentage points, which
+/// allows 2 of 3 equal tenants on one side. The sample does not show which reads belong to one
+/// transaction, so it underrates keeping them together.
+const COLOCATION_BONUS: usize = 20;
 
 /// Number of quantiles of the sampled keys that are tried.
 const QUANTILES: usize = 32;
@@ -34,6 +35,8 @@ const QUANTILES: usize = 32;
 struct Candidate<'a> {
     skipped: usize,
     at: &'a [u8],
+    /// Whether it divides all indexes, and separates no sampled parent row from its children.
+    is_between_tenants: bool,
 }
 
 /// Returns the ascending spans that a new shard should take, or nothing if no split would help.
@@ -48,7 +51,11 @@ pub(super) fn find_load_split(samples: &[Footprint], lowest: &[u8]) -> Vec<(Byte
     let (earlier, later) = samples.split_at(samples.len() / 2);
     let all = [INDEX_PREFIX_LEN, 0].into_iter().flat_map(|skipped| candidates(earlier, skipped, lowest));
     let best = all.min_by_key(|candidate| {
-        candidate.busier_percent(earlier, lowest) + if candidate.skipped == 0 { COLOCATION_BONUS } else { 0 }
+        let percent = candidate.busier_percent(earlier, lowest);
+        (
+            percent > MAX_BUSIER_PERCENT,
+            percent + if candidate.is_between_tenants { 0 } else { COLOCATION_BONUS },
+        )
     });
     let helps = |best: &Candidate<'_>| {
         [earlier, later].iter().all(|half| best.busier_percent(half, lowest) <= MAX_BUSIER_PERCENT)
@@ -73,9 +80,12 @@ fn candidates<'a>(samples: &'a [Footprint], skipped: usize, lowest: &[u8]) -> Ve
     for &value in values.iter().step_by(values.len() / QUANTILES + 1) {
         // A sampled prefix is the key of a parent row, which is where its children begin.
         let prefixes = (1..=value.len()).map(|len| &value[..len]);
-        chosen.extend(prefixes.filter(|prefix| values.binary_search(prefix).is_ok()));
+        chosen.extend(prefixes.filter(|prefix| values.binary_search(prefix).is_ok()).enumerate());
     }
-    chosen.into_iter().map(|at| Candidate { skipped, at }).collect()
+    chosen
+        .into_iter()
+        .map(|(parents, at)| Candidate { skipped, at, is_between_tenants: skipped > 0 && parents == 0 })
+        .collect()
 }
 
 fn is_movable(key: &[u8], lowest: &[u8]) -> bool {
@@ -97,5 +107,26 @@ impl Candidate<'_> {
             crossing += usize::from(0 < moving && moving < keys.len());
         }
         (moved.max(all - moved) + crossing * CROSSING_COST) * 100 / all.max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the starts of the moving spans if each tenant's row and its 9 orders are read evenly.
+    fn split_points(tenants: usize) -> Vec<Bytes> {
+        let read = |number: usize| match (number / 10 % tenants, number % 10) {
+            (tenant, 0) => vec![Bytes::from(format!("owner{tenant}"))],
+            (tenant, order) => vec![Bytes::from(format!("order{tenant}/{order}"))],
+        };
+        let samples: Vec<Footprint> = (0..600).map(read).collect();
+        find_load_split(&samples, b"").into_iter().map(|(start, _)| start).collect()
+    }
+
+    #[test]
+    fn tenant_is_divided_only_if_no_other_split_helps() {
+        assert_eq!(split_points(3), ["order1", "owner1"]);
+        assert_eq!(split_points(1), ["order0/5"]);
     }
 }
