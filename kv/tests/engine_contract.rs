@@ -645,3 +645,21 @@ fn engines_have_equal_digests() {
         assert_ne!(digest(mem), before, "{cf:?}");
     }
 }
+
+#[test]
+fn rocksdb_bounds_its_memtables_without_an_explicit_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &RocksOptions::default()).unwrap();
+    let mebibyte = "x".repeat(1 << 20);
+    for n in 0..160 {
+        put(&engine, Cf::Local, &[(&format!("{n:04}"), &mebibyte)]);
+    }
+    // The flush runs on one of RocksDB's threads.
+    for _ in 0..6000 {
+        if engine.get_flushed(Cf::Local, b"0000", &mut Vec::new()).unwrap() {
+            return;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    panic!("nothing was flushed");
+}

@@ -89,8 +89,9 @@ enum IteratorPurpose {
     Snapshot,
 }
 
-/// Memtable size that triggers an automatic flush. The store flushes long before this.
-const WRITE_BUFFER_BYTES: usize = 1 << 30;
+/// Memtable size that triggers an automatic flush. The store normally flushes first, but not while
+/// a replica that catches up applies one long run of entries.
+const WRITE_BUFFER_BYTES: usize = 128 << 20;
 /// Maximum number of memtables, including the active one.
 const WRITE_BUFFERS: i32 = 8;
 
@@ -959,7 +960,7 @@ fn family_options(cf: Cf, cache: &Cache, thresholds: &Arc<SharedThresholds>) -> 
             // A 512 KiB Bloom filter, enough for the keys of one flush, lets most reads of flushed
             // or absent keys skip the memtable.
             family.set_memtable_whole_key_filtering(true);
-            family.set_memtable_prefix_bloom_ratio(0.000_5);
+            family.set_memtable_prefix_bloom_ratio(0.004);
             family.add_compact_on_deletion_collector_factory(1 << 10, 1 << 9, 0.5);
             family.set_periodic_compaction_seconds(24 * 3600);
         }
