@@ -1,5 +1,6 @@
 //! Entry point of the `cairn` binary. Sets up allocators and process limits, then runs the CLI.
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use cairn_server::node::memory::CountingAllocator;
@@ -8,10 +9,20 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-fn main() -> ExitCode {
+fn main() {
     tune_malloc();
     raise_open_file_limit();
-    cairn_server::cli::main()
+    exit_without_destructors(cairn_server::cli::main());
+}
+
+/// Ends the process without running the destructors of RocksDB's global objects. A background
+/// thread may still be closing an engine, and would abort the process if it used one of them.
+fn exit_without_destructors(code: ExitCode) -> ! {
+    let _ = std::io::stdout().flush();
+    // `ExitCode` does not expose its number.
+    let status = (0..=u8::MAX).find(|number| ExitCode::from(*number) == code).unwrap_or(1);
+    // SAFETY: `_exit` has no preconditions.
+    unsafe { libc::_exit(i32::from(status)) }
 }
 
 /// Raises the soft limit on open files to the hard limit. RocksDB keeps every SST file open, so the
