@@ -40,5 +40,9 @@ fn join_filters_pass_aggregates_and_subqueries() {
         let query = "SELECT sum(one) FROM (SELECT k, 1 / (count(*) / 20) one FROM big GROUP BY k, id % 1) g
             JOIN most USING (k)";
         assert_eq!(client.sql(query).await, ["1900"]);
+        // So would an incomplete NULL group, if the build side's NULL let its first rows through.
+        let query = "SELECT sum(one) FROM (SELECT v, 1 / (count(*) / 5000) one FROM big GROUP BY v, id % 1) g
+            JOIN (VALUES (1), (NULL)) w (v) USING (v)";
+        assert_eq!(client.sql(query).await, ["1"]);
     });
 }

@@ -169,7 +169,11 @@ impl RuntimeFilter {
         }
         let columns: Vec<&Column> = self.columns.iter().map(|column| &*batch.columns[*column]).collect();
         let hashes = hash_rows(&columns, batch.rows);
-        let may_match = |row: &u32| keys.may_contain(hashes[*row as usize]);
+        // NULL matches no key. The prefilter rejects it too, and both must keep the same keys.
+        let may_match = |row: &u32| {
+            keys.may_contain(hashes[*row as usize])
+                && !columns.iter().any(|column| column.is_null(*row as usize))
+        };
         let before = batch.len();
         batch.selection = Some(match batch.selection.take() {
             Some(rows) => rows.into_iter().filter(may_match).collect(),
