@@ -60,7 +60,8 @@ pub struct Transaction {
     /// The client requested locks explicitly and relies on them. This does not count as a
     /// statement, so the modes can still be set.
     pub(super) has_explicit_locks: bool,
-    pub has_called_setval: bool,
+    /// See [`Transaction::restart_waiting_inserts`].
+    pub(super) has_called_setval: bool,
     /// A statement failed and the transaction continued. The error may have revealed what the
     /// statement read.
     has_reported_error: bool,

@@ -465,8 +465,8 @@ fn index_conditions_work_with_parameters() {
 
 #[test]
 fn a_second_equality_on_a_key_avoids_reading_its_entries() {
-    crate::nodes::with_node(1, |_, node| async move {
-        let mut client = crate::nodes::Client::new(&node, 1);
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE t AS SELECT g % 50 AS k, g % 50 AS v FROM generate_series(1, 1000) g; CREATE INDEX ON t (k)").await;
         client.sql("SET enable_seqscan = off").await;
         // The division fails if the scan reads a row with key 0.

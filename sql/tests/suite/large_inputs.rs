@@ -73,8 +73,8 @@ fn large_scans_filter_and_group_without_losing_rows() {
 
 #[test]
 fn membership_in_a_parameter_list_has_three_values() {
-    crate::nodes::with_node(1, |_, node| async move {
-        let mut client = crate::nodes::Client::new(&node, 1);
+    with_node(1, |_, node| async move {
+        let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE t AS SELECT nullif(g, 1) AS v FROM generate_series(1, 100) g").await;
         client.sql("SET plan_cache_mode = force_generic_plan").await;
         for (test, args, true_false_null) in [

@@ -260,7 +260,7 @@ fn a_plan_that_factors_equal_parameters_is_not_used_for_different_ones() {
 
 #[test]
 fn a_limit_parameter_bounds_the_sort_only_for_similar_values() {
-    crate::nodes::with_node(1, |_, node| async move {
+    with_node(1, |_, node| async move {
         let mut client = Client::new(&node, 1);
         client.sql("CREATE TABLE t AS SELECT g * 7 % 1000 AS v FROM generate_series(1, 1000) g").await;
         client.sql("PREPARE p (int, int) AS SELECT v FROM t ORDER BY v LIMIT $1 OFFSET $2").await;
