@@ -24,13 +24,20 @@ pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 1, max: 2 };
 pub enum Gate {
     /// The request of [`crate::fragment`].
     ScanFragments,
+    /// Column values that are stored outside their row.
+    LargeValues,
+    /// Publications, replication slots and subscriptions.
+    LogicalReplication,
+    /// Definitions that use ICU collations, text search configurations, virtual generated columns,
+    /// or the types `xml` and `vector`.
+    ExtendedSchemas,
 }
 
 impl Gate {
     /// Returns the first version at which the feature may be used.
     pub const fn version(self) -> ClusterVersion {
         match self {
-            Gate::ScanFragments => 2,
+            Gate::ScanFragments | Gate::LargeValues | Gate::LogicalReplication | Gate::ExtendedSchemas => 2,
         }
     }
 }

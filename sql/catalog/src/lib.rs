@@ -36,6 +36,7 @@ pub mod statistics;
 pub mod store;
 pub mod system;
 pub mod unsupported;
+pub mod version_gate;
 
 use std::collections::BTreeMap;
 
