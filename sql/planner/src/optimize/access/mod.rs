@@ -13,7 +13,7 @@ use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Comparison;
 
-use super::cost::operators::{cache_miss_cost, parallel_scan_factor, predicate_cost};
+use super::cost::operators::{cache_miss_cost, hedged_cost, parallel_scan_factor, predicate_cost};
 use super::cost::{DEFAULT_ROWS, Estimator, row_width, table_rows, usable_stats};
 use super::leakproof::is_leakproof;
 use super::rules::simplify;
@@ -364,7 +364,10 @@ pub fn best_scan(
         let sorted = required.order.is_empty() || ordered || reversed;
         let effective_cost = if sorted {
             match required.limit {
-                Some(limit) if out > limit => cost * (limit / out).max(1.0 / visited),
+                Some(limit) if out > limit => {
+                    let expected = cost * (limit / out).max(1.0 / visited);
+                    if residual.is_empty() { expected } else { hedged_cost(expected, cost) }
+                }
                 _ => cost,
             }
         } else {

@@ -25,6 +25,8 @@ const SMALL_TABLE_ROWS: f64 = 50_000.0;
 const LARGE_TABLE_ROWS: f64 = 1_000_000.0;
 /// Assumed speedup of a parallel scan. It is fixed so that all nodes choose the same plans.
 const PARALLEL_SCAN_SPEEDUP: f64 = 2.0;
+/// Limit on what [`hedged_cost`] adds. This is a few milliseconds.
+const MAX_HEDGE_COST: f64 = 1000.0;
 /// Penalty for a method that an `enable_*` setting turns off.
 pub const DISABLED_COST: f64 = 1e10;
 
@@ -74,6 +76,15 @@ pub fn parallel_scan_factor(rows: f64) -> f64 {
 /// Returns the fraction of `rows` that a limit lets through.
 pub fn limit_fraction(limit: Option<f64>, rows: f64) -> f64 {
     limit.map_or(1.0, |limit| (limit / rows.max(1.0)).min(1.0))
+}
+
+/// Returns the cost by which to compare a plan that discards rows until it has reached a limit.
+///
+/// It costs `expected` if the matches are spread evenly, and `total` if they come last or are too
+/// few. The geometric mean is wrong by the smallest factor. Because the bad case is the rarer one,
+/// only a cheap alternative is preferred for its safety.
+pub fn hedged_cost(expected: f64, total: f64) -> f64 {
+    (expected * total).sqrt().min(expected + MAX_HEDGE_COST)
 }
 
 /// Returns the cost of a node's first `limit` rows.

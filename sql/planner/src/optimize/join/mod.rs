@@ -22,7 +22,7 @@ use cairn_sql_types::batch::BATCH_ROWS;
 
 use super::access::RequiredProperties;
 use super::columns::{ColumnId, IdPlan, columns_of, reads_only};
-use super::cost::operators::{Cost, limit_fraction, sort_cost};
+use super::cost::operators::{Cost, hedged_cost, limit_fraction, sort_cost};
 use super::physical::{Path, PhysicalPlanner};
 use super::properties::{Properties, plain_column};
 use super::rules::implied_conditions;
@@ -35,7 +35,7 @@ use lookup::Lookup;
 
 /// How many times more rows than estimated a plan is assumed to read before it reaches a limit, if
 /// its joins discard rows. The matches may be rarer than estimated, or come late in the order.
-const EARLY_STOP_MARGIN: f64 = 4.0;
+const EARLY_STOP_MARGIN: f64 = 2.0;
 
 /// An input number, and the numbers of the conditions by which it is joined.
 type ProbeKey = (usize, Vec<usize>);
@@ -226,6 +226,9 @@ impl<'a> JoinPlanner<'a> {
 
     fn final_cost(&self, candidate: &Candidate, has_order: bool) -> f64 {
         match has_order || self.required.order.is_empty() {
+            true if self.costed_fraction > self.fraction => {
+                hedged_cost(candidate.cost.for_fraction(self.costed_fraction), candidate.cost.total)
+            }
             true => candidate.cost.for_fraction(self.costed_fraction),
             false => candidate.cost.total + sort_cost(candidate.rows, self.required.limit),
         }
