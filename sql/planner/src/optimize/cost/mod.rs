@@ -7,6 +7,7 @@
 mod cardinality;
 mod column_groups;
 pub(crate) mod operators;
+mod same_column;
 mod unseen_values;
 
 use std::cmp::Ordering;
@@ -195,6 +196,10 @@ impl ColumnEstimator<'_> {
         let common: f64 = values.common.iter().map(|(_, fraction)| fraction).sum();
         let count = values.bounds.iter().filter(|b| holds(b)).count() as f64;
         let part = if values.bounds.is_empty() { 0.0 } else { count / values.bounds.len() as f64 };
+        // If nothing in the sample matches, assume that one of the other values does.
+        let others = distinct_values(self.table, self.column) - values.common.len() as f64;
+        let part =
+            if mcv_fraction == 0.0 { part.max(others.max(1.0).recip().min(DEFAULT_EQ_SEL)) } else { part };
         Some(mcv_fraction + (1.0 - self.null_fraction() - common).max(0.0) * part)
     }
 }
@@ -227,8 +232,9 @@ impl<'a> Estimator<'a> {
 
     /// Returns the selectivity of the conjunction of `predicates`.
     pub fn conjunction_selectivity<'s>(&self, predicates: impl IntoIterator<Item = &'s Scalar>) -> f64 {
-        let predicates: Vec<&Scalar> = predicates.into_iter().collect();
-        let mut selectivity = self.correlation(predicates.iter().copied());
+        let mut predicates: Vec<&Scalar> = predicates.into_iter().collect();
+        let mut selectivity = self.take_same_column_groups(&mut predicates);
+        selectivity *= self.correlation(predicates.iter().copied());
         // Lower and upper bounds on the same expression are not independent, so pair them up.
         let mut ranges: Vec<(&Scalar, Option<RangeBound>, Option<RangeBound>)> = Vec::new();
         for predicate in predicates {
@@ -275,6 +281,11 @@ impl<'a> Estimator<'a> {
     /// If the predicate is an inequality, returns the bounded expression, whether it is a lower
     /// bound, and the bound.
     fn range_bound<'s>(&self, predicate: &'s Scalar) -> Option<(&'s Scalar, bool, RangeBound)> {
+        if let Some((leading, tie)) = split_row_comparison(predicate) {
+            let (operand, is_lower, mut bound) = self.range_bound(leading)?;
+            bound.fraction = (bound.fraction + self.selectivity(tie)).min(1.0);
+            return Some((operand, is_lower, bound));
+        }
         let Scalar::Call { function, args, .. } = predicate else { return None };
         let [left, right] = args.as_slice() else { return None };
         let comparison = function.comparison()?;
@@ -439,6 +450,18 @@ impl<'a> Estimator<'a> {
         let part = count.max(0.5) / values.bounds.len().max(1) as f64;
         mcv_fraction + (1.0 - column_stats.null_fraction() - common).max(0.0) * part
     }
+}
+
+/// Returns the two branches of `a < x OR a = x AND …`, which is how `(a, b) < (x, y)` is bound.
+fn split_row_comparison(predicate: &Scalar) -> Option<(&Scalar, &Scalar)> {
+    let Scalar::Or(branches) = predicate else { return None };
+    let [leading @ Scalar::Call { args, .. }, tie @ Scalar::And(parts)] = branches.as_slice() else {
+        return None;
+    };
+    let Scalar::Call { function, args: equal, .. } = parts.first()? else { return None };
+    let is_tie =
+        function.comparison() == Some(Comparison::Eq) && args.iter().zip(equal).all(|(a, b)| a.is_same(b));
+    is_tie.then_some((leading, tie))
 }
 
 /// Returns the fraction of a histogram that lies below `value`.

@@ -65,9 +65,10 @@ impl ColumnEstimator<'_> {
             return None;
         }
         Some(match [&lower, &upper, min, max].map(to_scalar) {
-            // Assume that new values are as dense as the old ones.
+            // Assume that new values are as dense as the old ones, but no more than match the lower
+            // bound alone.
             [Some(lower), Some(upper), Some(min), Some(max)] if max > min => {
-                ((upper - lower) / (max - min)).min(MAX_UNSEEN_SELECTIVITY)
+                ((upper - lower) / (max - min)).min(self.unknown_selectivity())
             }
             _ => self.unknown_selectivity(),
         })
