@@ -30,9 +30,9 @@ pub use crate::proto::StoredStats;
 use crate::proto::{
     StoredAcl, StoredAclItem, StoredCheck, StoredColumn, StoredColumnStats, StoredComment, StoredDatabase,
     StoredDefaultPrivileges, StoredDomainCheck, StoredEventTrigger, StoredExpression, StoredFkTriggerState,
-    StoredForeignKey, StoredIndex, StoredIndexColumn, StoredLabel, StoredPart, StoredPartitionFkName,
-    StoredPolicy, StoredRule, StoredSequence, StoredSetting, StoredTable, StoredTrigger, StoredType,
-    StoredView, StoredViewColumn, StoredViewRelation,
+    StoredForeignKey, StoredIndex, StoredIndexColumn, StoredIndexStats, StoredLabel, StoredPart,
+    StoredPartitionFkName, StoredPolicy, StoredRule, StoredSequence, StoredSetting, StoredTable,
+    StoredTrigger, StoredType, StoredView, StoredViewColumn, StoredViewRelation,
 };
 use crate::rowenc::value;
 use crate::{
@@ -89,6 +89,11 @@ impl From<&TableStats> for StoredStats {
                 })
                 .collect(),
             groups: stats.groups.iter().map(Into::into).collect(),
+            indexes: stats
+                .expression_indexes
+                .iter()
+                .map(|&(index, distinct)| StoredIndexStats { index, distinct })
+                .collect(),
             collected_at: stats.collected_at,
             is_automatic: stats.is_automatic,
         }
@@ -109,6 +114,7 @@ impl From<StoredStats> for TableStats {
                 })
                 .collect(),
             groups: s.groups.into_iter().map(Into::into).collect(),
+            expression_indexes: s.indexes.iter().map(|i| (i.index, i.distinct)).collect(),
             collected_at: s.collected_at,
             is_automatic: s.is_automatic,
         }

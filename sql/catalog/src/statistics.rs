@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use cairn_sql_types::{Datum, TextContext, Type, parse_text, text_of};
+use cairn_sql_types::{Datum, Oid, TextContext, Type, parse_text, text_of};
 use parking_lot::Mutex;
 
 use crate::TableDesc;
@@ -18,6 +18,9 @@ pub struct TableStats {
     pub columns: Vec<ColumnStats>,
     /// One entry per statistics object that the table had when it was analyzed.
     pub groups: Vec<ColumnGroupStats>,
+    /// The OID of each index that starts with an expression, and that expression's number of
+    /// distinct values.
+    pub expression_indexes: Vec<(Oid, u64)>,
     /// When the table was sampled, in microseconds since the Unix epoch; zero if unknown.
     pub collected_at: u64,
     /// Whether automatic ANALYZE collected them.

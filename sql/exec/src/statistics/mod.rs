@@ -10,6 +10,7 @@
 //! whichever result is newer.
 
 mod column_group;
+mod expression_index;
 pub mod sample;
 pub(crate) mod scans;
 mod store;

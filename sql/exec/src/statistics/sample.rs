@@ -8,7 +8,7 @@ use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_catalog::statistics::StatsValues;
 use cairn_sql_catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
 use cairn_sql_types::jsonb::Jsonb;
-use cairn_sql_types::{Datum, Result, Type, compare, interrupt, is_equal};
+use cairn_sql_types::{Datum, Oid, Result, Type, compare, interrupt, is_equal};
 use cairn_txn::{Scan, Txn, TxnError};
 
 /// Sampled rows per unit of the statistics target, as in PostgreSQL.
@@ -31,12 +31,21 @@ pub struct Sample {
     seen: u64,
     /// Stored size of all rows seen.
     bytes: u64,
+    expression_indexes: Vec<(Oid, u64)>,
 }
 
 impl Sample {
     /// Creates an empty sample for a `default_statistics_target` of at least 1.
     pub fn new(target: usize) -> Sample {
-        Sample { rows: Vec::new(), max_rows: target * ROWS_PER_TARGET, memory: 0, target, seen: 0, bytes: 0 }
+        Sample {
+            rows: Vec::new(),
+            max_rows: target * ROWS_PER_TARGET,
+            memory: 0,
+            target,
+            seen: 0,
+            bytes: 0,
+            expression_indexes: Vec::new(),
+        }
     }
 
     /// Returns the number of rows scanned.
@@ -52,6 +61,9 @@ impl Sample {
         table: &TableDesc,
         part: &TableDesc,
     ) -> Result<()> {
+        if part.id == table.id {
+            self.expression_indexes = super::expression_index::analyze_all(reader, table).await?;
+        }
         let layout = TableLayout::new(part);
         // A partition may have its columns in another order.
         let visible = table.columns.iter().filter(|column| !column.hidden);
@@ -133,6 +145,7 @@ impl Sample {
             row_bytes: self.bytes / self.seen.max(1),
             columns,
             groups,
+            expression_indexes: self.expression_indexes,
             collected_at,
             is_automatic: false,
         }

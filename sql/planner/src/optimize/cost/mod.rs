@@ -315,11 +315,24 @@ impl<'a> Estimator<'a> {
     }
 
     fn equality(&self, column: &Scalar, value: &Scalar) -> Option<f64> {
-        let column_stats = self.column_estimator(column)?;
+        let Some(column_stats) = self.column_estimator(column) else {
+            return self.indexed_expression_equality(column);
+        };
         Some(match self.value(value) {
             Some(Datum::Null) => 0.0,
             Some(value) => column_stats.eq_selectivity(&value),
             None => column_stats.average_eq_selectivity(),
+        })
+    }
+
+    /// Returns the selectivity of an equality with an indexed expression. It is at most the
+    /// default, because the statistics do not tell which values are the rare ones.
+    fn indexed_expression_equality(&self, operand: &Scalar) -> Option<f64> {
+        let row = self.row?;
+        row.table.statistics()?.expression_indexes.iter().find_map(|(id, distinct)| {
+            let index = row.table.indexes.iter().find(|index| index.id == *id)?;
+            let indexed = row.to_row_expr(index.columns[0].expression()?.to_scalar(row.table)?)?;
+            indexed.is_same(operand).then(|| (*distinct as f64).recip().min(DEFAULT_EQ_SEL))
         })
     }
 
