@@ -239,6 +239,7 @@ impl Operator for NestedLoop {
                 if let JoinKind::Right | JoinKind::Full = self.plan.kind {
                     self.matched = vec![false; rows.rows];
                 }
+                self.left_done = rows.rows == 0 && matches!(self.plan.kind, JoinKind::Inner | JoinKind::Semi);
                 self.rows = Some(rows);
             }
             loop {
