@@ -9,6 +9,7 @@ mod catalog_freshness;
 mod cluster_settings;
 mod commit_timestamps;
 mod dependencies;
+mod estimates;
 mod expression;
 mod expressions_against_postgresql;
 mod fingerprint;
