@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use cairn_kv::Timestamp;
 use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::regconfig::SearchKind;
 use cairn_sql_types::{Oid, TypeKind};
 use parking_lot::Mutex;
 
@@ -53,6 +54,8 @@ pub struct Catalog {
     /// Maps an index name to the OID of its table.
     index_names: SharedMap<QualifiedName, Oid>,
     type_names: SharedMap<QualifiedName, Oid>,
+    /// A text search configuration and a dictionary can have the same name.
+    search_names: SharedMap<QualifiedName, Vec<Oid>>,
     /// Routines can be overloaded, so a name maps to several OIDs.
     routine_names: SharedMap<QualifiedName, Vec<Oid>>,
     /// Operators can be overloaded too.
@@ -116,6 +119,7 @@ impl Catalog {
             names: SharedMap::default(),
             index_names: SharedMap::default(),
             type_names: SharedMap::default(),
+            search_names: SharedMap::default(),
             routine_names: SharedMap::default(),
             operator_names: SharedMap::default(),
             casts: SharedMap::default(),
@@ -164,6 +168,13 @@ impl Catalog {
     pub fn find_type(&self, schema: Oid, name: &str) -> Option<&Arc<TypeDesc>> {
         record(|| Lookup::Name(schema, name.into()));
         self.types.get(self.type_names.find(compare_name(schema, name))?)
+    }
+
+    /// Finds a user-defined text search object by schema and name.
+    pub fn find_search_object(&self, kind: SearchKind, schema: Oid, name: &str) -> Option<Oid> {
+        record(|| Lookup::Name(schema, name.into()));
+        let mut ids = self.search_names.find(compare_name(schema, name))?.iter().copied();
+        ids.find(|id| self.get(*id).is_some_and(|object| object.search_kind() == Some(kind)))
     }
 
     /// Returns all relations in OID order.
@@ -366,6 +377,10 @@ impl Catalog {
                 self.types.insert(id, ty.clone());
                 self.type_names.insert(name, id);
             }
+            Descriptor::TextSearch(_) => self.search_names.update(name, add_id),
+            Descriptor::Extension(_) if object.search_kind().is_some() => {
+                self.search_names.update(name, add_id)
+            }
             Descriptor::Routine(_) => self.routine_names.update(name, add_id),
             Descriptor::Operator(_) => self.operator_names.update(name, add_id),
             Descriptor::Cast(cast) => {
@@ -414,6 +429,10 @@ impl Catalog {
                 self.types.remove(&ty.array);
                 self.types.remove(&id);
                 remove_name(&mut self.type_names, name);
+            }
+            Descriptor::TextSearch(_) => self.search_names.update(name, remove_id),
+            Descriptor::Extension(_) if old.search_kind().is_some() => {
+                self.search_names.update(name, remove_id)
             }
             Descriptor::Routine(_) => self.routine_names.update(name, remove_id),
             Descriptor::Operator(_) => self.operator_names.update(name, remove_id),
@@ -489,6 +508,9 @@ impl CatalogView {
     /// Returns whether the object's schema is the first in the search path that has an object of
     /// this kind and name.
     pub fn is_visible(&self, object: &ObjectHeader) -> bool {
+        if let Some(kind) = object.search_kind() {
+            return self.search_object_oid(kind, None, &object.name) == Some(object.id);
+        }
         let exists = |schema: &Oid| match object.kind {
             DescriptorKind::Type => self.catalog.find_type(*schema, &object.name).is_some(),
             DescriptorKind::Routine => {

@@ -15,16 +15,19 @@ mod renumber;
 mod routine;
 mod rule;
 mod statistics;
+mod text_search;
 
 pub use renumber::Renumbering;
 
 use cairn_sql_parser::ast::{ExclusionOp, TriggerState};
 use cairn_sql_types::domain::{Domain, DomainCheck, split_oid};
+use cairn_sql_types::regconfig::SearchKind;
 use cairn_sql_types::{Datum, EnumLabel, EnumLabels, Field, Result, SqlError, SqlState, Type, TypeKind};
 use prost::Message;
 
 use self::partition::{decode_key, encode_bound, encode_key};
 use crate::dependency::Part;
+use crate::descriptor::text_search::TextSearchDesc;
 use crate::privilege::{AclItem, DefaultPrivileges, Privileges};
 pub use crate::proto::StoredStats;
 use crate::proto::{
@@ -128,6 +131,9 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
     let stored = match object {
         Descriptor::Relation(table) => encode_relation(table, common)?,
         Descriptor::Type(ty) => StoredTable { definition: Some(encode_definition(ty)), ..common },
+        Descriptor::TextSearch(search) => {
+            StoredTable { text_search: Some((&search.definition).into()), ..common }
+        }
         Descriptor::Routine(routine) => StoredTable { routine: Some((&routine.definition).into()), ..common },
         Descriptor::Operator(operator) => {
             StoredTable { operator: Some((&operator.definition).into()), ..common }
@@ -176,6 +182,8 @@ fn encode_header(header: &ObjectHeader) -> StoredTable {
             DescriptorKind::View => 3,
             DescriptorKind::MaterializedView => 4,
             DescriptorKind::Routine => 5,
+            DescriptorKind::TextSearch(SearchKind::Configuration) => 140,
+            DescriptorKind::TextSearch(SearchKind::Dictionary) => 141,
             DescriptorKind::Schema => 6,
             DescriptorKind::Database => 7,
             DescriptorKind::Extension => 8,
@@ -445,6 +453,8 @@ fn required_format(object: &Descriptor) -> u32 {
         Descriptor::Routine(routine) if routine.definition.aggregate.is_some() => 6,
         Descriptor::Operator(_) | Descriptor::Cast(_) => 6,
         Descriptor::Extension(_) => 4,
+        // An older binary rejects the kind.
+        Descriptor::TextSearch(_) => 9,
         Descriptor::Type(_) | Descriptor::Routine(_) | Descriptor::Schema(_) | Descriptor::Database(_) => 1,
     }
 }
@@ -819,6 +829,9 @@ pub fn decode_unregistered(bytes: &[u8]) -> Result<Descriptor> {
         | DescriptorKind::View
         | DescriptorKind::MaterializedView => decode_relation(header, stored)?.into(),
         DescriptorKind::Type => decode_definition(header, stored.definition.ok_or_else(missing)?)?.into(),
+        DescriptorKind::TextSearch(_) => {
+            TextSearchDesc { header, definition: stored.text_search.ok_or_else(missing)?.try_into()? }.into()
+        }
         DescriptorKind::Routine => {
             RoutineDesc { header, definition: stored.routine.ok_or_else(missing)?.try_into()? }.into()
         }
@@ -846,6 +859,8 @@ fn take_header(stored: &mut StoredTable) -> Result<ObjectHeader> {
         3 => DescriptorKind::View,
         4 => DescriptorKind::MaterializedView,
         5 => DescriptorKind::Routine,
+        140 => DescriptorKind::TextSearch(SearchKind::Configuration),
+        141 => DescriptorKind::TextSearch(SearchKind::Dictionary),
         6 => DescriptorKind::Schema,
         7 => DescriptorKind::Database,
         8 => DescriptorKind::Extension,

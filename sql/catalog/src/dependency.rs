@@ -95,6 +95,10 @@ impl Descriptor {
         match self {
             Descriptor::Relation(relation) => relation.add_deps(&mut deps),
             Descriptor::Type(ty) => ty.add_deps(&mut deps),
+            Descriptor::TextSearch(search) => {
+                let used = search.definition.references().into_iter();
+                deps.extend(used.map(|id| Dependency::normal(Part::Whole, ObjectRef::whole(id))));
+            }
             Descriptor::Routine(routine) => routine.add_deps(&mut deps),
             Descriptor::Operator(operator) => operator.add_deps(&mut deps),
             Descriptor::Cast(cast) => cast.add_deps(&mut deps),
@@ -505,14 +509,17 @@ const OID_SCHEMAS: [&str; 3] = ["pg_type", "pg_class", "pg_proc"];
 /// Returns the objects to which a stored expression or query refers.
 pub fn objects_in_text(text: &str) -> Vec<ObjectRef> {
     // Fast path: most defaults and conditions refer to no objects.
-    if ![":regclass", "OPERATOR("].iter().chain(&OID_SCHEMAS).any(|word| text.contains(word)) {
+    if ![":reg", "OPERATOR("].iter().chain(&OID_SCHEMAS).any(|word| text.contains(word)) {
         return Vec::new();
     }
     let object = |(token, part): (Token, Part)| {
         let object = text.get(token.start + 1..token.end - 1)?.parse().ok()?;
         Some(ObjectRef { object, part })
     };
-    find_oid_tokens(text, |ty| ty == "regclass").into_iter().filter_map(object).collect()
+    find_oid_tokens(text, |ty| matches!(ty, "regclass" | "regconfig" | "regdictionary"))
+        .into_iter()
+        .filter_map(object)
+        .collect()
 }
 
 /// Returns `text` with every object OID mapped by `renumber`.

@@ -42,6 +42,7 @@ use std::collections::BTreeMap;
 
 use cairn_kv::Timestamp;
 use cairn_sql_parser::ast::{IdentityDef, TriggerState};
+use cairn_sql_types::regconfig::SearchKind;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
 use self::dependency::Part;
@@ -226,6 +227,7 @@ pub enum DescriptorKind {
     MaterializedView,
     /// A function, procedure or aggregate.
     Routine,
+    TextSearch(SearchKind),
     /// A schema. The descriptor's `schema` field holds the OID of its database.
     Schema,
     /// A database. It has no containing object.
@@ -246,6 +248,7 @@ impl DescriptorKind {
             DescriptorKind::View => "view",
             DescriptorKind::MaterializedView => "materialized view",
             DescriptorKind::Routine => "routine",
+            DescriptorKind::TextSearch(kind) => kind.noun(),
             DescriptorKind::Schema => "schema",
             DescriptorKind::Database => "database",
             DescriptorKind::Extension => "extension",
@@ -256,8 +259,8 @@ impl DescriptorKind {
 
     /// Returns whether objects of this kind are relations, which have their own row in `pg_class`.
     pub fn is_relation(self) -> bool {
-        use DescriptorKind::{Cast, Database, Extension, Operator, Routine, Schema, Type};
-        !matches!(self, Type | Routine | Schema | Database | Extension | Operator | Cast)
+        use DescriptorKind::{MaterializedView, Sequence, Table, View};
+        matches!(self, Table | Sequence | View | MaterializedView)
     }
 }
 

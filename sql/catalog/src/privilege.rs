@@ -109,6 +109,7 @@ impl Privileges {
             DescriptorKind::Database => {
                 Privileges::CREATE.union(Privileges::TEMPORARY).union(Privileges::CONNECT)
             }
+            DescriptorKind::TextSearch(_) => Privileges::NONE,
             DescriptorKind::Extension | DescriptorKind::Operator | DescriptorKind::Cast => Privileges::NONE,
         }
     }
@@ -124,6 +125,7 @@ impl Privileges {
             | DescriptorKind::MaterializedView
             | DescriptorKind::Sequence
             | DescriptorKind::Schema
+            | DescriptorKind::TextSearch(_)
             | DescriptorKind::Extension
             | DescriptorKind::Operator
             | DescriptorKind::Cast => Privileges::NONE,

@@ -12,6 +12,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use cairn_sql_types::Oid;
+use cairn_sql_types::regconfig::SearchKind;
 
 use crate::role::Roles;
 use crate::{Catalog, Descriptor};
@@ -99,6 +100,10 @@ impl Lookup {
                 found.extend(catalog.find_object(*container, name).cloned());
                 found.extend(catalog.find_index(*container, name).map(|(table, _)| Descriptor::from(table)));
                 found.extend(catalog.find_type(*container, name).map(Descriptor::from));
+                for kind in [SearchKind::Configuration, SearchKind::Dictionary] {
+                    let id = catalog.find_search_object(kind, *container, name);
+                    found.extend(id.and_then(|id| catalog.get(id)).cloned());
+                }
                 found.extend(catalog.find_routines(*container, name).map(Descriptor::from));
                 found.extend(catalog.find_operators(*container, name).map(Descriptor::from));
             }

@@ -29,6 +29,7 @@ mod sequence;
 mod statistics;
 mod table;
 mod template;
+mod text_search;
 mod trigger;
 mod unsupported;
 mod user_type;
@@ -360,6 +361,7 @@ impl Ddl<'_> {
         self.check_named_members(&object)?;
         self.check_type_usage(&object)?;
         self.lock_new_references(&object).await?;
+        object.as_table().map_or(Ok(()), |table| self.check_search_configurations(table))?;
         Box::pin(self.check_nesting(&object)).await?;
         let last = self.catalog().get(object.id).map_or(0, |last| last.version);
         object.header_mut().version = object.version.max(last) + 1;

@@ -203,7 +203,10 @@ pub(crate) fn bounds_store_oids(catalog: &Catalog, table: &TableDesc) -> bool {
 fn has_unmapped_oids(catalog: &Catalog, kind: TypeKind) -> bool {
     let kind = kind.element().unwrap_or(kind);
     if TypeKind::from_oid(kind.oid()).is_some() {
-        return kind.is_oid_alias() && ![TypeKind::Regconfig, TypeKind::Regrole].contains(&kind);
+        if kind == TypeKind::Regconfig {
+            return catalog.all().any(|object| object.as_text_search().is_some());
+        }
+        return kind.is_oid_alias() && kind != TypeKind::Regrole;
     }
     let fields = match catalog.get(kind.oid()) {
         Some(Descriptor::Type(ty)) => match &ty.form {

@@ -91,7 +91,11 @@ pub(crate) fn call_pure(call: &PureRoutineCall, args: Vec<Datum>, context: &Eval
     if call.strict && args.iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
-    let text = TextContext { names: context.text.names.clone(), ..TextContext::default() };
+    let text = TextContext {
+        names: context.text.names.clone(),
+        search_configurations: context.text.search_configurations.clone(),
+        ..TextContext::default()
+    };
     let session = context.session.clone();
     let inner = EvalContext { text: Arc::new(text), session, ..EvalContext::constant() };
     let value =

@@ -14,15 +14,15 @@ use crate::func::quote_literal;
 /// Replaces the OIDs in stored text with the current names of types, enum labels, routines,
 /// operators and relations.
 pub fn readable(text: &str, context: &TextContext) -> String {
-    if [TYPES_BY_OID, ROUTINES_BY_OID, REGCLASS, OPERATOR].iter().any(|word| text.contains(word)) {
+    if [TYPES_BY_OID, ROUTINES_BY_OID, OID_ALIAS, OPERATOR].iter().any(|word| text.contains(word)) {
         replace_oids(text, context).unwrap_or_else(|| text.to_owned())
     } else {
         text.to_owned()
     }
 }
 
-/// The suffix of a constant that names a relation.
-const REGCLASS: &str = "::regclass";
+/// The start of the cast of a constant that names a relation or a text search object.
+const OID_ALIAS: &str = "::reg";
 
 /// The prefix of an operator that is identified by more than its symbol.
 const OPERATOR: &str = "OPERATOR(";
@@ -56,8 +56,10 @@ fn replace_oids(text: &str, context: &TextContext) -> Option<String> {
             continue;
         }
         if is(i + 1, "::")
-            && is(i + 2, "regclass")
-            && let Some(name) = format_constant(text, *token, Type::new(TypeKind::Regclass), context)
+            && let Some(kind) = [TypeKind::Regclass, TypeKind::Regconfig, TypeKind::Regdictionary]
+                .into_iter()
+                .find(|kind| is(i + 2, kind.name()))
+            && let Some(name) = format_constant(text, *token, Type::new(kind), context)
         {
             out.push_str(&text[copied..token.start]);
             out.push_str(&quote_literal(&name));

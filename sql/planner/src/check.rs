@@ -17,6 +17,7 @@ use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::{ids, key};
 use cairn_sql_catalog::{Catalog, TableDesc, codec};
+use cairn_sql_types::regconfig::{Configuration, Dictionary, SearchKind};
 use cairn_sql_types::{Domain, EnumLabels, Field, ObjectNames, SqlError, TextContext, TypeKind};
 use hashbrown::HashSet;
 
@@ -101,6 +102,19 @@ impl ObjectNames for StoredNames {
 
     fn domain(&self, oid: u32) -> Option<&Domain> {
         self.0.user_type(oid)?.domain()
+    }
+
+    fn search_object_oid(&self, kind: SearchKind, schema: Option<&str>, name: &str) -> Option<u32> {
+        let view = CatalogView { catalog: self.0.clone(), search_path: Arc::new([]) };
+        view.search_object_oid(kind, schema, name)
+    }
+
+    fn search_configuration(&self, oid: u32) -> Option<Configuration> {
+        self.0.search_configuration(oid)
+    }
+
+    fn search_dictionary(&self, oid: u32) -> Option<Dictionary> {
+        self.0.search_dictionary(oid)
     }
 
     fn labels(&self, oid: u32) -> Option<&EnumLabels> {

@@ -35,6 +35,7 @@ use cairn_sql_system::STANDARD_DOMAINS;
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::context::ObjectNames;
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
+use cairn_sql_types::regconfig::{Configuration, Dictionary, SearchKind};
 use cairn_sql_types::{Datum, Domain, EnumLabels, Field, Oid, StoredCode, TextContext, TypeKind, domain};
 use cairn_txn::{Db, LockEntry};
 use parking_lot::Mutex;
@@ -627,6 +628,22 @@ impl ObjectNames for SessionCatalogSource {
     fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<TypeKind>)> {
         let found = self.names().operators(schema, symbol);
         found.iter().map(|found| (found.id, found.definition.operands())).collect()
+    }
+
+    fn search_object_oid(&self, kind: SearchKind, schema: Option<&str>, name: &str) -> Option<u32> {
+        self.names().search_object_oid(kind, schema, name)
+    }
+
+    fn search_configuration(&self, oid: u32) -> Option<Configuration> {
+        self.0.catalog.search_configuration(oid)
+    }
+
+    fn search_dictionary(&self, oid: u32) -> Option<Dictionary> {
+        self.0.catalog.search_dictionary(oid)
+    }
+
+    fn search_object_name(&self, kind: SearchKind, oid: u32) -> Option<String> {
+        self.names().search_object_name(kind, oid)
     }
 
     fn labels(&self, oid: u32) -> Option<&EnumLabels> {

@@ -161,6 +161,7 @@ types! {
     TsVector 3614 "tsvector" "tsvector" -1 User false CanonicalText, TsVectorArray 3643 => text_search::FUNCTIONS;
     TsQuery 3615 "tsquery" "tsquery" -1 User false CanonicalText, TsQueryArray 3645 => text_search::FUNCTIONS;
     Regconfig 3734 "regconfig" "regconfig" 4 Numeric false Oid, RegconfigArray 3735;
+    Regdictionary 3769 "regdictionary" "regdictionary" 4 Numeric false Oid, RegdictionaryArray 3770;
     Regnamespace 4089 "regnamespace" "regnamespace" 4 Numeric false Oid, RegnamespaceArray 4090;
     Regrole 4096 "regrole" "regrole" 4 Numeric false Oid, RegroleArray 4097;
     PgLsn 3220 "pg_lsn" "pg_lsn" 8 User false Packed64, PgLsnArray 3221;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jiff::tz::TimeZone;
 
+use crate::regconfig::{Configuration, Dictionary, SearchKind};
 use crate::{Datum, Domain, EnumLabels, Field, Result, Type, TypeKind, domain, name};
 
 /// Catalog lookups for type input and output. Returned names are schema-qualified unless the object
@@ -32,6 +33,20 @@ pub trait ObjectNames: Send + Sync {
     /// Returns the name of a user-defined type that is not an array type.
     fn type_name(&self, oid: u32) -> Option<String> {
         let _ = oid;
+        None
+    }
+    /// Finds a text search object, along the search path when `schema` is `None`.
+    fn search_object_oid(&self, _kind: SearchKind, _schema: Option<&str>, _name: &str) -> Option<u32> {
+        None
+    }
+    /// Returns the name of a user-defined text search object, qualified if necessary.
+    fn search_object_name(&self, _kind: SearchKind, _oid: u32) -> Option<String> {
+        None
+    }
+    fn search_configuration(&self, _oid: u32) -> Option<Configuration> {
+        None
+    }
+    fn search_dictionary(&self, _oid: u32) -> Option<Dictionary> {
         None
     }
     /// Returns the labels of an enum type.
@@ -176,6 +191,8 @@ pub struct TextContext {
     /// True for stored expression text, which identifies an enum label by its sort position instead
     /// of its name (`sql/expr/src/readable.rs`).
     pub is_stored: bool,
+    /// The user-defined text search configurations of an index expression, which has no `names`.
+    pub search_configurations: Vec<(u32, Configuration)>,
 }
 
 impl Default for TextContext {
@@ -190,6 +207,7 @@ impl Default for TextContext {
             transaction_time: 0,
             names: None,
             is_stored: false,
+            search_configurations: Vec::new(),
         }
     }
 }

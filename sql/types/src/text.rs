@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use crate::context::TextContext;
 use crate::interrupt::{self, Interruptible};
+use crate::regconfig::SearchKind;
 use crate::{
     Datum, Multirange, Repr, Result, SqlError, SqlState, Type, TypeKind, array, bits, datetime, float,
-    geometry, interval, modifier, name, network, numeric, packed64, range, record, regconfig, regproc,
+    geometry, interval, modifier, name, network, numeric, packed64, range, record, regproc,
 };
 
 /// Appends the text form of a value. Appends nothing for NULL.
@@ -175,7 +176,8 @@ fn write_oid(oid: u32, kind: TypeKind, context: &TextContext, out: &mut Vec<u8>)
         }
         TypeKind::Regnamespace => names.and_then(|n| n.schema_name(oid)),
         TypeKind::Regrole => names.and_then(|n| n.role_name(oid)),
-        TypeKind::Regconfig => regconfig::name(oid).map(str::to_owned),
+        TypeKind::Regconfig => SearchKind::Configuration.name(oid, context),
+        TypeKind::Regdictionary => SearchKind::Dictionary.name(oid, context),
         _ => None,
     };
     match display_name {
@@ -388,9 +390,6 @@ fn parse_oid_alias(input: &str, kind: TypeKind, context: &TextContext) -> Result
         return parse_oid(text, "oid");
     }
     let undefined = |state, message: String| Err(SqlError::new(state, message));
-    if kind == TypeKind::Regconfig {
-        return regconfig::oid(text);
-    }
     if kind == TypeKind::Regtype {
         return parse_type_oid(text, context);
     }
@@ -436,6 +435,8 @@ fn parse_oid_alias(input: &str, kind: TypeKind, context: &TextContext) -> Result
                 }
             }
         }
+        TypeKind::Regconfig => SearchKind::Configuration.oid(schema, object, context),
+        TypeKind::Regdictionary => SearchKind::Dictionary.oid(schema, object, context),
         TypeKind::Regnamespace => match names.and_then(|n| n.schema_oid(object)) {
             Some(oid) => Ok(oid),
             None => undefined(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{object}\" does not exist")),

@@ -61,6 +61,9 @@ impl Renumbering {
             definition.fields.iter_mut().for_each(|field| self.map_column(field));
             definition.checks.iter_mut().for_each(|check| self.map_text(&mut check.condition));
         }
+        if let Some(search) = &mut stored.text_search {
+            self.map_oids(search.dictionaries.iter_mut().chain(&mut search.template));
+        }
         stored.view.iter_mut().for_each(|view| self.map_view(view));
         stored.routine.iter_mut().for_each(|routine| routine.renumber(self));
         stored.operator.iter_mut().for_each(|operator| operator.renumber(self));

@@ -19,6 +19,7 @@ pub(crate) mod rule;
 pub mod sequence;
 pub mod statistics;
 pub mod storage_option;
+pub mod text_search;
 pub mod trigger;
 pub mod user_type;
 pub mod view;

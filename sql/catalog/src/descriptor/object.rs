@@ -11,6 +11,7 @@ use cairn_kv::Timestamp;
 use cairn_sql_types::Oid;
 
 use crate::dependency::Part;
+use crate::descriptor::text_search::TextSearchDesc;
 use crate::privilege::{AclItem, DefaultPrivileges};
 use crate::{
     CastDesc, DatabaseDesc, DescriptorKind, EventTriggerDesc, ExtensionDesc, OperatorDesc, RoutineDesc,
@@ -26,6 +27,7 @@ pub enum Descriptor {
     /// A table, view, materialized view or sequence.
     Relation(Arc<TableDesc>),
     Type(Arc<TypeDesc>),
+    TextSearch(Arc<TextSearchDesc>),
     Routine(Arc<RoutineDesc>),
     Operator(Arc<OperatorDesc>),
     Cast(Arc<CastDesc>),
@@ -209,6 +211,7 @@ descriptor_kinds! {
     Relation(TableDesc), as_table,
         [DescriptorKind::Table | DescriptorKind::View | DescriptorKind::MaterializedView | DescriptorKind::Sequence];
     Type(TypeDesc), as_type, [DescriptorKind::Type];
+    TextSearch(TextSearchDesc), as_text_search, [DescriptorKind::TextSearch(_)];
     Routine(RoutineDesc), as_routine, [DescriptorKind::Routine];
     Operator(OperatorDesc), as_operator, [DescriptorKind::Operator];
     Cast(CastDesc), as_cast, [DescriptorKind::Cast];

@@ -10,10 +10,11 @@ use std::sync::{Arc, OnceLock};
 
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::deparse::deparse_typed;
-use cairn_sql_types::Type;
 use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::regconfig::Configuration;
+use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
-use crate::{ColumnDesc, TableDesc};
+use crate::{Catalog, ColumnDesc, FIRST_USER_OID, TableDesc};
 
 /// An expression over the columns of one row.
 #[derive(Clone, Debug)]
@@ -26,6 +27,8 @@ pub struct RowExpression {
     pub columns: Vec<i16>,
     /// The bound expression. It also refers to columns by attribute number.
     bound: Arc<OnceLock<Scalar>>,
+    /// Set before `bound`.
+    search_configurations: Arc<OnceLock<Vec<(Oid, Configuration)>>>,
 }
 
 impl PartialEq for RowExpression {
@@ -41,15 +44,25 @@ impl PartialEq for RowExpression {
 impl RowExpression {
     /// Creates an unbound expression.
     pub fn new(text: String, ty: Type, columns: Vec<i16>) -> RowExpression {
-        RowExpression { text, ty, columns, bound: Arc::default() }
+        RowExpression { text, ty, columns, bound: Arc::default(), search_configurations: Arc::default() }
     }
 
     pub fn is_bound(&self) -> bool {
         self.bound.get().is_some()
     }
 
+    /// Returns the user-defined text search configurations that the expression names, as they were
+    /// when it was bound. Index entries are computed with these, without a catalog.
+    pub fn search_configurations(&self) -> &[(Oid, Configuration)] {
+        self.search_configurations.get().map_or(&[], Vec::as_slice)
+    }
+
     /// Stores the bound form. `scalar` refers to `columns` by position.
-    pub fn bind(&self, columns: &[ColumnDesc], mut scalar: Scalar) {
+    pub fn bind(&self, columns: &[ColumnDesc], mut scalar: Scalar, catalog: Option<&Catalog>) {
+        let mut ids = Vec::new();
+        find_configurations(&scalar, &mut ids);
+        let configurations = ids.into_iter().filter_map(|id| Some((id, catalog?.search_configuration(id)?)));
+        let _ = self.search_configurations.set(configurations.collect());
         scalar.map_columns(&mut |position| columns[position].attnum as usize);
         // If another session bound it first, its result is equivalent.
         let _ = self.bound.set(scalar);
@@ -90,6 +103,25 @@ impl RowExpression {
         };
         self.to_scalar(table).map_or_else(|| self.to_sql(table), |value| deparse_typed(&value, &name))
     }
+}
+
+/// Collects the user-defined `regconfig` constants in an expression and the functions that it calls.
+fn find_configurations(scalar: &Scalar, ids: &mut Vec<Oid>) {
+    scalar.any(&mut |part| {
+        match part {
+            Scalar::Const { value: Datum::Oid(id @ FIRST_USER_OID..), ty }
+                if ty.kind == TypeKind::Regconfig =>
+            {
+                ids.push(*id)
+            }
+            Scalar::Routine { called, .. } => {
+                let inner = called.body.iter().flat_map(|body| body.expressions().values());
+                inner.for_each(|inner| find_configurations(inner, ids));
+            }
+            _ => {}
+        }
+        false
+    });
 }
 
 /// Returns stored SQL text with the current column names of `table`.

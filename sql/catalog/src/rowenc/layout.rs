@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_expr::{EvalContext, Program};
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TypeKind, interrupt};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, TypeKind, interrupt};
 
 use super::inverted::{TermKind, extract_terms};
 use super::key::{self, PREFIX_LEN};
@@ -68,10 +68,9 @@ struct IndexPrograms {
     values: Vec<Option<Program>>,
     /// The predicate of a partial index.
     predicate: Option<Program>,
+    /// Index expressions are immutable, so their context has no session.
+    context: EvalContext,
 }
-
-/// The context for index expressions. They are immutable, so they need no session.
-static IMMUTABLE_CONTEXT: LazyLock<EvalContext> = LazyLock::new(EvalContext::constant);
 
 /// The kind of entry that [`IndexLayout::encode_entry`] built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,7 +178,11 @@ impl IndexPrograms {
             None => Some(None),
             Some(expression) => Program::compile(&expression.to_scalar(table)?).ok().map(Some),
         };
+        let search_configurations =
+            index.expressions().flat_map(RowExpression::search_configurations).cloned().collect();
+        let text = Arc::new(TextContext { search_configurations, ..TextContext::default() });
         Some(IndexPrograms {
+            context: EvalContext { text, ..EvalContext::constant() },
             values: index
                 .columns
                 .iter()
@@ -372,16 +375,17 @@ pub fn put_term(out: &mut Vec<u8>, part: usize, term: &[u8]) {
 
 /// Returns true if the row satisfies the index predicate, or if there is none.
 fn has_entry(programs: Option<&IndexPrograms>, row: &[Datum]) -> Result<bool> {
-    match programs.and_then(|programs| programs.predicate.as_ref()) {
-        Some(predicate) => predicate.is_true(&IMMUTABLE_CONTEXT, row),
-        None => Ok(true),
+    match programs {
+        Some(IndexPrograms { predicate: Some(predicate), context, .. }) => predicate.is_true(context, row),
+        _ => Ok(true),
     }
 }
 
 #[cold]
 fn computed_value(programs: Option<&IndexPrograms>, element: usize, row: &[Datum]) -> Result<Datum> {
-    let program = programs.and_then(|programs| programs.values[element].as_ref());
-    program.expect("a key element that is not a column has an expression").eval_row(&IMMUTABLE_CONTEXT, row)
+    let found = programs.and_then(|programs| Some((programs.values[element].as_ref()?, &programs.context)));
+    let (program, context) = found.expect("a key element that is not a column has an expression");
+    program.eval_row(context, row)
 }
 
 fn check_key(key: &[u8]) -> Result<()> {

@@ -98,6 +98,11 @@ impl Matcher<'_> {
                 }
                 _ => false,
             },
+            (Descriptor::TextSearch(_), _) => {
+                let meaning =
+                    |catalog: &Catalog, id| (catalog.search_configuration(id), catalog.search_dictionary(id));
+                meaning(&self.selection.source, old.id) == meaning(self.target, new.id)
+            }
             (Descriptor::Routine(old), Descriptor::Routine(new)) => {
                 let (old, new) = (&old.definition, &new.definition);
                 all_same(old.signature(), new.signature())

@@ -501,6 +501,9 @@ impl Ddl<'_> {
             CommentTarget::Operator(signature) => {
                 Ok(ObjectRef::whole(self.resolve_operator(signature, "COMMENT")?.id))
             }
+            CommentTarget::TextSearch(kind, name) => {
+                Ok(ObjectRef::whole(self.user_search_object(*kind, name)?.id))
+            }
             CommentTarget::Cast(types) => {
                 let [from, to] = &**types;
                 Ok(ObjectRef::whole(self.find_cast(from, to, false)?.id))

@@ -67,7 +67,7 @@ pub use registry::{
     routine_by_oid,
 };
 pub use sample::TABLESAMPLE;
-pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, tsvector_update_trigger};
+pub use search::{SEARCH_SORT_KEY, TSVECTOR_UPDATE_TRIGGER, search_token_type, tsvector_update_trigger};
 pub use sequence::IDENTITY_NEXTVAL;
 pub use string::{like_prefix, quote_literal};
 pub use subscript::{ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_GEOMETRY, ASSIGN_SLICE, GEOMETRY_SUBSCRIPT};

@@ -95,6 +95,7 @@ pub struct Comment {
 #[allow(missing_docs)]
 pub enum CommentTarget {
     Statistics(ObjectName),
+    TextSearch(cairn_sql_types::regconfig::SearchKind, ObjectName),
     Object(ObjectKind, ObjectName),
     Column(ObjectName, Ident),
     /// A table constraint or a domain constraint.

@@ -21,6 +21,7 @@ mod routine;
 mod rule;
 mod statement;
 mod statistics;
+mod text_search;
 mod unsupported;
 mod user_type;
 
@@ -39,6 +40,7 @@ pub use routine::*;
 pub use rule::*;
 pub use statement::*;
 pub use statistics::*;
+pub use text_search::*;
 pub use unsupported::*;
 pub use user_type::*;
 

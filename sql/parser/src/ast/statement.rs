@@ -48,6 +48,7 @@ pub enum Statement {
     DropOperator(Box<DropOperator>),
     CreateCast(Box<CreateCast>),
     DropCast(Box<DropCast>),
+    TextSearch(Box<super::TextSearchStatement>),
     CreateTrigger(Box<CreateTrigger>),
     DropTrigger(DropTrigger),
     CreateRule(Box<CreateRule>),

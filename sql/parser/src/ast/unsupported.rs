@@ -49,8 +49,6 @@ kinds! {
     ["server"], "DROP SERVER", "server", [];
     ["subscription"], "DROP SUBSCRIPTION", "subscription", [];
     ["tablespace"], "DROP TABLESPACE", "tablespace", ["pg_default", "pg_global"];
-    ["text", "search", "configuration"], "DROP TEXT SEARCH CONFIGURATION", "text search configuration", ["english", "simple"];
-    ["text", "search", "dictionary"], "DROP TEXT SEARCH DICTIONARY", "text search dictionary", ["english_stem", "simple"];
     ["text", "search", "parser"], "DROP TEXT SEARCH PARSER", "text search parser", ["default"];
     ["text", "search", "template"], "DROP TEXT SEARCH TEMPLATE", "text search template", ["simple", "snowball"];
 }

@@ -85,6 +85,9 @@ impl Parser<'_> {
         if self.eat_word("statistics")? {
             return self.create_statistics();
         }
+        if let Some(kind) = self.text_search_kind()? {
+            return self.create_text_search(kind);
+        }
         if self.eat_word("database")? {
             return self.create_database();
         }
@@ -676,6 +679,9 @@ impl Parser<'_> {
         if self.eat_word("statistics")? {
             return self.drop_statistics();
         }
+        if let Some(kind) = self.text_search_kind()? {
+            return self.drop_text_search(kind);
+        }
         if self.eat_word("extension")? {
             return self.drop_extension();
         }
@@ -821,6 +827,9 @@ impl Parser<'_> {
         }
         if self.eat_word("statistics")? {
             return self.alter_statistics();
+        }
+        if let Some(kind) = self.text_search_kind()? {
+            return self.alter_text_search(kind);
         }
         if self.eat_word("extension")? {
             return self.alter_extension();

@@ -13,7 +13,7 @@ use crate::ast::{
 
 impl Parser<'_> {
     /// Parses a definition list: `(name = value, ...)`.
-    fn definition(&mut self) -> Result<Vec<DefElem>> {
+    pub(super) fn definition(&mut self) -> Result<Vec<DefElem>> {
         self.parenthesized(|p| {
             let name = p.label()?;
             let value = if p.eat("=")? { Some(p.def_elem_value()?) } else { None };

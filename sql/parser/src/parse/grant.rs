@@ -2,6 +2,7 @@
 //! and COMMENT.
 
 use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::regconfig::SearchKind;
 
 use super::{Parser, lex, unsupported};
 use crate::ast::{
@@ -276,6 +277,12 @@ impl Parser<'_> {
             (None, "cast") => {
                 let (from, to) = self.cast_types()?;
                 CommentTarget::Cast(Box::new([from, to]))
+            }
+            (None, "text") if self.eat_words(&["search", "configuration"])? => {
+                CommentTarget::TextSearch(SearchKind::Configuration, self.object_name()?)
+            }
+            (None, "text") if self.eat_words(&["search", "dictionary"])? => {
+                CommentTarget::TextSearch(SearchKind::Dictionary, self.object_name()?)
             }
             (None, "large") => {
                 self.expect_word("object")?;

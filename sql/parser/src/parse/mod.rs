@@ -41,6 +41,7 @@ mod rule;
 mod session;
 mod special;
 mod statistics;
+mod text_search;
 mod types;
 mod unsupported;
 mod user_type;

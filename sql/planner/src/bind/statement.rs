@@ -117,6 +117,7 @@ impl Binder<'_> {
             Statement::DropOperator(drop) => Utility::DropOperator(drop.clone()),
             Statement::CreateCast(create) => Utility::CreateCast(create.clone()),
             Statement::DropCast(drop) => Utility::DropCast(drop.clone()),
+            Statement::TextSearch(statement) => Utility::TextSearch(statement.clone()),
             Statement::CreateTrigger(create) => {
                 Utility::CreateTrigger(Box::new(self.bind_create_trigger(create)?))
             }

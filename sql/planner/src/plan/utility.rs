@@ -61,6 +61,7 @@ pub enum Utility {
     DropOperator(Box<ast::DropOperator>),
     CreateCast(Box<ast::CreateCast>),
     DropCast(Box<ast::DropCast>),
+    TextSearch(Box<ast::TextSearchStatement>),
     CreateTrigger(Box<NewTrigger>),
     DropTrigger(ast::DropTrigger),
     CreateRule(Box<NewRule>),

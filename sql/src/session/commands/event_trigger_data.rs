@@ -38,6 +38,7 @@ impl EventObject {
         let (class, kind) = match object.kind {
             DescriptorKind::Type => (1247, "type"),
             DescriptorKind::Routine => (1255, object.kind_noun()),
+            DescriptorKind::TextSearch(kind) => (kind.catalog_oid(), kind.noun()),
             DescriptorKind::Schema => (2615, "schema"),
             DescriptorKind::Extension => (3079, "extension"),
             DescriptorKind::Operator => (2617, "operator"),

@@ -298,6 +298,7 @@ fn is_repeatable(statement: &Statement) -> bool {
             | S::DropOperator(_)
             | S::CreateCast(_)
             | S::DropCast(_)
+| S::TextSearch(_)
             | S::CreateTrigger(_)
             | S::CreateExtension(_)
             | S::AlterExtension(_)

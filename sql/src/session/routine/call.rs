@@ -329,7 +329,13 @@ impl Session {
             if trigger.function == TSVECTOR_UPDATE_TRIGGER.1 {
                 let visible = table.columns.iter().filter(|column| !column.hidden);
                 let columns: Vec<&str> = visible.map(|column| column.name.as_str()).collect();
-                return tsvector_update_trigger(&columns, &trigger.arguments, &new.unwrap_or(Datum::Null));
+                let eval = self.eval_context(Vec::new().into(), 0);
+                return tsvector_update_trigger(
+                    &eval,
+                    &columns,
+                    &trigger.arguments,
+                    &new.unwrap_or(Datum::Null),
+                );
             }
             let routine = self.trigger_routine(trigger, table)?;
             let mut frame = self.new_frame(routine.clone(), Vec::new(), true);

@@ -194,6 +194,11 @@ fn pg_type_is_visible(c: &EvalContext, id: u32) -> Result<Datum> {
     Ok(Datum::Bool(found.is_none_or(|found| reader.is_visible(found))))
 }
 
+fn search_object_is_visible(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    let Some(reader) = catalog_source(c)?.reader() else { return Ok(Datum::Bool(true)) };
+    Ok(Datum::Bool(reader.catalog.get(oid(&args[0])).is_none_or(|found| reader.is_visible(found))))
+}
+
 fn pg_get_userbyid(c: &EvalContext, role: u32) -> Result<Datum> {
     let roles = catalog_source(c)?.roles();
     text_or_null(Some(
@@ -678,8 +683,8 @@ static VISIBILITY: &[Builtin] = &[
     yes!("pg_conversion_is_visible"(OID)),
     yes!("pg_opclass_is_visible"(OID)),
     yes!("pg_opfamily_is_visible"(OID)),
-    yes!("pg_ts_config_is_visible"(OID)),
-    yes!("pg_ts_dict_is_visible"(OID)),
+    Builtin::new("pg_ts_config_is_visible", &[OID], Bool, Body::Context(search_object_is_visible)).stable(),
+    Builtin::new("pg_ts_dict_is_visible", &[OID], Bool, Body::Context(search_object_is_visible)).stable(),
     yes!("pg_ts_parser_is_visible"(OID)),
     yes!("pg_ts_template_is_visible"(OID)),
     Builtin::new(

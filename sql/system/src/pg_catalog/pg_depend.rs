@@ -78,6 +78,25 @@ fn text_dep_rows<'a>(
     used.into_iter().filter_map(move |id| Some(dep_row(object, (*classes.get(&id)?, id), 0, b'n')))
 }
 
+/// Adds the classes and dependencies of text search objects.
+fn add_text_search_rows(source: &dyn CatalogSource, classes: &mut ObjectClasses, rows: &mut Vec<Row>) {
+    let (dictionaries, templates) = (super::pg_ts::DICT.oid, super::pg_ts::TEMPLATE.oid);
+    for (kind, found) in super::pg_ts::user_objects(source) {
+        let (class, id) = (kind.catalog_oid(), found.id);
+        classes.insert(id, class);
+        rows.push(dep_row((class, id), (SCHEMAS, found.schema), 0, b'n'));
+        let Some(desc) = found.as_text_search() else {
+            rows.extend(
+                [dictionaries, templates].map(|class| dep_row((class, id), (EXTENSIONS, id), 0, b'e')),
+            );
+            continue;
+        };
+        let used_class = if class == dictionaries { templates } else { dictionaries };
+        let used = desc.definition.references().into_iter();
+        rows.extend(used.map(|used| dep_row((class, id), (used_class, used), 0, b'n')));
+    }
+}
+
 /// Adds the dependencies of types and routines, including those on their schemas.
 fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
     for ty in source.types() {
@@ -248,6 +267,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     classes.extend(source.types().iter().map(|found| (found.id, TYPE_CATALOG)));
     classes.extend(source.routines().iter().map(|found| (found.id, FUNCTIONS)));
     classes.extend(source.operators().iter().map(|found| (found.id, OPERATORS)));
+    add_text_search_rows(source, &mut classes, &mut rows);
     add_type_and_routine_rows(source, &classes, &mut rows);
     for relation in &relations {
         add_constraint_rows(source, relation, &classes, &mut rows);

@@ -33,6 +33,10 @@ pub(crate) fn objects(source: &dyn CatalogSource) -> Vec<Descriptor> {
     [
         descriptors(source.relations()),
         descriptors(source.types()),
+        super::pg_ts::user_objects(source)
+            .iter()
+            .filter_map(|(_, found)| found.as_text_search().map(Descriptor::from))
+            .collect(),
         descriptors(source.routines()),
         descriptors(source.operators()),
         descriptors(source.casts()),
@@ -48,6 +52,7 @@ pub(crate) fn class_of(kind: DescriptorKind) -> u32 {
         DescriptorKind::Type => 1247,
         DescriptorKind::Schema => 2615,
         DescriptorKind::Routine => 1255,
+        DescriptorKind::TextSearch(kind) => kind.catalog_oid(),
         DescriptorKind::Extension => 3079,
         DescriptorKind::Operator => 2617,
         DescriptorKind::Cast => 2605,

@@ -1,7 +1,10 @@
-//! The `pg_ts_*` catalogs: the built-in text search configurations, dictionaries, parser and
-//! templates.
+//! The `pg_ts_*` catalogs: text search configurations, dictionaries, templates and the parser.
 
-use cairn_sql_types::regconfig;
+use cairn_sql_catalog::Descriptor;
+use cairn_sql_catalog::descriptor::text_search::SearchDefinition;
+use cairn_sql_types::regconfig::{
+    self, DEFAULT_PARSER, Dictionary, SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE, SearchKind,
+};
 
 use crate::cell::*;
 use crate::{CatalogSource, Row};
@@ -14,43 +17,68 @@ views! { PG_CATALOG {
     TEMPLATE "pg_ts_template" 3764 templates { "oid" Oid, "tmplname" Name, "tmplnamespace" Oid, "tmplinit" Regproc, "tmpllexize" Regproc }
 } }
 
-/// OID of the only parser.
-const DEFAULT_PARSER: u32 = 3722;
-/// Each entry is (dictionary OID, dictionary name, template OID, template name, options).
-const DICTIONARIES: [(u32, &str, u32, &str, Option<&str>); 2] = [
-    (3765, "simple", 3727, "simple", None),
-    (13_163, "english_stem", 13_162, "snowball", Some("language = 'english', stopwords = 'english'")),
-];
-/// The token types that are indexed, numbered as in `ts_token_type`.
-const INDEXED_TOKEN_TYPES: [i32; 19] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15, 16, 17, 18, 19, 20, 21, 22];
-/// The token types that are natural-language words, and are therefore stemmed.
-const WORD_TOKEN_TYPES: [i32; 6] = [1, 2, 10, 11, 16, 17];
-
-fn configs(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |(id, object_name): (u32, &str)| {
-        vec![oid(id), name(object_name), oid(PG_CATALOG_OID), oid(OWNER), oid(DEFAULT_PARSER)]
-    };
-    regconfig::ALL.into_iter().map(row).collect()
+/// Returns the configurations and dictionaries of the current database that are not built in.
+pub(crate) fn user_objects(source: &dyn CatalogSource) -> Vec<(SearchKind, Descriptor)> {
+    let Some(reader) = source.reader() else { return Vec::new() };
+    let catalog = &reader.catalog;
+    let all = catalog.all().filter_map(|object| Some((object.search_kind()?, object.clone())));
+    all.filter(|(_, object)| catalog.database_of(object) == catalog.database).collect()
 }
 
-fn maps(_: &dyn CatalogSource) -> Vec<Row> {
+/// Returns each object's OID, its first four columns and, if it has one, its stored definition.
+fn list(source: &dyn CatalogSource, kind: SearchKind) -> Vec<(u32, Row, Option<SearchDefinition>)> {
+    let builtins = kind
+        .builtins()
+        .iter()
+        .map(|(id, own)| (*id, vec![oid(*id), name(own), oid(PG_CATALOG_OID), oid(OWNER)], None));
+    let others = user_objects(source).into_iter().filter(|(other, _)| *other == kind).map(|(_, found)| {
+        let row = vec![oid(found.id), name(&found.name), oid(found.schema), oid(found.owner)];
+        (found.id, row, found.as_text_search().map(|desc| desc.definition.clone()))
+    });
+    builtins.chain(others).collect()
+}
+
+fn configs(source: &dyn CatalogSource) -> Vec<Row> {
+    let all = list(source, SearchKind::Configuration).into_iter();
+    all.map(|(_, row, _)| [row, vec![oid(DEFAULT_PARSER)]].concat()).collect()
+}
+
+fn maps(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (id, object_name) in regconfig::ALL {
-        for token in INDEXED_TOKEN_TYPES {
-            let is_stemmed = object_name != "simple" && WORD_TOKEN_TYPES.contains(&token);
-            let dictionary = DICTIONARIES[usize::from(is_stemmed)].0;
-            rows.push(vec![oid(id), int4(token), int4(1), oid(dictionary)]);
+    for (id, _, definition) in list(source, SearchKind::Configuration) {
+        let mapping = match definition {
+            Some(SearchDefinition::Configuration(mapping)) => mapping,
+            _ => regconfig::builtin_mapping(id).unwrap_or_default(),
+        };
+        for ((token, dictionary), position) in
+            mapping.chunk_by(|a, b| a.0 == b.0).flat_map(|chain| chain.iter().zip(1..))
+        {
+            rows.push(vec![oid(id), int4(i32::from(*token)), int4(position), oid(*dictionary)]);
         }
     }
     rows
 }
 
-fn dictionaries(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |(id, object_name, template, _, options): (u32, &str, u32, &str, Option<&str>)| {
-        let options = options.map_or(Datum::Null, text);
-        vec![oid(id), name(object_name), oid(PG_CATALOG_OID), oid(OWNER), oid(template), options]
-    };
-    DICTIONARIES.into_iter().map(row).collect()
+fn dictionaries(source: &dyn CatalogSource) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (id, mut row, definition) in list(source, SearchKind::Dictionary) {
+        // Valid options need no escaping.
+        let (template, options): (u32, Vec<String>) = match (definition, regconfig::builtin_dictionary(id)) {
+            (Some(SearchDefinition::Dictionary { template, options, .. }), _) => {
+                (template, options.iter().map(|(key, value)| format!("{key} = '{value}'")).collect())
+            }
+            (_, Some(Dictionary::Snowball { language, stop_words })) => {
+                let mut options = vec![format!("language = '{}'", language.name)];
+                options.extend(stop_words.map(|list| format!("stopwords = '{}'", list.name)));
+                (SNOWBALL_TEMPLATE, options)
+            }
+            (_, Some(_)) => (SIMPLE_TEMPLATE, Vec::new()),
+            (_, None) => (id, vec!["rules = 'unaccent'".to_owned()]),
+        };
+        row.extend([oid(template), if options.is_empty() { Datum::Null } else { text(&options.join(", ")) }]);
+        rows.push(row);
+    }
+    rows
 }
 
 fn parsers(_: &dyn CatalogSource) -> Vec<Row> {
@@ -66,9 +94,13 @@ fn parsers(_: &dyn CatalogSource) -> Vec<Row> {
     ])]
 }
 
-fn templates(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |(_, _, id, object_name, _): (u32, &str, u32, &str, Option<&str>)| {
-        vec![oid(id), name(object_name), oid(PG_CATALOG_OID), oid(0), oid(0)]
-    };
-    DICTIONARIES.into_iter().map(row).collect()
+fn templates(source: &dyn CatalogSource) -> Vec<Row> {
+    let row = |id, own: &str, schema| vec![oid(id), name(own), oid(schema), oid(0), oid(0)];
+    let mut rows = vec![
+        row(SIMPLE_TEMPLATE, "simple", PG_CATALOG_OID),
+        row(SNOWBALL_TEMPLATE, "snowball", PG_CATALOG_OID),
+    ];
+    let extensions = user_objects(source).into_iter().filter(|(_, found)| found.as_extension().is_some());
+    rows.extend(extensions.map(|(_, found)| row(found.id, &found.name, found.schema)));
+    rows
 }

@@ -7,12 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use cairn_sql_types::builtin::Text;
+use cairn_sql_types::builtin::{Regdictionary, Text};
 use cairn_sql_types::interrupt::Interruptible;
+use cairn_sql_types::regconfig::{self, Dictionary};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 
+use crate::EvalContext;
 use crate::func::args::*;
 use crate::func::{Body, Builtin};
 
@@ -91,7 +93,7 @@ fn push_unaccented(c: char, out: &mut String) {
     }
 }
 
-fn unaccent(text: &str) -> Datum {
+pub(crate) fn unaccent(text: &str) -> Datum {
     if text.is_ascii() {
         return Datum::text(text);
     }
@@ -110,7 +112,18 @@ fn unaccent_with_dictionary(args: &[Datum]) -> Result<Datum> {
     Ok(unaccent(text(&args[1])))
 }
 
+fn unaccent_with_oid(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
+    // An index expression cannot look up the dictionary, but all that are valid here are alike.
+    if context.text.names.is_some()
+        && regconfig::dictionary(oid(&args[0]), &context.text)? != Dictionary::Unaccent
+    {
+        return Err(SqlError::unsupported("unaccent with a dictionary of another template"));
+    }
+    Ok(unaccent(text(&args[1])))
+}
+
 pub(crate) static LISTS: &[&[Builtin]] = &[&[
     Builtin::new("unaccent", &[Text], Text, Body::Plain(|a| Ok(unaccent(text(&a[0]))))).stable(),
     Builtin::new("unaccent", &[Text, Text], Text, Body::Plain(unaccent_with_dictionary)).stable(),
+    Builtin::new("unaccent", &[Regdictionary, Text], Text, Body::Context(unaccent_with_oid)).stable(),
 ]];

@@ -118,14 +118,14 @@ fn parse_options(input: Option<&Datum>) -> Result<HeadlineOptions> {
 pub fn headline(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let (config, rest) = split_config(context, args)?;
     let (query, options) = (parse_tsquery(&rest[1])?, parse_options(rest.get(2))?);
-    Ok(Datum::text(build_headline(config, text(&rest[0]), query.as_ref(), &options)))
+    Ok(Datum::text(build_headline(&config, text(&rest[0]), query.as_ref(), &options)))
 }
 
 /// `ts_headline` for JSON, which is applied to every string value.
 pub fn json_headline(context: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let (config, rest) = split_config(context, args)?;
     let (query, options) = (parse_tsquery(&rest[1])?, parse_options(rest.get(2))?);
-    let change = |text: &str| build_headline(config, text, query.as_ref(), &options);
+    let change = |text: &str| build_headline(&config, text, query.as_ref(), &options);
     let mut out = Vec::new();
     transform_strings(JsonView::from_datum(&rest[0]), &change, &mut out)?;
     let text = String::from_utf8(out).expect("JSON is UTF-8");
@@ -176,7 +176,7 @@ struct HeadlineText<'a> {
 
 impl<'a> HeadlineText<'a> {
     fn new(
-        config: SearchConfig,
+        config: &SearchConfig,
         source: &'a str,
         query: Option<&TsQueryExpr>,
         short_word: usize,
@@ -191,10 +191,11 @@ impl<'a> HeadlineText<'a> {
             });
         }
         let (mut matches, mut position) = (Vec::new(), 0);
-        for (n, token) in tokens.iter().enumerate().filter(|(_, token)| !token.kind.is_skipped()) {
+        for (n, token) in tokens.iter().enumerate() {
             interrupt::checkpoint();
+            let Some(lexeme) = config.lexize(token) else { continue };
             position = (position + 1).min(MAX_POSITION);
-            let Some(word) = config.lexize(token) else { continue };
+            let Some(word) = lexeme else { continue };
             if words.iter().any(|(query_word, is_prefix)| {
                 *query_word == word || *is_prefix && word.starts_with(query_word)
             }) {
@@ -262,7 +263,7 @@ impl<'a> HeadlineText<'a> {
 }
 
 fn build_headline(
-    config: SearchConfig,
+    config: &SearchConfig,
     source: &str,
     query: Option<&TsQueryExpr>,
     options: &HeadlineOptions,

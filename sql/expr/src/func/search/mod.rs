@@ -1,8 +1,8 @@
 //! Full text search functions and operators (PostgreSQL manual, "Full Text Search").
 //!
-//! The parser splits a text into tokens, and a configuration (`simple` or `english`) normalizes
-//! them to lexemes. `tsvector` and `tsquery` values are held in their text form, so each function
-//! parses its arguments and formats its result.
+//! The parser splits a text into tokens, and a configuration passes them through dictionaries
+//! that normalize them to lexemes. `tsvector` and `tsquery` values are held in their text form,
+//! so each function parses its arguments and formats its result.
 
 mod from_json;
 mod headline;
@@ -12,11 +12,12 @@ mod rank;
 mod set_returning;
 mod stem;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use cairn_sql_types::builtin::{
-    Bool, CharArray, Float4, Float4Array, Int4, InternalChar, Json, Jsonb, Regconfig, Text, TextArray,
-    TsQuery, TsVector,
+    Bool, CharArray, Float4, Float4Array, Int4, InternalChar, Json, Jsonb, Regconfig, Regdictionary, Text,
+    TextArray, TsQuery, TsVector,
 };
 use cairn_sql_types::interrupt::{self, Interruptible};
 use cairn_sql_types::json::too_deep;
@@ -24,12 +25,13 @@ use cairn_sql_types::text_search::{
     Lexeme, LexemePosition, MAX_LEXEME_BYTES, MAX_POSITION, PrunedQuery, TsQueryExpr, TsQueryParser,
     TsVectorData, join_balanced, phrase, weight,
 };
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, regconfig};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, Type, TypeKind, parse_text, regconfig};
 
 use super::args::*;
 use super::{Body, Builtin};
 use crate::EvalContext;
 use parser::tokenize;
+use stem::Lexized;
 
 pub use order::SEARCH_SORT_KEY;
 pub(super) use set_returning::SETS;
@@ -38,12 +40,35 @@ pub(super) use set_returning::SETS;
 const MAX_NEGATIONS: usize = 100;
 
 /// A text search configuration, which determines how tokens are normalized.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SearchConfig {
-    /// Converts tokens to lower case.
-    Simple,
-    /// Also removes English stop words and applies the Snowball stemmer.
-    English,
+struct SearchConfig(regconfig::Configuration);
+
+/// Returns the number of the token type with this alias, or fails with 22023.
+pub fn search_token_type(alias: &str) -> Result<u8> {
+    let found = parser::TOKEN_TYPES.iter().find(|(_, other, _)| *other == alias);
+    found.map(|(kind, ..)| *kind as u8).ok_or_else(|| {
+        SqlError::new(SqlState::INVALID_PARAMETER_VALUE, format!("token type \"{alias}\" does not exist"))
+    })
+}
+
+/// Converts a name to a `regconfig` or `regdictionary`.
+fn resolve_name(context: &EvalContext, name: &str, kind: TypeKind) -> Result<Oid> {
+    Ok(oid(&parse_text(name, Type::new(kind), &context.text)?))
+}
+
+fn default_config(context: &EvalContext) -> Result<Oid> {
+    resolve_name(
+        context,
+        &context.session.setting("default_text_search_config").unwrap_or_default(),
+        Regconfig,
+    )
+}
+
+fn ts_lexize(context: &EvalContext, dictionary: Oid, token: &Datum) -> Result<Datum> {
+    Ok(match stem::lexize(regconfig::dictionary(dictionary, &context.text)?, text(token)) {
+        Lexized::Lexeme(word) | Lexized::Filtered(word) => Datum::array(Text, vec![Datum::text(word)]),
+        Lexized::StopWord => Datum::array(Text, Vec::new()),
+        Lexized::Unrecognized => Datum::Null,
+    })
 }
 
 /// Returns the configuration and the remaining arguments. The configuration is the first argument
@@ -51,49 +76,37 @@ enum SearchConfig {
 fn split_config<'a>(context: &EvalContext, args: &'a [Datum]) -> Result<(SearchConfig, &'a [Datum])> {
     let (oid, rest) = match args {
         [Datum::Oid(oid), rest @ ..] => (*oid, rest),
-        _ => {
-            let name = context.session.setting("default_text_search_config").unwrap_or_default();
-            (regconfig::oid(&name)?, args)
-        }
+        _ => (default_config(context)?, args),
     };
-    Ok((SearchConfig::from_oid(oid)?, rest))
+    Ok((SearchConfig(regconfig::configuration(oid, &context.text)?), rest))
 }
 
 impl SearchConfig {
-    fn from_oid(configuration: Oid) -> Result<SearchConfig> {
-        match regconfig::name(configuration) {
-            Some("simple") => Ok(SearchConfig::Simple),
-            Some(_) => Ok(SearchConfig::English),
-            None => {
-                let message = format!("cache lookup failed for text search configuration {configuration}");
-                Err(SqlError::new(SqlState::INTERNAL, message))
+    /// Passes a token through its dictionaries. Returns `None` if none recognizes it, in which case
+    /// it has no position, and `Some(None)` for a stop word or an overlong lexeme.
+    fn lexize(&self, token: &parser::Token<'_>) -> Option<Option<String>> {
+        let mut input = Cow::Borrowed(token.text);
+        for (_, dictionary) in self.0.iter().filter(|(kind, _)| *kind == token.kind as u8) {
+            interrupt::checkpoint();
+            match stem::lexize(*dictionary, &input) {
+                Lexized::Lexeme(word) => {
+                    return Some((1..=MAX_LEXEME_BYTES).contains(&word.len()).then_some(word));
+                }
+                Lexized::StopWord => return Some(None),
+                Lexized::Filtered(word) => input = Cow::Owned(word),
+                Lexized::Unrecognized => {}
             }
         }
-    }
-
-    /// Normalizes a token to a lexeme. Returns `None` for a stop word or an overlong token.
-    fn lexize(self, token: &parser::Token<'_>) -> Option<String> {
-        interrupt::checkpoint();
-        let word = token.text.to_lowercase();
-        if word.len() > MAX_LEXEME_BYTES {
-            return None;
-        }
-        match self {
-            SearchConfig::English if token.kind.is_alphabetic() => {
-                (!stem::is_stop_word(&word)).then(|| stem::stem(&word))
-            }
-            _ => Some(word),
-        }
+        None
     }
 
     /// Returns one entry per position in the text: its lexeme, or `None` if the token was dropped.
-    fn lexemes(self, text: &str) -> impl Iterator<Item = Option<String>> {
-        let indexed = tokenize(text).into_iter().filter(|token| !token.kind.is_skipped());
-        indexed.map(move |token| self.lexize(&token))
+    fn lexemes(&self, text: &str) -> impl Iterator<Item = Option<String>> {
+        tokenize(text).into_iter().filter_map(move |token| self.lexize(&token))
     }
 
     /// Appends the lexemes of a text, numbering their positions after `last`.
-    fn append_lexemes(self, text: &str, last: &mut u16, lexemes: &mut Vec<Lexeme>) {
+    fn append_lexemes(&self, text: &str, last: &mut u16, lexemes: &mut Vec<Lexeme>) {
         for word in self.lexemes(text) {
             *last = (*last + 1).min(MAX_POSITION);
             let positions = vec![LexemePosition { position: *last, weight: 0 }];
@@ -102,7 +115,7 @@ impl SearchConfig {
     }
 
     /// Converts a query operand to a phrase of its lexemes.
-    fn operand(self, text: &str, weights: u8, is_prefix: bool) -> Result<PrunedQuery> {
+    fn operand(&self, text: &str, weights: u8, is_prefix: bool) -> Result<PrunedQuery> {
         let part = |word: Option<String>| match word {
             Some(word) => PrunedQuery::Query(TsQueryExpr::Word { word, weights, is_prefix }, 0, 0),
             None => PrunedQuery::Removed(0),
@@ -511,29 +524,22 @@ static FUNCTIONS: &[Builtin] = &[
     .operator("!!"),
     Builtin::new(
         "ts_lexize",
+        &[Regdictionary, Text],
+        TextArray,
+        Body::Context(|c, a| ts_lexize(c, oid(&a[0]), &a[1])),
+    ),
+    // Stored definitions may call this form.
+    Builtin::new(
+        "ts_lexize",
         &[Text, Text],
         TextArray,
-        Body::Plain(|a| {
-            let word = text(&a[1]).to_lowercase();
-            let word = match text(&a[0]) {
-                "simple" => Some(word),
-                "english_stem" => (!stem::is_stop_word(&word)).then(|| stem::stem(&word)),
-                other => {
-                    let message = format!("text search dictionary \"{other}\" does not exist");
-                    return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
-                }
-            };
-            Ok(Datum::array(Text, word.into_iter().map(Datum::text).collect()))
-        }),
+        Body::Context(|c, a| ts_lexize(c, resolve_name(c, text(&a[0]), Regdictionary)?, &a[1])),
     ),
     Builtin::new(
         "get_current_ts_config",
         &[],
         Regconfig,
-        Body::Context(|c, _| {
-            let name = c.session.setting("default_text_search_config").unwrap_or_default();
-            Ok(Datum::Oid(regconfig::oid(&name)?))
-        }),
+        Body::Context(|c, _| default_config(c).map(Datum::Oid)),
     )
     .stable(),
 ];
@@ -573,7 +579,12 @@ pub const TSVECTOR_UPDATE_TRIGGER: (&str, Oid) = ("tsvector_update_trigger", 375
 
 /// Applies [`TSVECTOR_UPDATE_TRIGGER`] to a row and returns the new row. `arguments` names the
 /// `tsvector` column, the configuration, and the text columns to index.
-pub fn tsvector_update_trigger(columns: &[&str], arguments: &[String], row: &Datum) -> Result<Datum> {
+pub fn tsvector_update_trigger(
+    context: &EvalContext,
+    columns: &[&str],
+    arguments: &[String],
+    row: &Datum,
+) -> Result<Datum> {
     let (Datum::Record(row), [column, configuration, sources @ ..]) = (row, arguments) else {
         let message =
             "tsvector_update_trigger: arguments must be tsvector_field, ts_config, text_field1, ...)";
@@ -584,7 +595,8 @@ pub fn tsvector_update_trigger(columns: &[&str], arguments: &[String], row: &Dat
             SqlError::new(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" does not exist"))
         })
     };
-    let config = SearchConfig::from_oid(regconfig::oid(configuration)?)?;
+    let config = resolve_name(context, configuration, Regconfig)?;
+    let config = SearchConfig(regconfig::configuration(config, &context.text)?);
     let (mut last, mut lexemes) = (0, Vec::new());
     for source in sources {
         config.append_lexemes(

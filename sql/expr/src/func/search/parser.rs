@@ -69,13 +69,6 @@ impl TokenType {
         matches!(self, TokenType::Blank | TokenType::Tag | TokenType::Protocol | TokenType::Entity)
     }
 
-    /// Returns whether tokens of this type consist of letters, and so go through stop word removal
-    /// and stemming.
-    pub fn is_alphabetic(self) -> bool {
-        use TokenType as K;
-        matches!(self, K::AsciiWord | K::Word | K::Part | K::AsciiPart | K::AsciiCompound | K::Compound)
-    }
-
     /// Selects one of three types, for a word with digits, with non-ASCII letters, or with only
     /// ASCII letters.
     fn classify(word: &str, [numbered, lettered, ascii]: [TokenType; 3]) -> TokenType {

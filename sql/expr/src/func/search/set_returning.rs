@@ -1,6 +1,7 @@
 //! Set-returning text search functions: `unnest(tsvector)`, `ts_token_type` and `ts_parse`.
 
-use cairn_sql_types::builtin::{Int2, Int2Array, Int4, Text, TextArray, TsVector};
+use cairn_sql_types::builtin::{Int2, Int2Array, Int4, Oid, Text, TextArray, TsVector};
+use cairn_sql_types::regconfig::DEFAULT_PARSER;
 use cairn_sql_types::text_search::weight_letter;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 
@@ -10,11 +11,20 @@ use crate::func::args::*;
 use crate::func::table::{Rows, TableFunction};
 
 fn check_parser(name: &Datum) -> Result<()> {
-    if text(name) == "default" {
-        return Ok(());
-    }
-    let message = format!("text search parser \"{}\" does not exist", text(name));
+    let message = match name {
+        Datum::Oid(DEFAULT_PARSER) => return Ok(()),
+        Datum::Oid(other) => format!("text search parser with OID {other} does not exist"),
+        _ if text(name) == "default" => return Ok(()),
+        _ => format!("text search parser \"{}\" does not exist", text(name)),
+    };
     Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message))
+}
+
+fn token_types(parser: &Datum) -> Result<Rows> {
+    check_parser(parser)?;
+    Ok(Box::new(TOKEN_TYPES.iter().map(|(kind, name, description)| {
+        Ok(vec![Datum::Int4(*kind as i32), Datum::text(*name), Datum::text(*description)])
+    })))
 }
 
 fn unnest_tsvector(args: &[Datum]) -> Result<Rows> {
@@ -41,12 +51,13 @@ pub(in crate::func) static SETS: &[TableFunction] = &[
         "ts_token_type",
         &[Text],
         &[("tokid", Int4), ("alias", Text), ("description", Text)],
-        |_, a| {
-            check_parser(&a[0])?;
-            Ok(Box::new(TOKEN_TYPES.iter().map(|(kind, name, description)| {
-                Ok(vec![Datum::Int4(*kind as i32), Datum::text(*name), Datum::text(*description)])
-            })))
-        },
+        |_, a| token_types(&a[0]),
+    ),
+    TableFunction::new(
+        "ts_token_type",
+        &[Oid],
+        &[("tokid", Int4), ("alias", Text), ("description", Text)],
+        |_, a| token_types(&a[0]),
     ),
     TableFunction::new("ts_parse", &[Text, Text], &[("tokid", Int4), ("token", Text)], |_, a| {
         check_parser(&a[0])?;

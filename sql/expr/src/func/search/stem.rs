@@ -1,28 +1,114 @@
-//! English stop words, and the Snowball English (Porter2) stemmer.
+//! Applies dictionaries: stop words and Snowball stemmers.
 //!
-//! Indexes store stems, so an upgrade of `rust-stemmers` must not change any result.
+//! Indexes store the results, so the versions of `rust-stemmers` and `stop-words` are pinned.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use cairn_sql_types::regconfig::{Dictionary, Language};
 use rust_stemmers::{Algorithm, Stemmer};
 
 use super::MAX_LEXEME_BYTES;
+use crate::func::contrib::unaccent::unaccent;
 
-/// Words that are too common to be indexed.
-const STOP_WORDS: &str = "a about above after again against all am an and any are as at be because been before being below \
-    between both but by can did do does doing don down during each few for from further had has have having he her here hers \
-    herself him himself his how i if in into is it its itself just me more most my myself no nor not now of off on once only \
-    or other our ours ourselves out over own s same she should so some such t than that the their theirs them themselves then \
-    there these they this those through to too under until up very was we were what when where which while who whom why will \
-    with you your yours yourself yourselves";
-
-pub fn is_stop_word(word: &str) -> bool {
-    STOP_WORDS.split_ascii_whitespace().any(|stop| stop == word)
+/// The result of a dictionary for one token.
+pub enum Lexized {
+    Lexeme(String),
+    StopWord,
+    /// The next dictionary gets this text in place of the token.
+    Filtered(String),
+    Unrecognized,
 }
 
-/// Returns the stem of a lowercase word. A word that is too long to be a lexeme is returned
-/// unchanged, because the stemmer cannot be interrupted.
-pub fn stem(word: &str) -> String {
-    if word.len() > MAX_LEXEME_BYTES {
-        return word.to_owned();
+/// Each language's name, its code in `stop-words`, and the words to remove from and add to that
+/// crate's list to obtain PostgreSQL's.
+const STOP_LISTS: [(&str, &str, &str, &str); 14] = [
+    ("danish", "da", "", ""),
+    ("dutch", "nl", "", ""),
+    (
+        "english",
+        "en",
+        "ain aren couldn d didn doesn hadn hasn haven isn ll m ma mightn mustn needn o re shan shouldn ve \
+         wasn weren won wouldn y",
+        "",
+    ),
+    ("finnish", "fi", "", ""),
+    ("french", "fr", "ils les", ""),
+    ("german", "de", "dass unsere unserem unseren unseres", "unse unsem unsen unses"),
+    ("hungarian", "hu", "elsõ elõ elõször elõtt õ õk õket", "első elő először előtt ő ők őket"),
+    ("italian", "it", "", ""),
+    ("norwegian", "no", "", ""),
+    ("portuguese", "pt", "estar haver ser é", ""),
+    ("russian", "ru", "", ""),
+    ("spanish", "es", "vosotras vosotros", "vosostras vosostros"),
+    ("swedish", "sv", "", ""),
+    ("turkish", "tr", "", ""),
+];
+
+static STOP_WORDS: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(|| {
+    BTreeMap::from(STOP_LISTS.map(|(name, code, removed, added)| {
+        // PostgreSQL's lists have no contractions.
+        let is_kept = |word: &&str| !word.contains('\'') && !removed.split(' ').any(|other| other == *word);
+        let kept = stop_words::get(code).iter().copied().filter(is_kept);
+        (name, kept.chain(added.split_whitespace()).collect())
+    }))
+});
+
+pub fn lexize(dictionary: Dictionary, token: &str) -> Lexized {
+    match dictionary {
+        Dictionary::Simple { stop_words, accept } => match token.to_lowercase() {
+            word if is_stop_word(stop_words, &word) => Lexized::StopWord,
+            word if accept => Lexized::Lexeme(word),
+            _ => Lexized::Unrecognized,
+        },
+        Dictionary::Snowball { language, stop_words } => {
+            let word: String = match language.name {
+                // Existing indexes depend on the full Unicode mapping.
+                "english" => token.to_lowercase(),
+                // PostgreSQL maps each character to one character, which matters for İ and Σ.
+                _ => token.chars().filter_map(|c| c.to_lowercase().next()).collect(),
+            };
+            if is_stop_word(stop_words, &word) {
+                Lexized::StopWord
+            } else if word.len() > MAX_LEXEME_BYTES {
+                // The stemmer cannot be interrupted.
+                Lexized::Lexeme(word)
+            } else {
+                // The crate predates this step of the Russian algorithm.
+                let word = if language.name == "russian" { word.replace('ё', "е") } else { word };
+                Lexized::Lexeme(Stemmer::create(algorithm(language)).stem(&word).into_owned())
+            }
+        }
+        Dictionary::Unaccent => match unaccent(token).as_str() {
+            Some(plain) if plain != token => Lexized::Filtered(plain.to_owned()),
+            _ => Lexized::Unrecognized,
+        },
     }
-    Stemmer::create(Algorithm::English).stem(word).into_owned()
+}
+
+fn is_stop_word(list: Option<&Language>, word: &str) -> bool {
+    word.is_empty() || list.is_some_and(|language| STOP_WORDS[language.name].contains(word))
+}
+
+fn algorithm(language: &Language) -> Algorithm {
+    match language.name {
+        "arabic" => Algorithm::Arabic,
+        "danish" => Algorithm::Danish,
+        "dutch" => Algorithm::Dutch,
+        "english" => Algorithm::English,
+        "finnish" => Algorithm::Finnish,
+        "french" => Algorithm::French,
+        "german" => Algorithm::German,
+        "greek" => Algorithm::Greek,
+        "hungarian" => Algorithm::Hungarian,
+        "italian" => Algorithm::Italian,
+        "norwegian" => Algorithm::Norwegian,
+        "portuguese" => Algorithm::Portuguese,
+        "romanian" => Algorithm::Romanian,
+        "russian" => Algorithm::Russian,
+        "spanish" => Algorithm::Spanish,
+        "swedish" => Algorithm::Swedish,
+        "turkish" => Algorithm::Turkish,
+        other => unreachable!("language {other} has no stemmer"),
+    }
 }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::{ColumnDesc, RowExpression, TableDesc};
+use cairn_sql_catalog::{Catalog, ColumnDesc, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{CastContext, Expr, ExprKind};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
@@ -191,7 +191,7 @@ impl Binder<'_> {
         purpose: RowExprKind,
     ) -> Result<RowExpression> {
         let value = self.bind_stored_over_row(&text, columns, purpose)?;
-        Ok(make_row_expression(text, value, columns))
+        Ok(make_row_expression(text, value, columns, self.catalog.full_catalog()))
     }
 
     /// Binds GENERATED ALWAYS AS for the column at `position`. `generated` lists the positions of
@@ -239,7 +239,7 @@ impl Binder<'_> {
     ) -> Result<RowExpression> {
         let value = self.bind_stored_over_row(&text, columns, RowExprKind::Generation)?;
         let value = self.coerce_default(value, &columns[position], NO_POSITION)?;
-        Ok(make_row_expression(text, value, columns))
+        Ok(make_row_expression(text, value, columns, self.catalog.full_catalog()))
     }
 
     /// Coerces a default or generation expression to the column's type.
@@ -271,7 +271,7 @@ impl Binder<'_> {
             let value =
                 binder.bind_stored_over_row(&generated.text, &table.columns, RowExprKind::Generation)?;
             let value = binder.coerce_default(value, &table.columns[position], NO_POSITION)?;
-            generated.bind(&table.columns, value);
+            generated.bind(&table.columns, value, self.catalog.full_catalog());
         }
         table.row_expressions().try_for_each(|expression| self.bind_row_expression(expression, table))
     }
@@ -300,7 +300,7 @@ impl Binder<'_> {
         if !expression.is_bound() {
             // The text of a predicate is already Boolean, so it can be bound like a key.
             let value = self.bind_stored_over_row(&expression.text, &table.columns, RowExprKind::IndexKey)?;
-            expression.bind(&table.columns, value);
+            expression.bind(&table.columns, value, self.catalog.full_catalog());
         }
         Ok(())
     }
@@ -371,12 +371,17 @@ fn text_over_row(
 }
 
 /// Builds a [`RowExpression`] from its text and its bound form.
-fn make_row_expression(text: String, value: Scalar, columns: &[ColumnDesc]) -> RowExpression {
+fn make_row_expression(
+    text: String,
+    value: Scalar,
+    columns: &[ColumnDesc],
+    catalog: Option<&Catalog>,
+) -> RowExpression {
     let mut used = Vec::new();
     value.for_each_column(&mut |position| used.push(columns[position].attnum));
     used.sort_unstable();
     used.dedup();
     let expression = RowExpression::new(text, value.ty(), used);
-    expression.bind(columns, value);
+    expression.bind(columns, value, catalog);
     expression
 }
