@@ -17,6 +17,7 @@ pub mod backup;
 mod cipher;
 pub mod jobs;
 mod proto;
+pub mod replication;
 pub mod session;
 
 pub use cairn_sql_parser::parse::redact;

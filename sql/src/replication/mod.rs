@@ -1,0 +1,3 @@
+//! Logical replication, compatible with PostgreSQL's.
+
+pub mod pgoutput;
