@@ -95,6 +95,9 @@ pub trait Backend: Send + 'static {
     fn copy_data(&mut self, data: &[u8]) -> impl Future<Output = Result<()>> + Send;
     fn copy_done(&mut self, sink: &mut dyn ResultSink) -> impl Future<Output = Result<Outcome>> + Send;
     fn copy_fail(&mut self, message: &str) -> impl Future<Output = SqlError> + Send;
+    fn stream_changes(&mut self, _sink: &mut dyn ResultSink) -> impl Future<Output = Result<()>> + Send {
+        std::future::ready(Err(SqlError::unsupported("the replication protocol")))
+    }
     fn close(&mut self) -> impl Future<Output = ()> + Send;
 }
 
@@ -223,6 +226,10 @@ impl Backend for Session {
 
     async fn copy_done(&mut self, sink: &mut dyn ResultSink) -> Result<Outcome> {
         Session::copy_done(self, sink).await
+    }
+
+    async fn stream_changes(&mut self, sink: &mut dyn ResultSink) -> Result<()> {
+        Session::stream_changes(self, sink).await
     }
 
     async fn copy_fail(&mut self, message: &str) -> SqlError {

@@ -17,6 +17,7 @@
 
 pub(crate) mod auth;
 pub mod backend;
+mod copy_both;
 mod frontend;
 pub mod handshake;
 mod idle;
@@ -236,8 +237,10 @@ where
             let statement = pin!(self.session.simple_query(sql, &mut self.output));
             watch::run(statement, &mut self.reader, watch).await
         };
-        let outcome = self.resolve_result(result, cause)?;
-        self.copy_in(outcome).await
+        match self.resolve_result(result, cause)? {
+            Outcome::CopyBoth => Box::pin(self.copy_both()).await,
+            outcome => self.copy_in(outcome).await,
+        }
     }
 
     async fn call(&mut self, call: &Call) -> Result<(), StatementFailure> {

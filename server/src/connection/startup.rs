@@ -194,17 +194,17 @@ fn client_info(mut parameters: BTreeMap<String, String>) -> Result<ClientInfo> {
     };
     let database =
         parameters.remove("database").filter(|name| !name.is_empty()).unwrap_or_else(|| user.clone());
-    if let Some(replication) = parameters.remove("replication")
-        && !matches!(&*replication, "false" | "off" | "no" | "0")
-    {
-        return Err(SqlError::unsupported("the replication protocol"));
-    }
+    let is_replication = match parameters.remove("replication").as_deref() {
+        None | Some("false" | "off" | "no" | "0") => false,
+        Some("database") => true,
+        Some(_) => return Err(SqlError::unsupported("physical replication")),
+    };
     let mut settings = Vec::new();
     if let Some(options) = parameters.remove("options") {
         settings = parse_options(&options)?;
     }
     settings.extend(parameters);
-    Ok(ClientInfo { user, database, connection: None, settings })
+    Ok(ClientInfo { user, database, connection: None, settings, is_replication })
 }
 
 /// Parses the settings in the `options` parameter: `-c name=value`, `-cname=value` or

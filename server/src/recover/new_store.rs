@@ -31,7 +31,7 @@ use crate::node::store_directory::StoreDirectory;
 /// The system tables that describe the old cluster. A backup job that continued would mix two
 /// histories in one repository.
 const OMITTED_TABLES: &[u32] =
-    &[ids::NODES, ids::CLUSTER_VERSION, ids::JOBS, ids::SCHEDULES, ids::HISTORY_PINS];
+    &[ids::NODES, ids::CLUSTER_VERSION, ids::JOBS, ids::SCHEDULES, ids::HISTORY_PINS, ids::REPLICATION_SLOTS];
 
 /// Size of the entries that are written and flushed together.
 const BATCH_BYTES: usize = 32 << 20;

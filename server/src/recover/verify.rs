@@ -78,7 +78,8 @@ async fn check_foreign_keys(connector: &InProcessConnector, problems: &mut Vec<S
 
 async fn connect(connector: &InProcessConnector, database: &str) -> CheckResult<Client> {
     let settings = SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let info = ClientInfo { user: "postgres".into(), database: database.into(), connection: None, settings };
+    let info =
+        ClientInfo { user: "postgres".into(), database: database.into(), settings, ..ClientInfo::default() };
     let pipe = connector.connect(info, true)?;
     let (client, connection) =
         Config::new().user("postgres").ssl_mode(SslMode::Disable).connect_raw(pipe, NoTls).await?;

@@ -11,6 +11,7 @@ mod bindings;
 mod define;
 mod partition;
 mod policy;
+mod publication;
 mod renumber;
 mod routine;
 mod rule;
@@ -147,6 +148,7 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
         },
         Descriptor::Database(database) => StoredTable {
             next_attnum: (database.id >= FIRST_USER_OID).into(),
+            publications: database.publications.iter().map(Into::into).collect(),
             database: Some(StoredDatabase::from(&**database)),
             event_triggers: database.event_triggers.iter().map(StoredEventTrigger::from).collect(),
             default_privileges: encode_default_privileges(&database.default_privileges),
@@ -227,6 +229,7 @@ fn encode_relation(table: &TableDesc, common: StoredTable) -> Result<StoredTable
         foreign_keys: table.foreign_keys.iter().map(StoredForeignKey::from).collect(),
         referenced_by: table.referenced_by.clone(),
         options: table.options.clone(),
+        truncations: table.truncations,
         replica_identity: match table.replica_identity {
             ReplicaIdentity::Default => 0,
             ReplicaIdentity::Full => 1,
@@ -280,6 +283,7 @@ fn encode_part(part: Part) -> StoredPart {
         Part::Trigger(id) => (5, id),
         Part::Array => (6, 0),
         Part::Policy(id) => (7, id),
+        Part::Publication(id) => (150, id),
         Part::Rule(id) => (8, id),
         Part::Statistics(id) => (9, id),
     };
@@ -296,6 +300,7 @@ fn decode_part(stored: StoredPart) -> Result<Part> {
         5 => Part::Trigger(stored.number),
         6 => Part::Array,
         7 => Part::Policy(stored.number),
+        150 => Part::Publication(stored.number),
         8 => Part::Rule(stored.number),
         9 => Part::Statistics(stored.number),
         _ => return Err(corrupt("unknown part of an object")),
@@ -898,6 +903,7 @@ fn decode_database(header: ObjectHeader, stored: StoredTable) -> Result<Database
         is_template: options.is_template,
         allows_connections: !options.refuses_connections,
         connection_limit: options.connection_limit.unwrap_or(-1),
+        publications: stored.publications.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
         settings: settings.collect(),
         plpgsql_comment: options.plpgsql_comment,
         event_triggers: stored.event_triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
@@ -949,6 +955,7 @@ fn decode_relation(header: ObjectHeader, stored: StoredTable) -> Result<TableDes
         foreign_keys: stored.foreign_keys.into_iter().map(ForeignKeyDesc::try_from).collect::<Result<_>>()?,
         referenced_by: stored.referenced_by,
         options: stored.options,
+        truncations: stored.truncations,
         replica_identity: match stored.replica_identity {
             0 => ReplicaIdentity::Default,
             1 => ReplicaIdentity::Full,

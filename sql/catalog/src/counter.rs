@@ -160,7 +160,7 @@ pub mod counters {
     pub const SECRET: u64 = 3;
     /// Restored tables may contain any row id below this one.
     pub const ROW_ID_FLOOR: u64 = 20;
-    /// The number of jobs ever created.
+    /// The number of jobs and replication slots ever created.
     pub const JOBS: u64 = 21;
     /// The number of schedules ever created.
     pub const SCHEDULES: u64 = 22;

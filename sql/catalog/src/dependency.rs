@@ -33,6 +33,8 @@ pub enum Part {
     Index(Oid),
     Trigger(Oid),
     Policy(Oid),
+    /// A publication of a database, or the membership of a table or schema in one.
+    Publication(Oid),
     Rule(Oid),
     Statistics(Oid),
     /// The array type of a type.
@@ -103,6 +105,7 @@ impl Descriptor {
             Descriptor::Operator(operator) => operator.add_deps(&mut deps),
             Descriptor::Cast(cast) => cast.add_deps(&mut deps),
             Descriptor::Database(database) => {
+                database.publications.iter().for_each(|publication| publication.add_deps(&mut deps));
                 deps.extend(database.event_triggers.iter().map(|trigger| {
                     Dependency::normal(Part::Trigger(trigger.id), ObjectRef::whole(trigger.function))
                 }));

@@ -15,6 +15,7 @@ impl CatalogView {
         let name = self.display_name(found);
         match (found, object.part) {
             (_, Part::Array) => format!("type {name}[]"),
+            (_, Part::Publication(id)) => self.describe_publication(found, id).unwrap_or_default(),
             (Descriptor::Relation(table), part) => self.describe_relation(table, &name, part),
             (Descriptor::Type(ty), Part::Column(position)) => {
                 let field = ty.fields().and_then(|fields| fields.get(position as usize - 1));
@@ -51,7 +52,7 @@ impl CatalogView {
         let column =
             |attnum: i16| table.position_of(attnum).map_or("", |position| &table.columns[position].name);
         match part {
-            Part::Whole | Part::Array => whole,
+            Part::Whole | Part::Array | Part::Publication(_) => whole,
             Part::Column(attnum) => format!("column {} of {whole}", column(attnum)),
             Part::Default(attnum) => format!("default value for column {} of {whole}", column(attnum)),
             Part::Constraint(id) => format!("constraint {} on {whole}", constraint_name(table, id)),
@@ -83,6 +84,16 @@ impl CatalogView {
                 format!("policy {} on {whole}", policy.map_or("", |policy| &policy.name))
             }
         }
+    }
+
+    fn describe_publication(&self, database: &Descriptor, id: Oid) -> Option<String> {
+        database.publications().iter().find_map(|publication| {
+            let whole = format!("publication {}", publication.name);
+            let Some(member) = publication.members.iter().find(|member| member.id == id) else {
+                return (publication.id == id).then_some(whole);
+            };
+            Some(format!("publication of {} in {whole}", self.describe(&ObjectRef::whole(member.object))))
+        })
     }
 
     /// Formats a list of types, for example `integer,text`.

@@ -26,6 +26,7 @@ pub mod operator_class;
 pub mod privilege;
 mod proto;
 pub mod read_set;
+pub mod replication_slot;
 pub mod role;
 mod row_type;
 pub mod rowenc;
@@ -285,8 +286,10 @@ pub struct TableDesc {
     pub options: Vec<String>,
     /// UNLOGGED. It shows in the catalog and restricts foreign keys; the data stays durable.
     pub unlogged: bool,
-    /// REPLICA IDENTITY. It appears in the system catalogs but has no effect.
+    /// REPLICA IDENTITY.
     pub replica_identity: ReplicaIdentity,
+    /// Lets logical replication distinguish TRUNCATE from a rewrite: both replace the indexes.
+    pub truncations: Option<descriptor::publication::Truncations>,
     /// Dropped columns. Stored rows still contain their values, so the decoder needs their types.
     pub dropped: Vec<DroppedColumn>,
     pub checks: Vec<CheckDesc>,
@@ -340,7 +343,7 @@ pub struct TableDesc {
     pub indexes_after_snapshot: Vec<Oid>,
 }
 
-/// REPLICA IDENTITY: how logical replication would identify the old version of a row.
+/// REPLICA IDENTITY: how logical replication identifies the old version of a row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplicaIdentity {
     /// By the primary key.

@@ -141,6 +141,7 @@ fn creation_order(object: ObjectRef, is_expression: bool) -> (Oid, bool, Option<
         | Part::Index(id)
         | Part::Trigger(id)
         | Part::Policy(id)
+        | Part::Publication(id)
         | Part::Statistics(id)
         | Part::Rule(id) => id.max(object.object),
         Part::Whole | Part::Column(_) | Part::Default(_) | Part::Array => object.object,
@@ -417,6 +418,7 @@ pub(crate) fn roles_in(object: &Descriptor) -> BTreeSet<Oid> {
     let named = named.chain(defaults.iter().map(|defaults| defaults.role));
     let policies = object.as_table().into_iter().flat_map(|table| &table.policies);
     let named = named.chain(policies.flat_map(|policy| policy.roles.iter().copied()));
+    let named = named.chain(object.publications().iter().map(|publication| publication.owner));
     let named = named.chain(object.event_triggers().iter().map(|trigger| trigger.owner));
     // Built-in roles cannot be dropped.
     named.chain([object.owner]).filter(|role| *role >= FIRST_USER_OID).collect()
@@ -432,6 +434,9 @@ fn without_parts(old: &Descriptor, parts: &[Part]) -> Descriptor {
     match &mut new {
         Descriptor::Type(ty) => remove_domain_checks(Arc::make_mut(ty), parts),
         Descriptor::Database(database) => {
+            for publication in &mut Arc::make_mut(database).publications {
+                publication.members.retain(|member| !parts.contains(&Part::Publication(member.id)));
+            }
             let triggers = &mut Arc::make_mut(database).event_triggers;
             triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
         }

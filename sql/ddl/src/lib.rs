@@ -20,6 +20,7 @@ pub mod index;
 mod large_object;
 mod nesting;
 mod operator;
+mod publication;
 pub mod restore;
 mod routine;
 mod rule;

@@ -113,7 +113,9 @@ impl Ddl<'_> {
         let copy = renumbering.copy(source)?;
         let (event_triggers, default_privileges) =
             (copy.event_triggers().to_vec(), copy.default_privileges().to_vec());
-        self.put_object(DatabaseDesc { event_triggers, default_privileges, ..database }).await?;
+        let publications = copy.publications().to_vec();
+        self.put_object(DatabaseDesc { publications, event_triggers, default_privileges, ..database })
+            .await?;
         if !objects.iter().any(|object| object.kind == DescriptorKind::Schema) {
             let schema = self.node.new_oid().await?;
             self.put_object(public(schema, id)).await?;

@@ -107,7 +107,7 @@ impl Ddl<'_> {
                 "Create a unique index with no WHERE clause on one or more columns of the materialized view.";
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(hint));
         }
-        self.empty_tables(vec![view.id], false).await?;
+        self.empty_tables(vec![view.id], None).await?;
         let mut view = (**self.catalog().table(view.id).expect("a locked object exists")).clone();
         view.view.as_mut().expect("the descriptor is a materialized view").is_unpopulated = refresh.no_data;
         let view = self.put(view).await?;

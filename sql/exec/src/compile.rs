@@ -231,7 +231,7 @@ fn contains_join(node: &Node) -> bool {
 /// Returns true if the plan calls functions that can block, such as locking functions.
 fn may_block(node: &Node) -> bool {
     let matches_here =
-        |source: &RowSource| matches!(source, RowSource::Blocking { .. } | RowSource::Routine { .. });
+        |source: &RowSource| source.is_blocking() || matches!(source, RowSource::Routine { .. });
     matches!(&node.op, Op::FunctionScan { sources, .. } if sources.iter().any(matches_here))
         || children(node).into_iter().any(may_block)
 }

@@ -42,6 +42,7 @@ use self::scan::runtime_filter::RuntimeFilter;
 pub use compile::compile;
 pub use context::{Context, MemoryAccount, RoutineInvoker};
 pub use node::ExecEnv;
+pub use operator::sort::{SortColumn, sort_operator};
 
 /// The execution state of a plan node.
 pub trait Operator: Send {

@@ -173,10 +173,6 @@ pub trait SessionView: Send + Sync {
     fn node_start_micros(&self) -> u64 {
         self.clock_micros()
     }
-    /// Returns the end position of the node's log, in bytes.
-    fn log_end(&self) -> u64 {
-        0
-    }
 }
 
 /// A request for a value of one type, modeled on `std::error::Request`.

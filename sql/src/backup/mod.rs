@@ -12,7 +12,7 @@ mod manifest;
 mod pipeline;
 mod repository;
 pub(crate) mod restore;
-mod snapshot;
+pub(crate) mod snapshot;
 mod storage;
 mod throttle;
 

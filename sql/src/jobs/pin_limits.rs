@@ -23,8 +23,14 @@ const MIN_BLAMED_AGE_MICROS: u64 = 60_000_000;
 /// Returns a warning for each pin, because VACUUM (PURGE_HISTORY) leaves the history after it.
 pub(crate) async fn purge_warnings(node: &SqlNode) -> Result<Vec<SqlError>> {
     let pins = scan_all(&mut store::begin(node).await?, ids::HISTORY_PINS).await?;
+    let slots = crate::replication::publisher::slot::list(node).await?;
     let warnings = pins.iter().map(|(job, pin)| {
         let since = format_time(history_pin::decode(pin).micros());
+        if let Some(slot) = slots.iter().find(|slot| slot.id == *job) {
+            let message = format!("replication slot \"{}\" keeps the history since {since}", slot.name);
+            return SqlError::new(SqlState::WARNING, message)
+                .hint("Purge again when its consumer has advanced, or after dropping the slot.");
+        }
         SqlError::new(SqlState::WARNING, format!("job {job} keeps the history since {since}"))
             .hint("Purge again when the job has advanced, or after CANCEL JOB.")
     });
@@ -43,7 +49,8 @@ pub(super) async fn enforce(node: &Arc<SqlNode>) -> Result<()> {
     let Some(mut job) = job.filter(|job| matches!(job.state(), JobState::Running | JobState::Paused)) else {
         return Ok(());
     };
-    let Some(reason) = exceeded_limit(node, &job, now(node).saturating_sub(ts.micros()))? else {
+    let is_stalled = job.state() == JobState::Paused || job.error.is_some();
+    let Some(reason) = exceeded_limit(node, is_stalled, now(node).saturating_sub(ts.micros()))? else {
         return Ok(());
     };
     let mut error =
@@ -60,7 +67,8 @@ pub(super) async fn enforce(node: &Arc<SqlNode>) -> Result<()> {
     Ok(())
 }
 
-fn exceeded_limit(node: &SqlNode, job: &JobRecord, age_micros: u64) -> Result<Option<String>> {
+/// Returns why a pin of this age must expire, if it must. A full disk expires only a stalled one.
+pub(crate) fn exceeded_limit(node: &SqlNode, is_stalled: bool, age_micros: u64) -> Result<Option<String>> {
     let (db, settings) = (node.db(), Settings::with_cluster_defaults("", &node.catalog().roles));
     let limit = |name| u64::try_from(settings.number(name)).ok();
     if let Some(seconds) = limit("max_history_pin_age").filter(|seconds| age_micros > seconds * 1_000_000) {
@@ -70,8 +78,8 @@ fn exceeded_limit(node: &SqlNode, job: &JobRecord, age_micros: u64) -> Result<Op
     if age_micros <= (db.history_retention().as_micros() as u64).max(MIN_BLAMED_AGE_MICROS) {
         return Ok(None);
     }
-    if db.is_refusing_writes() && (job.state() == JobState::Paused || job.error.is_some()) {
-        return Ok(Some("a disk was full, and the job was not making progress".to_owned()));
+    if db.is_refusing_writes() && is_stalled {
+        return Ok(Some("a disk was full, and it was not making progress".to_owned()));
     }
     let size = db.store().engine().approximate_size(Cf::History, &[], &[]).map_err(TxnError::Storage)? >> 10;
     Ok(limit("max_history_pin_size").filter(|kilobytes| size > *kilobytes).map(|kilobytes| {

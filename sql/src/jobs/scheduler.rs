@@ -19,6 +19,7 @@ use super::{now, owner, pin_limits, schedule, store};
 use crate::Result;
 use crate::backup::{archive_lag, refresh_backup_metric, set_archive_metric};
 use crate::proto::{JobKind, JobRecord, JobState, Schedule};
+use crate::replication::publisher::slot;
 use crate::session::SqlNode;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, ticks: u6
     let (mut jobs, mut schedules) = (Vec::<JobRecord>::new(), Vec::<Schedule>::new());
     if reads_when_idle
         || archive_lag(node).is_some()
-        || has_local_rows(node, last_table).map_err(TxnError::Storage)?
+        || has_local_rows(node, ids::JOBS, last_table).map_err(TxnError::Storage)?
     {
         let mut txn = store::begin(node).await?;
         jobs = store::scan(&mut txn, ids::JOBS).await?;
@@ -68,6 +69,10 @@ async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, ticks: u6
     set_archive_metric(node, &jobs);
     if ticks.is_multiple_of(PIN_CHECK_TICKS) && jobs.iter().any(|job| job.spec.pins_history) {
         pin_limits::enforce(node).await?;
+    }
+    let has_slots = || has_local_rows(node, ids::REPLICATION_SLOTS, ids::REPLICATION_SLOTS);
+    if reads_when_idle || ticks.is_multiple_of(PIN_CHECK_TICKS) && has_slots().map_err(TxnError::Storage)? {
+        slot::enforce_limits(node).await?;
     }
     if !is_scheduling {
         return Ok(());
@@ -87,11 +92,11 @@ async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, ticks: u6
     row_ttl.create_due_jobs(node, &jobs).await
 }
 
-/// Returns whether the local replica has any row from the jobs to `last_table`. A transaction would
+/// Returns whether the local replica has any row in this range of tables. A transaction would
 /// advance the clock's durable bound, and so make an idle node write to its disk.
-fn has_local_rows(node: &SqlNode, last_table: u32) -> cairn_kv::Result<bool> {
+fn has_local_rows(node: &SqlNode, first_table: u32, last_table: u32) -> cairn_kv::Result<bool> {
     let engine = node.db().store().engine();
-    let (start, end) = (index_prefix(ids::JOBS), index_end(last_table));
+    let (start, end) = (index_prefix(first_table), index_end(last_table));
     let mut rows = engine.iter(Cf::Data, &start, &end)?;
     rows.seek_to_first();
     while let Some((key, value)) = rows.entry() {

@@ -1,3 +1,4 @@
 //! Logical replication, compatible with PostgreSQL's.
 
 pub mod pgoutput;
+pub(crate) mod publisher;

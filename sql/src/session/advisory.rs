@@ -129,6 +129,7 @@ impl AdvisoryLocks {
             | AsyncOp::BlockingPids
             | AsyncOp::IsBlocked
             | AsyncOp::Signal { .. }
+            | AsyncOp::Replication(_)
             | AsyncOp::LargeObject(_) => {
                 unreachable!("not an advisory lock request")
             }

@@ -15,6 +15,7 @@ use cairn_sql_catalog::descriptor::extension::Extension;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
 use cairn_sql_catalog::privilege::Privileges;
+use cairn_sql_catalog::replication_slot::ReplicationSlot;
 use cairn_sql_catalog::role::{Roles, SessionRoles};
 use cairn_sql_catalog::rowenc::size;
 use cairn_sql_catalog::settings::Settings;
@@ -70,6 +71,7 @@ struct SourceState {
     statistics_generation: u64,
     /// See [`CatalogSource::offer_filters`].
     filters: OnceLock<ColumnFilters>,
+    slots: OnceLock<Vec<ReplicationSlot>>,
 }
 
 /// What a lookup depends on, and so how long its result stays valid. Each level includes the
@@ -116,6 +118,7 @@ impl SessionCatalogSource {
             dependency: Arc::new(AtomicU8::new(DependencyLevel::Catalog as u8)),
             statistics_generation: view.node.statistics.generation(),
             filters: OnceLock::new(),
+            slots: OnceLock::new(),
         }))
     }
 
@@ -138,6 +141,20 @@ impl SessionCatalogSource {
 impl CatalogSource for SessionCatalogSource {
     fn fetch_remote_sessions(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.0.node.refresh_remote_sessions())
+    }
+
+    fn fetch_replication_slots(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            let slots = crate::replication::publisher::slot::list(&self.0.node).await?;
+            if self.0.slots.get_or_init(|| slots).iter().any(|slot| slot.sender.is_some()) {
+                self.fetch_remote_sessions().await;
+            }
+            Ok(())
+        })
+    }
+
+    fn replication_slots(&self) -> &[ReplicationSlot] {
+        self.depend_on(DependencyLevel::Volatile).slots.get().map_or(&[], Vec::as_slice)
     }
 
     fn cached_view(&self, view: Oid) -> Option<Batch> {

@@ -69,6 +69,8 @@ pub struct SessionEffects {
     pub settings: Vec<SettingChange>,
     /// Whether an advisory lock function was called.
     pub uses_advisory: bool,
+    /// Whether the session may own temporary replication slots.
+    pub has_temporary_slots: bool,
     /// Warnings to send after the statement.
     pub warnings: Vec<SqlError>,
     /// Activity counters of the session's temporary tables.
@@ -260,6 +262,9 @@ impl SessionContext {
 
     /// Executes a built-in function that may have to wait.
     async fn call_async_function(&self, wait: AsyncOp, args: &[Datum]) -> Result<Datum> {
+        if let AsyncOp::Replication(op) = wait {
+            return Box::pin(self.call_replication_function(op, args)).await;
+        }
         if wait == AsyncOp::BlockingPids {
             let blockers = self.blockers(&args[0], true).await?;
             return Ok(Datum::array(TypeKind::Int4, blockers.into_iter().map(Datum::Int4).collect()));
@@ -388,10 +393,6 @@ impl SessionView for SessionContext {
 
     fn node_start_micros(&self) -> u64 {
         self.node.started
-    }
-
-    fn log_end(&self) -> u64 {
-        self.node.db().store().stats().log_end
     }
 
     fn clock_micros(&self) -> u64 {

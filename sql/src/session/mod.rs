@@ -34,6 +34,7 @@ mod temporary;
 mod transaction;
 mod unattended;
 mod wait_for_lockers;
+mod walsender;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -186,6 +187,9 @@ pub enum Outcome {
     /// COPY FROM STDIN has started. Call `copy_data` for each chunk, then `copy_done` or
     /// `copy_fail`.
     CopyIn,
+    /// START_REPLICATION has started. Send CopyBothResponse and call `stream_changes` repeatedly,
+    /// with `copy_data` for each message from the consumer, and finally `copy_done`.
+    CopyBoth,
 }
 
 /// Identity of a client, from its startup message.
@@ -196,6 +200,8 @@ pub struct ClientInfo {
     pub connection: Option<Arc<ConnectionInfo>>,
     /// Run-time settings from the startup message, including those in `options`.
     pub settings: Vec<(String, String)>,
+    /// `replication=database`: the session also accepts replication commands.
+    pub is_replication: bool,
 }
 
 /// The SQL state of one client connection.
@@ -227,6 +233,8 @@ pub struct Session {
     recent_writes: Arc<RecentWrites>,
     /// The COPY FROM STDIN in progress.
     copy: Option<Box<CopyIn>>,
+    /// Set for a replication connection.
+    walsender: Option<Box<walsender::WalSender>>,
     /// The simple-protocol query string in progress.
     batch: QueryString,
     reported: ReportedSettings,
@@ -285,6 +293,9 @@ impl Session {
     /// for an unknown database and 28000 for an unknown role.
     pub fn new(node: &Arc<SqlNode>, id: u32, client: ClientInfo) -> Result<Session> {
         let login = node.check_login(&client.user)?;
+        if client.is_replication {
+            walsender::check_privilege(&login, "start walsender")?;
+        }
         let database = if client.database.is_empty() { &client.user } else { &client.database };
         let database = node.check_connect(database, &login)?;
         Session::with_login(node, id, client, login, database)
@@ -347,7 +358,8 @@ impl Session {
                 waits_for: None,
             },
         );
-        let session = Session::assemble(node, id, login, database, settings, cancel, recent_writes);
+        let mut session = Session::assemble(node, id, login, database, settings, cancel, recent_writes);
+        session.walsender = client.is_replication.then(Box::default);
         session.monitoring.stats.sessions.add(1);
         session.log_connection();
         Ok(session)
@@ -383,6 +395,7 @@ impl Session {
             statement_time: None,
             recent_writes,
             copy: None,
+            walsender: None,
             batch: QueryString::default(),
             reported,
             derived: None,
@@ -507,7 +520,7 @@ impl Session {
             self.batch = QueryString::default();
         }
         let outcome = self.after_message(outcome).await;
-        if !matches!(outcome, Ok(Outcome::CopyIn)) {
+        if !matches!(outcome, Ok(Outcome::CopyIn | Outcome::CopyBoth)) {
             self.report_idle();
         }
         self.journal.mark_sent();
@@ -517,6 +530,11 @@ impl Session {
 
     async fn run_query_string(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {
         self.check_advisory().await?;
+        if self.walsender.is_some()
+            && let Some(outcome) = Box::pin(self.run_replication_command(sql, sink)).await?
+        {
+            return Ok(outcome);
+        }
         // The fingerprint fast path is skipped in three cases. An implicit transaction left open by
         // a pipeline without Sync must end with this string. A failed transaction must reject the
         // statement. A historical read has its own catalog, whose plans are not cached.
@@ -696,6 +714,9 @@ impl Session {
     }
 
     async fn on_copy_data(&mut self, data: &[u8]) -> Result<()> {
+        if let Some(stream) = self.running_stream() {
+            return stream.receive(data);
+        }
         let outcome = copy_chunk(self, data).await;
         if outcome.is_err() {
             self.copy = None;
@@ -705,6 +726,13 @@ impl Session {
     }
 
     async fn on_copy_done(&mut self, sink: &mut dyn ResultSink) -> Result<Outcome> {
+        if Box::pin(self.end_stream()).await {
+            sink.copy_done();
+            // PostgreSQL completes both the copy and the command, and its subscriber expects that.
+            sink.complete("COPY 0");
+            sink.complete("START_REPLICATION");
+            return Ok(Outcome::Done);
+        }
         let outcome = copy_finish(self, sink).await;
         self.copy = None;
         if outcome.is_err() {
@@ -733,6 +761,7 @@ impl Session {
 
     async fn on_close(&mut self) {
         self.run_post_commit().await;
+        self.end_stream().await;
         self.portals.clear();
         self.cursors.clear();
         self.copy = None;
@@ -741,6 +770,7 @@ impl Session {
         *self.advisory.lock().await = AdvisoryLocks::default();
         self.node.listeners().unregister(self.id);
         self.node.unregister(self.id);
+        self.drop_temporary_slots().await;
         self.log_disconnection();
     }
 

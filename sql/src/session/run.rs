@@ -118,8 +118,13 @@ impl Session {
 
     /// Returns the memory and temporary file limits for a statement.
     pub(super) fn memory(&self) -> MemoryAccount {
+        self.memory_limited_by("work_mem")
+    }
+
+    /// Like [`Session::memory`], with the limit in another setting.
+    pub(super) fn memory_limited_by(&self, setting: &'static str) -> MemoryAccount {
         let limit = u64::try_from(self.settings.number("temp_file_limit")).map_or(u64::MAX, |kb| kb * 1024);
-        MemoryAccount::new((self.settings.number("work_mem") as usize).saturating_mul(1024))
+        MemoryAccount::new((self.settings.number(setting) as usize).saturating_mul(1024))
             .with_temp_files(self.temp_space.clone(), limit)
     }
 

@@ -4,10 +4,6 @@
 use crate::Rows;
 use crate::cell::*;
 
-empty! { PG_PUBLICATION PG_CATALOG "pg_publication" 6104 { "oid" Oid, "pubname" Name, "pubowner" Oid, "puballtables" Bool, "pubinsert" Bool, "pubupdate" Bool, "pubdelete" Bool, "pubtruncate" Bool, "pubviaroot" Bool } }
-empty! { PG_PUBLICATION_REL PG_CATALOG "pg_publication_rel" 6106 { "oid" Oid, "prpubid" Oid, "prrelid" Oid, "prqual" PgNodeTree, "prattrs" Int2Vector } }
-empty! { PG_PUBLICATION_NAMESPACE PG_CATALOG "pg_publication_namespace" 6237 { "oid" Oid, "pnpubid" Oid, "pnnspid" Oid } }
-empty! { PG_PUBLICATION_TABLES PG_CATALOG "pg_publication_tables" 12068 { "pubname" Name, "schemaname" Name, "tablename" Name, "attnames" NameArray, "rowfilter" Text } }
 empty! { PG_STATISTIC_EXT_DATA PG_CATALOG "pg_statistic_ext_data" 3429 { "stxoid" Oid, "stxdinherit" Bool, "stxdndistinct" Bytea, "stxddependencies" Bytea, "stxdmcv" Bytea, "stxdexpr" Text } }
 empty! { PG_FOREIGN_TABLE PG_CATALOG "pg_foreign_table" 3118 { "ftrelid" Oid, "ftserver" Oid, "ftoptions" TextArray } }
 empty! { PG_FOREIGN_SERVER PG_CATALOG "pg_foreign_server" 1417 { "oid" Oid, "srvname" Name, "srvowner" Oid, "srvfdw" Oid, "srvtype" Text, "srvversion" Text, "srvacl" AclitemArray, "srvoptions" TextArray } }
@@ -26,8 +22,6 @@ empty! { PG_SECLABELS PG_CATALOG "pg_seclabels" 12099 { "objoid" Oid, "classoid"
 empty! { PG_PARAMETER_ACL PG_CATALOG "pg_parameter_acl" 6243 { "oid" Oid, "parname" Text, "paracl" AclitemArray } }
 empty! { PG_REPLICATION_ORIGIN PG_CATALOG "pg_replication_origin" 6000 { "roident" Oid, "roname" Text } }
 empty! { PG_REPLICATION_ORIGIN_STATUS PG_CATALOG "pg_replication_origin_status" 12332 { "local_id" Oid, "external_id" Text, "remote_lsn" PgLsn, "local_lsn" PgLsn } }
-empty! { PG_REPLICATION_SLOTS PG_CATALOG "pg_replication_slots" 12257 { "slot_name" Name, "plugin" Name, "slot_type" Text, "datoid" Oid, "database" Name, "temporary" Bool, "active" Bool, "active_pid" Int4, "xmin" Xid, "catalog_xmin" Xid, "restart_lsn" PgLsn, "confirmed_flush_lsn" PgLsn, "wal_status" Text, "safe_wal_size" Int8, "two_phase" Bool } }
-empty! { PG_STAT_REPLICATION PG_CATALOG "pg_stat_replication" 12227 { "pid" Int4, "usesysid" Oid, "usename" Name, "application_name" Text, "client_addr" Inet, "client_hostname" Text, "client_port" Int4, "backend_start" TimestampTz, "backend_xmin" Xid, "state" Text, "sent_lsn" PgLsn, "write_lsn" PgLsn, "flush_lsn" PgLsn, "replay_lsn" PgLsn, "write_lag" Interval, "flush_lag" Interval, "replay_lag" Interval, "sync_priority" Int4, "sync_state" Text, "reply_time" TimestampTz } }
 empty! { PG_STAT_REPLICATION_SLOTS PG_CATALOG "pg_stat_replication_slots" 12262 { "slot_name" Text, "spill_txns" Int8, "spill_count" Int8, "spill_bytes" Int8, "stream_txns" Int8, "stream_count" Int8, "stream_bytes" Int8, "total_txns" Int8, "total_bytes" Int8, "stats_reset" TimestampTz } }
 empty! { PG_STAT_SUBSCRIPTION PG_CATALOG "pg_stat_subscription" 12244 { "subid" Oid, "subname" Name, "pid" Int4, "relid" Oid, "received_lsn" PgLsn, "last_msg_send_time" TimestampTz, "last_msg_receipt_time" TimestampTz, "latest_end_lsn" PgLsn, "latest_end_time" TimestampTz } }
 empty! { PG_STAT_SUBSCRIPTION_STATS PG_CATALOG "pg_stat_subscription_stats" 12336 { "subid" Oid, "subname" Name, "apply_error_count" Int8, "sync_error_count" Int8, "stats_reset" TimestampTz } }
@@ -67,10 +61,6 @@ empty! { INFORMATION_USER_MAPPING_OPTIONS INFORMATION_SCHEMA "user_mapping_optio
 empty! { INFORMATION_USER_MAPPINGS INFORMATION_SCHEMA "user_mappings" 13555 { "authorization_identifier" Name, "foreign_server_catalog" Name, "foreign_server_name" Name } }
 
 pub(crate) static VIEWS: &[&SystemView] = &[
-    &PG_PUBLICATION,
-    &PG_PUBLICATION_REL,
-    &PG_PUBLICATION_NAMESPACE,
-    &PG_PUBLICATION_TABLES,
     &PG_STATISTIC_EXT_DATA,
     &PG_FOREIGN_TABLE,
     &PG_FOREIGN_SERVER,
@@ -89,8 +79,6 @@ pub(crate) static VIEWS: &[&SystemView] = &[
     &PG_PARAMETER_ACL,
     &PG_REPLICATION_ORIGIN,
     &PG_REPLICATION_ORIGIN_STATUS,
-    &PG_REPLICATION_SLOTS,
-    &PG_STAT_REPLICATION,
     &PG_STAT_REPLICATION_SLOTS,
     &PG_STAT_SUBSCRIPTION,
     &PG_STAT_SUBSCRIPTION_STATS,

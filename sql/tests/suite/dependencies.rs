@@ -32,7 +32,12 @@ fn object_exists(catalog: &Catalog, object: &ObjectRef) -> bool {
         Part::Constraint(id) => {
             table.checks.iter().any(|check| check.id == id) || table.indexes.iter().any(|i| i.id == id)
         }
-        Part::Default(_) | Part::Trigger(_) | Part::Policy(_) | Part::Rule(_) | Part::Statistics(_) => false,
+        Part::Default(_)
+        | Part::Trigger(_)
+        | Part::Publication(_)
+        | Part::Policy(_)
+        | Part::Rule(_)
+        | Part::Statistics(_) => false,
     }
 }
 

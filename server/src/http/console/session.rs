@@ -53,7 +53,13 @@ impl ConsoleSession {
         let mut settings = vec![(setting.0.to_owned(), setting.1.to_owned())];
         settings.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let connection = Some(Arc::clone(&client.connection));
-        let info = ClientInfo { user: user.into(), database: database.into(), connection, settings };
+        let info = ClientInfo {
+            user: user.into(),
+            database: database.into(),
+            connection,
+            settings,
+            is_replication: false,
+        };
         let pipe = console.connector.connect(info, is_superuser)?;
         let (client, connection) =
             Config::new().user(user).ssl_mode(SslMode::Disable).connect_raw(pipe, NoTls).await?;

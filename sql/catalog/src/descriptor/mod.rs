@@ -12,6 +12,7 @@ pub mod namespace;
 pub(crate) mod object;
 pub mod operator;
 pub mod policy;
+pub mod publication;
 pub mod routine;
 pub mod row_expression;
 pub mod row_ttl;

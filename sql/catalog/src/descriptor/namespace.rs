@@ -34,6 +34,8 @@ pub struct DatabaseDesc {
     pub allows_connections: bool,
     /// Maximum number of sessions per node. Negative means unlimited.
     pub connection_limit: i32,
+    /// Publications, in creation order.
+    pub publications: Vec<super::publication::PublicationDesc>,
     /// Session defaults as (role, name, value). Role 0 means all roles.
     pub settings: Vec<(Oid, String, String)>,
     /// The comment on extension `plpgsql`, which has no descriptor. `None` means the default
@@ -61,6 +63,7 @@ impl DatabaseDesc {
             is_template: false,
             allows_connections: true,
             connection_limit: -1,
+            publications: Vec::new(),
             settings: Vec::new(),
             plpgsql_comment: None,
             event_triggers: Vec::new(),

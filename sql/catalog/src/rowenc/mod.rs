@@ -64,13 +64,15 @@ pub mod ids {
     pub const TABLE_ACTIVITY: u32 = 8;
     /// Results of automatic ANALYZE, by table OID.
     pub const TABLE_STATISTICS: u32 = 9;
+    /// Replication slots, by ID. Slots and jobs take their IDs from one counter.
+    pub const REPLICATION_SLOTS: u32 = 150;
     /// Unfinished jobs, by ID.
     pub const JOBS: u32 = 20;
     /// Schedules that start jobs, by ID. Adjacent to the jobs, so that one span covers both.
     pub const SCHEDULES: u32 = 21;
     /// Finished jobs, by ID.
     pub const JOB_HISTORY: u32 = 22;
-    /// History pins ([`cairn_txn::history_pin`]), by job ID.
+    /// History pins ([`cairn_txn::history_pin`]), by the ID of a job or a replication slot.
     pub const HISTORY_PINS: u32 = 23;
 }
 

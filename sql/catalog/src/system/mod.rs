@@ -24,6 +24,7 @@ use crate::cache::CatalogView;
 use crate::dependency::Part;
 use crate::descriptor::namespace;
 use crate::privilege::Privileges;
+use crate::replication_slot::ReplicationSlot;
 use crate::role::{Roles, permission_denied};
 use crate::settings::SettingInfo;
 use crate::{
@@ -408,6 +409,14 @@ pub trait CatalogSource: Send + Sync {
     /// Returns all locks. They must have been fetched beforehand.
     fn locks(&self) -> Arc<[LockEntry]> {
         Arc::new([])
+    }
+    /// Reads the slots that [`CatalogSource::replication_slots`] then returns.
+    fn fetch_replication_slots(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+    /// Returns the replication slots. Only those that a live session uses have an owner.
+    fn replication_slots(&self) -> &[ReplicationSlot] {
+        &[]
     }
     /// Returns the session's cursors.
     fn cursors(&self) -> Vec<CursorEntry> {

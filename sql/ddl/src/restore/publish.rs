@@ -160,6 +160,7 @@ impl RestorePlan {
         }
         if let Descriptor::Database(database) = object {
             let database = Arc::make_mut(database);
+            database.publications.iter_mut().for_each(|publication| map(&mut publication.owner));
             database.event_triggers.iter_mut().for_each(|trigger| map(&mut trigger.owner));
             // The OID of a dropped role could belong to another role in the target.
             let roles = &self.selection.source.roles;

@@ -283,6 +283,7 @@ impl Ddl<'_> {
                            database system";
             return Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message));
         }
+        self.change_owned_publications(&by, owned.new_owner.as_ref()).await?;
         let (catalog, database) = (self.catalog(), self.database);
         // The catalog may also contain the schemas of other databases.
         let is_local = |object: &&Descriptor| {

@@ -132,7 +132,9 @@ impl Ddl<'_> {
             let policies = policies.into_iter().map(|id| ("target of", Part::Policy(id)));
             let triggers = object.event_triggers().iter().filter(|trigger| trigger.owner == role.id);
             let triggers = triggers.map(|trigger| ("owner of", Part::Trigger(trigger.id)));
-            for (relation, part) in owned.into_iter().chain(policies).chain(triggers) {
+            let publications = object.publications().iter().filter(|found| found.owner == role.id);
+            let publications = publications.map(|found| ("owner of", Part::Publication(found.id)));
+            for (relation, part) in owned.into_iter().chain(policies).chain(triggers).chain(publications) {
                 let is_shared = object.kind == DescriptorKind::Database && part == Part::Whole;
                 if database != self.database && !is_shared {
                     *per_database.entry(database).or_default() += 1;

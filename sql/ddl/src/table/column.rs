@@ -217,6 +217,7 @@ impl Ddl<'_> {
             let (used, description) = match dependent.part {
                 Part::Trigger(_) => ("in a trigger definition", names.describe(&dependent)),
                 Part::Policy(_) => ("in a policy definition", names.describe(&dependent)),
+                Part::Publication(_) => ("by a publication WHERE clause", names.describe(&dependent)),
                 Part::Rule(_) => ("by a view or rule", names.describe(&dependent)),
                 Part::Whole if is_routine => ("by a function or procedure", names.describe(&dependent)),
                 Part::Whole if is_view => {

@@ -14,6 +14,7 @@ pub(crate) mod temporary;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::Part;
+use cairn_sql_catalog::descriptor::publication::Truncations;
 use cairn_sql_catalog::descriptor::sequence::nextval;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::privilege::Privileges;
@@ -333,11 +334,17 @@ impl Ddl<'_> {
                 self.check_owner(self.locked(sequence))?;
             }
         }
-        self.empty_tables(all, truncate.restart_identity).await
+        self.empty_tables(all, Some(truncate)).await
     }
 
     /// Empties tables by giving all their indexes new ids.
-    pub(crate) async fn empty_tables(&mut self, tables: Vec<Oid>, restart_identity: bool) -> Result<()> {
+    pub(crate) async fn empty_tables(
+        &mut self,
+        tables: Vec<Oid>,
+        statement: Option<&Truncate>,
+    ) -> Result<()> {
+        let (cascade, restart_identity) =
+            statement.map_or((false, false), |s| (s.cascade, s.restart_identity));
         for id in tables {
             let Some(table) = self.lock(id).await? else { continue };
             self.check_no_pending_events(&table)?;
@@ -348,6 +355,8 @@ impl Ddl<'_> {
                 self.drop_index_data(table.indexes[position].id).await?;
                 self.assign_new_index_id(&mut table, position).await?;
             }
+            let count = table.truncations.unwrap_or_default().count + 1;
+            table.truncations = Some(Truncations { count, cascade, restart_identity });
             table.stats = None;
             let table = self.put(table).await?;
             if restart_identity {

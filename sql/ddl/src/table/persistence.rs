@@ -34,6 +34,12 @@ impl Ddl<'_> {
         if table.unlogged == unlogged {
             return Ok(());
         }
+        if self.catalog().publications().iter().any(|publication| publication.member(table.id).is_some()) {
+            let message =
+                format!("cannot change table \"{name}\" to unlogged because it is part of a publication");
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
+                .detail("Unlogged relations cannot be replicated."));
+        }
         self.check_linked_tables(table, unlogged)?;
         // PostgreSQL 15 accepts the command for a partitioned table and leaves it unchanged.
         if table.is_partitioned() {

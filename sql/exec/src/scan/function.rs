@@ -61,7 +61,12 @@ impl FunctionScanPlan {
         for source in &self.sources {
             let value = match source {
                 FunctionSource::Call(function, args) => {
-                    started.push((function.rows(cx.eval, &values(args, cx)?)?, function.columns.len()));
+                    let mut args = values(args, cx)?;
+                    if let Some(op) = function.async_op.filter(|_| !args.iter().any(Datum::is_null)) {
+                        cx.txn.release_unused_locks().await?;
+                        args.push(cx.eval.session.wait(op, &args).await?);
+                    }
+                    started.push((function.rows(cx.eval, &args)?, function.columns.len()));
                     continue;
                 }
                 FunctionSource::Blocking(_, AsyncOp::ExportSnapshot, _) => {

@@ -177,6 +177,9 @@ impl SystemScan {
         if let Some(all) = source.cached_view(view.oid) {
             return Ok(self.project(&all));
         }
+        if matches!(view.name, "pg_replication_slots" | "pg_stat_replication") {
+            source.fetch_replication_slots().await?;
+        }
         if view.name == "pg_sequences" {
             // Sequence values are stored as data, and the row generator is synchronous, so load
             // them first.

@@ -73,7 +73,7 @@ pub use string::{like_prefix, quote_literal};
 pub use subscript::{ASSIGN_ELEMENT, ASSIGN_FIELD, ASSIGN_GEOMETRY, ASSIGN_SLICE, GEOMETRY_SUBSCRIPT};
 pub use system_columns::{CURRENT_XID, KEY_TO_TID, TID_TO_KEY, TIDS_TO_KEYS, tid_to_key};
 pub use table::TableFunction;
-pub use waiting::AsyncOp;
+pub use waiting::{AsyncOp, ReplicationOp};
 pub use window::{WindowFunction, WindowKind};
 
 /// Volatility category of a function, as in `pg_proc.provolatile`.

@@ -6,6 +6,7 @@ use cairn_sql_types::builtin::{AnyArray, AnyElement, Bool, Int4, Int8, Text, Tim
 use cairn_sql_types::numeric::Numeric as Num;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt, keyword, timezone};
 
+use super::AsyncOp;
 use super::args::*;
 use super::array::{dimensions, string_to_array};
 use super::datetime::timestamp_series;
@@ -23,6 +24,8 @@ pub struct TableFunction {
     pub columns: &'static [(&'static str, TypeKind)],
     /// If false, a NULL argument yields no rows and the body is not called.
     accepts_null: bool,
+    /// An operation that the executor runs first. The body gets its result as a last argument.
+    pub async_op: Option<AsyncOp>,
     body: fn(&EvalContext, &[Datum]) -> Result<Rows>,
 }
 
@@ -34,7 +37,12 @@ impl TableFunction {
         columns: &'static [(&'static str, TypeKind)],
         body: fn(&EvalContext, &[Datum]) -> Result<Rows>,
     ) -> TableFunction {
-        TableFunction { name, args, columns, accepts_null: false, body }
+        TableFunction { name, args, columns, accepts_null: false, async_op: None, body }
+    }
+
+    /// Sets [`TableFunction::async_op`].
+    pub const fn preceded_by(self, op: AsyncOp) -> TableFunction {
+        TableFunction { async_op: Some(op), ..self }
     }
 
     /// Makes the function accept NULL arguments.

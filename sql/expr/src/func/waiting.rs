@@ -39,11 +39,22 @@ pub enum AsyncOp {
     IsBlocked,
     /// Accesses a large object through the transaction.
     LargeObject(LargeObjectOp),
+    /// Reads the current LSN, or accesses a replication slot in a transaction of its own.
+    Replication(ReplicationOp),
     /// Signals a session, which may be on another node.
     Signal {
         /// Terminate the session instead of canceling its current statement.
         terminates: bool,
     },
+}
+
+/// The functions of logical replication. Those that return something return an LSN.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicationOp {
+    CurrentLsn,
+    CreateSlot,
+    AdvanceSlot,
+    DropSlot,
 }
 
 const fn async_builtin(

@@ -93,6 +93,8 @@ pub enum Statement {
     Release(Ident),
     RollbackTo(Ident),
     SetTransaction(TransactionModes),
+    /// CREATE, ALTER, DROP or COMMENT ON PUBLICATION.
+    Publication(Box<super::PublicationStatement>),
     /// SET TRANSACTION SNAPSHOT.
     SetSnapshot(String),
     /// SET SESSION CHARACTERISTICS AS TRANSACTION.

@@ -1,5 +1,5 @@
 //! AST for DROP of object kinds that cannot be created in Cairn, such as tablespaces and
-//! publications. Only built-in objects of these kinds exist.
+//! servers. Only built-in objects of these kinds exist.
 
 use cairn_sql_types::SqlState;
 
@@ -45,7 +45,6 @@ kinds! {
     ["conversion"], "DROP CONVERSION", "conversion", [];
     ["foreign", "data", "wrapper"], "DROP FOREIGN DATA WRAPPER", "foreign-data wrapper", [];
     ["language"], "DROP LANGUAGE", "language", ["c", "internal", "plpgsql", "sql"];
-    ["publication"], "DROP PUBLICATION", "publication", [];
     ["server"], "DROP SERVER", "server", [];
     ["subscription"], "DROP SUBSCRIPTION", "subscription", [];
     ["tablespace"], "DROP TABLESPACE", "tablespace", ["pg_default", "pg_global"];

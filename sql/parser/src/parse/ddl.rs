@@ -37,6 +37,9 @@ impl Parser<'_> {
         {
             return self.create_trigger(or_replace);
         }
+        if !temporary && !or_replace && self.eat_word("publication")? {
+            return self.create_publication();
+        }
         if !temporary && !or_replace && self.eat_words(&["event", "trigger"])? {
             return self.create_event_trigger();
         }
@@ -694,6 +697,9 @@ impl Parser<'_> {
         if self.eat_words(&["owned", "by"])? {
             return self.drop_owned();
         }
+        if self.eat_word("publication")? {
+            return self.drop_publication();
+        }
         if self.eat_words(&["event", "trigger"])? {
             return self.drop_event_trigger();
         }
@@ -839,6 +845,9 @@ impl Parser<'_> {
         }
         if self.eat_words(&["large", "object"])? {
             return self.alter_large_object();
+        }
+        if self.eat_word("publication")? {
+            return self.alter_publication();
         }
         if self.eat_words(&["event", "trigger"])? {
             return self.alter_event_trigger();

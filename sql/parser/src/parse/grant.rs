@@ -249,6 +249,7 @@ impl Parser<'_> {
         };
         let target = match (kind, word.as_str()) {
             (Some(kind), _) => CommentTarget::Object(kind, self.object_name()?),
+            (None, "publication") => return self.comment_on_publication(),
             (None, "role") => CommentTarget::Role(self.role_name()?),
             (None, "statistics") => CommentTarget::Statistics(self.object_name()?),
             (None, "column") => {
@@ -299,7 +300,7 @@ impl Parser<'_> {
     }
 
     /// Parses `IS 'text'` or `IS NULL`. An empty string counts as NULL.
-    fn comment_text(&mut self) -> Result<Option<String>> {
+    pub(super) fn comment_text(&mut self) -> Result<Option<String>> {
         self.expect_word("is")?;
         let text = if self.eat_word("null")? { None } else { Some(self.string()?) };
         Ok(text.filter(|text| !text.is_empty()))

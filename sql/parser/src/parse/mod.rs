@@ -33,6 +33,7 @@ mod namespace;
 mod normalize;
 mod partition;
 mod policy;
+mod publication;
 mod query;
 pub mod redact;
 mod role;

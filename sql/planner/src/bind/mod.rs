@@ -13,6 +13,7 @@ mod domain;
 mod expr;
 mod policy;
 mod privileges;
+mod publication;
 pub(crate) mod query;
 mod scope;
 mod statement;

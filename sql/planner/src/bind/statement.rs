@@ -129,6 +129,7 @@ impl Binder<'_> {
             Statement::CreatePolicy(create) => Utility::CreatePolicy(create.clone()),
             Statement::AlterPolicy(alter) => Utility::AlterPolicy(alter.clone()),
             Statement::Statistics(statement) => Utility::Statistics(statement.clone()),
+            Statement::Publication(statement) => Utility::Publication(statement.clone()),
             Statement::DropPolicy(drop) => Utility::DropPolicy(drop.clone()),
             Statement::Do(block) => Utility::Do(block.clone()),
             Statement::Call(call) => {

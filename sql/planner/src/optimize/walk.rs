@@ -104,9 +104,7 @@ pub fn has_effects<C>(plan: &Plan<C>) -> bool {
 /// the statement, such as `setval` or `pg_advisory_lock`.
 pub fn reads_with_side_effects(plan: &Plan) -> bool {
     let mut has_effects = any_operator(plan, |op| match op {
-        Op::FunctionScan { sources, .. } => {
-            sources.iter().any(|source| matches!(source, RowSource::Blocking { .. }))
-        }
+        Op::FunctionScan { sources, .. } => sources.iter().any(RowSource::is_blocking),
         _ => false,
     });
     for_each_scalar(plan, &mut |scalar| has_effects |= scalar.is_volatile());
@@ -136,9 +134,8 @@ pub fn needs_fresh_privileges(plan: &Plan) -> bool {
 
 fn has_operator_effects<C>(plan: &Plan<C>) -> bool {
     let waits = |source: &RowSource| match source {
-        RowSource::Blocking { .. } => true,
         RowSource::Routine { called, .. } => called.volatility() == Volatility::Volatile,
-        _ => false,
+        _ => source.is_blocking(),
     };
     let own = match &plan.op {
         Op::LockRows { .. } => true,

@@ -342,7 +342,8 @@ fn finish_plan(
     collect_changes(&plan, &mut changes);
     let changes_rows = !changes.is_empty();
     let changed: Vec<Arc<TableDesc>> = changes.values().map(|(table, _)| Arc::clone(table)).collect();
-    let mut constraints = binder.bind_write_constraints(changes.into_values())?;
+    let mut constraints = binder.bind_write_constraints(changes.values().cloned())?;
+    binder.check_replica_identities(changes.values(), &constraints)?;
     binder.check_relation_code(&required_privileges, &changed, &constraints)?;
     constraints.require_function_privileges(&changed, &mut required_privileges);
     let (views, inheritance_trees) = (binder.take_views(), binder.take_inheritance_trees());

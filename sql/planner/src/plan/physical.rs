@@ -249,6 +249,14 @@ pub enum RowSource {
 }
 
 impl RowSource {
+    /// Returns whether the source is a built-in function that may wait.
+    pub fn is_blocking(&self) -> bool {
+        match self {
+            RowSource::Call { function, .. } => function.async_op.is_some(),
+            source => matches!(source, RowSource::Blocking { .. }),
+        }
+    }
+
     /// Returns the source's expressions.
     pub fn scalars(&self) -> &[Scalar] {
         match self {

@@ -72,6 +72,7 @@ pub enum Utility {
     AlterPolicy(Box<ast::AlterPolicy>),
     DropPolicy(ast::DropPolicy),
     Statistics(Box<ast::StatisticsStatement>),
+    Publication(Box<ast::PublicationStatement>),
     CreateExtension(ast::CreateExtension),
     AlterExtension(ast::AlterExtension),
     DropExtension(ast::DropExtension),

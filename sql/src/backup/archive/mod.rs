@@ -20,7 +20,7 @@ pub use log::Archive;
 pub(super) use replay::{RestorePoint, SegmentPart, SegmentParts};
 
 /// Removes the first encoded change from `input`, and returns it with its index.
-fn take_change<'a>(input: &mut &'a [u8]) -> Result<Option<(Oid, Change<'a>)>> {
+pub(crate) fn take_change<'a>(input: &mut &'a [u8]) -> Result<Option<(Oid, Change<'a>)>> {
     let Some(change) = Change::take(input).map_err(TxnError::Storage)? else { return Ok(None) };
     match change.key.first_chunk::<PREFIX_LEN>() {
         Some([_, index @ ..]) => Ok(Some((Oid::from_be_bytes(*index), change))),

@@ -340,6 +340,7 @@ async fn try_schema_change(
         Utility::AlterPolicy(alter) => ddl.alter_policy(alter).await,
         Utility::DropPolicy(drop) => ddl.drop_policy(drop).await,
         Utility::Statistics(statement) => ddl.change_statistics(statement).await,
+        Utility::Publication(statement) => ddl.change_publications(statement).await,
         Utility::Truncate(truncate) => ddl.truncate(truncate).await,
         Utility::Reindex(reindex) => ddl.reindex(reindex).await,
         Utility::Role(statement) => ddl.change_roles(statement, &text).await,
@@ -452,7 +453,7 @@ fn ddl_lock_strength(utility: &Utility) -> LockStrength {
             alter.actions.iter().map(of_action).max().unwrap_or(LockStrength::SchemaChange)
         }
         Utility::CreateTrigger(_) => LockStrength::ShareRowExclusive,
-        Utility::GrantRights(_) | Utility::Comment(_) | Utility::Statistics(_) => {
+        Utility::GrantRights(_) | Utility::Comment(_) | Utility::Statistics(_) | Utility::Publication(_) => {
             LockStrength::ShareUpdateExclusive
         }
         _ => LockStrength::SchemaChange,
@@ -529,6 +530,7 @@ pub(crate) fn ddl_command_tag(utility: &Utility) -> &'static str {
         Utility::AlterPolicy(_) => "ALTER POLICY",
         Utility::DropPolicy(_) => "DROP POLICY",
         Utility::Statistics(statement) => statement.tag(),
+        Utility::Publication(statement) => statement.tag(),
         Utility::GrantRights(grant) if grant.is_grant => "GRANT",
         Utility::GrantRights(_) => "REVOKE",
         Utility::DefaultRights(_) => "ALTER DEFAULT PRIVILEGES",

@@ -177,9 +177,8 @@ impl Executable {
 
 /// Returns whether a plan has an operator that may read keys outside the plan's tables.
 fn reads_other_keys(node: &Node) -> bool {
-    let is_blocking = |source: &RowSource| matches!(source, RowSource::Blocking { .. });
     matches!(&node.op, Op::SystemScan { .. })
-        || matches!(&node.op, Op::FunctionScan { sources, .. } if sources.iter().any(is_blocking))
+        || matches!(&node.op, Op::FunctionScan { sources, .. } if sources.iter().any(RowSource::is_blocking))
         || cairn_sql_planner::plan::physical::children(node).into_iter().any(reads_other_keys)
 }
 

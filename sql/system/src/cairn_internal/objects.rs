@@ -109,7 +109,7 @@ impl fmt::Display for KeyDescription {
 }
 
 /// Names of the internal system tables, by index id. They are not visible in SQL.
-const SYSTEM: [(Oid, &str); 13] = [
+const SYSTEM: [(Oid, &str); 14] = [
     (ids::ROLES, "system.roles"),
     (ids::DESCRIPTORS, "system.descriptors"),
     (ids::COUNTERS, "system.counters"),
@@ -119,6 +119,7 @@ const SYSTEM: [(Oid, &str); 13] = [
     (ids::CLUSTER_VERSION, "system.cluster_version"),
     (ids::TABLE_ACTIVITY, "system.table_activity"),
     (ids::TABLE_STATISTICS, "system.table_statistics"),
+    (ids::REPLICATION_SLOTS, "system.replication_slots"),
     (ids::JOBS, "system.jobs"),
     (ids::SCHEDULES, "system.schedules"),
     (ids::JOB_HISTORY, "system.job_history"),

@@ -693,7 +693,8 @@ static VISIBILITY: &[Builtin] = &[
         Bool,
         Body::Context(|c, a| {
             let relation = find_relation(&*catalog_source(c)?, oid(&a[0]));
-            Ok(relation.map_or(Datum::Null, |r| Datum::Bool(matches!(r, Relation::Table(_)))))
+            Ok(relation
+                .map_or(Datum::Null, |r| Datum::Bool(matches!(r, Relation::Table(t) if t.is_publishable()))))
         }),
     )
     .stable(),

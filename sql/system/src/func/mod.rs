@@ -4,6 +4,7 @@ mod catalog;
 mod index_property;
 mod information_schema;
 mod privileges;
+mod replication;
 mod session;
 mod table_activity;
 mod temp_files;
@@ -14,6 +15,8 @@ pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(session::LISTS),
     RoutineList::Scalar(catalog::LISTS),
     RoutineList::Scalar(privileges::LISTS),
+    RoutineList::Scalar(replication::LISTS),
+    RoutineList::Table(&[replication::SETS]),
     RoutineList::Scalar(index_property::LISTS),
     RoutineList::Scalar(table_activity::LISTS),
     RoutineList::Scalar(information_schema::LISTS),

@@ -34,15 +34,6 @@ fn text_or_empty(argument: &Datum) -> &str {
     if argument.is_null() { "" } else { text(argument) }
 }
 
-/// Returns the current end of the log as a `pg_lsn`.
-fn current_wal_lsn(c: &EvalContext) -> Result<Datum> {
-    if is_in_recovery(c) {
-        return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, "recovery is in progress")
-            .hint("WAL control functions cannot be executed during recovery."));
-    }
-    Ok(Datum::Int8(from_unsigned(c.session.log_end())))
-}
-
 /// Returns the start time of this node.
 fn node_start_time(c: &EvalContext) -> Datum {
     Datum::Timestamp(c.session.node_start_micros() as i64 - cairn_sql_types::datetime::EPOCH_UNIX_MICROS)
@@ -230,11 +221,6 @@ static FUNCTIONS: &[Builtin] = &[
     Builtin::new("pg_stat_clear_snapshot", &[], Void, Body::Plain(|_| Ok(Datum::text("")))).volatile(),
     Builtin::new("pg_is_in_recovery", &[], Bool, Body::Context(|c, _| Ok(Datum::Bool(is_in_recovery(c)))))
         .stable(),
-    // Writes are synced before they become visible, so the three positions are the same.
-    Builtin::new("pg_current_wal_lsn", &[], PgLsn, Body::Context(|c, _| current_wal_lsn(c))).volatile(),
-    Builtin::new("pg_current_wal_insert_lsn", &[], PgLsn, Body::Context(|c, _| current_wal_lsn(c)))
-        .volatile(),
-    Builtin::new("pg_current_wal_flush_lsn", &[], PgLsn, Body::Context(|c, _| current_wal_lsn(c))).volatile(),
     // No node is a standby that replays another node's WAL.
     Builtin::new("pg_last_wal_receive_lsn", &[], PgLsn, Body::Plain(|_| Ok(Datum::Null))).volatile(),
     Builtin::new("pg_last_wal_replay_lsn", &[], PgLsn, Body::Plain(|_| Ok(Datum::Null))).volatile(),

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_sql_catalog::ReplicaIdentity;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::oids::TEMPORARY;
 use cairn_sql_catalog::role::Roles;
@@ -143,12 +142,7 @@ fn row(source: &dyn CatalogSource, relation: &Relation, roles: &Roles, parents: 
         _ => false,
     };
     let replica_identity = match relation {
-        Relation::Table(t) => match t.replica_identity {
-            ReplicaIdentity::Default => b'd',
-            ReplicaIdentity::Full => b'f',
-            ReplicaIdentity::Nothing => b'n',
-            ReplicaIdentity::Index(_) => b'i',
-        },
+        Relation::Table(t) => t.replica_identity.letter(),
         _ => b'n',
     };
     VIEW.row(&[

@@ -65,9 +65,14 @@ pub(crate) fn class_of(kind: DescriptorKind) -> u32 {
 fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
     let current = source.database();
     let database = source.databases().into_iter().find(|database| database.name == current);
-    let plpgsql = database.and_then(|database| database.plpgsql_comment.clone());
+    let plpgsql = database.as_ref().and_then(|database| database.plpgsql_comment.clone());
     let plpgsql = plpgsql.unwrap_or_else(|| BUILT_IN.comment.to_owned());
     let mut all = if plpgsql.is_empty() { Vec::new() } else { vec![(PLPGSQL, 3079, 0, plpgsql)] };
+    for (part, text) in database.iter().flat_map(|database| &database.comments) {
+        if let Part::Publication(id) = part {
+            all.push((*id, 6104, 0, text.clone()));
+        }
+    }
     for object in objects(source) {
         let (class, table) = (class_of(object.kind), object.as_table());
         for (part, text) in &object.comments {
@@ -89,7 +94,7 @@ fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
                 Part::Policy(id) => (*id, 3256, 0),
                 Part::Statistics(id) => (*id, 3381, 0),
                 Part::Rule(id) => (*id, 2618, 0),
-                Part::Default(_) | Part::Array => continue,
+                Part::Default(_) | Part::Array | Part::Publication(_) => continue,
             };
             all.push((id, class, column, text.clone()));
         }

@@ -41,6 +41,8 @@ pub enum RowExprKind {
     PartitionKey,
     /// The WHERE clause of COPY FROM.
     CopyWhere,
+    /// The WHERE clause of a table in a publication.
+    RowFilter,
 }
 
 impl RowExprKind {
@@ -54,6 +56,7 @@ impl RowExprKind {
             RowExprKind::Transform => "transform expressions",
             RowExprKind::PartitionKey => "partition key expressions",
             RowExprKind::CopyWhere => "COPY FROM WHERE conditions",
+            RowExprKind::RowFilter => "publication WHERE expressions",
         }
     }
 
@@ -66,6 +69,7 @@ impl RowExprKind {
     fn boolean_clause(self) -> Option<&'static str> {
         match self {
             RowExprKind::Check => Some("CHECK"),
+            RowExprKind::RowFilter => Some("PUBLICATION WHERE"),
             RowExprKind::IndexPredicate | RowExprKind::CopyWhere => Some("WHERE"),
             RowExprKind::IndexKey
             | RowExprKind::Generation

@@ -1,0 +1,115 @@
+//! Sorts records of byte strings with the executor's external sort.
+
+use std::sync::Arc;
+
+use cairn_sql_exec::spill::{BufferScan, RowBuffer};
+use cairn_sql_exec::{Context, Operator, SortColumn, sort_operator};
+use cairn_sql_expr::EvalContext;
+use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
+use cairn_sql_types::{Datum, TypeKind};
+use cairn_txn::{Isolation, Txn, TxnOptions};
+
+use super::stream::StreamContext;
+use crate::Result;
+
+/// The sort key, and two other fields.
+pub type Record = [Arc<[u8]>; 3];
+
+const KINDS: [TypeKind; 3] = [TypeKind::Bytea; 3];
+
+/// The input side of a stable sort.
+pub struct Sorter<'a> {
+    executor: ExecutorState<'a>,
+    buffer: RowBuffer,
+    /// The records that are not in `buffer` yet, with their count and size.
+    pending: ([Column; 3], usize, usize),
+}
+
+/// The output side.
+pub struct SortedRecords<'a> {
+    executor: ExecutorState<'a>,
+    operator: Box<dyn Operator>,
+    batch: Batch,
+    next_row: usize,
+}
+
+/// What operators need in order to run. The sort neither reads data nor evaluates expressions.
+struct ExecutorState<'a> {
+    cx: &'a StreamContext,
+    txn: Txn,
+    eval: EvalContext,
+}
+
+impl<'a> Sorter<'a> {
+    pub fn new(cx: &'a StreamContext) -> Sorter<'a> {
+        let executor = ExecutorState {
+            cx,
+            txn: cx.node.db().begin(TxnOptions::default()),
+            eval: EvalContext::constant(),
+        };
+        Sorter { executor, buffer: RowBuffer::new(KINDS.into()), pending: (empty_columns(), 0, 0) }
+    }
+
+    pub fn push(&mut self, record: [&[u8]; 3]) -> Result<()> {
+        let (columns, rows, bytes) = &mut self.pending;
+        for (column, field) in columns.iter_mut().zip(record) {
+            column.push(&Datum::Bytea(field.into()));
+            *bytes += field.len();
+        }
+        *rows += 1;
+        if *rows >= BATCH_ROWS || *bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    pub fn finish(mut self) -> Result<SortedRecords<'a>> {
+        self.flush()?;
+        let order = [SortColumn { index: 0, descending: false, nulls_first: false }];
+        let operator = sort_operator(Box::new(BufferScan::new(self.buffer)), KINDS.into(), order.into());
+        Ok(SortedRecords { executor: self.executor, operator, batch: Batch::new(Vec::new(), 0), next_row: 0 })
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        match std::mem::replace(&mut self.pending, (empty_columns(), 0, 0)) {
+            (_, 0, _) => Ok(()),
+            (columns, rows, _) => {
+                self.buffer.push(Batch::new(columns.map(Arc::new).into(), rows), &self.executor.context())
+            }
+        }
+    }
+}
+
+impl SortedRecords<'_> {
+    /// Returns the next record. Must not be called again after it returns `None`.
+    pub async fn next(&mut self) -> Result<Option<Record>> {
+        while self.next_row == self.batch.rows {
+            let Some(batch) = self.operator.next(&mut self.executor.context()).await? else {
+                return Ok(None);
+            };
+            (self.batch, self.next_row) = (batch.compact(), 0);
+        }
+        self.next_row += 1;
+        Ok(Some(std::array::from_fn(|field| match self.batch.columns[field].get(self.next_row - 1) {
+            Datum::Bytea(bytes) => bytes,
+            _ => unreachable!("all fields are byte strings"),
+        })))
+    }
+}
+
+impl ExecutorState<'_> {
+    fn context(&mut self) -> Context<'_> {
+        let ExecutorState { cx, txn, eval } = self;
+        let isolation = Isolation::ReadCommitted;
+        Context {
+            txn,
+            node: cx.node.env(),
+            eval,
+            memory: &cx.memory,
+            isolation,
+            cancel: &cx.stop,
+            session: None,
+        }
+    }
+}
+
+fn empty_columns() -> [Column; 3] {
+    KINDS.map(|kind| Column::new(kind, 0))
+}

@@ -1,0 +1,258 @@
+//! The session's side of publishing: the commands of a replication connection, and the SQL
+//! functions for slots. PostgreSQL's counterpart is the walsender process.
+
+use std::sync::Arc;
+
+use cairn_kv::env::BoxFuture;
+use cairn_sql_catalog::replication_slot::{SlotOwner, timestamp_before};
+use cairn_sql_catalog::role::{Role, permission_denied};
+use cairn_sql_exec::snapshot::{format_snapshot_name, snapshot_lock};
+use cairn_sql_expr::func::ReplicationOp;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_types::packed64::{from_unsigned, to_unsigned};
+use cairn_sql_types::{Datum, TextContext, TypeKind};
+use cairn_txn::{CancelToken, Isolation, LockStrength, Txn, TxnError, TxnOptions, unless_canceled};
+use ring::hmac;
+
+use super::context::SessionContext;
+use super::{Outcome, ResultSink, Session, SqlNode};
+use crate::replication::pgoutput::Lsn;
+use crate::replication::publisher::command::{self, Command, OutputOptions, SnapshotAction};
+use crate::replication::publisher::slot::{self, SlotUser};
+use crate::replication::publisher::stream::{Stream, StreamContext};
+use crate::{Result, SqlError, SqlState};
+
+/// The additional state of a replication connection.
+#[derive(Default)]
+pub(super) struct WalSender {
+    /// Holds the lock that registers an exported snapshot, until the next command.
+    exporter: Option<Txn>,
+    stream: Option<Stream>,
+}
+
+/// Fails with 42501 unless `role` may read all changes. `action` completes the message.
+pub(super) fn check_privilege(role: &Role, action: &str) -> Result<()> {
+    match role.is_superuser || role.replicates {
+        true => Ok(()),
+        false => Err(permission_denied(format!("must be superuser or replication role to {action}"))),
+    }
+}
+
+impl Session {
+    /// Continues START_REPLICATION after [`Outcome::CopyBoth`]: waits briefly for output, unless
+    /// `sink` is full. An error ends the stream.
+    pub fn stream_changes<'a>(&'a mut self, sink: &'a mut dyn ResultSink) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let outcome = match self.cancel.is_canceled() {
+                true => Err(TxnError::Canceled.into()),
+                false => self.running_stream().expect("START_REPLICATION is running").step(sink).await,
+            };
+            if outcome.is_err() {
+                self.end_stream().await;
+            }
+            outcome
+        })
+    }
+
+    pub(super) fn running_stream(&mut self) -> Option<&mut Stream> {
+        self.walsender.as_mut()?.stream.as_mut()
+    }
+
+    /// Ends START_REPLICATION. Returns false if it was not running.
+    pub(super) async fn end_stream(&mut self) -> bool {
+        let Some(mut stream) = self.walsender.as_mut().and_then(|sender| sender.stream.take()) else {
+            return false;
+        };
+        if let Err(error) = stream.finish().await {
+            tracing::info!(%error, "could not release a replication slot");
+        }
+        self.report_idle();
+        true
+    }
+
+    /// Drops the temporary slots of a session that has left the registry.
+    pub(super) async fn drop_temporary_slots(&mut self) {
+        let has_slots = self.effects.lock().has_temporary_slots;
+        if has_slots && let Err(error) = slot::remove_orphans(&self.node).await {
+            tracing::debug!(%error, "could not drop temporary replication slots; will retry");
+        }
+    }
+
+    /// Runs a query string of a replication connection. Returns `None` if it is ordinary SQL.
+    pub(super) async fn run_replication_command(
+        &mut self,
+        sql: &str,
+        sink: &mut dyn ResultSink,
+    ) -> Result<Option<Outcome>> {
+        self.walsender.get_or_insert_default().exporter = None;
+        let Some(command) = command::parse(sql)? else { return Ok(None) };
+        if self.txn.as_ref().is_some_and(|txn| txn.failed) {
+            let message = "current transaction is aborted, commands ignored until end of transaction block";
+            return Err(SqlError::new(SqlState::IN_FAILED_TRANSACTION, message));
+        }
+        self.report_active(sql.into());
+        let view = self.derived().view.clone();
+        let user = view.slot_user(&self.login).await?;
+        match command {
+            Command::IdentifySystem => {
+                let row = [
+                    ("systemid", Datum::text(system_identifier(&self.node).to_string())),
+                    ("timeline", Datum::Int4(1)),
+                    ("xlogpos", Datum::text(Lsn(slot::current_lsn(&self.node).await?).to_string())),
+                    ("dbname", Datum::text(self.database.name.as_str())),
+                ];
+                send_row(row, "IDENTIFY_SYSTEM", sink);
+            }
+            Command::CreateSlot { name, plugin, is_temporary, snapshot } => {
+                self.check_snapshot_action(snapshot)?;
+                self.effects.lock().has_temporary_slots |= is_temporary;
+                let lsn = slot::create(&self.node, user, &name, &plugin, is_temporary).await?;
+                let row = [
+                    ("slot_name", Datum::text(name)),
+                    ("consistent_point", Datum::text(Lsn(lsn).to_string())),
+                    ("snapshot_name", self.apply_snapshot_action(snapshot, lsn).await?),
+                    ("output_plugin", Datum::text(plugin)),
+                ];
+                send_row(row, "CREATE_REPLICATION_SLOT", sink);
+            }
+            Command::DropSlot { name, waits } => {
+                slot::remove(&self.node, user, &name, waits.then_some(&self.cancel)).await?;
+                sink.complete("DROP_REPLICATION_SLOT");
+            }
+            Command::Start { slot, lsn, options } => {
+                if self.txn.is_some() {
+                    let message = "START_REPLICATION cannot run inside a transaction block";
+                    return Err(SqlError::new(SqlState::ACTIVE_TRANSACTION, message));
+                }
+                let stream = Stream::start(self.stream_context(user, options), &slot, lsn).await?;
+                self.walsender.get_or_insert_default().stream = Some(stream);
+                return Ok(Some(Outcome::CopyBoth));
+            }
+        }
+        Ok(Some(Outcome::Done))
+    }
+
+    fn check_snapshot_action(&self, action: SnapshotAction) -> Result<()> {
+        let problem = match (action, &self.txn) {
+            (SnapshotAction::Export, Some(_)) => "'export') must not be called inside a transaction",
+            (SnapshotAction::Use, None) => "'use') must be called inside a transaction",
+            (SnapshotAction::Use, Some(txn)) if txn.options.isolation != Isolation::RepeatableRead => {
+                "'use') must be called in REPEATABLE READ isolation mode transaction"
+            }
+            (SnapshotAction::Use, Some(txn)) if txn.statements > 0 || txn.savepoint_count() > 0 => {
+                "'use') must be called before any query"
+            }
+            _ => return Ok(()),
+        };
+        Err(SqlError::new(
+            SqlState::ACTIVE_TRANSACTION,
+            format!("CREATE_REPLICATION_SLOT ... (SNAPSHOT {problem}"),
+        ))
+    }
+
+    /// Uses or exports the snapshot of a new slot at `lsn`. Returns its name if it is exported.
+    async fn apply_snapshot_action(&mut self, action: SnapshotAction, lsn: u64) -> Result<Datum> {
+        let ts = timestamp_before(lsn);
+        match action {
+            SnapshotAction::Nothing => Ok(Datum::Null),
+            SnapshotAction::Use => self.begin_historical_read(ts).await.map(|()| Datum::Null),
+            SnapshotAction::Export => {
+                let options =
+                    TxnOptions { session: self.id.into(), is_resumable: true, ..TxnOptions::default() };
+                let mut exporter = self.node.db().begin(options);
+                exporter.lock(&snapshot_lock(ts), LockStrength::AccessShare).await?;
+                self.walsender.get_or_insert_default().exporter = Some(exporter);
+                Ok(Datum::text(format_snapshot_name(ts)))
+            }
+        }
+    }
+
+    fn stream_context(&mut self, user: SlotUser, options: OutputOptions) -> StreamContext {
+        let view = self.derived().view.clone();
+        let text_context = move |catalog| {
+            let names = SessionContext { catalog, ..SessionContext::clone(&view) }.names();
+            TextContext { names: Some(names), ..view.settings.text_context() }
+        };
+        StreamContext {
+            node: self.node.clone(),
+            user,
+            options,
+            encoding: self.settings.encoding(),
+            text_context: Box::new(text_context),
+            memory: self.memory_limited_by("logical_decoding_work_mem"),
+            timeout: self.settings.timeout("wal_sender_timeout"),
+            stop: CancelToken::default(),
+        }
+    }
+}
+
+impl SessionContext {
+    /// Executes a function of logical replication. No argument is NULL.
+    pub(super) async fn call_replication_function(&self, op: ReplicationOp, args: &[Datum]) -> Result<Datum> {
+        let text = |position: usize| args[position].as_str().unwrap_or_default();
+        let flag = |position: usize| args.get(position).and_then(Datum::as_bool) == Some(true);
+        let user = async {
+            let user = self.slot_user(&self.acting.current).await?;
+            // A rollback does not undo the change, so the statement must not be retried.
+            self.effects.lock().volatile_log.mark_unrepeatable();
+            Ok::<_, SqlError>(user)
+        };
+        let lsn = match op {
+            ReplicationOp::CurrentLsn => {
+                check_online(&self.node)?;
+                unless_canceled(&self.cancel, slot::current_lsn(&self.node)).await??
+            }
+            ReplicationOp::CreateSlot if flag(3) => return Err(command::two_phase_unsupported()),
+            ReplicationOp::CreateSlot => {
+                let user = user.await?;
+                self.effects.lock().has_temporary_slots |= flag(2);
+                slot::create(&self.node, user, text(0), text(1), flag(2)).await?
+            }
+            ReplicationOp::AdvanceSlot => {
+                slot::advance(&self.node, user.await?, text(0), args[1].as_i64().map_or(0, to_unsigned))
+                    .await?
+            }
+            ReplicationOp::DropSlot => {
+                return slot::remove(&self.node, user.await?, text(0), None).await.map(|()| Datum::text(""));
+            }
+        };
+        Ok(Datum::Int8(from_unsigned(lsn)))
+    }
+
+    /// Checks the current attributes of `role`, which another node may have changed.
+    async fn slot_user(&self, role: &Role) -> Result<SlotUser> {
+        check_online(&self.node)?;
+        self.node.refresh_catalog(&self.cancel).await?;
+        let current = self.node.catalog().roles.get(role.id).cloned();
+        check_privilege(
+            &current.unwrap_or_else(|| Arc::new(Role::new(role.id, ""))),
+            "use replication slots",
+        )?;
+        let started = self.node.session(self.id).map_or(0, |entry| entry.started);
+        Ok(SlotUser { session: SlotOwner { pid: self.id, started }, database: self.catalog.database })
+    }
+}
+
+fn check_online(node: &SqlNode) -> Result<()> {
+    match node.offline_notice() {
+        Some(_) => Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, "recovery is in progress")
+            .hint("WAL control functions cannot be executed during recovery.")),
+        None => Ok(()),
+    }
+}
+
+/// Returns a number that is the same on all nodes of a cluster, and fits a `bigint`.
+fn system_identifier(node: &SqlNode) -> u64 {
+    let digest = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, node.secret()), b"system identifier");
+    u64::from_be_bytes(*digest.as_ref().first_chunk().expect("the digest has 32 bytes")) >> 1
+}
+
+fn send_row(cells: [(&str, Datum); 4], tag: &str, sink: &mut dyn ResultSink) {
+    let columns = cells.each_ref().map(|(name, value)| {
+        let kind = if matches!(value, Datum::Int4(_)) { TypeKind::Int4 } else { TypeKind::Text };
+        OutputColumn { name: (*name).to_owned(), ty: kind.into(), source: (0, 0) }
+    });
+    sink.row_description(&columns, &[]);
+    sink.row(&cells.map(|(_, value)| value), &columns, &[]);
+    sink.complete(tag);
+}
