@@ -20,6 +20,8 @@ pub struct TestSink<R> {
     pub notifications: Vec<String>,
     /// Messages of notices and warnings.
     pub notices: Vec<String>,
+    /// Bodies of CopyData messages.
+    pub copy_data: Vec<Vec<u8>>,
     /// Whether each row counts as sent to the client immediately, after which it cannot be
     /// discarded for a retry.
     streams: bool,
@@ -85,7 +87,9 @@ impl<R: FromRow> ResultSink for TestSink<R> {
         self.notifications.push(payload.into());
     }
     fn copy_out(&mut self, _: usize, _: Format) {}
-    fn copy_data(&mut self, _: &[u8]) {}
+    fn copy_data(&mut self, data: &[u8]) {
+        self.copy_data.push(data.to_vec());
+    }
     fn copy_done(&mut self) {}
     fn copy_in(&mut self, _: usize, _: Format) {}
     fn mark(&self) -> usize {

@@ -126,7 +126,7 @@ UPDATE versioned SET n = 3 WHERE id = 1 AND xmin = (SELECT version FROM seen WHE
 SELECT id, n, v.xmin = s.version FROM versioned v JOIN seen s USING (id) ORDER BY id;
 DELETE FROM versioned WHERE xmin = (SELECT version FROM seen WHERE id = 2) RETURNING id;
 SELECT pg_typeof(xmin), xmin IS NULL FROM versioned;
-SELECT pg_current_wal_lsn() > '0/0', pg_current_wal_insert_lsn() >= pg_current_wal_flush_lsn(), pg_typeof(pg_current_wal_lsn());
+SELECT pg_current_wal_lsn() > '0/0', pg_current_wal_flush_lsn() <= pg_current_wal_insert_lsn(), pg_typeof(pg_current_wal_lsn());
 INSERT INTO versioned VALUES (1, 5) ON CONFLICT (id) DO UPDATE SET n = excluded.n WHERE versioned.xmin = (SELECT version FROM seen WHERE id = 1);
 INSERT INTO versioned VALUES (1, 5) ON CONFLICT (id) DO UPDATE SET n = excluded.n WHERE versioned.xmin <> (SELECT version FROM seen WHERE id = 1) RETURNING n;
 CREATE TABLE own (xmin int);

@@ -4,6 +4,7 @@ mod backup;
 mod continuous;
 mod faults;
 mod historical_source;
+mod publisher;
 mod restore;
 mod row_ttl;
 mod storage;

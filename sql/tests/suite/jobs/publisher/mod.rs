@@ -1,0 +1,135 @@
+//! The publisher of logical replication: what each kind of change looks like in the stream.
+
+mod consumer;
+mod slots;
+
+use cairn_sql::replication::pgoutput::Lsn;
+
+use super::storage::MemoryStorage;
+use super::with_cluster;
+use consumer::Consumer;
+
+const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('s', 'pgoutput')";
+
+/// Runs each line of `script` as a transaction. The text after `=>` is what the stream must show.
+/// A second consumer then reads everything in one interval, and must get the same positions.
+fn check_stream(setup: &'static str, publications: &'static str, script: &'static str) {
+    with_cluster(1, &MemoryStorage::default(), async move |node, mut admin, _| {
+        admin.script(&format!("{setup}\n{CREATE_SLOT}")).await;
+        let (mut first, mut all) = (Consumer::start(&node, publications, Lsn(0)).await.unwrap(), Vec::new());
+        for line in script.lines() {
+            let (sql, expected) = line.split_once("=>").unwrap_or((line, ""));
+            admin.sql(sql).await;
+            assert_eq!(first.catch_up(&mut admin).await, expected.trim(), "{sql}");
+            all.extend(Some(expected.trim()).filter(|changes| !changes.is_empty()));
+        }
+        first.client.0.close().await;
+        let mut second = Consumer::start(&node, publications, Lsn(0)).await.unwrap();
+        assert_eq!(second.catch_up(&mut admin).await, all.join(" / "));
+        assert_eq!(second.change_positions, first.change_positions);
+    });
+}
+
+#[test]
+fn changes_are_ordered_for_unique_indexes() {
+    check_stream(
+        "CREATE TABLE t (id int PRIMARY KEY, u text NOT NULL UNIQUE); CREATE PUBLICATION p FOR TABLE t",
+        "p",
+        "INSERT INTO t VALUES (2, 'a'), (3, 'b') => insert t 2|a; insert t 3|b
+         BEGIN; INSERT INTO t VALUES (9, 'z'); ROLLBACK
+         INSERT INTO t VALUES (9, 'z'); DELETE FROM t WHERE id = 9
+         UPDATE t SET id = 1 WHERE id = 2 => delete t 2|NULL; insert t 1|a
+         UPDATE t SET u = upper(u) => update t 1|A; update t 3|B
+         UPDATE t SET u = id; UPDATE t SET u = translate(u, '13', 'BA') => delete t 1|NULL; delete t 3|NULL; insert t 1|B; insert t 3|A
+         UPDATE t SET u = 'C' WHERE id = 3; UPDATE t SET u = 'A' WHERE id = 1 => delete t 3|NULL; update t 1|A; insert t 3|C
+         ALTER TABLE t REPLICA IDENTITY USING INDEX t_u_key
+         UPDATE t SET u = 'D' WHERE id = 1 => update t NULL|A to 1|D
+         ALTER TABLE t REPLICA IDENTITY FULL; UPDATE t SET u = 'E' WHERE id = 1 => update t 1|D to 1|E
+         DELETE FROM t WHERE id = 3 => delete t 3|C",
+    );
+}
+
+#[test]
+fn publications_select_rows_columns_and_actions() {
+    check_stream(
+        "CREATE TABLE t (id int PRIMARY KEY, secret text, v int); CREATE TABLE f (v int); CREATE SCHEMA s
+         ALTER TABLE f REPLICA IDENTITY FULL
+         CREATE PUBLICATION p FOR TABLE t (v, id) WHERE (id > 1), f WHERE (v > 0)
+         CREATE PUBLICATION q FOR TABLE f WHERE (v = -7), TABLES IN SCHEMA s WITH (publish = 'insert')",
+        "p,\"q\"",
+        "INSERT INTO t VALUES (1, 'x', 1), (2, 'y', 2) => insert t 2|2
+         INSERT INTO f VALUES (NULL), (-7), (0) => insert f -7
+         UPDATE f SET v = 5 WHERE v = 0 => insert f 5
+         UPDATE f SET v = -1 => delete f 5
+         CREATE TABLE s.log AS SELECT 1 AS v => insert log 1
+         ALTER TABLE s.log ADD id serial PRIMARY KEY
+         DELETE FROM s.log; TRUNCATE s.log, f => truncate f
+         ALTER PUBLICATION p DROP TABLE t
+         UPDATE t SET v = 3
+         ALTER PUBLICATION p ADD TABLE t
+         UPDATE t SET v = 4 WHERE id = 1 => update t 1|x|4",
+    );
+}
+
+#[test]
+fn partitions_are_published_by_their_own_or_the_root_name() {
+    check_stream(
+        "CREATE TABLE r (id int PRIMARY KEY, v text) PARTITION BY LIST (id); CREATE PUBLICATION p FOR TABLE r
+         CREATE TABLE a (v text, id int NOT NULL); ALTER TABLE r ATTACH PARTITION a FOR VALUES IN (1, 3)",
+        "p",
+        "INSERT INTO r VALUES (1, 'x') => insert a x|1
+         ALTER PUBLICATION p SET (publish_via_partition_root); ALTER PUBLICATION p SET TABLE r WHERE (id < 3)
+         CREATE TABLE b PARTITION OF r DEFAULT; UPDATE r SET id = 2 => delete r 1|NULL; insert r 2|x
+         TRUNCATE a; INSERT INTO a VALUES ('y', 1), ('z', 3) => insert r 1|y
+         ALTER TABLE r REPLICA IDENTITY FULL; DELETE FROM a => delete r 1|y
+         ALTER TABLE r ALTER v TYPE char USING upper(v) => delete r 2|x; insert r 2|X
+         TRUNCATE r => truncate r
+         ALTER TABLE r DETACH PARTITION b; INSERT INTO b VALUES (2)",
+    );
+}
+
+#[test]
+fn schema_changes_lose_no_rows() {
+    check_stream(
+        "CREATE PUBLICATION p FOR ALL TABLES",
+        "p",
+        "CREATE TABLE t AS SELECT g AS id, 0 AS v FROM generate_series(1, 2) g => insert t 1|0; insert t 2|0
+         CREATE TEMP TABLE a AS TABLE t; CREATE UNLOGGED TABLE b AS TABLE t; CREATE MATERIALIZED VIEW c AS SELECT 1
+         ALTER TABLE t ADD PRIMARY KEY (id)
+         UPDATE t SET v = 1 WHERE id = 1 => update t 1|1
+         DELETE FROM t WHERE id = 1; ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (3, 0) => delete t 1|NULL; insert t 3|0
+         ALTER TABLE t ALTER v TYPE text USING id - 2 => update t 3|1
+         ALTER TABLE t DROP CONSTRAINT t_pkey, ADD k serial PRIMARY KEY => truncate t; insert t 2|0|1; insert t 3|1|2
+         REINDEX TABLE t
+         TRUNCATE t; INSERT INTO t VALUES (4, 'x') => truncate t; insert t 4|x|3
+         CREATE TYPE e AS ENUM ('old'); ALTER TABLE t DROP v, ADD e e DEFAULT 'old', ADD g int GENERATED ALWAYS AS (1) STORED => type e; update t 4|3|old
+         ALTER TYPE e RENAME VALUE 'old' TO 'new'; ALTER TABLE t RENAME TO u
+         UPDATE u SET id = 5 => type e; update u 5|3|new
+         DROP TABLE u; DROP TYPE e",
+    );
+}
+
+#[test]
+fn a_bulk_load_has_distinct_positions_and_is_resent_whole() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin
+            .script(&format!(
+                "CREATE TABLE t (id int PRIMARY KEY); CREATE PUBLICATION p FOR TABLE t\n{CREATE_SLOT}"
+            ))
+            .await;
+        admin
+            .script("TRUNCATE t; INSERT INTO t SELECT generate_series(1, 5000)\nDELETE FROM t WHERE id = 7")
+            .await;
+        let mut first = Consumer::start(&node, "p", Lsn(0)).await.unwrap();
+        let changes = first.catch_up(&mut admin).await;
+        assert!(changes.starts_with("truncate t; insert t 1;") && changes.ends_with("t 5000 / delete t 7"));
+        assert!(first.change_positions.len() == 5002 && first.change_positions.is_sorted_by(|a, b| a < b));
+        let inside = first.change_positions[5000];
+        first.confirm(Lsn(inside.0 + 1)).await;
+        first.client.0.close().await;
+        let mut second = Consumer::start(&node, "p", inside).await.unwrap();
+        assert!(
+            second.catch_up(&mut admin).await == changes && second.change_positions == first.change_positions
+        );
+    });
+}
