@@ -9,7 +9,7 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use crate::Db;
+use crate::{Db, Txn};
 
 pub type ClusterVersion = u32;
 
@@ -83,5 +83,13 @@ impl Db {
     /// Records that all nodes have durably accepted `version`.
     pub fn activate_cluster_version(&self, version: ClusterVersion) {
         self.cluster_version.fetch_max(version, Ordering::Relaxed);
+    }
+}
+
+impl Txn {
+    /// See [`Db::is_active`].
+    #[inline]
+    pub fn is_active(&self, gate: Gate) -> bool {
+        self.db.is_active(gate)
     }
 }
