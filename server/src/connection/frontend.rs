@@ -11,11 +11,11 @@ use cairn_sql_exec::copy::Format;
 use cairn_sql_types::encoding::{ConversionDirection, Encoding};
 use smallvec::SmallVec;
 
-/// Maximum size of a message that carries a statement, parameters or COPY data. A value can have 64
-/// MiB, and twice that as hex text.
-pub const MAX_MESSAGE_BYTES: usize = 130 << 20;
+/// Maximum size of a message that carries a statement. Parameters and COPY data can reach the
+/// protocol's limit of 1 GiB.
+pub const MAX_STATEMENT_BYTES: usize = 130 << 20;
 
-/// Maximum size of any other message.
+/// Maximum size of a message without a statement, parameters or COPY data.
 const MAX_SMALL_MESSAGE_BYTES: usize = 10_000;
 
 /// One message: its type byte and its body, without the length.

@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use cairn_sql::{SqlError, SqlState};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::frontend::{self, Frame, MAX_MESSAGE_BYTES};
+use super::frontend::{self, Frame, MAX_STATEMENT_BYTES};
 
 /// Maximum bytes read ahead of the current message. This is enough to keep COPY busy. A client that
 /// pipelines more is held back by TCP flow control.
@@ -135,7 +135,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             self.should_shrink = length > READ_AHEAD;
             return Ok(Some(Incoming::Message(Frame { kind, body })));
         }
-        if let Err(error) = self.reserve_memory(length) {
+        if let Err(error) = self.reserve_memory(kind, length) {
             self.scanned = 0;
             self.skip = Some((5 + length, kind, error));
             return self.take();
@@ -236,12 +236,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     /// Reserves budget for a partially read message of `length` bytes.
-    fn reserve_memory(&mut self, length: usize) -> Result<(), SqlError> {
+    fn reserve_memory(&mut self, kind: u8, length: usize) -> Result<(), SqlError> {
         if self.may_buffer(length) {
             return Ok(());
         }
-        if length > MAX_MESSAGE_BYTES {
-            let message = format!("message of {length} bytes exceeds the limit of {MAX_MESSAGE_BYTES} bytes");
+        if matches!(kind, b'Q' | b'P') && length > MAX_STATEMENT_BYTES {
+            let message =
+                format!("message of {length} bytes exceeds the limit of {MAX_STATEMENT_BYTES} bytes");
             return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
         }
         let Some(reservation) = self.budget.try_take(length) else {
@@ -249,7 +250,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 .detail(format!(
                     "A message of {length} bytes does not fit in the memory budget shared with the large messages of other sessions."
                 ))
-                .hint("Try again later."));
+                .hint("Try again later, or raise --max-sql-memory."));
         };
         self.pending_reservation = Some(reservation);
         Ok(())
@@ -282,7 +283,7 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_message_is_skipped() {
-        let mut bytes = message(b'Q', &vec![b'x'; MAX_MESSAGE_BYTES + 1]);
+        let mut bytes = message(b'Q', &vec![b'x'; MAX_STATEMENT_BYTES + 1]);
         bytes.extend(message(b'S', b""));
         let mut reader = Reader::new(&bytes[..], MessageBudget::new(usize::MAX));
         let Some(Incoming::Rejected(b'Q', error)) = next(&mut reader).await else { panic!("not refused") };

@@ -42,8 +42,9 @@ use crate::transport::{NodeConnector, NodeIdentity, TcpTransport};
 use startup::NodeStartup;
 use store_directory::StoreDirectory;
 
-/// Memory budget for protocol messages larger than 1 MiB, shared by all connections.
-const MESSAGE_BUDGET: usize = 512 << 20;
+/// Memory budget for protocol messages larger than 1 MiB, shared by all connections. It is a
+/// quarter of the SQL memory budget if that is more.
+const MIN_MESSAGE_BUDGET: usize = 512 << 20;
 
 /// Default of `superuser_reserved_connections`, as in PostgreSQL.
 const DEFAULT_RESERVED_CONNECTIONS: usize = 3;
@@ -282,7 +283,7 @@ impl Node {
         let listener = Listener::new(
             readiness.clone(),
             Arc::clone(&registry),
-            MessageBudget::new(MESSAGE_BUDGET),
+            MessageBudget::new(MIN_MESSAGE_BUDGET.max(cairn_sql_types::memory::budget() / 4)),
             handshake,
         );
         let (stop_sql, stopped) = oneshot::channel();

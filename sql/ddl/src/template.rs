@@ -14,6 +14,7 @@ use cairn_sql_catalog::descriptor::namespace::public;
 use cairn_sql_catalog::descriptor::sequence::copy_position;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_object;
+use cairn_sql_catalog::rowenc::large_value::StoredRow;
 use cairn_sql_catalog::rowenc::row::{RowLayout, xid_of};
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor, DescriptorKind, TableDesc, TypeForm, store};
@@ -46,9 +47,12 @@ impl TemplateIndex {
 
     /// Returns an entry's value as it is to be stored in the copy.
     pub(crate) fn copy_value(&self, key: &[u8], value: &[u8], renumbering: &Renumbering) -> Result<Bytes> {
-        let Some(layout) = &self.rows else { return Ok(Bytes::copy_from_slice(value)) };
-        let (mut row, mut out) = (Vec::new(), Vec::new());
-        layout.decode(key, value, &mut row)?;
+        // Composite values are always inline, so chunks and references are copied unchanged.
+        let layout = self.rows.as_ref().filter(|_| key.first() != Some(&key::ROWS_END));
+        let Some(layout) = layout else { return Ok(Bytes::copy_from_slice(value)) };
+        let inline = StoredRow::new(value)?.inline;
+        let (mut row, mut out) = (Vec::new(), value[..value.len() - inline.len()].to_vec());
+        layout.decode(key, inline, &mut row)?;
         let row: Vec<Datum> = row.iter().map(|value| renumbering.map_value(value)).collect();
         layout.encode(&row, xid_of(value), &mut out)?;
         Ok(out.into())

@@ -26,6 +26,7 @@ use crate::dml::foreign_key::ForeignKeyChecks;
 use crate::dml::modify::{
     self, Assignments, DeletePlan, InsertPlan, MergePlan, MergeWhenPlan, OnConflictPlan, UpdatePlan,
 };
+use crate::dml::omitted_columns::OmittedOutputs;
 use crate::dml::triggers::TriggerOp;
 use crate::dml::writer::{TableWriter, WriteOperation};
 use crate::join::hash::HashJoinPlan;
@@ -66,6 +67,7 @@ pub fn compile(root: &Node, rules: &Arc<WriteConstraints>) -> Result<PlanRef> {
         ancestor_effects: Effects::default(),
         limit_hint: None,
         unused_columns,
+        omitted: OmittedOutputs::default(),
         is_plain_insert,
         rules,
         foreign_keys,
@@ -81,6 +83,7 @@ pub fn compile_subquery(branch: &LazySubquery<Node>) -> Result<Subquery> {
         ancestor_effects: Effects::default(),
         limit_hint: None,
         unused_columns: Vec::new(),
+        omitted: OmittedOutputs::default(),
         is_plain_insert: false,
         rules: &rules,
         foreign_keys: None,
@@ -260,6 +263,7 @@ struct Compiler<'a> {
     limit_hint: Option<LimitHint>,
     /// Output columns of the next node that its parent does not read.
     unused_columns: Vec<usize>,
+    omitted: OmittedOutputs,
 }
 
 impl Compiler<'_> {
@@ -284,6 +288,22 @@ impl Compiler<'_> {
             input.plan = Arc::new(RowByRowPlan::new(input.plan, None)?);
         }
         Ok(input)
+    }
+
+    /// Creates the writer of a data-modifying node. For UPDATE, DELETE and MERGE, call this before
+    /// compiling the input, which then does not load the omitted columns.
+    fn compile_writer(
+        &mut self,
+        node: &Node,
+        table: &Arc<TableDesc>,
+        operation: WriteOperation,
+    ) -> Result<TableWriter> {
+        let writer = TableWriter::for_statement(table.clone(), self.rules, operation)?;
+        let writer = writer.with_omitted_columns(&node.op, self.rules);
+        if let Op::Update { input, .. } | Op::Delete { input, .. } | Op::Merge { input, .. } = &node.op {
+            self.omitted.trace(input, &writer.omitted);
+        }
+        Ok(writer)
     }
 
     fn compile_subplan(
@@ -348,7 +368,7 @@ impl Compiler<'_> {
                 let scan: Arc<dyn Plan> = Arc::new(Arc::new(ScanPlan::new(
                     table,
                     access,
-                    (columns, &unused_columns),
+                    (columns, &unused_columns, self.omitted.of(node)),
                     scan_filter,
                     *limit,
                     pushdown,
@@ -430,6 +450,7 @@ impl Compiler<'_> {
                 let left = self.compile_node(left)?;
                 let access = AccessPlan::new(access)?;
                 let residual = compile_optional(residual)?;
+                let columns = (&columns[..], self.omitted.of(node));
                 Arc::new(Arc::new(LookupJoinPlan::new(*kind, left, table, access, columns, residual)))
             }
             Op::Apply { input, subplan, slots, kind, has_effects } => {
@@ -595,7 +616,7 @@ impl Compiler<'_> {
                     }
                 };
                 Arc::new(Arc::new(InsertPlan {
-                    writer: TableWriter::for_statement(table.clone(), self.rules, operation)?,
+                    writer: self.compile_writer(node, table, operation)?,
                     foreign_keys: self.foreign_keys.clone(),
                     reads_own_table,
                     input,
@@ -607,11 +628,7 @@ impl Compiler<'_> {
             }
             Op::Update { table, input, assignments: a, returning, view_checks } => {
                 Arc::new(Arc::new(UpdatePlan {
-                    writer: TableWriter::for_statement(
-                        table.clone(),
-                        self.rules,
-                        WriteOperation::new(view_checks, a),
-                    )?,
+                    writer: self.compile_writer(node, table, WriteOperation::new(view_checks, a))?,
                     foreign_keys: self.foreign_keys.clone(),
                     may_repeat: contains_join(input),
                     has_tableoid: has_table_oid_column(&input.schema, table),
@@ -627,8 +644,7 @@ impl Compiler<'_> {
             }
             Op::Delete { table, input, returning } => Arc::new(Arc::new(DeletePlan {
                 writer: {
-                    let writer =
-                        TableWriter::for_statement(table.clone(), self.rules, WriteOperation::default())?;
+                    let writer = self.compile_writer(node, table, WriteOperation::default())?;
                     if returning.is_none() {
                         self.unused_columns = writer.columns_unused_by_delete();
                     }
@@ -640,7 +656,7 @@ impl Compiler<'_> {
                 returning: returning.as_ref().map(Program::compile_all).transpose()?,
             })),
             Op::Merge { table, input, clauses } => Arc::new(Arc::new(MergePlan {
-                writer: TableWriter::for_statement(table.clone(), self.rules, merge_operation(clauses))?,
+                writer: self.compile_writer(node, table, merge_operation(clauses))?,
                 events: merge_events(clauses),
                 foreign_keys: self.foreign_keys.clone(),
                 input: self.compile_node(input)?,

@@ -7,9 +7,11 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_kv::encoding;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::large_value::{self, StoredRow, has_references};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::{AttributeLocation, RowReader, xid_of};
 use cairn_sql_expr::{Program, Scalar, SequenceRef, collect_sequences};
@@ -17,14 +19,16 @@ use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::{Node, Op};
 use cairn_sql_planner::plan::{FastPathKind, QueryPlan, WriteConstraints};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, TypeKind};
-use cairn_txn::{LockStrength, WritePredictor};
+use cairn_txn::{LockStrength, Txn, WritePredictor};
 
 use crate::Context;
 use crate::dml::foreign_key::ForeignKeyChecks;
 use crate::dml::modify::{Assignments, apply_assignments, assigned_columns};
+use crate::dml::omitted_columns::OmittedOutputs;
 use crate::dml::pipeline::{OldRow, RowLock, delete_row, insert_row, update_row};
 use crate::dml::writer::{TableWriter, WriteOperation, WriteState};
 use crate::operator::limit::eval_row_count;
+use crate::partitions::WriteTarget;
 use crate::statistics::scans::ScanCounter;
 
 /// A compiled plan for the point fast path.
@@ -153,6 +157,25 @@ impl RowDecoder {
         }
         Ok(())
     }
+
+    /// Like [`RowDecoder::decode`], for a row with out-of-line values.
+    async fn load(
+        &self,
+        txn: &mut Txn,
+        layout: &TableLayout,
+        (key, value): (&[u8], &[u8]),
+        row: &mut Vec<Datum>,
+    ) -> Result<()> {
+        let stored = StoredRow::new(value)?;
+        self.decode(layout, key, stored.inline, row)?;
+        let is_needed = |column: usize| self.values.iter().any(|(own, _)| *own == column);
+        if stored.columns(&layout.row).any(|(column, _)| is_needed(column)) {
+            let mut whole = Vec::new();
+            large_value::decode_columns(txn, &layout.row, (key, value), &mut whole, is_needed).await?;
+            self.values.iter().for_each(|(column, out)| row[*out] = whole[*column].clone());
+        }
+        Ok(())
+    }
 }
 
 /// Returns the table scan below a chain of filters, with all predicates. Returns `None` if the plan
@@ -180,6 +203,19 @@ fn conjunction(filters: Vec<&Scalar>) -> Result<Option<Program>> {
 fn is_primary_key_lookup(scan: &Node) -> bool {
     matches!(&scan.op, Op::TableScan { table, access, .. }
         if access.index == 0 && access.unique && access.prefix.len() == table.indexes[0].columns.len())
+}
+
+/// Sets the omitted columns for the UPDATE or DELETE `root`, except those that its `input` reads.
+fn with_omitted_columns(
+    writer: TableWriter,
+    root: &Node,
+    input: &Node,
+    rules: &WriteConstraints,
+) -> TableWriter {
+    let (mut writer, mut outputs) = (writer.with_omitted_columns(&root.op, rules), OmittedOutputs::default());
+    outputs.trace(input, &writer.omitted);
+    writer.omitted = find_scan(input).map_or_else(Vec::new, |(scan, _)| outputs.of(scan).to_vec());
+    writer
 }
 
 fn compile_optional(scalars: &Option<Vec<Scalar>>) -> Result<Option<Vec<Program>>> {
@@ -250,8 +286,9 @@ impl PointPlan {
             .iter()
             .map(|a| Ok((a.column, Program::compile(&a.value)?)))
             .collect::<Result<Assignments>>()?;
+        let writer = TableWriter::for_statement(table.clone(), rules, operation)?;
         Ok(Some(PointPlan::Update(PointUpdate {
-            writer: TableWriter::for_statement(table.clone(), rules, operation)?,
+            writer: with_omitted_columns(writer, root, input, rules),
             foreign_keys: ForeignKeyChecks::new(rules)?,
             counter: ScanCounter::new(table, &access),
             access,
@@ -264,8 +301,9 @@ impl PointPlan {
     fn compile_delete(root: &Node, rules: &Arc<WriteConstraints>) -> Result<Option<PointPlan>> {
         let Op::Delete { table, input, returning } = &root.op else { return Ok(None) };
         let Some((access, filter)) = Self::compile_target(input)? else { return Ok(None) };
+        let writer = TableWriter::new(table.clone(), rules)?;
         Ok(Some(PointPlan::Delete(PointDelete {
-            writer: TableWriter::new(table.clone(), rules)?,
+            writer: with_omitted_columns(writer, root, input, rules),
             foreign_keys: ForeignKeyChecks::new(rules)?,
             counter: ScanCounter::new(table, &access),
             access,
@@ -361,7 +399,11 @@ impl PointRead {
         let value = cx.txn.get(key).await?;
         self.counter.add(cx.node, 1, value.is_some().into());
         let Some(value) = value else { return Ok(0) };
-        self.decoder.decode(&self.layout, key, &value, row)?;
+        if has_references(&value) {
+            Box::pin(self.decoder.load(cx.txn, &self.layout, (&key[..], &value[..]), row)).await?;
+        } else {
+            self.decoder.decode(&self.layout, key, &value, row)?;
+        }
         if let Some(filter) = &self.filter
             && !filter.is_true(cx.eval, row)?
         {
@@ -378,8 +420,8 @@ impl PointRead {
     }
 }
 
-/// Locks and reads the row. Returns false if it does not exist or the filter rejects it. Appends a
-/// placeholder for the row key column, which the plan's row layout includes.
+/// Locks and reads the row. Returns it encoded, unless it does not exist or the filter rejects it.
+/// Appends a placeholder for the row key column, which the plan's row layout includes.
 async fn lock_row(
     cx: &mut Context<'_>,
     writer: &TableWriter,
@@ -388,19 +430,19 @@ async fn lock_row(
     strength: LockStrength,
     key: &mut Vec<u8>,
     row: &mut Vec<Datum>,
-) -> Result<bool> {
+) -> Result<Option<Bytes>> {
     key.clear();
     if !access.encode_point_key(&writer.layout, cx.eval, &[], key)? {
-        return Ok(false);
+        return Ok(None);
     }
     let value = cx.txn.get_locked(key, strength).await?;
     counter.add(cx.node, 1, value.is_some().into());
-    let Some(value) = value else { return Ok(false) };
-    writer.layout.row.decode(&key[PREFIX_LEN..], &value, row)?;
+    let Some(value) = value else { return Ok(None) };
+    WriteTarget::table(writer).decode_old_row(cx.txn, (&key[..], &value[..]), row).await?;
     row.push(Datum::Null);
     match filter {
-        Some(filter) => filter.is_true(cx.eval, row),
-        None => Ok(true),
+        Some(filter) => Ok(filter.is_true(cx.eval, row)?.then_some(value)),
+        None => Ok(Some(value)),
     }
 }
 
@@ -414,13 +456,12 @@ impl PointUpdate {
         let PointBuffers { key, row, out } = buffers;
         let strength = self.writer.update_lock_strength(assigned_columns(&self.assignments));
         let access = (&self.access, &self.counter);
-        if !lock_row(cx, &self.writer, access, self.filter.as_ref(), strength, key, row).await? {
-            return Ok(0);
-        }
+        let stored = lock_row(cx, &self.writer, access, self.filter.as_ref(), strength, key, row).await?;
+        let Some(stored) = &stored else { return Ok(0) };
         let width = self.writer.table.columns.len();
         let mut new = apply_assignments(&self.assignments, &row[..width], row, cx).await?;
         let mut state = WriteState::new(false);
-        let old = OldRow { key, values: &row[..width], lock: RowLock::Newest { member: None } };
+        let old = OldRow { key, values: &row[..width], lock: RowLock::Newest { member: None, stored } };
         update_row(cx, &mut state, &self.writer, old, &mut new).await?;
         if let Some(foreign_keys) = &self.foreign_keys {
             foreign_keys.run_checks(cx, &mut state.events).await?;
@@ -443,12 +484,11 @@ impl PointDelete {
         let PointBuffers { key, row, out } = buffers;
         let strength = LockStrength::Exclusive;
         let access = (&self.access, &self.counter);
-        if !lock_row(cx, &self.writer, access, self.filter.as_ref(), strength, key, row).await? {
-            return Ok(0);
-        }
+        let stored = lock_row(cx, &self.writer, access, self.filter.as_ref(), strength, key, row).await?;
+        let Some(stored) = &stored else { return Ok(0) };
         let width = self.writer.table.columns.len();
         let mut state = WriteState::new(false);
-        let old = OldRow { key, values: &row[..width], lock: RowLock::Newest { member: None } };
+        let old = OldRow { key, values: &row[..width], lock: RowLock::Newest { member: None, stored } };
         delete_row(cx, &mut state, &self.writer, old).await?;
         if let Some(foreign_keys) = &self.foreign_keys {
             foreign_keys.run_checks(cx, &mut state.events).await?;

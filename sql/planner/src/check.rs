@@ -12,13 +12,14 @@ use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::version::{self, HEADER_LEN};
-use cairn_kv::{Error, Result, mvcc};
+use cairn_kv::{Error, Result, encoding, mvcc};
 use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::rowenc::large_value::StoredRow;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_catalog::rowenc::{ids, key};
+use cairn_sql_catalog::rowenc::{ids, key, large_value};
 use cairn_sql_catalog::{Catalog, TableDesc, codec};
 use cairn_sql_types::regconfig::{Configuration, Dictionary, SearchKind};
-use cairn_sql_types::{Domain, EnumLabels, Field, ObjectNames, SqlError, TextContext, TypeKind};
+use cairn_sql_types::{Datum, Domain, EnumLabels, Field, ObjectNames, SqlError, TextContext, TypeKind};
 use hashbrown::HashSet;
 
 use crate::bind::Binder;
@@ -38,7 +39,8 @@ pub struct TableCheck {
 pub type MayLag<'a> = dyn Fn([&[u8]; 2]) -> Result<bool> + 'a;
 
 /// Checks all tables: every row must decode and have its entries in every index, and every entry
-/// must have its row. Each inconsistency is reported to `problem`, with the column family and key.
+/// and chunk must have its row. Each inconsistency is reported to `problem`, with the column family
+/// and key.
 pub fn check_tables(
     engine: &dyn Engine,
     may_lag: &MayLag<'_>,
@@ -148,10 +150,15 @@ pub fn check_table(
     let name = |position: usize| format!("index {} of table {}", table.indexes[position].name, table.name);
     let mut row = Vec::new();
     let primary = layout.primary();
-    for_each_latest(engine, &primary.prefix, &key::index_end(primary.id), &mut |row_key, value| {
+    for_each_latest(engine, &primary.prefix, &key::rows_end(primary.id), &mut |row_key, value| {
         found.rows += 1;
         let primary_key = &row_key[key::PREFIX_LEN..];
-        if let Err(error) = layout.row.decode(primary_key, value, &mut row) {
+        if let Err(error) = decode_row(engine, &layout, (row_key, value), &mut row)? {
+            for chunk in chunk_keys(row_key, value) {
+                if locked.contains_any(&[row_key, &chunk])? || may_lag([row_key, &chunk])? {
+                    return Ok(());
+                }
+            }
             problem(format_problem(row_key, &format!("row of table {}: {}", table.name, error.message())));
             return Ok(());
         }
@@ -196,7 +203,7 @@ pub fn check_table(
                 None => "an entry without its row",
                 Some(value) => {
                     // The scan of the rows has already reported this.
-                    if layout.row.decode(primary_key, &value, &mut row).is_err() {
+                    if decode_row(engine, &layout, (&row_key, &value), &mut row)?.is_err() {
                         return Ok(());
                     }
                     let expected_entries = index.entries(&row, primary_key).map_err(corruption)?;
@@ -212,7 +219,40 @@ pub fn check_table(
             Ok(())
         })?;
     }
+    for_each_latest(engine, &key::rows_end(primary.id), &key::index_end(primary.id), &mut |chunk, _| {
+        let elements = &chunk[key::PREFIX_LEN + 1..];
+        let mut rest = elements;
+        primary.columns.iter().try_for_each(|_| encoding::skip(&mut rest))?;
+        let row_key = [&primary.prefix[..], &elements[..elements.len() - rest.len()]].concat();
+        let value = latest_value(engine, &row_key)?.unwrap_or_default();
+        if !chunk_keys(&row_key, &value).any(|own| own == chunk)
+            && !locked.contains_any(&[&row_key, chunk])?
+            && !may_lag([&row_key, chunk])?
+        {
+            problem(format_problem(chunk, &format!("table {}: a chunk that no row references", table.name)));
+        }
+        Ok(())
+    })?;
     Ok(found)
+}
+
+/// Decodes a row with its out-of-line values. The inner error describes a damaged row.
+fn decode_row(
+    engine: &dyn Engine,
+    layout: &TableLayout,
+    entry: (&[u8], &[u8]),
+    row: &mut Vec<Datum>,
+) -> Result<cairn_sql_types::Result<()>> {
+    let mut failure = None;
+    let chunk = |key: &[u8]| latest_value(engine, key).map_err(|error| failure = Some(error)).ok()?;
+    let decoded = large_value::decode_with(&layout.row, entry, row, chunk);
+    failure.map_or(Ok(decoded), Err)
+}
+
+/// Returns the keys of the chunks that a row references.
+fn chunk_keys(row_key: &[u8], value: &[u8]) -> impl Iterator<Item = bytes::Bytes> {
+    let references = StoredRow::new(value).into_iter().flat_map(StoredRow::references);
+    references.flat_map(move |reference| reference.chunk_keys(row_key))
 }
 
 fn format_problem(key: &[u8], description: &str) -> String {

@@ -8,7 +8,8 @@ use cairn_kv::effects::BulkLoad;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 
 use super::key::PREFIX_LEN;
-use super::layout::{EntryKind, TableLayout};
+use super::large_value::{LargeValue, decode_with};
+use super::layout::{EntryKind, TableLayout, check_key};
 
 /// Limit on the arena capacity that is preallocated for the next batch.
 const MAX_PREALLOC_BYTES: usize = 4 << 20;
@@ -58,13 +59,14 @@ impl EntryBatch {
     }
 
     /// Adds a row's entries for the indexes at `positions`. `xid` is passed to
-    /// [`TableLayout::row_value`].
+    /// [`TableLayout::row_value`]. With `allows_chunks`, large values are stored out of line, and
+    /// their chunks count as entries of the primary index.
     pub fn add(
         &mut self,
         layout: &TableLayout,
         positions: impl IntoIterator<Item = usize>,
         row: &[Datum],
-        xid: u32,
+        (xid, allows_chunks): (u32, bool),
         tag: u64,
     ) -> Result<()> {
         let mut primary_key = None;
@@ -77,7 +79,14 @@ impl EntryBatch {
                 self.arena.extend_from_slice(&self.key);
                 let value_start = self.arena.len();
                 primary_key = Some(start + PREFIX_LEN..value_start);
-                layout.row_value(row, xid, &mut self.arena)?;
+                if !allows_chunks {
+                    layout.row_value(row, xid, &mut self.arena)?;
+                } else if !layout.small_row_value(row, xid, &mut self.arena)? {
+                    let values = layout.large_row_value(row, &[], xid, &mut self.arena)?;
+                    self.push([start, value_start], index, tag)?;
+                    values.iter().try_for_each(|value| self.add_chunks(value, tag))?;
+                    continue;
+                }
                 self.push([start, value_start], index, tag)?;
                 continue;
             }
@@ -111,6 +120,19 @@ impl EntryBatch {
                 self.arena.extend_from_within(range);
             }
             self.push([start, value_start], index, tag)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the chunks of a value of the row whose key was built last.
+    fn add_chunks(&mut self, value: &LargeValue<'_>, tag: u64) -> Result<()> {
+        cairn_sql_types::memory::check_copy(value.reference.bytes())?;
+        for (number, key) in value.reference.chunk_keys(&self.key).enumerate() {
+            check_key(&key)?;
+            let start = self.arena.len();
+            self.arena.extend_from_slice(&key);
+            self.arena.extend_from_slice(&value.chunk(number));
+            self.push([start, start + key.len()], 0, tag)?;
         }
         Ok(())
     }
@@ -197,6 +219,15 @@ impl SortedEntries {
     /// Returns the first entry that has the same key as its predecessor.
     pub fn find_duplicate(&self) -> Option<&BatchEntry> {
         self.entries.windows(2).find(|pair| self.key(&pair[0]) == self.key(&pair[1])).map(|pair| &pair[1])
+    }
+
+    /// Decodes the row with this tag. Returns `None` if the batch has no such primary index entry.
+    pub fn row(&self, layout: &TableLayout, tag: u64) -> Option<Result<Vec<Datum>>> {
+        // A row sorts before its chunks.
+        let entry = self.entries.iter().find(|entry| entry.index() == 0 && entry.tag == tag)?;
+        let chunk = |key: &[u8]| self.find(key).map(|chunk| self.value(chunk));
+        let mut row = Vec::new();
+        Some(decode_with(&layout.row, (self.key(entry), self.value(entry)), &mut row, chunk).map(|()| row))
     }
 
     /// Returns an entry with the given key.

@@ -23,6 +23,16 @@ pub fn index_end(index: Oid) -> [u8; PREFIX_LEN] {
     index_prefix(index + 1)
 }
 
+/// The byte after the index prefix at which rows end and the chunks of their large values begin. No
+/// key element starts with it.
+pub const ROWS_END: u8 = 0xff;
+
+/// Returns the exclusive upper bound of the rows of a primary index.
+pub fn rows_end(index: Oid) -> [u8; PREFIX_LEN + 1] {
+    let [a, b, c, d] = index.to_be_bytes();
+    [DATA, a, b, c, d, ROWS_END]
+}
+
 pub use cairn_sql_types::key::{key_is_exact as is_exact, take_key as take_datum};
 
 /// Appends a datum. Integers of all widths have the same encoding, so a bound may differ in width
@@ -51,6 +61,10 @@ pub fn describe_key(key: &[u8]) -> String {
     };
     let (id, mut rest) = rest.split_at(4);
     let _ = write!(out, "/{}", u32::from_be_bytes(id.try_into().expect("the slice has 4 bytes")));
+    if let (DATA, [ROWS_END, chunk @ ..]) = (space, rest) {
+        out.push_str("/chunks");
+        rest = chunk;
+    }
     while !rest.is_empty() {
         let _ = match encoding::take(&mut rest) {
             Ok(Element::Null) => write!(out, "/NULL"),

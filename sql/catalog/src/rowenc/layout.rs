@@ -12,6 +12,7 @@ use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, TypeK
 use super::inverted::{TermKind, extract_terms};
 use super::key::{self, PREFIX_LEN};
 use super::row::{KeyColumn, RowLayout};
+use super::value::min_encoded_size;
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::{IndexColumn, IndexDesc, RowExpression, TableDesc};
 
@@ -133,23 +134,14 @@ impl TableLayout {
         check_key(out)
     }
 
-    /// Appends the row's encoded value. `xid` identifies the writing transaction.
+    /// Appends the row's encoded value, with all values inline. `xid` identifies the writing
+    /// transaction.
     pub fn row_value(&self, row: &[Datum], xid: u32, out: &mut Vec<u8>) -> Result<()> {
         // Check a lower bound first, to avoid copying a row of hundreds of MB only to reject it.
         check_size(row.iter().map(min_encoded_size).sum())?;
         let start = out.len();
         self.row.encode(row, xid, out)?;
         check_size(out.len() - start)
-    }
-}
-
-/// Returns a lower bound on the encoded size of a value.
-fn min_encoded_size(datum: &Datum) -> usize {
-    match datum {
-        Datum::Text(text) => text.len(),
-        Datum::Bytea(bytes) => bytes.len(),
-        Datum::Jsonb(document) => document.as_bytes().len(),
-        _ => 0,
     }
 }
 
@@ -388,7 +380,7 @@ fn computed_value(programs: Option<&IndexPrograms>, element: usize, row: &[Datum
     program.eval_row(context, row)
 }
 
-fn check_key(key: &[u8]) -> Result<()> {
+pub(super) fn check_key(key: &[u8]) -> Result<()> {
     if key.len() > MAX_KEY_BYTES {
         return Err(SqlError::new(
             SqlState::PROGRAM_LIMIT,

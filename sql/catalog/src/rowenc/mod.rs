@@ -4,6 +4,7 @@
 //! by the encoded key columns.
 //!
 //! - The entries of a table's primary index are its rows. Their values use the [`row`] format.
+//!   The chunks of their out-of-line values follow the last row ([`large_value`]).
 //! - A secondary index entry has an empty value. If the index is unique and the key has no NULLs,
 //!   the value is the row's encoded primary key instead (invariant `unique-key-lock`).
 //! - An inverted index has one entry for each term of a row. The term is a byte string that takes
@@ -17,6 +18,7 @@ pub mod inverted;
 mod jsonpath_terms;
 pub mod key;
 pub mod large_object;
+pub mod large_value;
 pub mod layout;
 pub mod row;
 pub mod size;
@@ -76,7 +78,8 @@ pub mod ids {
     pub const HISTORY_PINS: u32 = 23;
 }
 
-/// Maximum size of an encoded row. A row must fit in one command (invariant `command-size-limit`).
+/// Maximum size of an encoded row without its out-of-line values. It must fit in one command
+/// (invariant `command-size-limit`).
 pub const MAX_VALUE_BYTES: usize = 3 << 20;
 /// Maximum size of an encoded key.
 pub const MAX_KEY_BYTES: usize = 64 << 10;

@@ -19,10 +19,10 @@
 //!
 //! A column's position is computed from its attribute number, without decoding other columns.
 
-use cairn_sql_types::{Datum, Result, TypeKind};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 
-use super::key;
 use super::value::{bad_row, decode_datum, fixed_size, put_fixed, put_variable};
+use super::{key, large_value};
 use crate::{IndexColumn, TableDesc};
 
 /// Format version of a row.
@@ -56,6 +56,13 @@ pub struct ColumnSlot {
     location: AttributeLocation,
     /// The width of a fixed-width column, otherwise 0.
     width: usize,
+}
+
+impl ColumnSlot {
+    /// Returns the position in `TableDesc::columns`.
+    pub fn column(self) -> usize {
+        self.column
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -163,6 +170,20 @@ impl RowLayout {
         self.attributes[self.attribute_of[column]].location
     }
 
+    /// Returns the type of the column at this position.
+    pub fn kind(&self, column: usize) -> TypeKind {
+        self.attributes[self.attribute_of[column]].kind
+    }
+
+    pub(super) fn attnum(&self, column: usize) -> u16 {
+        self.attribute_of[column] as u16 + 1
+    }
+
+    /// Returns the position of an attribute, or `None` if it was dropped.
+    pub(super) fn column_of(&self, attnum: u16) -> Option<usize> {
+        self.attributes.get(usize::from(attnum).checked_sub(1)?)?.column
+    }
+
     /// Precomputes the location of a column, for reading it from many rows.
     pub fn slot(&self, column: usize) -> ColumnSlot {
         let attribute = self.attribute_of[column];
@@ -267,7 +288,7 @@ impl RowLayout {
     }
 
     /// Decodes a complete row from its key (without the prefix) and value, in the order of
-    /// `TableDesc::columns`.
+    /// `TableDesc::columns`. Fails if it has out-of-line values; see [`large_value::decode_row`].
     pub fn decode(&self, mut key: &[u8], value: &[u8], row: &mut Vec<Datum>) -> Result<()> {
         row.clear();
         let reader = RowReader::new(self, value)?;
@@ -308,7 +329,7 @@ impl<'a> RowReader<'a> {
             return Err(bad_row("it is too short"));
         };
         if format != FORMAT {
-            return Err(bad_row("its format version is unknown"));
+            return Err(format_error(format));
         }
         let natts = u16::from_le_bytes([low, high]) as usize;
         if natts > layout.attributes.len() {
@@ -377,6 +398,14 @@ impl<'a> RowReader<'a> {
             let at = self.offsets + 2 * n;
             u16::from_le_bytes([self.value[at], self.value[at + 1]]) as usize
         }
+    }
+}
+
+#[cold]
+fn format_error(format: u8) -> SqlError {
+    match format {
+        large_value::FORMAT => SqlError::new(SqlState::INTERNAL, "large values of a row were not loaded"),
+        _ => bad_row("its format version is unknown"),
     }
 }
 

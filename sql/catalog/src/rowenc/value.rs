@@ -398,6 +398,22 @@ pub fn encode_datum(datum: &Datum, kind: TypeKind) -> Result<Vec<u8>> {
     Ok(out)
 }
 
+/// Returns the encoding of a value if the datum holds it as it is stored.
+pub(super) fn borrow_encoded(datum: &Datum) -> Option<&[u8]> {
+    match datum {
+        Datum::Text(text) => Some(text.as_bytes()),
+        Datum::Bytea(bytes) => Some(bytes),
+        Datum::Jsonb(document) => Some(document.as_bytes()),
+        _ => None,
+    }
+}
+
+/// Returns a lower bound on the encoded size of a value.
+#[inline]
+pub(super) fn min_encoded_size(datum: &Datum) -> usize {
+    borrow_encoded(datum).map_or(0, <[u8]>::len)
+}
+
 /// Appends an encoded value.
 pub fn put_datum(datum: &Datum, kind: TypeKind, out: &mut Vec<u8>) -> Result<()> {
     match fixed_size(kind) {

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
-use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::version_gate::Gate;
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::bulk::BULK_THRESHOLD_ROWS;
 use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
@@ -93,6 +93,8 @@ struct EntryEncoder {
     columns: Vec<usize>,
     /// The transaction id to store in the rows.
     xid: u32,
+    /// The state of [`Gate::LargeValues`].
+    allows_chunks: bool,
 }
 
 /// Sorted index entries, with their source rows if those are kept.
@@ -158,10 +160,11 @@ impl<'a> IndexBuilder<'a> {
         let part_bytes = PART_BYTES.min(memory / 4) / if is_inverted { INVERTED_EXPANSION } else { 1 };
         let rows = (unique && !positions.contains(&0)).then(Vec::new);
         let (layout, positions, columns) = (TableLayout::new(table), positions.to_vec(), columns.to_vec());
+        let allows_chunks = node.db().is_active(Gate::LargeValues);
         IndexBuilder {
             node,
             table,
-            encoder: Arc::new(EntryEncoder { layout, positions, columns, xid: eval.xid() }),
+            encoder: Arc::new(EntryEncoder { layout, positions, columns, xid: eval.xid(), allows_chunks }),
             destination,
             memory,
             unique,
@@ -322,13 +325,7 @@ impl<'a> IndexBuilder<'a> {
             }
             return None;
         }
-        run.parts.iter().find_map(|part| {
-            let mut entries = part.entries().iter();
-            let stored = entries.find(|other| other.index() == 0 && other.tag == entry.tag)?;
-            let (key, mut row) = (&part.key(stored)[PREFIX_LEN..], Vec::new());
-            self.encoder.layout.row.decode(key, part.value(stored), &mut row).ok()?;
-            Some(row)
-        })
+        run.parts.iter().find_map(|part| part.row(&self.encoder.layout, entry.tag))?.ok()
     }
 
     fn duplicate_key_error(&self, entry: &BatchEntry, run: &SortedRun) -> SqlError {
@@ -379,7 +376,13 @@ impl EntryEncoder {
         for batch in batches {
             for number in 0..batch.rows {
                 self.read(batch, number, &mut row);
-                entries.add(&self.layout, self.positions.iter().copied(), &row, self.xid, tag)?;
+                entries.add(
+                    &self.layout,
+                    self.positions.iter().copied(),
+                    &row,
+                    (self.xid, self.allows_chunks),
+                    tag,
+                )?;
                 tag += 1;
             }
         }

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::large_value::{decode_columns, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{IndexDesc, TableDesc};
@@ -160,7 +161,7 @@ pub async fn backfill(
     let (runtime, primary_index) = (&node.db().store().env().runtime, pending.table.indexes[0].id);
     let mut rest = Scan {
         start: Bytes::copy_from_slice(&key::index_prefix(primary_index)),
-        end: Bytes::copy_from_slice(&key::index_end(primary_index)),
+        end: Bytes::copy_from_slice(&key::rows_end(primary_index)),
         reverse: false,
     };
     let mut rows = BATCH_ROWS;
@@ -210,32 +211,27 @@ impl BackfillBatch<'_> {
     /// starts, or `None` at the end.
     async fn write(&self, txn: &mut Txn, scan: &Scan, max_rows: usize) -> Result<Option<Bytes>> {
         let index = &self.layout.indexes[self.position];
-        let (mut entries, mut rows, mut bytes, mut failure) = (BTreeMap::new(), 0, 0, None);
-        // The primary key of a row whose entry duplicates that of an earlier row in this batch.
-        let mut duplicate_row = None;
-        let mut row = Vec::new();
-        let next = txn
-            .scan(scan, &mut |key, value| {
-                let primary_key = &key[PREFIX_LEN..];
-                let decoded = self.layout.row.decode(primary_key, value, &mut row);
-                match decoded.and_then(|()| index.entries(&row, primary_key)) {
-                    Ok(row_entries) => {
-                        for (entry, value) in row_entries {
-                            bytes += entry.len() + value.len();
-                            if entries.insert(entry, value.clone()).is_some() {
-                                duplicate_row = Some(value);
-                            }
-                        }
-                    }
-                    Err(error) => failure = Some(error),
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut collect = |key: &[u8], value: &[u8]| {
+            rows.push((Bytes::copy_from_slice(key), value.to_vec()));
+            bytes += key.len() + value.len();
+            rows.len() < max_rows && bytes < BATCH_BYTES
+        };
+        let mut next = txn.scan(scan, &mut collect).await?;
+        let is_indexed = |column: usize| self.table.indexes[self.position].uses(self.table, column);
+        let (mut entries, mut bytes, mut row) = (BTreeMap::new(), 0, Vec::new());
+        for (key, value) in rows {
+            if bytes >= BATCH_BYTES {
+                next = Some(key);
+                break;
+            }
+            decode_columns(txn, &self.layout.row, (&key[..], &value[..]), &mut row, is_indexed).await?;
+            for (entry, value) in index.entries(&row, &key[PREFIX_LEN..])? {
+                bytes += entry.len() + value.len();
+                if entries.insert(entry, value).is_some() {
+                    return Err(self.duplicate(txn, &key[PREFIX_LEN..]).await?);
                 }
-                rows += 1;
-                failure.is_none() && duplicate_row.is_none() && rows < max_rows && bytes < BATCH_BYTES
-            })
-            .await?;
-        failure.map_or(Ok(()), Err)?;
-        if let Some(primary_key) = duplicate_row {
-            return Err(self.duplicate(txn, &primary_key).await?);
+            }
         }
         for (key, value) in entries {
             match txn.get(&key).await? {
@@ -259,7 +255,7 @@ impl BackfillBatch<'_> {
         let key = [&self.layout.primary().prefix[..], primary_key].concat();
         let mut row = Vec::new();
         if let Some(value) = txn.get(&key).await? {
-            self.layout.row.decode(primary_key, &value, &mut row)?;
+            decode_row(txn, &self.layout.row, &key, &value, &mut row).await?;
             let key = describe_key(self.table, self.layout, self.position, &row, self.text);
             error = error.detail(format!("Key {key} is duplicated."));
         }

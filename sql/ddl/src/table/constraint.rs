@@ -7,13 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::key;
+use cairn_sql_catalog::rowenc::large_value::{decode_inline, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::{CheckDesc, ObjectHeader, TableDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_planner::plan::{NewCheck, PlanSettings};
+use cairn_sql_types::batch::BATCH_BYTES;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 use cairn_txn::{Scan, Txn};
 
@@ -34,7 +36,7 @@ impl LatestRowScan {
         let layout = TableLayout::new(table);
         let remaining = Some(Scan {
             start: Bytes::copy_from_slice(&layout.primary().prefix),
-            end: Bytes::copy_from_slice(&key::index_end(layout.primary().id)),
+            end: Bytes::copy_from_slice(&key::rows_end(layout.primary().id)),
             reverse: false,
         });
         Ok(LatestRowScan { layout, remaining, read_ts: txn.latest_timestamp().await? })
@@ -98,25 +100,35 @@ impl LatestRowScan {
     /// Returns the next chunk of rows, or `None` at the end.
     pub async fn next(&mut self, txn: &mut Txn) -> Result<Option<Vec<Vec<Datum>>>> {
         let Some(scan) = self.remaining.take() else { return Ok(None) };
-        let (mut rows, mut failure) = (Vec::new(), None);
         let before = txn.begin_latest_read(self.read_ts, false);
-        let next = txn
-            .scan(&scan, &mut |key, value| {
-                let mut row = Vec::new();
-                match self.layout.row.decode(&key[PREFIX_LEN..], value, &mut row) {
-                    Ok(()) => rows.push(row),
-                    Err(error) => failure = Some(error),
-                }
-                failure.is_none()
-            })
-            .await;
+        let rows = self.read_rows(txn, scan).await;
         txn.end_latest_read(before);
-        let next = next?;
-        if let Some(error) = failure {
-            return Err(error);
+        rows.map(Some)
+    }
+
+    async fn read_rows(&mut self, txn: &mut Txn, scan: Scan) -> Result<Vec<Vec<Datum>>> {
+        let (mut rows, mut incomplete, mut large_bytes, mut failure) = (Vec::new(), Vec::new(), 0, None);
+        let mut collect = |key: &[u8], value: &[u8]| {
+            let mut row = Vec::new();
+            let stored = decode_inline(&self.layout.row, key, value, &mut row);
+            match stored.map(|stored| stored.references().map(|reference| reference.bytes()).sum::<usize>()) {
+                Ok(0) => {}
+                Ok(bytes) => {
+                    large_bytes += bytes;
+                    incomplete.push((rows.len(), key.to_vec(), value.to_vec()));
+                }
+                Err(error) => failure = Some(error),
+            }
+            rows.push(row);
+            failure.is_none() && large_bytes < BATCH_BYTES
+        };
+        let next = txn.scan(&scan, &mut collect).await?;
+        failure.map_or(Ok(()), Err)?;
+        for (at, key, value) in incomplete {
+            decode_row(txn, &self.layout.row, &key, &value, &mut rows[at]).await?;
         }
         self.remaining = next.map(|start| Scan { start, ..scan });
-        Ok(Some(rows))
+        Ok(rows)
     }
 }
 

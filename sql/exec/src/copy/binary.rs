@@ -131,7 +131,7 @@ impl BinaryRowReader {
                 SqlState::PROGRAM_LIMIT,
                 format!("COPY row {} is longer than {MAX_LINE_BYTES} bytes", self.number + 1),
             )),
-            None => Ok(false),
+            None => cairn_sql_types::memory::check_copy(self.buffer.len() - self.start).map(|()| false),
         }
     }
 

@@ -174,7 +174,7 @@ pub struct LineReader {
 }
 
 /// Maximum length of a line or binary row.
-pub(super) const MAX_LINE_BYTES: usize = 64 << 20;
+pub(super) const MAX_LINE_BYTES: usize = 1 << 30;
 
 impl LineReader {
     /// Appends a chunk.
@@ -238,6 +238,7 @@ impl LineReader {
                 format!("COPY line {} is longer than {MAX_LINE_BYTES} bytes", self.number + 1),
             ));
         }
+        cairn_sql_types::memory::check_copy(self.scanned - self.start)?;
         if is_final && self.start < self.buffer.len() {
             if self.quoted {
                 return Err(SqlError::new(SqlState::BAD_COPY_FORMAT, "unterminated CSV quoted field"));

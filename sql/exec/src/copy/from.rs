@@ -352,7 +352,7 @@ impl CopyIn {
         let mut cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
         let target = prepare_insert(&mut cx, writer, row, *row_id).await?.expect("only triggers skip rows");
         if *rows >= bulk::BULK_THRESHOLD_ROWS || (target.position.is_none() && bulk.is_loading()) {
-            bulk.add(target, state, row, cx.eval, line)?;
+            bulk.add(target, state, row, &cx, line)?;
         } else {
             self.queued_bytes += row.iter().map(Datum::heap_size).sum::<usize>();
             self.queued.push((line, target.position, row.clone()));

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use cairn_sql_catalog::activity::{RowChange, TableKey};
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::large_value::{has_chunks, is_eligible};
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout};
+use cairn_sql_catalog::version_gate::Gate;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::batch::{Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, TextContext};
@@ -53,13 +55,13 @@ impl InsertBuffer {
     }
 
     /// Checks and buffers a row. Its hidden row ID, if any, must already be set. `tag` identifies
-    /// the row in errors.
+    /// the row in errors. `allows_chunks` is the state of [`Gate::LargeValues`].
     pub fn add(
         &mut self,
         writer: &TableWriter,
         state: &mut WriteState,
         row: &[Datum],
-        eval: &EvalContext,
+        (eval, allows_chunks): (&EvalContext, bool),
         tag: u64,
     ) -> Result<()> {
         writer.check_row(row, eval)?;
@@ -67,7 +69,13 @@ impl InsertBuffer {
         writer.assert_row_id(row);
         writer.queue_bulk_checks(state, row, eval)?;
         self.rows += 1;
-        self.entries.add(&writer.layout, 0..writer.layout.indexes.len(), row, eval.xid(), tag)
+        self.entries.add(
+            &writer.layout,
+            0..writer.layout.indexes.len(),
+            row,
+            (eval.xid(), allows_chunks),
+            tag,
+        )
     }
 
     pub fn is_empty(&self) -> bool {
@@ -100,16 +108,9 @@ impl InsertBuffer {
         RowChange::Insert.count(txn, TableKey::of(&writer.table), std::mem::take(&mut self.rows));
         let sorted = self.entries.sort();
         let violation = |entry: &BatchEntry| {
-            let is_row = |other: &&BatchEntry| other.index() == 0 && other.tag == entry.tag;
-            let row = sorted
-                .entries()
-                .iter()
-                .find(is_row)
-                .expect("every index entry has a row entry in the same batch");
-            let mut values = Vec::new();
-            let key = &sorted.key(row)[PREFIX_LEN..];
-            let error = match writer.layout.row.decode(key, sorted.value(row), &mut values) {
-                Ok(()) => writer.unique_violation(entry.index(), &values, text),
+            let row = sorted.row(&writer.layout, entry.tag);
+            let error = match row.expect("every index entry has a row entry in the same batch") {
+                Ok(values) => writer.unique_violation(entry.index(), &values, text),
                 Err(error) => error,
             };
             (Some(entry.tag), error)
@@ -157,14 +158,14 @@ impl InsertBuffers {
         target: WriteTarget<'_>,
         state: &mut WriteState,
         row: &[Datum],
-        eval: &EvalContext,
+        cx: &Context<'_>,
         tag: u64,
     ) -> Result<()> {
         let buffer = match target.position {
             None => &mut self.root,
             Some(member) => self.partitions.entry(member).or_default(),
         };
-        buffer.add(target.writer, state, row, eval, tag)
+        buffer.add(target.writer, state, row, (cx.eval, cx.txn.is_active(Gate::LargeValues)), tag)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -212,6 +213,9 @@ pub(crate) struct PendingChanges {
     /// Size of the values in `queued`.
     bytes: usize,
     is_bulk: bool,
+    /// Whether the table has out-of-line values. That rules out bulk writes, which do not read the
+    /// stored row and so cannot keep or delete its chunks.
+    has_chunks: bool,
     bulk: ChangeBuffer,
 }
 
@@ -238,7 +242,13 @@ impl PendingChanges {
         if (self.queued.len() as u64) < BULK_THRESHOLD_ROWS && self.bytes < BULK_THRESHOLD_BYTES {
             return Ok(());
         }
-        if !std::mem::replace(&mut self.is_bulk, true) {
+        if !self.is_bulk && !self.has_chunks {
+            let table = &writer.table;
+            self.has_chunks = (!table.dropped.is_empty()
+                || table.columns.iter().any(|c| is_eligible(c.ty.kind)))
+                && Box::pin(has_chunks(cx.txn, writer.layout.primary().id)).await?;
+        }
+        if !self.has_chunks && !std::mem::replace(&mut self.is_bulk, true) {
             for (old, key, new) in std::mem::take(&mut self.queued) {
                 self.add_to_bulk(cx, writer, RowModification { old: &old, key: &key, new: new.as_deref() })
                     .await?;
@@ -338,7 +348,7 @@ pub struct ChangeBuffer {
 impl ChangeBuffer {
     /// Buffers an update of a row that the statement has read. Returns false and buffers nothing if
     /// the update adds or removes a unique key, because the statement's other changes must be able
-    /// to see that.
+    /// to see that, or if the new row is large.
     pub fn update(
         &mut self,
         writer: &TableWriter,
@@ -378,12 +388,11 @@ impl ChangeBuffer {
                 }
             }
         }
-        if !keeps_keys {
+        let mut value = Vec::with_capacity(64);
+        if !keeps_keys || !writer.layout.small_row_value(new, eval.xid(), &mut value)? {
             self.writes.truncate(first_new);
             return Ok(false);
         }
-        let mut value = Vec::with_capacity(64);
-        writer.layout.row_value(new, eval.xid(), &mut value)?;
         self.writes.push((key.into(), Some(value.into())));
         self.count_rows(writer, RowChange::Update, 1);
         self.count_bytes_from(first_new);

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::large_value::decode_inline;
 use cairn_sql_catalog::rowenc::layout::EntryKind;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::batch::{Batch, Column};
@@ -177,10 +177,11 @@ impl TableWriter {
         keys
     }
 
-    /// Decodes a stored row of this table or one of its members into this table's layout.
+    /// Decodes a stored row of this table or one of its members into this table's layout, for a
+    /// prediction. Out-of-line values are NULL.
     pub(crate) fn decode_root_row(&self, key: &[u8], value: &[u8]) -> Result<Vec<Datum>> {
         let (target, mut row) = (self.target_of_key(key)?, Vec::new());
-        target.writer.layout.row.decode(&key[PREFIX_LEN..], value, &mut row)?;
+        decode_inline(&target.writer.layout.row, key, value, &mut row)?;
         Ok(target.root_row(&row).into_owned())
     }
 

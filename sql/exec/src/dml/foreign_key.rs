@@ -27,6 +27,7 @@ use cairn_kv::{Timestamp, encoding};
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::rowenc::EXISTENCE_LOCK;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::large_value::decode_columns;
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
 use cairn_sql_catalog::{DeferredKey, ForeignKeyDesc, ReferentialAction, TableDesc};
 use cairn_sql_expr::{EvalContext, Program};
@@ -1266,9 +1267,9 @@ impl TableWriter {
         if !has_own_entry || others.is_empty() {
             return Ok(());
         }
-        let Some(row) = self.row_at(cx.txn, &key_check.row, now).await? else { return Ok(()) };
+        let Some(row) = self.row_at(cx.txn, &key_check.row, position, now).await? else { return Ok(()) };
         for (entry, key) in others {
-            let Some(other) = self.row_at(cx.txn, &key, now).await? else { continue };
+            let Some(other) = self.row_at(cx.txn, &key, position, now).await? else { continue };
             if !self.rows_conflict(position, &row, &other, cx.eval)? {
                 continue;
             }
@@ -1286,14 +1287,31 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Reads a row as committed at `now`, including this transaction's own writes.
-    async fn row_at(&self, txn: &mut Txn, key: &[u8], now: Timestamp) -> Result<Option<Vec<Datum>>> {
+    /// Reads a row as committed at `now`, including this transaction's own writes. Loads only the
+    /// out-of-line values that the index at position `index` uses.
+    async fn row_at(
+        &self,
+        txn: &mut Txn,
+        key: &[u8],
+        index: usize,
+        now: Timestamp,
+    ) -> Result<Option<Vec<Datum>>> {
         let before = txn.begin_latest_read(now, false);
-        let value = txn.get(key).await;
+        let row = self.get_row(txn, key, |column| self.table.indexes[index].uses(&self.table, column)).await;
         txn.end_latest_read(before);
-        let Some(value) = value? else { return Ok(None) };
+        row
+    }
+
+    /// Reads a row, with the out-of-line values of the columns that `is_needed` accepts.
+    async fn get_row(
+        &self,
+        txn: &mut Txn,
+        key: &[u8],
+        is_needed: impl Fn(usize) -> bool,
+    ) -> Result<Option<Vec<Datum>>> {
+        let Some(value) = txn.get(key).await? else { return Ok(None) };
         let mut row = Vec::new();
-        self.layout.row.decode(&key[PREFIX_LEN..], &value, &mut row)?;
+        decode_columns(txn, &self.layout.row, (key, &value[..]), &mut row, is_needed).await?;
         Ok(Some(row))
     }
 
@@ -1316,9 +1334,8 @@ impl TableWriter {
         if reference.is_current_key(&reference_check.key) {
             return Ok(Some(reference_check));
         }
-        let Some(value) = txn.get(&reference_check.row).await? else { return Ok(None) };
-        let mut row = Vec::new();
-        self.layout.row.decode(&reference_check.row[PREFIX_LEN..], &value, &mut row)?;
+        let is_needed = |column: usize| reference.columns.contains(&column);
+        let Some(row) = self.get_row(txn, &reference_check.row, is_needed).await? else { return Ok(None) };
         if reference.columns.iter().any(|column| row[*column].is_null()) {
             return Ok(None);
         }
@@ -1331,9 +1348,8 @@ impl TableWriter {
     async fn report_missing_key(&self, cx: &mut Context<'_>, reference_check: &ReferenceCheck) -> Result<()> {
         let reference =
             self.foreign_key(reference_check.constraint).expect("the caller has found this foreign key");
-        let Some(value) = cx.txn.get(&reference_check.row).await? else { return Ok(()) };
-        let mut row = Vec::new();
-        self.layout.row.decode(&reference_check.row[PREFIX_LEN..], &value, &mut row)?;
+        let is_needed = |column: usize| reference.columns.contains(&column);
+        let Some(row) = self.get_row(cx.txn, &reference_check.row, is_needed).await? else { return Ok(()) };
         let has_null = reference.columns.iter().any(|column| row[*column].is_null());
         if has_null || reference.referenced_key(&row, cx.eval)? != reference_check.key {
             return Ok(());

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_expr::{Program, SequenceRef};
 use cairn_sql_planner::plan::PolicyEvent;
@@ -423,7 +422,7 @@ async fn insert(
             output.push(target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id), &xmax]));
         } else if may_buffer && insert_state.rows >= bulk::BULK_THRESHOLD_ROWS {
             let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
-            insert_state.bulk.add(target, state, &row, cx.eval, insert_state.rows)?;
+            insert_state.bulk.add(target, state, &row, cx, insert_state.rows)?;
             output.push([]);
             if insert_state.bulk.is_full() {
                 insert_state.flush(plan, cx).await?;
@@ -479,7 +478,7 @@ async fn insert_on_conflict(
         return Err(crate::scan::dangling_entry_error(&key));
     };
     let mut existing = Vec::new();
-    writer.layout.row.decode(&key[PREFIX_LEN..], &value, &mut existing)?;
+    target.decode_old_row(cx.txn, (&key[..], &value[..]), &mut existing).await?;
     // A subquery may read a data-modifying CTE and so cause it to run. Hand the shared write state
     // back for that time.
     let writes = insert_state.exec_state.writes.clone().filter(|_| !conflict.subqueries.is_empty());
@@ -511,7 +510,8 @@ async fn insert_on_conflict(
     if may_have_changed && cx.txn.get_newest(&key).await?.as_ref() != Some(&value) {
         return Err(already_modified_error("updated"));
     }
-    let old = OldRow { key: &key, values: &existing, lock: RowLock::Newest { member: target.position } };
+    let lock = RowLock::Newest { member: target.position, stored: &value };
+    let old = OldRow { key: &key, values: &existing, lock };
     if update_row(cx, state, root_writer, old, &mut new).await?.is_none() {
         return Ok(None);
     }

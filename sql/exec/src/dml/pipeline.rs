@@ -22,12 +22,12 @@
 //! no rows, and its INSTEAD OF triggers replace all steps.
 
 use bytes::Bytes;
-use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_planner::plan::PolicyEvent;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, is_equal};
 use cairn_txn::LockStrength;
 
 use super::bulk::PendingChanges;
+use super::large_values::LockedRow;
 use super::triggers::{TriggerOp, check_unmodified};
 use super::writer::{TableWriter, WriteState};
 use crate::Context;
@@ -55,8 +55,9 @@ pub enum RowLock<'a> {
     Locked { seen: Option<&'a Bytes>, verb: &'static str },
     /// The caller has locked the newest version of the row in this member of the inheritance tree,
     /// or in the table itself for `None`. The values have that table's layout, and the row cannot
-    /// move to another partition. Used by ON CONFLICT and the point fast path.
-    Newest { member: Option<usize> },
+    /// move to another partition. Used by ON CONFLICT and the point fast path. `stored` is the
+    /// encoded row.
+    Newest { member: Option<usize>, stored: &'a Bytes },
 }
 
 /// An update or deletion of one row, in the layout of the table that stores it.
@@ -167,7 +168,7 @@ pub(super) async fn lock_and_write(
     // retried.
     let seen = cx.txn.get_locked(change.key, writer.change_lock_strength(change.old, change.new)).await?;
     check_unmodified(cx, change.key, seen.as_ref(), change_verb(change.new.is_some())).await?;
-    write_change(cx, state, WriteTarget::table(writer), change).await
+    write_change(cx, state, WriteTarget::table(writer), change, seen.as_ref()).await
 }
 
 /// Runs step 1 for an existing row. Returns the table that stores it and the row in that table's
@@ -181,7 +182,7 @@ async fn locate<'w, 'r>(
     member_row: &'r mut Option<(Vec<Datum>, Bytes)>,
 ) -> Result<Option<(WriteTarget<'w>, OldRow<'r>)>> {
     let (members, verb) = match (&root.members, &old.lock) {
-        (_, RowLock::Newest { member }) => return Ok(Some((WriteTarget::new(root, *member)?, old))),
+        (_, RowLock::Newest { member, .. }) => return Ok(Some((WriteTarget::new(root, *member)?, old))),
         (None, _) => return Ok(Some((WriteTarget::table(root), old))),
         (Some(members), RowLock::Locked { verb, .. }) => (members, *verb),
         (Some(members), _) => (members, change_verb(new.is_some())),
@@ -200,7 +201,7 @@ async fn locate<'w, 'r>(
     // retried.
     let Some(stored) = cx.txn.get_locked(old.key, strength).await? else { return Ok(None) };
     let (values, stored) = member_row.insert((Vec::new(), stored));
-    writer.layout.row.decode(&old.key[PREFIX_LEN..], stored, values)?;
+    target.decode_old_row(cx.txn, (old.key, &stored[..]), values).await?;
     if let Some(new) = new {
         *new = member.merge_root_row(values, std::mem::take(new));
     }
@@ -269,7 +270,7 @@ async fn move_row<'w>(
     // finally stored. Row triggers see a deletion and an insertion.
     let moved = is_inserted.then(|| member.merge_root_row(old.values, target.root_row(new).into_owned()));
     let moved = moved.as_deref();
-    source.writer.delete(cx.txn, state, old.values, old.key, moved).await?;
+    source.writer.delete(cx.txn, state, old.values, LockedRow::new(old.key, seen), moved).await?;
     root.queue_member_transition(&mut state.events, TriggerOp::Update, member, Some(old.values), moved);
     source.writer.queue_after_row(cx, &mut state.events, TriggerOp::Delete, Some(old.values), None).await?;
     if !is_inserted {
@@ -288,25 +289,30 @@ async fn apply_change(
     change: RowModification<'_>,
     lock: RowLock<'_>,
 ) -> Result<()> {
-    match lock {
+    let stored = match lock {
         RowLock::Unlocked => return lock_and_write(cx, state, target.writer, change).await,
         RowLock::Buffered(pending) => return pending.push(cx, target.writer, state, change).await,
-        RowLock::Locked { seen, verb } => check_unmodified(cx, change.key, seen, verb).await?,
-        RowLock::Newest { .. } => {}
-    }
-    write_change(cx, state, target, change).await
+        RowLock::Locked { seen, verb } => {
+            check_unmodified(cx, change.key, seen, verb).await?;
+            seen
+        }
+        RowLock::Newest { stored, .. } => Some(stored),
+    };
+    write_change(cx, state, target, change, stored).await
 }
 
-/// Runs steps 8 and 9 for an update or deletion.
+/// Runs steps 8 and 9 for an update or deletion. `stored` is the encoded row, read under its lock.
 async fn write_change(
     cx: &mut Context<'_>,
     state: &mut WriteState,
     target: WriteTarget<'_>,
     RowModification { old, key, new }: RowModification<'_>,
+    stored: Option<&Bytes>,
 ) -> Result<()> {
+    let locked = LockedRow::new(key, stored);
     match new {
-        Some(new) => target.writer.update(cx.txn, state, old, key, new, cx.eval).await?,
-        None => target.writer.delete(cx.txn, state, old, key, None).await?,
+        Some(new) => target.writer.update(cx.txn, state, old, locked, new, cx.eval).await?,
+        None => target.writer.delete(cx.txn, state, old, locked, None).await?,
     }
     let event = if new.is_some() { TriggerOp::Update } else { TriggerOp::Delete };
     queue_after_events(cx, state, target, event, Some(old), new).await

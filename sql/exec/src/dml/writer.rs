@@ -11,6 +11,7 @@ use cairn_sql_catalog::activity::{RowChange, TableKey};
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember};
 use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::large_value::has_references;
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout, TableLayout};
 use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexDesc, TableDesc, conflict_operator};
 use cairn_sql_expr::readable::readable;
@@ -23,6 +24,7 @@ use hashbrown::HashSet;
 use parking_lot::Mutex;
 
 use super::foreign_key::{ForeignKeyChecks, StatementEvents, TableKeyConstraints};
+use super::large_values::LockedRow;
 use super::policies::PolicyChecks;
 use super::triggers::{TableTriggers, TriggerOp, after_statement};
 use crate::Context;
@@ -36,7 +38,12 @@ pub struct TableWriter {
     /// Position of the hidden row ID column, if there is one.
     pub row_id_column: Option<usize>,
     /// Positions of NOT NULL columns.
-    not_null: Vec<usize>,
+    pub(super) not_null: Vec<usize>,
+    /// Positions of the columns that updates assign.
+    pub(super) assigned: Vec<usize>,
+    /// Positions of the columns whose out-of-line values the statement need not load
+    /// ([`super::omitted_columns`]).
+    pub(crate) omitted: Vec<usize>,
     /// Columns of the unique keys that foreign keys can reference.
     key_columns: Vec<usize>,
     /// Position and expression of each generated column.
@@ -224,6 +231,8 @@ impl TableWriter {
             layout,
             row_id_column,
             not_null,
+            assigned: assigned.to_vec(),
+            omitted: Vec::new(),
             key_columns,
             generated,
             checks,
@@ -340,6 +349,11 @@ impl TableWriter {
     /// constraints instead.
     pub fn check_row(&self, row: &[Datum], eval: &EvalContext) -> Result<()> {
         self.check_not_null(row, eval)?;
+        self.check_conditions(row, eval)
+    }
+
+    /// Like [`TableWriter::check_row`], without the NOT NULL constraints.
+    pub(super) fn check_conditions(&self, row: &[Datum], eval: &EvalContext) -> Result<()> {
         for (name, condition) in &self.checks {
             if matches!(condition.eval_row(eval, row)?, Datum::Bool(false)) {
                 return Err(self.check_violation(name, row, &eval.text));
@@ -561,7 +575,10 @@ impl TableWriter {
             }
         }
         let mut value = Vec::with_capacity(64);
-        self.layout.row_value(row, eval.xid(), &mut value)?;
+        if !self.layout.small_row_value(row, eval.xid(), &mut value)? {
+            let absent = LockedRow::new(&key, None);
+            value = Box::pin(self.write_large_values(txn, absent, &key, (row, &[]), eval.xid())).await?;
+        }
         if let Some(key_constraints) = &self.key_constraints {
             key_constraints.queue_reference_checks(
                 &self.table,
@@ -631,11 +648,16 @@ impl TableWriter {
         txn: &mut Txn,
         state: &mut WriteState,
         old: &[Datum],
-        old_key: &[u8],
+        locked: LockedRow<'_>,
         new: &[Datum],
         eval: &EvalContext,
     ) -> Result<()> {
-        self.check_row(new, eval)?;
+        let (old_key, kept) = (locked.key, self.kept_values(locked, old)?);
+        if kept.is_empty() {
+            self.check_row(new, eval)?;
+        } else {
+            Box::pin(self.check_partial_row(txn, locked, (new, &kept), eval)).await?;
+        }
         if self.change_lock_strength(old, Some(new)) == LockStrength::Exclusive {
             txn.lock_row(old_key, LockStrength::Exclusive).await?;
         }
@@ -647,6 +669,10 @@ impl TableWriter {
             return Err(self.unique_violation(0, new, &eval.text));
         }
         for (position, index) in self.layout.indexes.iter().enumerate().skip(1) {
+            // A statement loads the columns of every index that it may change.
+            if kept.iter().any(|(column, _)| self.table.indexes[position].uses(&self.table, *column)) {
+                continue;
+            }
             let change = index.inverted_change((old, &old_key[PREFIX_LEN..]), (new, &key[PREFIX_LEN..]))?;
             if let Some([removed_keys, added_keys]) = change {
                 delete_all(txn, removed_keys).await?;
@@ -686,7 +712,10 @@ impl TableWriter {
         let new_key = Bytes::copy_from_slice(&key);
         state.key = key;
         let mut value = Vec::with_capacity(64);
-        self.layout.row_value(new, eval.xid(), &mut value)?;
+        if has_references(locked.stored) || !self.layout.small_row_value(new, eval.xid(), &mut value)? {
+            value =
+                Box::pin(self.write_large_values(txn, locked, &new_key, (new, &kept), eval.xid())).await?;
+        }
         if let Some(key_constraints) = &self.key_constraints {
             let (old_row, new_row) = (Some((old_key, old)), (&new_key, new));
             key_constraints.queue_reference_checks(&self.table, &mut state.events, new_row, old_row, eval)?;
@@ -711,9 +740,13 @@ impl TableWriter {
         txn: &mut Txn,
         state: &mut WriteState,
         old: &[Datum],
-        old_key: &[u8],
+        locked: LockedRow<'_>,
         new: Option<&[Datum]>,
     ) -> Result<()> {
+        let old_key = locked.key;
+        if has_references(locked.stored) {
+            Box::pin(locked.delete_chunks(txn, &[])).await?;
+        }
         for (position, index) in self.layout.indexes.iter().enumerate().skip(1) {
             if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..])? {
                 delete_all(txn, keys).await?;

@@ -50,7 +50,7 @@ impl LookupJoinPlan {
         left: PlanRef,
         table: &TableDesc,
         access: AccessPlan,
-        columns: &[usize],
+        (columns, omitted): (&[usize], &[usize]),
         residual: Option<Program>,
     ) -> LookupJoinPlan {
         let layout = Arc::new(TableLayout::new(table));
@@ -59,6 +59,7 @@ impl LookupJoinPlan {
             if access.unique { None } else { BatchDecoder::for_index(table, &layout, access.index, columns) };
         let is_index_only = index_decoder.is_some();
         let decoder = index_decoder.unwrap_or_else(|| BatchDecoder::for_rows(table, &layout, columns));
+        let decoder = decoder.omitting(omitted);
         let kinds = columns.iter().map(|c| scan_column_kind(table, *c)).collect();
         let counter = ScanCounter::new(table, &access);
         LookupJoinPlan { kind, left, layout, access, kinds, decoder, is_index_only, residual, counter }
@@ -175,8 +176,7 @@ impl LookupBatch {
             let left_bytes = self.heap_size(self.next_row);
             let mut error_slot = None;
             let mut take = |key: &[u8], value: &[u8]| {
-                bytes += value.len() + left_bytes;
-                error_slot = rows.add(key, value).err();
+                error_slot = rows.add(key, value).map(|added| bytes += added + left_bytes).err();
                 error_slot.is_none() && rows.rows() < MAX_PENDING_MATCHES && bytes < BATCH_BYTES
             };
             cursor.visit(cx, &mut take).await?;
@@ -184,6 +184,7 @@ impl LookupBatch {
             left.resize(rows.rows(), left_row);
             self.advance(cursor);
         }
+        rows.load(cx.txn).await?;
         Ok((left, rows.finish()?))
     }
 
@@ -269,14 +270,14 @@ impl LookupBatch {
             Some(value) => {
                 let row = left[position];
                 found.push(row);
-                rows.add(&keys[position], value)?;
-                Ok(value.len() + self.heap_size(row as usize))
+                Ok(rows.add(&keys[position], value)? + self.heap_size(row as usize))
             }
             None if may_be_absent => Ok(0),
             None => Err(dangling_entry_error(&keys[position])),
         })
         .await?;
         self.fetched += fetched;
+        rows.load(cx.txn).await?;
         Ok((found, rows.finish()?))
     }
 

@@ -267,6 +267,7 @@ impl Operator for FirstStage {
                 self.cursor.expect_entries(CHUNK_ROWS as u32);
                 self.cursor.visit(cx, &mut |key, value| chunk.add(key, value)).await?;
                 self.counter.add(cx.node, 0, chunk.rows());
+                chunk.load(cx.txn, cx.eval).await?;
                 let groups = self.evaluator.finish_chunk(chunk, cx.eval)?;
                 if !groups.is_empty() {
                     return Ok(Some(groups));

@@ -4,6 +4,8 @@
 //! reject rows, late materialization is used: the encoded rows are collected, and each column is
 //! decoded only when it is needed and only for the surviving rows ([`LazyBatch`]).
 
+mod large_values;
+
 use std::sync::Arc;
 
 use cairn_kv::encoding;
@@ -14,6 +16,8 @@ use cairn_sql_catalog::rowenc::row::{self, AttributeLocation, ColumnSlot, RowLay
 use cairn_sql_catalog::rowenc::value::{ColumnAppender, appender_for, validate_column};
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
+
+use self::large_values::DeferredRow;
 
 /// The source of an output column.
 enum OutputSource {
@@ -69,6 +73,8 @@ pub struct BatchDecoder {
     xids: Vec<usize>,
     /// Output columns that are never read. They are filled with NULL.
     unused_columns: Vec<usize>,
+    /// See [`BatchDecoder::omitting`].
+    omitted_columns: Vec<usize>,
 }
 
 impl BatchDecoder {
@@ -163,6 +169,7 @@ impl BatchDecoder {
             row_keys,
             xids,
             unused_columns: Vec::new(),
+            omitted_columns: Vec::new(),
         }
     }
 
@@ -208,6 +215,7 @@ impl BatchDecoder {
             pending: Vec::new(),
             ends: Vec::new(),
             is_lazy: false,
+            deferred: Vec::new(),
         }
     }
 
@@ -232,12 +240,26 @@ pub struct BatchBuilder<'a> {
     /// The encoded values, concatenated. `ends` holds the end offset of each.
     pending: Vec<u8>,
     ends: Vec<usize>,
+    /// Further rows, which `rows` does not count.
+    deferred: Vec<DeferredRow>,
 }
 
 impl BatchBuilder<'_> {
-    /// Adds one row. `key` includes the index prefix.
+    /// Adds one row. `key` includes the index prefix. Returns the size of the value in bytes,
+    /// including the out-of-line values that [`BatchBuilder::load`] will read for it.
     #[inline]
-    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<usize> {
+        if self.has_references(value) || self.needs_load() {
+            return self.add_or_defer(key, value);
+        }
+        self.add_key(key, value)?;
+        self.add_values(value)?;
+        Ok(value.len())
+    }
+
+    /// Starts a row with its key columns and system columns.
+    #[inline(always)]
+    fn add_key(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let mut rest = &key[PREFIX_LEN..];
         for (kind, outputs) in &self.decoder.key_elements {
             match outputs.as_slice() {
@@ -252,6 +274,11 @@ impl BatchBuilder<'_> {
             self.columns[*output].push(&Datum::Oid(row::xid_of(value)));
         }
         self.rows += 1;
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn add_values(&mut self, value: &[u8]) -> Result<()> {
         if self.decoder.value_columns.is_empty() {
             return Ok(());
         }
@@ -273,11 +300,12 @@ impl BatchBuilder<'_> {
 
     /// Returns the number of rows added.
     pub fn rows(&self) -> usize {
-        self.rows
+        self.rows + self.deferred.len()
     }
 
     /// Returns the decoded columns.
     pub fn finish(mut self) -> Result<Vec<Column>> {
+        self.check_loaded()?;
         assert!(!self.is_lazy, "a lazily decoded batch must be finished through late materialization");
         self.decoder
             .value_columns
@@ -296,6 +324,7 @@ impl BatchBuilder<'_> {
 
     /// Returns the rows in a form that can be filtered before all columns are decoded.
     pub fn take_lazy_batch(&mut self) -> Result<LazyBatch<'_>> {
+        self.check_loaded()?;
         let columns = std::mem::take(&mut self.columns).into_iter().map(Arc::new).collect();
         Ok(LazyBatch {
             decoder: self.decoder,

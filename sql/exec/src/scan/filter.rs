@@ -122,6 +122,23 @@ impl ScanFilter {
         Ok(())
     }
 
+    /// Returns true if the leading conditions that read no unknown column reject all rows of
+    /// `batch`. Otherwise the caller must still apply the whole filter.
+    pub fn rejects(
+        &self,
+        eval: &EvalContext,
+        mut batch: Batch,
+        is_unknown: impl Fn(&usize) -> bool,
+    ) -> Result<bool> {
+        for ScanCondition { program, columns, .. } in self.conditions.iter() {
+            if batch.is_empty() || program.is_volatile() || columns.iter().any(&is_unknown) {
+                break;
+            }
+            program.filter(eval, &mut batch)?;
+        }
+        Ok(batch.is_empty())
+    }
+
     /// Filters a lazily decoded batch.
     pub fn filter_lazy(&self, eval: &EvalContext, rows: &mut LazyBatch<'_>) -> Result<()> {
         for ScanCondition { program, columns, .. } in self.conditions.iter() {

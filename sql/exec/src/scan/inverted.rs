@@ -115,7 +115,8 @@ impl Operator for InvertedIndexScan {
                 if self.matches.is_empty() {
                     return Ok(None);
                 }
-                let (mut batch, fetched) = fetch_rows(cx, &self.matches, &self.decoder, LOOKUP_ROWS).await?;
+                let (mut batch, fetched) =
+                    fetch_rows(cx, &self.matches, &self.decoder, &self.plan.filter, LOOKUP_ROWS).await?;
                 self.matches.drain(..fetched);
                 self.plan.counter.add(cx.node, 0, batch.len());
                 self.plan.filter.filter(cx.eval, &mut batch)?;

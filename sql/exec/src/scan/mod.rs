@@ -27,6 +27,7 @@ use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_types::batch::{BATCH_BYTES, Batch};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+use cairn_txn::Txn;
 
 use self::decode::{BatchBuilder, BatchDecoder};
 use self::filter::ScanFilter;
@@ -76,22 +77,24 @@ pub struct ScanPlan {
 }
 
 impl ScanPlan {
-    /// Compiles a scan. The output columns listed in `unused_columns` are not decoded.
+    /// Compiles a scan. The output columns listed in `unused_columns` are not decoded. See
+    /// [`BatchDecoder::omitting`] for `omitted`.
     pub(crate) fn new(
         table: &TableDesc,
         access: AccessPlan,
-        (columns, unused_columns): (&[usize], &[usize]),
+        (columns, unused_columns, omitted): (&[usize], &[usize], &[usize]),
         filter: ScanFilter,
         limit: Option<u64>,
         pushdown: Option<RowPushdownPlan>,
     ) -> ScanPlan {
         let layout = Arc::new(TableLayout::new(table));
-        let row_decoder = || BatchDecoder::for_rows(table, &layout, columns).without_columns(unused_columns);
+        let narrow = |decoder: BatchDecoder| decoder.without_columns(unused_columns).omitting(omitted);
+        let row_decoder = || narrow(BatchDecoder::for_rows(table, &layout, columns));
         let method = if access.search().is_some() {
             ScanMethod::Inverted(Arc::new(row_decoder()))
         } else {
             match BatchDecoder::for_index(table, &layout, access.index, columns) {
-                Some(decoder) => ScanMethod::Covering(Arc::new(decoder.without_columns(unused_columns))),
+                Some(decoder) => ScanMethod::Covering(Arc::new(narrow(decoder))),
                 None => ScanMethod::Lookup(row_decoder()),
             }
         };
@@ -120,6 +123,7 @@ impl Plan for Arc<ScanPlan> {
             returned: 0,
             scanned: 0,
             parallel: None,
+            loads_values: false,
             pushdown: RowPushdown::Unstarted,
             filter: self.filter.clone(),
         })
@@ -136,6 +140,8 @@ struct TableScan {
     scanned: usize,
     /// Set while parallel workers read the rest of the current span.
     parallel: Option<ParallelScan>,
+    /// Whether the scan has needed out-of-line values, which parallel workers cannot load.
+    loads_values: bool,
     pushdown: RowPushdown,
     /// The plan's filter plus any runtime filters.
     filter: ScanFilter,
@@ -169,6 +175,7 @@ impl Operator for TableScan {
                         ParallelScanStep::Fallback(rest) => cursor.restore_span(rest),
                         ParallelScanStep::End => {}
                     }
+                    self.loads_values |= parallel.needs_load();
                     self.parallel = None;
                 }
                 let plan = &self.plan;
@@ -208,11 +215,14 @@ impl Operator for TableScan {
                             let (rows, before) = (chunk.rows(), self.scanned);
                             plan.counter.add(cx.node, 0, rows);
                             self.scanned += rows.max(chunk.bytes() >> 10);
+                            self.loads_values |= chunk.needs_load();
+                            chunk.load(cx.txn, cx.eval).await?;
                             batch = chunk.finish(cx.eval)?;
                             if before < LARGE_SCAN_ROWS && self.scanned >= LARGE_SCAN_ROWS {
                                 self.filter.enable_prefilter(decoder, cx.eval);
                             }
                             if let Some(first) = from
+                                && !self.loads_values
                                 && self.scanned >= LARGE_SCAN_ROWS
                             {
                                 let pipeline =
@@ -227,7 +237,7 @@ impl Operator for TableScan {
                     }
                 }
                 if let ScanMethod::Lookup(decoder) = &plan.method {
-                    batch = self.pending.fetch(cx, decoder, plan.limit.is_some()).await?;
+                    batch = self.pending.fetch(cx, decoder, &self.filter, plan.limit.is_some()).await?;
                     plan.counter.add(cx.node, 0, batch.len());
                     self.filter.filter(cx.eval, &mut batch)?;
                 }
@@ -316,12 +326,11 @@ impl<'a> ScanChunk<'a> {
 
     #[inline]
     fn try_add(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
-        if !self.prefilter.may_match(key, value)? {
+        if !self.builder.has_references(value) && !self.prefilter.may_match(key, value)? {
             return Ok(true);
         }
-        self.builder.add(key, value)?;
-        self.accepted_bytes += value.len();
-        let max = if self.builder.is_lazy() { LAZY_CHUNK_BYTES } else { BATCH_BYTES };
+        self.accepted_bytes += self.builder.add(key, value)?;
+        let max = if self.builder.is_lazy() && !self.needs_load() { LAZY_CHUNK_BYTES } else { BATCH_BYTES };
         Ok(self.builder.rows() < self.max_rows && self.accepted_bytes < max)
     }
 
@@ -333,6 +342,19 @@ impl<'a> ScanChunk<'a> {
     /// Returns the number of value bytes read, before filtering.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns whether [`ScanChunk::finish`] fails without [`ScanChunk::load`].
+    #[inline]
+    pub fn needs_load(&self) -> bool {
+        self.builder.needs_load()
+    }
+
+    /// Loads the out-of-line values of the rows that may pass the filter.
+    pub async fn load(&mut self, txn: &mut Txn, eval: &EvalContext) -> Result<()> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        self.builder.discard_rejected(self.filter, eval)?;
+        self.builder.load(txn).await
     }
 
     /// Applies the filter and returns the surviving rows.
@@ -395,11 +417,12 @@ impl PendingLookups {
         &mut self,
         cx: &mut Context<'_>,
         decoder: &BatchDecoder,
+        filter: &ScanFilter,
         has_limit: bool,
     ) -> Result<Batch> {
         self.step = (2 * self.step).clamp(INITIAL_LOOKUP_ROWS, LOOKUP_ROWS);
         let max = if has_limit { self.step } else { LOOKUP_ROWS };
-        let (batch, fetched) = fetch_rows(cx, &self.keys[self.fetched..], decoder, max).await?;
+        let (batch, fetched) = fetch_rows(cx, &self.keys[self.fetched..], decoder, filter, max).await?;
         self.fetched += fetched;
         Ok(batch)
     }
@@ -407,20 +430,19 @@ impl PendingLookups {
 
 /// Reads rows by key, in order, up to `max` rows or about [`BATCH_BYTES`]. Returns the batch and
 /// the number of keys consumed. The keys come from index entries, so a missing row is an error,
-/// except in a SKIP LOCKED scan.
+/// except in a SKIP LOCKED scan. The caller must apply `filter`; here it only drops rows whose
+/// out-of-line values are not worth loading.
 pub(crate) async fn fetch_rows(
     cx: &mut Context<'_>,
     keys: &[Bytes],
     decoder: &BatchDecoder,
+    filter: &ScanFilter,
     max: usize,
 ) -> Result<(Batch, usize)> {
     let (mut rows, may_miss) = (decoder.start(keys.len().min(max)), cx.txn.is_skip_locked_scan());
     let fetched = fetch_keys(cx, keys, |position, value| {
         let bytes = match value {
-            Some(value) => {
-                rows.add(&keys[position], value)?;
-                value.len()
-            }
+            Some(value) => rows.add(&keys[position], value)?,
             None if may_miss => 0,
             None => return Err(dangling_entry_error(&keys[position])),
         };
@@ -429,6 +451,8 @@ pub(crate) async fn fetch_rows(
         Ok(if position + 1 < max { bytes } else { BATCH_BYTES })
     })
     .await?;
+    rows.discard_rejected(filter, cx.eval)?;
+    rows.load(cx.txn).await?;
     Ok((rows.into_batch()?, fetched))
 }
 

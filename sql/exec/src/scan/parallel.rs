@@ -6,8 +6,8 @@
 //! segment turns out to be too large, the reader stops early and puts the remainder back in the
 //! queue, so a bad estimate costs time but never loses rows.
 //!
-//! If the lease or the replicas being read become invalid, the caller gets back the span whose rows
-//! it has not yet received.
+//! If the lease or the replicas being read become invalid, or a row needs out-of-line values, the
+//! caller gets back the span whose rows it has not yet received.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -84,6 +84,8 @@ struct SegmentQueue {
     rows_read: usize,
     /// Set when the leader has dropped the scan.
     is_closed: bool,
+    /// See [`ParallelScan::needs_load`].
+    needs_load: bool,
 }
 
 enum ScanSegment {
@@ -134,6 +136,7 @@ impl ParallelScan {
             next_id: 0,
             rows_read: 0,
             is_closed: false,
+            needs_load: false,
         };
         let shared = Arc::new(ParallelScanState {
             pipeline,
@@ -155,12 +158,17 @@ impl ParallelScan {
         std::mem::take(&mut self.shared.queue.lock().rows_read)
     }
 
+    /// Returns whether a segment has failed because it needs out-of-line values.
+    pub fn needs_load(&self) -> bool {
+        self.shared.queue.lock().needs_load
+    }
+
     /// Returns the next step. Must not be called again after any result other than rows.
     pub async fn next(&mut self) -> Result<ParallelScanStep> {
         let shared = &self.shared;
         loop {
             let next = shared.next_batch();
-            if !shared.reader.confirm().await? {
+            if !shared.reader.confirm().await? || matches!(next, Some(Err(_))) && self.needs_load() {
                 let is_complete = self.remaining.start == self.remaining.end;
                 return Ok(if is_complete {
                     ParallelScanStep::End
@@ -331,6 +339,9 @@ impl ParallelScanState {
         let next = self.reader.scan(start, end, &mut |key, value| chunk.add(key, value))?;
         *rows += chunk.rows();
         *bytes += chunk.bytes();
+        if chunk.needs_load() {
+            self.queue.lock().needs_load = true;
+        }
         if !is_worker {
             return Ok((next, chunk.finish(&self.eval)?));
         }

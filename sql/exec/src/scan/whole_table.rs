@@ -53,7 +53,7 @@ impl FullTableReader {
         let layout = Arc::new(TableLayout::new(table));
         let decoder = Arc::new(BatchDecoder::for_rows(table, &layout, columns));
         let start = Bytes::copy_from_slice(&layout.primary().prefix);
-        let end = Bytes::copy_from_slice(&key::index_end(layout.primary().id));
+        let end = Bytes::copy_from_slice(&key::rows_end(layout.primary().id));
         let pipeline = ScanPipeline { decoder: decoder.clone(), filter: ScanFilter::default() };
         let sample = KeySample { first: start.clone(), last: start.clone(), rows: 0 };
         let span = Span { start: start.clone(), end: end.clone() };
@@ -113,7 +113,9 @@ impl FullTableReader {
         let mut chunk = ScanChunk::new(&self.decoder, &filter, usize::MAX);
         let saved_view = txn.begin_latest_read(self.read_ts, false);
         let next = txn.scan(&scan, &mut |key, value| chunk.add(key, value)).await;
+        let loaded = if next.is_ok() { chunk.load(txn, &EvalContext::constant()).await } else { Ok(()) };
         txn.end_latest_read(saved_view);
+        loaded?;
         self.remaining = next?.map(|start| Scan { start, ..scan });
         chunk.finish(&EvalContext::constant()).map(Some)
     }
@@ -149,6 +151,7 @@ impl IndexOrderReader {
         let mut add = |at: usize, value: Option<&[u8]>| value.is_none_or(|value| chunk.add(&keys[at], value));
         let read = txn.get_many(keys, &mut add).await?;
         self.keys.drain(..read);
+        chunk.load(txn, &EvalContext::constant()).await?;
         chunk.finish(&EvalContext::constant()).map(Some)
     }
 }

@@ -1,8 +1,11 @@
 //! Reservoir sampling of a table's rows, and the column statistics computed from the sample.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_kv::env::Rng;
-use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::key;
+use cairn_sql_catalog::rowenc::large_value::{StoredRow, decode_inline};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_catalog::statistics::StatsValues;
@@ -32,6 +35,8 @@ pub struct Sample {
     /// Stored size of all rows seen.
     bytes: u64,
     expression_indexes: Vec<(Oid, u64)>,
+    /// Number of out-of-line values seen, by column. They are not loaded, and are NULL in `rows`.
+    large_values: BTreeMap<usize, u64>,
 }
 
 impl Sample {
@@ -45,6 +50,7 @@ impl Sample {
             seen: 0,
             bytes: 0,
             expression_indexes: Vec::new(),
+            large_values: BTreeMap::new(),
         }
     }
 
@@ -70,7 +76,7 @@ impl Sample {
         let position = |column: &ColumnDesc| part.columns.iter().position(|own| own.name == column.name);
         let positions: Vec<usize> = visible.filter_map(position).collect();
         let start = Bytes::copy_from_slice(&layout.primary().prefix);
-        let end = Bytes::copy_from_slice(&key::index_end(layout.primary().id));
+        let end = Bytes::copy_from_slice(&key::rows_end(layout.primary().id));
         let mut rest = Some(Scan { start, end, reverse: false });
         while let Some(scan) = rest {
             if reader.cancel_token().is_canceled() {
@@ -98,13 +104,18 @@ impl Sample {
     ) -> Result<()> {
         self.seen += 1;
         self.bytes += (key.len() + value.len()) as u64;
+        for (column, _) in StoredRow::new(value)?.columns(layout) {
+            if let Some(at) = positions.iter().position(|own| *own == column) {
+                *self.large_values.entry(at).or_default() += 1;
+            }
+        }
         let is_full = self.rows.len() == self.max_rows;
         let slot = if is_full { (rng.next_u64() % self.seen) as usize } else { self.rows.len() };
         if slot >= self.max_rows {
             return Ok(());
         }
         let mut row = Vec::new();
-        layout.decode(&key[PREFIX_LEN..], value, &mut row)?;
+        decode_inline(layout, key, value, &mut row)?;
         let row: Vec<Datum> =
             positions.iter().map(|at| shorten_value(std::mem::replace(&mut row[*at], Datum::Null))).collect();
         self.memory += row_memory(&row);
@@ -129,12 +140,12 @@ impl Sample {
             let mut stats = if column.hidden {
                 ColumnStats::new(-1.0, 0.0, StatsValues::default(), column.ty)
             } else {
-                compute_column_stats(
-                    self.rows.iter_mut().filter_map(Vec::pop).collect(),
-                    rows,
-                    column.ty,
-                    self.target,
-                )
+                let values = self.rows.iter_mut().filter_map(Vec::pop).collect();
+                let mut stats = compute_column_stats(values, rows, column.ty, self.target);
+                if let Some(count) = self.rows.first().and_then(|rest| self.large_values.get(&rest.len())) {
+                    add_large_values(&mut stats, *count as f64, rows);
+                }
+                stats
             };
             shrink(&mut stats, MAX_STATS_BYTES / table.columns.len());
             columns.push(stats);
@@ -150,6 +161,14 @@ impl Sample {
             is_automatic: false,
         }
     }
+}
+
+/// Corrects statistics in which `count` of `rows` values were taken for NULL because they are stored
+/// out of line. Like PostgreSQL, assumes that such values are distinct.
+fn add_large_values(stats: &mut ColumnStats, count: f64, rows: f64) {
+    stats.null_fraction = (stats.null_fraction - count / rows).max(0.0);
+    let distinct = count + if stats.distinct < 0.0 { -stats.distinct * rows } else { stats.distinct };
+    stats.distinct = if distinct > rows * 0.1 { -(distinct / rows).min(1.0) } else { distinct };
 }
 
 fn row_memory(row: &[Datum]) -> usize {

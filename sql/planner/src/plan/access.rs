@@ -172,7 +172,14 @@ impl AccessPlan {
     /// nothing can match.
     pub fn spans(&self, layout: &TableLayout, eval: &EvalContext, row: &[Datum]) -> Result<Vec<Span>> {
         let index = &layout.indexes[self.index];
-        let ranges = self.spans_with_prefix(&index.prefix, &index.columns, eval, row)?;
+        let mut ranges = self.spans_with_prefix(&index.prefix, &index.columns, eval, row)?;
+        // The chunks of large values follow the rows.
+        if let Some((_, end)) = ranges.last_mut()
+            && self.index == 0
+            && end[..] > key::rows_end(index.id)[..]
+        {
+            *end = key::rows_end(index.id).to_vec();
+        }
         Ok(ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() }).collect())
     }
 

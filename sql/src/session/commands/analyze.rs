@@ -199,7 +199,7 @@ async fn sample_table(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>) -> Re
 async fn count_rows(txn: &mut Txn, table: &TableDesc) -> Result<u64> {
     let primary = table.indexes[0].id;
     let start = Bytes::copy_from_slice(&key::index_prefix(primary));
-    let end = Bytes::copy_from_slice(&key::index_end(primary));
+    let end = Bytes::copy_from_slice(&key::rows_end(primary));
     let (mut rest, mut rows) = (Some(Scan { start, end, reverse: false }), 0_u64);
     txn.begin_statement().await?;
     while let Some(scan) = rest {

@@ -8,9 +8,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::encoding::prefix_end;
+use cairn_kv::encoding::{prefix_end, skip, take_i64};
 use cairn_kv::engine::Engine;
 use cairn_kv::{mvcc, version};
+use cairn_sql_catalog::rowenc::large_value::{StoredRow, decode_chunk};
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
 use cairn_sql_catalog::rowenc::row::KeyColumn;
 use cairn_sql_catalog::rowenc::{DATA, NAME_LOCK, OBJECT_LOCK, ids, key};
@@ -299,6 +300,8 @@ impl StoreIndex {
     fn describe_key(&self, table: String, mut rest: &[u8], context: &TextContext) -> KeyDescription {
         let index = &self.table.indexes[self.position].name;
         let mut key = String::new();
+        let is_chunk = rest.first() == Some(&key::ROWS_END);
+        rest = &rest[usize::from(is_chunk)..];
         for (position, column) in self.index().columns.iter().enumerate() {
             // A range bound may have only the first columns of the key.
             if position > 0 && rest.is_empty() {
@@ -315,6 +318,9 @@ impl StoreIndex {
                 }
             }
         }
+        if is_chunk {
+            key.push_str(&describe_chunk(rest).unwrap_or_else(|| " (chunks)".to_owned()));
+        }
         let index = (!index.is_empty()).then(|| index.clone());
         KeyDescription { table: Some(table), index, key }
     }
@@ -325,11 +331,20 @@ impl StoreIndex {
 
     fn row(&self, rest: &[u8], value: &[u8], context: &TextContext) -> Result<String> {
         let columns = &self.table.columns;
+        if rest.first() == Some(&key::ROWS_END) {
+            let bytes = decode_chunk(value).map_or(Datum::Null, |bytes| Datum::Bytea(bytes.into()));
+            return Ok(json::object(context, [("chunk", &bytes, Type::new(TypeKind::Bytea))].into_iter()));
+        }
         if self.position == 0 {
-            let mut row = Vec::new();
-            self.layout.row.decode(rest, value, &mut row)?;
-            let shown = columns.iter().zip(&row).filter(|(column, _)| !column.hidden);
-            return Ok(json::object(context, shown.map(|(column, value)| (&*column.name, value, column.ty))));
+            let (stored, mut row) = (StoredRow::new(value)?, Vec::new());
+            self.layout.row.decode(rest, stored.inline, &mut row)?;
+            let mut types: Vec<Type> = columns.iter().map(|column| column.ty).collect();
+            for (column, reference) in stored.columns(&self.layout.row) {
+                row[column] = Datum::text(format!("{{\"out_of_line_bytes\": {}}}", reference.bytes()));
+                types[column] = Type::new(TypeKind::Json);
+            }
+            let shown = (0..columns.len()).filter(|at| !columns[*at].hidden);
+            return Ok(json::object(context, shown.map(|at| (&*columns[at].name, &row[at], types[at]))));
         }
         // For a secondary index, show the primary key of the row.
         let mut key = self.index().primary_key(rest, value)?;
@@ -363,6 +378,13 @@ impl StoreIndex {
         }
         Some(prefix)
     }
+}
+
+/// Formats the end of a chunk's key. Returns `None` if a range bound has only a part of it.
+fn describe_chunk(mut rest: &[u8]) -> Option<String> {
+    let attnum = take_i64(&mut rest).ok()??;
+    skip(&mut rest).ok()?;
+    Some(format!(" (attribute {attnum}, chunk {})", take_i64(&mut rest).ok()??))
 }
 
 fn split(key: &[u8]) -> Option<(u8, Oid, &[u8])> {

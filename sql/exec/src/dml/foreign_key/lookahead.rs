@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use cairn_sql_catalog::ReferentialAction::{Cascade, NoAction};
-use cairn_sql_catalog::rowenc::key::index_end;
+use cairn_sql_catalog::rowenc::key::rows_end;
+use cairn_sql_catalog::rowenc::large_value::has_references;
 use cairn_sql_types::{Datum, Result};
 use cairn_txn::{LockStrength, Scan};
 
@@ -125,7 +126,7 @@ async fn read_following_rows(
     let primary = writer.layout.primary();
     let scan = Scan {
         start: removed.key.clone(),
-        end: Bytes::copy_from_slice(&index_end(primary.id)),
+        end: Bytes::copy_from_slice(&rows_end(primary.id)),
         reverse: false,
     };
     let now = cx.txn.latest_timestamp().await?;
@@ -145,7 +146,8 @@ async fn read_following_rows(
 
     let referencing = positions(&writer.table, &removed.foreign_key.key.columns);
     let (mut children, mut parent) = (BTreeMap::<Bytes, Vec<ScannedRow>>::new(), removed.old.clone());
-    for (key, value) in entries {
+    // The usual lookups find and load the rows with out-of-line values.
+    for (key, value) in entries.into_iter().filter(|(_, value)| !has_references(value)) {
         let row = writer.decode_root_row(&key, &value)?;
         for (from, to) in referencing.iter().zip(&removed.foreign_key.columns) {
             parent[*to] = row[*from].clone();

@@ -1,0 +1,114 @@
+//! Writes and deletes the chunks of a row's out-of-line values (invariant `chunks-follow-row`).
+//!
+//! The writer compares the references of the locked, stored row with those of the new row. It does
+//! not lock chunks, because only the holder of the row's lock writes them.
+
+use bytes::Bytes;
+use cairn_sql_catalog::rowenc::large_value::{self, Reference, StoredRow, has_references};
+use cairn_sql_catalog::version_gate::Gate;
+use cairn_sql_expr::EvalContext;
+use cairn_sql_types::{Datum, Result};
+use cairn_txn::{Txn, TxnError};
+
+use super::writer::TableWriter;
+
+/// The version of a row that a write replaces, as read under the row's lock.
+#[derive(Clone, Copy)]
+pub(super) struct LockedRow<'a> {
+    /// The encoded primary key, with the index prefix.
+    pub key: &'a [u8],
+    /// The encoded row. Empty if there is none.
+    pub stored: &'a [u8],
+}
+
+impl<'a> LockedRow<'a> {
+    pub fn new(key: &'a [u8], stored: Option<&'a Bytes>) -> LockedRow<'a> {
+        LockedRow { key, stored: stored.map(Bytes::as_ref).unwrap_or_default() }
+    }
+
+    /// Deletes the chunks of the row's values, except for those in `retained`.
+    pub async fn delete_chunks(self, txn: &mut Txn, retained: &[Reference]) -> Result<()> {
+        for reference in StoredRow::new(self.stored)?.references() {
+            if !retained.contains(&reference) {
+                for key in reference.chunk_keys(self.key) {
+                    txn.delete(key).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl TableWriter {
+    /// Returns the out-of-line values that an update has neither loaded nor assigned, with the
+    /// positions of their columns. Such a value is NULL in `old`, which a loaded one cannot be.
+    #[inline]
+    pub(super) fn kept_values(
+        &self,
+        locked: LockedRow<'_>,
+        old: &[Datum],
+    ) -> Result<Vec<(usize, Reference)>> {
+        if !has_references(locked.stored) {
+            return Ok(Vec::new());
+        }
+        let columns = StoredRow::new(locked.stored)?.columns(&self.layout.row);
+        Ok(columns.filter(|(column, _)| old[*column].is_null() && !self.assigned.contains(column)).collect())
+    }
+
+    /// Like [`TableWriter::check_row`], for a new row that lacks the values in `kept`.
+    pub(super) async fn check_partial_row(
+        &self,
+        txn: &mut Txn,
+        locked: LockedRow<'_>,
+        (new, kept): (&[Datum], &[(usize, Reference)]),
+        eval: &EvalContext,
+    ) -> Result<()> {
+        let is_kept = |column: usize| kept.iter().any(|(own, _)| *own == column);
+        let has_null = self.not_null.iter().any(|column| new[*column].is_null() && !is_kept(*column));
+        if !has_null && self.check_conditions(new, eval).is_ok() {
+            return Ok(());
+        }
+        // The error shows the whole row.
+        let (mut old, mut new) = (Vec::new(), new.to_vec());
+        large_value::decode_columns(txn, &self.layout.row, (locked.key, locked.stored), &mut old, is_kept)
+            .await?;
+        kept.iter().for_each(|(column, _)| new[*column] = old[*column].clone());
+        self.check_row(&new, eval)
+    }
+
+    /// Encodes the row `new` that replaces `locked` and has the key `key`. Writes the chunks that it
+    /// adds, and deletes those that it no longer references.
+    pub(super) async fn write_large_values(
+        &self,
+        txn: &mut Txn,
+        locked: LockedRow<'_>,
+        key: &[u8],
+        (new, kept): (&[Datum], &[(usize, Reference)]),
+        xid: u32,
+    ) -> Result<Vec<u8>> {
+        let mut encoded = Vec::with_capacity(128);
+        // A stored reference proves that the gate is open, even if this node does not know yet.
+        if !txn.is_active(Gate::LargeValues) && !has_references(locked.stored) {
+            self.layout.row_value(new, xid, &mut encoded)?;
+            return Ok(encoded);
+        }
+        assert!(kept.is_empty() || key == locked.key, "an update of the primary key loads all values");
+        let values = self.layout.large_row_value(new, kept, xid, &mut encoded)?;
+        let (before, after) = (StoredRow::new(locked.stored)?, StoredRow::new(&encoded)?);
+        let is_retained = |old: &Reference| key == locked.key && after.references().any(|new| new == *old);
+        let retained: Vec<Reference> = before.references().filter(is_retained).collect();
+        locked.delete_chunks(txn, &retained).await?;
+        for value in values {
+            if retained.contains(&value.reference) {
+                continue;
+            }
+            for (number, chunk_key) in value.reference.chunk_keys(key).enumerate() {
+                if txn.cancel_token().is_canceled() {
+                    return Err(TxnError::Canceled.into());
+                }
+                txn.put(chunk_key, value.chunk(number)).await?;
+            }
+        }
+        Ok(encoded)
+    }
+}
