@@ -17,6 +17,7 @@ mod foreign_keys;
 mod index_conditions;
 mod jobs;
 mod large_inputs;
+mod large_values;
 mod limits;
 mod locks;
 mod long_transactions;

@@ -62,7 +62,7 @@ fn column(row: &str, position: usize) -> &str {
 impl Client {
     /// Runs each line as a query. `=> expected` after it gives its rows, separated by commas, or
     /// the SQLSTATE of its error. Any other query must succeed.
-    async fn script(&mut self, lines: &str) {
+    pub(crate) async fn script(&mut self, lines: &str) {
         for line in lines.lines() {
             let Some((sql, expected)) = line.split_once("=>") else {
                 self.sql(line).await;

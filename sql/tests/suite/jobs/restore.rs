@@ -13,6 +13,7 @@ const SHOP: &str = "
     CREATE TABLE rest PARTITION OF orders DEFAULT; CREATE INDEX ON orders (twice(id))
     INSERT INTO orders (customer, p) VALUES (1, (1, 'sad')), (1, (2, 'glad'))
     CREATE VIEW moods AS SELECT (p).m FROM orders; GRANT SELECT ON moods TO staff
+    CREATE TABLE files AS SELECT (1, 'glad')::pair AS p, repeat('large', 60000) AS body
     CREATE TABLE log AS SELECT 'old' AS line; SELECT lo_from_bytea(77, 'blob')";
 
 const CHECK_SHOP: &str = "
@@ -20,6 +21,7 @@ const CHECK_SHOP: &str = "
     SELECT m::text FROM moods ORDER BY moods.m => sad,glad
     INSERT INTO orders (customer) VALUES (1) RETURNING id => 3
     DELETE FROM customers => 23503
+    SELECT p::text, body = repeat('large', 60000) FROM files => (1,glad)|t
     INSERT INTO log VALUES ('new'); SELECT line FROM log ORDER BY 1 => new,old
     SELECT encode(lo_get(77), 'escape'), lomowner::regrole::text FROM pg_largeobject_metadata => blob|ann
     SELECT relacl::text FROM pg_class WHERE relname = 'moods' => {ann=arwdDxt/ann,staff=r/ann}";
