@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::changes::ChangeQuery;
-use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
+use cairn_sql_catalog::rowenc::key::{index_prefix, rows_end};
+use cairn_sql_catalog::rowenc::large_value::is_chunk_key;
 use cairn_sql_types::Oid;
 use cairn_txn::unless_canceled;
 use tokio::sync::mpsc;
@@ -91,7 +92,7 @@ async fn read_rows(
     changes: &mut ChangeSet<'_>,
 ) -> Result<()> {
     let start = Bytes::copy_from_slice(&index_prefix(indexes[0]));
-    let end = Bytes::copy_from_slice(&index_end(indexes[indexes.len() - 1]));
+    let end = Bytes::copy_from_slice(&rows_end(indexes[indexes.len() - 1]));
     let query = ChangeQuery { start, end, after, upto, with_old_values: true, ..ChangeQuery::default() };
     let mut reader = cx.node.db().read_changes(query);
     // Each change is followed by the version that it replaced, possibly on the next page.
@@ -99,7 +100,8 @@ async fn read_rows(
     while let Some(page) = reader.next_page(&cx.stop).await? {
         let mut rest = &page[..];
         while let Some((index, older)) = take_change(&mut rest)? {
-            if indexes.binary_search(&index).is_err() {
+            // A change of a large value also changes its row.
+            if indexes.binary_search(&index).is_err() || is_chunk_key(older.key) {
                 continue;
             }
             let next = (older.ts > after).then(|| (older.ts, older.value.map(|value| page.slice_ref(value))));

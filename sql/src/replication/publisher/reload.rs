@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
+use cairn_sql_catalog::rowenc::key::{index_prefix, rows_end};
 use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_catalog::{ReplicaIdentity, TableDesc};
 use cairn_sql_types::{Datum, TextContext, parse_text, text_of};
@@ -193,7 +193,7 @@ impl RowScan {
     fn new(table: &TableDesc, ts: Timestamp) -> RowScan {
         let index = table.indexes[0].id;
         let (start, end) =
-            (Bytes::copy_from_slice(&index_prefix(index)), Bytes::copy_from_slice(&index_end(index)));
+            (Bytes::copy_from_slice(&index_prefix(index)), Bytes::copy_from_slice(&rows_end(index)));
         RowScan { ts, remaining: Some(Scan { start, end, reverse: false }), page: Default::default() }
     }
 

@@ -8,6 +8,7 @@ use cairn_kv::Timestamp;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::descriptor::publication::{Inclusion, PublishedActions};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
+use cairn_sql_catalog::rowenc::large_value;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_catalog::{Catalog, ColumnDesc, ReplicaIdentity, TableDesc};
@@ -16,8 +17,11 @@ use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
 use cairn_sql_types::encoding::ConversionDirection::ToClient;
 use cairn_sql_types::{Datum, Oid, TextContext, write_binary, write_text};
+use cairn_txn::unless_canceled;
 
 use super::stream::StreamContext;
+use crate::backup::snapshot::Snapshot;
+use crate::jobs::store::retry_conflicts;
 use crate::replication::pgoutput::{Column, Field, Message, OldTuple, Relation, Tuple};
 use crate::{Result, SqlError, SqlState};
 
@@ -155,12 +159,21 @@ impl PublishedTable {
 
 /// Decodes the version of a row that is visible at `ts`.
 pub async fn decode_row(
-    _cx: &StreamContext,
+    cx: &StreamContext,
     layout: &RowLayout,
     key: &[u8],
     value: &[u8],
-    _ts: Timestamp,
+    ts: Timestamp,
 ) -> Result<Vec<Datum>> {
+    if large_value::has_references(value) {
+        let snapshot = Snapshot::empty(&cx.node, ts.0);
+        let read = || async {
+            let (mut txn, mut row) = (snapshot.begin().await?, Vec::new());
+            large_value::decode_row(&mut txn, layout, key, value, &mut row).await?;
+            Ok(row)
+        };
+        return Box::pin(unless_canceled(&cx.stop, retry_conflicts(&cx.node, read))).await?;
+    }
     let mut row = Vec::new();
     layout.decode(&key[PREFIX_LEN..], value, &mut row)?;
     Ok(row)

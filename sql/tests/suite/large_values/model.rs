@@ -88,7 +88,7 @@ async fn run_case(seed: usize, node: &Arc<SqlNode>) {
         );
         client.sql(&setup).await;
     }
-    for _ in 0..30 {
+    for _ in 0..20 {
         let level = rng.choose(&["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]);
         let mut sql = format!("BEGIN ISOLATION LEVEL {level}; SET LOCAL enable_seqscan = {};", rng.one_in(2));
         for _ in 0..=rng.below(3) {

@@ -89,6 +89,16 @@ fn partitions_are_published_by_their_own_or_the_root_name() {
 }
 
 #[test]
+fn large_values_are_sent_whole_as_of_their_commit() {
+    let script = "CREATE TABLE t AS SELECT 1 AS n, '@a' AS v => insert t 1|@a
+         ALTER TABLE t REPLICA IDENTITY FULL; UPDATE t SET n = 2 => update t 1|@a to 2|@a
+         UPDATE t SET v = '@b' => update t 2|@a to 2|@b
+         ALTER TABLE t ADD PRIMARY KEY (n)
+         DELETE FROM t => delete t 2|@b";
+    check_stream("CREATE PUBLICATION p FOR ALL TABLES", "p", script.replace('@', &"x".repeat(70_000)).leak());
+}
+
+#[test]
 fn schema_changes_lose_no_rows() {
     check_stream(
         "CREATE PUBLICATION p FOR ALL TABLES",
