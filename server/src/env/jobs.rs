@@ -5,12 +5,14 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql::backup::ObjectStorage;
 use cairn_sql::jobs::JobEnv;
+use cairn_sql::replication::subscriber::PublisherConnector;
 use cairn_sql::{Result, SqlError, SqlState};
 use cairn_sql_types::interrupt;
 use cairn_txn::{CancelToken, TxnError};
 use tokio::runtime::Handle;
 
 use super::object_storage;
+use super::publisher::conninfo::ConnectionString;
 use crate::connection::thread::ConnectionThreads;
 
 /// Gives jobs real object storage, and a thread for each of their sessions.
@@ -29,6 +31,10 @@ impl SystemJobEnv {
 impl JobEnv for SystemJobEnv {
     fn open_storage(&self, url: &str) -> Result<Arc<dyn ObjectStorage>> {
         object_storage::open(url, self.runtime.clone())
+    }
+
+    fn publisher(&self, connection: &str) -> Result<Box<dyn PublisherConnector>> {
+        Ok(Box::new(ConnectionString::parse(connection)?))
     }
 
     fn run_session(

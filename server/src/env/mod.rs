@@ -4,6 +4,7 @@
 pub mod disk;
 pub mod jobs;
 pub mod object_storage;
+pub mod publisher;
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;

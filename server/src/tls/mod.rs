@@ -5,6 +5,7 @@
 //! tool. A CA-signed certificate with the common name `node` identifies a node of the cluster. Any
 //! other common name identifies the SQL role of that name.
 
+pub mod client;
 pub mod create;
 mod keyring;
 mod stream;

@@ -149,6 +149,7 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
         Descriptor::Database(database) => StoredTable {
             next_attnum: (database.id >= FIRST_USER_OID).into(),
             publications: database.publications.iter().map(Into::into).collect(),
+            subscriptions: database.subscriptions.clone(),
             database: Some(StoredDatabase::from(&**database)),
             event_triggers: database.event_triggers.iter().map(StoredEventTrigger::from).collect(),
             default_privileges: encode_default_privileges(&database.default_privileges),
@@ -904,6 +905,7 @@ fn decode_database(header: ObjectHeader, stored: StoredTable) -> Result<Database
         allows_connections: !options.refuses_connections,
         connection_limit: options.connection_limit.unwrap_or(-1),
         publications: stored.publications.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        subscriptions: stored.subscriptions,
         settings: settings.collect(),
         plpgsql_comment: options.plpgsql_comment,
         event_triggers: stored.event_triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,

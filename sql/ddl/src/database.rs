@@ -202,6 +202,7 @@ impl Ddl<'_> {
         if database.id == self.catalog().database {
             return Err(SqlError::new(SqlState::OBJECT_IN_USE, "cannot drop the currently open database"));
         }
+        crate::subscription::check_no_subscriptions(&database)?;
         self.await_sessions(name, drop.force).await?;
         self.drop_index_data(large_object::storage_index_id(database.id)).await?;
         let mut removed = BTreeSet::new();

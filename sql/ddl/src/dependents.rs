@@ -416,6 +416,7 @@ pub(crate) fn roles_in(object: &Descriptor) -> BTreeSet<Oid> {
     let lists = object.grants.values().chain(defaults.iter().map(|defaults| &defaults.acl));
     let named = lists.flatten().flat_map(|item| [item.grantee, item.grantor]);
     let named = named.chain(defaults.iter().map(|defaults| defaults.role));
+    let named = named.chain(object.subscriptions().iter().map(|subscription| subscription.owner));
     let policies = object.as_table().into_iter().flat_map(|table| &table.policies);
     let named = named.chain(policies.flat_map(|policy| policy.roles.iter().copied()));
     let named = named.chain(object.publications().iter().map(|publication| publication.owner));

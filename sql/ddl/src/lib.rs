@@ -28,6 +28,7 @@ mod schema;
 mod security;
 mod sequence;
 mod statistics;
+mod subscription;
 mod table;
 mod template;
 mod text_search;

@@ -13,6 +13,7 @@ pub(crate) mod pin_limits;
 mod row_ttl;
 pub(crate) mod schedule;
 mod scheduler;
+mod session;
 pub(crate) mod store;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use prost::Message;
 use crate::backup::ObjectStorage;
 use crate::cipher::Cipher;
 use crate::proto::{JobError, JobKind, JobSpec};
+use crate::replication::subscriber::PublisherConnector;
 use crate::session::SqlNode;
 use crate::{Result, SqlError, SqlState};
 use store::retry_conflicts;
@@ -43,6 +45,9 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub trait JobEnv: Send + Sync {
     /// Returns the storage at `url` without accessing it. An error must not quote credentials.
     fn open_storage(&self, url: &str) -> Result<Arc<dyn ObjectStorage>>;
+
+    /// Parses a libpq connection string without connecting. An error must not quote it.
+    fn publisher(&self, connection: &str) -> Result<Box<dyn PublisherConnector>>;
 
     /// Runs `session`, which executes SQL that users have written, as if it served a connection:
     /// it cannot stall other tasks or stop the node, and `cancel` interrupts its computations.
@@ -209,6 +214,13 @@ impl JobRecord {
         Some(Err(SqlError::new(state, format!("job {} was {}", self.id, self.state().name()))))
     }
 
+    /// Changes the state and fences the owner. The scheduler adopts a running job in its next round.
+    pub(crate) fn release(&mut self, node: &SqlNode, state: JobState) {
+        self.set_state(state);
+        self.assign(0, now(node));
+        self.error = None;
+    }
+
     /// Gives the job to `owner` under a new claim, which fences the previous owner.
     fn assign(&mut self, owner: u64, now: u64) {
         (self.owner, self.claim, self.updated) = (owner, self.claim + 1, now);
@@ -241,13 +253,14 @@ impl JobKind {
             JobKind::Backup => "backup",
             JobKind::ContinuousBackup => "continuous backup",
             JobKind::Restore => "restore",
+            JobKind::Subscription => "subscription",
             JobKind::RowTtl => "row ttl",
         }
     }
 }
 
 impl JobError {
-    fn new(error: &SqlError) -> JobError {
+    pub(crate) fn new(error: &SqlError) -> JobError {
         // A trigger can raise a message of any size, and the job's row must remain writable.
         let limited = |text: &str| text[..text.floor_char_boundary(2048)].to_owned();
         JobError {

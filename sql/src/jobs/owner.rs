@@ -20,6 +20,7 @@ use crate::backup::archive::job::ArchiveJob;
 use crate::backup::export::BackupJob;
 use crate::backup::restore::RestoreJob;
 use crate::proto::{JobError, JobKind, JobProgress, JobRecord, JobSpec, JobState};
+use crate::replication::subscriber::worker::SubscriptionJob;
 use crate::session::SqlNode;
 use crate::{Result, SqlState};
 
@@ -70,6 +71,7 @@ pub(super) fn handler(spec: &JobSpec) -> Option<&'static dyn JobHandler> {
         JobKind::Backup => Some(&BackupJob),
         JobKind::ContinuousBackup => Some(&ArchiveJob),
         JobKind::Restore => Some(&RestoreJob),
+        JobKind::Subscription => Some(&SubscriptionJob),
         JobKind::RowTtl => Some(&RowTtlJob),
     }
 }
@@ -132,8 +134,8 @@ impl Claim {
 
     async fn run(self, handler: &'static dyn JobHandler, kind: JobKind) {
         // A continuous backup resumes as soon as it can, and waits for its storage until its pin
-        // expires.
-        let is_continuous = kind == JobKind::ContinuousBackup;
+        // expires. A subscription waits for its publisher without limit.
+        let is_continuous = matches!(kind, JobKind::ContinuousBackup | JobKind::Subscription);
         let max_delay = if is_continuous { HEARTBEAT_INTERVAL } else { MAX_RETRY_DELAY };
         let (mut retries, mut furthest) = (0, 0.0);
         loop {

@@ -15,10 +15,9 @@ use cairn_sql_catalog::{Catalog, TableDesc};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Datum, Oid};
 use cairn_txn::CancelToken;
-use tokio::sync::oneshot;
 
 use super::owner::{CheckpointTimer, Claim, JobHandler};
-use super::{create, job_env, now, store};
+use super::{create, now, store};
 use crate::proto::{JobKind, JobProgress, JobRecord, JobSpec, JobState, RowTtlPayload};
 use crate::session::{ClientInfo, CollectingSink, Session, SqlNode};
 use crate::{Result, SqlError, SqlState};
@@ -29,9 +28,6 @@ const BATCH_ROWS: usize = 100;
 /// Maximum number of jobs that run at once for the tables of one role. The limit is per role so
 /// that a slow trigger cannot delay the tables of other roles.
 const MAX_JOBS_PER_ROLE: usize = 2;
-
-/// Session ids start here. No node assigns this range to its connections.
-const FIRST_SESSION_ID: u32 = 511 << 22;
 
 /// Settings that override the defaults of the role and the database.
 const SETTINGS: [(&str, &str); 8] = [
@@ -131,33 +127,16 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let (catalog, mut progress, mut warnings) = (node.catalog(), job.progress, Vec::new());
     if let Some(table) = catalog.table(payload.table).filter(|table| job_interval(&catalog, table).is_some())
     {
-        let id =
-            FIRST_SESSION_ID + (claim.job.wrapping_mul(16).wrapping_add(claim.number) % (1 << 22)) as u32;
-        let session = open_session(node, id, &catalog, table)?;
+        let session = open_session(node, claim.session_id(), &catalog, table)?;
         let (cancel, stop) = (session.cancel_token(), claim.stop.clone());
         session.on_terminate(Arc::new(move || stop.cancel()));
         let mut deleter = Box::new(Deleter { claim: claim.clone(), session, table: table.clone(), progress });
-        let (sender, outcome) = oneshot::channel();
         let task = async move {
             let warnings = deleter.run().await;
             deleter.session.close().await;
-            drop(sender.send(warnings.map(|warnings| (deleter.progress, warnings))));
+            warnings.map(|warnings| (deleter.progress, warnings))
         };
-        let mut running = job_env(node)?.run_session(claim.stop.clone(), Box::pin(task));
-        let ended = tokio::select! {
-            biased;
-            ended = &mut running => ended,
-            () = claim.stop.canceled() => {
-                cancel.cancel();
-                running.await
-            }
-        };
-        // A session that has panicked did not close.
-        node.unregister(id);
-        ended?;
-        (progress, warnings) = outcome
-            .await
-            .map_err(|_| SqlError::new(SqlState::INTERNAL, "internal error in a row TTL session"))??;
+        (progress, warnings) = claim.run_session(cancel, task).await?;
     }
     let mut txn = store::begin(node).await?;
     claim.succeed(&mut txn, progress, warnings).await?;

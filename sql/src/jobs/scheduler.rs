@@ -115,7 +115,7 @@ fn needs_owner(node: &SqlNode, job: &JobRecord) -> bool {
     let timeout_micros = if is_archive { ARCHIVE_CLAIM_TIMEOUT_MICROS } else { CLAIM_TIMEOUT_MICROS };
     owner::handler(&job.spec).is_some()
         && job.state() != JobState::Paused
-        && (has_restarted || idle_micros > timeout_micros)
+        && (job.owner == 0 || has_restarted || idle_micros > timeout_micros)
 }
 
 async fn adopt(node: &Arc<SqlNode>, id: u64) -> Result<()> {

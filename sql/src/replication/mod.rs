@@ -2,3 +2,4 @@
 
 pub mod pgoutput;
 pub(crate) mod publisher;
+pub mod subscriber;

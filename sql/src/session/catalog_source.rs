@@ -14,6 +14,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::extension::Extension;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
+use cairn_sql_catalog::descriptor::subscription::SubscriptionEntry;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::replication_slot::ReplicationSlot;
 use cairn_sql_catalog::role::{Roles, SessionRoles};
@@ -64,6 +65,7 @@ struct SourceState {
     effects: Arc<Mutex<SessionEffects>>,
     acting: SessionRoles,
     is_unattended: bool,
+    subscriptions: OnceLock<Vec<SubscriptionEntry>>,
     environment: Arc<str>,
     /// The highest [`DependencyLevel`] of all lookups so far.
     dependency: Arc<AtomicU8>,
@@ -114,6 +116,7 @@ impl SessionCatalogSource {
             effects: view.effects.clone(),
             acting: view.acting.clone(),
             is_unattended: view.is_unattended,
+            subscriptions: OnceLock::new(),
             environment: view.environment.clone(),
             dependency: Arc::new(AtomicU8::new(DependencyLevel::Catalog as u8)),
             statistics_generation: view.node.statistics.generation(),
@@ -240,6 +243,19 @@ impl CatalogSource for SessionCatalogSource {
 
     fn schema_name(&self, oid: Oid) -> String {
         self.0.catalog.schema_name(oid).to_owned()
+    }
+
+    fn read_subscriptions<'a>(&'a self, txn: &'a mut cairn_txn::Txn) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let entries =
+                crate::replication::subscriber::store::list(&self.0.node, &self.0.catalog, txn).await?;
+            self.0.subscriptions.get_or_init(|| entries);
+            Ok(())
+        })
+    }
+
+    fn subscriptions(&self) -> &[SubscriptionEntry] {
+        self.depend_on(DependencyLevel::Volatile).subscriptions.get().map_or(&[], Vec::as_slice)
     }
 
     fn databases(&self) -> Vec<Arc<DatabaseDesc>> {

@@ -88,6 +88,8 @@ pub struct SessionEffects {
     /// Set while the query of a materialized view runs. The query may belong to another role, so it
     /// must not leave anything in the session that would later run with the caller's privileges.
     pub is_restricted: bool,
+    /// Deferred triggers also run restricted, so a restricted operation may queue them.
+    pub isolates_triggers: bool,
 }
 
 /// Session state that a rollback does not undo, but that a retry must restore.
@@ -377,7 +379,7 @@ impl SessionView for SessionContext {
 
     fn is_deferred(&self, constraint: Oid, initially: bool) -> Result<bool> {
         let defers = self.effects.lock().timing.is_deferred(constraint, initially);
-        if defers {
+        if defers && !self.effects.lock().isolates_triggers {
             self.check_unrestricted("fire deferred trigger")?;
         }
         Ok(defers)

@@ -11,6 +11,7 @@
 
 mod advisory;
 mod api;
+pub(crate) mod apply;
 mod autocommit_insert;
 mod catalog_source;
 pub(crate) mod commands;
@@ -257,6 +258,8 @@ pub struct Session {
     definer: Option<Oid>,
     /// Whether a job issues the statements for the role. See [`unattended`].
     is_unattended: bool,
+    /// Set if the session belongs to a subscription: the settings that each statement starts with.
+    apply_settings: Option<cairn_sql_catalog::settings::SavedSettings>,
     /// The input of the running INSERT or CREATE TABLE AS, if its query is a historical read.
     historical_rows: Option<commands::historical_source::HistoricalRows>,
     /// The roles to restore after the executor has switched to another, innermost last.
@@ -409,6 +412,7 @@ impl Session {
             session_changes: SchemaChanges::default(),
             definer: None,
             is_unattended: false,
+            apply_settings: None,
             historical_rows: None,
             saved_roles: Vec::new(),
             temp_guard: None,

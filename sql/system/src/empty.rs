@@ -11,8 +11,6 @@ empty! { PG_FOREIGN_DATA_WRAPPER PG_CATALOG "pg_foreign_data_wrapper" 2328 { "oi
 empty! { PG_USER_MAPPING PG_CATALOG "pg_user_mapping" 1418 { "oid" Oid, "umuser" Oid, "umserver" Oid, "umoptions" TextArray } }
 empty! { PG_SECLABEL PG_CATALOG "pg_seclabel" 3596 { "objoid" Oid, "classoid" Oid, "objsubid" Int4, "provider" Text, "label" Text } }
 empty! { PG_SHSECLABEL PG_CATALOG "pg_shseclabel" 3592 { "objoid" Oid, "classoid" Oid, "provider" Text, "label" Text } }
-empty! { PG_SUBSCRIPTION PG_CATALOG "pg_subscription" 6100 { "oid" Oid, "subdbid" Oid, "subskiplsn" Text, "subname" Name, "subowner" Oid, "subenabled" Bool, "subbinary" Bool, "substream" Bool, "subtwophasestate" InternalChar, "subdisableonerr" Bool, "subconninfo" Text, "subslotname" Name, "subsynccommit" Text, "subpublications" TextArray } }
-empty! { PG_SUBSCRIPTION_REL PG_CATALOG "pg_subscription_rel" 6102 { "srsubid" Oid, "srrelid" Oid, "srsubstate" InternalChar, "srsublsn" Text } }
 empty! { PG_CONVERSION PG_CATALOG "pg_conversion" 2607 { "oid" Oid, "conname" Name, "connamespace" Oid, "conowner" Oid, "conforencoding" Int4, "contoencoding" Int4, "conproc" Regproc, "condefault" Bool } }
 empty! { PG_PREPARED_XACTS PG_CATALOG "pg_prepared_xacts" 12090 { "transaction" Xid, "gid" Text, "prepared" TimestampTz, "owner" Name, "database" Name } }
 empty! { PG_TRANSFORM PG_CATALOG "pg_transform" 3576 { "oid" Oid, "trftype" Oid, "trflang" Oid, "trffromsql" Regproc, "trftosql" Regproc } }
@@ -23,8 +21,6 @@ empty! { PG_PARAMETER_ACL PG_CATALOG "pg_parameter_acl" 6243 { "oid" Oid, "parna
 empty! { PG_REPLICATION_ORIGIN PG_CATALOG "pg_replication_origin" 6000 { "roident" Oid, "roname" Text } }
 empty! { PG_REPLICATION_ORIGIN_STATUS PG_CATALOG "pg_replication_origin_status" 12332 { "local_id" Oid, "external_id" Text, "remote_lsn" PgLsn, "local_lsn" PgLsn } }
 empty! { PG_STAT_REPLICATION_SLOTS PG_CATALOG "pg_stat_replication_slots" 12262 { "slot_name" Text, "spill_txns" Int8, "spill_count" Int8, "spill_bytes" Int8, "stream_txns" Int8, "stream_count" Int8, "stream_bytes" Int8, "total_txns" Int8, "total_bytes" Int8, "stats_reset" TimestampTz } }
-empty! { PG_STAT_SUBSCRIPTION PG_CATALOG "pg_stat_subscription" 12244 { "subid" Oid, "subname" Name, "pid" Int4, "relid" Oid, "received_lsn" PgLsn, "last_msg_send_time" TimestampTz, "last_msg_receipt_time" TimestampTz, "latest_end_lsn" PgLsn, "latest_end_time" TimestampTz } }
-empty! { PG_STAT_SUBSCRIPTION_STATS PG_CATALOG "pg_stat_subscription_stats" 12336 { "subid" Oid, "subname" Name, "apply_error_count" Int8, "sync_error_count" Int8, "stats_reset" TimestampTz } }
 empty! { PG_STAT_WAL_RECEIVER PG_CATALOG "pg_stat_wal_receiver" 12236 { "pid" Int4, "status" Text, "receive_start_lsn" PgLsn, "receive_start_tli" Int4, "written_lsn" PgLsn, "flushed_lsn" PgLsn, "received_tli" Int4, "last_msg_send_time" TimestampTz, "last_msg_receipt_time" TimestampTz, "latest_end_lsn" PgLsn, "latest_end_time" TimestampTz, "slot_name" Text, "sender_host" Text, "sender_port" Int4, "conninfo" Text } }
 empty! { PG_STAT_PROGRESS_BASEBACKUP PG_CATALOG "pg_stat_progress_basebackup" 12317 { "pid" Int4, "phase" Text, "backup_total" Int8, "backup_streamed" Int8, "tablespaces_total" Int8, "tablespaces_streamed" Int8 } }
 empty! { PG_STAT_PROGRESS_CLUSTER PG_CATALOG "pg_stat_progress_cluster" 12307 { "pid" Int4, "datid" Oid, "datname" Name, "relid" Oid, "command" Text, "phase" Text, "cluster_index_relid" Oid, "heap_tuples_scanned" Int8, "heap_tuples_written" Int8, "heap_blks_total" Int8, "heap_blks_scanned" Int8, "index_rebuild_count" Int8 } }
@@ -68,8 +64,6 @@ pub(crate) static VIEWS: &[&SystemView] = &[
     &PG_USER_MAPPING,
     &PG_SECLABEL,
     &PG_SHSECLABEL,
-    &PG_SUBSCRIPTION,
-    &PG_SUBSCRIPTION_REL,
     &PG_CONVERSION,
     &PG_PREPARED_XACTS,
     &PG_TRANSFORM,
@@ -80,8 +74,6 @@ pub(crate) static VIEWS: &[&SystemView] = &[
     &PG_REPLICATION_ORIGIN,
     &PG_REPLICATION_ORIGIN_STATUS,
     &PG_STAT_REPLICATION_SLOTS,
-    &PG_STAT_SUBSCRIPTION,
-    &PG_STAT_SUBSCRIPTION_STATS,
     &PG_STAT_WAL_RECEIVER,
     &PG_STAT_PROGRESS_BASEBACKUP,
     &PG_STAT_PROGRESS_CLUSTER,

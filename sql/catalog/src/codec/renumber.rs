@@ -41,6 +41,7 @@ impl Renumbering {
         }
         all.extend(object.event_triggers().iter().map(|trigger| trigger.id));
         all.extend(object.default_privileges().iter().map(|defaults| defaults.id));
+        all.extend(object.subscriptions().iter().map(|subscription| subscription.id));
         all
     }
 
@@ -52,6 +53,7 @@ impl Renumbering {
         self.map_object_oid(&mut stored.id);
         self.map_object_oid(&mut stored.schema);
         stored.version = 1;
+        self.map_oids(stored.subscriptions.iter_mut().map(|subscription| &mut subscription.id));
         self.map_table_structure(&mut stored);
         self.map_attachments(&mut stored)?;
         if let Some(sequence) = &mut stored.sequence {

@@ -20,6 +20,7 @@ pub(crate) mod rule;
 pub mod sequence;
 pub mod statistics;
 pub mod storage_option;
+pub mod subscription;
 pub mod text_search;
 pub mod trigger;
 pub mod user_type;

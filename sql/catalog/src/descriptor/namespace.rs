@@ -36,6 +36,8 @@ pub struct DatabaseDesc {
     pub connection_limit: i32,
     /// Publications, in creation order.
     pub publications: Vec<super::publication::PublicationDesc>,
+    /// Subscriptions, in OID order.
+    pub subscriptions: Vec<super::subscription::SubscriptionDesc>,
     /// Session defaults as (role, name, value). Role 0 means all roles.
     pub settings: Vec<(Oid, String, String)>,
     /// The comment on extension `plpgsql`, which has no descriptor. `None` means the default
@@ -64,6 +66,7 @@ impl DatabaseDesc {
             allows_connections: true,
             connection_limit: -1,
             publications: Vec::new(),
+            subscriptions: Vec::new(),
             settings: Vec::new(),
             plpgsql_comment: None,
             event_triggers: Vec::new(),

@@ -68,6 +68,10 @@ pub mod ids {
     pub const TABLE_STATISTICS: u32 = 9;
     /// Replication slots, by ID. Slots and jobs take their IDs from one counter.
     pub const REPLICATION_SLOTS: u32 = 150;
+    /// The progress of subscriptions, by OID.
+    pub const SUBSCRIPTION_STATES: u32 = 130;
+    /// The tables of subscriptions. The subscription's OID is the high half of the ID.
+    pub const SUBSCRIBED_TABLES: u32 = 131;
     /// Unfinished jobs, by ID.
     pub const JOBS: u32 = 20;
     /// Schedules that start jobs, by ID. Adjacent to the jobs, so that one span covers both.

@@ -23,6 +23,7 @@ use crate::activity::Activity;
 use crate::cache::CatalogView;
 use crate::dependency::Part;
 use crate::descriptor::namespace;
+use crate::descriptor::subscription::SubscriptionEntry;
 use crate::privilege::Privileges;
 use crate::replication_slot::ReplicationSlot;
 use crate::role::{Roles, permission_denied};
@@ -284,6 +285,14 @@ pub trait CatalogSource: Send + Sync {
     fn relations_in(&self, database: Oid) -> Vec<Arc<TableDesc>> {
         let _ = database;
         self.relations()
+    }
+    /// Reads the progress of the subscriptions in `txn`, for [`CatalogSource::subscriptions`].
+    fn read_subscriptions<'a>(&'a self, _txn: &'a mut cairn_txn::Txn) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+    /// Returns the subscriptions of all databases, once they have been read.
+    fn subscriptions(&self) -> &[SubscriptionEntry] {
+        &[]
     }
     /// Finds a relation by OID.
     fn relation(&self, oid: Oid) -> Option<Arc<TableDesc>> {

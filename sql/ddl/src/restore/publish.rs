@@ -123,6 +123,13 @@ impl RestorePlan {
         for (id, object) in &self.selection.objects {
             let mut copy = self.renumbering.copy(object)?;
             self.map_roles(&mut copy);
+            if let Descriptor::Database(database) = &mut copy {
+                for subscription in &mut Arc::make_mut(database).subscriptions {
+                    // The slot belongs to the original, so the copy must neither read nor drop it.
+                    (subscription.owner, subscription.slot) = (self.new_role(subscription.owner), None);
+                    warnings.push(format!("subscription \"{}\" is disabled", subscription.name));
+                }
+            }
             copies.insert(*id, copy);
         }
         match &self.selection.scope {

@@ -294,6 +294,7 @@ impl Ddl<'_> {
         let triggers: Vec<_> = triggers.filter(|trigger| by.contains(&trigger.owner)).collect();
         let large_objects = self.large_objects_of(database, &by).await?;
         if let Some(to) = &owned.new_owner {
+            self.reassign_subscriptions(&by, to).await?;
             for object in catalog.all().filter(is_owned) {
                 if let Some(object) = self.lock_object(object.id).await? {
                     self.put_object(self.with_new_owner(&object, to)?).await?;

@@ -112,6 +112,8 @@ impl Ddl<'_> {
         });
         for object in all {
             let database = cluster.database_of(object);
+            let subscriptions = object.subscriptions().iter().filter(|desc| desc.owner == role.id);
+            details.extend(subscriptions.map(|desc| format!("owner of subscription {}", desc.name)));
             let describe_defaults = |defaults| self.describe_default_acl_use(object, defaults, role);
             let defaults: Vec<String> =
                 object.default_privileges().iter().filter_map(describe_defaults).collect();

@@ -180,6 +180,9 @@ impl SystemScan {
         if matches!(view.name, "pg_replication_slots" | "pg_stat_replication") {
             source.fetch_replication_slots().await?;
         }
+        if view.name.contains("subscription") {
+            source.read_subscriptions(cx.txn).await?;
+        }
         if view.name == "pg_sequences" {
             // Sequence values are stored as data, and the row generator is synchronous, so load
             // them first.

@@ -105,6 +105,7 @@ pub enum Statement {
     Show(Option<String>),
     ShowRanges(TableOrIndex),
     Job(Box<super::JobStatement>),
+    Subscription(Box<super::SubscriptionStatement>),
     /// `None` for RESET ALL.
     Reset(Option<String>),
     Explain(Box<Explain>),

@@ -46,7 +46,6 @@ kinds! {
     ["foreign", "data", "wrapper"], "DROP FOREIGN DATA WRAPPER", "foreign-data wrapper", [];
     ["language"], "DROP LANGUAGE", "language", ["c", "internal", "plpgsql", "sql"];
     ["server"], "DROP SERVER", "server", [];
-    ["subscription"], "DROP SUBSCRIPTION", "subscription", [];
     ["tablespace"], "DROP TABLESPACE", "tablespace", ["pg_default", "pg_global"];
     ["text", "search", "parser"], "DROP TEXT SEARCH PARSER", "text search parser", ["default"];
     ["text", "search", "template"], "DROP TEXT SEARCH TEMPLATE", "text search template", ["simple", "snowball"];

@@ -40,6 +40,9 @@ impl Parser<'_> {
         if !temporary && !or_replace && self.eat_word("publication")? {
             return self.create_publication();
         }
+        if !temporary && !or_replace && self.eat_word("subscription")? {
+            return self.create_subscription();
+        }
         if !temporary && !or_replace && self.eat_words(&["event", "trigger"])? {
             return self.create_event_trigger();
         }
@@ -700,6 +703,9 @@ impl Parser<'_> {
         if self.eat_word("publication")? {
             return self.drop_publication();
         }
+        if self.eat_word("subscription")? {
+            return self.drop_subscription();
+        }
         if self.eat_words(&["event", "trigger"])? {
             return self.drop_event_trigger();
         }
@@ -848,6 +854,9 @@ impl Parser<'_> {
         }
         if self.eat_word("publication")? {
             return self.alter_publication();
+        }
+        if self.eat_word("subscription")? {
+            return self.alter_subscription();
         }
         if self.eat_words(&["event", "trigger"])? {
             return self.alter_event_trigger();

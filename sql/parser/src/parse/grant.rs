@@ -290,7 +290,8 @@ impl Parser<'_> {
                 return Err(SqlError::unsupported("COMMENT ON LARGE OBJECT").at(position));
             }
             (None, word)
-                if unsupported::is_unsupported_object(word) || matches!(word, "operator" | "rule") =>
+                if unsupported::is_unsupported_object(word)
+                    || matches!(word, "operator" | "rule" | "subscription") =>
             {
                 return Err(SqlError::unsupported(format!("COMMENT ON {}", word.to_uppercase())).at(position));
             }

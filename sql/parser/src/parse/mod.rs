@@ -42,6 +42,7 @@ mod rule;
 mod session;
 mod special;
 mod statistics;
+mod subscription;
 mod text_search;
 mod types;
 mod unsupported;

@@ -22,7 +22,7 @@ const REPLACEMENT: &str = "***";
 const STORAGE_MARKERS: [&str; 5] = ["backup", "restore", "passphrase", "secret_access_key", "session_token"];
 
 /// The same for other credentials.
-const OTHER_MARKERS: [&str; 9] = [
+const OTHER_MARKERS: [&str; 11] = [
     "password",
     "secret",
     "credential",
@@ -32,6 +32,8 @@ const OTHER_MARKERS: [&str; 9] = [
     "create user",
     "alter role",
     "alter user",
+    "create subscription",
+    "alter subscription",
 ];
 
 /// A longer text is not searched, and counts as sensitive.

@@ -124,6 +124,9 @@ impl<'a> Binder<'a> {
         }
         self.depends_on_role = true;
         let hold = self.full_catalog()?.rls_status(self.effective_role(role_id), table);
+        if hold == RlsStatus::ForcedOnOwner && self.settings.is_applying && role_id == 0 {
+            return Ok(false);
+        }
         if hold == RlsStatus::Bypassed || self.settings.row_security == RowSecurity::Enforced {
             return Ok(hold != RlsStatus::Bypassed);
         }

@@ -231,6 +231,9 @@ impl Binder<'_> {
             Statement::Close(name) => Utility::Close(name.clone()),
             Statement::Discard(target) => Utility::Discard(*target),
             Statement::Job(statement) => Utility::Job(statement.clone()),
+            Statement::Subscription(statement) => {
+                Utility::Subscription { statement: statement.clone(), tables: None }
+            }
             Statement::Checkpoint => Utility::Checkpoint,
             Statement::Listen(channel) => Utility::Listen(channel.clone()),
             Statement::Unlisten(channel) => Utility::Unlisten(channel.clone()),

@@ -87,6 +87,9 @@ pub struct PlanSettings {
     /// True if `session_replication_role` is `replica`: the session applies changes from elsewhere,
     /// which already include the effects of triggers and rules.
     pub is_replica: bool,
+    /// The statement applies rows for a subscription. It may assign identity columns, fires no
+    /// statement-level triggers, and ignores FORCE ROW LEVEL SECURITY.
+    pub is_applying: bool,
     /// Partitions that are being detached. They are no longer read or written through their
     /// parents.
     pub detached: Vec<Oid>,
@@ -133,6 +136,7 @@ impl Default for PlanSettings {
             role: 0,
             row_security: RowSecurity::default(),
             is_replica: false,
+            is_applying: false,
             detached: Vec::new(),
         }
     }

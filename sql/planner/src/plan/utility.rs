@@ -111,6 +111,11 @@ pub enum Utility {
     RelocateLease(ast::RelocateLease),
     ShowRanges(ast::TableOrIndex),
     Job(Box<ast::JobStatement>),
+    /// `tables` has the published tables, once the session has fetched them.
+    Subscription {
+        statement: Box<ast::SubscriptionStatement>,
+        tables: Option<Vec<cairn_sql_types::Oid>>,
+    },
     /// INSERT or CREATE TABLE AS whose query reads AS OF SYSTEM TIME. The session plans its two
     /// parts when it runs, each against its own catalog.
     HistoricalSource,

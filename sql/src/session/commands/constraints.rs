@@ -30,6 +30,11 @@ pub struct ConstraintTiming {
 }
 
 impl ConstraintTiming {
+    /// Returns the state after SET CONSTRAINTS ALL DEFERRED.
+    pub fn all_deferred() -> ConstraintTiming {
+        ConstraintTiming { all: Some(true), named: BTreeMap::new() }
+    }
+
     /// Returns whether a constraint is deferred. `initially` applies if no SET CONSTRAINTS covers
     /// it.
     pub fn is_deferred(&self, constraint: Oid, initially: bool) -> bool {
@@ -173,7 +178,7 @@ async fn fire_deferred(session: &mut Session, catalog: &Catalog, events: &[Defer
             let (old, new) = (pending.old.clone(), pending.new.clone());
             let firing = TriggerCall { table, trigger, event: pending.event, old, new, tables: Vec::new() };
             let caller = (session.current_role() != pending.role).then(|| session.switch_role(pending.role));
-            let fired = session.fire_trigger(firing).await;
+            let fired = session.fire_isolated(firing, pending.role).await;
             if let Some(caller) = caller {
                 session.restore_role(caller);
             }

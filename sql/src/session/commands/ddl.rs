@@ -24,6 +24,7 @@ use super::event_trigger_data::{catalog_for_event_triggers, fire_ddl_end_trigger
 use super::fill::{QueryInputs, fill_table, fill_view, lock_sources};
 use super::reindex::reindex_all;
 use super::schema::create_schema;
+use crate::replication::subscriber;
 use crate::session::context::SessionContext;
 use crate::session::prepared::plan_cache::Compiled;
 use crate::session::prepared::portal::utility_of;
@@ -341,6 +342,9 @@ async fn try_schema_change(
         Utility::DropPolicy(drop) => ddl.drop_policy(drop).await,
         Utility::Statistics(statement) => ddl.change_statistics(statement).await,
         Utility::Publication(statement) => ddl.change_publications(statement).await,
+        Utility::Subscription { statement, tables } => {
+            Box::pin(subscriber::store::execute(&node, &mut ddl, statement, tables.as_deref())).await
+        }
         Utility::Truncate(truncate) => ddl.truncate(truncate).await,
         Utility::Reindex(reindex) => ddl.reindex(reindex).await,
         Utility::Role(statement) => ddl.change_roles(statement, &text).await,
@@ -411,9 +415,8 @@ async fn fire_truncate(session: &mut Session, truncate: &Truncate, timing: Trigg
             let txn = session.txn.as_deref_mut().expect("the caller opened one");
             txn.txn.begin_substatement();
             let (event, tables) = (TriggerOp::Truncate, Vec::new());
-            session
-                .fire_trigger(TriggerCall { table: &table, trigger, event, old: None, new: None, tables })
-                .await?;
+            let call = TriggerCall { table: &table, trigger, event, old: None, new: None, tables };
+            session.fire_isolated(call, table.owner).await?;
         }
     }
     Ok(())
@@ -537,6 +540,7 @@ pub(crate) fn ddl_command_tag(utility: &Utility) -> &'static str {
         Utility::Comment(_) => "COMMENT",
         Utility::Owned(owned) if owned.new_owner.is_some() => "REASSIGN OWNED",
         Utility::Owned(_) => "DROP OWNED",
+        Utility::Subscription { statement, .. } => statement.tag(),
         Utility::Truncate(_) => "TRUNCATE TABLE",
         Utility::Reindex(_) => "REINDEX",
         Utility::AlterTable(alter) => match alter.object_kind {

@@ -33,6 +33,7 @@ pub(crate) mod ranges;
 mod reindex;
 mod schema;
 pub(crate) mod set;
+mod subscription;
 mod transaction;
 
 use std::sync::Arc;
@@ -161,6 +162,9 @@ async fn dispatch(
         Utility::Discard(target) => discard::discard(session, *target).await,
         Utility::Job(statement) => Box::pin(job::execute(session, statement, &work, sink)).await,
         Utility::HistoricalSource => Box::pin(historical_source::execute(session, work, sink)).await,
+        Utility::Subscription { statement, .. } => {
+            Box::pin(subscription::execute(session, statement, sink)).await
+        }
         Utility::Checkpoint => checkpoint::checkpoint(cx).await,
         Utility::LockTable(lock) => lock_table::lock_table(cx, lock).await,
         Utility::Vacuum(vacuum) => maintenance::vacuum(cx, vacuum, sink).await,

@@ -96,7 +96,7 @@ impl Session {
             );
             if self.is_unattended {
                 // Only the binder checks the authors of stored code, and any change may add one.
-                environment += &format!("\0unattended {node_version}");
+                environment += &format!("\0unattended {node_version} {}", self.apply_settings.is_some());
             }
             // Reuse the existing `Arc` for an equal string, because prepared statements compare
             // environments by address. This must also work after a call to a function with its own
@@ -160,6 +160,7 @@ impl Session {
                 false => RowSecurity::ErrorIfApplicable,
             },
             is_replica: self.settings.is_replica(),
+            is_applying: self.apply_settings.is_some() && !self.routines.is_nested(),
             detached: self.derived().detached.clone(),
         }
     }

@@ -55,6 +55,10 @@ static TABLES: &[(&SystemView, &str)] = &[
     (&descriptors::VIEW, "Current and past definitions of tables and sequences."),
     (&ranges::VIEW, "Ranges with a replica in this store, and the progress of that replica."),
     (&replicas::VIEW, "Replicas, on any node, of the shards in this store."),
+    (
+        &crate::pg_catalog::pg_subscription::STATUS,
+        "Subscriptions of the cluster, with the error that stops each.",
+    ),
     (&tables::VIEW, "The views in this schema."),
 ];
 

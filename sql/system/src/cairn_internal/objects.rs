@@ -110,7 +110,7 @@ impl fmt::Display for KeyDescription {
 }
 
 /// Names of the internal system tables, by index id. They are not visible in SQL.
-const SYSTEM: [(Oid, &str); 14] = [
+const SYSTEM: [(Oid, &str); 16] = [
     (ids::ROLES, "system.roles"),
     (ids::DESCRIPTORS, "system.descriptors"),
     (ids::COUNTERS, "system.counters"),
@@ -121,6 +121,8 @@ const SYSTEM: [(Oid, &str); 14] = [
     (ids::TABLE_ACTIVITY, "system.table_activity"),
     (ids::TABLE_STATISTICS, "system.table_statistics"),
     (ids::REPLICATION_SLOTS, "system.replication_slots"),
+    (ids::SUBSCRIPTION_STATES, "system.subscription_states"),
+    (ids::SUBSCRIBED_TABLES, "system.subscribed_tables"),
     (ids::JOBS, "system.jobs"),
     (ids::SCHEDULES, "system.schedules"),
     (ids::JOB_HISTORY, "system.job_history"),

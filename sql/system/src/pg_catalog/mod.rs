@@ -56,6 +56,7 @@ pub(crate) mod pg_stat_ssl;
 pub(crate) mod pg_stat_statements;
 pub(crate) mod pg_statistic_ext;
 pub(crate) mod pg_stats;
+pub(crate) mod pg_subscription;
 pub(crate) mod pg_tables;
 pub(crate) mod pg_tablespace;
 pub(crate) mod pg_timezone_names;

@@ -61,6 +61,13 @@ impl JobEnv for Connection {
         Ok(Arc::new(Connection { location, ..self.clone() }))
     }
 
+    fn publisher(
+        &self,
+        _: &str,
+    ) -> cairn_sql::Result<Box<dyn cairn_sql::replication::subscriber::PublisherConnector>> {
+        Err(cairn_sql::SqlError::unsupported("a publisher in a simulation"))
+    }
+
     fn run_session(
         &self,
         _: CancelToken,

@@ -360,7 +360,10 @@ impl Binder<'_> {
         expr: &Expr,
         insert: Option<InsertColumns<'_>>,
     ) -> Result<Scalar> {
-        if matches!(expr.kind, ExprKind::Default) || !accepts_value(&table.columns[position], insert)? {
+        let is_replicated = self.settings.is_applying && table.columns[position].identity.is_some();
+        if matches!(expr.kind, ExprKind::Default)
+            || !is_replicated && !accepts_value(&table.columns[position], insert)?
+        {
             let value = self.default_value(table, position)?;
             return self.hoist_routine_calls(value, String::new());
         }

@@ -120,6 +120,9 @@ impl Binder<'_> {
         let mut triggers = Vec::new();
         let is_replica = self.settings.is_replica;
         for trigger in table.triggers.iter().filter(|trigger| trigger.enabled.fires(is_replica)) {
+            if self.settings.is_applying && !trigger.for_each_row {
+                continue;
+            }
             let mut trigger = trigger.clone();
             trigger.on_insert &= changes.inserts;
             trigger.on_delete &= changes.deletes;

@@ -1,0 +1,206 @@
+//! The session in which a subscription applies changes.
+//!
+//! One transaction writes to the tables of several owners, who need not trust each other. Each
+//! statement and each deferred trigger therefore runs as the owner of its table, in a
+//! security-restricted operation, and its changes to settings are undone. The session is also
+//! [unattended](super::unattended), which covers code that the table's owner has not written.
+
+use std::sync::Arc;
+
+use cairn_sql_catalog::role::Role;
+use cairn_sql_catalog::{Catalog, DatabaseDesc};
+use cairn_sql_exec::dml::triggers::TriggerCall;
+use cairn_sql_parser::ast::Statement;
+use cairn_sql_parser::parse;
+use cairn_sql_types::{Datum, Oid, TextContext, Type};
+use cairn_txn::{LockStrength, Txn};
+
+use super::commands::constraints::{ConstraintTiming, check_all_deferred};
+use super::commands::run_utility;
+use super::prepared::portal::Prepared;
+use super::run::FetchOptions;
+use super::{ClientInfo, CollectingSink, Session, SqlNode, StatementToRun};
+use crate::Result;
+
+/// Settings that override the defaults of the role and the database.
+const SETTINGS: [(&str, &str); 12] = [
+    ("application_name", "cairn subscription"),
+    ("client_encoding", "UTF8"),
+    ("DateStyle", "ISO"),
+    ("IntervalStyle", "postgres"),
+    ("extra_float_digits", "1"),
+    ("default_transaction_isolation", "read committed"),
+    ("default_transaction_read_only", "off"),
+    ("lock_timeout", "0"),
+    ("search_path", "pg_catalog"),
+    ("session_replication_role", "replica"),
+    // A table that is empty when its statements are planned may soon be large.
+    ("enable_seqscan", "off"),
+    ("plan_cache_mode", "force_generic_plan"),
+];
+
+/// A session without a client. After an error, the caller must roll back.
+pub(crate) struct ApplySession(Box<Session>);
+
+impl ApplySession {
+    /// Opens a session of `owner`, who must be a superuser.
+    pub fn open(node: &Arc<SqlNode>, id: u32, owner: Arc<Role>, database: Arc<DatabaseDesc>) -> Result<Self> {
+        let settings = SETTINGS.map(|(name, value)| (name.into(), value.into())).into();
+        let client = ClientInfo { user: owner.name.clone(), settings, ..ClientInfo::default() };
+        let mut session = Box::new(Session::with_login(node, id, client, owner, database)?);
+        session.set_unattended();
+        let cancel = session.cancel_token();
+        session.on_terminate(Arc::new(move || cancel.cancel()));
+        let mut effects = session.effects.lock();
+        (effects.is_restricted, effects.isolates_triggers) = (true, true);
+        drop(effects);
+        Ok(ApplySession(session))
+    }
+
+    pub fn cancel_token(&self) -> cairn_txn::CancelToken {
+        self.0.cancel_token()
+    }
+
+    /// Returns the node's cached catalog of the session's database, with the session's changes.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.0.current_catalog()
+    }
+
+    /// Returns the context in which to parse values.
+    pub fn text(&mut self) -> &TextContext {
+        &self.0.derived().text
+    }
+
+    /// Returns the open transaction, after beginning one if necessary.
+    pub fn txn(&mut self) -> &mut Txn {
+        let session = &mut *self.0;
+        if session.txn.is_none() {
+            session.ensure_transaction();
+            // After a conflict the publisher sends the changes again, so nothing is recorded here.
+            session.journal.disable();
+            session.statement_time = None;
+            session.apply_settings = Some(session.settings.save());
+            // One statement of the publisher arrives as many, so deferrable keys may collide
+            // in between.
+            session.effects.lock().timing = ConstraintTiming::all_deferred();
+            session.report_active("applying changes".into());
+        }
+        let txn = session.txn.as_deref_mut().expect("just opened");
+        (txn.explicit, txn.shared, txn.has_explicit_locks) = (true, true, true);
+        &mut txn.txn
+    }
+
+    /// Locks a table for writing, so that its columns and owner in [`Self::catalog`] are current.
+    pub async fn lock_table(&mut self, table: Oid) -> Result<()> {
+        self.txn();
+        let txn = self.0.txn.as_deref_mut().expect("just opened");
+        txn.lock_relation(table, LockStrength::RowExclusive).await?;
+        self.0.node.refresh_catalog_for(&txn.txn).await
+    }
+
+    /// Makes the following statements run with the privileges of `role`.
+    pub fn act_as(&mut self, role: Oid) {
+        self.txn();
+        if self.0.definer != Some(role) {
+            self.0.switch_role(role);
+        }
+    }
+
+    /// Prepares a query whose parameters have the given types.
+    pub async fn prepare(&mut self, sql: &str, types: Vec<Option<Type>>) -> Result<Arc<Prepared>> {
+        self.0.make_prepared(Some(parse_statement(sql)?), sql.into(), types, None).await
+    }
+
+    /// Runs a prepared query, and returns the number of rows that it found or changed.
+    pub async fn execute(&mut self, prepared: &Prepared, params: Arc<[Datum]>) -> Result<u64> {
+        let compiled = self.0.compile_prepared(prepared).await?.expect("the statement is not empty");
+        let sink = &mut CollectingSink::default();
+        let (tag, _) = self.0.run_query(&compiled, prepared, params, FetchOptions::PLAIN, sink).await?;
+        self.0.restore_apply_settings();
+        Ok(tag.and_then(|tag| tag.rsplit(' ').next()?.parse().ok()).expect("a query's tag ends with a count"))
+    }
+
+    /// Runs TRUNCATE, or starts COPY FROM STDIN.
+    pub async fn run_utility(&mut self, sql: &str) -> Result<()> {
+        let work = StatementToRun {
+            is_simple: false,
+            statement: parse_statement(sql)?,
+            text: sql.into(),
+            compiled: None,
+            params: Arc::default(),
+            formats: Arc::default(),
+        };
+        run_utility(&mut self.0, work, &mut CollectingSink::default(), false).await.map(drop)
+    }
+
+    pub async fn copy_data(&mut self, data: &[u8]) -> Result<()> {
+        self.0.copy_data(data).await
+    }
+
+    /// Ends COPY FROM STDIN and returns the number of rows.
+    pub async fn copy_done(&mut self) -> Result<u64> {
+        let mut sink = CollectingSink::default();
+        self.0.copy_done(&mut sink).await?;
+        self.0.restore_apply_settings();
+        Ok(sink.tag.strip_prefix("COPY ").and_then(|rows| rows.parse().ok()).unwrap_or(0))
+    }
+
+    /// Checks the deferred constraints and fires the deferred triggers.
+    pub async fn run_deferred(&mut self) -> Result<()> {
+        if self.0.txn.as_ref().is_some_and(|txn| txn.txn.deferred_items().next().is_some()) {
+            Box::pin(check_all_deferred(&mut self.0)).await?;
+            self.0.effects.lock().timing = ConstraintTiming::all_deferred();
+        }
+        Ok(())
+    }
+
+    pub async fn commit(&mut self) -> Result<()> {
+        let outcome = Box::pin(self.0.commit()).await;
+        self.0.report_idle();
+        outcome
+    }
+
+    pub async fn rollback(&mut self) {
+        self.0.copy = None;
+        Box::pin(self.0.discard_effects()).await;
+        Box::pin(self.0.rollback()).await;
+        self.0.report_idle();
+    }
+
+    pub async fn close(&mut self) {
+        self.0.close().await;
+    }
+}
+
+impl Session {
+    /// Fires a trigger that does not belong to the running query: a deferred or TRUNCATE trigger.
+    /// While changes are applied, it runs as `role` and neither sees nor leaves changed settings.
+    pub(super) async fn fire_isolated(&mut self, call: TriggerCall<'_>, role: Oid) -> Result<()> {
+        if self.apply_settings.is_none() {
+            return self.fire_trigger(call).await.map(drop);
+        }
+        Box::pin(self.apply_effects()).await?;
+        let (settings, caller) = (self.settings.save(), self.switch_role(role));
+        self.restore_apply_settings();
+        let fired = match self.fire_trigger(call).await {
+            Ok(_) => Box::pin(self.apply_effects()).await,
+            Err(error) => Err(error),
+        };
+        self.restore_role(caller);
+        self.settings.restore(&settings);
+        self.sync_txn_settings();
+        fired
+    }
+
+    fn restore_apply_settings(&mut self) {
+        let generation = self.settings.generation();
+        self.settings.restore(self.apply_settings.as_ref().expect("the session applies changes"));
+        if self.settings.generation() != generation {
+            self.sync_txn_settings();
+        }
+    }
+}
+
+fn parse_statement(sql: &str) -> Result<Arc<Statement>> {
+    Ok(Arc::new(parse::parse_one(sql)?.expect("the statement is not empty").statement))
+}
