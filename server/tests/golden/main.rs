@@ -26,6 +26,7 @@ mod row_counts;
 mod script;
 mod session;
 mod shards;
+mod subscription;
 mod tokenizer;
 mod unsupported;
 

@@ -30,6 +30,11 @@ impl PostgreSql {
             eprintln!("SKIPPED: PostgreSQL {VERSION} is not installed");
             return None;
         };
+        Some(PostgreSql::start_from(&bin))
+    }
+
+    /// Starts a server with the programs in `bin`.
+    pub fn start_from(bin: &Path) -> PostgreSql {
         let directory = output(non_root_command("mktemp").args(["-d", "/tmp/cairn-postgresql-XXXXXX"]));
         let directory = PathBuf::from(directory.trim());
         let data = directory.join("data");
@@ -52,7 +57,7 @@ impl PostgreSql {
             .args(["-p", &port.to_string(), "-h", "127.0.0.1", "-k"])
             .arg(&directory)
             // Autovacuum would take locks and change plans at unpredictable times.
-            .args(["-c", "fsync=off", "-c", "autovacuum=off"])
+            .args(["-c", "fsync=off", "-c", "autovacuum=off", "-c", "wal_level=logical"])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log.try_clone().unwrap())
@@ -71,7 +76,7 @@ impl PostgreSql {
             );
             std::thread::sleep(Duration::from_millis(10));
         }
-        Some(PostgreSql { child, directory, port })
+        PostgreSql { child, directory, port }
     }
 
     pub fn address(&self) -> SocketAddr {
