@@ -13,6 +13,7 @@
 //! - [`monitoring`] probes the node's health, and writes its log and traces.
 //! - [`repair`] detects and replaces a damaged store.
 //! - [`recover`] builds a new cluster from the stores that survive a loss of quorum.
+//! - [`migrate`] moves a live database from or to PostgreSQL.
 //! - [`debug`] inspects the store of a stopped node.
 
 pub mod cli;
@@ -22,6 +23,7 @@ pub mod debug;
 pub mod env;
 pub mod error;
 pub mod http;
+pub mod migrate;
 pub mod monitoring;
 pub mod node;
 mod proto;

@@ -7,6 +7,7 @@ mod check;
 pub mod config;
 pub mod demo;
 mod generate;
+mod migrate;
 mod node;
 mod recover;
 mod upgrade;
@@ -85,6 +86,8 @@ enum Command {
     /// Create, list, verify and restore backups.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    /// Move a live database from PostgreSQL to Cairn, or back.
+    Migrate(Box<migrate::MigrateArgs>),
     /// Create certificates for --certs-dir.
     #[command(subcommand)]
     Cert(CertCommand),
@@ -420,6 +423,7 @@ pub fn main() -> ExitCode {
             let certs_dir = command.certs_dir().map(Path::to_owned);
             run_admin_command(certs_dir.as_deref(), |links| async move { backup::run(command, &links).await })
         }
+        Command::Migrate(args) => run_admin_command(None, |_| migrate::run(*args)),
         Command::Cert(command) => create_certificate(command),
         Command::Demo { nodes, log_level } => {
             log_to_stderr(log_level);

@@ -5,6 +5,10 @@ mod backup;
 mod cairn;
 mod debug_open;
 mod docs;
+mod migrate;
+#[path = "../golden/postgresql.rs"]
+#[allow(dead_code, reason = "shared with tests that need more of it")]
+mod postgresql;
 #[path = "../node/process.rs"]
 #[allow(dead_code, reason = "shared with tests that need more of it")]
 mod process;

@@ -1,0 +1,149 @@
+//! The cutover: makes the source read-only, transfers what is left, and ends the migration.
+
+use std::time::Duration;
+
+use cairn_sql_expr::func::quote_literal;
+use tokio::time::{Instant, sleep};
+
+use super::connection::APPLICATION_NAME;
+use super::large_objects::{self, LargeObjects};
+use super::{Migration, Phase, report};
+use crate::error::{Error, Result};
+
+impl Migration<'_> {
+    /// Performs the cutover. If it fails or `interrupt` completes before the switch, the source
+    /// accepts writes again and replication continues.
+    pub async fn cutover(&self, interrupt: impl Future<Output = ()>) -> Result<()> {
+        self.lock().await?;
+        match self.require_phase().await? {
+            Phase::Replicating => {}
+            Phase::Fenced => self.unfence().await?,
+            Phase::Switched => {
+                report("the cutover was already complete: point your applications at the target");
+                return self.clean_up().await;
+            }
+        }
+        let mut interrupt = std::pin::pin!(interrupt);
+        let interrupted = || Error::new("interrupted");
+        // These connections may be abandoned in the middle of a statement.
+        let worker = Migration::connect(self.options).await?;
+        let large_objects = tokio::select! {
+            result = worker.prepare_cutover() => result?,
+            () = &mut interrupt => return Err(interrupted()),
+        };
+        self.set_phase(Phase::Fenced).await?;
+        let start = Instant::now();
+        let fence = format!("ALTER DATABASE {} SET default_transaction_read_only = on", self.source.database);
+        self.source.execute(&fence).await?;
+        let drained = tokio::select! {
+            result = worker.drain(large_objects) => result,
+            () = sleep(self.options.max_pause.saturating_sub(start.elapsed())) => Err(self.pause_exceeded()),
+            () = &mut interrupt => Err(interrupted()),
+        };
+        let incomplete = |error: Error| {
+            Error::new(format!("{error}; the source may be read-only: run `cairn migrate cutover` again"))
+        };
+        if let Err(error) = drained {
+            self.unfence().await.map_err(incomplete)?;
+            return Err(error);
+        }
+        self.set_phase(Phase::Switched).await.map_err(incomplete)?;
+        report(format!("cutover: writes were paused for {:.2} s", start.elapsed().as_secs_f64()));
+        report("the source is read-only: point your applications at the target");
+        tokio::select! {
+            result = async { self.clean_up().await?; worker.compare_snapshots().await } => result?,
+            () = &mut interrupt => return Err(interrupted()),
+        }
+        report("the migration is complete");
+        Ok(())
+    }
+
+    /// Does all that need not wait for the pause. Returns the target's large objects.
+    async fn prepare_cutover(&self) -> Result<LargeObjects> {
+        self.verify().await?;
+        self.refresh_views().await?;
+        self.sync_large_objects(large_objects::list(&self.target).await?).await?;
+        let large_objects = large_objects::list(&self.target).await?;
+        self.reduce_lag().await?;
+        Ok(large_objects)
+    }
+
+    /// Brings the target up to date with a source whose new sessions are read-only.
+    async fn drain(&self, large_objects: LargeObjects) -> Result<()> {
+        let fenced_at = self.source.value("SELECT clock_timestamp()").await?;
+        self.terminate_sessions(&fenced_at).await?;
+        loop {
+            tokio::try_join!(self.catch_up(), self.check_unchanged())?;
+            // A session that was still starting is not listed at first.
+            if !self.terminate_sessions(&fenced_at).await? {
+                break;
+            }
+        }
+        if self.source.exists("FROM pg_prepared_xacts WHERE database = current_database()").await? {
+            return Err(Error::new("the source has prepared transactions: finish them first"));
+        }
+        self.copy_sequences().await?;
+        self.sync_large_objects(large_objects).await?;
+        self.take_snapshots().await
+    }
+
+    /// Makes the source writable again.
+    pub(super) async fn unfence(&self) -> Result<()> {
+        let reset = format!("ALTER DATABASE {} RESET default_transaction_read_only", self.source.database);
+        self.source.execute(&reset).await?;
+        // Sessions that began in the meantime would stay read-only.
+        if let Err(error) =
+            self.terminate_sessions(&self.source.value("SELECT clock_timestamp()").await?).await
+        {
+            report(format!("warning: some sessions stay read-only until they reconnect: {error}"));
+        }
+        report("the cutover was abandoned; the source accepts writes again");
+        self.set_phase(Phase::Replicating).await
+    }
+
+    /// Ends the source's client sessions that began before a time, and waits until they are gone.
+    /// Returns whether there were any.
+    async fn terminate_sessions(&self, before: &str) -> Result<bool> {
+        let sql = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+             WHERE datname = current_database() AND backend_type = 'client backend'
+             AND backend_start <= '{before}' AND application_name <> '{APPLICATION_NAME}'"
+        );
+        let mut found = false;
+        while !self.source.column(&sql).await?.is_empty() {
+            found = true;
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok(found)
+    }
+
+    async fn copy_sequences(&self) -> Result<()> {
+        let names = self.source.relations("relkind = 'S'").await?;
+        let reads: Vec<_> =
+            names.iter().map(|name| format!("SELECT last_value, is_called FROM {name}")).collect();
+        let positions = self.source.rows::<2>(&reads.join(";")).await?;
+        let writes = names.iter().zip(positions).map(|(name, [value, is_called])| {
+            format!("SELECT setval({}, '{value}', '{is_called}')", quote_literal(name))
+        });
+        self.target.execute(&writes.collect::<Vec<_>>().join(";")).await?;
+        report(format!("set {} sequences", names.len()));
+        Ok(())
+    }
+
+    /// Fills the materialized views that have data on the source.
+    async fn refresh_views(&self) -> Result<()> {
+        let populated = self.source.relations("relkind = 'm' AND relispopulated").await?;
+        // Functions in the views may rely on the database's search path.
+        let target = super::Connection::open("target", &self.options.target).await?;
+        // The views were created, and so numbered, in the order of their dependencies.
+        let views = target
+            .column("SELECT c.oid::regclass::text FROM pg_class c WHERE relkind = 'm' ORDER BY c.oid")
+            .await?;
+        target.execute("RESET search_path; RESET row_security; RESET TimeZone").await?;
+        for view in views.iter().filter(|view| populated.contains(view)) {
+            target.execute(&format!("REFRESH MATERIALIZED VIEW {view}")).await?;
+            report(format!("refreshed {view}"));
+        }
+        Ok(())
+    }
+}

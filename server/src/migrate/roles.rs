@@ -1,0 +1,113 @@
+//! Reads what `pg_dump` omits: roles, and the owner, privileges and settings of the database.
+
+use cairn_sql_expr::func::quote_literal;
+use cairn_sql_types::keyword::quote_identifier;
+
+use super::Migration;
+use super::schema::Definition;
+use crate::error::Result;
+
+impl Migration<'_> {
+    pub(super) async fn can_read_passwords(&self) -> Result<bool> {
+        Ok(self.source.is_superuser
+            || self.source.exists("WHERE has_table_privilege('pg_authid', 'SELECT')").await?)
+    }
+
+    pub(super) async fn role_definitions(&self) -> Result<Vec<Definition>> {
+        let (table, password) = match self.can_read_passwords().await? {
+            true => ("pg_authid", "rolpassword"),
+            false => ("pg_roles", "NULL::text"),
+        };
+        let roles = format!(
+            "SELECT rolname, {password}, concat_ws(' ', 'CREATE ROLE', quote_ident(rolname),
+                 CASE WHEN rolsuper THEN 'SUPERUSER' END, CASE WHEN NOT rolinherit THEN 'NOINHERIT' END,
+                 CASE WHEN rolcreaterole THEN 'CREATEROLE' END, CASE WHEN rolcreatedb THEN 'CREATEDB' END,
+                 CASE WHEN rolcanlogin THEN 'LOGIN' END, CASE WHEN rolreplication THEN 'REPLICATION' END,
+                 CASE WHEN rolbypassrls THEN 'BYPASSRLS' END, 'CONNECTION LIMIT', rolconnlimit,
+                 'VALID UNTIL ' || quote_literal(rolvaliduntil::text),
+                 format('; COMMENT ON ROLE %I IS ', rolname) || quote_literal(shobj_description(oid, 'pg_authid')))
+             FROM {table} WHERE rolname !~ '^pg_' ORDER BY 1"
+        );
+        let mut all = Vec::new();
+        for [name, verifier, sql] in self.source.rows(&roles).await? {
+            all.push(Definition { label: format!("ROLE {name}"), sql, role: Some(name.clone()) });
+            if !verifier.is_empty() {
+                let sql =
+                    format!("ALTER ROLE {} PASSWORD {}", quote_identifier(&name), quote_literal(&verifier));
+                all.push(Definition { label: format!("PASSWORD OF {name}"), sql, role: Some(name) });
+            }
+        }
+        // PostgreSQL 16 added two options. A target without them must reject the statement, because
+        // it would otherwise grant more than the source does.
+        let memberships = "SELECT format('MEMBERSHIP %s IN %s', u.rolname, g.rolname),
+                format('GRANT %I TO %I', g.rolname, u.rolname) || coalesce(' WITH ' || nullif(concat_ws(', ',
+                    CASE WHEN admin_option THEN 'ADMIN OPTION' END,
+                    'INHERIT ' || nullif(to_jsonb(m) ->> 'inherit_option', u.rolinherit::text),
+                    'SET ' || nullif(to_jsonb(m) ->> 'set_option', 'true')), ''), '')
+            FROM pg_auth_members m JOIN pg_roles u ON u.oid = member JOIN pg_roles g ON g.oid = roleid
+            WHERE u.rolname !~ '^pg_' ORDER BY 1";
+        all.extend(
+            self.source.rows(memberships).await?.into_iter().map(|[label, sql]| Definition::new(label, sql)),
+        );
+        Ok(all)
+    }
+
+    pub(super) async fn database_definitions(&self) -> Result<Vec<Definition>> {
+        let database = &self.target.database;
+        let current = "FROM pg_database WHERE datname = current_database()";
+        let owner = self.source.value(&format!("SELECT datdba::regrole {current}")).await?;
+        let mut sql = format!("ALTER DATABASE {database} OWNER TO {owner};");
+        let grants = format!(
+            "SELECT privilege_type, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END,
+                 CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END
+             FROM (SELECT datacl {current}) d, aclexplode(datacl) ORDER BY 1, 2"
+        );
+        if self.source.exists(&format!("{current} AND datacl IS NOT NULL")).await? {
+            sql += &format!("REVOKE ALL ON DATABASE {database} FROM PUBLIC;");
+        }
+        for [privilege, role, option] in self.source.rows(&grants).await? {
+            sql += &format!("GRANT {privilege} ON DATABASE {database} TO {role} {option};");
+        }
+        let mut all = vec![Definition::new("DATABASE PRIVILEGES".into(), sql)];
+        let settings = format!(
+            "SELECT rolname, setdatabase, unnest(setconfig) FROM pg_db_role_setting
+             LEFT JOIN pg_roles r ON r.oid = setrole WHERE setdatabase IN (0, (SELECT oid {current})) ORDER BY 2, 1"
+        );
+        for [role, scope, setting] in self.source.rows(&settings).await? {
+            let Some((name, value)) = setting.split_once('=') else { continue };
+            let set = format!("SET {} = {}", quote_identifier(name), setting_value(name, value));
+            let (label, quoted) = (format!("SETTING {name} OF {role}"), quote_identifier(&role));
+            all.push(match (role.is_empty(), scope == "0") {
+                // The cutover sets this one.
+                (true, _) if name == "default_transaction_read_only" => continue,
+                (true, _) => {
+                    Definition::new(format!("SETTING {name}"), format!("ALTER DATABASE {database} {set}"))
+                }
+                (false, true) => {
+                    Definition { label, sql: format!("ALTER ROLE {quoted} {set}"), role: Some(role) }
+                }
+                (false, false) => {
+                    Definition::new(label, format!("ALTER ROLE {quoted} IN DATABASE {database} {set}"))
+                }
+            });
+        }
+        Ok(all)
+    }
+}
+
+/// Quotes a stored value for SET. A list of identifiers needs one literal per element.
+fn setting_value(name: &str, value: &str) -> String {
+    if !matches!(name, "search_path" | "temp_tablespaces") && !name.ends_with("_preload_libraries") {
+        return quote_literal(value);
+    }
+    let mut in_quotes = false;
+    let elements = value.split(|c: char| {
+        in_quotes ^= c == '"';
+        c == ',' && !in_quotes
+    });
+    let literal = |element: &str| match element.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(quoted) => quote_literal(&quoted.replace("\"\"", "\"")),
+        None => quote_literal(&element.to_ascii_lowercase()),
+    };
+    elements.map(str::trim).map(literal).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,109 @@
+//! Migrates a database from PostgreSQL to Cairn and back, while a client writes to it.
+
+use std::process::{Command, Stdio};
+
+use crate::cairn::run;
+use crate::postgresql::PostgreSql;
+use crate::process::{Node, output_of};
+
+const PASSWORD: &str = "s3cret";
+
+const SCHEMA: &str = r#"
+    CREATE ROLE app LOGIN PASSWORD 'app';
+    ALTER ROLE app SET search_path = "a, b", public;
+    CREATE EXTENSION unaccent;
+    CREATE TEXT SEARCH CONFIGURATION fr (COPY = french);
+    ALTER TEXT SEARCH CONFIGURATION fr ALTER MAPPING FOR word WITH unaccent, french_stem;
+    CREATE TABLE "Notes" (id int PRIMARY KEY, body text) PARTITION BY HASH (id);
+    CREATE TABLE notes PARTITION OF "Notes" FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+    CREATE INDEX ON notes USING gin (to_tsvector('fr', body));
+    COMMENT ON TABLE notes IS E'\n-- Name: x; Type: TABLE; Schema: -; Owner: -\n';
+    INSERT INTO notes VALUES (1, 'Hôtels');
+    CREATE MATERIALIZED VIEW words AS SELECT to_tsvector('fr', body) FROM notes WHERE id = 1;
+    CREATE TABLE events (id serial, at timestamptz DEFAULT now());
+    ALTER TABLE events OWNER TO app;
+    SELECT lo_from_bytea(7001, 'old'), lo_from_bytea(7002, 'deleted');
+    CREATE TEXT SEARCH DICTIONARY synonyms (TEMPLATE = synonym, SYNONYMS = synonym_sample)"#;
+
+const SKIP: &str = "--skip=TEXT SEARCH DICTIONARY public.synonyms";
+
+const LEFTOVERS: &str = "SELECT slot_name::text FROM pg_replication_slots UNION SELECT pubname FROM pg_publication
+    UNION SELECT subname FROM pg_subscription UNION SELECT nspname FROM pg_namespace WHERE nspname ~ 'migration'";
+
+const CONTENTS: &str = "TABLE words; SELECT last_value FROM events_id_seq; SELECT * FROM notes ORDER BY id;
+    SELECT oid, lo_get(oid) FROM pg_largeobject_metadata; SELECT count(*), sum(id) FROM events;
+    SELECT rolpassword FROM pg_authid WHERE rolname = 'app'; SELECT rolconfig FROM pg_roles WHERE rolname = 'app'";
+
+#[test]
+fn a_live_database_moves_in_and_back() {
+    let Some(postgresql) = PostgreSql::start() else { return };
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(&root.path().join("store"), &[]);
+    let url = |port, name| format!("postgresql://postgres:{PASSWORD}@127.0.0.1:{port}/{name}");
+    let port = postgresql.address().port();
+    let (old, new, back) = (&url(port, "postgres"), &url(node.port, "postgres"), &url(port, "back"));
+    sql(old, SCHEMA);
+    sql(old, "CREATE DATABASE back");
+
+    let report = migrate(old, new, &[]).unwrap_err();
+    assert!(
+        report.contains("public.events has no replica identity") && report.contains("synonyms"),
+        "{report}"
+    );
+    assert_eq!(sql(old, LEFTOVERS) + &sql(new, "SELECT 1 FROM pg_roles WHERE rolname = 'app'"), "");
+    sql(old, "ALTER TABLE events ADD PRIMARY KEY (id)");
+    migrate(old, new, &["--detach", SKIP]).unwrap();
+
+    // A write to the target shows in the checksums, and later causes a conflict.
+    sql(new, "UPDATE notes SET body = 'other'");
+    assert_fails(migrate(old, new, &["cutover", "--max-pause=15s"]), "these tables differ: public.notes\n");
+    sql(new, "UPDATE notes SET body = 'Hôtels'; INSERT INTO notes VALUES (2)");
+    sql(old, "INSERT INTO notes VALUES (2, 'source')");
+    assert_fails(migrate(old, new, &["verify"]), "(id)=(2)");
+    sql(new, "DELETE FROM notes WHERE id = 2");
+
+    sql(old, "CREATE TABLE late (id int PRIMARY KEY); INSERT INTO late VALUES (1)");
+    assert_fails(migrate(old, new, &["cutover"]), "TABLE public.late");
+    sql(new, "CREATE TABLE late (id int PRIMARY KEY)");
+    migrate(old, new, &["--detach", "--accept-changes"]).unwrap();
+
+    sql(old, "SELECT lo_put(7001, 0, 'new'), lo_unlink(7002)");
+    cut_over(old, new);
+    migrate(new, back, &["--detach"]).unwrap();
+    cut_over(new, back);
+
+    sql(back, "CREATE DATABASE canceled");
+    migrate(back, &url(port, "canceled"), &["--detach"]).unwrap();
+    migrate(back, &url(port, "canceled"), &["cancel"]).unwrap();
+    assert_eq!(sql(back, LEFTOVERS), "");
+}
+
+/// Cuts over while a client inserts rows until it is disconnected.
+fn cut_over(from: &str, to: &str) {
+    let script = r#"printf '%s\n' 'INSERT INTO events DEFAULT VALUES \watch 0.02' | psql -X "$0""#;
+    let mut writer = Command::new("sh");
+    let writer =
+        writer.args(["-c", script, from]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    migrate(from, to, &["cutover", "--max-pause=15s"]).unwrap();
+    assert!(String::from_utf8_lossy(&crate::cairn::wait(writer).stdout).contains("INSERT 0 1"));
+    assert_eq!(sql(from, CONTENTS), sql(to, CONTENTS));
+    assert_eq!(sql(from, "SHOW transaction_read_only"), "on\n");
+    assert_eq!(sql(from, LEFTOVERS) + &sql(to, LEFTOVERS), "");
+}
+
+/// Returns the output of a command that failed.
+fn migrate(from: &str, to: &str, args: &[&str]) -> Result<(), String> {
+    let (success, stdout, stderr) = run(&[&["migrate", "--from", from, "--to", to], args].concat());
+    let output = stdout + &stderr;
+    assert!(!output.contains(PASSWORD), "{output}");
+    if success { Ok(()) } else { Err(output) }
+}
+
+fn assert_fails(result: Result<(), String>, expected: &str) {
+    let output = result.unwrap_err();
+    assert!(output.contains(expected), "{output}");
+}
+
+fn sql(url: &str, statements: &str) -> String {
+    output_of(Command::new("psql").args(["-XqAt", url, "-c", statements]).env("PGCLIENTENCODING", "UTF8"))
+}
