@@ -275,7 +275,7 @@ fn read_array(input: &[u8], array_kind: TypeKind, element: Type, context: &TextC
         return Err(SqlError::new(SqlState::INVALID_BINARY, "invalid array flags"));
     }
     let oid = u32::from_be_bytes(fixed_bytes(take(4)?)?);
-    if oid != element.oid() {
+    if is_type_mismatch(oid, element.oid()) {
         return Err(SqlError::new(
             SqlState::DATATYPE_MISMATCH,
             format!(
@@ -357,7 +357,7 @@ fn read_record(input: &[u8], kind: TypeKind, context: &TextContext) -> Result<Da
     let mut values = Vec::with_capacity(fields.len());
     for (i, field) in fields.iter().enumerate() {
         let oid = u32::from_be_bytes(fixed_bytes(take(4)?)?);
-        if oid != field.ty.oid() {
+        if is_type_mismatch(oid, field.ty.oid()) {
             return mismatch(format!(
                 "binary data has type {oid} ({}) instead of expected {} ({}) in record column {}",
                 context.type_of(oid).map_or("???".to_owned(), |kind| context.type_name(kind)),
@@ -384,4 +384,11 @@ fn read_record(input: &[u8], kind: TypeKind, context: &TextContext) -> Result<Da
 
 fn max_element_count(input: &[u8]) -> usize {
     input.len() / 4
+}
+
+/// Returns whether the type OID within an array or a record is wrong. As in PostgreSQL, only the
+/// OIDs of core types are compared, because the others differ between servers.
+fn is_type_mismatch(found: u32, expected: u32) -> bool {
+    const FIRST_GENERATED_OID: u32 = 10_000;
+    found != expected && found.max(expected) < FIRST_GENERATED_OID
 }
