@@ -8,17 +8,18 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::role::Role;
-use cairn_sql_catalog::{Catalog, DatabaseDesc};
+use cairn_sql_catalog::{Catalog, DatabaseDesc, TableDesc};
 use cairn_sql_exec::dml::triggers::TriggerCall;
 use cairn_sql_parser::ast::Statement;
 use cairn_sql_parser::parse;
-use cairn_sql_types::{Datum, Oid, TextContext, Type};
+use cairn_sql_types::{Datum, Oid, StoredCode, TextContext, Type};
 use cairn_txn::{LockStrength, Txn};
 
 use super::commands::constraints::{ConstraintTiming, check_all_deferred};
 use super::commands::run_utility;
 use super::prepared::portal::Prepared;
 use super::run::FetchOptions;
+use super::unattended::check_authors;
 use super::{ClientInfo, CollectingSink, Session, SqlNode, StatementToRun};
 use crate::Result;
 
@@ -91,11 +92,18 @@ impl ApplySession {
     }
 
     /// Locks a table for writing, so that its columns and owner in [`Self::catalog`] are current.
+    /// Fails with 42501 if the owner of a partition could run code as the owner of the table.
     pub async fn lock_table(&mut self, table: Oid) -> Result<()> {
         self.txn();
         let txn = self.0.txn.as_deref_mut().expect("just opened");
         txn.lock_relation(table, LockStrength::RowExclusive).await?;
-        self.0.node.refresh_catalog_for(&txn.txn).await
+        self.0.node.refresh_catalog_for(&txn.txn).await?;
+        let catalog = self.catalog();
+        let Some(root) = catalog.table(table).filter(|root| root.is_partitioned()) else { return Ok(()) };
+        let partitions = catalog.descendants(table).into_iter().filter_map(|id| catalog.table(id));
+        partitions.filter(|partition| partition.owner != root.owner && has_code(partition)).try_for_each(
+            |partition| check_authors(&catalog, StoredCode::Definition(partition.id), root.owner),
+        )
     }
 
     /// Makes the following statements run with the privileges of `role`.
@@ -199,6 +207,15 @@ impl Session {
             self.sync_txn_settings();
         }
     }
+}
+
+/// Returns whether writing a row evaluates anything that the table's owner has chosen.
+fn has_code(table: &TableDesc) -> bool {
+    table.is_partitioned()
+        || !table.checks.is_empty()
+        || table.triggers.iter().any(|trigger| trigger.enabled.fires(true))
+        || table.indexes.iter().any(|index| index.expressions().next().is_some())
+        || table.columns.iter().any(|column| column.generated.is_some())
 }
 
 fn parse_statement(sql: &str) -> Result<Arc<Statement>> {
