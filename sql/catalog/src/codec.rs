@@ -371,6 +371,7 @@ impl From<&CheckDesc> for StoredCheck {
             condition: check.condition.clone(),
             columns: widen_attnums(&check.columns),
             no_inherit: check.no_inherit,
+            not_enforced: check.not_enforced,
             not_valid: !check.validated,
             inherited: encode_inherited(check.inherited),
         }
@@ -385,6 +386,7 @@ impl From<StoredCheck> for CheckDesc {
             condition: stored.condition,
             columns: narrow_attnums(stored.columns),
             no_inherit: stored.no_inherit,
+            not_enforced: stored.not_enforced,
             validated: !stored.not_valid,
             inherited: decode_inherited(stored.inherited),
         }
@@ -410,6 +412,7 @@ impl From<&ForeignKeyDesc> for StoredForeignKey {
             deferrable: key.deferrable,
             deferred: key.deferred,
             not_valid: !key.validated,
+            not_enforced: key.not_enforced,
             parent: key.parent.unwrap_or(0),
         }
     }
@@ -430,6 +433,7 @@ impl TryFrom<StoredForeignKey> for ForeignKeyDesc {
             table: stored.table,
             referenced: narrow_attnums(stored.referenced),
             full: stored.full,
+            not_enforced: stored.not_enforced,
             on_update: action(stored.on_update)?,
             on_delete: action(stored.on_delete)?,
             set_columns: narrow_attnums(stored.set_columns),
@@ -682,6 +686,7 @@ fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
     Ok(StoredColumn {
         name: column.name.clone(),
         not_null: column.not_null,
+        not_null_name: column.not_null_name.clone(),
         default_text: column.default.clone(),
         attnum: column.attnum as i32,
         hidden: column.hidden,
@@ -1009,6 +1014,7 @@ fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
         ty,
         domain: (column.domain != 0).then_some(column.domain),
         not_null: column.not_null,
+        not_null_name: column.not_null_name,
         default: column.default_text,
         attnum: column.attnum as i16,
         hidden: column.hidden,

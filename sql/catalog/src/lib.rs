@@ -134,6 +134,8 @@ pub struct ColumnDesc {
     pub domain: Option<Oid>,
     /// NOT NULL. Also set for primary key columns.
     pub not_null: bool,
+    /// The name of the NOT NULL constraint, if one was given.
+    pub not_null_name: Option<String>,
     /// The DEFAULT expression as SQL text. It is bound again whenever a statement is planned.
     pub default: Option<String>,
     /// Attribute number, from 1; never reused. It identifies the column in stored rows.
@@ -144,7 +146,7 @@ pub struct ColumnDesc {
     /// The value of this column in rows written before it was added (`attmissingval`). `None` means
     /// NULL.
     pub missing: Option<Datum>,
-    /// GENERATED ALWAYS AS (…) STORED.
+    /// GENERATED ALWAYS AS (…). The value is stored even if the column was declared VIRTUAL.
     pub generated: Option<RowExpression>,
     /// GENERATED … AS IDENTITY. `default` then calls a sequence that the column owns.
     pub identity: Option<Identity>,
@@ -202,6 +204,7 @@ impl Default for ColumnDesc {
             ty: Type::new(TypeKind::Int4),
             domain: None,
             not_null: false,
+            not_null_name: None,
             default: None,
             attnum: 0,
             hidden: false,

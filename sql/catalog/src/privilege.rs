@@ -18,7 +18,7 @@ use crate::{Catalog, Descriptor, DescriptorKind, ObjectHeader, oids};
 pub struct Privileges(pub u16);
 
 /// All privileges with their `aclitem` letter and keyword, in display order.
-const PRIVILEGE_NAMES: [(char, &str, Privileges); 12] = [
+const PRIVILEGE_NAMES: [(char, &str, Privileges); 13] = [
     ('a', "INSERT", Privileges::INSERT),
     ('r', "SELECT", Privileges::SELECT),
     ('w', "UPDATE", Privileges::UPDATE),
@@ -31,6 +31,7 @@ const PRIVILEGE_NAMES: [(char, &str, Privileges); 12] = [
     ('C', "CREATE", Privileges::CREATE),
     ('T', "TEMPORARY", Privileges::TEMPORARY),
     ('c', "CONNECT", Privileges::CONNECT),
+    ('m', "MAINTAIN", Privileges::MAINTAIN),
 ];
 
 #[allow(missing_docs)]
@@ -48,6 +49,7 @@ impl Privileges {
     pub const CREATE: Privileges = Privileges(1 << 9);
     pub const TEMPORARY: Privileges = Privileges(1 << 10);
     pub const CONNECT: Privileges = Privileges(1 << 11);
+    pub const MAINTAIN: Privileges = Privileges(1 << 12);
 
     /// The privileges that can be granted on a column.
     pub const ALL_ON_COLUMN: Privileges =
@@ -92,7 +94,14 @@ impl Privileges {
             .map(|(.., privilege)| *privilege)
     }
 
-    /// Returns all privileges that apply to objects of this kind.
+    /// Returns the privileges that can be granted on objects of this kind.
+    pub fn valid_for(kind: DescriptorKind) -> Privileges {
+        let is_table = kind.is_relation() && kind != DescriptorKind::Sequence;
+        Privileges::all_for(kind).union(if is_table { Privileges::MAINTAIN } else { Privileges::NONE })
+    }
+
+    /// Returns the privileges of GRANT ALL and of a new object's owner. They exclude MAINTAIN, so
+    /// that ACLs are those of PostgreSQL 15 unless it is granted by name.
     pub fn all_for(kind: DescriptorKind) -> Privileges {
         let table_privileges = Privileges::ALL_ON_COLUMN
             .union(Privileges::DELETE)
@@ -363,6 +372,12 @@ impl Catalog {
         let owner = || self.get(self.database).map_or(0, |database| database.owner);
         let other = if other == oids::DATABASE_OWNER { owner() } else { other };
         self.roles.get(role).is_some_and(|role| role.is_superuser) || self.roles.inherits(role, other)
+    }
+
+    /// Returns whether a role owns a relation or has the MAINTAIN privilege on it.
+    pub fn can_maintain(&self, role: Oid, object: &ObjectHeader) -> bool {
+        self.has_privs_of_role(role, object.owner)
+            || !self.privileges(role, object, Part::Whole).intersection(Privileges::MAINTAIN).is_empty()
     }
 
     /// Returns the privileges that a role has on an object or column. For a column, privileges on

@@ -35,6 +35,7 @@ mod text_search;
 mod trigger;
 mod unsupported;
 mod user_type;
+mod version_gate;
 mod view;
 
 pub use security::default_privileges::PendingDefaultPrivileges;
@@ -359,6 +360,7 @@ impl Ddl<'_> {
             }
             table.row_ttl()?;
         }
+        self.check_cluster_version(&object)?;
         self.check_names_in_rules(&object)?;
         self.check_named_members(&object)?;
         self.check_type_usage(&object)?;

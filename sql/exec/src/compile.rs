@@ -622,6 +622,10 @@ impl Compiler<'_> {
                     input,
                     values: Program::compile_all(values)?,
                     on_conflict,
+                    returns_old_row: returning
+                        .iter()
+                        .flatten()
+                        .any(|value| value.reads_columns_from(table.columns.len() + 2)),
                     returning: returning.as_ref().map(Program::compile_all).transpose()?,
                     sequences,
                 }))

@@ -26,6 +26,11 @@ pub trait SessionView: Send + Sync {
     fn provide(&self, _request: &mut ServiceRequest<'_>) {}
     /// Returns the wall-clock time in microseconds since the Unix epoch, from the node's `Clock`.
     fn clock_micros(&self) -> u64;
+    /// Returns the wall-clock time in nanoseconds since the Unix epoch, but at least `_step_nanos`
+    /// more than the session's previous result.
+    fn ascending_clock_nanos(&self, _step_nanos: u64) -> u64 {
+        self.clock_micros() * 1000
+    }
     /// Returns 64 random bits from the node's `Rng`.
     fn random(&self) -> u64;
     /// Returns 64 random bits for SQL's `random()`. They are predictable after

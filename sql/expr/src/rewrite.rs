@@ -54,6 +54,11 @@ impl Scalar {
         }
     }
 
+    /// Returns whether the expression references a column with index `first` or higher.
+    pub fn reads_columns_from(&self, first: usize) -> bool {
+        self.any(&mut |s| matches!(s, Scalar::Column { index, .. } if *index >= first))
+    }
+
     /// Replaces each column index with the result of `map`.
     pub fn map_columns(&mut self, map: &mut impl FnMut(usize) -> usize) {
         if let Scalar::Column { index, .. } = self {

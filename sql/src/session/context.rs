@@ -81,6 +81,8 @@ pub struct SessionEffects {
     pub notifications: Vec<NotifyMessage>,
     /// Sequence values, random numbers and clock readings, recorded for a retry.
     pub volatile_log: VolatileLog,
+    /// The greatest result of `ascending_clock_nanos`.
+    last_clock_nanos: u64,
     /// The large objects that the transaction has opened.
     pub objects: Arc<Mutex<LargeObjectFds>>,
     /// The data for the running event trigger.
@@ -401,6 +403,17 @@ impl SessionView for SessionContext {
         let clock = &self.node.db().store().env().clock;
         let now = self.effects.lock().volatile_log.next(VolatileSource::Clock, || Some(clock.wall_micros()));
         now.expect("the clock always has a value")
+    }
+
+    fn ascending_clock_nanos(&self, step_nanos: u64) -> u64 {
+        let now = self.node.db().store().env().clock.wall_micros() * 1000;
+        let mut effects = self.effects.lock();
+        let next = now.max(effects.last_clock_nanos + step_nanos);
+        effects.last_clock_nanos = next;
+        effects
+            .volatile_log
+            .next(VolatileSource::AscendingClock, || Some(next))
+            .expect("the clock always has a value")
     }
 
     fn random(&self) -> u64 {

@@ -181,6 +181,9 @@ pub fn read_binary(input: &[u8], ty: Type, context: &TextContext) -> Result<Datu
             let ranges = range::decode_multirange(input, range::subtype_of(ty.kind), take)?;
             Datum::Multirange(Arc::new(ranges.ok_or_else(wrong_format)?))
         }
+        Repr::CanonicalText if ty.kind == TypeKind::Xml => {
+            crate::xml::parse(validate_utf8(input)?, context.xml_document)?
+        }
         Repr::FoldedText | Repr::CanonicalText => (ty.kind.text_type().receive)(input, ty.kind)?,
         Repr::Jsonb => Datum::Jsonb(Jsonb::parse(strip_version(input, "jsonb")?)?),
         Repr::JsonPath => Datum::text(jsonpath::parse(strip_version(input, "jsonpath")?)?.to_string()),

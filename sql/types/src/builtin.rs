@@ -108,6 +108,7 @@ types! {
     Cid 29 "cid" "cid" 4 User false Oid, CidArray 1012;
     OidVector 30 "oidvector" "oidvector" -1 Array false Array of Oid;
     Json 114 "json" "json" -1 User false Json, JsonArray 199;
+    Xml 142 "xml" "xml" -1 User false CanonicalText, XmlArray 143 => crate::xml::FUNCTIONS;
     Jsonb 3802 "jsonb" "jsonb" -1 User false Jsonb, JsonbArray 3807;
     JsonPath 4072 "jsonpath" "jsonpath" -1 User false JsonPath, JsonPathArray 4073;
     Cidr 650 "cidr" "cidr" -1 Network false Inet, CidrArray 651;
@@ -291,6 +292,7 @@ impl TypeKind {
             && !matches!(
                 self,
                 TypeKind::Json
+                    | TypeKind::Xml
                     | TypeKind::JsonPath
                     | TypeKind::Aclitem
                     | TypeKind::Xid

@@ -181,6 +181,8 @@ pub struct TextContext {
     pub extra_float_digits: i32,
     /// `bytea_output` is `escape` rather than `hex`.
     pub bytea_escape: bool,
+    /// `xmloption` is `document` rather than `content`.
+    pub xml_document: bool,
     /// `IntervalStyle`.
     pub interval_style: IntervalStyle,
     /// Transaction start time in microseconds since 2000-01-01 UTC. Defines the inputs `now` and
@@ -203,6 +205,7 @@ impl Default for TextContext {
             date_style: DateStyle::Iso,
             extra_float_digits: 1,
             bytea_escape: false,
+            xml_document: false,
             interval_style: IntervalStyle::Postgres,
             transaction_time: 0,
             names: None,
@@ -356,6 +359,7 @@ impl fmt::Debug for TextContext {
             .field("date_style", &self.date_style)
             .field("extra_float_digits", &self.extra_float_digits)
             .field("bytea_escape", &self.bytea_escape)
+            .field("xml_document", &self.xml_document)
             .field("interval_style", &self.interval_style)
             .finish_non_exhaustive()
     }

@@ -53,6 +53,7 @@ pub mod text;
 pub mod text_search;
 pub mod text_type;
 pub mod timezone;
+pub mod xml;
 
 use std::sync::Arc;
 

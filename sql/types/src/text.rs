@@ -222,6 +222,7 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
         Repr::Numeric => {
             Datum::numeric(numeric::parse(input)?.ok_or_else(|| invalid_syntax("numeric", input))?)
         }
+        Repr::CanonicalText if ty.kind == TypeKind::Xml => crate::xml::parse(input, context.xml_document)?,
         Repr::Text | Repr::Bpchar => Datum::text(input),
         Repr::Json => {
             crate::json::validate(input)?;

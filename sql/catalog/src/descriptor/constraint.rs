@@ -19,6 +19,8 @@ pub struct CheckDesc {
     pub no_inherit: bool,
     /// True if the rows that existed before the constraint have been checked. False for NOT VALID.
     pub validated: bool,
+    /// NOT ENFORCED: the constraint has no effect on writes, and is never validated.
+    pub not_enforced: bool,
     /// Whether the constraint is inherited, defined locally, or both.
     pub inherited: Inherited,
 }
@@ -48,6 +50,8 @@ pub struct ForeignKeyDesc {
     pub deferred: bool,
     /// True if the rows that existed before the constraint have been checked. False for NOT VALID.
     pub validated: bool,
+    /// NOT ENFORCED: the constraint has no effect on writes, and is never validated.
+    pub not_enforced: bool,
     /// For a partition, the constraint of the partitioned table from which this one was cloned. The
     /// referenced table records only that constraint.
     pub parent: Option<Oid>,
@@ -68,5 +72,13 @@ impl ForeignKeyDesc {
     /// `parent`.
     pub fn referenced_index(&self, parent: &TableDesc) -> Option<usize> {
         parent.find_unique_index(&self.referenced)
+    }
+}
+
+impl TableDesc {
+    /// Returns the names of the constraints that are NOT ENFORCED.
+    pub fn unenforced_constraints(&self) -> impl Iterator<Item = &str> {
+        let checks = self.checks.iter().filter(|check| check.not_enforced).map(|check| check.name.as_str());
+        checks.chain(self.foreign_keys.iter().filter(|key| key.not_enforced).map(|key| key.name.as_str()))
     }
 }

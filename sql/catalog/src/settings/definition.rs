@@ -497,7 +497,12 @@ static IMPLEMENTED: &[SettingDefinition] = &[
         SettingKind::Int(64, 2147483647, Unit::Kilobytes),
         "Memory for each sort or hash table before it spills to disk.",
     ),
-    setting("xmloption", "content", SettingKind::Only("content"), "Default for implicit XML parsing."),
+    setting(
+        "xmloption",
+        "content",
+        SettingKind::Enum(&["content", "document"]),
+        "Default for implicit XML parsing.",
+    ),
 ];
 
 /// Parameters that have one value for the whole cluster.

@@ -525,6 +525,7 @@ impl Settings {
             },
             extra_float_digits: self.number("extra_float_digits") as i32,
             bytea_escape: self.text("bytea_output") == "escape",
+            xml_document: self.text("xmloption") == "document",
             interval_style: match self.text("IntervalStyle") {
                 "iso_8601" => IntervalStyle::Iso,
                 "postgres_verbose" => IntervalStyle::Verbose,

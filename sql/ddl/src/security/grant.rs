@@ -25,6 +25,7 @@ use super::role::may_change_roles;
 use crate::extension::undefined_extension;
 use crate::schema::undefined_schema;
 use crate::table::column::{column_position, undefined_column};
+use crate::table::not_null::find_not_null;
 use crate::trigger::undefined_trigger_message;
 use crate::{Ddl, KindSelector, wrong_object_type};
 
@@ -429,6 +430,18 @@ impl Ddl<'_> {
         {
             return self.comment_on_plpgsql(comment.text.clone()).await;
         }
+        if let CommentTarget::Constraint { name, on, is_domain: false } = &comment.target
+            && let table = self.find_relation(on)?
+            && find_not_null(&table, &name.name).is_some()
+        {
+            // No catalog could show the comment, and an error would stop the restore of a dump.
+            self.check_owner(&table)?;
+            self.notice(
+                SqlState::WARNING,
+                format!("comment on NOT NULL constraint \"{}\" is not stored", name.name),
+            );
+            return Ok(());
+        }
         let ObjectRef { object, part } = self.comment_target(&comment.target)?;
         let Some(mut changed) = self.lock_owned_object(object).await? else { return Ok(()) };
         let comments = &mut changed.header_mut().comments;
@@ -556,10 +569,17 @@ impl Ddl<'_> {
         if let Some(cast) = object.as_cast() {
             return self.must_own_types([cast.definition.from, cast.definition.to]);
         }
-        if self.owns(&object) {
+        if self.owns(&object) || self.may_maintain(&object) {
             return Ok(());
         }
         Err(permission_denied(format!("must be owner of {} {}", object.kind_noun(), object.name)))
+    }
+
+    /// Returns whether the current command accepts the MAINTAIN privilege in place of ownership,
+    /// and the current role has it.
+    pub(crate) fn may_maintain(&self, object: &ObjectHeader) -> bool {
+        matches!(self.command, "REINDEX" | "CLUSTER" | "REFRESH MATERIALIZED VIEW")
+            && self.catalog().can_maintain(self.acting.current.id, object)
     }
 
     /// Locks an object that the current role owns. Ownership is checked before locking, so that
@@ -587,7 +607,7 @@ impl Ddl<'_> {
 
     /// Checks that the current role owns the table of an index.
     pub(crate) fn check_index_owner(&self, table: &TableDesc, name: &str) -> Result<()> {
-        if self.owns(table) {
+        if self.owns(table) || self.may_maintain(table) {
             Ok(())
         } else {
             Err(permission_denied(format!("must be owner of index {name}")))
@@ -613,7 +633,7 @@ fn requested_privileges<'a>(
     kind: DescriptorKind,
     noun: &str,
 ) -> Result<(Privileges, Vec<(&'a Ident, Privileges)>)> {
-    let all = Privileges::all_for(kind);
+    let all = Privileges::valid_for(kind);
     let (mut whole, mut on_columns) = (Privileges::NONE, Vec::new());
     for (name, columns) in &statement.privileges {
         let (valid, noun) = match columns.is_empty() {
@@ -636,7 +656,7 @@ fn requested_privileges<'a>(
     if !statement.columns.is_empty() {
         on_columns.extend(statement.columns.iter().map(|column| (column, Privileges::ALL_ON_COLUMN)));
     } else if statement.privileges.is_empty() {
-        whole = all;
+        whole = if statement.is_grant { Privileges::all_for(kind) } else { all };
     }
     Ok((whole, on_columns))
 }

@@ -352,6 +352,14 @@ impl Ddl<'_> {
     }
 
     async fn grant_roles(&mut self, grant: &GrantRole) -> Result<()> {
+        // As in PostgreSQL 15, INHERIT is an attribute of the member, not of each membership.
+        for member in grant.members.iter().filter(|_| grant.inherit.is_some()) {
+            if grant.inherit != Some(self.resolve_role(member)?.inherits) {
+                return Err(SqlError::unsupported(
+                    "WITH INHERIT that differs from the member's INHERIT attribute",
+                ));
+            }
+        }
         for name in &grant.roles {
             let role = self.resolve_role(&RoleName::Named(name.clone()))?;
             self.add_member(&role, &grant.members, grant.admin, grant.grantor.as_ref()).await?;

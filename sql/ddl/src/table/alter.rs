@@ -122,6 +122,7 @@ impl Ddl<'_> {
             let message = format!("cannot alter partition \"{}\" with an incomplete detach", table.name);
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint(FINALIZE_HINT));
         }
+        let alter = super::not_null::resolve_drops(alter, &table);
         // CLUSTER itself locks the partitions that it rewrites.
         let only = alter.name.only || alter.object_kind == AlterObjectKind::Cluster;
         for action in &alter.actions {
@@ -181,7 +182,7 @@ impl Ddl<'_> {
 
     /// Executes an action on a table and, where it applies, on the descendants `descendants`.
     /// `None` means ONLY.
-    async fn alter_recursive(
+    pub(super) async fn alter_recursive(
         &mut self,
         table: Oid,
         action: &AlterAction,
@@ -380,6 +381,9 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let key = match constraint {
             Constraint::Key(key) => key,
+            Constraint::NotNull { name, column } => {
+                return Box::pin(self.add_not_null(table, name.as_ref(), column, only)).await;
+            }
             Constraint::Check(check) => {
                 let check = self.bind(|binder| binder.bind_new_check(check, &table.name, &table.columns))?;
                 return self.add_check(table, &check).await;
@@ -549,7 +553,8 @@ impl Ddl<'_> {
                     let part =
                         child.indexes.iter().position(|child_index| child_index.parent == Some(index.id));
                     // Skip partitions that other roles own.
-                    let part = part.filter(|_| child.is_partitioned() || self.owns(child));
+                    let part = part
+                        .filter(|_| child.is_partitioned() || self.owns(child) || self.may_maintain(child));
                     pending.extend(part.map(|part| (child.clone(), part)));
                 }
             } else if position > 0 {

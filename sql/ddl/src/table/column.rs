@@ -322,6 +322,7 @@ impl Ddl<'_> {
         }
         let mut changed = table.clone();
         changed.columns[position].not_null = not_null;
+        changed.columns[position].not_null_name.take_if(|_| !not_null);
         if not_null && !table.columns[position].not_null {
             // Validate every row without building any index.
             self.build_indexes(table, &changed, &[], &RewriteValues::default()).await?;

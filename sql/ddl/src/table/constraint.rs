@@ -19,6 +19,7 @@ use cairn_sql_types::batch::BATCH_BYTES;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 use cairn_txn::{Scan, Txn};
 
+use super::not_null::find_not_null;
 use crate::Ddl;
 
 /// A chunked scan of a locked table. It reads the latest committed rows, regardless of the
@@ -173,6 +174,7 @@ impl Ddl<'_> {
             condition: new.condition.clone(),
             columns,
             no_inherit: new.no_inherit,
+            not_enforced: new.not_enforced,
             validated: new.validated,
             inherited: new.inherited,
         });
@@ -187,6 +189,7 @@ impl Ddl<'_> {
             existing.inherited.inherited_only
                 && Some(&existing.name) == new.name.as_ref()
                 && existing.condition == new.condition
+                && existing.not_enforced == new.not_enforced
         });
         if let Some(existing) = same {
             existing.inherited.inherited_only = table.is_partition();
@@ -205,6 +208,15 @@ impl Ddl<'_> {
 
     /// Executes ALTER TABLE … VALIDATE CONSTRAINT.
     pub(crate) async fn validate_constraint(&mut self, table: &Arc<TableDesc>, name: &str) -> Result<()> {
+        if find_not_null(table, name).is_some() {
+            return Ok(());
+        }
+        if table.unenforced_constraints().any(|other| other == name) {
+            return Err(SqlError::new(
+                SqlState::OBJECT_NOT_IN_STATE,
+                "cannot validate NOT ENFORCED constraint",
+            ));
+        }
         if let Some(position) = table.foreign_keys.iter().position(|key| key.name == name) {
             let key = &table.foreign_keys[position];
             if key.validated {
@@ -323,6 +335,9 @@ impl Ddl<'_> {
 
     /// Executes ALTER TABLE … RENAME CONSTRAINT.
     pub(crate) async fn rename_constraint(&mut self, table: &TableDesc, from: &str, to: &str) -> Result<()> {
+        if let Some(position) = find_not_null(table, from) {
+            return self.name_not_null(table.id, position, to).await;
+        }
         if table.indexes.iter().any(|index| index.constraint && index.name == from) {
             self.check_constraint_name(table, to)?;
             return self.rename_index(table, from, to).await;

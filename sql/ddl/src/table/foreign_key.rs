@@ -245,7 +245,8 @@ impl Ddl<'_> {
             set_columns,
             deferrable: new.deferrable,
             deferred: new.deferred,
-            validated: !new.not_valid,
+            validated: !new.not_valid && !new.not_enforced,
+            not_enforced: new.not_enforced,
             parent: None,
         })
     }

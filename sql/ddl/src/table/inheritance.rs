@@ -310,7 +310,7 @@ impl Ddl<'_> {
                 let mut child = (*self.locked(child)).clone();
                 let new = NewCheck::inherited(new, &parent, &|attnum| child.matching_attnum(&parent, attnum));
                 if let Some(in_child) = child.checks.iter_mut().find(|in_child| in_child.name == name) {
-                    if in_child.condition != new.condition {
+                    if in_child.condition != new.condition || in_child.not_enforced && !new.not_enforced {
                         let message =
                             format!("constraint \"{name}\" for relation \"{}\" already exists", child.name);
                         return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
@@ -483,7 +483,8 @@ pub(crate) fn add_parent(child: &mut TableDesc, parent: &TableDesc) -> Result<()
         }
         let conflict = match in_child {
             CheckDesc { no_inherit: true, .. } => "non-inherited",
-            CheckDesc { validated: false, .. } => "NOT VALID",
+            CheckDesc { not_enforced: true, .. } if !in_parent.not_enforced => "NOT ENFORCED",
+            CheckDesc { validated: false, .. } if in_parent.validated => "NOT VALID",
             in_child => {
                 inherit(&mut in_child.inherited);
                 continue;

@@ -6,6 +6,7 @@ pub(crate) mod constraint;
 pub(crate) mod foreign_key;
 pub(crate) mod identity;
 pub(crate) mod inheritance;
+pub(crate) mod not_null;
 pub(crate) mod partition;
 pub(crate) mod persistence;
 pub(crate) mod rewrite;
@@ -285,6 +286,7 @@ impl Ddl<'_> {
             ty: column.ty,
             domain: column.domain,
             not_null: column.not_null,
+            not_null_name: column.not_null_name.clone(),
             default: sequence.as_ref().map_or_else(|| column.default.clone(), |s| Some(nextval(s.id))),
             attnum,
             generated: column.generated.clone(),

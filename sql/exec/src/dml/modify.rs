@@ -40,6 +40,8 @@ pub struct InsertPlan {
     pub values: Vec<Program>,
     pub on_conflict: Option<OnConflictPlan>,
     pub returning: Option<Vec<Program>>,
+    /// Whether RETURNING reads the previous version of a row that ON CONFLICT updates.
+    pub returns_old_row: bool,
     /// Whether the statement may read the target table.
     pub reads_own_table: bool,
     /// The `nextval` calls made for each row.
@@ -187,6 +189,9 @@ struct InsertState {
     /// Used to run the subqueries of ON CONFLICT.
     exec_state: ExecState,
     cached_results: Vec<CachedSubqueryResult>,
+    /// The row that ON CONFLICT has just updated, followed by its `xmin`. `None` unless RETURNING
+    /// reads it.
+    old_row: Option<Vec<Datum>>,
 }
 
 struct ModifyTable {
@@ -223,6 +228,7 @@ impl Plan for Arc<InsertPlan> {
         let insert_state = InsertState {
             exec_state: exec_state.clone(),
             cached_results: subqueries.map(|_| None).collect(),
+            old_row: self.returns_old_row.then(Vec::new),
             ..InsertState::default()
         };
         ModifyTable::open(
@@ -384,7 +390,16 @@ async fn insert(
         false => 0,
     };
     let xmax = (plan.on_conflict.is_some() && !plan.writer.table.is_view()).then_some(TypeKind::Xid);
-    let kinds = || table_kinds(&plan.writer).into_iter().chain([TypeKind::Oid]).chain(xmax).collect();
+    let old_kinds =
+        plan.returns_old_row.then(|| table_kinds(&plan.writer).into_iter().chain([TypeKind::Xid]));
+    let kinds = || {
+        table_kinds(&plan.writer)
+            .into_iter()
+            .chain([TypeKind::Oid])
+            .chain(xmax)
+            .chain(old_kinds.into_iter().flatten())
+            .collect()
+    };
     let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
     let may_buffer = plan.returning.is_none() && !has_observers(&plan.writer, state, cx);
     let locked_rows = if may_buffer && plan.on_conflict.is_none() {
@@ -419,7 +434,11 @@ async fn insert(
             let written = insert_on_conflict(target, conflict, state, insert_state, cx, &mut row).await?;
             let Some(event) = written else { continue };
             let xmax = Datum::Oid(if event == TriggerOp::Update { cx.eval.xid() } else { 0 });
-            output.push(target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id), &xmax]));
+            let old = insert_state.old_row.iter().filter(|_| event == TriggerOp::Update).flatten();
+            let old = old.chain(std::iter::repeat(&Datum::Null));
+            output.push(
+                target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id), &xmax]).chain(old),
+            );
         } else if may_buffer && insert_state.rows >= bulk::BULK_THRESHOLD_ROWS {
             let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
             insert_state.bulk.add(target, state, &row, cx, insert_state.rows)?;
@@ -486,6 +505,9 @@ async fn insert_on_conflict(
         writes.put(Box::new(std::mem::take(state)));
     }
     let xmin = Datum::Oid(xid_of(&value));
+    if let Some(old_row) = &mut insert_state.old_row {
+        *old_row = target.root_row(&existing).iter().chain([&xmin]).cloned().collect();
+    }
     let new = match member {
         None => {
             eval_do_update(root_writer, conflict, insert_state, cx, [&existing, &row[..], &[xmin]]).await?

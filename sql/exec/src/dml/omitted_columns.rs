@@ -92,6 +92,12 @@ impl<'a> ColumnUse<'a> {
             {
                 self.add_scalars(table, conflict.assignments.iter().map(|assignment| &assignment.value));
                 self.add_scalars(table, slots_of(&conflict.subqueries).chain(&conflict.filter));
+                // For RETURNING, the old row follows the new row, `tableoid` and `xmax`.
+                let mut read = BTreeSet::new();
+                returning.iter().flatten().for_each(|value| {
+                    value.for_each_column(&mut |at| read.extend(at.checked_sub(table.columns.len() + 2)))
+                });
+                self.add_columns(table, |at| read.contains(&at));
                 returning
             }
             Op::Delete { returning, .. } => {

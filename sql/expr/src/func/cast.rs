@@ -19,7 +19,9 @@ use cairn_sql_types::{
 
 use super::args::*;
 use super::array::{dimensions, is_vector, make_array};
+use super::constructor::{JSON_CONTAINER, JSON_SCALAR};
 use super::math::{float_overflow, out_of_range};
+use super::sql_query::JSON_PASSING;
 use super::{Body, Builtin, Kernel, MAKE_MULTIRANGE};
 
 /// How a cast converts the value.
@@ -106,10 +108,17 @@ pub fn is_immutable_io_cast(
         plain.contains(&kind.category()) && !kind.is_oid_alias()
     };
     if std::ptr::eq(function, &FROM_TEXT) {
-        return has_immutable_io(to);
+        return to != Xml && has_immutable_io(to);
     }
-    let is_output = std::ptr::eq(function, &TO_TEXT) || ["textanycat", "anytextcat"].contains(&function.name);
+    let outputs = [&TO_TEXT, &JSON_CONTAINER, &JSON_SCALAR, &JSON_PASSING];
+    let is_output = outputs.iter().any(|output| std::ptr::eq(function, *output))
+        || ["textanycat", "anytextcat"].contains(&function.name);
     is_output && args.all(|kind| has_immutable_io(kind) || matches!(kind.repr(), Repr::Time | Repr::Interval))
+}
+
+/// Returns whether converting text to this type depends on neither settings nor the catalog.
+pub fn has_immutable_input(kind: TypeKind) -> bool {
+    is_immutable_io_cast(&FROM_TEXT, std::iter::empty(), kind)
 }
 
 /// Returns all listed casts, for `pg_cast`.
@@ -192,6 +201,7 @@ static CASTS: LazyLock<BTreeMap<(TypeKind, TypeKind), Cast>> = LazyLock::new(|| 
         .iter()
         .chain(TIME_ZONE_CASTS)
         .chain(super::json::CASTS)
+        .chain(super::xml::CASTS)
         .chain(super::network::CASTS)
         .chain(super::bits::CASTS)
         .chain(super::range::CASTS)
@@ -232,6 +242,9 @@ static RELABELS: &[(TypeKind, TypeKind, CastContext)] = &[
     (Name, Text, Implicit),
     (Json, Text, Assignment),
     (Json, Varchar, Assignment),
+    (Xml, Text, Assignment),
+    (Xml, Varchar, Assignment),
+    (Xml, Bpchar, Assignment),
     (Name, Varchar, Assignment),
     (Name, Bpchar, Assignment),
     (PgNodeTree, Text, Implicit),

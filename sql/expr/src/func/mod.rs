@@ -40,8 +40,10 @@ mod system_columns;
 pub mod table;
 mod transition;
 mod trigonometry;
+mod uuid;
 mod waiting;
 pub mod window;
+pub mod xml;
 
 use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, interrupt};
 
@@ -55,7 +57,10 @@ pub use contrib::hstore::ASSIGN_HSTORE_KEY;
 pub use datetime::reads_clock;
 pub use domain::DOMAIN_CHECK;
 pub use event::EventTriggerData;
-pub use json::{ASSIGN_JSONB_PATH, JSON_FIELD, JSON_FIELD_OR, JSON_RECORD_FUNCTIONS, JSONB_SUBSCRIPT};
+pub use json::{
+    ASSIGN_JSONB_PATH, JSON_FIELD, JSON_FIELD_OR, JSON_RECORD_FUNCTIONS, JSONB_SUBSCRIPT, constructor,
+    sql_query, sql_table,
+};
 pub use large_object::LargeObjectOp;
 pub use parameters::{CALL_VARIADIC, parameters};
 pub use range::{MAKE_MULTIRANGE, MAKE_RANGE};

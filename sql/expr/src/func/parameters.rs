@@ -21,6 +21,7 @@ const POPULATED: &[Parameter] = &[("base", None), ("from_json", None), ("use_jso
 
 /// The functions whose parameters have names in PostgreSQL.
 static PARAMETERS: &[(&str, &[Parameter])] = &[
+    ("uuidv7", &[("shift", None)]),
     (
         "make_interval",
         &[

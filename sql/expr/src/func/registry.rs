@@ -44,6 +44,8 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(fuzzystrmatch::LISTS),
     RoutineList::Scalar(pgcrypto::LISTS),
     RoutineList::Scalar(uuid_ossp::LISTS),
+    RoutineList::Scalar(super::uuid::LISTS),
+    RoutineList::Scalar(super::xml::LISTS),
     RoutineList::Scalar(hstore::LISTS),
     RoutineList::Scalar(misc_types::LISTS),
     RoutineList::Scalar(hash::LISTS),

@@ -41,6 +41,7 @@ sends! {
     TimestampTz "timestamptz_send";
     Interval "interval_send";
     Json "json_send";
+    Xml "xml_send";
     Jsonb "jsonb_send";
     AnyArray "array_send";
     Record "record_send";

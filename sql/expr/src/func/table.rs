@@ -46,7 +46,7 @@ impl TableFunction {
     }
 
     /// Makes the function accept NULL arguments.
-    const fn non_strict(self) -> TableFunction {
+    pub(super) const fn non_strict(self) -> TableFunction {
         TableFunction { accepts_null: true, ..self }
     }
 

@@ -1,6 +1,6 @@
 //! AST for value expressions, function calls and window specifications.
 
-use super::{Ident, ObjectName, OrderItem, Query, TypeName};
+use super::{CallSyntax, Ident, ObjectName, OrderItem, Query, TypeName};
 
 /// An expression.
 #[derive(Clone, Debug, PartialEq)]
@@ -295,6 +295,8 @@ pub struct FunctionCall {
     pub variadic: bool,
     /// `OVER (…)`.
     pub over: Option<Box<Window>>,
+    /// The clauses of an SQL/JSON or SQL/XML construct.
+    pub syntax: Option<Box<CallSyntax>>,
 }
 
 impl FunctionCall {
@@ -311,6 +313,7 @@ impl FunctionCall {
             names: Vec::new(),
             variadic: false,
             over: None,
+            syntax: None,
         }
     }
 

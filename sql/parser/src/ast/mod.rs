@@ -6,6 +6,7 @@
 //! nested. The parser limits that nesting, which makes it safe to walk and drop the tree
 //! recursively.
 
+mod call_syntax;
 mod define;
 mod event_trigger;
 mod expr;
@@ -27,6 +28,7 @@ mod text_search;
 mod unsupported;
 mod user_type;
 
+pub use call_syntax::*;
 pub use define::*;
 pub use event_trigger::*;
 pub use expr::*;

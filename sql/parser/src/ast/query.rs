@@ -107,6 +107,25 @@ pub enum SelectItem {
     Expr { expr: Expr, alias: Option<Ident> },
 }
 
+/// The names by which a RETURNING list refers to the old and the new row.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ReturningRows {
+    /// The aliases in `WITH (OLD AS ..., NEW AS ...)`, in this order.
+    pub aliases: [Option<Ident>; 2],
+    /// Byte offset of RETURNING.
+    pub position: usize,
+}
+
+impl ReturningRows {
+    /// Returns the effective names. Each has its own position inside the keyword RETURNING.
+    pub fn names(&self) -> [Ident; 2] {
+        std::array::from_fn(|n| {
+            let name = self.aliases[n].as_ref().map_or(["old", "new"][n], |alias| &alias.name);
+            Ident { name: name.to_owned(), position: self.position + n }
+        })
+    }
+}
+
 /// An item of ORDER BY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OrderItem {

@@ -60,6 +60,8 @@ pub struct GrantRole {
     pub members: Vec<RoleName>,
     /// WITH ADMIN OPTION in a GRANT, or ADMIN OPTION FOR in a REVOKE.
     pub admin: bool,
+    /// WITH INHERIT.
+    pub inherit: Option<bool>,
     /// GRANTED BY.
     pub grantor: Option<RoleName>,
 }

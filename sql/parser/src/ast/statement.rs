@@ -148,6 +148,7 @@ pub struct Insert {
     pub source: Option<Box<Query>>,
     pub on_conflict: Option<OnConflict>,
     pub returning: Vec<SelectItem>,
+    pub returning_rows: Option<super::ReturningRows>,
 }
 
 /// The OVERRIDING clause, which applies to identity columns.
@@ -251,6 +252,7 @@ pub struct Update {
     /// The cursor of WHERE CURRENT OF, which replaces `filter`.
     pub current_of: Option<Ident>,
     pub returning: Vec<SelectItem>,
+    pub returning_rows: Option<super::ReturningRows>,
 }
 
 /// DELETE.
@@ -265,6 +267,7 @@ pub struct Delete {
     /// The cursor of WHERE CURRENT OF, which replaces `filter`.
     pub current_of: Option<Ident>,
     pub returning: Vec<SelectItem>,
+    pub returning_rows: Option<super::ReturningRows>,
 }
 
 /// CREATE TABLE.
@@ -418,6 +421,11 @@ pub enum Constraint {
     /// PRIMARY KEY or UNIQUE.
     Key(KeyConstraint),
     Check(CheckConstraint),
+    /// NOT NULL as a table constraint, or with a name.
+    NotNull {
+        name: Option<Ident>,
+        column: Ident,
+    },
     ForeignKey(ForeignKey),
     /// EXCLUDE.
     Exclusion(Box<ExclusionConstraint>),
@@ -430,6 +438,8 @@ pub struct CheckConstraint {
     /// A row violates the constraint if this evaluates to false.
     pub condition: Expr,
     pub no_inherit: bool,
+    /// NOT ENFORCED: no rows are checked.
+    pub not_enforced: bool,
     /// NOT VALID: existing rows are not checked.
     pub not_valid: bool,
     pub position: usize,
@@ -455,6 +465,8 @@ pub struct ForeignKey {
     /// INITIALLY DEFERRED.
     pub deferred: bool,
     pub not_valid: bool,
+    /// NOT ENFORCED: no rows are checked, and no actions run.
+    pub not_enforced: bool,
     pub position: usize,
 }
 

@@ -4,8 +4,8 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::Parser;
 use crate::ast::{
-    AlterAction, CheckConstraint, Constraint, CreateIndex, ExclusionConstraint, ExclusionOp, ForeignKey,
-    Ident, KeyConstraint, ObjectName, ReferentialAction,
+    AlterAction, CheckConstraint, Constraint, CreateIndex, ExclusionConstraint, ExclusionOp, Expr, ExprKind,
+    ForeignKey, Ident, KeyConstraint, ObjectName, ReferentialAction,
 };
 
 /// The attributes that may follow a constraint (`ConstraintAttributeSpec` in PostgreSQL's grammar).
@@ -15,9 +15,14 @@ struct ConstraintAttributes {
     deferred: Option<bool>,
     not_valid: bool,
     no_inherit: bool,
+    enforced: Option<bool>,
 }
 
 impl ConstraintAttributes {
+    fn is_unenforced(&self) -> bool {
+        self.enforced == Some(false)
+    }
+
     fn is_deferrable(&self) -> bool {
         self.deferrable == Some(true) || self.deferred == Some(true)
     }
@@ -34,13 +39,40 @@ fn reject_attributes(kind: &str, marks: &[(bool, &str)]) -> Result<()> {
     }
 }
 
+/// Builds a NOT NULL constraint. A column's NOT NULL property holds for all rows and is inherited,
+/// so NOT VALID and NO INHERIT need the equivalent CHECK constraint.
+pub(super) fn not_null(
+    name: Option<Ident>,
+    column: Ident,
+    no_inherit: bool,
+    not_valid: bool,
+    position: usize,
+) -> Constraint {
+    if !no_inherit && !not_valid {
+        return Constraint::NotNull { name, column };
+    }
+    let operand = Box::new(Expr { position: column.position, kind: ExprKind::Column(vec![column]) });
+    let condition = Expr { kind: ExprKind::IsNull { operand, negated: true }, position };
+    Constraint::Check(CheckConstraint {
+        name,
+        condition,
+        no_inherit,
+        not_enforced: false,
+        not_valid,
+        position,
+    })
+}
+
 impl Parser<'_> {
     /// Returns true if a table constraint starts here. EXCLUDE needs lookahead because, unlike the
     /// other keywords, it is a valid column name.
     pub(super) fn at_table_constraint(&mut self) -> Result<bool> {
         let is_exclusion =
             self.is_word("exclude") && (self.peek_is_word(1, "using")? || self.peek_is(1, "(")?);
-        Ok(is_exclusion || self.is_any(&["constraint", "primary", "unique", "check", "foreign"]))
+        let is_not_null = self.is_word("not") && self.peek_is_word(1, "null")?;
+        Ok(is_exclusion
+            || is_not_null
+            || self.is_any(&["constraint", "primary", "unique", "check", "foreign"]))
     }
 
     /// Parses a column constraint. The caller has consumed any `CONSTRAINT name` prefix.
@@ -60,11 +92,20 @@ impl Parser<'_> {
     pub(super) fn table_constraint(&mut self, table: &ObjectName) -> Result<Constraint> {
         let position = self.token.start;
         let name = if self.eat_word("constraint")? { Some(self.ident()?) } else { None };
+        if self.eat_words(&["not", "null"])? {
+            let column = self.ident()?;
+            let attributes = self.constraint_attributes(false)?;
+            reject_attributes(
+                "NOT NULL",
+                &[(attributes.is_deferrable(), "DEFERRABLE"), (attributes.is_unenforced(), "NOT ENFORCED")],
+            )?;
+            return Ok(not_null(name, column, attributes.no_inherit, attributes.not_valid, position));
+        }
         if self.eat_word("exclude")? {
             return self.exclusion(name, table);
         }
         if self.eat_words(&["foreign", "key"])? {
-            let columns = self.parenthesized(Parser::ident)?;
+            let columns = self.parenthesized(Parser::key_column)?;
             return self.references(name, columns, false, position);
         }
         self.constraint(name, None, position)
@@ -88,6 +129,7 @@ impl Parser<'_> {
                 name,
                 condition,
                 no_inherit,
+                not_enforced: attributes.is_unenforced(),
                 not_valid,
                 position,
             }));
@@ -114,7 +156,7 @@ impl Parser<'_> {
         match column {
             Some(column) => key.columns.push(column.clone()),
             None if self.eat_words(&["using", "index"])? => key.using_index = Some(self.ident()?),
-            None => key.columns = self.parenthesized(Parser::ident)?,
+            None => key.columns = self.parenthesized(Parser::key_column)?,
         }
         if column.is_none() && key.using_index.is_none() && self.eat_word("include")? {
             key.included = self.parenthesized(Parser::ident)?;
@@ -127,10 +169,28 @@ impl Parser<'_> {
         let kind = if primary_key { "PRIMARY KEY" } else { "UNIQUE" };
         reject_attributes(
             kind,
-            &[(attributes.not_valid, "NOT VALID"), (attributes.no_inherit, "NO INHERIT")],
+            &[
+                (attributes.not_valid, "NOT VALID"),
+                (attributes.no_inherit, "NO INHERIT"),
+                (attributes.is_unenforced(), "NOT ENFORCED"),
+            ],
         )?;
         (key.deferrable, key.deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
         Ok(Constraint::Key(key))
+    }
+
+    /// Parses a column of a key, and rejects the temporal forms.
+    fn key_column(&mut self) -> Result<Ident> {
+        let column = self.ident()?;
+        if self.eat_words(&["without", "overlaps"])? {
+            return Err(SqlError::unsupported("WITHOUT OVERLAPS")
+                .hint("Use an exclusion constraint.")
+                .at(column.position));
+        }
+        if column.name == "period" && self.at_ident() {
+            return Err(SqlError::unsupported("PERIOD in a foreign key").at(column.position));
+        }
+        Ok(column)
     }
 
     /// Parses an exclusion constraint after EXCLUDE.
@@ -160,7 +220,11 @@ impl Parser<'_> {
             self.expect(")")?;
         }
         let attributes = self.constraint_attributes(false)?;
-        let marks = [(attributes.not_valid, "NOT VALID"), (attributes.no_inherit, "NO INHERIT")];
+        let marks = [
+            (attributes.not_valid, "NOT VALID"),
+            (attributes.no_inherit, "NO INHERIT"),
+            (attributes.is_unenforced(), "NOT ENFORCED"),
+        ];
         reject_attributes("EXCLUDE", &marks)?;
         let index = CreateIndex {
             name,
@@ -236,6 +300,7 @@ impl Parser<'_> {
             deferrable: attributes.is_deferrable(),
             deferred: attributes.deferred == Some(true),
             not_valid: attributes.not_valid,
+            not_enforced: attributes.is_unenforced(),
             position,
         }))
     }
@@ -266,6 +331,9 @@ impl Parser<'_> {
         let name = self.ident()?;
         let attributes = self.constraint_attributes(false)?;
         let marks = [(attributes.not_valid, "NOT VALID"), (attributes.no_inherit, "NO INHERIT")];
+        if attributes.enforced.is_some() {
+            return Err(SqlError::unsupported("changing whether a constraint is enforced").at(name.position));
+        }
         reject_attributes("FOREIGN KEY", &marks)?;
         let (deferrable, deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
         Ok(AlterAction::AlterConstraint { name, deferrable, deferred })
@@ -281,6 +349,10 @@ impl Parser<'_> {
                 found.deferrable.replace(true)
             } else if self.eat_words(&["not", "deferrable"])? {
                 found.deferrable.replace(false)
+            } else if self.eat_word("enforced")? {
+                found.enforced.replace(true)
+            } else if self.eat_words(&["not", "enforced"])? {
+                found.enforced.replace(false)
             } else if self.eat_words(&["initially", "deferred"])? {
                 found.deferred.replace(true)
             } else if self.eat_words(&["initially", "immediate"])? {

@@ -6,6 +6,7 @@ use cairn_sql_types::collation;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::Parser;
+use super::constraint::not_null;
 use super::lex::TokenKind;
 use crate::ast::{
     ABSENT, AlterAction, AlterObjectKind, AlterSequence, AlterTable, ColumnDef, ColumnStorage, CreateIndex,
@@ -346,7 +347,17 @@ impl Parser<'_> {
                 Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position))
             };
             if self.eat_words(&["not", "null"])? {
-                column.not_null = true;
+                let no_inherit = self.eat_words(&["no", "inherit"])?;
+                column.not_null |= !no_inherit;
+                if no_inherit || constraint_name.is_some() {
+                    column.constraints.push(not_null(
+                        constraint_name,
+                        column.name.clone(),
+                        no_inherit,
+                        false,
+                        position,
+                    ));
+                }
             } else if self.eat_word("null")? {
                 has_null_clause = true;
             } else if self.eat_word("default")? {
@@ -424,7 +435,10 @@ impl Parser<'_> {
         self.expect("(")?;
         let expr = self.expr()?;
         self.expect(")")?;
-        self.expect_word("stored")?;
+        // A virtual column is stored too. Its expression is immutable, so the value is equal.
+        if !self.eat_word("stored")? {
+            self.eat_word("virtual")?;
+        }
         let is_duplicate = column.generated.replace(expr).is_some();
         Ok(is_duplicate.then_some("multiple generation clauses specified"))
     }
@@ -446,6 +460,11 @@ impl Parser<'_> {
         }
         let position = self.token.start;
         let options = self.sequence_options()?;
+        if self.is_any(&["logged", "unlogged"]) {
+            return Err(
+                SqlError::unsupported("LOGGED or UNLOGGED for an identity column").at(self.token.start)
+            );
+        }
         if options.ty.is_some() {
             let message = "conflicting or redundant options";
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
@@ -1076,6 +1095,9 @@ impl Parser<'_> {
             let collation = self.collation()?;
             let using = if self.eat_word("using")? { Some(self.expr()?) } else { None };
             return Ok(AlterAction::SetType { column, ty, collation, using });
+        }
+        if self.eat_words(&["set", "expression"])? {
+            return Err(SqlError::unsupported("ALTER COLUMN … SET EXPRESSION").at(column.position));
         }
         if self.eat_words(&["add", "generated"])? {
             let always = self.generated_when()?;

@@ -5,7 +5,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use super::Parser;
 use crate::ast::{
     Alias, Assignment, CommonTableExpr, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge,
-    MergeAction, MergeClause, OnConflict, Overriding, SelectItem, Statement, Update,
+    MergeAction, MergeClause, OnConflict, Overriding, ReturningRows, SelectItem, Statement, Update,
 };
 
 impl Parser<'_> {
@@ -67,9 +67,19 @@ impl Parser<'_> {
         let source =
             if self.eat_words(&["default", "values"])? { None } else { Some(Box::new(self.query()?)) };
         let on_conflict = if self.is_word("on") { Some(self.on_conflict()?) } else { None };
-        let returning = self.returning()?;
-        let insert =
-            Insert { with, table, alias, columns, indirections, overriding, source, on_conflict, returning };
+        let (returning, returning_rows) = self.returning()?;
+        let insert = Insert {
+            with,
+            table,
+            alias,
+            columns,
+            indirections,
+            overriding,
+            source,
+            on_conflict,
+            returning,
+            returning_rows,
+        };
         Ok(Statement::Insert(Box::new(insert)))
     }
 
@@ -142,8 +152,24 @@ impl Parser<'_> {
         }
     }
 
-    fn returning(&mut self) -> Result<Vec<SelectItem>> {
-        if self.eat_word("returning")? { self.select_items() } else { Ok(Vec::new()) }
+    fn returning(&mut self) -> Result<(Vec<SelectItem>, Option<ReturningRows>)> {
+        let mut rows = ReturningRows { aliases: [None, None], position: self.token.start };
+        if !self.eat_word("returning")? {
+            return Ok((Vec::new(), None));
+        }
+        if self.eat_word("with")? {
+            self.parenthesized(|p| {
+                let (position, is_new) = (p.token.start, p.is_word("new"));
+                let row = if is_new { "NEW" } else { "OLD" };
+                p.expect_words(&[row, "as"])?;
+                if rows.aliases[usize::from(is_new)].replace(Ident { position, ..p.ident()? }).is_some() {
+                    let message = format!("{row} cannot be specified multiple times");
+                    return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
+                }
+                Ok(())
+            })?;
+        }
+        Ok((self.select_items()?, Some(rows)))
     }
 
     fn target_alias(&mut self) -> Result<Option<Alias>> {
@@ -161,8 +187,9 @@ impl Parser<'_> {
         let assignments = self.assignments()?;
         let from = if self.eat_word("from")? { self.table_list()? } else { Vec::new() };
         let (filter, current_of) = self.where_or_current_of()?;
-        let returning = self.returning()?;
-        let update = Update { with, table, alias, assignments, from, filter, current_of, returning };
+        let (returning, returning_rows) = self.returning()?;
+        let update =
+            Update { with, table, alias, assignments, from, filter, current_of, returning, returning_rows };
         Ok(Statement::Update(Box::new(update)))
     }
 
@@ -172,8 +199,17 @@ impl Parser<'_> {
         let alias = self.target_alias()?;
         let using = if self.eat_word("using")? { self.table_list()? } else { Vec::new() };
         let (filter, current_of) = self.where_or_current_of()?;
-        let returning = self.returning()?;
-        Ok(Statement::Delete(Box::new(Delete { with, table, alias, using, filter, current_of, returning })))
+        let (returning, returning_rows) = self.returning()?;
+        Ok(Statement::Delete(Box::new(Delete {
+            with,
+            table,
+            alias,
+            using,
+            filter,
+            current_of,
+            returning,
+            returning_rows,
+        })))
     }
 
     fn merge(&mut self, with: Vec<CommonTableExpr>) -> Result<Statement> {
@@ -191,6 +227,9 @@ impl Parser<'_> {
         if clauses.is_empty() {
             return Err(self.unexpected());
         }
+        if self.is_word("returning") {
+            return Err(SqlError::unsupported("MERGE with RETURNING").at(self.token.start));
+        }
         let merge = Merge { with, table, alias, source, condition, clauses };
         Ok(Statement::Merge(Box::new(merge)))
     }
@@ -199,6 +238,9 @@ impl Parser<'_> {
         let position = self.advance()?.start;
         let matched = !self.eat_word("not")?;
         self.expect_word("matched")?;
+        if !matched && !self.eat_words(&["by", "target"])? && self.eat_words(&["by", "source"])? {
+            return Err(SqlError::unsupported("WHEN NOT MATCHED BY SOURCE").at(position));
+        }
         let condition = if self.eat_word("and")? { Some(self.expr()?) } else { None };
         self.expect_word("then")?;
         let action = if self.eat_words(&["do", "nothing"])? {

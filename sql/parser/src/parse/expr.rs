@@ -265,6 +265,12 @@ impl Parser<'_> {
         } else if self.eat_words(&["distinct", "from"])? {
             let right = Box::new(self.expr_above(level::IS + 1)?);
             ExprKind::IsDistinct { left: operand, right, negated }
+        } else if self.is_any(&["json", "document"]) {
+            let test = self.format_predicate(*operand)?;
+            if !negated {
+                return Ok(test);
+            }
+            ExprKind::Not(Box::new(test))
         } else {
             return self.normalized(*operand, negated);
         };
@@ -796,6 +802,11 @@ impl Parser<'_> {
             call.within_group = true;
             self.expect(")")?;
         }
+        self.filter_and_over(&mut call)?;
+        Ok(call)
+    }
+
+    pub(super) fn filter_and_over(&mut self, call: &mut FunctionCall) -> Result<()> {
         if self.is_word("filter") && self.peek_is(1, "(")? {
             self.advance()?;
             self.advance()?;
@@ -806,6 +817,6 @@ impl Parser<'_> {
         if self.eat_word("over")? {
             call.over = Some(Box::new(self.over()?));
         }
-        Ok(call)
+        Ok(())
     }
 }

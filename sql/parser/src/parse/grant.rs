@@ -11,7 +11,7 @@ use crate::ast::{
 };
 
 /// The words that can start a privilege name.
-const PRIVILEGES: [&str; 15] = [
+const PRIVILEGES: [&str; 16] = [
     "select",
     "insert",
     "update",
@@ -19,6 +19,7 @@ const PRIVILEGES: [&str; 15] = [
     "truncate",
     "references",
     "trigger",
+    "maintain",
     "usage",
     "create",
     "connect",

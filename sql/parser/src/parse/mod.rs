@@ -18,6 +18,7 @@
 //! [`MAX_NODES`] bounds the number of expressions. Exceeding either limit gives error 54001.
 
 mod admin;
+mod call_syntax;
 mod constraint;
 mod copy;
 mod ddl;
@@ -28,6 +29,7 @@ mod expr;
 mod extension;
 mod fingerprint;
 mod grant;
+mod json_query;
 pub mod lex;
 mod namespace;
 mod normalize;

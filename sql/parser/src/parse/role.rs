@@ -46,7 +46,8 @@ impl Parser<'_> {
             }
             let RoleName::Named(group) = name else { return Err(self.unexpected()) };
             let members = self.comma_separated(Parser::role_name)?;
-            let members = GrantRole { roles: vec![group], members, admin: false, grantor: None };
+            let members =
+                GrantRole { roles: vec![group], members, admin: false, inherit: None, grantor: None };
             return Ok(role(RoleStatement::AlterGroup { adds, members }));
         }
         let database = if self.eat_words(&["in", "database"])? { Some(self.ident()?) } else { None };
@@ -91,7 +92,28 @@ impl Parser<'_> {
         })?;
         self.expect_word(if is_grant { "to" } else { "from" })?;
         let members = self.comma_separated(Parser::role_name)?;
-        admin |= is_grant && self.eat_words(&["with", "admin", "option"])?;
+        let mut inherit = None;
+        if is_grant && self.eat_word("with")? {
+            self.comma_separated(|p| {
+                if !p.is_any(&["admin", "inherit", "set"]) {
+                    return Err(p.unexpected());
+                }
+                let option = p.label()?;
+                let value = p.eat_word("option")? || p.eat_word("true")?;
+                if !value {
+                    p.expect_word("false")?;
+                }
+                match (option.name.as_str(), value) {
+                    ("inherit", _) => inherit = Some(value),
+                    (name, true) => admin |= name == "admin",
+                    (name, false) => {
+                        let feature = format!("GRANT … WITH {} FALSE", name.to_uppercase());
+                        return Err(SqlError::unsupported(feature).at(option.position));
+                    }
+                }
+                Ok(())
+            })?;
+        }
         let grantor = if self.eat_words(&["granted", "by"])? { Some(self.role_name()?) } else { None };
         if !is_grant && self.eat_word("cascade")? {
             return Err(SqlError::unsupported("REVOKE … CASCADE").at(self.previous_end));
@@ -99,7 +121,7 @@ impl Parser<'_> {
         if !is_grant {
             self.eat_word("restrict")?;
         }
-        let grant = GrantRole { roles, members, admin, grantor };
+        let grant = GrantRole { roles, members, admin, inherit, grantor };
         Ok(role(if is_grant { RoleStatement::Grant(grant) } else { RoleStatement::Revoke(grant) }))
     }
 

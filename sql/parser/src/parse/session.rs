@@ -136,6 +136,8 @@ impl Parser<'_> {
         }
         let special = if self.eat_words(&["time", "zone"])? {
             Some("timezone")
+        } else if self.eat_words(&["xml", "option"])? {
+            Some("xmloption")
         } else if self.eat_word("names")? {
             Some("client_encoding")
         } else if self.eat_word("schema")? {

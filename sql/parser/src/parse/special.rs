@@ -25,8 +25,14 @@ impl Parser<'_> {
                 }
                 self.builtin_call(position, word, args)?
             }
-            "xmlconcat" | "xmlelement" | "xmlexists" | "xmlforest" | "xmlparse" | "xmlpi" | "xmlroot"
-            | "xmlserialize" | "xmltable"
+            "json" | "json_array" | "json_arrayagg" | "json_exists" | "json_object" | "json_objectagg"
+            | "json_query" | "json_scalar" | "json_serialize" | "json_table" | "json_value" | "xmlparse"
+            | "xmlserialize"
+                if has_paren =>
+            {
+                self.call_with_clauses(word)?
+            }
+            "xmlconcat" | "xmlelement" | "xmlexists" | "xmlforest" | "xmlpi" | "xmlroot" | "xmltable"
                 if has_paren =>
             {
                 return Err(SqlError::unsupported(word.to_ascii_uppercase()).at(position));

@@ -43,7 +43,7 @@ pub struct Annotations {
     pub casts: BTreeMap<usize, (Type, Type)>,
     /// Type names: the base type and, for a domain, its OID.
     pub types: BTreeMap<usize, (Type, Option<Oid>)>,
-    /// Result types of CASE expressions.
+    /// Result types of CASE expressions and SQL/JSON functions.
     pub cases: BTreeMap<usize, Type>,
     /// Explicit casts whose operand already has the target type.
     pub redundant_casts: BTreeSet<usize>,

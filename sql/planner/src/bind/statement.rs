@@ -328,6 +328,17 @@ impl Binder<'_> {
         for constraint in constraints {
             match constraint {
                 Constraint::Key(key) => keys.push(key),
+                Constraint::NotNull { name, column } => {
+                    let Some(found) = columns.iter_mut().find(|found| found.name == column.name) else {
+                        let message = format!(
+                            "column \"{}\" of relation \"{}\" does not exist",
+                            column.name, table.name.name
+                        );
+                        return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
+                    };
+                    found.not_null = true;
+                    found.not_null_name = found.not_null_name.take().or(name.map(|name| name.name));
+                }
                 Constraint::Check(check) => {
                     checks.push(self.bind_new_check(&check, &table.name.name, &descs)?)
                 }
@@ -336,7 +347,7 @@ impl Binder<'_> {
             }
         }
         // A new table is empty, so its constraints are valid.
-        checks.iter_mut().for_each(|check| check.validated = true);
+        checks.iter_mut().for_each(|check| check.validated = !check.not_enforced);
         foreign_keys.iter_mut().for_each(|key| key.not_valid = false);
         if table.partitioned.is_some() && checks.iter().any(|check| check.no_inherit) {
             let message =
@@ -484,6 +495,7 @@ impl Binder<'_> {
             collation: self
                 .collation_of(column.collation.as_ref().map(|collation| collation.name.as_str()), domain),
             not_null: column.not_null || sequence.is_some(),
+            not_null_name: None,
             default,
             sequence,
             identity: column.identity.as_ref().map(Identity::from),

@@ -291,6 +291,8 @@ pub struct NewColumn {
     pub collation: Option<String>,
     /// NOT NULL, explicit or implied by SERIAL or PRIMARY KEY.
     pub not_null: bool,
+    /// The name of the NOT NULL constraint, if one was given.
+    pub not_null_name: Option<String>,
     /// The default, as stored text.
     pub default: Option<String>,
     /// For SERIAL and identity columns: the options of the sequence to create. It is owned by the
@@ -314,6 +316,7 @@ impl NewColumn {
             domain: None,
             collation: None,
             not_null: false,
+            not_null_name: None,
             default: None,
             sequence: None,
             identity: None,
@@ -334,6 +337,8 @@ pub struct NewCheck {
     pub columns: Vec<(i16, String)>,
     /// NO INHERIT.
     pub no_inherit: bool,
+    /// NOT ENFORCED.
+    pub not_enforced: bool,
     /// False for NOT VALID.
     pub validated: bool,
     /// Whether the constraint is inherited, and from how many parents.
@@ -353,6 +358,7 @@ impl NewCheck {
             condition: check.remap_condition(number),
             columns: check.columns.iter().filter_map(column).collect(),
             no_inherit: false,
+            not_enforced: check.not_enforced,
             validated: check.validated,
             inherited: Inherited::ONCE,
         }

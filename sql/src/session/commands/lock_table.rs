@@ -44,7 +44,8 @@ pub(crate) async fn lock_table(cx: &mut CommandContext<'_>, lock: &LockTable) ->
         LockStrength::AccessShare => Privileges::SELECT,
         LockStrength::RowExclusive => WRITE_PRIVILEGES.union(Privileges::INSERT),
         _ => WRITE_PRIVILEGES,
-    };
+    }
+    .union(Privileges::MAINTAIN);
     // LOCK has no plan whose failure would trigger a catalog refresh, so refresh now to see
     // tables and grants from other nodes.
     cx.refresh_catalog().await?;

@@ -290,9 +290,8 @@ fn check_can_maintain(
     sink: &mut dyn ResultSink,
 ) -> bool {
     let (role, catalog) = (cx.current_role(), cx.current_catalog());
-    let allowed = [table.owner, catalog.get(catalog.database).map_or(0, |database| database.owner)]
-        .into_iter()
-        .any(|owner| catalog.has_privs_of_role(role, owner));
+    let database_owner = catalog.get(catalog.database).map_or(0, |database| database.owner);
+    let allowed = catalog.can_maintain(role, table) || catalog.has_privs_of_role(role, database_owner);
     if !allowed {
         let (name, what) = (&table.name, opts.command);
         let message = format!("skipping \"{name}\" --- only table or database owner can {what} it");

@@ -19,11 +19,10 @@ pub fn text_column(name: &str) -> OutputColumn {
 
 /// Builds the output column of EXPLAIN.
 pub fn plan_column(options: ExplainOptions) -> OutputColumn {
-    // FORMAT XML returns text, because Cairn has no `xml` type.
-    let kind = if options.document == Some(cairn_sql_parser::ast::ExplainFormat::Json) {
-        TypeKind::Json
-    } else {
-        TypeKind::Text
+    let kind = match options.document {
+        Some(cairn_sql_parser::ast::ExplainFormat::Json) => TypeKind::Json,
+        Some(cairn_sql_parser::ast::ExplainFormat::Xml) => TypeKind::Xml,
+        _ => TypeKind::Text,
     };
     OutputColumn { ty: Type::new(kind), ..text_column("QUERY PLAN") }
 }

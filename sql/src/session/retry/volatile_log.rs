@@ -14,6 +14,8 @@ const MAX_VALUES: usize = 1_024;
 pub enum VolatileSource {
     Random,
     Clock,
+    /// The time in a version 7 UUID, in nanoseconds.
+    AscendingClock,
     /// A sequence, identified by the id of its state. A sequence that the transaction restarts gets
     /// a new state in each attempt, which knows nothing of the values of the previous attempt.
     Sequence(Oid),

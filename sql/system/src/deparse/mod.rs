@@ -202,7 +202,15 @@ pub(crate) fn check(
     if check.no_inherit {
         definition += " NO INHERIT";
     }
-    definition + if check.validated { "" } else { " NOT VALID" }
+    definition + validity(check.validated, check.not_enforced)
+}
+
+fn validity(validated: bool, not_enforced: bool) -> &'static str {
+    match (validated, not_enforced) {
+        (_, true) => " NOT ENFORCED",
+        (false, _) => " NOT VALID",
+        (true, _) => "",
+    }
 }
 
 fn foreign_key(source: &dyn CatalogSource, table: &TableDesc, key: &ForeignKeyDesc) -> Option<String> {
@@ -230,7 +238,7 @@ fn foreign_key(source: &dyn CatalogSource, table: &TableDesc, key: &ForeignKeyDe
     if key.deferred {
         definition += " INITIALLY DEFERRED";
     }
-    Some(definition + if key.validated { "" } else { " NOT VALID" })
+    Some(definition + validity(key.validated, key.not_enforced))
 }
 
 /// Implements `pg_get_constraintdef`. Returns, for example, `PRIMARY KEY (a, b)`.

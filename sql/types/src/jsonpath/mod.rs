@@ -207,22 +207,26 @@ impl PathMethod {
     }
 }
 
+/// Total bytes of path text beyond which a thread's cache is emptied.
+const MAX_CACHED_BYTES: usize = 2048;
+
 thread_local! {
-    /// The most recently parsed path on this thread. A query usually applies the same path to every
+    /// The recently parsed paths on this thread. A query usually applies the same paths to every
     /// row.
-    static LAST: RefCell<Option<(String, Rc<JsonPath>)>> = const { RefCell::new(None) };
+    static RECENT: RefCell<Vec<(String, Rc<JsonPath>)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Parses a stored path, using a one-entry cache per thread.
+/// Parses a stored path, using a small cache per thread.
 pub fn parse_cached(text: &str) -> Result<Rc<JsonPath>> {
-    LAST.with_borrow_mut(|last| {
-        if let Some((cached_text, path)) = last
-            && cached_text == text
-        {
+    RECENT.with_borrow_mut(|recent| {
+        if let Some((_, path)) = recent.iter().rev().find(|(cached, _)| cached == text) {
             return Ok(path.clone());
         }
+        if recent.iter().map(|(cached, _)| cached.len()).sum::<usize>() > MAX_CACHED_BYTES {
+            recent.clear();
+        }
         let path = Rc::new(parse(text)?);
-        *last = Some((text.to_owned(), path.clone()));
+        recent.push((text.to_owned(), path.clone()));
         Ok(path)
     })
 }

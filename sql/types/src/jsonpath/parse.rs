@@ -414,6 +414,25 @@ impl Parser<'_> {
         };
         self.advance()?;
         let method = PathMethod::ALL.into_iter().find(|method| method.name().eq_ignore_ascii_case(&name));
+        let conversions = [
+            "bigint",
+            "boolean",
+            "date",
+            "decimal",
+            "integer",
+            "number",
+            "string",
+            "time",
+            "time_tz",
+            "timestamp",
+            "timestamp_tz",
+        ];
+        if !is_quoted
+            && self.is_symbol("(")
+            && conversions.iter().any(|other| other.eq_ignore_ascii_case(&name))
+        {
+            return Err(SqlError::unsupported(format!("jsonpath item method .{name}()")));
+        }
         let is_datetime = name.eq_ignore_ascii_case("datetime");
         if is_quoted || !self.is_symbol("(") || method.is_none() && !is_datetime {
             return Ok(PathStep::Key(name));

@@ -60,6 +60,8 @@ pub enum AggregateKind {
     BytesAgg,
     /// `array_agg`
     ArrayAgg,
+    /// `any_value`
+    AnyValue,
     /// `range_agg`
     RangeAgg,
     /// `range_intersect_agg`
@@ -262,6 +264,15 @@ aggregates! {
     "jsonb_agg"(AnyElement) -> Jsonb JsonAgg;
     "json_object_agg"(Any, Any) -> Json JsonObjectAgg;
     "jsonb_object_agg"(Any, Any) -> Jsonb JsonObjectAgg;
+    "json_agg_strict"(AnyElement) -> Json JsonAgg;
+    "json_object_agg_strict"(Any, Any) -> Json JsonObjectAgg;
+    "json_object_agg_unique"(Any, Any) -> Json JsonObjectAgg;
+    "json_object_agg_unique_strict"(Any, Any) -> Json JsonObjectAgg;
+    "jsonb_agg_strict"(AnyElement) -> Jsonb JsonAgg;
+    "jsonb_object_agg_strict"(Any, Any) -> Jsonb JsonObjectAgg;
+    "jsonb_object_agg_unique"(Any, Any) -> Jsonb JsonObjectAgg;
+    "jsonb_object_agg_unique_strict"(Any, Any) -> Jsonb JsonObjectAgg;
+    "any_value"(AnyElement) -> AnyElement AnyValue;
     "variance"(Int2) -> Numeric VarSamp;
     "variance"(Int4) -> Numeric VarSamp;
     "variance"(Int8) -> Numeric VarSamp;
@@ -366,6 +377,7 @@ impl Aggregate {
             K::Max => Box::new(MinMax::new(true, first)),
             K::BoolAnd => Box::new(BoolAgg::new(true)),
             K::BoolOr => Box::new(BoolAgg::new(false)),
+            K::AnyValue => Box::new(Fold::new(|first, _| Ok(first.clone()))),
             K::RangeAgg => Box::new(RangeAgg::new(first)),
             K::RangeIntersection => Box::new(Fold::new(Fold::intersection)),
             K::BitAnd if first.repr() == Repr::Bits => Box::new(Fold::new(Fold::AND)),
@@ -377,9 +389,7 @@ impl Aggregate {
             K::StringAgg => Box::new(StringAgg::default()),
             K::BytesAgg => Box::new(BytesAgg::default()),
             K::ArrayAgg => Box::new(ArrayAgg::new(first)),
-            K::JsonAgg | K::JsonObjectAgg => {
-                Box::new(JsonAgg::new(self.kind == K::JsonObjectAgg, self.result))
-            }
+            K::JsonAgg | K::JsonObjectAgg => Box::new(JsonAgg::new(self.kind == K::JsonObjectAgg, self)),
             K::VarSamp => Box::new(Variance::new(true, false, self.result)),
             K::VarPop => Box::new(Variance::new(false, false, self.result)),
             K::StddevSamp => Box::new(Variance::new(true, true, self.result)),

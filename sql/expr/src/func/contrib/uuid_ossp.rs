@@ -9,7 +9,7 @@ use crate::func::string::digest::{md5, sha1};
 use crate::func::{Body, Builtin};
 
 /// Number of 100 ns intervals between the UUID epoch (1582-10-15) and the Unix epoch.
-const UUID_EPOCH_OFFSET: u64 = 122_192_928_000_000_000;
+pub(crate) const UUID_EPOCH_OFFSET: u64 = 122_192_928_000_000_000;
 
 /// The DNS namespace. The other standard namespaces differ only in the fourth byte.
 const NAMESPACE_DNS: [u8; 16] =
@@ -22,13 +22,13 @@ const fn namespace(last: u8) -> Datum {
 }
 
 /// Builds a UUID from `bytes` by setting the version and variant bits.
-fn make_uuid(mut bytes: [u8; 16], version: u8) -> Datum {
+pub(crate) fn make_uuid(mut bytes: [u8; 16], version: u8) -> Datum {
     bytes[6] = bytes[6] & 0x0f | version << 4;
     bytes[8] = bytes[8] & 0x3f | 0x80;
     Datum::Uuid(bytes)
 }
 
-fn random_bytes(c: &EvalContext) -> [u8; 16] {
+pub(crate) fn random_bytes(c: &EvalContext) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&c.session.random().to_be_bytes());
     bytes[8..].copy_from_slice(&c.session.random().to_be_bytes());

@@ -70,7 +70,7 @@ fn timestamp_add(local: i64, span: Span) -> Result<Datum> {
 
 /// Adds an interval to a `timestamptz`. Months and days are added in local time, and the time part
 /// in UTC.
-fn timestamptz_add(instant: i64, span: Span, zone: &TimeZone) -> Result<i64> {
+pub(super) fn timestamptz_add(instant: i64, span: Span, zone: &TimeZone) -> Result<i64> {
     if !is_finite(instant) {
         return Ok(instant);
     }

@@ -1,12 +1,15 @@
 //! The accumulator of `json_agg`, `json_object_agg` and their `jsonb` counterparts.
 
+use std::collections::BTreeSet;
+
 use cairn_sql_types::batch::Column;
 use cairn_sql_types::jsonb::{Jsonb, JsonbBuilder};
 use cairn_sql_types::{Datum, Repr, Result, SqlError, SqlState, Type, TypeKind, interrupt};
 
 use super::build::{append_jsonb, to_object_key, write_json};
+use super::constructor::duplicate_key;
 use crate::EvalContext;
-use crate::func::aggregate::{Accumulator, malformed_state};
+use crate::func::aggregate::{Accumulator, Aggregate, malformed_state};
 
 /// Line break that `json_agg` writes before each array or composite element except the first, as
 /// PostgreSQL does.
@@ -18,16 +21,30 @@ pub struct JsonAgg {
     is_object: bool,
     /// The result is `jsonb` instead of `json`.
     is_jsonb: bool,
+    /// The `_strict` variants omit NULL values. The state keeps them, because their keys count as
+    /// duplicates.
+    is_strict: bool,
+    /// The `_unique` variants reject duplicate keys.
+    is_unique: bool,
     states: Vec<Option<Vec<Datum>>>,
 }
 
 impl JsonAgg {
-    pub fn new(is_object: bool, result: TypeKind) -> JsonAgg {
-        JsonAgg { is_object, is_jsonb: result == TypeKind::Jsonb, states: Vec::new() }
+    pub fn new(is_object: bool, function: &Aggregate) -> JsonAgg {
+        JsonAgg {
+            is_object,
+            is_jsonb: function.result == TypeKind::Jsonb,
+            is_strict: function.name.ends_with("_strict"),
+            is_unique: function.name.contains("_unique"),
+            states: Vec::new(),
+        }
     }
 
     /// Encodes one input value as it will appear in the result.
     fn encode_value(&self, value: &Datum, ty: Type, context: &EvalContext) -> Result<Datum> {
+        if self.is_strict && value.is_null() {
+            return Ok(Datum::Null);
+        }
         if self.is_jsonb {
             let mut builder = JsonbBuilder::default();
             append_jsonb(value, ty, context, &mut builder)?;
@@ -81,11 +98,19 @@ impl Accumulator for JsonAgg {
 
     fn finish(&self, group: usize) -> Result<Datum> {
         let Some(parts) = &self.states[group] else { return Ok(Datum::Null) };
+        if self.is_unique {
+            let mut seen = BTreeSet::new();
+            if let Some(key) = parts.iter().step_by(2).map(Datum::as_str).find(|key| !seen.insert(*key)) {
+                return Err(duplicate_key(key.filter(|_| !self.is_jsonb)));
+            }
+        }
+        let entries = parts.chunks(if self.is_object { 2 } else { 1 });
+        let parts = entries.filter(|entry| !entry.iter().any(Datum::is_null)).flatten();
         if self.is_jsonb {
             return build_jsonb(parts, self.is_object).map(Datum::Jsonb);
         }
         let mut out = String::from(if self.is_object { "{ " } else { "[" });
-        for (i, part) in parts.iter().enumerate() {
+        for (i, part) in parts.enumerate() {
             interrupt::checkpoint();
             let text = part.as_str().ok_or_else(malformed_state)?;
             let is_first = i == 0 && !self.is_object;
@@ -114,7 +139,7 @@ impl Accumulator for JsonAgg {
     }
 }
 
-fn build_jsonb(parts: &[Datum], is_object: bool) -> Result<Jsonb> {
+fn build_jsonb<'a>(parts: impl Iterator<Item = &'a Datum>, is_object: bool) -> Result<Jsonb> {
     let mut builder = JsonbBuilder::default();
     if is_object {
         builder.begin_object()

@@ -187,7 +187,7 @@ fn check_pairs(args: &[Datum], name: &str) -> Result<()> {
         .hint(format!("The arguments of {name}() must consist of alternating keys and values.")))
 }
 
-fn json_build_object(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
+pub(super) fn json_build_object(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
     check_pairs(args, "json_build_object")?;
     let mut out = vec![b'{'];
     for i in (0..args.len()).step_by(2) {
@@ -206,7 +206,7 @@ fn json_build_object(context: &EvalContext, types: &[Type], args: &[Datum]) -> R
     Ok(json_datum(out))
 }
 
-fn jsonb_build_object(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
+pub(super) fn jsonb_build_object(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
     check_pairs(args, "jsonb_build_object")?;
     let mut builder = JsonbBuilder::default();
     builder.begin_object();
@@ -222,7 +222,7 @@ fn jsonb_build_object(context: &EvalContext, types: &[Type], args: &[Datum]) -> 
     Ok(Datum::Jsonb(builder.finish()))
 }
 
-fn json_build_array(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
+pub(super) fn json_build_array(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
     let mut out = vec![b'['];
     for (i, (value, ty)) in args.iter().zip(types).enumerate() {
         out.extend_from_slice(if i > 0 { b", " } else { b"" });
@@ -232,7 +232,7 @@ fn json_build_array(context: &EvalContext, types: &[Type], args: &[Datum]) -> Re
     Ok(json_datum(out))
 }
 
-fn jsonb_build_array(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
+pub(super) fn jsonb_build_array(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
     let mut builder = JsonbBuilder::default();
     builder.begin_array();
     for (value, ty) in args.iter().zip(types) {
@@ -242,7 +242,7 @@ fn jsonb_build_array(context: &EvalContext, types: &[Type], args: &[Datum]) -> R
     Ok(Datum::Jsonb(builder.finish()))
 }
 
-fn to_json(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
+pub(super) fn to_json(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datum> {
     let mut out = Vec::new();
     let pretty = args.get(1).is_some_and(boolean);
     write_json(&args[0], types[0], pretty, context, &mut out);

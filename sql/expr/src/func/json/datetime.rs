@@ -9,7 +9,7 @@ use cairn_sql_types::datetime::{
     write_timestamp,
 };
 use cairn_sql_types::timezone::offset_at;
-use cairn_sql_types::{Result, SqlError, SqlState, TextContext};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, TypeKind, text_of};
 
 use crate::func::datetime::template;
 
@@ -53,6 +53,20 @@ impl JsonDateTime {
             (true, false, Some(_)) => format_error("datetime format is zoned but not timed"),
             (false, false, _) => format_error("datetime format is not dated and not timed"),
         }
+    }
+
+    /// Formats the item like a value of the corresponding SQL type.
+    pub fn to_sql_text(self, context: &TextContext) -> std::sync::Arc<str> {
+        let (value, kind) = match self {
+            JsonDateTime::Date(days) => (Datum::Date(days), TypeKind::Date),
+            JsonDateTime::Time(micros) => (Datum::Time(micros), TypeKind::Time),
+            JsonDateTime::TimeTz(micros, offset) => (Datum::TimeTz(micros, -offset), TypeKind::TimeTz),
+            JsonDateTime::Timestamp(micros) => (Datum::Timestamp(micros), TypeKind::Timestamp),
+            JsonDateTime::TimestampTz(micros, offset) => {
+                (Datum::Timestamp(micros - i64::from(offset) * MICROS_PER_SECOND), TypeKind::TimestampTz)
+            }
+        };
+        text_of(&value, kind.into(), context).expect("the value is not NULL")
     }
 
     /// Returns the SQL type name, as reported by `.type()`.

@@ -5,6 +5,7 @@ mod access;
 mod aggregate;
 mod build;
 mod casts;
+pub mod constructor;
 mod datetime;
 mod document;
 mod modify;
@@ -12,6 +13,8 @@ mod path;
 mod query;
 mod record;
 mod set_returning;
+pub mod sql_query;
+pub mod sql_table;
 
 use super::{Body, Builtin};
 

@@ -32,6 +32,13 @@ const CANCEL_CHECK_INTERVAL: u64 = 1 << 14;
 /// Maximum number of items in a result sequence.
 const MAX_RESULT_ITEMS: usize = 20_000_000;
 
+/// Key in the variables object under which a PASSING clause lists the names of its date/time
+/// variables, whose values are ISO 8601 strings. No key from a user can contain a zero byte.
+pub(super) const DATETIME_VARIABLES: &str = "\0";
+
+/// An item as JSON, and its original value if it is a date/time item.
+type TypedItem = (Jsonb, Option<JsonDateTime>);
+
 fn too_complex(problem: &str) -> PathError {
     let message = format!("jsonpath {problem} in this document");
     PathError::Error(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, message))
@@ -55,12 +62,21 @@ pub struct PathQuery<'a> {
 impl PathQuery<'_> {
     /// Returns all items that the path selects.
     pub fn items(&self, context: &EvalContext, document: &Jsonb) -> Result<Vec<Jsonb>> {
-        self.execute(context, document, false).map(|(results, _)| results)
+        self.execute(context, document, false, |item| item.to_jsonb()).map(|(results, _)| results)
+    }
+
+    /// Like [`PathQuery::items`], but distinguishes date/time items from strings.
+    pub fn typed_items(&self, context: &EvalContext, document: &Jsonb) -> Result<Vec<TypedItem>> {
+        let found = self.execute(context, document, false, |item| match item {
+            PathItem::Json(_) => (item.to_jsonb(), None),
+            PathItem::DateTime(datetime) => (item.to_jsonb(), Some(datetime)),
+        });
+        found.map(|(results, _)| results)
     }
 
     /// Returns whether the path selects any item, or `None` if an error was suppressed.
     pub fn exists(&self, context: &EvalContext, document: &Jsonb) -> Result<Option<bool>> {
-        let (results, is_complete) = self.execute(context, document, true)?;
+        let (results, is_complete) = self.execute(context, document, true, |_| ())?;
         Ok(is_complete.then_some(!results.is_empty()))
     }
 
@@ -82,12 +98,13 @@ impl PathQuery<'_> {
 
     /// Evaluates the path. Returns the items, and `false` if a suppressed error ended the
     /// evaluation.
-    fn execute(
+    fn execute<T>(
         &self,
         context: &EvalContext,
         document: &Jsonb,
         first_only: bool,
-    ) -> Result<(Vec<Jsonb>, bool)> {
+        copy: fn(PathItem<'_>) -> T,
+    ) -> Result<(Vec<T>, bool)> {
         let path = parse_cached(self.path)?;
         let variables = self.variables.map(Jsonb::root);
         if variables.is_some_and(|variables| variables.as_object().is_none()) {
@@ -123,7 +140,7 @@ impl PathQuery<'_> {
         };
         // Each item is copied with all its descendants, so check the total size first.
         check_length(results.items.iter().filter_map(|item| item.node()).map(JsonbRef::size).sum())?;
-        Ok((results.items.iter().map(|item| item.to_jsonb()).collect(), is_complete))
+        Ok((results.items.iter().copied().map(copy).collect(), is_complete))
     }
 }
 
@@ -290,7 +307,14 @@ impl<'a> PathEvaluator<'a> {
                     return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message).into());
                 };
                 self.base = (self.variables.expect("the variable was found in `vars`"), 1);
-                PathItem::Json(value)
+                let datetimes =
+                    self.base.0.as_object().and_then(|variables| variables.get(DATETIME_VARIABLES));
+                let is_datetime = datetimes
+                    .is_some_and(|names| names.children().any(|other| other.as_str() == Some(&**name)));
+                match value.as_str().filter(|_| is_datetime) {
+                    Some(text) => PathItem::DateTime(self.suppressible(JsonDateTime::parse(text, None))?),
+                    None => PathItem::Json(value),
+                }
             }
             PathHead::Binary(operator, left, right) if operator.is_arithmetic() => {
                 self.eval_arithmetic(*operator, left, right, item)?

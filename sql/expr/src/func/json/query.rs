@@ -9,7 +9,7 @@ use super::{Body, Builtin};
 use crate::EvalContext;
 use crate::func::args::{boolean, text};
 
-fn jsonb_arg(value: &Datum) -> &cairn_sql_types::jsonb::Jsonb {
+pub(super) fn jsonb_arg(value: &Datum) -> &cairn_sql_types::jsonb::Jsonb {
     match value {
         Datum::Jsonb(value) => value,
         other => unreachable!("expected a jsonb argument, found {other:?}"),

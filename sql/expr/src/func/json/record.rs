@@ -17,7 +17,7 @@ use crate::func::args::text;
 use crate::func::table::TableFunction;
 
 /// Converts a JSON value to the SQL type `ty`. `key` is used in error messages.
-fn convert(document: JsonView<'_>, ty: Type, key: &str, context: &TextContext) -> Result<Datum> {
+pub(super) fn convert(document: JsonView<'_>, ty: Type, key: &str, context: &TextContext) -> Result<Datum> {
     if document.is_null() {
         return Ok(Datum::Null);
     }

@@ -27,7 +27,8 @@ impl Binder<'_> {
             columns: used.collect(),
             condition: condition.text,
             no_inherit: check.no_inherit,
-            validated: !check.not_valid,
+            not_enforced: check.not_enforced,
+            validated: !check.not_valid && !check.not_enforced,
             inherited: Inherited::default(),
         })
     }
@@ -36,7 +37,7 @@ impl Binder<'_> {
     /// name, which is the order of evaluation.
     pub(crate) fn bind_table_checks(&mut self, table: &TableDesc) -> Result<Vec<(String, Scalar)>> {
         let mut checks = Vec::with_capacity(table.checks.len());
-        for check in &table.checks {
+        for check in table.checks.iter().filter(|check| !check.not_enforced) {
             let condition =
                 self.bind_stored_over_row(&check.condition, &table.columns, RowExprKind::Check)?;
             checks.push((check.name.clone(), condition));

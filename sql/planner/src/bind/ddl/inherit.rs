@@ -119,7 +119,7 @@ impl InheritedDefs {
                 continue;
             };
             let name = check.name.unwrap_or_default();
-            if other.condition != check.condition {
+            if other.condition != check.condition || check.not_enforced && !other.not_enforced {
                 let message = format!("constraint \"{name}\" for relation \"{table}\" already exists");
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
@@ -129,6 +129,7 @@ impl InheritedDefs {
                 );
                 return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
             }
+            (other.not_enforced, other.validated) = (check.not_enforced, check.validated);
             other.inherited.inherited_only = self.is_partition;
             self.notice(format!("merging constraint \"{name}\" with inherited definition"));
         }
@@ -244,7 +245,10 @@ impl Binder<'_> {
             let new = NewCheck::inherited(check, parent, &|attnum| defs.child_attnum(parent, attnum));
             match defs.checks.iter_mut().find(|other| other.name == new.name) {
                 None => defs.checks.push(new),
-                Some(other) if other.condition == new.condition => other.inherited.parents += 1,
+                Some(other) if other.condition == new.condition => {
+                    other.inherited.parents += 1;
+                    other.not_enforced &= new.not_enforced;
+                }
                 Some(_) => {
                     let message = format!(
                         "check constraint name \"{}\" appears multiple times but with different expressions",

@@ -134,6 +134,7 @@ impl Binder<'_> {
                     condition: check.remap_condition(&number),
                     columns: check.columns.iter().filter_map(named).collect(),
                     no_inherit: check.no_inherit,
+                    not_enforced: check.not_enforced,
                     validated: true,
                     inherited: Inherited::default(),
                 });

@@ -199,7 +199,7 @@ impl Binder<'_> {
             for child in named.referenced_by.iter().filter_map(|child| self.catalog.relation(*child)) {
                 let own =
                     child.foreign_keys.iter().filter(|key| key.table == named.id && key.parent.is_none());
-                for key in own {
+                for key in own.filter(|key| !key.not_enforced) {
                     let referenced = key
                         .referenced
                         .iter()
@@ -226,7 +226,11 @@ impl Binder<'_> {
         let mut outgoing_keys = Vec::new();
         // Deferred checks are queued by row key, so a primary key change must queue them again.
         let moves = table.indexes[0].positions().any(|position| changes.updates.contains(&position));
-        for key in table.foreign_keys.iter().filter(|key| table.enforces_foreign_key(key.id, is_replica)) {
+        for key in table
+            .foreign_keys
+            .iter()
+            .filter(|key| !key.not_enforced && table.enforces_foreign_key(key.id, is_replica))
+        {
             if changes.inserts || key.deferrable && moves || changes.touches(table, &key.columns) {
                 outgoing_keys.push(self.bind_outgoing_key(table, key)?);
             }
@@ -388,6 +392,7 @@ impl Binder<'_> {
             filter: Some(parse_expression(&conditions.join(" AND "))?),
             current_of: None,
             returning: Vec::new(),
+            returning_rows: None,
         };
         // The outer statement's parameters and variables do not apply. Partitions that are being
         // detached are included, because their rows still hold references.

@@ -6,6 +6,7 @@
 pub(crate) mod current_of;
 pub(crate) mod foreign_key;
 pub(crate) mod merge;
+mod returning_rows;
 pub(crate) mod rule;
 pub(crate) mod target;
 pub(crate) mod trigger;
@@ -35,6 +36,7 @@ use super::scope::{Clause, PENDING_BASE, QueryLevel, Relation, Scope, ScopeColum
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{Assignment, JoinKind, OnConflict};
 use crate::plan::{OutputColumn, PolicyEvent};
+use returning_rows::{RowVersion, keep_old_row};
 use target::{DmlCommand, ModifyTarget};
 
 /// The target column list of an INSERT.
@@ -129,7 +131,18 @@ impl Binder<'_> {
                 visible.columns.push(new_xmax(&table, on_conflict.is_some()));
             }
         }
-        let plan = self.bind_returning(&insert.returning, Scope::of(visible), |returning| Op::Insert {
+        let old = if on_conflict.is_some() && !table.is_view() {
+            RowVersion::Conflicting(&table)
+        } else {
+            RowVersion::Absent
+        };
+        let scope = self.with_returning_rows(
+            Scope::of(visible),
+            target.named().id,
+            insert.returning_rows.as_ref(),
+            [old, RowVersion::Target],
+        )?;
+        let plan = self.bind_returning(&insert.returning, scope, |returning| Op::Insert {
             table,
             input: Box::new(input),
             values,
@@ -732,9 +745,13 @@ impl Binder<'_> {
         let checks =
             commands.iter().map(|command| (PolicyEvent::Update, *command, *command == PolicyCommand::Update));
         self.add_policy_checks(&target, &checks.collect::<Vec<_>>())?;
+        let versions = [RowVersion::Copied(plan.schema.len()), RowVersion::Target];
+        let scope =
+            self.with_returning_rows(scope, target.named().id, update.returning_rows.as_ref(), versions)?;
         let table = target.table;
         let plan = self.bind_returning(&update.returning, scope, |mut returning| {
             returning.iter_mut().for_each(|exprs| renew_xmin(exprs, &table, &plan));
+            let plan = keep_old_row(plan, returning.as_deref().unwrap_or_default());
             Op::Update { table, input: Box::new(plan), assignments, returning, view_checks }
         })?;
         Ok(attach_ctes(plan, ctes))
@@ -763,6 +780,9 @@ impl Binder<'_> {
         if let Some(cursor) = &delete.current_of {
             plan = self.filter_current_of(plan, &target, cursor)?;
         }
+        let versions = [RowVersion::Target, RowVersion::Absent];
+        let scope =
+            self.with_returning_rows(scope, target.named().id, delete.returning_rows.as_ref(), versions)?;
         let table = target.table;
         let plan = self.bind_returning(&delete.returning, scope, |returning| Op::Delete {
             table,

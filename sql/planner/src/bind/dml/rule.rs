@@ -42,7 +42,7 @@ pub(crate) struct RuleState {
     /// The relations and events being expanded, outermost first. Used to detect infinite recursion.
     events: Vec<(Oid, RuleEvent)>,
     /// The OLD and NEW rows for each expansion.
-    rows: Vec<(Plan, Scope)>,
+    pub(super) rows: Vec<(Plan, Scope)>,
     /// A relation that need not be updatable, because rules handle its modification.
     replaced: Option<Oid>,
     /// True if the current statement is in a WITH clause, where rules must produce exactly one

@@ -43,6 +43,9 @@ fn is_range_constructor(kind: TypeKind, args: &[(Scalar, usize)]) -> bool {
 impl Binder<'_> {
     /// Binds a call of a function, aggregate or window function.
     pub(crate) fn bind_function_call(&mut self, call: &FunctionCall, position: usize) -> Result<Scalar> {
+        if let Some(syntax) = &call.syntax {
+            return self.bind_call_syntax(call, syntax);
+        }
         if let Some(window) = &call.over {
             return self.bind_window_call(call, window, position);
         }
@@ -99,6 +102,12 @@ impl Binder<'_> {
     /// Binds the arguments of a call. Parameters of type `void` are skipped: clients use them as
     /// placeholders for OUT arguments.
     pub(crate) fn bind_call_arguments(&mut self, call: &FunctionCall) -> Result<Vec<(Scalar, usize)>> {
+        if let Some(syntax) = &call.syntax {
+            let args = call.args.iter().enumerate();
+            return args
+                .map(|(n, arg)| Ok((self.bind_json_argument(call, syntax, n)?, arg.position)))
+                .collect();
+        }
         for (n, name) in call.names.iter().enumerate() {
             if call.names[..n].iter().any(|other| other.name == name.name) {
                 let message = format!("argument name \"{}\" used more than once", name.name);
@@ -355,7 +364,7 @@ impl Binder<'_> {
         self.call_by_name(name.trim_end_matches("set"), args, position)
     }
 
-    fn bind_aggregate_call(&mut self, call: &FunctionCall, position: usize) -> Result<Scalar> {
+    pub(super) fn bind_aggregate_call(&mut self, call: &FunctionCall, position: usize) -> Result<Scalar> {
         let clause = match self.levels.last() {
             Some(level) => level.clause,
             None => Clause::Other("this context"),
@@ -454,10 +463,12 @@ impl Binder<'_> {
         args: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<ResolvedAggregate> {
-        let name = call.name.name.as_str();
+        let constructor =
+            call.syntax.as_ref().map(|syntax| self.json_aggregate_name(syntax, &args)).transpose()?;
+        let name = constructor.as_deref().unwrap_or(&call.name.name);
         let wrong = |message: String| Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).at(position));
         let given: Vec<TypeKind> = args.iter().map(|(a, _)| a.ty().kind).collect();
-        let user_defined = self.aggregates_named(call);
+        let user_defined = if constructor.is_some() { Vec::new() } else { self.aggregates_named(call) };
         let fits = user_defined
             .iter()
             .filter_map(|desc| CallMatch::new(desc, given.len(), &call.names, call.variadic));

@@ -2,10 +2,12 @@
 //! BETWEEN, IN, NULLIF and row comparisons into operator calls. Compare PostgreSQL's
 //! `parse_expr.c`.
 
+pub(crate) mod call_syntax;
 pub(crate) mod casts;
 pub(crate) mod coerce;
 pub(crate) mod composite;
 pub(crate) mod function;
+pub(crate) mod json_query;
 pub(crate) mod let_builder;
 pub(crate) mod polymorphic;
 pub(crate) mod routine;
@@ -739,10 +741,11 @@ impl Binder<'_> {
                 .collect::<Result<Vec<_>>>()?;
             return Ok(Scalar::Array { items, ty: to });
         }
-        if ty.schema.as_deref() == Some(TYPES_BY_OID)
+        let is_stored_xml = self.is_stored && matches!(to.kind, TypeKind::Xml | TypeKind::XmlArray);
+        if (ty.schema.as_deref() == Some(TYPES_BY_OID) || is_stored_xml)
             && let ExprKind::Literal(Literal::String(text)) = &operand.kind
         {
-            // A constant in stored text refers to objects by OID, not by name.
+            // A constant in stored text refers to objects by OID, and ignores `xmloption`.
             let value =
                 parse_text(text, to, &self.settings.text.stored()).map_err(|e| e.at(operand.position))?;
             self.annotate_constant(operand.position, &value, to);

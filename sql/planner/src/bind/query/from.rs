@@ -13,7 +13,8 @@ use cairn_sql_catalog::{ColumnDesc, DescriptorKind, TableDesc, ViewDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{TABLESAMPLE, quote_literal};
 use cairn_sql_parser::ast::{
-    Alias, CastContext, Expr, Ident, JoinClause, JoinCondition, JoinType, ObjectName, PolicyCommand, TableRef,
+    Alias, CallForm, CastContext, Expr, Ident, JoinClause, JoinCondition, JoinType, ObjectName,
+    PolicyCommand, TableRef,
 };
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
@@ -134,6 +135,14 @@ impl Binder<'_> {
                 Ok((plan, Scope::of(relation)))
             }
             TableRef::Functions { calls, ordinality, alias, column_types } => {
+                if let ([call], false, []) = (calls.as_slice(), *ordinality, column_types.as_slice())
+                    && let Some(syntax) = &call.syntax
+                    && let CallForm::JsonTable { root, raises_errors } = &syntax.form
+                {
+                    return self.with_lateral(true, |binder| {
+                        binder.bind_json_table(call, syntax, root, *raises_errors, alias.as_ref())
+                    });
+                }
                 if let [call] = calls.as_slice()
                     && json_record_function(&call.name.name).is_some()
                 {

@@ -7,6 +7,7 @@ pub(crate) mod aggregate;
 pub(crate) mod cte;
 pub(crate) mod from;
 pub(crate) mod inheritance_tree;
+mod json_table;
 pub(crate) mod locking;
 pub(crate) mod output_domain;
 pub(crate) mod search_cycle;
@@ -1081,6 +1082,7 @@ pub fn figure_name(expr: &Expr) -> Option<String> {
 fn name_of(expr: &Expr) -> Option<(String, bool)> {
     Some(match &expr.kind {
         ExprKind::Column(parts) => (parts.last()?.name.clone(), true),
+        ExprKind::Function(call) if call.is_predicate() => return None,
         ExprKind::Function(call) => (call.name.name.clone(), true),
         ExprKind::Cast { operand, ty } => match name_of(operand) {
             Some((name, true)) => (name, true),

@@ -128,6 +128,9 @@ impl<'a> Resolver<'a> {
                 is_scalar.then(|| array_oid(element))
             }
             ExprKind::Function(call) => {
+                if let Some(syntax) = &call.syntax {
+                    return self.notes.types.get(&syntax.returning.as_ref()?.ty.position)?.1;
+                }
                 let called = self.catalog.routine(*self.notes.routines.get(&call.name.position)?)?;
                 called.definition.result.domain
             }

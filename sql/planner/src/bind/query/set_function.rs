@@ -139,7 +139,7 @@ impl Binder<'_> {
 
     /// Joins the rows of `sources` to each row of `plan`, over which their arguments are evaluated.
     /// `columns` are their output columns.
-    fn join_sources(
+    pub(super) fn join_sources(
         &mut self,
         plan: Plan,
         mut sources: Vec<RowSource>,
@@ -326,6 +326,11 @@ impl Binder<'_> {
         if call.star || is_sorted || call.filter.is_some() || call.over.is_some() {
             let feature = "*, DISTINCT, ORDER BY, FILTER or OVER in a function call in FROM";
             return Err(SqlError::unsupported(feature).at(position));
+        }
+        if let Some(syntax) = &call.syntax {
+            let value = self.bind_call_syntax(call, syntax)?;
+            let column = OutputColumn { name: name.to_owned(), ty: value.ty(), source: (0, 0) };
+            return Ok(vec![(RowSource::Value(value), vec![column])]);
         }
         let mut args = self.bind_call_arguments(call)?;
         if let Some(found) = self.find_routine(call, &mut args, position)? {

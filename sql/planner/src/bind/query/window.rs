@@ -103,8 +103,9 @@ impl Binder<'_> {
         let name = call.name.name.as_str();
         let is_builtin = call.name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
         let is_window = is_builtin && !lookup_window_function(name).is_empty();
-        let has_aggregate =
-            is_builtin && !lookup_aggregate(name).is_empty() || !self.aggregates_named(call).is_empty();
+        let has_aggregate = call.syntax.is_some()
+            || is_builtin && !lookup_aggregate(name).is_empty()
+            || !self.aggregates_named(call).is_empty();
         if has_aggregate && call.within_group {
             let message = format!("OVER is not supported for ordered-set aggregate {name}");
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(position));

@@ -10,6 +10,10 @@ use super::expr::string_literal;
 
 impl Printer<'_> {
     pub(super) fn call(&mut self, call: &FunctionCall) {
+        if let Some(syntax) = &call.syntax {
+            self.call_syntax(call, syntax);
+            return self.filter_and_over(call);
+        }
         let name = call.name.name.as_str();
         if call.name.schema.as_deref() == Some("pg_catalog") {
             if SQL_VALUE_FUNCTIONS.contains(&name) || name == "current_schema" {
@@ -59,6 +63,10 @@ impl Printer<'_> {
             self.order(&call.order_by, &[]);
         }
         self.push(")");
+        self.filter_and_over(call);
+    }
+
+    fn filter_and_over(&mut self, call: &FunctionCall) {
         if let Some(filter) = &call.filter {
             self.push(" FILTER (WHERE ");
             self.expr(filter);

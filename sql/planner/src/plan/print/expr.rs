@@ -144,6 +144,7 @@ impl Printer<'_> {
     fn plain_kind(&self, expr: &Expr, first: bool) -> NodeClass {
         match &expr.kind {
             ExprKind::Field { .. } => NodeClass::Field,
+            ExprKind::Function(call) if call.is_predicate() => NodeClass::Test,
             ExprKind::Unary { .. } => NodeClass::Operator(None),
             ExprKind::Chain { rest, .. } => operator_class(&rest[rest.len() - 1].operator.symbol),
             ExprKind::Like { .. } => NodeClass::Operator(None),
@@ -503,7 +504,7 @@ impl Printer<'_> {
         self.push(")");
     }
 
-    fn test(&mut self, operand: &Expr, test: &str) {
+    pub(super) fn test(&mut self, operand: &Expr, test: &str) {
         self.operation(|printer| {
             printer.operand(operand, NodeClass::Test, false);
             printer.push(test);
@@ -780,7 +781,7 @@ impl Printer<'_> {
         self.push(&text);
     }
 
-    fn quoted(&self, text: &str) -> String {
+    pub(super) fn quoted(&self, text: &str) -> String {
         if self.is_stored() { quote_literal(text) } else { format!("'{}'", text.replace('\'', "''")) }
     }
 

@@ -3,7 +3,7 @@
 use cairn_sql_catalog::cache::RELATIONS_BY_OID;
 use cairn_sql_catalog::system;
 use cairn_sql_parser::ast::{
-    Alias, FunctionCall, Ident, JoinClause, JoinCondition, JoinType, ObjectName, TableRef, TypeName,
+    Alias, CallForm, FunctionCall, Ident, JoinClause, JoinCondition, JoinType, ObjectName, TableRef, TypeName,
 };
 use cairn_sql_types::Oid;
 use cairn_sql_types::keyword::quote_identifier;
@@ -258,6 +258,9 @@ impl Printer<'_> {
         }
         self.push(if ordinality { " WITH ORDINALITY" } else { "" });
         let position = calls[0].name.position;
+        if calls[0].syntax.as_ref().is_some_and(|syntax| matches!(syntax.form, CallForm::JsonTable { .. })) {
+            return self.alias(position, alias.as_ref(), Some(&calls[0].name.name));
+        }
         if let (Some(alias), false) = (alias, types.is_empty()) {
             let names = self.relation_names.get(&position).map_or(&alias.name.name, |names| &names.name);
             self.out += &format!(" AS {}(", quote_identifier(names));

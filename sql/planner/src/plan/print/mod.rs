@@ -11,6 +11,7 @@
 //! [`display_expression`].
 
 mod call;
+mod call_syntax;
 mod expr;
 mod from;
 mod query;
@@ -102,7 +103,7 @@ pub fn display_expression(
     let is_call = matches!(
         expr.kind,
         ExprKind::Function(_) | ExprKind::Coalesce(_) | ExprKind::MinMax { .. } | ExprKind::NullIf(..)
-    );
+    ) && !matches!(&expr.kind, ExprKind::Function(call) if call.is_predicate());
     DisplayedExpr { is_call, text: printer.out }
 }
 

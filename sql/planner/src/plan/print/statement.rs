@@ -3,7 +3,7 @@
 use cairn_sql_catalog::{CatalogReader, RoutineDesc};
 use cairn_sql_parser::ast::{
     Alias, Assignment, ConflictTarget, Delete, Expr, ExprKind, Ident, Insert, Merge, MergeAction, ObjectName,
-    OnConflict, Overriding, QueryBody, SelectItem, Statement, TableRef, Update,
+    OnConflict, Overriding, QueryBody, ReturningRows, SelectItem, Statement, TableRef, Update,
 };
 use cairn_sql_types::TextContext;
 
@@ -236,7 +236,7 @@ impl Printer<'_> {
             Some((query, _)) => self.query(query, None, false),
         }
         insert.on_conflict.iter().for_each(|clause| self.on_conflict(target, clause));
-        self.returning(&insert.returning, visible);
+        self.returning(&insert.returning, insert.returning_rows.as_ref(), visible);
     }
 
     fn on_conflict(&mut self, target: usize, clause: &OnConflict) {
@@ -294,11 +294,30 @@ impl Printer<'_> {
         }
     }
 
-    fn returning(&mut self, items: &[SelectItem], visible: bool) {
+    fn returning(&mut self, items: &[SelectItem], rows: Option<&ReturningRows>, visible: bool) {
         if !items.is_empty() {
             self.line(" RETURNING", -INDENT_STEP, INDENT_STEP, 1);
+            if let Some(rows) = rows {
+                self.returning_rows(rows);
+            }
             let outputs = self.outputs(items);
             self.output_list(&outputs, None, visible);
+        }
+    }
+
+    fn returning_rows(&mut self, rows: &ReturningRows) {
+        for name in rows.names() {
+            self.declare_row(&name.name, name.position);
+        }
+        let aliases = ["OLD AS ", "NEW AS "].into_iter().zip(&rows.aliases);
+        let aliases: Vec<_> = aliases.filter_map(|(row, alias)| Some((row, alias.as_ref()?))).collect();
+        if !aliases.is_empty() {
+            self.push(" WITH (");
+            self.list(&aliases, ", ", |printer, (row, alias)| {
+                printer.push(row);
+                printer.name(&alias.name);
+            });
+            self.push(")");
         }
     }
 
@@ -311,7 +330,7 @@ impl Printer<'_> {
         self.assignments(update.table.position, &update.assignments);
         self.from(" FROM ", &update.from);
         self.where_clause(update.filter.as_ref(), update.current_of.as_ref());
-        self.returning(&update.returning, visible);
+        self.returning(&update.returning, update.returning_rows.as_ref(), visible);
     }
 
     fn delete(&mut self, delete: &Delete, visible: bool) {
@@ -322,7 +341,7 @@ impl Printer<'_> {
         self.table_ref(&target);
         self.from(" USING ", &delete.using);
         self.where_clause(delete.filter.as_ref(), delete.current_of.as_ref());
-        self.returning(&delete.returning, visible);
+        self.returning(&delete.returning, delete.returning_rows.as_ref(), visible);
     }
 
     fn merge(&mut self, merge: &Merge) {
