@@ -5,6 +5,8 @@
 //! status. A node must respond identically in both the simple and the extended protocol. If
 //! PostgreSQL 15 is installed, it is also checked against the recorded responses.
 //!
+//! The scripts in `scripts/sql18` cover later features, and are recorded from PostgreSQL 18.
+//!
 //! An intended difference needs a directive with a reason before its statement (see [`script`]).
 //! Both responses are then recorded, and it is an error if they no longer differ.
 //!
@@ -45,8 +47,18 @@ fn cairn() -> &'static str {
     env!("CARGO_BIN_EXE_cairn")
 }
 
+/// Returns the scripts that are recorded from PostgreSQL 15.
 fn scripts() -> Vec<PathBuf> {
-    let files = fs::read_dir("tests/scripts/sql").unwrap().map(|entry| entry.unwrap().path());
+    scripts_in("tests/scripts/sql")
+}
+
+/// Returns the scripts that are recorded from PostgreSQL 18.
+fn scripts_18() -> Vec<PathBuf> {
+    scripts_in("tests/scripts/sql18")
+}
+
+fn scripts_in(directory: &str) -> Vec<PathBuf> {
+    let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sql")).collect();
     // `CAIRN_SCRIPT=name` runs a single script.
@@ -54,7 +66,6 @@ fn scripts() -> Vec<PathBuf> {
         files.retain(|path| path.file_stem().is_some_and(|stem| stem.to_string_lossy() == only));
     }
     files.sort();
-    assert!(!files.is_empty(), "no scripts found");
     files
 }
 
@@ -163,7 +174,9 @@ fn check_node(protocol: Protocol, label: &str) {
     let node = Node::start(root.path(), &[]);
     let address: SocketAddr = ([127, 0, 0, 1], node.port).into();
     let mut report = String::new();
-    for path in scripts() {
+    let paths = [scripts(), scripts_18()].concat();
+    assert!(!paths.is_empty(), "no scripts found");
+    for path in paths {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
         let (postgresql, expected) = read_recorded(&script, &path);
         for (i, statement) in script.statements.iter().enumerate() {
@@ -201,10 +214,26 @@ fn postgresql_matches_recording() {
         assert!(!record, "recording needs PostgreSQL 15");
         return;
     };
+    let mut report = check_or_record(&server, scripts(), record);
+    reset_database(server.address());
+    fixture::check_postgresql(server.address(), record, &mut report);
+    assert!(report.is_empty(), "{report}");
+}
+
+/// Does the same for PostgreSQL 18, if it is installed.
+#[test]
+fn postgresql_18_matches_recording() {
+    let Some(server) = PostgreSql::start_version(18) else { return };
+    let report = check_or_record(&server, scripts_18(), env::var_os("CAIRN_RECORD").is_some());
+    assert!(report.is_empty(), "{report}");
+}
+
+/// Runs scripts on PostgreSQL. Returns the differences from their recordings, or records them.
+fn check_or_record(server: &PostgreSql, paths: Vec<PathBuf>, record: bool) -> String {
     let root = tempfile::tempdir().unwrap();
     let node = record.then(|| Node::start(root.path(), &[]));
     let mut report = String::new();
-    for path in scripts() {
+    for path in paths {
         let script = Script::parse(&fs::read_to_string(&path).unwrap());
         reset_database(server.address());
         let found = run_script(&script, server.address(), Protocol::Simple, false);
@@ -218,7 +247,5 @@ fn postgresql_matches_recording() {
         let (expected, _) = read_recorded(&script, &path);
         compare(&script, &path, "PostgreSQL", &expected, &found, &mut report);
     }
-    reset_database(server.address());
-    fixture::check_postgresql(server.address(), record, &mut report);
-    assert!(report.is_empty(), "{report}");
+    report
 }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use crate::process::free_port;
 
-const VERSION: &str = "15";
+/// The major version that Cairn follows, and that CI installs.
+const REFERENCE_VERSION: u32 = 15;
 
 /// A server in a temporary directory. It is stopped and removed on drop.
 pub struct PostgreSql {
@@ -22,12 +23,19 @@ impl PostgreSql {
     /// `CAIRN_POSTGRESQL=required`, which CI sets so that no test is skipped, a missing
     /// installation panics.
     pub fn start() -> Option<PostgreSql> {
-        let debian = PathBuf::from(format!("/usr/lib/postgresql/{VERSION}/bin"));
+        PostgreSql::start_version(REFERENCE_VERSION)
+    }
+
+    /// Like [`PostgreSql::start`], for any major version. CI requires only the reference one.
+    pub fn start_version(version: u32) -> Option<PostgreSql> {
+        let debian = PathBuf::from(format!("/usr/lib/postgresql/{version}/bin"));
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let Some(bin) = std::env::split_paths(&path).chain([debian]).find(|folder| is_version(folder)) else {
+        let Some(bin) =
+            std::env::split_paths(&path).chain([debian]).find(|folder| is_version(folder, version))
+        else {
             let is_required = std::env::var("CAIRN_POSTGRESQL").is_ok_and(|value| value == "required");
-            assert!(!is_required, "PostgreSQL {VERSION} is not installed");
-            eprintln!("SKIPPED: PostgreSQL {VERSION} is not installed");
+            assert!(!is_required || version != REFERENCE_VERSION, "PostgreSQL {version} is not installed");
+            eprintln!("SKIPPED: PostgreSQL {version} is not installed");
             return None;
         };
         Some(PostgreSql::start_from(&bin))
@@ -98,9 +106,9 @@ impl Drop for PostgreSql {
     }
 }
 
-fn is_version(bin: &Path) -> bool {
+fn is_version(bin: &Path, version: u32) -> bool {
     let Ok(output) = Command::new(bin.join("postgres")).arg("--version").output() else { return false };
-    String::from_utf8_lossy(&output.stdout).contains(&format!("(PostgreSQL) {VERSION}."))
+    String::from_utf8_lossy(&output.stdout).contains(&format!("(PostgreSQL) {version}."))
 }
 
 /// Builds a command that runs as the `postgres` user if the tests run as root, which PostgreSQL

@@ -38,7 +38,6 @@ SELECT stddev(x), stddev_pop(x) FROM (VALUES (0.001), (0.002), (0.0030)) v (x);
 SELECT age('infinity'::timestamp, '2020-01-01'::timestamp);
 SELECT age('-infinity'::timestamptz, '2020-01-01'::timestamptz);
 
---! differs: Cairn has no such types
 CREATE TABLE documents (a xml);
 SELECT '(1,2)'::point;
 

@@ -73,12 +73,12 @@ BEGIN;
 --! differs: system relations have no ACLs
 REVOKE SELECT ON pg_stat_activity FROM PUBLIC;
 ROLLBACK;
---! differs: there is no type xml
+--! differs: there are no XML constructors
 SELECT xmlelement(name a);
 -- Structured EXPLAIN formats.
 --! cairn: plans are specific to Cairn
 EXPLAIN (FORMAT yaml, COSTS off, VERBOSE) SELECT DISTINCT cage FROM cages WHERE animal < 'x' ORDER BY cage;
---! cairn: plans are specific to Cairn, and the result has type text
+--! cairn: plans are specific to Cairn
 EXPLAIN (FORMAT xml, COSTS off, VERBOSE) SELECT DISTINCT cage FROM cages WHERE animal < 'x' ORDER BY cage;
 EXPLAIN (FORMAT html) SELECT 1;
 SELECT DISTINCT proname, proretset FROM pg_proc WHERE proname IN ('generate_series', 'jsonb_each', 'unnest') ORDER BY 1;

@@ -52,7 +52,7 @@ SET client_min_messages = info;
 SHOW client_min_messages;
 RESET client_min_messages;
 --! differs: only one value is supported
-SELECT set_config('xmloption', 'document', false);
+SELECT set_config('xmlbinary', 'hex', false);
 --! differs: the error is different
 SET default_tablespace = 'nosuch';
 --! differs: the error is different
