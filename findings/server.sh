@@ -1,6 +1,7 @@
 # Sourced by the other scripts in this directory. Changes to a temporary directory, starts
 # PostgreSQL 15 there and sets the PG* variables. Both are removed when the script exits.
-bin=/usr/lib/postgresql/15/bin
+# PGBIN selects the programs of another version.
+bin=${PGBIN:-/usr/lib/postgresql/15/bin}
 [ -x $bin/initdb ] || { apt-get update && apt-get install -y postgresql-15; } >&2
 dir=$(mktemp -d)
 as=()
