@@ -5,6 +5,7 @@
 //! change into a prepared statement. All requests to the other server are in `publisher`.
 
 pub(crate) mod change;
+mod insert_run;
 pub(crate) mod publisher;
 pub(crate) mod store;
 mod stream;
@@ -21,6 +22,7 @@ use cairn_sql_types::keyword::quote_identifier;
 
 use crate::cipher::Cipher;
 use crate::session::SqlNode;
+use crate::session::apply::ApplySession;
 use crate::{Result, SqlError, SqlState};
 
 /// The SQLSTATE of a connection that could not be established or was lost.
@@ -64,6 +66,13 @@ pub(crate) fn find_table(catalog: &Catalog, schema: &str, name: &str) -> Result<
             Err(SqlError::new(SqlState::UNDEFINED_TABLE, message).hint("Create the table on the subscriber."))
         }
     }
+}
+
+/// Starts a COPY into a locked table, as its owner.
+async fn start_copy(session: &mut ApplySession, table: &TableDesc, columns: &[String]) -> Result<()> {
+    let columns = if columns.is_empty() { String::new() } else { format!("({})", identifier_list(columns)) };
+    session.act_as(table.owner);
+    session.run_utility(&format!("COPY {} {columns} FROM STDIN", table_reference(table))).await
 }
 
 fn qualified_name(catalog: &Catalog, table: &TableDesc) -> String {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::insert_run::InsertRun;
 use super::publisher::Publisher;
 use super::target::{RowChange, Target};
 use super::worker::{Worker, now, with_prefix};
@@ -42,9 +43,10 @@ pub(super) struct Stream<'a> {
     /// The published tables, by the publisher's OID.
     targets: BTreeMap<u32, Target>,
     group: Group,
+    inserts: InsertRun,
     /// The position that is committed locally.
     durable: Lsn,
-    /// Transactions up to this commit LSN are committed one by one.
+    /// Transactions up to this commit LSN are committed one by one, and without COPY.
     ungrouped_until: Lsn,
     /// Monotonic times of the last commit and the last status update.
     committed_at: u64,
@@ -70,6 +72,7 @@ impl<'a> Stream<'a> {
             publisher,
             targets: BTreeMap::new(),
             group: Group::default(),
+            inserts: InsertRun::default(),
             ungrouped_until,
             committed_at: 0,
             acknowledged_at: 0,
@@ -116,10 +119,10 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Closes the connection after an error. If the open group has several transactions, returns
-    /// the commit LSN of the last one.
+    /// Closes the connection after an error. If several transactions or rows failed together,
+    /// returns the commit LSN of the last transaction.
     pub fn into_failed_group(self) -> Option<Lsn> {
-        (self.group.transactions > 1).then_some(self.group.last_lsn)
+        (self.group.transactions > 1 || self.inserts.is_copying()).then_some(self.group.last_lsn)
     }
 
     async fn handle_frame(&mut self, frame: Bytes) -> Result<()> {
@@ -141,6 +144,7 @@ impl<'a> Stream<'a> {
     }
 
     async fn handle_message(&mut self, message: Message) -> Result<()> {
+        self.inserts.end_before(&mut self.worker.session, &message).await?;
         let (relation, change) = match &message {
             Message::Insert { relation, new } => (relation, RowChange::Insert(new)),
             Message::Update { relation, old, new } => {
@@ -172,8 +176,14 @@ impl<'a> Stream<'a> {
         };
         if self.should_apply(*relation).await? {
             let target = self.targets.get_mut(relation).expect("should_apply found it");
-            target.apply(&mut self.worker.session, change).await?;
             self.group.rows += 1;
+            if let RowChange::Insert(row) = change
+                && self.group.last_lsn > self.ungrouped_until
+                && self.inserts.push(&mut self.worker.session, target, row).await?
+            {
+                return Ok(());
+            }
+            target.apply(&mut self.worker.session, change).await?;
         }
         Ok(())
     }

@@ -36,7 +36,7 @@ pub(super) enum RowChange<'a> {
 
 /// A published table and its local counterpart. Column numbers refer to the published table.
 pub(super) struct Target {
-    relation: Relation,
+    pub relation: Relation,
     /// The number of the local transaction that last called [`Target::lock`].
     pub locked_in: Option<u64>,
     table: Option<Arc<TableDesc>>,

@@ -19,7 +19,7 @@ use cairn_txn::{TxnError, unless_canceled};
 
 use super::publisher::{PublishedTable, Publisher, TableName};
 use super::stream::Stream;
-use super::{CONNECTION_FAILURE, identifier_list, store, table_reference};
+use super::{CONNECTION_FAILURE, start_copy, store};
 use crate::jobs::env;
 use crate::jobs::owner::{Claim, JobHandler};
 use crate::jobs::store::{begin, retry_conflicts};
@@ -136,7 +136,7 @@ impl Worker {
             let mut stream = Stream::new(self, publisher, ungrouped_until);
             let Err(error) = Box::pin(stream.follow()).await;
             match stream.into_failed_group() {
-                // Apply the group's transactions one by one, to stop right before the one that fails.
+                // Repeat the group one transaction and one row at a time, to find the conflict.
                 Some(last) if !is_transient(error.state().as_str()) => ungrouped_until = last,
                 _ => return Err(error),
             }
@@ -234,10 +234,7 @@ impl Worker {
         self.session.lock_table(id).await?;
         let table = self.session.catalog().table(id).cloned().ok_or(TxnError::StaleCatalog)?;
         let columns = publisher.start_copy(name, published).await?;
-        let columns =
-            if columns.is_empty() { String::new() } else { format!("({})", identifier_list(&columns)) };
-        self.session.act_as(table.owner);
-        self.session.run_utility(&format!("COPY {} {columns} FROM STDIN", table_reference(&table))).await?;
+        start_copy(&mut self.session, &table, &columns).await?;
         loop {
             let rows = publisher.receive().await?;
             if rows.is_empty() {
