@@ -71,6 +71,7 @@ pub async fn open_sql(db: &Arc<Db>) -> Result<Arc<SqlNode>, SqlError> {
     // know the leaseholders of their keys.
     db.refresh_range_cache().await;
     cairn_sql_exec::statistics::worker::start(sql.env());
+    cairn_sql_exec::vector_index::worker::start(sql.env());
     Ok(sql)
 }
 

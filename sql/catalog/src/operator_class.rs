@@ -56,6 +56,9 @@ static BTREE_CLASSES: &[OpClass] = &[
     OpClass(10088, "jsonb_ops", 4033, "jsonb_ops", 3802, true, 0),
     OpClass(13806, "citext_ops", 13807, "citext_ops", 16100, true, 0),
     OpClass(13808, "btree_hstore_ops", 13809, "btree_hstore_ops", 16102, true, 0),
+    OpClass(13840, "vector_ops", 13841, "vector_ops", 16160, true, 0),
+    OpClass(13842, "halfvec_ops", 13843, "halfvec_ops", 16162, true, 0),
+    OpClass(13844, "sparsevec_ops", 13845, "sparsevec_ops", 16164, true, 0),
 ];
 
 static HASH_CLASSES: &[OpClass] = &[
@@ -158,6 +161,33 @@ static BRIN_CLASSES: &[OpClass] = &[
     OpClass(10160, "pg_lsn_minmax_ops", 4082, "pg_lsn_minmax_ops", 3220, true, 3220),
 ];
 
+static HNSW_CLASSES: &[OpClass] = &[
+    OpClass(13846, "vector_l2_ops", 13847, "vector_l2_ops", 16160, false, 0),
+    OpClass(13848, "vector_ip_ops", 13849, "vector_ip_ops", 16160, false, 0),
+    OpClass(13850, "vector_cosine_ops", 13851, "vector_cosine_ops", 16160, false, 0),
+    OpClass(13852, "vector_l1_ops", 13853, "vector_l1_ops", 16160, false, 0),
+    OpClass(13854, "halfvec_l2_ops", 13855, "halfvec_l2_ops", 16162, false, 0),
+    OpClass(13856, "halfvec_ip_ops", 13857, "halfvec_ip_ops", 16162, false, 0),
+    OpClass(13858, "halfvec_cosine_ops", 13859, "halfvec_cosine_ops", 16162, false, 0),
+    OpClass(13860, "halfvec_l1_ops", 13861, "halfvec_l1_ops", 16162, false, 0),
+    OpClass(13862, "sparsevec_l2_ops", 13863, "sparsevec_l2_ops", 16164, false, 0),
+    OpClass(13864, "sparsevec_ip_ops", 13865, "sparsevec_ip_ops", 16164, false, 0),
+    OpClass(13866, "sparsevec_cosine_ops", 13867, "sparsevec_cosine_ops", 16164, false, 0),
+    OpClass(13868, "sparsevec_l1_ops", 13869, "sparsevec_l1_ops", 16164, false, 0),
+    OpClass(13870, "bit_hamming_ops", 13871, "bit_hamming_ops", 1560, false, 0),
+    OpClass(13872, "bit_jaccard_ops", 13873, "bit_jaccard_ops", 1560, false, 0),
+];
+
+static IVFFLAT_CLASSES: &[OpClass] = &[
+    OpClass(13874, "vector_l2_ops", 13875, "vector_l2_ops", 16160, true, 0),
+    OpClass(13876, "vector_ip_ops", 13877, "vector_ip_ops", 16160, false, 0),
+    OpClass(13878, "vector_cosine_ops", 13879, "vector_cosine_ops", 16160, false, 0),
+    OpClass(13880, "halfvec_l2_ops", 13881, "halfvec_l2_ops", 16162, false, 0),
+    OpClass(13882, "halfvec_ip_ops", 13883, "halfvec_ip_ops", 16162, false, 0),
+    OpClass(13884, "halfvec_cosine_ops", 13885, "halfvec_cosine_ops", 16162, false, 0),
+    OpClass(13886, "bit_hamming_ops", 13887, "bit_hamming_ops", 1560, false, 0),
+];
+
 /// Returns the operator classes of an access method.
 pub fn classes(method: IndexMethod) -> &'static [OpClass] {
     match method {
@@ -167,7 +197,17 @@ pub fn classes(method: IndexMethod) -> &'static [OpClass] {
         IndexMethod::Brin => BRIN_CLASSES,
         IndexMethod::Gist => GIST_CLASSES,
         IndexMethod::SpGist => SPGIST_CLASSES,
+        IndexMethod::Hnsw => HNSW_CLASSES,
+        IndexMethod::IvfFlat => IVFFLAT_CLASSES,
     }
+}
+
+/// Returns the extension in whose schema an index definition finds an operator class.
+pub fn extension_of_class(name: &str) -> Option<&'static str> {
+    if name.ends_with("_trgm_ops") {
+        return Some("pg_trgm");
+    }
+    HNSW_CLASSES.iter().any(|class| class.1 == name).then_some("vector")
 }
 
 /// Returns the input types whose operator classes apply to `ty`: the type itself, and a polymorphic

@@ -363,6 +363,7 @@ impl Ddl<'_> {
         self.check_cluster_version(&object)?;
         self.check_names_in_rules(&object)?;
         self.check_named_members(&object)?;
+        self.check_vector_gate(&object)?;
         self.check_type_usage(&object)?;
         self.lock_new_references(&object).await?;
         object.as_table().map_or(Ok(()), |table| self.check_search_configurations(table))?;

@@ -53,6 +53,7 @@ use crate::scan::filter::ScanFilter;
 use crate::scan::function::{FunctionScanPlan, FunctionSource};
 use crate::scan::prefetch::IndexLookup;
 use crate::scan::system::SystemScanPlan;
+use crate::vector_index::scan::VectorScanPlan;
 use crate::window::{self, WindowPlan};
 use crate::{Plan, PlanRef};
 
@@ -353,6 +354,13 @@ impl Compiler<'_> {
                     .map(|rows| sequences_used(rows.iter().flatten()))
                     .collect(),
             }),
+            Op::TableScan { table, access, columns, filter, limit } if access.nearest_to().is_some() => {
+                let is_pure = Effects::of(filter).is_empty();
+                let scan =
+                    VectorScanPlan::new(table, access, columns, filter.as_ref().filter(|_| is_pure), *limit)?;
+                let scan: Arc<dyn Plan> = Arc::new(Arc::new(scan));
+                if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
+            }
             Op::TableScan { table, access, columns, filter, limit } => {
                 let access = AccessPlan::new(access)?;
                 let is_pure = Effects::of(filter).is_empty();

@@ -28,6 +28,7 @@ pub mod scan;
 pub mod snapshot;
 pub mod spill;
 pub mod statistics;
+pub mod vector_index;
 mod window;
 
 use std::sync::Arc;

@@ -34,6 +34,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::parallel::WorkerPool;
 use crate::spill;
 use crate::statistics::StatisticsCache;
+use crate::vector_index::SegmentCache;
 
 /// Maximum number of retries of a catalog load that a lease change interrupts.
 const MAX_LOAD_RETRIES: u32 = 5;
@@ -94,6 +95,7 @@ pub struct ExecEnv {
     pub workers: WorkerPool,
     /// Activity counters and automatic statistics of tables.
     pub statistics: StatisticsCache,
+    pub(crate) vector_segments: SegmentCache,
     /// Indexes being built. They are on the garbage list in case the node dies, but must not be
     /// removed yet.
     building: Mutex<BTreeSet<Oid>>,
@@ -160,6 +162,7 @@ impl ExecEnv {
             sequences: Sequences::default(),
             workers,
             statistics: StatisticsCache::default(),
+            vector_segments: SegmentCache::default(),
             building: Mutex::default(),
             garbage_notify: Arc::new(tokio::sync::Notify::new()),
             locks: Mutex::new(Arc::new([])),

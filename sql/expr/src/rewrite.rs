@@ -202,6 +202,13 @@ impl Scalar {
     pub fn is_same(&self, other: &Scalar) -> bool {
         let same_node = match (self, other) {
             (Scalar::Const { value: a, ty: s }, Scalar::Const { value: b, ty: t }) => {
+                // Formatting hundreds of floats would dominate the planning of a vector search.
+                if let (Datum::Vector(a), Datum::Vector(b)) = (a, b) {
+                    let bits = |(index, value): (usize, f32)| (index, value.to_bits());
+                    return s == t
+                        && a.dimensions() == b.dimensions()
+                        && a.elements().map(bits).eq(b.elements().map(bits));
+                }
                 return s == t && format!("{a:?}") == format!("{b:?}");
             }
             (Scalar::Column { index: a, ty: s }, Scalar::Column { index: b, ty: t })

@@ -163,7 +163,7 @@ pub fn check_table(
             return Ok(());
         }
         for (position, index) in layout.indexes.iter().enumerate().skip(1) {
-            if table.indexes[position].is_incomplete {
+            if table.indexes[position].is_incomplete || index.is_vector {
                 continue;
             }
             for (entry, value) in index.entries(&row, primary_key).map_err(corruption)? {
@@ -187,7 +187,8 @@ pub fn check_table(
         }
         Ok(())
     })?;
-    for (position, index) in layout.indexes.iter().enumerate().skip(1) {
+    // A vector index has no entry per row, and may keep entries of deleted rows.
+    for (position, index) in layout.indexes.iter().enumerate().skip(1).filter(|(_, index)| !index.is_vector) {
         for_each_latest(engine, &index.prefix, &key::index_end(index.id), &mut |entry_key, value| {
             found.entries += 1;
             let orphan = |reason: &str| format_problem(entry_key, &format!("{}: {reason}", name(position)));

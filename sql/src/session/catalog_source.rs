@@ -628,7 +628,7 @@ impl ObjectNames for SessionCatalogSource {
 
     fn type_name(&self, oid: u32) -> Option<String> {
         if let Some(kind) = TypeKind::from_oid(oid).filter(|kind| kind.is_extension()) {
-            return self.names().display_extension_member(kind.name(), kind.name());
+            return self.names().display_extension_member(kind.extension()?, kind.name());
         }
         let defined = self.defined_type(oid).filter(|ty| ty.id == oid).map(|ty| &ty.header);
         let found = defined.or_else(|| Some(&self.row_type_relation(oid)?.header))?;

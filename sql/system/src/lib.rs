@@ -250,9 +250,18 @@ fn type_name(source: &dyn CatalogSource, types: &[Arc<TypeDesc>], kind: TypeKind
 
 /// Returns the extension that provides a type, if it is installed.
 fn extension_of(source: &dyn CatalogSource, kind: TypeKind) -> Option<Arc<ExtensionDesc>> {
-    let name = kind.element().unwrap_or(kind).name();
-    let all = if kind.is_extension() { source.extensions() } else { Vec::new() };
-    all.into_iter().find(|extension| extension.name == name)
+    let name = kind.extension()?;
+    source.extensions().into_iter().find(|extension| extension.name == name)
+}
+
+/// Returns the schema of an access method's operator classes, or `None` if the method belongs to an
+/// extension that is not installed.
+fn schema_of_method(source: &dyn CatalogSource, method: cairn_sql_catalog::IndexMethod) -> Option<Oid> {
+    if method.is_vector() {
+        Some(extension_of(source, TypeKind::Vector)?.schema)
+    } else {
+        Some(oids::PG_CATALOG)
+    }
 }
 
 fn schema_of_builtin(source: &dyn CatalogSource, kind: TypeKind) -> Oid {

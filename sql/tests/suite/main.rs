@@ -47,6 +47,7 @@ mod support;
 mod system_views;
 mod unbound_bodies;
 mod values;
+mod vector_index;
 
 #[allow(dead_code)]
 #[path = "../../../txn/tests/support/cluster.rs"]

@@ -146,6 +146,9 @@ types! {
     Varchar 1043 "varchar" "character varying" -1 String false Text, VarcharArray 1015;
     Citext 16100 "citext" "citext" -1 String false FoldedText, CitextArray 16101 => citext::FUNCTIONS;
     Hstore 16102 "hstore" "hstore" -1 User false CanonicalText, HstoreArray 16103 => hstore::FUNCTIONS;
+    Vector 16160 "vector" "vector" -1 User false Vector, VectorArray 16161;
+    HalfVec 16162 "halfvec" "halfvec" -1 User false Vector, HalfVecArray 16163;
+    SparseVec 16164 "sparsevec" "sparsevec" -1 User false Vector, SparseVecArray 16165;
     Date 1082 "date" "date" 4 DateTime false Date, DateArray 1182;
     Time 1083 "time" "time without time zone" 8 DateTime false Time, TimeArray 1183;
     Timestamp 1114 "timestamp" "timestamp without time zone" 8 DateTime false Timestamp, TimestampArray 1115;
@@ -284,6 +287,12 @@ impl TypeKind {
     /// schema.
     pub fn is_extension(self) -> bool {
         matches!(self.oid(), 16_100..16_384)
+    }
+
+    /// Returns the name of the extension that provides this type or its element type.
+    pub fn extension(self) -> Option<&'static str> {
+        let base = self.element().unwrap_or(self);
+        self.is_extension().then(|| if base.repr() == Repr::Vector { "vector" } else { base.name() })
     }
 
     /// Whether values can be sorted and hashed by [`crate::compare`] and [`crate::hash`].

@@ -45,6 +45,11 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
             bits.extend_from_slice(&(v.length as u32).to_be_bytes());
             encoding::put_bytes(out, &bits, direction);
         }
+        Datum::Vector(v) => {
+            let mut elements = Vec::new();
+            v.put_key(&mut elements);
+            encoding::put_bytes(out, &elements, direction);
+        }
         Datum::Range(v) => {
             let mut range = Vec::new();
             v.put_key(&mut range);
@@ -111,13 +116,14 @@ pub fn key_is_exact(kind: TypeKind) -> bool {
         Repr::Interval | Repr::Record | Repr::Jsonb | Repr::Range | Repr::Multirange | Repr::Geometry => {
             false
         }
+        Repr::Vector => false,
         _ => kind.element().is_none_or(key_is_exact),
     }
 }
 
 /// Decodes the key element at the front of `input`. If the type's keys are not exact, the result
-/// only compares equal to the original. Composite, range and geometric values cannot be decoded and
-/// must be read from the row's value.
+/// only compares equal to the original. Composite, range, geometric and vector values cannot be
+/// decoded and must be read from the row's value.
 pub fn take_key(input: &mut &[u8], kind: TypeKind) -> Result<Datum> {
     let corrupt =
         || SqlError::new(SqlState::DATA_CORRUPTED, format!("key element does not decode as {}", kind.name()));
@@ -174,7 +180,9 @@ fn take_non_integer_key(input: &mut &[u8], kind: TypeKind, corrupt: &dyn Fn() ->
                 micros: micros as i64,
             })
         }
-        (_, Repr::Record | Repr::Range | Repr::Multirange | Repr::Geometry) => return Err(corrupt()),
+        (_, Repr::Record | Repr::Range | Repr::Multirange | Repr::Geometry | Repr::Vector) => {
+            return Err(corrupt());
+        }
         (Element::Bytes(b), Repr::TimeTz) => {
             let (utc_micros, west) = b.split_first_chunk().ok_or_else(corrupt)?;
             let west = u32::from_be_bytes(west.try_into().map_err(|_| corrupt())?) ^ 1 << 31;

@@ -69,6 +69,8 @@ pub enum Repr {
     MacAddr = 27,
     /// A bit string.
     Bits = 28,
+    /// A dense or sparse vector of floats.
+    Vector = 160,
     /// A range over a subtype.
     Range = 29,
     /// An ordered list of ranges.
@@ -102,7 +104,7 @@ macro_rules! text_repr {
 }
 
 impl Repr {
-    const ALL: [Repr; 36] = [
+    const ALL: [Repr; 37] = [
         Repr::Pseudo,
         Repr::Bool,
         Repr::Int2,
@@ -132,6 +134,7 @@ impl Repr {
         Repr::Inet,
         Repr::MacAddr,
         Repr::Bits,
+        Repr::Vector,
         Repr::Range,
         Repr::Multirange,
         Repr::CanonicalText,
@@ -143,7 +146,7 @@ impl Repr {
 
     /// Converts a persisted discriminant back to a `Repr`.
     pub fn from_number(number: u8) -> Option<Repr> {
-        Repr::ALL.get(usize::from(number)).copied()
+        Repr::ALL.into_iter().find(|repr| *repr as u8 == number)
     }
 }
 

@@ -53,6 +53,7 @@ pub mod text;
 pub mod text_search;
 pub mod text_type;
 pub mod timezone;
+pub mod vector;
 pub mod xml;
 
 use std::sync::Arc;
@@ -154,6 +155,8 @@ pub enum Datum {
     MacAddr([u8; 6]),
     /// bit and varbit
     Bits(Arc<bits::Bits>),
+    /// vector, halfvec and sparsevec
+    Vector(Arc<vector::Vector>),
     /// Ranges of all types.
     Range(Arc<range::Range>),
     /// Multiranges of all types.
@@ -247,6 +250,7 @@ impl Datum {
             Datum::Bytea(v) => v.len() + 16,
             Datum::Jsonb(v) => v.as_bytes().len() + 16,
             Datum::Bits(v) => v.bytes.len() + 48,
+            Datum::Vector(v) => v.heap_size(),
             Datum::Geometry(v) => v.len() * 8 + 16,
             Datum::Range(v) => v.heap_size(),
             Datum::Multirange(v) => v.ranges.iter().map(range::Range::heap_size).sum::<usize>() + 48,

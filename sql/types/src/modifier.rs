@@ -7,7 +7,8 @@ use std::sync::Arc;
 use crate::datetime::MICROS_PER_SECOND;
 use crate::interval::field;
 use crate::{
-    Datum, Interval, Result, SqlError, SqlState, Type, TypeKind, bits, format_type, interrupt, numeric,
+    Datum, Interval, Repr, Result, SqlError, SqlState, Type, TypeKind, bits, format_type, interrupt, numeric,
+    vector,
 };
 
 /// Offset that PostgreSQL adds to character and numeric typmods.
@@ -55,6 +56,7 @@ pub fn parse(kind: TypeKind, arguments: &[i32]) -> Result<i32> {
             [n] => Ok(n),
             _ => invalid("invalid type modifier".into()),
         },
+        _ if kind.repr() == Repr::Vector => vector::parse_modifier(kind, arguments),
         TypeKind::Numeric => {
             let (precision, scale) = match *arguments {
                 [p] => (p, 0),
@@ -137,6 +139,7 @@ pub fn print(kind: TypeKind, modifier: i32) -> Option<String> {
     match kind {
         TypeKind::Varchar | TypeKind::Bpchar => length(modifier).map(|n| format!("({n})")),
         TypeKind::Bit | TypeKind::VarBit if modifier > 0 => Some(format!("({modifier})")),
+        _ if kind.repr() == Repr::Vector && modifier > 0 => Some(format!("({modifier})")),
         TypeKind::Numeric => precision_scale(modifier).map(|(p, s)| format!("({p},{s})")),
         TypeKind::Interval if modifier >= 0 => {
             let fields = match interval_fields(modifier) {
@@ -170,6 +173,9 @@ pub fn affects_values(kind: TypeKind) -> bool {
             | TypeKind::Bpchar
             | TypeKind::Bit
             | TypeKind::VarBit
+            | TypeKind::Vector
+            | TypeKind::HalfVec
+            | TypeKind::SparseVec
             | TypeKind::Numeric
             | TypeKind::Time
             | TypeKind::TimeTz
@@ -198,6 +204,10 @@ pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
         (TypeKind::Bit | TypeKind::VarBit, Datum::Bits(b)) if ty.modifier > 0 => {
             let is_varying = ty.kind == TypeKind::VarBit;
             Datum::Bits(Arc::new(bits::coerce_length(&b, ty.modifier as usize, is_varying, explicit)?))
+        }
+        (_, Datum::Vector(v)) => {
+            vector::expect_dimensions(ty.modifier as usize, v.dimensions())?;
+            Datum::Vector(v)
         }
         (TypeKind::Numeric, Datum::Numeric(n)) => {
             let (precision, scale) = precision_scale(ty.modifier).expect("typmod is set");

@@ -61,7 +61,7 @@ pub(crate) fn format_type_with_names(ty: Type, names: Option<&dyn ObjectNames>) 
     if base.is_extension()
         && let Some(name) = names.and_then(|names| names.type_name(base.oid()))
     {
-        return name + array;
+        return name + modifier::print(base, m).as_deref().unwrap_or("") + array;
     }
     let formatted = match base {
         // A bare `character` means character(1), so print `bpchar` if there is no length.
@@ -148,7 +148,7 @@ pub fn parse_type(input: &str, names: Option<&dyn ObjectNames>) -> Option<Type> 
         let array = || names?.type_by_name(schema, name.strip_prefix('_')?)?.array();
         names?.type_by_name(schema, name).or_else(array)
     };
-    let kind = builtin.or_else(user_defined)?;
+    let kind = builtin.filter(|kind| !kind.is_extension()).or_else(user_defined).or(builtin)?;
     let modifier = match (kind, arguments.is_empty()) {
         (TypeKind::Bpchar, true) if !name.starts_with('"') && !name.ends_with("bpchar") => {
             modifier::parse(Bpchar, &[1]).ok()?

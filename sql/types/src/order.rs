@@ -69,6 +69,7 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
         (Inet(x), Inet(y)) => x.compare(*y),
         (MacAddr(x), MacAddr(y)) => x.cmp(y),
         (Bits(x), Bits(y)) => x.compare(y),
+        (Vector(x), Vector(y)) => x.compare(y),
         (Range(x), Range(y)) => x.compare(y),
         (Multirange(x), Multirange(y)) => x.compare(y),
         (TimeTz(t, z), TimeTz(u, y)) => timetz_sort_key(*t, *z).cmp(&timetz_sort_key(*u, *y)),
@@ -150,6 +151,10 @@ pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
             state.write_usize(v.length);
             state.write(&v.bytes);
         }
+        Datum::Vector(v) => v.elements().for_each(|(index, value)| {
+            state.write_usize(index);
+            hash_f64(value.into(), state);
+        }),
         Datum::Range(v) => hash_range(v, state),
         Datum::TimeTz(time, west) => {
             state.write_i64(*time);

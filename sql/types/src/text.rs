@@ -49,6 +49,7 @@ pub fn write_text(value: &Datum, ty: Type, context: &TextContext, out: &mut Vec<
         Datum::Inet(v) => out.extend_from_slice(v.to_text(ty.kind == TypeKind::Cidr).as_bytes()),
         Datum::MacAddr(v) => out.extend_from_slice(network::MacAddr(v).to_string().as_bytes()),
         Datum::Bits(v) => out.extend_from_slice(v.to_string().as_bytes()),
+        Datum::Vector(v) => v.write_text(out),
         Datum::Range(v) => range::write(v, context, out),
         Datum::Multirange(v) => range::write_multirange(&v.ranges, context, out),
         Datum::Array(a) => {
@@ -234,6 +235,7 @@ pub fn parse_text(input: &str, ty: Type, context: &TextContext) -> Result<Datum>
         Repr::Inet => Datum::Inet(network::parse_inet(input, ty.kind == TypeKind::Cidr)?),
         Repr::MacAddr => Datum::MacAddr(network::parse_macaddr(input)?),
         Repr::Bits => Datum::Bits(Arc::new(bits::parse(input)?)),
+        Repr::Vector => crate::vector::Vector::parse(input, ty.kind)?.into(),
         Repr::Range => Datum::Range(Arc::new(range::parse(input, range::subtype_of(ty.kind), context)?)),
         Repr::Multirange => {
             let subtype = range::subtype_of(ty.kind);

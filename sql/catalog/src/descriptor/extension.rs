@@ -43,7 +43,7 @@ pub static BUILT_IN: Extension = Extension {
 };
 
 /// The extensions that CREATE EXTENSION accepts.
-pub static AVAILABLE: [Extension; 10] = [
+pub static AVAILABLE: [Extension; 11] = [
     Extension {
         name: "btree_gin",
         version: "1.3",
@@ -134,12 +134,54 @@ pub static AVAILABLE: [Extension; 10] = [
         functions: &["uuid_generate_", "uuid_nil", "uuid_ns_"],
         views: &[],
     },
+    Extension {
+        name: "vector",
+        version: "0.8.1",
+        comment: "vector data type and ivfflat and hnsw access methods",
+        functions: &[
+            "binary_quantize",
+            "cosine_distance",
+            "halfvec_",
+            "hamming_distance",
+            "inner_product",
+            "jaccard_distance",
+            "l1_distance",
+            "l2_distance",
+            "l2_norm",
+            "l2_normalize",
+            "sparsevec_",
+            "subvector",
+            "vector_add",
+            "vector_cmp",
+            "vector_concat",
+            "vector_dims",
+            "vector_eq",
+            "vector_ge",
+            "vector_gt",
+            "vector_in",
+            "vector_l2_squared_distance",
+            "vector_le",
+            "vector_lt",
+            "vector_mul",
+            "vector_ne",
+            "vector_negative_inner_product",
+            "vector_norm",
+            "vector_out",
+            "vector_recv",
+            "vector_send",
+            "vector_sub",
+        ],
+        views: &[],
+    },
 ];
 
 /// Functions that these extensions have in PostgreSQL but not in Cairn. An entry that ends in `_`
 /// is a prefix.
-const UNSUPPORTED_FUNCTIONS: [&str; 12] = [
+const UNSUPPORTED_FUNCTIONS: [&str; 26] = [
     "armor",
+    "array_to_halfvec",
+    "array_to_sparsevec",
+    "array_to_vector",
     "dearmor",
     "decrypt",
     "decrypt_iv",
@@ -147,10 +189,21 @@ const UNSUPPORTED_FUNCTIONS: [&str; 12] = [
     "dmetaphone_alt",
     "encrypt",
     "encrypt_iv",
+    "halfvec_accum",
+    "halfvec_avg",
+    "halfvec_combine",
+    "halfvec_spherical_distance",
+    "halfvec_to_",
     "metaphone",
     "pgp_",
     "set_limit",
     "show_limit",
+    "sparsevec_to_",
+    "vector_accum",
+    "vector_avg",
+    "vector_combine",
+    "vector_spherical_distance",
+    "vector_to_",
 ];
 
 impl Extension {
@@ -168,7 +221,7 @@ impl Extension {
     }
 
     /// Returns the parts of an object that use this extension.
-    fn parts_using(&self, dependent: &Descriptor) -> BTreeSet<Part> {
+    pub fn parts_using(&self, dependent: &Descriptor) -> BTreeSet<Part> {
         let mut used: Vec<(Part, bool)> = Vec::new();
         match dependent {
             Descriptor::Relation(table) => self.add_relation_parts(table, &mut used),
@@ -229,7 +282,7 @@ impl Extension {
     }
 
     fn has_type(&self, kind: TypeKind) -> bool {
-        kind.is_extension() && kind.element().unwrap_or(kind).name() == self.name
+        kind.extension() == Some(self.name)
     }
 
     /// Returns whether an index column uses an operator class of this extension.
@@ -240,6 +293,7 @@ impl Extension {
             && !matches!(kind, TypeKind::Jsonb | TypeKind::TsVector | TypeKind::Hstore);
         match (self.name, key.opclass.as_deref()) {
             ("pg_trgm", Some(class)) => class.ends_with("_trgm_ops"),
+            ("vector", _) => method.is_vector(),
             ("btree_gist", None) => method == IndexMethod::Gist && is_scalar,
             ("btree_gin", None) => method == IndexMethod::Gin && is_scalar,
             _ => false,

@@ -3,10 +3,11 @@
 //!
 //! All of PostgreSQL's access methods are accepted, but there are only two physical layouts. An
 //! ordered index has one entry per row. An inverted index has one entry per term that a value
-//! contains.
+//! contains. The `vector` extension adds a variant of the second ([`crate::rowenc::vector`]).
 
 use cairn_sql_expr::func::{Builtin, Comparison, comparison_operator, operator_between};
 use cairn_sql_parser::ast::ExclusionOp;
+use cairn_sql_types::vector::distance::Metric;
 use cairn_sql_types::{Oid, Type, TypeKind};
 
 use crate::{RowExpression, TableDesc};
@@ -99,8 +100,8 @@ pub enum IndexKey {
 }
 
 /// The access method given in USING. GIN indexes, and GiST indexes with some operator classes, are
-/// inverted. All others are stored as ordered indexes, and return the same results as PostgreSQL's
-/// method would.
+/// inverted. `Hnsw` and `IvfFlat` both build a vector index. All others are stored as ordered
+/// indexes, and return the same results as PostgreSQL's method would.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum IndexMethod {
@@ -111,16 +112,20 @@ pub enum IndexMethod {
     Gist,
     SpGist,
     Gin,
+    Hnsw,
+    IvfFlat,
 }
 
 impl IndexMethod {
-    pub const ALL: [IndexMethod; 6] = [
+    pub const ALL: [IndexMethod; 8] = [
         IndexMethod::BTree,
         IndexMethod::Hash,
         IndexMethod::Gist,
         IndexMethod::Gin,
         IndexMethod::SpGist,
         IndexMethod::Brin,
+        IndexMethod::Hnsw,
+        IndexMethod::IvfFlat,
     ];
 
     /// Returns the OID of the access method in `pg_am`.
@@ -132,6 +137,8 @@ impl IndexMethod {
             IndexMethod::Gist => 783,
             IndexMethod::SpGist => 4000,
             IndexMethod::Gin => 2742,
+            IndexMethod::Hnsw => 13898,
+            IndexMethod::IvfFlat => 13899,
         }
     }
 
@@ -143,7 +150,14 @@ impl IndexMethod {
             IndexMethod::Gist => "gist",
             IndexMethod::SpGist => "spgist",
             IndexMethod::Gin => "gin",
+            IndexMethod::Hnsw => "hnsw",
+            IndexMethod::IvfFlat => "ivfflat",
         }
+    }
+
+    /// Returns whether the method belongs to the `vector` extension.
+    pub fn is_vector(self) -> bool {
+        matches!(self, IndexMethod::Hnsw | IndexMethod::IvfFlat)
     }
 
     pub fn from_name(name: &str) -> Option<IndexMethod> {
@@ -212,14 +226,27 @@ impl IndexColumn {
 
 impl IndexDesc {
     /// Returns whether the index has entries for the terms in a value, instead of for the value
-    /// itself.
+    /// itself. The only term of a vector is its fingerprint.
     pub fn is_inverted(&self) -> bool {
         let mut classes = self.columns.iter().filter_map(|part| part.opclass.as_deref());
         match self.method {
-            IndexMethod::Gin => true,
+            IndexMethod::Gin | IndexMethod::Hnsw | IndexMethod::IvfFlat => true,
             IndexMethod::Gist => classes.any(|class| INVERTED_GIST_OPS.contains(&class)),
             _ => false,
         }
+    }
+
+    /// Returns the distance by which a vector index orders rows, or `None` for other indexes.
+    pub fn metric(&self) -> Option<Metric> {
+        let class = self.columns.first().filter(|_| self.method.is_vector())?.opclass.as_deref();
+        Some(match class.and_then(|class| class.split('_').nth(1)) {
+            Some("ip") => Metric::NegativeInnerProduct,
+            Some("cosine") => Metric::Cosine,
+            Some("l1") => Metric::L1,
+            Some("hamming") => Metric::Hamming,
+            Some("jaccard") => Metric::Jaccard,
+            _ => Metric::L2,
+        })
     }
 
     /// Returns the table positions of the key columns that are not expressions.

@@ -70,6 +70,9 @@ const INDEX_OPTIONS: &[(&str, &str, OptionType)] = &[
     ("spgist", "fillfactor", OptionType::Integer(10, 100)),
     ("gin", "fastupdate", OptionType::Bool),
     ("gin", "gin_pending_list_limit", OptionType::Integer(64, INT_MAX)),
+    ("hnsw", "m", OptionType::Integer(2, 100)),
+    ("hnsw", "ef_construction", OptionType::Integer(4, 1000)),
+    ("ivfflat", "lists", OptionType::Integer(1, 32_768)),
 ];
 
 fn option_type(target: OptionTarget, name: &str) -> Option<&'static OptionType> {

@@ -167,6 +167,15 @@ impl EntryBatch {
         self.arena.len() + self.entries.len() * ENTRY_OVERHEAD_BYTES
     }
 
+    /// Removes the entries of vector indexes, whose values are empty, and returns their keys.
+    pub fn take_vector_entries(&mut self, layout: &TableLayout) -> Vec<Bytes> {
+        if !layout.indexes.iter().any(|index| index.is_vector) {
+            return Vec::new();
+        }
+        let taken = self.entries.extract_if(.., |entry| layout.indexes[entry.index()].is_vector);
+        taken.map(|entry| Bytes::copy_from_slice(&self.arena[entry.bounds()[0]..entry.bounds()[1]])).collect()
+    }
+
     /// Takes the entries out of the batch and sorts them by key, then by tag.
     pub fn sort(&mut self) -> SortedEntries {
         // The next batch is probably about as large.

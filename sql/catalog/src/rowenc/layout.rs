@@ -13,6 +13,7 @@ use super::inverted::{TermKind, extract_terms};
 use super::key::{self, PREFIX_LEN};
 use super::row::{KeyColumn, RowLayout};
 use super::value::min_encoded_size;
+use super::vector::{VectorKey, fingerprint};
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::{IndexColumn, IndexDesc, RowExpression, TableDesc};
 
@@ -41,6 +42,9 @@ pub struct IndexLayout {
     nulls_are_equal: bool,
     /// For an inverted index, the sources of its terms.
     inverted: Option<Vec<InvertedColumn>>,
+    /// Whether this is a vector index. Statements only add entries to it, and its maintenance
+    /// removes them, so that the two rarely write the same key.
+    pub is_vector: bool,
     expressions: IndexExpressions,
     /// Number of primary key columns.
     primary_columns: usize,
@@ -115,6 +119,7 @@ impl TableLayout {
                     .count(),
                 nulls_are_equal: index.nulls_not_distinct,
                 inverted,
+                is_vector: index.method.is_vector(),
                 expressions: IndexExpressions::of(index, table),
                 primary_columns,
             }
@@ -263,6 +268,13 @@ impl IndexLayout {
                 Some(position) => Cow::Borrowed(&row[position]),
                 None => Cow::Owned(computed_value(programs, n, row)?),
             };
+            if self.is_vector {
+                let key =
+                    VectorKey::Pending { fingerprint: fingerprint(&value), primary_key }.encode(self.id);
+                check_key(&key)?;
+                keys.insert(key);
+                continue;
+            }
             // No search matches a NULL.
             if value.is_null() {
                 continue;
@@ -276,6 +288,18 @@ impl IndexLayout {
             }
         }
         Ok(Some(keys))
+    }
+
+    /// Returns the value that a vector index has for a row, or `None` if its predicate excludes it.
+    pub fn indexed_vector(&self, row: &[Datum]) -> Result<Option<Datum>> {
+        let programs = self.computed()?;
+        if !has_entry(programs, row)? {
+            return Ok(None);
+        }
+        match self.inverted.as_ref().and_then(|parts| parts[0].column) {
+            Some(position) => Ok(Some(row[position].clone())),
+            None => computed_value(programs, 0, row).map(Some),
+        }
     }
 
     /// Returns the keys that an update removes from and adds to an inverted index. Each row is
@@ -302,7 +326,8 @@ impl IndexLayout {
         let (before, after) = (self.inverted_keys(old, old_key)?, self.inverted_keys(new, new_key)?);
         let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
         let difference = |a: &BTreeSet<Bytes>, b: &BTreeSet<Bytes>| a.difference(b).cloned().collect();
-        Ok(Some([difference(&before, &after), difference(&after, &before)]))
+        let removed = if self.is_vector { Vec::new() } else { difference(&before, &after) };
+        Ok(Some([removed, difference(&after, &before)]))
     }
 
     /// Returns the keys and values of all of a row's entries.

@@ -23,6 +23,7 @@ pub mod layout;
 pub mod row;
 pub mod size;
 pub mod value;
+pub mod vector;
 
 /// Key prefix of rows and index entries.
 pub const DATA: u8 = 0x10;

@@ -82,6 +82,7 @@ pub(super) fn put_variable(datum: &Datum, out: &mut Vec<u8>) -> Result<()> {
         Datum::Inet(v) => out.extend_from_slice(&v.to_bytes()),
         Datum::MacAddr(v) => out.extend_from_slice(v),
         Datum::Bits(v) => v.write_binary(out),
+        Datum::Vector(v) => v.write_binary(out),
         Datum::Geometry(v) => v.iter().for_each(|number| out.extend_from_slice(&number.to_le_bytes())),
         Datum::Range(v) => range::encode(v, out, put_datum)?,
         Datum::Multirange(v) => range::encode_multirange(&v.ranges, out, put_datum)?,
@@ -210,6 +211,7 @@ pub fn decode_datum(bytes: &[u8], kind: TypeKind) -> Result<Datum> {
             Datum::MacAddr(bytes.try_into().map_err(|_| bad_row("an address has the wrong width"))?)
         }
         Repr::Bits => Datum::Bits(Arc::new(Bits::read_binary(bytes)?)),
+        Repr::Vector => cairn_sql_types::vector::Vector::read_binary(bytes, kind)?.into(),
         Repr::Range => {
             let range = range::decode(bytes, range::subtype_of(kind), decode_datum)?;
             Datum::Range(Arc::new(range.ok_or_else(|| bad_row("a range is malformed"))?))

@@ -20,6 +20,7 @@ use cairn_sql_exec::dml::bulk::BULK_THRESHOLD_ROWS;
 use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
 use cairn_sql_exec::dml::writer::describe_key;
 use cairn_sql_exec::node::IndexBuildGuard;
+use cairn_sql_exec::vector_index::SegmentBuilder;
 use cairn_sql_expr::{EvalContext, SessionView};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, interrupt};
@@ -47,6 +48,8 @@ pub struct IndexBuilder<'a> {
     /// Lets the sort tasks check for cancellation.
     session: Arc<dyn SessionView>,
     destination: Destination,
+    /// The vector indexes by position. They are built from segments instead of sorted entries.
+    vector_indexes: Vec<(usize, SegmentBuilder)>,
     /// Memory limit for a run, in bytes.
     memory: usize,
     /// Whether any of the indexes is unique.
@@ -155,12 +158,15 @@ impl<'a> IndexBuilder<'a> {
         memory: usize,
         eval: &EvalContext,
     ) -> IndexBuilder<'a> {
+        let (vectors, positions): (Vec<usize>, Vec<usize>) =
+            positions.iter().partition(|position| table.indexes[**position].method.is_vector());
+        let vector_index = |position: usize| (position, SegmentBuilder::new(table, &table.indexes[position]));
         let unique = positions.iter().any(|position| table.indexes[*position].unique);
         let is_inverted = positions.iter().any(|position| table.indexes[*position].is_inverted());
         let part_bytes = PART_BYTES.min(memory / 4) / if is_inverted { INVERTED_EXPANSION } else { 1 };
         let rows = (unique && !positions.contains(&0)).then(Vec::new);
-        let (layout, positions, columns) = (TableLayout::new(table), positions.to_vec(), columns.to_vec());
         let allows_chunks = node.db().is_active(Gate::LargeValues);
+        let (layout, columns) = (TableLayout::new(table), columns.to_vec());
         IndexBuilder {
             node,
             table,
@@ -169,6 +175,7 @@ impl<'a> IndexBuilder<'a> {
             memory,
             unique,
             part_bytes,
+            vector_indexes: vectors.into_iter().map(vector_index).collect(),
             next: Vec::new(),
             next_rows: 0,
             next_bytes: 0,
@@ -186,6 +193,7 @@ impl<'a> IndexBuilder<'a> {
 
     /// Adds a batch of rows.
     pub async fn add(&mut self, txn: &mut Txn, batch: Batch) -> Result<()> {
+        self.add_vectors(txn, &batch).await?;
         if self.encoder.positions.is_empty() {
             return Ok(());
         }
@@ -211,6 +219,9 @@ impl<'a> IndexBuilder<'a> {
 
     /// Writes the remaining entries and waits for all writes.
     pub async fn finish(mut self, txn: &mut Txn) -> Result<()> {
+        for index in 0..self.vector_indexes.len() {
+            self.write_segment(txn, index).await?;
+        }
         self.write_run(txn).await?;
         if matches!(self.destination, Destination::Transaction) {
             // The rest of the statement may read the entries.
@@ -273,18 +284,62 @@ impl<'a> IndexBuilder<'a> {
         while let Some(entries) =
             merge.pack(CHUNK_BYTES).map_err(|entry| self.duplicate_key_error(entry, &run))?
         {
-            while self.in_flight.len() >= MAX_IN_FLIGHT {
-                self.wait_for_oldest().await?;
+            self.write_chunk(txn, entries, may_exist, &run).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_chunk(
+        &mut self,
+        txn: &mut Txn,
+        entries: Bytes,
+        may_exist: bool,
+        run: &Arc<SortedRun>,
+    ) -> Result<()> {
+        while self.in_flight.len() >= MAX_IN_FLIGHT {
+            self.wait_for_oldest().await?;
+        }
+        match &self.destination {
+            Destination::Load(building) => {
+                let outcome = spawn_load(self.node, building.clone(), entries, may_exist, None);
+                self.in_flight.push_back(InFlightChunk { run: run.clone(), outcome });
             }
-            match &self.destination {
-                Destination::Load(building) => {
-                    let outcome = spawn_load(self.node, building.clone(), entries, may_exist, None);
-                    self.in_flight.push_back(InFlightChunk { run: run.clone(), outcome });
+            Destination::Transaction => {
+                let written = Box::pin(insert(txn, entries, may_exist)).await;
+                written.map_err(|error| self.write_error(error, run))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_vectors(&mut self, txn: &mut Txn, batch: &Batch) -> Result<()> {
+        for index in 0..self.vector_indexes.len() {
+            let (mut row, mut primary_key) = (vec![Datum::Null; self.table.columns.len()], Vec::new());
+            for number in 0..batch.rows {
+                let ((position, segment), layout) = (&mut self.vector_indexes[index], &self.encoder.layout);
+                self.encoder.read(batch, number, &mut row);
+                let Some(value) = layout.indexes[*position].indexed_vector(&row)? else { continue };
+                primary_key.clear();
+                layout.row.encode_key(&row, &mut primary_key)?;
+                segment.add(&primary_key, &value);
+                if segment.is_full() {
+                    self.write_segment(txn, index).await?;
                 }
-                Destination::Transaction => {
-                    let written = Box::pin(insert(txn, entries, may_exist)).await;
-                    written.map_err(|error| self.write_error(error, &run))?;
-                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds a segment from the rows that `vector_indexes[index]` holds, and starts writing it.
+    async fn write_segment(&mut self, txn: &mut Txn, index: usize) -> Result<()> {
+        let built = self.vector_indexes[index].1.finish(self.node.db().store().env());
+        let cancel = txn.cancel_token().clone();
+        let mut entries = cairn_txn::unless_canceled(&cancel, built).await??.into_iter().peekable();
+        let (run, mut chunk) = (Arc::new(SortedRun { parts: Vec::new(), rows: None }), Vec::new());
+        while let Some((key, value)) = entries.next() {
+            BulkLoad::pack(&mut chunk, &key, &value);
+            if entries.peek().is_none_or(|(_, next)| chunk.len() + next.len() > CHUNK_BYTES) {
+                self.write_chunk(txn, std::mem::take(&mut chunk).into(), false, &run).await?;
             }
         }
         Ok(())

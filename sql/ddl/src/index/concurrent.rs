@@ -26,6 +26,7 @@ use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{IndexDesc, TableDesc};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::writer::describe_key;
+use cairn_sql_exec::vector_index::maintenance::{MergeOptions, maintain};
 use cairn_sql_planner::check::bind_expressions;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, TextContext};
 use cairn_txn::{CancelToken, LockStrength, Scan, Txn, TxnError, TxnOptions};
@@ -179,7 +180,10 @@ pub async fn backfill(
         // A batch is idempotent, so it can also be retried if the outcome of its commit is unknown.
         let retry_states = [SqlState::LOCK_NOT_AVAILABLE, SqlState::COMPLETION_UNKNOWN];
         match written {
-            Ok(None) => return Ok(()),
+            // The backfill of a vector index has written only pending entries.
+            Ok(None) => {
+                return maintain(node, pending.table.id, MergeOptions::FOREGROUND, cancel).await.map(drop);
+            }
             Ok(Some(next)) => {
                 rest.start = next;
                 rows = (2 * rows).min(BATCH_ROWS);

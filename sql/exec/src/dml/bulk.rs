@@ -106,6 +106,10 @@ impl InsertBuffer {
         text: &TextContext,
     ) -> std::result::Result<(), (Option<u64>, SqlError)> {
         RowChange::Insert.count(txn, TableKey::of(&writer.table), std::mem::take(&mut self.rows));
+        // A vector index may still have the same entry from a deleted row, which is no duplicate.
+        for key in self.entries.take_vector_entries(&writer.layout) {
+            Box::pin(txn.put(key, Bytes::new())).await.map_err(|error| (None, error.into()))?;
+        }
         let sorted = self.entries.sort();
         let violation = |entry: &BatchEntry| {
             let row = sorted.row(&writer.layout, entry.tag);
@@ -408,6 +412,9 @@ impl ChangeBuffer {
         }
         let first_new = self.writes.len();
         for index in writer.layout.indexes.iter().skip(1) {
+            if index.is_vector {
+                continue;
+            }
             if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..])? {
                 self.writes.extend(keys.into_iter().map(|key| (key, None)));
                 continue;

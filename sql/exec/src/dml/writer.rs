@@ -748,6 +748,9 @@ impl TableWriter {
             Box::pin(locked.delete_chunks(txn, &[])).await?;
         }
         for (position, index) in self.layout.indexes.iter().enumerate().skip(1) {
+            if index.is_vector {
+                continue;
+            }
             if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..])? {
                 delete_all(txn, keys).await?;
                 continue;

@@ -93,7 +93,9 @@ impl IndexLookup {
         let (mut found, mut nodes) = (Vec::new(), vec![plan]);
         while let Some(node) = nodes.pop() {
             match &node.op {
-                Op::TableScan { table, access, columns, limit, .. } if access.is_keyed() => {
+                Op::TableScan { table, access, columns, limit, .. }
+                    if access.is_keyed() && access.nearest_to().is_none() =>
+                {
                     let (access, layout) = (AccessPlan::new(access)?, Arc::new(TableLayout::new(table)));
                     if access.search().is_none() {
                         let is_covering =

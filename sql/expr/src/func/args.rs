@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use cairn_sql_types::numeric::Numeric;
+use cairn_sql_types::vector::Vector;
 use cairn_sql_types::{Array, Datum, Interval};
 
 #[cold]
@@ -56,6 +57,13 @@ pub fn numeric(d: &Datum) -> &Numeric {
     match d {
         Datum::Numeric(v) => v,
         _ => mismatch("numeric", d),
+    }
+}
+
+pub fn vector(d: &Datum) -> &Vector {
+    match d {
+        Datum::Vector(v) => v,
+        _ => mismatch("vector", d),
     }
 }
 

@@ -208,6 +208,7 @@ static CASTS: LazyLock<BTreeMap<(TypeKind, TypeKind), Cast>> = LazyLock::new(|| 
         .chain(super::misc_types::casts())
         .chain(super::datetime::CASTS)
         .chain(super::contrib::hstore::CASTS)
+        .chain(super::contrib::vector::CASTS)
     {
         let cast = Cast { context: *context, method: CastMethod::Call(builtin) };
         map.insert((builtin.args[0], builtin.result), cast);
@@ -474,7 +475,7 @@ fn numeric_to_float8(value: &Num) -> Result<Datum> {
     Ok(Datum::Float8(float))
 }
 
-fn numeric_to_float4(value: &Num) -> Result<Datum> {
+pub(super) fn numeric_to_float4(value: &Num) -> Result<Datum> {
     match value {
         Num::Finite(_) => cairn_sql_types::float::parse_f32(&format_numeric(value)).map(Datum::Float4),
         _ => Ok(Datum::Float4(value.to_f64() as f32)),

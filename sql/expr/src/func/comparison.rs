@@ -67,6 +67,9 @@ comparisons! {
     MacAddr MacAddr "macaddr_" "macaddr_";
     Bit Bit "bit" "bit";
     VarBit VarBit "varbit" "varbit";
+    Vector Vector "vector_" "vector_";
+    HalfVec HalfVec "halfvec_" "halfvec_";
+    SparseVec SparseVec "sparsevec_" "sparsevec_";
     TimeTz TimeTz "timetz_" "timetz_";
     Money Money "cash_" "cash_";
     PgLsn PgLsn "pg_lsn_" "pg_lsn_";

@@ -141,6 +141,9 @@ pub fn hash(value: &Datum, kind: TypeKind, seed: Seed) -> u64 {
             hash_bytes(&bytes, seed)
         }
         Datum::Bits(v) => hash_bytes(&v.bytes, seed),
+        Datum::Vector(v) => {
+            combine_hashes(1, v.values().iter().map(|value| hash_float8((*value).into(), seed)))
+        }
         Datum::Geometry(v) => {
             v.iter().fold(0, |hash, number| rotate_halves(hash) ^ hash_float8(*number, seed))
         }

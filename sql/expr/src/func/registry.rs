@@ -47,6 +47,7 @@ static LISTS: &[RoutineList] = &[
     RoutineList::Scalar(super::uuid::LISTS),
     RoutineList::Scalar(super::xml::LISTS),
     RoutineList::Scalar(hstore::LISTS),
+    RoutineList::Scalar(super::contrib::vector::LISTS),
     RoutineList::Scalar(misc_types::LISTS),
     RoutineList::Scalar(hash::LISTS),
     RoutineList::Scalar(number::LISTS),

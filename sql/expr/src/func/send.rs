@@ -31,6 +31,9 @@ sends! {
     Bpchar "bpcharsend";
     Citext "citextsend";
     Hstore "hstore_send";
+    Vector "vector_send";
+    HalfVec "halfvec_send";
+    SparseVec "sparsevec_send";
     Name "namesend";
     Bytea "byteasend";
     Uuid "uuid_send";

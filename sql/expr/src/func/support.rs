@@ -29,8 +29,13 @@ pub const IO_FUNCTIONS: [(&str, &str); 4] =
     [("typinput", "in"), ("typoutput", "out"), ("typreceive", "recv"), ("typsend", "send")];
 
 /// The extension types, each with the prefix of its I/O function names.
-pub const EXTENSION_PREFIXES: [(TypeKind, &str); 2] =
-    [(TypeKind::Citext, "citext"), (TypeKind::Hstore, "hstore_")];
+pub const EXTENSION_PREFIXES: [(TypeKind, &str); 5] = [
+    (TypeKind::Citext, "citext"),
+    (TypeKind::Hstore, "hstore_"),
+    (TypeKind::Vector, "vector_"),
+    (TypeKind::HalfVec, "halfvec_"),
+    (TypeKind::SparseVec, "sparsevec_"),
+];
 
 /// Name prefixes of PostgreSQL's selectivity estimators. The last two have no join estimator.
 const ESTIMATORS: [&str; 24] = [

@@ -313,9 +313,19 @@ impl<'a> Binder<'a> {
         let names = self.settings.text.names.as_ref()?;
         match name.schema.as_deref() {
             Some(TYPES_BY_OID) => name.name.parse().ok().filter(|oid| names.domain(*oid).is_some()),
-            None if self.is_persisted_body || type_by_name(&name.name).is_some() => None,
+            None if self.is_persisted_body
+                || type_by_name(&name.name).is_some_and(|kind| !self.can_shadow(kind)) =>
+            {
+                None
+            }
             schema => names.domain_by_name(schema, &name.name),
         }
+    }
+
+    /// Returns whether a user-defined type of the same name takes precedence over a built-in one.
+    /// Names such as `vector` are free in PostgreSQL. Stored text has user-defined types by OID.
+    fn can_shadow(&self, kind: TypeKind) -> bool {
+        kind.is_extension() && !self.is_stored && !self.is_persisted_body
     }
 
     /// Looks up a built-in or user-defined type by name.
@@ -323,7 +333,8 @@ impl<'a> Binder<'a> {
         if let Some(kind) = type_by_name(name)
             && (schema.is_none_or(|schema| schema == "pg_catalog") || kind.is_extension())
         {
-            return Some(kind);
+            let names = self.settings.text.names.as_ref().filter(|_| self.can_shadow(kind));
+            return names.and_then(|names| names.type_by_name(schema, name)).or(Some(kind));
         }
         match schema {
             Some(TYPES_BY_OID) => self.settings.text.type_of(name.parse().ok()?),

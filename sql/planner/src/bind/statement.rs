@@ -829,6 +829,8 @@ pub(super) fn default_operator_class(
                 Err(no_operator_class(ty, method))
             }
         }
+        IndexMethod::IvfFlat if kind == TypeKind::Vector => check_index_dimensions(ty, method).map(|()| None),
+        IndexMethod::Hnsw | IndexMethod::IvfFlat => Err(no_operator_class(ty, method)),
         IndexMethod::Gist if kind == TypeKind::TsVector => Ok(Some(INVERTED_GIST_OPS[0].to_owned())),
         IndexMethod::Gist if kind == TypeKind::Hstore => Ok(Some(INVERTED_GIST_OPS[1].to_owned())),
         IndexMethod::Gist | IndexMethod::SpGist if kind.category() == Category::Geometric => {
@@ -873,8 +875,29 @@ pub(super) fn check_operator_class(class: &Ident, ty: Type, method: IndexMethod)
             format!("operator class \"{name}\" does not accept data type {}", Type::new(ty.kind)),
         ));
     }
+    if method.is_vector() {
+        check_index_dimensions(ty, method)?;
+    }
     let names_terms = method == IndexMethod::Gist && INVERTED_GIST_OPS.contains(&name);
     Ok((names_terms || !is_default).then(|| name.to_owned()))
+}
+
+/// Applies pgvector's limits to the key of a vector index.
+fn check_index_dimensions(ty: Type, method: IndexMethod) -> Result<()> {
+    let max = match ty.kind {
+        TypeKind::Vector => 2000,
+        TypeKind::HalfVec => 4000,
+        TypeKind::Bit => 64_000,
+        _ => i32::MAX,
+    };
+    if ty.modifier < 0 {
+        return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "column does not have dimensions"));
+    }
+    if ty.modifier > max {
+        let message = format!("column cannot have more than {max} dimensions for {} index", method.name());
+        return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
+    }
+    Ok(())
 }
 
 fn unknown_class(class: &Ident, method: IndexMethod) -> SqlError {

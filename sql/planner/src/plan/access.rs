@@ -229,6 +229,8 @@ impl CompiledKeyCondition {
             KeyCondition::Terms { column, value, search } => {
                 CompiledKeyCondition::Terms(*column, Program::compile(value)?, *search)
             }
+            // It excludes no key.
+            KeyCondition::Nearest { .. } => CompiledKeyCondition::All(Vec::new()),
             KeyCondition::All(items) => CompiledKeyCondition::All(all(items)?),
             KeyCondition::Any(items) => CompiledKeyCondition::Any(all(items)?),
         })

@@ -44,7 +44,8 @@ pub fn is_independent_expr(expr: &Expr) -> bool {
         ExprKind::Cast { operand, ty } => {
             matches!(operand.kind, ExprKind::Literal(Literal::String(_) | Literal::Null) | ExprKind::Param(_))
                 && is_built_in(ty.schema.as_deref())
-                && type_by_name(&ty.name).is_some_and(is_independent_type)
+                && type_by_name(&ty.name)
+                    .is_some_and(|kind| is_independent_type(kind) && !kind.is_extension())
         }
         ExprKind::Function(call) => is_independent_function(call) && call.exprs().all(is_independent_expr),
         _ => is_arithmetic(expr),

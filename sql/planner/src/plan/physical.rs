@@ -50,6 +50,14 @@ pub struct AccessPath {
 }
 
 impl AccessPath {
+    /// Returns the vector to search for, if this is a scan of a vector index.
+    pub fn nearest_to(&self) -> Option<&Scalar> {
+        match self.conditions.as_slice() {
+            [KeyCondition::Nearest { value, .. }] => Some(value),
+            _ => None,
+        }
+    }
+
     /// Returns true if only a part of the index is visited.
     pub fn is_keyed(&self) -> bool {
         !self.prefix.is_empty() || !self.conditions.is_empty()
@@ -82,6 +90,9 @@ pub enum KeyCondition {
         /// The kind of search.
         search: SearchStrategy,
     },
+    /// A scan of all rows in a vector index, roughly in order of their distance from `value`. It
+    /// must be the only condition.
+    Nearest { value: Scalar, metric: cairn_sql_types::vector::distance::Metric },
     /// A conjunction.
     All(Vec<KeyCondition>),
     /// A disjunction.

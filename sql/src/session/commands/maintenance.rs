@@ -11,6 +11,7 @@ use cairn_sql_catalog::activity::Activity;
 use cairn_sql_catalog::rowenc::{key, object_lock};
 use cairn_sql_catalog::{CatalogReader, IndexDesc, TableDesc};
 use cairn_sql_ddl::garbage;
+use cairn_sql_exec::vector_index::maintenance::{MergeOptions, maintain};
 use cairn_sql_parser::ast::{Analyze, Ident, Vacuum, VacuumRelation};
 use cairn_txn::{LockStrength, Txn, TxnError, unless_canceled};
 
@@ -97,6 +98,10 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
     let mut tables = maintenance_targets(cx, &vacuum.tables, opts, sink)?;
     // End the transaction, so that its snapshot does not hold back garbage collection.
     cx.rollback().await;
+    for target in &tables {
+        let options = MergeOptions { waits: !vacuum.skip_locked, ..MergeOptions::FOREGROUND };
+        maintain(cx.node().env(), target.table.id, options, cx.cancel()).await?;
+    }
     // Compacting the whole store includes other roles' tables and other databases.
     if vacuum.tables.is_empty() && cx.view().acting.current.is_superuser {
         tables

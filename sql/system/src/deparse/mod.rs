@@ -114,10 +114,8 @@ fn column(source: &dyn CatalogSource, table: &TableDesc, column: &IndexColumn, p
         text += &format!(" COLLATE {}", quote_identifier(collation));
     }
     if let Some(class) = column.explicit_opclass() {
-        let shown = match class.ends_with("_trgm_ops") {
-            true => source.reader().and_then(|reader| reader.display_extension_member("pg_trgm", class)),
-            false => None,
-        };
+        let shown = cairn_sql_catalog::operator_class::extension_of_class(class)
+            .and_then(|extension| source.reader()?.display_extension_member(extension, class));
         text += &format!(" {}", shown.as_deref().unwrap_or(class));
     }
     text + match (column.descending, column.nulls_first) {

@@ -16,8 +16,8 @@ fn method_property(method: IndexMethod, property: &str) -> Option<bool> {
     Some(match property {
         "can_order" | "can_unique" => method == BTree,
         "can_include" => matches!(method, BTree | Gist | SpGist),
-        "can_multi_col" => !matches!(method, Hash | SpGist),
-        "can_exclude" => !matches!(method, Gin | Brin),
+        "can_multi_col" => !matches!(method, Hash | SpGist) && !method.is_vector(),
+        "can_exclude" => !matches!(method, Gin | Brin) && !method.is_vector(),
         _ => return None,
     })
 }
@@ -27,7 +27,7 @@ fn index_property(method: IndexMethod, property: &str) -> Option<bool> {
         "clusterable" => matches!(method, IndexMethod::BTree | IndexMethod::Gist),
         "backward_scan" => method == IndexMethod::BTree,
         "index_scan" => !matches!(method, IndexMethod::Gin | IndexMethod::Brin),
-        "bitmap_scan" => true,
+        "bitmap_scan" => !method.is_vector(),
         _ => return None,
     })
 }
@@ -47,7 +47,9 @@ fn column_property(index: &IndexDesc, number: usize, property: &str) -> Option<b
         "nulls_first" => is_ordered && part.nulls_first,
         "nulls_last" => is_ordered && !part.nulls_first,
         "orderable" | "returnable" | "search_array" => is_ordered,
-        "search_nulls" => !matches!(index.method, IndexMethod::Hash | IndexMethod::Gin),
+        "search_nulls" => {
+            !matches!(index.method, IndexMethod::Hash | IndexMethod::Gin) && !index.method.is_vector()
+        }
         "distance_orderable" => false,
         _ => return None,
     })

@@ -9,7 +9,7 @@ view! {
     PG_CATALOG "pg_am" 2601 { "oid" Oid, "amname" Name, "amhandler" Regproc, "amtype" InternalChar }
 }
 
-fn rows(_: &dyn CatalogSource) -> Vec<Row> {
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let index_methods = [
         (IndexMethod::BTree, "bthandler"),
         (IndexMethod::Hash, "hashhandler"),
@@ -17,9 +17,13 @@ fn rows(_: &dyn CatalogSource) -> Vec<Row> {
         (IndexMethod::Gin, "ginhandler"),
         (IndexMethod::SpGist, "spghandler"),
         (IndexMethod::Brin, "brinhandler"),
+        (IndexMethod::Hnsw, "hnswhandler"),
+        (IndexMethod::IvfFlat, "ivfflathandler"),
     ];
-    let index_methods =
-        index_methods.map(|(method, handler)| (access_method(method), method.name(), handler, b'i'));
+    let index_methods = index_methods
+        .into_iter()
+        .filter(|(method, _)| crate::schema_of_method(source, *method).is_some())
+        .map(|(method, handler)| (access_method(method), method.name(), handler, b'i'));
     std::iter::once((HEAP, "heap", "heap_tableam_handler", b't'))
         .chain(index_methods)
         .map(|(id, am, handler, kind)| {

@@ -18,13 +18,13 @@ pub(crate) static FAMILIES: SystemView = SystemView {
     rows: crate::Rows::Catalog(families),
 };
 
-fn rows(_: &dyn CatalogSource) -> Vec<Row> {
-    let row = |method: IndexMethod, class: &OpClass| {
+fn rows(source: &dyn CatalogSource) -> Vec<Row> {
+    let row = |method: IndexMethod, schema: u32, class: &OpClass| {
         VIEW.row(&[
             ("oid", oid(class.0)),
             ("opcmethod", oid(access_method(method))),
             ("opcname", name(class.1)),
-            ("opcnamespace", oid(PG_CATALOG_OID)),
+            ("opcnamespace", oid(schema)),
             ("opcowner", oid(OWNER)),
             ("opcfamily", oid(class.2)),
             ("opcintype", oid(class.4)),
@@ -34,13 +34,15 @@ fn rows(_: &dyn CatalogSource) -> Vec<Row> {
     };
     IndexMethod::ALL
         .iter()
-        .flat_map(|method| classes(*method).iter().map(|class| row(*method, class)))
+        .filter_map(|method| Some((*method, crate::schema_of_method(source, *method)?)))
+        .flat_map(|(method, schema)| classes(method).iter().map(move |class| row(method, schema, class)))
         .collect()
 }
 
-fn families(_: &dyn CatalogSource) -> Vec<Row> {
+fn families(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     for method in IndexMethod::ALL {
+        let Some(schema) = crate::schema_of_method(source, method) else { continue };
         let mut seen_families = Vec::new();
         for class in classes(method) {
             if seen_families.contains(&class.2) {
@@ -51,7 +53,7 @@ fn families(_: &dyn CatalogSource) -> Vec<Row> {
                 ("oid", oid(class.2)),
                 ("opfmethod", oid(access_method(method))),
                 ("opfname", name(class.3)),
-                ("opfnamespace", oid(PG_CATALOG_OID)),
+                ("opfnamespace", oid(schema)),
                 ("opfowner", oid(OWNER)),
             ]));
         }

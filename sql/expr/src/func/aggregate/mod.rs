@@ -10,6 +10,7 @@ mod numeric_sum;
 mod ordered_set;
 mod regression;
 mod state;
+mod vector_avg;
 
 use std::ops::Range;
 
@@ -184,6 +185,8 @@ aggregates! {
     "sum"(Numeric) -> Numeric Sum;
     "sum"(Interval) -> Interval Sum;
     "sum"(Money) -> Money Sum;
+    "sum"(Vector) -> Vector Sum;
+    "sum"(HalfVec) -> HalfVec Sum;
     "avg"(Int2) -> Numeric Avg;
     "avg"(Int4) -> Numeric Avg;
     "avg"(Int8) -> Numeric Avg;
@@ -191,6 +194,8 @@ aggregates! {
     "avg"(Float8) -> Float8 Avg;
     "avg"(Numeric) -> Numeric Avg;
     "avg"(Interval) -> Interval Avg;
+    "avg"(Vector) -> Vector Avg;
+    "avg"(HalfVec) -> HalfVec Avg;
     "min"(Int2) -> Int2 Min;
     "min"(Int4) -> Int4 Min;
     "min"(Int8) -> Int8 Min;
@@ -344,7 +349,10 @@ impl Aggregate {
             K::Min | K::Max | K::Count => false,
             _ => {
                 self.direct.is_some()
-                    || self.args.iter().any(|arg| matches!(*arg, TypeKind::Float4 | TypeKind::Float8))
+                    || self
+                        .args
+                        .iter()
+                        .any(|arg| matches!(arg.repr(), Repr::Float4 | Repr::Float8 | Repr::Vector))
             }
         }
     }
@@ -370,6 +378,8 @@ impl Aggregate {
                     Repr::Float4 | Repr::Float8 => Box::new(FloatSum::new(avg, self.result)),
                     Repr::Interval => Box::new(IntervalSum::new(avg)),
                     Repr::Packed64 => Box::new(Fold::new(Fold::add_money)),
+                    Repr::Vector if avg => Box::new(vector_avg::VectorAvg::new(first)),
+                    Repr::Vector => Box::new(Fold::new(super::contrib::vector::add)),
                     _ => Box::new(NumericSum::new(avg)),
                 }
             }

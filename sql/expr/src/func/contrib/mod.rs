@@ -7,3 +7,4 @@ pub mod pg_trgm;
 pub(crate) mod pgcrypto;
 pub(crate) mod unaccent;
 pub(crate) mod uuid_ossp;
+pub(crate) mod vector;

@@ -68,7 +68,7 @@ impl Binder<'_> {
         new: &ExclusionConstraint,
     ) -> Result<IndexDesc> {
         let method = self.resolve_index_method(&new.index)?;
-        if matches!(method, IndexMethod::Gin | IndexMethod::Brin) {
+        if matches!(method, IndexMethod::Gin | IndexMethod::Brin) || method.is_vector() {
             return Err(unsupported_by(method, "exclusion constraints"));
         }
         let deferral = DeferredKey { exclusion: true, deferrable: new.deferrable, deferred: new.deferred };
@@ -148,13 +148,15 @@ impl Binder<'_> {
 
     fn resolve_index_method(&self, new: &CreateIndex) -> Result<IndexMethod> {
         let Some(name) = &new.method else { return Ok(IndexMethod::default()) };
-        let method = IndexMethod::from_name(&name.name).ok_or_else(|| {
+        let exists = |method: &IndexMethod| !method.is_vector() || self.has_extension("vector");
+        let method = IndexMethod::from_name(&name.name).filter(exists).ok_or_else(|| {
             let message = format!("access method \"{}\" does not exist", name.name);
             SqlError::new(SqlState::UNDEFINED_OBJECT, message)
         })?;
         if method != IndexMethod::BTree {
             let supports_include = matches!(method, IndexMethod::Gist | IndexMethod::SpGist);
-            let is_single_column = matches!(method, IndexMethod::Hash | IndexMethod::SpGist);
+            let is_single_column =
+                matches!(method, IndexMethod::Hash | IndexMethod::SpGist) || method.is_vector();
             let rejected = [
                 (new.unique, "unique indexes"),
                 (!new.included.is_empty() && !supports_include, "included columns"),

@@ -348,6 +348,7 @@ impl KeyCondition {
             | KeyCondition::Null { column, .. }
             | KeyCondition::Matches { column, .. }
             | KeyCondition::Terms { column, .. } => (*column, *column),
+            KeyCondition::Nearest { .. } => (0, 0),
             KeyCondition::All(items) | KeyCondition::Any(items) => items
                 .iter()
                 .map(KeyCondition::column_range)
@@ -360,6 +361,7 @@ impl KeyCondition {
         match self {
             KeyCondition::Compare { value, .. }
             | KeyCondition::Matches { value, .. }
+            | KeyCondition::Nearest { value, .. }
             | KeyCondition::Terms { value, .. } => test(value),
             KeyCondition::OneOf { values, .. } => values.iter().all(test),
             KeyCondition::OneOfArray { array, .. } => test(array),

@@ -149,23 +149,10 @@ pub fn match_index(
     let values = settings.values.as_deref();
     let estimator = Estimator { row: Some(columns), values };
     let desc = &table.indexes[index];
-    if desc.is_incomplete || table.indexes_after_snapshot.contains(&desc.id) {
+    if desc.method.is_vector() {
         return None;
     }
-    let (mut used, mut fraction) = (Vec::new(), 1.0);
-    if let Some(predicate) = &desc.predicate {
-        // Normalize the index predicate in the same way as the query's conditions.
-        let predicate =
-            simplify::normalize_conjuncts(vec![columns.to_row_expr(predicate.to_scalar(table)?)?]);
-        let predicate = [conjunction(predicate.collect())?];
-        if !settings.assume_implication(predicates, &predicate[0]) {
-            return None;
-        }
-        fraction = estimator.selectivity(&predicate[0]);
-        used.extend(
-            (0..predicates.len()).filter(|p| settings.assume_implication(&predicate, &predicates[*p])),
-        );
-    }
+    let (mut used, mut fraction) = usable_rows(columns, desc, predicates, settings)?;
     let finder = IndexQualMatcher::new(columns, desc, is_bound, &settings.text);
     if desc.is_inverted() {
         let selectivity = |n: usize| match &predicates[n] {
@@ -275,6 +262,36 @@ pub fn match_index(
         .zip(&access.prefix)
         .any(|(part, value)| part.column().is_some_and(|column| estimator.is_unseen(column, value)));
     Some(IndexMatch { access, used, fraction, has_unseen_value })
+}
+
+/// Returns the positions of the predicates that all rows of an index satisfy, and the fraction of
+/// the table that it has. Returns `None` if it may lack rows that satisfy the predicates.
+pub fn usable_rows(
+    columns: &TableColumns<'_>,
+    desc: &IndexDesc,
+    predicates: &[Scalar],
+    settings: &PlanSettings,
+) -> Option<(Vec<usize>, f64)> {
+    let table = columns.table;
+    let estimator = Estimator { row: Some(columns), values: settings.values.as_deref() };
+    if desc.is_incomplete || table.indexes_after_snapshot.contains(&desc.id) {
+        return None;
+    }
+    let (mut used, mut fraction) = (Vec::new(), 1.0);
+    if let Some(predicate) = &desc.predicate {
+        // Normalize the index predicate in the same way as the query's conditions.
+        let predicate =
+            simplify::normalize_conjuncts(vec![columns.to_row_expr(predicate.to_scalar(table)?)?]);
+        let predicate = [conjunction(predicate.collect())?];
+        if !settings.assume_implication(predicates, &predicate[0]) {
+            return None;
+        }
+        fraction = estimator.selectivity(&predicate[0]);
+        used.extend(
+            (0..predicates.len()).filter(|p| settings.assume_implication(&predicate, &predicates[*p])),
+        );
+    }
+    Some((used, fraction))
 }
 
 /// Returns true if the index entries contain all of `columns`.

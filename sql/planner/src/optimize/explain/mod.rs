@@ -147,7 +147,8 @@ fn describe_parts(node: &Node) -> (String, Vec<(&'static str, &Node)>, Vec<NodeD
             };
             let mut details = Vec::new();
             if let Some(condition) = index_condition(access, table, &[]) {
-                details.push(NodeDetail::one("Index Cond", condition));
+                let label = if access.nearest_to().is_some() { "Order By" } else { "Index Cond" };
+                details.push(NodeDetail::one(label, condition));
             }
             details.extend(filter("Filter", &node.schema, f));
             (name, Vec::new(), details)
@@ -371,6 +372,9 @@ fn key_condition(
         }
         KeyCondition::Terms { column, value, search } => {
             format!("({} {} {})", name(*column), search.symbol(), text(value))
+        }
+        KeyCondition::Nearest { value, metric } => {
+            format!("({} {} {})", name(0), metric.symbol(), text(value))
         }
         KeyCondition::All(items) => all(items, " AND "),
         KeyCondition::Any(items) => all(items, " OR "),

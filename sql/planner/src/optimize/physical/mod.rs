@@ -73,8 +73,12 @@ impl<'a> PhysicalPlanner<'a> {
             Logical::Barrier { input } => self.build(input, required),
             Logical::Filter { .. } => self.filter(plan, required),
             Logical::Project { input, exprs } => {
-                let required = required.substitute(&plan.schema, exprs).within(&input.schema);
-                self.project(self.build(input, &required), exprs, &plan.schema)
+                let wanted = required.substitute(&plan.schema, exprs).within(&input.schema);
+                let path = self.build(input, &wanted);
+                // `project` renames only whole sort keys, not the distance inside an approximate one.
+                let is_nearest = wanted.approximate_key().is_some() && path.is_sorted_by(&wanted.order);
+                let path = self.project(path, exprs, &plan.schema);
+                if is_nearest { path.with_order(&required.order) } else { path }
             }
             Logical::Join { .. } => self.join(plan, required),
             Logical::LateralJoin { .. } => self.lateral_join(plan, required),

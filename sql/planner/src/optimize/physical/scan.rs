@@ -61,7 +61,11 @@ impl PhysicalPlanner<'_> {
         let ids = &plan.schema;
         let (op, rows) = match &plan.op {
             Logical::Scan { table, columns } => {
-                return self.scan_table(table, columns, ids, &predicates, required);
+                let path = self.scan_table(table, columns, ids, &predicates, required);
+                let nearest = self.vector_index_scan((table, columns), &predicates, required, &path);
+                return nearest
+                    .filter(|scan| scan.cost_for(required) < path.cost_for(required))
+                    .unwrap_or(path);
             }
             Logical::TreeScan { tree, columns } => {
                 return self.scan_inheritance_tree(tree, columns, ids, &predicates, required);

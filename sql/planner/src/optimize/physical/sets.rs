@@ -21,6 +21,12 @@ impl PhysicalPlanner<'_> {
         required: &RequiredProperties,
         pruning: Option<RuntimePruning>,
     ) -> Path {
+        if let Some((plans, distance)) = self.with_distance_column(plans, columns, required) {
+            let mut by_column = required.clone();
+            by_column.order[0].key = self.cx.reference(distance);
+            let path = self.append(&plans, &[columns, &[distance]].concat(), &by_column, pruning);
+            return if path.is_sorted_by(&by_column.order) { path.with_order(&required.order) } else { path };
+        }
         let can_merge = required.order.iter().all(|part| plain_column(self.cx, &part.key).is_some());
         let required = if can_merge || plans.len() == 1 { required } else { &RequiredProperties::default() };
         let build = |plan: &IdPlan| {

@@ -38,6 +38,9 @@ enum SubqueryPlan {
 
 impl PhysicalPlanner<'_> {
     pub(super) fn apply(&self, plan: &IdPlan, required: &RequiredProperties) -> Path {
+        if let Some(path) = self.search_for_subquery(plan, required) {
+            return path;
+        }
         let Logical::Apply { input, subplan, slots, kind } = &plan.op else {
             unreachable!("the plan is an Apply")
         };

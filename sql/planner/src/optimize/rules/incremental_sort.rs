@@ -38,6 +38,11 @@ impl PhysicalPlanner<'_> {
     fn bounded_sort(&self, input: &IdPlan, keys: &[SortKey], bound: &Scalar, estimate: f64) -> Path {
         let mut best = self.sort(input, keys, Some(estimate));
         let (all_rows, cost) = (best.node.rows, |path: &Path| cost_of_rows(&path.node, Some(estimate)));
+        if let Some(path) = self.nearest_neighbors(input, keys, bound, estimate)
+            && cost(&path) < cost(&best)
+        {
+            return path;
+        }
         let properties = Properties::of(self.cx, input);
         for length in 1..keys.len().min(MAX_PREFIX_KEYS + 1) {
             let prefix: Vec<Scalar> = keys[..length].iter().map(|key| key.expr.clone()).collect();

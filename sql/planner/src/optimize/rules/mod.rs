@@ -9,6 +9,7 @@ pub(crate) mod join_removal;
 pub(crate) mod late_columns;
 pub(crate) mod late_projection;
 pub(crate) mod min_max;
+pub(crate) mod nearest_neighbors;
 pub(crate) mod or_factoring;
 pub(crate) mod outer_join_reduction;
 pub(crate) mod parameterized_join;

@@ -1,0 +1,125 @@
+//! Builds a segment in memory, for CREATE INDEX and for merges.
+
+use bytes::Bytes;
+use cairn_kv::env::{Env, blocking};
+use cairn_sql_catalog::rowenc::vector::{VectorKey, fingerprint};
+use cairn_sql_catalog::{IndexDesc, TableDesc};
+use cairn_sql_types::{Datum, Oid, Result, memory};
+use cairn_txn::TxnError;
+use prost::Message;
+
+use super::space::Space;
+use super::{kmeans, quantize};
+use crate::proto::{PostingBlock, SegmentDirectory, SegmentHeader};
+
+/// Memory for the points of one segment. It also keeps the directory below 3 MiB.
+const MAX_POINT_BYTES: usize = 96 << 20;
+const MAX_ROWS: usize = 1 << 17;
+/// Memory for the primary keys of one segment.
+pub(super) const MAX_KEY_BYTES: usize = 16 << 20;
+/// A cluster continues in another block once its keys and codes have this size.
+const MAX_BLOCK_BYTES: usize = 64 << 10;
+
+/// The fingerprint and encoded primary key of a row.
+type Posting = (u32, Box<[u8]>);
+
+/// Collects the rows of one segment after another.
+pub struct SegmentBuilder {
+    index: Oid,
+    space: Space,
+    rows: SegmentRows,
+}
+
+#[derive(Default)]
+struct SegmentRows {
+    postings: Vec<Posting>,
+    /// The point of each of `postings`.
+    points: Vec<f32>,
+    without_point: Vec<Posting>,
+    key_bytes: usize,
+}
+
+impl SegmentBuilder {
+    /// Panics unless `index` is a vector index.
+    pub fn new(table: &TableDesc, index: &IndexDesc) -> SegmentBuilder {
+        SegmentBuilder { index: index.id, space: Space::new(table, index), rows: SegmentRows::default() }
+    }
+
+    /// Adds a row by its encoded primary key, without the index prefix, and its indexed value.
+    pub fn add(&mut self, primary_key: &[u8], value: &Datum) {
+        let posting = (fingerprint(value), primary_key.into());
+        self.rows.key_bytes += primary_key.len();
+        match self.space.point(value) {
+            Some(point) => {
+                self.rows.postings.push(posting);
+                self.rows.points.extend(point);
+            }
+            None => self.rows.without_point.push(posting),
+        }
+    }
+
+    pub(super) fn max_rows(&self) -> usize {
+        (MAX_POINT_BYTES.min(memory::budget() / 8) / (4 * self.space.width)).clamp(256, MAX_ROWS)
+    }
+
+    /// Returns true if the caller must call [`SegmentBuilder::finish`] before it adds more rows.
+    pub fn is_full(&self) -> bool {
+        self.rows.count() >= self.max_rows() || self.rows.key_bytes >= MAX_KEY_BYTES
+    }
+
+    /// Turns the added rows into a segment, and returns its keys and values in ascending order.
+    /// Returns nothing if there are no rows. Takes up to about 1 s on a blocking thread.
+    pub async fn finish(&mut self, env: &Env) -> Result<Vec<(Bytes, Bytes)>> {
+        let (rows, index, space) = (std::mem::take(&mut self.rows), self.index, self.space);
+        if rows.count() == 0 {
+            return Ok(Vec::new());
+        }
+        // Caches identify a segment by its ID, so not even an aborted transaction may share one.
+        let segment = env.rng.next_u64();
+        let built = blocking(&*env.runtime, "vector index", move || Ok(rows.encode(space, index, segment)));
+        Ok(built.await.map_err(TxnError::Storage)?)
+    }
+}
+
+impl SegmentRows {
+    fn count(&self) -> usize {
+        self.postings.len() + self.without_point.len()
+    }
+
+    fn encode(mut self, space: Space, index: Oid, segment: u64) -> Vec<(Bytes, Bytes)> {
+        let (centroids, mut clusters) = kmeans::cluster(&self.points, space.width);
+        clusters.push((self.postings.len()..self.count()).collect());
+        self.postings.append(&mut self.without_point);
+        let mut directory = SegmentDirectory { centroids, ..SegmentDirectory::default() };
+        let (mut values, mut block) = (Vec::new(), PostingBlock::default());
+        for (number, members) in clusters.iter().enumerate() {
+            let centroid = directory.centroids.chunks(space.width).nth(number);
+            for row in members {
+                let (fingerprint, primary_key) = &self.postings[*row];
+                block.fingerprints.push(*fingerprint);
+                block.keys.extend_from_slice(primary_key);
+                block.key_ends.push(block.keys.len() as u32);
+                if let Some(centroid) = centroid {
+                    quantize::encode(
+                        space,
+                        &self.points[row * space.width..][..space.width],
+                        centroid,
+                        &mut block,
+                    );
+                }
+                if members.last() == Some(row) || block.keys.len() + block.codes.len() >= MAX_BLOCK_BYTES {
+                    directory.block_centroids.push(number as u32);
+                    directory.block_rows.push(block.key_ends.len() as u32);
+                    values.push(std::mem::take(&mut block).encode_to_vec());
+                }
+            }
+        }
+        let blocks = values.len() as u32;
+        values.push(directory.encode_to_vec());
+        let bytes = values.iter().map(|value| value.len() as u64).sum();
+        let header = SegmentHeader { rows: self.count() as u32, blocks, bytes };
+        let blocks = (0..).map(|number| VectorKey::Block { segment, number }).zip(values);
+        let all = std::iter::once((VectorKey::Header { segment }, header.encode_to_vec())).chain(blocks);
+        all.map(|(key, value)| (key.encode(index), value.into())).collect()
+    }
+}

@@ -1,0 +1,140 @@
+//! Reads the pending entries and segment headers of a vector index, and the rows that it refers to.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::rowenc::vector::{VectorKey, header_span, pending_span};
+use cairn_sql_types::batch::{BATCH_BYTES, Batch};
+use cairn_sql_types::{Datum, Oid, Result};
+use cairn_txn::{Scan, Txn};
+use prost::Message;
+
+use super::build::MAX_KEY_BYTES;
+use super::segment::corrupt;
+use super::space::Space;
+use crate::proto::SegmentHeader;
+use crate::scan::decode::BatchDecoder;
+
+/// A pending entry or a posting. It is *stale* if its row is gone or has another fingerprint.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Entry {
+    pub row_key: Bytes,
+    pub fingerprint: u32,
+}
+
+pub(super) struct IndexReader {
+    pub index: Oid,
+    pub space: Space,
+    pub layout: Arc<TableLayout>,
+    /// The table columns that the index uses.
+    pub columns: Vec<usize>,
+    position: usize,
+    decoder: BatchDecoder,
+}
+
+impl IndexReader {
+    /// Prepares to read the index at `position`. Its expressions must be bound.
+    pub fn new(table: &TableDesc, position: usize) -> IndexReader {
+        let (index, layout) = (&table.indexes[position], Arc::new(TableLayout::new(table)));
+        let columns: Vec<usize> =
+            (0..table.columns.len()).filter(|column| index.uses(table, *column)).collect();
+        let decoder = BatchDecoder::for_rows(table, &layout, &columns);
+        IndexReader { index: index.id, space: Space::new(table, index), layout, columns, position, decoder }
+    }
+
+    pub fn row_key(&self, primary_key: &[u8]) -> Bytes {
+        [&self.layout.primary().prefix[..], primary_key].concat().into()
+    }
+
+    /// Returns the ID and header of each segment, in order of ID.
+    pub async fn headers(&self, txn: &mut Txn) -> Result<Vec<(u64, SegmentHeader)>> {
+        let mut headers = Vec::new();
+        let take = |key: &[u8], value: &[u8]| {
+            headers.push(match (VectorKey::decode(key), SegmentHeader::decode(value)) {
+                (Ok(VectorKey::Header { segment }), Ok(header)) => Ok((segment, header)),
+                _ => Err(corrupt(self.index)),
+            });
+            true
+        };
+        visit(txn, header_span(self.index), take).await?;
+        headers.into_iter().collect()
+    }
+
+    /// Returns up to `max` pending entries, and whether those are certainly all.
+    pub async fn pending(&self, txn: &mut Txn, max: usize) -> Result<(Vec<Entry>, bool)> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let take = |key: &[u8], _: &[u8]| {
+            entries.push(match VectorKey::decode(key) {
+                Ok(VectorKey::Pending { fingerprint, primary_key }) => {
+                    Ok(Entry { row_key: self.row_key(primary_key), fingerprint })
+                }
+                _ => Err(corrupt(self.index)),
+            });
+            bytes += key.len();
+            entries.len() < max && bytes < MAX_KEY_BYTES
+        };
+        let is_complete = visit(txn, pending_span(self.index), take).await?;
+        Ok((entries.into_iter().collect::<Result<_>>()?, is_complete))
+    }
+
+    /// Returns the indexed value of each row, or `None` if the row is gone or not in the index.
+    pub async fn values(&self, txn: &mut Txn, row_keys: &[Bytes]) -> Result<Vec<Option<Datum>>> {
+        let (mut values, mut done) = (vec![None; row_keys.len()], 0);
+        while done < row_keys.len() {
+            let keys = &row_keys[done..];
+            let (mut rows, mut found, mut bytes, mut outcome) =
+                (self.decoder.start(keys.len()), Vec::new(), 0, Ok(()));
+            let mut take = |position: usize, value: Option<&[u8]>| {
+                if let Some(value) = value {
+                    found.push(done + position);
+                    outcome = rows.add(&keys[position], value).map(|size| bytes += size);
+                }
+                outcome.is_ok() && bytes < BATCH_BYTES
+            };
+            done += txn.get_many(keys, &mut take).await?;
+            outcome?;
+            rows.load(txn).await?;
+            for (position, value) in
+                found.into_iter().zip(self.values_in(&rows.into_batch()?, &self.columns)?)
+            {
+                values[position] = value;
+            }
+        }
+        Ok(values)
+    }
+
+    /// Like [`IndexReader::values`], for the rows of a batch with these table columns.
+    pub fn values_in(&self, batch: &Batch, columns: &[usize]) -> Result<Vec<Option<Datum>>> {
+        let mut row = vec![Datum::Null; self.layout.row.width()];
+        let value = |n: usize| {
+            for (column, values) in columns.iter().zip(&batch.columns) {
+                if self.columns.contains(column) {
+                    row[*column] = values.get(batch.physical(n));
+                }
+            }
+            self.layout.indexes[self.position].indexed_vector(&row)
+        };
+        (0..batch.len()).map(value).collect()
+    }
+}
+
+/// Scans a span until `take` returns false. Returns true if it never did.
+async fn visit(
+    txn: &mut Txn,
+    mut span: Scan,
+    mut take: impl FnMut(&[u8], &[u8]) -> bool + Send,
+) -> Result<bool> {
+    loop {
+        let mut continues = true;
+        let mut row = |key: &[u8], value: &[u8]| {
+            continues = take(key, value);
+            continues
+        };
+        match txn.scan(&span, &mut row).await? {
+            Some(start) if continues => span.start = start,
+            _ => return Ok(continues),
+        }
+    }
+}

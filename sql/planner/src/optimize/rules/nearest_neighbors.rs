@@ -1,0 +1,180 @@
+//! Answers `ORDER BY column <-> value LIMIT n` with a vector index.
+//!
+//! A scan of such an index returns every row, but only roughly in order of distance. The rule asks
+//! its input for the order `approximately(distance)`, takes the first n rows, and sorts them. The
+//! filters and joins run below that limit, so they cannot make the result too short. No other rule
+//! asks for this order, so nothing that needs a true order ever reads the index.
+
+use std::sync::Arc;
+
+use cairn_sql_catalog::{IndexDesc, TableDesc};
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::{Body, Builtin};
+use cairn_sql_types::TypeKind;
+
+use crate::optimize::access::{
+    RequiredProperties, TableColumns, conjunction, index_order, is_same_sort_key, usable_rows,
+};
+use crate::optimize::columns::{
+    ColumnId, IdPlan, all_to_positions, reads_any, reads_only, substitute, to_positions,
+};
+use crate::optimize::cost::operators::cost_of_rows;
+use crate::optimize::cost::table_rows;
+use crate::optimize::physical::{Path, PhysicalPlanner, order_of};
+use crate::optimize::walk::any_operator;
+use crate::plan::logical::{Op as Logical, Subquery};
+use crate::plan::physical::{AccessPath, JoinKind, KeyCondition, Node, Op, SortKey, children};
+
+/// Cost of one row of a vector index scan, which reads a few candidates for each.
+const NEIGHBOR_COST: f64 = 1.0;
+
+/// Marks a sort key whose order may be approximate. It returns its argument, so a sort can provide
+/// the order too.
+static APPROXIMATELY: Builtin =
+    Builtin::new("approximately", &[TypeKind::Float8], TypeKind::Float8, Body::Plain(|a| Ok(a[0].clone())));
+
+impl PhysicalPlanner<'_> {
+    /// Plans the first `bound` rows by `keys`, and their ties. Returns `None` if no vector index
+    /// helps.
+    pub(crate) fn nearest_neighbors(
+        &self,
+        input: &IdPlan,
+        keys: &[SortKey],
+        bound: &Scalar,
+        estimate: f64,
+    ) -> Option<Path> {
+        let first = keys.first().filter(|key| !key.descending && !key.nulls_first)?;
+        let ty = first.expr.ty();
+        if ty.kind != TypeKind::Float8
+            || !self.cx.settings.enable_indexscan
+            || !any_operator(input, has_vector_index)
+        {
+            return None;
+        }
+        let args = vec![first.expr.clone()];
+        let expr = Scalar::Call { function: &APPROXIMATELY, args, ty, position: usize::MAX };
+        // The limit reads one more row to look for ties.
+        let required = RequiredProperties {
+            order: order_of(&[SortKey { expr, ..*first }]),
+            limit: Some(estimate + 1.0),
+        };
+        let path = self.build(input, &required);
+        if !path.is_sorted_by(&required.order) || !scans_vector_index(&path.node) {
+            return None;
+        }
+        let (rows, saved) =
+            (estimate.min(path.node.rows), path.node.cost - cost_of_rows(&path.node, required.limit));
+        let (limit, ties) = (Some(bound.clone()), vec![to_positions(&first.expr, &path.columns)]);
+        let path = path.then(self.cx, &[], -saved, |input, _| Op::Limit { input, limit, offset: None, ties });
+        Some(self.add_sort(path.with_rows(rows), &order_of(keys), Some(estimate)))
+    }
+
+    /// Plans a vector index scan in the required order, with the same rows and columns as `other`.
+    pub(crate) fn vector_index_scan(
+        &self,
+        (table, columns): (&Arc<TableDesc>, &[usize]),
+        predicates: &[Scalar],
+        required: &RequiredProperties,
+        other: &Path,
+    ) -> Option<Path> {
+        let distance = required.approximate_key().filter(|key| reads_only(key, &other.columns))?;
+        let distance = to_positions(distance, &other.columns);
+        let predicates = all_to_positions(predicates, &other.columns);
+        let Scalar::Call { function, args, .. } = &distance else { return None };
+        let [left, right] = args.as_slice() else { return None };
+        let (key, value) = if left.is_row_independent() { (right, left) } else { (left, right) };
+        if !value.is_row_independent() {
+            return None;
+        }
+        let row = TableColumns { table, columns, offset: 0 };
+        let usable = |(position, index): (usize, &IndexDesc)| {
+            let metric = index.metric().filter(|metric| metric.symbol() == function.symbol)?;
+            index_order(table, index, 0, columns).first().filter(|part| is_same_sort_key(&part.key, key))?;
+            let (_, fraction) = usable_rows(&row, index, &predicates, self.cx.settings)?;
+            Some((position, metric, fraction))
+        };
+        let candidates = table.indexes.iter().enumerate().filter_map(usable);
+        let (index, metric, fraction) = candidates.min_by(|a, b| a.2.total_cmp(&b.2))?;
+        let conditions = vec![KeyCondition::Nearest { value: value.clone(), metric }];
+        let access = AccessPath {
+            index,
+            prefix: Vec::new(),
+            conditions,
+            may_widen: false,
+            reverse: false,
+            unique: false,
+        };
+        let (filter, limit) = (conjunction(predicates), required.limit.map(|rows| rows.ceil() as u64));
+        let op = Op::TableScan { table: table.clone(), access, columns: columns.to_vec(), filter, limit };
+        let cost = table_rows(table) * fraction * NEIGHBOR_COST;
+        Some(Path::new(self.cx, op, &other.columns, other.node.rows, cost).with_order(&required.order))
+    }
+
+    /// Adds the approximate sort key as a column to the inputs of an Append, which can merge only
+    /// by columns. Returns the new inputs and the column.
+    pub(crate) fn with_distance_column(
+        &self,
+        plans: &[IdPlan],
+        columns: &[ColumnId],
+        required: &RequiredProperties,
+    ) -> Option<(Vec<IdPlan>, ColumnId)> {
+        let distance = required.approximate_key().filter(|key| reads_only(key, columns))?;
+        let id = self.cx.new_column("distance", distance.ty());
+        let extend = |plan: &IdPlan| {
+            let key = substitute(required.order[0].key.clone(), columns, &self.cx.references(&plan.schema));
+            plan.clone().extend(self.cx, [(id, key)])
+        };
+        Some((plans.iter().map(extend).collect(), id))
+    }
+
+    /// Plans an Apply whose uncorrelated subquery returns the vector to search for. The subquery
+    /// runs first, and passes its result to the scan.
+    pub(crate) fn search_for_subquery(&self, plan: &IdPlan, required: &RequiredProperties) -> Option<Path> {
+        let result = [*plan.schema.last()?];
+        required.approximate_key().filter(|key| reads_any(key, &result))?;
+        let mut subquery = plan.clone();
+        let input = match &mut subquery.op {
+            // This leaves a single row as the input of the Apply.
+            Logical::Apply { input, slots, kind: Subquery::Scalar, .. } if slots.is_empty() => input.take(),
+            _ => return None,
+        };
+        subquery.refresh_schema();
+        let slot = self.new_slot();
+        let wanted = required.substitute(&result, &[Scalar::Outer { slot, ty: self.cx.ty(result[0]) }]);
+        let right = Some(self.build(&input, &wanted)).filter(|path| path.is_sorted_by(&wanted.order))?;
+        let (rows, cost) = (right.node.rows, right.node.cost);
+        let join = |left, row: &[ColumnId]| Op::LateralJoin {
+            kind: JoinKind::Inner,
+            left,
+            right: Box::new(right.node),
+            slots: self.slot_values(&[(slot, self.cx.reference(result[0]))], row),
+            on: None,
+        };
+        let left = self.build(&subquery, &RequiredProperties::default());
+        Some(left.then(self.cx, &right.columns, cost, join).with_rows(rows).with_order(&required.order))
+    }
+}
+
+impl RequiredProperties {
+    /// Returns the distance, if the order is an approximate one.
+    pub(crate) fn approximate_key(&self) -> Option<&Scalar> {
+        match &self.order.first()?.key {
+            Scalar::Call { function, args, .. } if std::ptr::eq(*function, &APPROXIMATELY) => args.first(),
+            _ => None,
+        }
+    }
+}
+
+fn has_vector_index(op: &Logical<ColumnId>) -> bool {
+    let has_index = |table: &TableDesc| table.indexes.iter().any(|index| index.method.is_vector());
+    match op {
+        Logical::Scan { table, .. } => has_index(table),
+        Logical::TreeScan { tree, .. } => tree.members.iter().any(|member| has_index(&member.table)),
+        _ => false,
+    }
+}
+
+fn scans_vector_index(node: &Node) -> bool {
+    matches!(&node.op, Op::TableScan { access, .. } if access.nearest_to().is_some())
+        || children(node).into_iter().any(scans_vector_index)
+}

@@ -1,0 +1,209 @@
+//! Vector indexes on two nodes, in simulated time. Sequential scans give the expected results.
+
+use cairn_sql::SqlState;
+use cairn_sql_exec::vector_index::worker;
+
+use crate::nodes::{Client, with_nodes};
+
+/// `at(i)` is a fixed pseudorandom vector.
+const SCHEMA: &str = "
+    CREATE EXTENSION vector;
+    CREATE FUNCTION at(i int) RETURNS vector IMMUTABLE LANGUAGE sql
+        RETURN ARRAY[sin(i * 1.1::float8), sin(i * 2.3::float8), sin(i * 3.71::float8), sin(i * 5.93::float8)]::vector;
+    CREATE TABLE t (id int PRIMARY KEY, v vector(4));
+    CREATE INDEX t_v ON t USING hnsw (v vector_l2_ops)";
+
+/// Runs a test with a client at the leaseholder and one at another node.
+fn with_index<F: Future<Output = ()> + Send + 'static>(test: fn(Client, Client) -> F) {
+    with_nodes(1, move |_world, nodes| async move {
+        nodes.iter().for_each(|node| worker::start(node.env()));
+        let (mut local, mut remote) = (Client::new(&nodes[0], 1), Client::new(&nodes[1], 2));
+        local.sql(SCHEMA).await;
+        local.sql("SET enable_seqscan = off").await;
+        remote.sql("SET enable_seqscan = off").await;
+        test(local, remote).await;
+    });
+}
+
+async fn insert(client: &mut Client, first: u32, last: u32) {
+    client.sql(&format!("INSERT INTO t SELECT i, at(i) FROM generate_series({first}, {last}) i")).await;
+}
+
+/// Returns the rows of a query with the index and without it.
+async fn both(client: &mut Client, query: &str) -> (Vec<String>, Vec<String>) {
+    let plan = client.sql(&format!("EXPLAIN {query}")).await.join("\n");
+    assert!(plan.contains("Order By"), "{query}\n{plan}");
+    let found = client.sql(query).await;
+    client.sql("SET enable_indexscan = off").await;
+    let expected = client.sql(query).await;
+    client.sql("RESET enable_indexscan").await;
+    (found, expected)
+}
+
+/// Checks that a query returns all of its rows, and at least 80% of the right ones in their order.
+async fn check(client: &mut Client, query: &str) {
+    let (mut found, mut expected) = both(client, query).await;
+    let count = expected.len();
+    assert!(count > 0 && found.len() == count, "{query}: {found:?}");
+    found.retain(|row| expected.contains(row));
+    expected.retain(|row| found.contains(row));
+    assert!(found == expected && found.len() * 5 >= count * 4, "{query}: {found:?}");
+}
+
+/// Checks that the index returns every row once. The table must be too small for the scan to turn
+/// sequential.
+async fn check_coverage(client: &mut Client) {
+    let (found, expected) = both(client, "SELECT id FROM t ORDER BY v <-> at(0), id LIMIT 9999").await;
+    assert_eq!(found, expected);
+}
+
+/// Returns whether a search gives up on the index, because of its pending or stale entries.
+async fn turns_sequential(client: &mut Client) -> bool {
+    let scans = "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 't'";
+    let before = client.sql(scans).await;
+    client.sql("SELECT id FROM t ORDER BY v <-> at(0) LIMIT 10").await;
+    client.sql(scans).await != before
+}
+
+#[test]
+fn the_worker_merges_new_rows_and_drops_deleted_ones() {
+    with_index(|mut local, mut remote| async move {
+        insert(&mut local, 1, 2000).await;
+        assert!(turns_sequential(&mut local).await);
+        local.sql("SELECT pg_sleep(2)").await;
+        assert!(!turns_sequential(&mut local).await);
+        check(&mut remote, "SELECT id FROM t ORDER BY v <-> at(-1) LIMIT 20").await;
+        check(&mut remote, "SELECT id FROM t WHERE id % 300 = 0 ORDER BY v <-> at(-1) LIMIT 6").await;
+        local.sql("DELETE FROM t WHERE v <-> at(0) < 1.5").await;
+        assert!(turns_sequential(&mut local).await);
+        local.sql("SELECT pg_sleep(2)").await;
+        assert!(!turns_sequential(&mut local).await);
+        check(&mut remote, "SELECT id FROM t ORDER BY v <-> at(-1) LIMIT 20").await;
+    });
+}
+
+#[test]
+fn writers_conflict_neither_with_each_other_nor_with_merges() {
+    with_index(|mut local, mut remote| async move {
+        for isolation in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+            local.sql("TRUNCATE t").await;
+            insert(&mut local, 1, 50).await;
+            remote.sql(&format!("BEGIN ISOLATION LEVEL {isolation}")).await;
+            insert(&mut remote, 101, 110).await;
+            insert(&mut local, 51, 100).await;
+            local.sql("SELECT pg_sleep(1)").await;
+            remote.sql("DELETE FROM t WHERE id = 1; UPDATE t SET v = at(0) WHERE id = 2").await;
+            if isolation != "SERIALIZABLE" {
+                check_coverage(&mut remote).await;
+            }
+            check_coverage(&mut local).await;
+            remote.sql("COMMIT").await;
+            check_coverage(&mut local).await;
+        }
+    });
+}
+
+#[test]
+fn rows_stay_covered_while_merges_race_with_writers() {
+    with_index(|mut local, mut remote| async move {
+        for round in 0..8 {
+            insert(&mut local, 1, 100).await;
+            local.sql("DELETE FROM t WHERE id > 50").await;
+            // These rows get the keys of the stale entries that the merge is removing.
+            let reinsert = async {
+                for id in 51..=100 {
+                    insert(&mut local, id, id).await;
+                }
+                local.sql(&format!("UPDATE t SET v = NULL, id = -id WHERE id % 8 = {round}")).await;
+            };
+            tokio::join!(remote.sql("VACUUM t"), reinsert);
+            check_coverage(&mut remote).await;
+            local.sql("DELETE FROM t").await;
+            local.sql("VACUUM t").await;
+        }
+    });
+}
+
+#[test]
+fn a_bulk_insert_may_repeat_the_entries_of_deleted_rows() {
+    with_index(|mut local, _remote| async move {
+        insert(&mut local, 1, 1500).await;
+        local.sql("DELETE FROM t").await;
+        insert(&mut local, 1, 1500).await;
+        local.sql("VACUUM t").await;
+        check(&mut local, "SELECT id FROM t ORDER BY v <-> at(7) LIMIT 10").await;
+    });
+}
+
+#[test]
+fn every_kind_of_build_covers_all_rows() {
+    with_index(|mut local, mut remote| async move {
+        insert(&mut local, 1, 200).await;
+        local.sql("INSERT INTO t VALUES (-1, NULL), (-2, at(0)), (-3, '[3e38,3e38,0,0]')").await;
+        for change in [
+            "REINDEX INDEX t_v",
+            "REINDEX INDEX CONCURRENTLY t_v",
+            "BEGIN ISOLATION LEVEL REPEATABLE READ; REINDEX INDEX t_v; COMMIT",
+            "ALTER TABLE t ALTER id TYPE numeric",
+            "ALTER TABLE t DROP CONSTRAINT t_pkey",
+        ] {
+            local.sql(change).await;
+            check_coverage(&mut remote).await;
+        }
+    });
+}
+
+#[test]
+fn every_type_and_metric_finds_neighbors() {
+    with_index(|mut local, _remote| async move {
+        insert(&mut local, 0, 450).await;
+        let bits = "binary_quantize(v || (v + '[0.6,0.6,0.6,0.6]') || (v - '[0.6,0.6,0.6,0.6]'))::bit(12)";
+        let sparse = "replace(v::sparsevec::text, '/4', '/9999')::sparsevec(9999)";
+        for (key, method, class, operator) in [
+            ("v", "ivfflat", "vector_ip_ops", "<#>"),
+            ("v", "hnsw", "vector_l1_ops", "<+>"),
+            ("v::halfvec(4)", "ivfflat", "halfvec_cosine_ops", "<=>"),
+            (sparse, "hnsw", "sparsevec_l2_ops", "<->"),
+            (bits, "hnsw", "bit_hamming_ops", "<~>"),
+            (bits, "hnsw", "bit_jaccard_ops", "<%>"),
+        ] {
+            local.sql(&format!("CREATE INDEX ON t USING {method} (({key}) {class})")).await;
+            let distance = format!("{key} {operator} (SELECT {key} FROM t WHERE id = 5)");
+            check(&mut local, &format!("SELECT id FROM t ORDER BY {distance}, id LIMIT 10")).await;
+        }
+    });
+}
+
+#[test]
+fn queries_of_many_shapes_use_the_index() {
+    with_index(|mut local, mut remote| async move {
+        insert(&mut local, 1, 400).await;
+        let setup = "
+            CREATE INDEX ON t USING hnsw (v vector_cosine_ops) WHERE id % 2 = 0;
+            CREATE TABLE p (LIKE t INCLUDING ALL) PARTITION BY RANGE (id);
+            CREATE TABLE p1 PARTITION OF p FOR VALUES FROM (0) TO (200);
+            CREATE TABLE p2 PARTITION OF p DEFAULT;
+            INSERT INTO p TABLE t;
+            CREATE ROLE reader; GRANT SELECT ON t TO reader;
+            ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY few ON t USING (id % 50 = 1);
+            SELECT pg_sleep(1)";
+        local.sql(setup).await;
+        remote.sql("PREPARE q AS SELECT id FROM t ORDER BY v <-> $1 LIMIT $2 OFFSET $3").await;
+        for query in [
+            "EXECUTE q('[1,0,0,1]', 10, 5)",
+            "SELECT id, at(9) <-> v AS distance FROM t ORDER BY distance LIMIT 10",
+            "SELECT id FROM (SELECT id, v <-> at(9) AS d FROM t) s WHERE d < 0.7 ORDER BY d LIMIT 99",
+            "SELECT id FROM t WHERE id % 2 = 0 ORDER BY v <=> at(9) LIMIT 10",
+            "SELECT id FROM p ORDER BY v <-> at(9) LIMIT 10",
+            "SELECT t.id FROM t JOIN p1 USING (id) WHERE p1.v > at(0) ORDER BY t.v <-> at(9) LIMIT 10",
+            "SELECT n.id FROM t a, LATERAL (SELECT id FROM t ORDER BY v <-> a.v LIMIT 5) n WHERE a.id < 3",
+        ] {
+            check(&mut remote, query).await;
+        }
+        assert_eq!(remote.sql("EXECUTE q(NULL, 10, 5)").await.len(), 10);
+        assert_eq!(remote.run("EXECUTE q('[1]', 10, 5)").await.unwrap_err().state(), SqlState(*b"22000"));
+        assert_eq!(remote.sql("SELECT id FROM t ORDER BY v <=> at(9) LIMIT 1").await, ["9"]);
+        remote.sql("SET ROLE reader").await;
+        check(&mut remote, "SELECT id FROM t ORDER BY v <-> at(9) LIMIT 10").await;
+    });
+}
