@@ -22,6 +22,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 JARS = """postgresql hibernate3 hibernate-core hibernate-commons-annotations slf4j-api slf4j-nop dom4j
 javassist antlr commons-collections3 geronimo-jta-1.2-spec geronimo-jpa_2.0_spec""".split()
 CLASSES = ":".join(f"/usr/share/java/{jar}.jar" for jar in JARS)
+VECTOR_CLIENTS = {"langchain_store", "llama_index_store", "pgvector_codecs"}
 PROGRAMS = {
     ".py": ["{clients}/py/bin/python"],
     ".mjs": ["node"],
@@ -62,17 +63,18 @@ def run_client(binary, path, environment, clients):
 
 def main():
     binary, *names = sys.argv[1:]
-    clients = subprocess.check_output([HERE.parents[1] / ".ci" / "clients", "all"], text=True).strip()
-    environment = os.environ | {
-        "CAIRN_CLIENTS": clients,
-        "NODE_PATH": f"{clients}/node/node_modules",
-        "GO111MODULE": "off",
-        "GOPATH": "/usr/share/gocode",
-    }
     failed = 0
     for name, path in files().items():
         if names and name not in names:
             continue
+        packages = "vector" if name in VECTOR_CLIENTS else "all"
+        clients = subprocess.check_output([HERE.parents[1] / ".ci" / "clients", packages], text=True).strip()
+        environment = os.environ | {
+            "CAIRN_CLIENTS": clients,
+            "NODE_PATH": f"{clients}/node/node_modules",
+            "GO111MODULE": "off",
+            "GOPATH": "/usr/share/gocode",
+        }
         failure = run_client(binary, path, environment, clients)
         print(f"{name}: {'ok' if failure is None else 'FAILED'}", flush=True)
         if failure is not None:

@@ -1,0 +1,121 @@
+#!/usr/bin/env python3
+"""Compares Cairn's vector index with pgvector's HNSW on the embeddings from embeddings.py.
+
+    PG_BIN=DIRECTORY server/bench/vectors.py --cairn BINARY --embeddings embeddings.npy
+
+PG_BIN has a PostgreSQL with pgvector. Needs numpy, psycopg and pgvector's Python client. Each
+server runs prepared queries from one client, at its lowest hnsw.ef_search that reaches the recall.
+"""
+
+import argparse
+import os
+import statistics
+import sys
+import tempfile
+import time
+
+import numpy as np
+import psycopg
+from pgvector.psycopg import register_vector
+
+from peers import Cairn, Postgres, format_ratio, progress
+
+MIN_RECALL = 0.95
+EFFORTS = [10, 15, 20, 25, 30, 35, 40, 50, 60, 80, 120, 200, 400]
+ROUNDS = 5
+
+
+class Table:
+    """A table of embeddings, with its own connection."""
+
+    def __init__(self, peer, name):
+        self.name, self.label = name, f"{peer.name} {name}"
+        self.db = psycopg.connect(host="127.0.0.1", port=peer.port, user="postgres", autocommit=True)
+        self.db.execute("CREATE EXTENSION IF NOT EXISTS vector; SET maintenance_work_mem = '1GB'")
+        self.db.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, embedding vector(384))")
+        register_vector(self.db)
+
+    def load(self, rows, batch):
+        for first in range(0, len(rows), batch):
+            with self.db.cursor().copy(f"COPY {self.name} FROM STDIN (FORMAT binary)") as copy:
+                copy.set_types(["int4", "vector"])
+                for row in enumerate(rows[first : first + batch], first):
+                    copy.write_row(row)
+        self.db.execute(f"ANALYZE {self.name}")
+
+    def build(self):
+        """Creates the index and returns the seconds that it took."""
+        begin = time.monotonic()
+        self.db.execute(f"CREATE INDEX ON {self.name} USING hnsw (embedding vector_cosine_ops)")
+        return time.monotonic() - begin
+
+    def search(self, queries):
+        """Returns the queries per second, and the IDs that each query found."""
+        sql = f"SELECT id FROM {self.name} ORDER BY embedding <=> %b LIMIT 10"
+        cursor, begin = self.db.cursor(), time.monotonic()
+        found = [[row[0] for row in cursor.execute(sql, [query], prepare=True)] for query in queries]
+        return len(queries) / (time.monotonic() - begin), found
+
+    def tune(self, queries, is_neighbor):
+        """Sets the lowest sufficient effort, and describes it."""
+        for effort in EFFORTS:
+            self.db.execute(f"SET hnsw.ef_search = {effort}")
+            rate, found = self.search(queries)
+            recall = np.mean([is_neighbor[n, ids].sum() / 10 for n, ids in enumerate(found)])
+            progress(f"{self.label}: ef_search {effort}, recall {recall:.3f}, {rate:.0f} queries/s")
+            if recall >= MIN_RECALL:
+                return f"ef_search {effort}, recall {recall:.3f}"
+        sys.exit(f"{self.label} does not reach a recall of {MIN_RECALL}")
+
+
+def compare(postgres, cairn, rows, queries):
+    similarity = queries @ rows.T
+    is_neighbor = similarity >= np.partition(similarity, -10)[:, [-10]]
+    tables, builds = [Table(postgres, "built"), Table(cairn, "built")], []
+    for table in tables:
+        table.load(rows, len(rows))
+        table.db.execute("CHECKPOINT")
+        builds.append(table.build())
+    grown = Table(cairn, "grown")
+    grown.build()
+    grown.load(rows, 100)
+    # The background merge runs by itself; no VACUUM helps it.
+    time.sleep(5)
+    tables.append(grown)
+    settings = [table.tune(queries, is_neighbor) for table in tables]
+    rounds = [[table.search(queries)[0] for table in tables] for _ in range(ROUNDS)]
+    rates = [statistics.median(rates) for rates in zip(*rounds)]
+    cells = [f"{rate:.0f} ({setting})" for rate, setting in zip(rates, settings)]
+    print(f"| {len(rows)} rows | pgvector | Cairn | Speed ratio | Target |\n|---|---|---|---|---|")
+    for name, theirs, ours, ratio, wanted in [
+        ("Index build, s", f"{builds[0]:.2f}", f"{builds[1]:.2f}", builds[0] / builds[1], 2.0),
+        ("Queries/s", cells[0], cells[1], rates[1] / rates[0], 1.0),
+        ("Queries/s, Cairn's index created before the rows", cells[0], cells[2], rates[2] / rates[0], 1.0),
+    ]:
+        print(f"| {name} | {theirs} | {ours} | {format_ratio({'ratio': ratio, 'wanted': wanted})} |")
+    for table in tables:
+        table.db.close()
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--cairn", required=True)
+    parser.add_argument("--embeddings", required=True)
+    parser.add_argument("--rows", type=int, default=50_000)
+    parser.add_argument("--queries", type=int, default=500)
+    args = parser.parse_args()
+    data = np.load(args.embeddings)
+    with tempfile.TemporaryDirectory() as root:
+        os.chmod(root, 0o755)
+        peers = Postgres(root), Cairn(root, args.cairn)
+        try:
+            for peer in peers:
+                peer.start()
+            compare(*peers, data[: -args.queries][: args.rows], data[-args.queries :])
+        finally:
+            for peer in peers:
+                peer.stop()
+
+
+if __name__ == "__main__":
+    main()
