@@ -60,13 +60,15 @@ class Consumer:
                 return body
 
     def next_delay_ms(self):
-        """Waits for a Commit message, and returns the age of its commit timestamp."""
+        """Waits for the next transfer, which is the last change of its commit. Returns the age of that commit."""
         while True:
             frame = self.receive(b"d")
             if frame[:1] == b"k":
                 self.send(b"d", b"r" + frame[1:9] * 3 + bytes(9))
-            elif frame[25:26] == b"C":
-                return (time.time() - POSTGRES_EPOCH) * 1000 - struct.unpack("!q", frame[-8:])[0] / 1000
+            elif frame[25:26] == b"B":
+                (self.commit_micros,) = struct.unpack("!q", frame[34:42])
+            elif frame[25:26] == b"I":
+                return (time.time() - POSTGRES_EPOCH) * 1000 - self.commit_micros / 1000
 
 
 def create_bank(peer):

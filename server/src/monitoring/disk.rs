@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_kv::encoding::prefix_end;
@@ -69,6 +70,7 @@ async fn report_space(state: &NodeState, sql: &SqlNode, path: &Path, reserve: Op
             Err(error) => tracing::debug!(%error, "could not measure the free disk space"),
         }
         let space @ DiskSpace { available, reserve, .. } = *state.health.disk.lock();
+        sql.is_disk_low.store(available / 2 < reserve, Ordering::Relaxed);
         let is_full = space.is_full();
         match (std::mem::replace(&mut was_full, is_full), is_full) {
             (false, true) => {

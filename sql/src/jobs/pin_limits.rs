@@ -50,7 +50,9 @@ pub(super) async fn enforce(node: &Arc<SqlNode>) -> Result<()> {
         return Ok(());
     };
     let is_stalled = job.state() == JobState::Paused || job.error.is_some();
-    let Some(reason) = exceeded_limit(node, is_stalled, now(node).saturating_sub(ts.micros()))? else {
+    let disk_reason = (is_stalled && node.db().is_refusing_writes())
+        .then_some("a disk was full, and the job was not making progress");
+    let Some(reason) = exceeded_limit(node, disk_reason, now(node).saturating_sub(ts.micros()))? else {
         return Ok(());
     };
     let mut error =
@@ -67,8 +69,13 @@ pub(super) async fn enforce(node: &Arc<SqlNode>) -> Result<()> {
     Ok(())
 }
 
-/// Returns why a pin of this age must expire, if it must. A full disk expires only a stalled one.
-pub(crate) fn exceeded_limit(node: &SqlNode, is_stalled: bool, age_micros: u64) -> Result<Option<String>> {
+/// Returns why a pin of this age must expire, if it must. `disk_reason` is set if the pin
+/// should give way to a shortage of disk space.
+pub(crate) fn exceeded_limit(
+    node: &SqlNode,
+    disk_reason: Option<&str>,
+    age_micros: u64,
+) -> Result<Option<String>> {
     let (db, settings) = (node.db(), Settings::with_cluster_defaults("", &node.catalog().roles));
     let limit = |name| u64::try_from(settings.number(name)).ok();
     if let Some(seconds) = limit("max_history_pin_age").filter(|seconds| age_micros > seconds * 1_000_000) {
@@ -78,8 +85,8 @@ pub(crate) fn exceeded_limit(node: &SqlNode, is_stalled: bool, age_micros: u64) 
     if age_micros <= (db.history_retention().as_micros() as u64).max(MIN_BLAMED_AGE_MICROS) {
         return Ok(None);
     }
-    if db.is_refusing_writes() && is_stalled {
-        return Ok(Some("a disk was full, and it was not making progress".to_owned()));
+    if let Some(reason) = disk_reason {
+        return Ok(Some(reason.to_owned()));
     }
     let size = db.store().engine().approximate_size(Cf::History, &[], &[]).map_err(TxnError::Storage)? >> 10;
     Ok(limit("max_history_pin_size").filter(|kilobytes| size > *kilobytes).map(|kilobytes| {

@@ -5,6 +5,7 @@
 //! node has that session. The former owner may still be running, but it checks the row whenever it
 //! saves a position, and so cannot move the slot (invariant `slot-follows-consumer`).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
@@ -70,6 +71,9 @@ pub async fn create(
     let slot = store::retry_conflicts(node, || insert(node, user, name)).await?;
     let started = async {
         let lsn = current_lsn(node).await?;
+        // This second round carries the clock to every leaseholder. One whose clock is behind could
+        // otherwise commit a later transaction below the slot's position.
+        current_lsn(node).await?;
         let owner = slot.owner.filter(|_| is_temporary);
         update(node, &slot, &|old| {
             Ok(Some(ReplicationSlot { confirmed_lsn: lsn, is_temporary, owner, ..old }))
@@ -169,7 +173,9 @@ pub async fn enforce_limits(node: &SqlNode) -> Result<()> {
     let slots = remove_orphans(node).await?.into_iter().filter(|slot| slot.restart_lsn() > 0);
     let Some(slot) = slots.min_by_key(|slot| slot.confirmed_lsn) else { return Ok(()) };
     let age = env(node).clock.wall_micros().saturating_sub(timestamp_before(slot.confirmed_lsn).micros());
-    let Some(reason) = exceeded_limit(node, true, age)? else { return Ok(()) };
+    let is_short_of_space = node.is_disk_low.load(Ordering::Relaxed) || node.db().is_refusing_writes();
+    let disk_reason = is_short_of_space.then_some("a disk was nearly full");
+    let Some(reason) = exceeded_limit(node, disk_reason, age)? else { return Ok(()) };
     let invalidate = |old| Ok(Some(ReplicationSlot { invalidation_reason: Some(reason.clone()), ..old }));
     update(node, &slot, &invalidate).await?;
     tracing::warn!(slot = slot.name, reason, "invalidated a replication slot");

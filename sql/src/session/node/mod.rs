@@ -8,6 +8,7 @@ pub mod statement_stats;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -53,6 +54,8 @@ pub struct SqlNode {
     pub(crate) job_env: OnceLock<Arc<dyn crate::jobs::JobEnv>>,
     /// The path of the node's store.
     pub data_directory: OnceLock<String>,
+    /// Set while the disk is close to refusing writes. Lagging replication slots are then invalidated.
+    pub is_disk_low: AtomicBool,
 }
 
 impl Deref for SqlNode {
@@ -124,6 +127,7 @@ impl SqlNode {
             reserved_connections: OnceLock::new(),
             job_env: OnceLock::new(),
             data_directory: OnceLock::new(),
+            is_disk_low: AtomicBool::new(false),
         });
         let collector = Arc::downgrade(&node.env);
         let runtime = node.db().store().env().runtime.clone();

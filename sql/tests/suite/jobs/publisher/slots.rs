@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use cairn_sql::replication::pgoutput::Lsn;
 use cairn_txn::DbConfig;
@@ -11,7 +12,7 @@ use futures_util::future::{join3, select};
 
 use super::CREATE_SLOT;
 use super::consumer::{self, Consumer};
-use crate::cluster::{Cluster, NODES};
+use crate::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES};
 use crate::jobs::faults::{collect_garbage, open_node, seeds};
 use crate::jobs::storage::MemoryStorage;
 use crate::jobs::{column, connect, sleep_ms, with_cluster, with_configured_cluster};
@@ -94,7 +95,11 @@ async fn failure(consumer: &mut Consumer) -> String {
 
 #[test]
 fn an_abandoned_slot_is_invalidated_and_releases_the_history() {
-    for setting in ["max_history_pin_age = '70s'", "max_history_pin_size = '1kB'"] {
+    for (setting, reason) in [
+        ("max_history_pin_age = '70s'", "max_history_pin_age"),
+        ("max_history_pin_size = '1kB'", "max_history_pin_size"),
+        ("max_history_pin_size = -1", "disk"),
+    ] {
         let config = DbConfig { gc_ttl_micros: 0, ..config() };
         with_configured_cluster(1, config, &MemoryStorage::default(), async move |node, mut admin, _| {
             admin
@@ -102,6 +107,7 @@ fn an_abandoned_slot_is_invalidated_and_releases_the_history() {
                     "ALTER SYSTEM SET {setting}\n{TABLE}\n{CREATE_SLOT}\nINSERT INTO t VALUES (1)"
                 ))
                 .await;
+            node.is_disk_low.store(reason == "disk", Ordering::Relaxed);
             let read = format!("SELECT * FROM t AS OF SYSTEM TIME '{}'", admin.time(&node).await);
             admin.sql("TRUNCATE t; ALTER ROLE postgres SET wal_sender_timeout = '2s'").await;
             admin.script("CREATE TABLE other AS SELECT repeat('x', 5000)\nDELETE FROM other").await;
@@ -118,7 +124,7 @@ fn an_abandoned_slot_is_invalidated_and_releases_the_history() {
                 ))
                 .await;
             let error = Consumer::start(&node, "p", Lsn(0)).await.err().unwrap();
-            assert!(error.fields().detail.as_ref().unwrap().contains(&setting[..19]), "{error:?}");
+            assert!(error.fields().detail.as_ref().unwrap().contains(reason), "{error:?}");
             admin.script(&format!("SELECT pg_drop_replication_slot('s')\n{CREATE_SLOT}")).await;
         });
     }
@@ -163,6 +169,7 @@ fn a_subscriber_sees_the_right_total_despite_faults() {
 
 async fn check_bank(cluster: &Cluster, rng: SeededRng) {
     let (storage, mut nodes) = (MemoryStorage::default(), Vec::new());
+    cluster.set_clock_offset(rng.below(NODES as u64) as usize, rng.below(MAX_CLOCK_SKEW_MICROS / 2));
     cluster.start_all().await;
     for node in 0..NODES {
         nodes.push(open_node(cluster, node, &storage).await);
