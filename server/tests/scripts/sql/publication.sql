@@ -68,10 +68,12 @@ SELECT (SELECT count(*) FROM pg_publication_rel), (SELECT count(*) FROM pg_publi
 -- Privileges.
 CREATE ROLE publication_user;
 ALTER PUBLICATION q OWNER TO publication_user;
+CREATE SCHEMA pub_schema CREATE TABLE u (id int);
+GRANT USAGE ON SCHEMA pub_schema TO PUBLIC;
 SET ROLE publication_user;
 DO $$BEGIN CREATE PUBLICATION own; RAISE 'created'; EXCEPTION WHEN insufficient_privilege THEN END$$;
 DROP PUBLICATION p;
-ALTER PUBLICATION q ADD TABLE t;
+ALTER PUBLICATION q ADD TABLE pub_schema.u;
 ALTER PUBLICATION q ADD TABLES IN SCHEMA public;
 RESET ROLE;
 ALTER PUBLICATION q RENAME TO renamed;
@@ -81,3 +83,4 @@ DROP ROLE publication_user;
 DROP PUBLICATION renamed;
 DROP PUBLICATION IF EXISTS p, renamed, everything;
 SELECT count(*) FROM pg_publication;
+DROP SCHEMA pub_schema CASCADE;
