@@ -56,6 +56,7 @@ pub struct Catalog {
     type_names: SharedMap<QualifiedName, Oid>,
     /// A text search configuration and a dictionary can have the same name.
     search_names: SharedMap<QualifiedName, Vec<Oid>>,
+    collation_names: SharedMap<QualifiedName, Oid>,
     /// Routines can be overloaded, so a name maps to several OIDs.
     routine_names: SharedMap<QualifiedName, Vec<Oid>>,
     /// Operators can be overloaded too.
@@ -120,6 +121,7 @@ impl Catalog {
             index_names: SharedMap::default(),
             type_names: SharedMap::default(),
             search_names: SharedMap::default(),
+            collation_names: SharedMap::default(),
             routine_names: SharedMap::default(),
             operator_names: SharedMap::default(),
             casts: SharedMap::default(),
@@ -175,6 +177,12 @@ impl Catalog {
         record(|| Lookup::Name(schema, name.into()));
         let mut ids = self.search_names.find(compare_name(schema, name))?.iter().copied();
         ids.find(|id| self.get(*id).is_some_and(|object| object.search_kind() == Some(kind)))
+    }
+
+    /// Finds a user-defined collation by schema and name.
+    pub fn find_collation(&self, schema: Oid, name: &str) -> Option<&Arc<crate::CollationDesc>> {
+        record(|| Lookup::Name(schema, name.into()));
+        self.objects.get(self.collation_names.find(compare_name(schema, name))?)?.as_collation()
     }
 
     /// Returns all relations in OID order.
@@ -381,6 +389,9 @@ impl Catalog {
             Descriptor::Extension(_) if object.search_kind().is_some() => {
                 self.search_names.update(name, add_id)
             }
+            Descriptor::Collation(_) => {
+                self.collation_names.insert(name, id);
+            }
             Descriptor::Routine(_) => self.routine_names.update(name, add_id),
             Descriptor::Operator(_) => self.operator_names.update(name, add_id),
             Descriptor::Cast(cast) => {
@@ -434,6 +445,7 @@ impl Catalog {
             Descriptor::Extension(_) if old.search_kind().is_some() => {
                 self.search_names.update(name, remove_id)
             }
+            Descriptor::Collation(_) => remove_name(&mut self.collation_names, name),
             Descriptor::Routine(_) => self.routine_names.update(name, remove_id),
             Descriptor::Operator(_) => self.operator_names.update(name, remove_id),
             Descriptor::Cast(cast) if self.casts.get(&cast_key(cast)) == Some(&id) => {
@@ -512,6 +524,7 @@ impl CatalogView {
             return self.search_object_oid(kind, None, &object.name) == Some(object.id);
         }
         let exists = |schema: &Oid| match object.kind {
+            DescriptorKind::Collation => self.catalog.find_collation(*schema, &object.name).is_some(),
             DescriptorKind::Type => self.catalog.find_type(*schema, &object.name).is_some(),
             DescriptorKind::Routine => {
                 *schema != oids::TEMPORARY
@@ -628,6 +641,10 @@ impl CatalogReader for CatalogView {
             }
         }
         found
+    }
+
+    fn collation(&self, schema: Option<&str>, name: &str) -> Option<Oid> {
+        self.find_collation(schema, name)
     }
 
     fn system_view(&self, schema: Option<&str>, name: &str) -> Option<&'static SystemView> {

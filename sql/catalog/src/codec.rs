@@ -8,6 +8,7 @@
 //! [`Renumbering`].
 
 mod bindings;
+mod collation;
 mod define;
 mod partition;
 mod policy;
@@ -21,6 +22,7 @@ mod text_search;
 pub use renumber::Renumbering;
 
 use cairn_sql_parser::ast::{ExclusionOp, TriggerState};
+use cairn_sql_types::collation::{Derivation, Locale};
 use cairn_sql_types::domain::{Domain, DomainCheck, split_oid};
 use cairn_sql_types::regconfig::SearchKind;
 use cairn_sql_types::{Datum, EnumLabel, EnumLabels, Field, Result, SqlError, SqlState, Type, TypeKind};
@@ -59,7 +61,8 @@ use crate::{
 /// - 7: event triggers
 /// - 8: exclusion operators other than `=` and `&&`, and arrays of domains
 /// - 9: statistics objects
-pub const FORMAT: u32 = 9;
+/// - 10: collations that use ICU
+pub const FORMAT: u32 = 10;
 
 /// Set for a deferrable unique constraint or an exclusion constraint.
 const FLAG_DEFERRED_KEY: u32 = 1;
@@ -136,6 +139,9 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
             StoredTable { text_search: Some((&search.definition).into()), ..common }
         }
         Descriptor::Routine(routine) => StoredTable { routine: Some((&routine.definition).into()), ..common },
+        Descriptor::Collation(collation) => {
+            StoredTable { locale: Some((&collation.locale).into()), ..common }
+        }
         Descriptor::Operator(operator) => {
             StoredTable { operator: Some((&operator.definition).into()), ..common }
         }
@@ -151,6 +157,7 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
             publications: database.publications.iter().map(Into::into).collect(),
             subscriptions: database.subscriptions.clone(),
             database: Some(StoredDatabase::from(&**database)),
+            locale: (database.locale != Locale::default()).then(|| (&database.locale).into()),
             event_triggers: database.event_triggers.iter().map(StoredEventTrigger::from).collect(),
             default_privileges: encode_default_privileges(&database.default_privileges),
             ..common
@@ -190,6 +197,7 @@ fn encode_header(header: &ObjectHeader) -> StoredTable {
             DescriptorKind::Schema => 6,
             DescriptorKind::Database => 7,
             DescriptorKind::Extension => 8,
+            DescriptorKind::Collation => 110,
             DescriptorKind::Operator => 9,
             DescriptorKind::Cast => 10,
         },
@@ -458,6 +466,10 @@ fn decode_inherited(stored: u32) -> Inherited {
 /// Returns the oldest format that can represent the descriptor.
 fn required_format(object: &Descriptor) -> u32 {
     match object {
+        Descriptor::Collation(_) => 10,
+        Descriptor::Database(_) if object.needs_collation_support() => 10,
+        Descriptor::Relation(table) if table.indexes.iter().any(|index| index.collation_version != 0) => 10,
+        _ if !object.declared_collations().is_empty() => 10,
         Descriptor::Relation(table) => required_relation_format(table),
         Descriptor::Database(database) if !database.event_triggers.is_empty() => 7,
         Descriptor::Routine(routine) if routine.definition.aggregate.is_some() => 6,
@@ -501,10 +513,13 @@ fn has_operator(column: &IndexColumn) -> bool {
 }
 
 fn encode_index_column(column: &IndexColumn, table: &TableDesc) -> StoredIndexColumn {
+    let (collation, collation_oid) = collation::encode_reference(column.collation);
     let stored = StoredIndexColumn {
         descending: column.descending,
         nulls_first: column.nulls_first,
-        collation: column.collation.clone(),
+        collation,
+        collation_oid,
+        collator: column.collator.to_stored(),
         class: column.opclass.clone(),
         overlaps: column.exclusion_op == ExclusionOp::Overlapping,
         operator: has_operator(column).then(|| column.exclusion_op.symbol().to_owned()),
@@ -536,8 +551,10 @@ fn decode_index_column(
         None if column.overlaps => ExclusionOp::Overlapping,
         None => ExclusionOp::Equal,
     };
-    let StoredIndexColumn { descending, nulls_first, collation, class: opclass, .. } = column;
-    Ok(IndexColumn { key, descending, nulls_first, collation, opclass, exclusion_op })
+    let collation = collation::decode_reference(column.collation.as_deref(), column.collation_oid);
+    let collator = collation::decode_collator(column.collator)?;
+    let StoredIndexColumn { descending, nulls_first, class: opclass, .. } = column;
+    Ok(IndexColumn { key, descending, nulls_first, collation, collator, opclass, exclusion_op })
 }
 
 fn encode_index(index: &IndexDesc, table: &TableDesc) -> StoredIndex {
@@ -607,8 +624,17 @@ impl From<&RowExpression> for StoredExpression {
     fn from(expression: &RowExpression) -> StoredExpression {
         let StoredColumn { type_oid, modifier, representation, array_or_element, .. } =
             encode_type(expression.ty);
+        let collation_oid = expression.ty.collation.declared().unwrap_or(0);
         let (text, columns) = (expression.text.clone(), widen_attnums(&expression.columns));
-        StoredExpression { text, columns, type_oid, modifier, representation, array_or_element }
+        StoredExpression {
+            text,
+            columns,
+            type_oid,
+            modifier,
+            representation,
+            array_or_element,
+            collation_oid,
+        }
     }
 }
 
@@ -616,9 +642,23 @@ impl TryFrom<StoredExpression> for RowExpression {
     type Error = SqlError;
 
     fn try_from(stored: StoredExpression) -> Result<RowExpression> {
-        let StoredExpression { text, columns, type_oid, modifier, representation, array_or_element } = stored;
-        let ty =
-            StoredColumn { type_oid, modifier, representation, array_or_element, ..StoredColumn::default() };
+        let StoredExpression {
+            text,
+            columns,
+            type_oid,
+            modifier,
+            representation,
+            array_or_element,
+            collation_oid,
+        } = stored;
+        let ty = StoredColumn {
+            type_oid,
+            modifier,
+            representation,
+            array_or_element,
+            collation_oid,
+            ..StoredColumn::default()
+        };
         Ok(RowExpression::new(text, decode_type(&ty)?, narrow_attnums(columns)))
     }
 }
@@ -702,7 +742,6 @@ fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
         storage: column.storage.storage.unwrap_or(0).into(),
         compression: column.storage.compression.unwrap_or(0).into(),
         options: column.storage.options.clone(),
-        collation: column.storage.collation.clone(),
         inherited: encode_inherited(column.inherited),
         ..encode_type(column.ty)
     })
@@ -711,8 +750,11 @@ fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
 /// Returns a `StoredColumn` with only the type fields set.
 fn encode_type(ty: Type) -> StoredColumn {
     let (array_or_element, representation) = ty.kind.to_stored();
+    let (collation, collation_oid) = collation::encode_reference(ty.collation.declared());
     StoredColumn {
         type_oid: ty.oid(),
+        collation,
+        collation_oid,
         modifier: ty.modifier,
         array_or_element,
         representation,
@@ -747,7 +789,6 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
                 not_null: domain.not_null,
                 default_text: domain.default.clone(),
                 domain: domain.parent_domain.unwrap_or(0),
-                collation: domain.collation.clone(),
                 ..encode_type(domain.base)
             };
             let check = |check: &DomainCheck| StoredDomainCheck {
@@ -792,7 +833,6 @@ fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDes
             TypeForm::Domain(Domain {
                 base: decode_type(&value)?,
                 parent_domain: (value.domain != 0).then_some(value.domain),
-                collation: value.collation,
                 not_null: value.not_null,
                 default: value.default_text,
                 checks: stored.checks.into_iter().map(check).collect(),
@@ -846,6 +886,9 @@ pub fn decode_unregistered(bytes: &[u8]) -> Result<Descriptor> {
         DescriptorKind::Routine => {
             RoutineDesc { header, definition: stored.routine.ok_or_else(missing)?.try_into()? }.into()
         }
+        DescriptorKind::Collation => {
+            crate::CollationDesc { header, locale: stored.locale.ok_or_else(missing)?.try_into()? }.into()
+        }
         DescriptorKind::Operator => {
             OperatorDesc { header, definition: stored.operator.ok_or_else(missing)?.try_into()? }.into()
         }
@@ -875,6 +918,7 @@ fn take_header(stored: &mut StoredTable) -> Result<ObjectHeader> {
         6 => DescriptorKind::Schema,
         7 => DescriptorKind::Database,
         8 => DescriptorKind::Extension,
+        110 => DescriptorKind::Collation,
         9 => DescriptorKind::Operator,
         10 => DescriptorKind::Cast,
         _ => return Err(corrupt("unknown kind of relation")),
@@ -906,6 +950,7 @@ fn decode_database(header: ObjectHeader, stored: StoredTable) -> Result<Database
     let settings = options.settings.into_iter().map(|setting| (setting.role, setting.name, setting.value));
     Ok(DatabaseDesc {
         header,
+        locale: stored.locale.map(Locale::try_from).transpose()?.unwrap_or_default(),
         is_template: options.is_template,
         allows_connections: !options.refuses_connections,
         connection_limit: options.connection_limit.unwrap_or(-1),
@@ -1030,7 +1075,6 @@ fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
             storage: decode_letter(column.storage),
             compression: decode_letter(column.compression),
             options: column.options,
-            collation: column.collation,
         },
         inherited: decode_inherited(column.inherited),
     })
@@ -1042,7 +1086,9 @@ fn decode_letter(stored: u32) -> Option<u8> {
 
 fn decode_type(column: &StoredColumn) -> Result<Type> {
     let kind = TypeKind::from_stored(column.type_oid, column.array_or_element, column.representation);
-    Ok(Type { kind: kind.ok_or_else(|| corrupt("unknown column type"))?, modifier: column.modifier })
+    let collation = collation::decode_reference(column.collation.as_deref(), column.collation_oid);
+    let ty = Type::with_modifier(kind.ok_or_else(|| corrupt("unknown column type"))?, column.modifier);
+    Ok(ty.with_collation(collation.map_or(Derivation::OF_TYPE, Derivation::implicit)))
 }
 
 fn corrupt(reason: &str) -> SqlError {

@@ -102,6 +102,7 @@ impl Descriptor {
                 deps.extend(used.map(|id| Dependency::normal(Part::Whole, ObjectRef::whole(id))));
             }
             Descriptor::Routine(routine) => routine.add_deps(&mut deps),
+            Descriptor::Collation(_) => {}
             Descriptor::Operator(operator) => operator.add_deps(&mut deps),
             Descriptor::Cast(cast) => cast.add_deps(&mut deps),
             Descriptor::Database(database) => {
@@ -112,6 +113,8 @@ impl Descriptor {
             }
             Descriptor::Schema(_) | Descriptor::Extension(_) => {}
         }
+        let collations = self.declared_collations().into_iter();
+        deps.extend(collations.map(|(part, oid)| Dependency::normal(part, ObjectRef::whole(oid))));
         let named = self.bound_texts().flat_map(|(dependent, text)| text_deps(text, dependent));
         deps.extend(named.filter(|needed| needed.referenced != self.part_ref(Part::Whole)));
         deps.extend(
@@ -507,7 +510,7 @@ fn text_deps(text: &str, dependent: Part) -> impl Iterator<Item = Dependency> {
 }
 
 /// Pseudo-schemas by which stored SQL text refers to objects by OID, as in `pg_type."16390"`.
-const OID_SCHEMAS: [&str; 3] = ["pg_type", "pg_class", "pg_proc"];
+const OID_SCHEMAS: [&str; 4] = ["pg_type", "pg_class", "pg_proc", "pg_collation"];
 
 /// Returns the objects to which a stored expression or query refers.
 pub fn objects_in_text(text: &str) -> Vec<ObjectRef> {

@@ -53,6 +53,7 @@ pub use cache::{Catalog, InheritanceCache};
 pub use cairn_sql_parser::ast::{OnCommit, ReferentialAction};
 pub use descriptor::aggregate::AggregateDesc;
 pub use descriptor::cast::{CastDefinition, CastDesc};
+pub use descriptor::collation::CollationDesc;
 pub use descriptor::constraint::{CheckDesc, ForeignKeyDesc};
 pub use descriptor::event_trigger::EventTriggerDesc;
 pub use descriptor::extension::ExtensionDesc;
@@ -150,7 +151,7 @@ pub struct ColumnDesc {
     pub generated: Option<RowExpression>,
     /// GENERATED … AS IDENTITY. `default` then calls a sequence that the column owns.
     pub identity: Option<Identity>,
-    /// Storage, statistics and collation settings.
+    /// Storage and statistics settings.
     pub storage: ColumnStorage,
     /// Whether the column is inherited, defined locally, or both.
     pub inherited: Inherited,
@@ -182,7 +183,7 @@ impl From<&IdentityDef> for Identity {
     }
 }
 
-/// Column settings from COLLATE and from ALTER COLUMN … SET STATISTICS, STORAGE, COMPRESSION and
+/// Column settings from ALTER COLUMN … SET STATISTICS, STORAGE, COMPRESSION and
 /// (…). `None` means not set.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[allow(missing_docs)]
@@ -194,7 +195,6 @@ pub struct ColumnStorage {
     pub compression: Option<u8>,
     /// Attribute options, such as `n_distinct=5`.
     pub options: Vec<String>,
-    pub collation: Option<String>,
 }
 
 impl Default for ColumnDesc {
@@ -237,6 +237,7 @@ pub enum DescriptorKind {
     /// A database. It has no containing object.
     Database,
     Extension,
+    Collation,
     Operator,
     /// A cast. The descriptor's `schema` field holds the OID of its database.
     Cast,
@@ -256,6 +257,7 @@ impl DescriptorKind {
             DescriptorKind::Schema => "schema",
             DescriptorKind::Database => "database",
             DescriptorKind::Extension => "extension",
+            DescriptorKind::Collation => "collation",
             DescriptorKind::Operator => "operator",
             DescriptorKind::Cast => "cast",
         }
@@ -404,6 +406,7 @@ impl TableDesc {
             index.unique
                 && !index.is_incomplete
                 && index.is_plain()
+                && index.columns.iter().all(|part| part.has_column_equality(self))
                 && index.columns.len() == columns.len()
                 && index.positions().all(|position| columns.contains(&self.columns[position].attnum))
         };
@@ -525,6 +528,11 @@ pub trait CatalogReader: Send + Sync {
     fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<std::sync::Arc<OperatorDesc>> {
         let _ = (schema, symbol);
         Vec::new()
+    }
+    /// Finds a collation, in `schema` or along the search path.
+    fn collation(&self, schema: Option<&str>, name: &str) -> Option<Oid> {
+        let _ = schema;
+        cairn_sql_types::collation::by_name(name).map(|found| found.oid)
     }
     /// Finds a system view, in `schema` or along the search path. As in PostgreSQL, `pg_catalog` is
     /// searched first unless the path lists it.

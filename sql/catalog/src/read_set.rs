@@ -104,6 +104,7 @@ impl Lookup {
                     let id = catalog.find_search_object(kind, *container, name);
                     found.extend(id.and_then(|id| catalog.get(id)).cloned());
                 }
+                found.extend(catalog.find_collation(*container, name).map(Descriptor::from));
                 found.extend(catalog.find_routines(*container, name).map(Descriptor::from));
                 found.extend(catalog.find_operators(*container, name).map(Descriptor::from));
             }

@@ -64,6 +64,7 @@ impl Ddl<'_> {
             is_template: new.options.is_template.unwrap_or(false),
             allows_connections: new.options.allows_connections.unwrap_or(true),
             connection_limit: new.options.connection_limit.unwrap_or(-1),
+            locale: crate::collation::database_locale(&new.locale, &source.locale)?,
             plpgsql_comment: source.plpgsql_comment.clone(),
             ..DatabaseDesc::new(id, name, owner.id)
         };

@@ -11,6 +11,7 @@
 
 mod call;
 mod cast;
+mod collation;
 mod database;
 mod dependents;
 mod event_trigger;
@@ -362,6 +363,7 @@ impl Ddl<'_> {
         }
         self.check_cluster_version(&object)?;
         self.check_names_in_rules(&object)?;
+        self.check_collation_gate(&object)?;
         self.check_named_members(&object)?;
         self.check_vector_gate(&object)?;
         self.check_type_usage(&object)?;

@@ -75,6 +75,7 @@ impl Ddl<'_> {
         let Some(source) = catalog.get(template) else {
             return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, "template database does not exist"));
         };
+        crate::collation::check_template_locale(&catalog, template, &database)?;
         let is_within =
             |object: &Descriptor| object.id != template && catalog.database_of(object) == template;
         let objects: Vec<Descriptor> = catalog.all().filter(|object| is_within(object)).cloned().collect();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::descriptor::collation::collation_name;
 use cairn_sql_catalog::descriptor::storage_option::{self, OptionTarget};
 use cairn_sql_catalog::{ColumnDesc, DescriptorKind, ObjectHeader, TableDesc};
 use cairn_sql_parser::ast::{AlterAction, AlterTable, RefreshView, RowSecurity};
@@ -204,6 +205,15 @@ fn check_columns(old: &[ColumnDesc], new: &[ColumnDesc], ddl: &Ddl<'_>) -> Resul
             let message = format!("cannot change name of view column \"{}\" to \"{}\"", old.name, new.name);
             let hint = "Use ALTER VIEW ... RENAME COLUMN ... to change name of view column instead.";
             return Err(invalid_definition(message).hint(hint));
+        }
+        if old.ty == new.ty && old.ty.collation_oid() != new.ty.collation_oid() {
+            let catalog = ddl.catalog();
+            let [from, to] =
+                [old, new].map(|column| collation_name(Some(&catalog), column.ty.collation_oid()).1);
+            let name = &old.name;
+            let message =
+                format!("cannot change collation of view column \"{name}\" from \"{from}\" to \"{to}\"");
+            return Err(invalid_definition(message));
         }
         if old.ty != new.ty {
             let text = &ddl.eval.text;

@@ -7,6 +7,7 @@ use cairn_sql_types::name::{routine_by_oid, type_by_oid};
 use cairn_sql_types::{Category, Datum, TextContext, Type, TypeKind, text_of};
 
 use crate::Scalar;
+use crate::func::collation::{COLLATE, COLLATE_FIELDS};
 use crate::func::{
     Builtin, CastMethod, DOMAIN_CHECK, FIELD_SELECT, KEY_TO_TID, NAMED_ROW, ROW, ROW_IS_NOT_NULL,
     ROW_IS_NULL, cast, length_coercion,
@@ -180,6 +181,9 @@ impl ScalarPrinter<'_> {
 
     fn call(self, function: &'static Builtin, args: &[Scalar], ty: Type) -> String {
         match args {
+            [operand, ..] if [&COLLATE, &COLLATE_FIELDS].iter().any(|own| std::ptr::eq(function, *own)) => {
+                return self.text(operand);
+            }
             [array, index] if function.symbol == "[]" => {
                 return format!("({})[{}]", self.text(array), self.text(index));
             }

@@ -330,17 +330,17 @@ pub(crate) fn binary(
     right: &Datum,
 ) -> Result<Datum> {
     if let Kernel::Compare(comparison) = function.kernel {
-        return Ok(compare_values(function, comparison, left, right));
+        return Ok(compare_values(function.compared_type(types[0].kind), comparison, left, right));
     }
     function.call(context, types, &[left.clone(), right.clone()])
 }
 
 #[inline]
-fn compare_values(function: &Builtin, comparison: Comparison, left: &Datum, right: &Datum) -> Datum {
+fn compare_values(kind: TypeKind, comparison: Comparison, left: &Datum, right: &Datum) -> Datum {
     if left.is_null() || right.is_null() {
         return Datum::Null;
     }
-    Datum::Bool(comparison.holds(compare(left, right, function.args[0])))
+    Datum::Bool(comparison.holds(compare(left, right, kind)))
 }
 
 fn call_row<'a>(call: &'a Call, context: &'a EvalContext, row: &'a [Datum]) -> Result<Cow<'a, Datum>> {
@@ -351,7 +351,7 @@ fn call_row<'a>(call: &'a Call, context: &'a EvalContext, row: &'a [Datum]) -> R
     if let (Kernel::Compare(comparison), [left, right]) = (function.kernel, call.args.as_slice()) {
         let left = eval(left, context, row)?;
         let right = eval(right, context, row)?;
-        return owned(compare_values(function, comparison, &left, &right));
+        return owned(compare_values(function.compared_type(call.types[0].kind), comparison, &left, &right));
     }
     let value = function.call(context, &call.types, &arguments(call, context, row)?)?;
     check_value(&value)?;

@@ -375,7 +375,7 @@ fn compile_construct(scalar: &Scalar, depth: usize, scope: CompileScope<'_>) -> 
             Node::MinMax { greatest: *greatest, args: list(args)?, kind: ty.kind }
         }
         Scalar::InList { left, items, equals } => match constant_items(items, equals, depth, scope)? {
-            Some(values) => in_set(child(left)?, values, equals.args[0]),
+            Some(values) => in_set(child(left)?, values, equals.compared_type(left.ty().kind)),
             None if is_parameter_list(items, equals) => {
                 let element = items[0].ty().kind;
                 Node::AnyArray(Box::new(AnyArray {

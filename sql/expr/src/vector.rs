@@ -313,7 +313,7 @@ impl BatchEvaluator<'_> {
             && any.operator.kernel == membership
             && array.items.len().checked_ilog2().is_some_and(|log| self.rows.len() > log as usize + 1)
         {
-            let kind = any.operator.args[0];
+            let kind = any.operator.compared_type(any.types[0].kind);
             let (items, has_null) = crate::program::sorted_set(array.items.to_vec(), kind);
             let found = self.in_set(&left, &items, has_null, kind);
             return Ok(if any.all {
@@ -564,12 +564,18 @@ fn apply(call: &Call, args: &[Vector], context: &EvalContext, len: usize) -> Res
     }
     let fast = match (call.function.kernel, args) {
         (Kernel::Compare(comparison), [left, right]) => {
-            Some(compare_rows(comparison, left, right, call.function.args[0], len))
+            Some(compare_rows(comparison, left, right, call.function.compared_type(call.types[0].kind), len))
         }
         (Kernel::Add | Kernel::Sub | Kernel::Mul | Kernel::Rem, [left, right]) => {
             arithmetic(call, left, right, len).transpose()?
         }
         (Kernel::Widen, [a]) => widen(call.kind, a),
+        (Kernel::Relabel, [Vector::Const(value)]) => {
+            return call.function.call(context, &call.types, std::slice::from_ref(value)).map(Vector::Const);
+        }
+        (Kernel::Relabel, [Vector::Column(column)]) if !call.kind.is_array() => {
+            Some(Column::from_values(call.kind, column.values().clone(), column.nulls().cloned()))
+        }
         _ => None,
     };
     if let Some(column) = fast {
@@ -703,6 +709,10 @@ fn compare_rows(comparison: Comparison, left: &Vector, right: &Vector, kind: Typ
         (TypedOperand::Text(a), TypedOperand::Text(b)) if kind == TypeKind::Bpchar => (0..len)
             .map(|i| comparison.holds(trim_blank_bytes(a.get(i)).cmp(trim_blank_bytes(b.get(i)))))
             .collect(),
+        (TypedOperand::Text(a), TypedOperand::Text(b)) if kind.is_collated() => {
+            let collator = kind.collator().expect("the type is collated");
+            (0..len).map(|i| comparison.holds(collator.compare(a.get(i), b.get(i)))).collect()
+        }
         (TypedOperand::Text(a), TypedOperand::Text(b)) if kind.repr() != Repr::FoldedText => {
             (0..len).map(|i| comparison.holds(a.get(i).cmp(b.get(i)))).collect()
         }

@@ -130,10 +130,13 @@ impl ObjectNames for StoredNames {
 
 /// Binds the expressions from which a table's index entries are computed.
 pub fn bind_expressions(table: &TableDesc, catalog: &Arc<Catalog>) -> cairn_sql_types::Result<()> {
+    // The default collation is that of the table's database.
+    let mut own = (**catalog).clone();
+    own.database = catalog.database_of(table);
     let names: Arc<dyn ObjectNames> = Arc::new(StoredNames(catalog.clone()));
     let text = TextContext { names: Some(names), ..TextContext::default() };
     let settings = PlanSettings { text: Arc::new(text), ..PlanSettings::default() };
-    let view = CatalogView { catalog: catalog.clone(), search_path: Arc::new([]) };
+    let view = CatalogView { catalog: Arc::new(own), search_path: Arc::new([]) };
     Binder::new(&view, &settings, &[]).bind_table_expressions(table)
 }
 

@@ -205,6 +205,10 @@ impl CatalogSource for SessionCatalogSource {
         self.0.catalog.table(oid).cloned()
     }
 
+    fn collations(&self) -> Vec<Arc<cairn_sql_catalog::CollationDesc>> {
+        self.0.catalog.collations().cloned().collect()
+    }
+
     fn reader(&self) -> Option<CatalogView> {
         self.depend_on(DependencyLevel::Environment);
         Some(self.names())

@@ -106,6 +106,8 @@ pub(crate) fn apply_default_settings(
     database: &DatabaseDesc,
     roles: &Roles,
 ) {
+    settings.set_internal("lc_collate", &database.locale.collate);
+    settings.set_internal("lc_ctype", &database.locale.ctype);
     let of_database = database.settings.iter();
     let all = of_database.clone().filter(|(role, ..)| *role == 0).map(|entry| (entry, "database"));
     let of_role = login.settings.iter().map(|entry| (entry, "user"));

@@ -8,7 +8,7 @@ pub use cairn_sql_types::builtin::*;
 pub use cairn_sql_types::{Repr, TypeKind};
 
 use cairn_sql_types::bootstrap::BootstrapRow;
-use cairn_sql_types::{TextContext, Type, collation, parse_text};
+use cairn_sql_types::{TextContext, Type, parse_text};
 
 /// OID of `pg_catalog`.
 pub const PG_CATALOG_OID: u32 = cairn_sql_catalog::oids::PG_CATALOG;
@@ -157,13 +157,9 @@ pub(crate) fn alignment(kind: TypeKind) -> u8 {
     }
 }
 
-/// Returns the collation OID of a table or index column: the explicit collation if there is one,
-/// otherwise the type's.
-pub(crate) fn collation_of(named: Option<&str>, kind: TypeKind) -> u32 {
-    match named {
-        Some(name) => collation::by_name(name).map_or(C_COLLATION, |collation| collation.oid),
-        None => collation(kind),
-    }
+/// Returns the collation OID of a column or domain.
+pub(crate) fn collation_of(ty: Type) -> u32 {
+    ty.collation.declared().unwrap_or_else(|| collation(ty.kind))
 }
 
 /// Returns `typcollation`.

@@ -144,7 +144,8 @@ impl Relation {
                 let index = &t.indexes[*i];
                 // In PostgreSQL, a hash index stores an `int4` hash instead of the value.
                 let is_hash = index.method == IndexMethod::Hash;
-                let ty = |part: &IndexColumn| if is_hash { TypeKind::Int4.into() } else { part.ty(t) };
+                let ty =
+                    |part: &IndexColumn| if is_hash { TypeKind::Int4.into() } else { part.declared_type(t) };
                 let types = index.columns.iter().map(ty);
                 let types = types.chain(index.included.iter().map(|position| t.columns[*position].ty));
                 let names = index.column_names(t).into_iter();

@@ -90,7 +90,7 @@ impl<'a> Parser<'a> {
         if self.eat("[]") {
             kind = kind.array().expect("an array type");
         }
-        Type { kind, modifier }
+        Type::with_modifier(kind, modifier)
     }
 
     fn typed_literal(&self, text: &str, ty: Type) -> Result<Scalar> {

@@ -7,6 +7,7 @@ mod batching;
 mod bulk_operations;
 mod catalog_freshness;
 mod cluster_settings;
+mod collations;
 mod commit_timestamps;
 mod dependencies;
 mod estimates;

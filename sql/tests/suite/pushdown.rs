@@ -80,6 +80,7 @@ fn only_results_cross_the_network() {
             ("SELECT g, min(s), max(m), max(f), every(id > 2), avg(g) FROM t GROUP BY g", 3),
             ("SELECT id % 3, m, sum(n * (1 - g)) FILTER (WHERE id > 500) FROM t GROUP BY 1, 2", 3),
             ("SELECT g FROM t GROUP BY g", 2),
+            ("SELECT count(*), max(s COLLATE unicode) FROM t WHERE s < 'S3' COLLATE unicode", 2),
             ("SELECT sum(CASE WHEN g = 1 THEN id ELSE coalesce(g, least(id, 9)) END) FROM t", 2),
             ("SELECT sum(twice) FROM t WHERE id > 1 AND twice BETWEEN 10 AND 90", 2),
             ("SELECT * FROM t WHERE j ->> 'k' = '77'", 3),

@@ -75,7 +75,7 @@ fn table(
 impl CatalogSource for SampleCatalog {
     fn relations(&self) -> Vec<Arc<TableDesc>> {
         let varchar =
-            Type { kind: TypeKind::Varchar, modifier: modifier::parse(TypeKind::Varchar, &[20]).unwrap() };
+            Type::with_modifier(TypeKind::Varchar, modifier::parse(TypeKind::Varchar, &[20]).unwrap());
         let hidden = ColumnDesc { name: "rowid".into(), hidden: true, attnum: 2, ..ColumnDesc::default() };
         vec![
             table(

@@ -9,7 +9,7 @@ use cairn_txn::{CancelToken, TxnOptions};
 use crate::nodes::{Client, with_nodes};
 
 /// Overwrites the stored descriptor of the object called `name`.
-async fn rewrite(node: &Arc<SqlNode>, name: &str, change: impl FnOnce(&mut Descriptor)) {
+pub async fn rewrite(node: &Arc<SqlNode>, name: &str, change: impl FnOnce(&mut Descriptor)) {
     let mut object =
         node.catalog().all().find(|object| object.name == name).expect("the object exists").clone();
     change(&mut object);

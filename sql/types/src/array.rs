@@ -232,7 +232,7 @@ fn malformed(input: &str, detail: &str) -> SqlError {
 /// Parses an array literal of the array type `ty`.
 pub fn parse(input: &str, ty: Type, context: &TextContext) -> Result<Datum> {
     let kind = ty.kind.element().expect("array type has an element type");
-    let element = Type { kind, modifier: ty.modifier };
+    let element = Type { kind, ..ty };
     if matches!(ty.kind, TypeKind::Int2Vector | TypeKind::OidVector) {
         let items = input
             .split_ascii_whitespace()

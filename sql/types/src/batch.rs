@@ -555,8 +555,23 @@ impl Column {
                 a.get(i).cmp(b.get(j))
             }
             (ColumnValues::Decimal(a), ColumnValues::Decimal(b)) => a.compare(i, b, j),
+            (ColumnValues::Bytea(a), ColumnValues::Bytea(b)) => a.get(i).cmp(b.get(j)),
+            (ColumnValues::Text(a), ColumnValues::Text(b)) => match self.kind.collator() {
+                Some(collator) => collator.compare(a.get(i), b.get(j)),
+                None => compare(&self.get(i), &other.get(j), self.kind),
+            },
             _ => compare(&self.get(i), &other.get(j), self.kind),
         }
+    }
+
+    /// For a column of a collated type, returns a `bytea` column that has the same order.
+    pub fn sort_keys(&self) -> Option<Column> {
+        let (collator, ColumnValues::Text(strings)) = (self.kind.collator()?, &self.values) else {
+            return None;
+        };
+        let mut keys = Strings::default();
+        (0..self.len()).for_each(|i| keys.push(&collator.key(strings.get(i))));
+        Some(Column { kind: TypeKind::Bytea, values: ColumnValues::Bytea(keys), nulls: self.nulls.clone() })
     }
 
     /// Returns whether [`Column::compare_rows`] finds two rows equal.

@@ -253,7 +253,7 @@ pub fn read_binary(input: &[u8], ty: Type, context: &TextContext) -> Result<Datu
         Repr::Enum => Datum::Enum(parse_label(validate_utf8(input)?, ty.kind, context)?),
         Repr::Array => {
             let kind = ty.kind.element().expect("array type has an element type");
-            read_array(input, ty.kind, Type { kind, modifier: ty.modifier }, context)?
+            read_array(input, ty.kind, Type { kind, ..ty }, context)?
         }
         Repr::Pseudo if ty.kind == TypeKind::Void => Datum::text(""),
         Repr::Record => read_record(input, ty.kind, context)?,

@@ -214,6 +214,14 @@ static RANGE: TypeInfo = user_type_info(Repr::Range, -1, Category::Range);
 static MULTIRANGE: TypeInfo = user_type_info(Repr::Multirange, -1, Category::Range);
 static ARRAY: TypeInfo = user_type_info(Repr::Array, -1, Category::Array);
 
+/// The descriptor of all collated types.
+static COLLATED: TypeInfo = TypeInfo {
+    name: "text",
+    display: "text",
+    text_type: Some(&crate::collation::FUNCTIONS),
+    ..user_type_info(Repr::FoldedText, -1, Category::String)
+};
+
 const fn user_type_info(repr: Repr, length: i16, category: Category) -> TypeInfo {
     let kind = TypeKind::scalar(0, 0, repr);
     TypeInfo { kind, name: "???", display: "???", length, category, preferred: false, text_type: None }
@@ -235,6 +243,7 @@ impl TypeKind {
     pub fn info(self) -> &'static TypeInfo {
         TypeKind::builtin(self.oid()).unwrap_or(match self.repr() {
             Repr::Enum => &ENUM,
+            Repr::FoldedText => &COLLATED,
             Repr::Array => &ARRAY,
             Repr::Range => &RANGE,
             Repr::Multirange => &MULTIRANGE,

@@ -10,12 +10,10 @@ use crate::{Type, TypeKind};
 /// The definition of a domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domain {
-    /// The underlying type, which is never a domain.
+    /// The underlying type, which is never a domain. It has the domain's collation.
     pub base: Type,
     /// OID of the parent domain, if this domain is defined over another one.
     pub parent_domain: Option<u32>,
-    /// The collation that columns of this domain inherit, if it differs from the base type's.
-    pub collation: Option<String>,
     /// NOT NULL.
     pub not_null: bool,
     /// DEFAULT, as SQL text.

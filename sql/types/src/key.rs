@@ -11,6 +11,7 @@ use cairn_kv::encoding::{self, Decimal, Direction, Element};
 
 use crate::array::Dimension;
 use crate::bits::Bits;
+use crate::collation::{Collator, text_of_key};
 use crate::network::Inet;
 use crate::numeric::{self, Numeric};
 use crate::order::{comparison_text, timetz_sort_key};
@@ -34,7 +35,10 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
         Datum::Float4(v) => encoding::put_f64(out, (*v).into(), direction),
         Datum::Float8(v) => encoding::put_f64(out, *v, direction),
         Datum::Numeric(v) => encoding::put_decimal(out, &v.to_decimal(), direction),
-        Datum::Text(v) => encoding::put_bytes(out, comparison_text(v, kind).as_bytes(), direction),
+        Datum::Text(v) => match kind.collator() {
+            Some(collator) => encoding::put_bytes(out, &collator.key(v.as_bytes()), direction),
+            None => encoding::put_bytes(out, comparison_text(v, kind).as_bytes(), direction),
+        },
         Datum::Bytea(v) => encoding::put_bytes(out, v, direction),
         Datum::Uuid(v) => encoding::put_bytes(out, v, direction),
         Datum::Inet(v) => encoding::put_bytes(out, &v.key(), direction),
@@ -80,9 +84,10 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
         Datum::Array(a) => {
             // Elements are prefix-free and the string is terminated, so a prefix sorts first.
             let mut items = Vec::new();
+            let element = kind.element().filter(|element| element.is_collated()).unwrap_or(a.element);
             for item in &a.items {
                 interrupt::checkpoint();
-                put_key(&mut items, item, a.element, Direction::Asc, false);
+                put_key(&mut items, item, element, Direction::Asc, false);
             }
             if let Some(shape) = &a.shape {
                 items.extend([DIMENSIONS_MARKER, shape.len() as u8]);
@@ -112,7 +117,10 @@ pub fn put_key(out: &mut Vec<u8>, value: &Datum, kind: TypeKind, direction: Dire
 /// Returns true if [`take_key`] returns exactly the value that was passed to [`put_key`].
 pub fn key_is_exact(kind: TypeKind) -> bool {
     match kind.repr() {
-        Repr::Float4 | Repr::Float8 | Repr::Numeric | Repr::Bpchar | Repr::FoldedText => false,
+        Repr::Float4 | Repr::Float8 | Repr::Numeric | Repr::Bpchar => false,
+        Repr::FoldedText => kind.collator().is_some_and(Collator::has_exact_keys),
+        // A decoded array would keep the collated type of its elements.
+        Repr::Array if kind.is_collated() => false,
         Repr::Interval | Repr::Record | Repr::Jsonb | Repr::Range | Repr::Multirange | Repr::Geometry => {
             false
         }
@@ -122,8 +130,8 @@ pub fn key_is_exact(kind: TypeKind) -> bool {
 }
 
 /// Decodes the key element at the front of `input`. If the type's keys are not exact, the result
-/// only compares equal to the original. Composite, range, geometric and vector values cannot be
-/// decoded and must be read from the row's value.
+/// only compares equal to the original. Composite, range, geometric and vector values, and strings
+/// under a nondeterministic collation, cannot be decoded and must be read from the row's value.
 pub fn take_key(input: &mut &[u8], kind: TypeKind) -> Result<Datum> {
     let corrupt =
         || SqlError::new(SqlState::DATA_CORRUPTED, format!("key element does not decode as {}", kind.name()));
@@ -167,6 +175,9 @@ fn take_non_integer_key(input: &mut &[u8], kind: TypeKind, corrupt: &dyn Fn() ->
         (Element::Float(v), Repr::Float8) => Datum::Float8(v),
         (Element::Decimal(d), Repr::Numeric) => Datum::numeric(decimal_to_numeric(d).ok_or_else(corrupt)?),
         (Element::Bytes(b), Repr::Jsonb) => Datum::Jsonb(jsonb::take_key(&b)?),
+        (Element::Bytes(b), Repr::FoldedText) if kind.is_collated() => {
+            Datum::text(text_of_key(&b).ok_or_else(corrupt)?)
+        }
         (Element::Bytes(b), Repr::Bytea) => Datum::Bytea(b.into()),
         (Element::Bytes(b), Repr::Uuid) => Datum::Uuid(b.try_into().map_err(|_| corrupt())?),
         (Element::Bytes(b), Repr::Interval) => {

@@ -76,12 +76,19 @@ pub struct Type {
     pub kind: TypeKind,
     /// Length, precision and scale in PostgreSQL's typmod encoding, or -1 for none.
     pub modifier: i32,
+    /// The collation of a column or expression of this type. Comparisons of types ignore it.
+    pub collation: collation::Derivation,
 }
 
 impl Type {
     /// Creates a type without a modifier.
     pub const fn new(kind: TypeKind) -> Type {
-        Type { kind, modifier: -1 }
+        Type::with_modifier(kind, -1)
+    }
+
+    /// Creates a type with its own default collation.
+    pub const fn with_modifier(kind: TypeKind, modifier: i32) -> Type {
+        Type { kind, modifier, collation: collation::Derivation::OF_TYPE }
     }
 
     pub const fn oid(self) -> u32 {

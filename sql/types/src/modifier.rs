@@ -229,8 +229,7 @@ pub fn coerce(value: Datum, ty: Type, explicit: bool) -> Result<Datum> {
         (TypeKind::TimeTz, Datum::TimeTz(t, west)) => Datum::TimeTz(round_micros(t, ty.modifier), west),
         (TypeKind::Interval, Datum::Interval(i)) => Datum::Interval(adjust_interval(i, ty.modifier)),
         (kind, Datum::Array(a)) if kind.element().is_some() => {
-            let element =
-                Type { kind: kind.element().expect("checked by the match guard"), modifier: ty.modifier };
+            let element = Type { kind: kind.element().expect("checked by the match guard"), ..ty };
             let items =
                 a.items.iter().map(|d| coerce(d.clone(), element, explicit)).collect::<Result<Vec<_>>>()?;
             a.with_items(a.element, items)

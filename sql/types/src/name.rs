@@ -81,6 +81,9 @@ pub(crate) fn format_type_with_names(ty: Type, names: Option<&dyn ObjectNames>) 
 
 impl std::fmt::Display for Type {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.kind.is_collated() {
+            return f.write_str(if self.kind.is_array() { "text[]" } else { "text" });
+        }
         f.write_str(&format_type(*self))
     }
 }
@@ -156,5 +159,5 @@ pub fn parse_type(input: &str, names: Option<&dyn ObjectNames>) -> Option<Type> 
         (_, true) => -1,
         (_, false) => modifier::parse(kind, &arguments).ok()?,
     };
-    Some(Type { kind: if array { kind.array()? } else { kind }, modifier })
+    Some(Type::with_modifier(if array { kind.array()? } else { kind }, modifier))
 }

@@ -134,7 +134,10 @@ pub fn hash_into<H: Hasher>(value: &Datum, kind: TypeKind, state: &mut H) {
         Datum::Float8(v) => hash_f64(*v, state),
         Datum::Numeric(v) => v.hash_into(state),
         Datum::Text(v) => {
-            state.write(comparison_text(v, kind).as_bytes());
+            match kind.collator() {
+                Some(collator) => state.write(&collator.key(v.as_bytes())),
+                None => state.write(comparison_text(v, kind).as_bytes()),
+            }
             state.write_u8(0);
         }
         Datum::Bytea(v) => {

@@ -68,7 +68,7 @@ pub struct Field {
 impl Field {
     /// Creates a field without a domain.
     pub fn new(name: impl Into<String>, ty: Type) -> Field {
-        Field { name: name.into(), ty, domain: None }
+        Field { name: name.into(), ty: ty.referenced(), domain: None }
     }
 }
 
@@ -77,9 +77,12 @@ impl Field {
 static RECORD_TYPES: RwLock<RecordTypeRegistry> =
     RwLock::new(RecordTypeRegistry { by_typmod: Vec::new(), typmods: BTreeMap::new() });
 
+/// The fields and their collations, which the comparison of fields ignores.
+type RecordShape = (Arc<[Field]>, Vec<u32>);
+
 struct RecordTypeRegistry {
     by_typmod: Vec<Arc<[Field]>>,
-    typmods: BTreeMap<Arc<[Field]>, i32>,
+    typmods: BTreeMap<RecordShape, i32>,
 }
 
 /// Limit on the record types that are registered for row expressions, so that a client cannot
@@ -100,7 +103,9 @@ impl Type {
     }
 
     fn register_record(fields: &[Field], limit: usize) -> Type {
-        let existing = RECORD_TYPES.read().typmods.get(fields).copied();
+        let shape: RecordShape =
+            (fields.into(), fields.iter().map(|field| field.ty.collation_oid()).collect());
+        let existing = RECORD_TYPES.read().typmods.get(&shape).copied();
         let modifier = existing.unwrap_or_else(|| {
             let mut registry = RECORD_TYPES.write();
             let number = registry.by_typmod.len();
@@ -109,12 +114,11 @@ impl Type {
             }
             // Another thread may have registered the same fields in the meantime. A duplicate entry
             // is harmless.
-            let shape: Arc<[Field]> = fields.into();
-            registry.by_typmod.push(shape.clone());
+            registry.by_typmod.push(shape.0.clone());
             registry.typmods.insert(shape, number as i32);
             number as i32
         });
-        Type { kind: TypeKind::Record, modifier }
+        Type::with_modifier(TypeKind::Record, modifier)
     }
 
     /// Returns the fields of a registered anonymous record type.

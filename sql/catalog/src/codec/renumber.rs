@@ -177,11 +177,13 @@ impl Renumbering {
 
     pub(super) fn map_column(&self, column: &mut StoredColumn) {
         self.map_oids([&mut column.type_oid, &mut column.array_or_element, &mut column.domain]);
+        self.map_oid(&mut column.collation_oid);
         column.default_text.iter_mut().for_each(|text| self.map_text(text));
         column.generated.iter_mut().for_each(|generated| self.map_expression(generated));
     }
 
     pub(super) fn map_index_column(&self, part: &mut StoredIndexColumn) {
+        self.map_oid(&mut part.collation_oid);
         part.expression.iter_mut().for_each(|expression| self.map_expression(expression));
     }
 
@@ -192,6 +194,7 @@ impl Renumbering {
 
     fn map_expression(&self, expression: &mut StoredExpression) {
         self.map_text(&mut expression.text);
+        self.map_oid(&mut expression.collation_oid);
         self.map_oids([&mut expression.type_oid, &mut expression.array_or_element]);
     }
 

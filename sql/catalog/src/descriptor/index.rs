@@ -7,6 +7,7 @@
 
 use cairn_sql_expr::func::{Builtin, Comparison, comparison_operator, operator_between};
 use cairn_sql_parser::ast::ExclusionOp;
+use cairn_sql_types::collation::Collator;
 use cairn_sql_types::vector::distance::Metric;
 use cairn_sql_types::{Oid, Type, TypeKind};
 
@@ -27,7 +28,7 @@ pub struct IndexDesc {
     pub primary_key: bool,
     /// True if the index was created by a constraint of the same name, not by CREATE INDEX.
     pub constraint: bool,
-    /// The collation version under which the entries were written. "C" is 0.
+    /// The collation version under which the entries were written. 0 if they do not depend on ICU.
     pub collation_version: u32,
     /// INCLUDE: positions in `TableDesc::columns`.
     pub included: Vec<usize>,
@@ -72,9 +73,11 @@ pub struct IndexColumn {
     pub descending: bool,
     /// NULLS FIRST.
     pub nulls_first: bool,
-    /// The COLLATE clause, if it differs from the column's. All supported collations sort alike.
-    pub collation: Option<String>,
-    /// The operator class, if it is not the default. It does not affect the sort order. In an
+    /// The COLLATE clause, if it differs from the column's.
+    pub collation: Option<Oid>,
+    /// The order of the keys. It follows from the collation, the operator class and the method.
+    pub collator: Collator,
+    /// The operator class, if it is not the default. The pattern classes sort bytewise. In an
     /// inverted index, it determines which terms are extracted.
     pub opclass: Option<String>,
     /// The WITH operator of an exclusion constraint. `Equal` in all other indexes.
@@ -175,6 +178,7 @@ impl IndexColumn {
             descending: false,
             nulls_first: false,
             collation,
+            collator: Collator::default(),
             opclass,
             exclusion_op: ExclusionOp::Equal,
         }

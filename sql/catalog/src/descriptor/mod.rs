@@ -2,6 +2,7 @@
 
 pub mod aggregate;
 pub mod cast;
+pub mod collation;
 pub(crate) mod constraint;
 pub mod event_trigger;
 pub mod extension;

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use cairn_sql_types::Oid;
+use cairn_sql_types::collation::Locale;
 
 use crate::dependency::Part;
 use crate::privilege::{AclItem, DefaultPrivileges, Privileges, default_acl};
@@ -29,6 +30,8 @@ pub struct SchemaDesc {
 #[derive(Clone, Debug)]
 pub struct DatabaseDesc {
     pub header: ObjectHeader,
+    /// The locale of the collation `default`. It never changes.
+    pub locale: Locale,
     /// Any role with CREATEDB may copy the database.
     pub is_template: bool,
     pub allows_connections: bool,
@@ -62,6 +65,7 @@ impl DatabaseDesc {
     pub fn new(id: Oid, name: &str, owner: Oid) -> DatabaseDesc {
         DatabaseDesc {
             header: ObjectHeader::new(DescriptorKind::Database, id, 0, name).owned_by(owner),
+            locale: Locale::default(),
             is_template: false,
             allows_connections: true,
             connection_limit: -1,

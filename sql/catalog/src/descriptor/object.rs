@@ -29,6 +29,7 @@ pub enum Descriptor {
     Type(Arc<TypeDesc>),
     TextSearch(Arc<TextSearchDesc>),
     Routine(Arc<RoutineDesc>),
+    Collation(Arc<crate::CollationDesc>),
     Operator(Arc<OperatorDesc>),
     Cast(Arc<CastDesc>),
     Extension(Arc<ExtensionDesc>),
@@ -213,6 +214,7 @@ descriptor_kinds! {
     Type(TypeDesc), as_type, [DescriptorKind::Type];
     TextSearch(TextSearchDesc), as_text_search, [DescriptorKind::TextSearch(_)];
     Routine(RoutineDesc), as_routine, [DescriptorKind::Routine];
+    Collation(crate::CollationDesc), as_collation, [DescriptorKind::Collation];
     Operator(OperatorDesc), as_operator, [DescriptorKind::Operator];
     Cast(CastDesc), as_cast, [DescriptorKind::Cast];
     Extension(ExtensionDesc), as_extension, [DescriptorKind::Extension];

@@ -104,7 +104,7 @@ pub struct KeyColumn {
 impl KeyColumn {
     pub fn new(column: &IndexColumn, table: &TableDesc) -> KeyColumn {
         let IndexColumn { descending, nulls_first, .. } = *column;
-        KeyColumn { column: column.column(), kind: column.ty(table).kind, descending, nulls_first }
+        KeyColumn { column: column.column(), kind: column.key_type(table), descending, nulls_first }
     }
 
     /// Returns the column's position. Panics if the element is an expression.
@@ -135,7 +135,7 @@ impl RowLayout {
         for (kind, column) in kinds {
             let in_key = column
                 .and_then(|c| key.iter().position(|k| k.column == Some(c)))
-                .filter(|_| key::is_exact(kind));
+                .filter(|n| key::is_exact(key[*n].kind));
             let location = match (in_key, fixed_size(kind)) {
                 (Some(n), _) => AttributeLocation::Key(n),
                 (None, Some(width)) => {

@@ -335,6 +335,10 @@ pub trait CatalogSource: Send + Sync {
     fn routines(&self) -> Vec<Arc<RoutineDesc>> {
         Vec::new()
     }
+    /// Returns all user-defined collations in OID order.
+    fn collations(&self) -> Vec<Arc<crate::CollationDesc>> {
+        Vec::new()
+    }
     /// Returns all user-defined operators in OID order.
     fn operators(&self) -> Vec<Arc<OperatorDesc>> {
         Vec::new()

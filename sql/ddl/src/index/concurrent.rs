@@ -61,6 +61,7 @@ impl Ddl<'_> {
         table: &TableDesc,
         indexes: Vec<(IndexDesc, Option<Oid>)>,
     ) -> Result<()> {
+        table.indexes.iter().try_for_each(|index| index.check_collation_version(table))?;
         let mut changed = table.clone();
         let added: Vec<_> = indexes.iter().map(|(index, replaces)| (index.id, *replaces)).collect();
         let incomplete = |(index, _)| IndexDesc { is_incomplete: true, ..index };

@@ -105,6 +105,8 @@ impl Ddl<'_> {
         if new.is_partitioned() {
             return Ok(());
         }
+        // New entries contain the primary key, as this binary encodes it.
+        new.indexes[0].check_collation_version(new)?;
         let ids: Vec<Oid> = positions.iter().map(|position| new.indexes[*position].id).collect();
         let has_fixed_snapshot = self.isolation == Isolation::RepeatableRead;
         // A rewrite with new values makes the latest rows visible, as it does in PostgreSQL. Any
@@ -230,7 +232,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Executes REINDEX. The primary index is not rebuilt, because it holds the rows themselves.
+    /// Executes REINDEX. The primary index holds the rows themselves, so it is rebuilt only if its
+    /// collation version is stale.
     pub async fn reindex(&mut self, reindex: &Reindex) -> Result<()> {
         let (name, only) = (&reindex.name, reindex.target == ReindexTarget::Index);
         let found = if only { self.lock_index(name).await? } else { None };
@@ -254,11 +257,15 @@ impl Ddl<'_> {
             return Err(SqlError::unsupported("REINDEX INDEX of a partitioned table"));
         }
         if old.is_partitioned() {
-            for partition in self.lock_descendants(table).await? {
+            for partition in self.lock_descendants(table).await?.into_iter().chain([table]) {
                 let partition = self.locked(partition);
                 if !partition.is_partitioned() {
                     let all: Vec<usize> = (1..partition.indexes.len()).collect();
                     self.rebuild_indexes(&partition, &all, reindex.concurrently).await?;
+                } else if partition.indexes.iter().any(IndexDesc::has_stale_collation) {
+                    let mut refreshed = (*partition).clone();
+                    refreshed.indexes.iter_mut().for_each(IndexDesc::refresh_collation_version);
+                    self.put(refreshed).await?;
                 }
             }
             return Ok(());
@@ -273,6 +280,9 @@ impl Ddl<'_> {
         positions: &[usize],
         concurrently: bool,
     ) -> Result<()> {
+        if old.indexes[0].has_stale_collation() && !concurrently {
+            return Box::pin(self.rewrite(old, old.clone(), &RewriteValues::default())).await.map(drop);
+        }
         if positions.is_empty() {
             return Ok(());
         }

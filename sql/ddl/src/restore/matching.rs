@@ -20,7 +20,11 @@ pub(super) fn match_dependencies(
     database: Oid,
 ) -> Result<BTreeMap<Oid, Oid>> {
     let mut matcher = Matcher { selection, target, database, matched: Renumbering::default() };
+    let collator = |catalog: &Catalog, id| catalog.database_by_id(id).map(|found| found.locale.collator);
     for object in selection.objects.values() {
+        if collator(&selection.source, selection.source.database_of(object)) != collator(target, database) {
+            return Err(SqlError::unsupported("restoring a table into a database with another locale"));
+        }
         matcher.find(object.schema)?;
         object.referenced_objects().into_iter().try_for_each(|id| matcher.find(id))?;
     }
@@ -108,6 +112,9 @@ impl Matcher<'_> {
                 all_same(old.signature(), new.signature())
                     && same(old.result.ty.kind, new.result.ty.kind)
                     && (old.kind(), old.result.is_set) == (new.kind(), new.result.is_set)
+            }
+            (Descriptor::Collation(old), Descriptor::Collation(new)) => {
+                old.locale.collator == new.locale.collator
             }
             (Descriptor::Operator(old), Descriptor::Operator(new)) => {
                 let (old, new) = (&old.definition, &new.definition);

@@ -513,6 +513,7 @@ impl Ddl<'_> {
                 let policy = policy.ok_or_else(|| undefined_policy(&name.name, &table.name))?;
                 Ok(ObjectRef { object: table.id, part: Part::Policy(policy.id) })
             }
+            CommentTarget::Collation(name) => self.resolve_user_collation(name).map(ObjectRef::whole),
             CommentTarget::Operator(signature) => {
                 Ok(ObjectRef::whole(self.resolve_operator(signature, "COMMENT")?.id))
             }

@@ -143,7 +143,7 @@ impl Ddl<'_> {
         }
         let types = actions_in(AlterPass::Types).filter_map(|action| match action {
             AlterAction::SetType { column, ty, collation, using } => {
-                Some((column, ty, collation.as_ref().map(|name| name.name.as_str()), using.as_ref()))
+                Some((column, ty, collation.as_ref(), using.as_ref()))
             }
             _ => None,
         });
@@ -474,7 +474,10 @@ impl Ddl<'_> {
         if index.is_incomplete {
             return rejection(SqlState::OBJECT_NOT_IN_STATE, format!("index \"{index_name}\" is not valid"));
         }
-        let unsorted = index.columns.iter().position(|column| column.descending || column.nulls_first);
+        let unsorted = index
+            .columns
+            .iter()
+            .position(|column| column.descending || column.nulls_first || column.collation.is_some());
         let message = match unsorted {
             _ if !index.unique => format!("\"{index_name}\" is not a unique index"),
             _ if index.columns.iter().any(|column| column.expression().is_some()) => {

@@ -143,7 +143,7 @@ impl Ddl<'_> {
     pub(crate) async fn change_types(
         &mut self,
         table: Oid,
-        changes: &[(&Ident, &TypeName, Option<&str>, Option<&Expr>)],
+        changes: &[(&Ident, &TypeName, Option<&ast::ObjectName>, Option<&Expr>)],
     ) -> Result<()> {
         let old = self.locked(table);
         let mut retypes = Vec::with_capacity(changes.len());

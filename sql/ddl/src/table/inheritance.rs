@@ -379,6 +379,9 @@ impl Ddl<'_> {
                         );
                         return Err(mismatch(message));
                     }
+                    if in_child.ty.collation_oid() != new.ty.collation_oid() {
+                        return Err(different_collation(&child.name, name));
+                    }
                     in_child.inherited.parents += 1;
                     let message =
                         format!("merging definition of column \"{name}\" for child \"{}\"", child.name);
@@ -450,6 +453,9 @@ pub(crate) fn add_parent(child: &mut TableDesc, parent: &TableDesc) -> Result<()
             _ if (in_child.ty, in_child.domain) != (in_parent.ty, in_parent.domain) => {
                 format!("child table \"{}\" has different type for column \"{name}\"", child.name)
             }
+            _ if in_child.ty.collation_oid() != in_parent.ty.collation_oid() => {
+                return Err(different_collation(&child.name, name));
+            }
             _ if in_parent.not_null && !in_child.not_null => {
                 format!("column \"{name}\" in child table must be marked NOT NULL")
             }
@@ -514,4 +520,9 @@ pub(crate) fn remove_parent(child: &mut TableDesc, parent: &TableDesc) {
         }
     }
     child.parents.retain(|id| *id != parent.id);
+}
+
+fn different_collation(child: &str, column: &str) -> SqlError {
+    let message = format!("child table \"{child}\" has different collation for column \"{column}\"");
+    SqlError::new(SqlState(*b"42P21"), message)
 }

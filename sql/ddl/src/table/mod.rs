@@ -20,8 +20,7 @@ use cairn_sql_catalog::descriptor::sequence::nextval;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{
-    ColumnDesc, ColumnStorage, DeferredKey, DescriptorKind, IndexColumn, IndexDesc, IndexMethod,
-    ObjectHeader, TableDesc,
+    ColumnDesc, DeferredKey, DescriptorKind, IndexColumn, IndexDesc, IndexMethod, ObjectHeader, TableDesc,
 };
 use cairn_sql_parser::ast::{ExclusionConstraint, Ident, KeyConstraint, TableLikeClause, Truncate};
 use cairn_sql_planner::bind::{MAX_INDEX_COLUMNS, check_column_name};
@@ -168,7 +167,7 @@ impl Ddl<'_> {
         table: &mut TableDesc,
         constraint: &KeyConstraint,
     ) -> Result<IndexDesc> {
-        let index = key_index(table, constraint)?;
+        let index = key_index(self, table, constraint)?;
         for position in index.positions() {
             table.columns[position].not_null = true;
         }
@@ -210,7 +209,7 @@ impl Ddl<'_> {
         table: &TableDesc,
         constraint: &KeyConstraint,
     ) -> Result<IndexDesc> {
-        let index = key_index(table, constraint)?;
+        let index = key_index(self, table, constraint)?;
         let name = match &constraint.name {
             Some(name) => name.name.clone(),
             None => self.choose_relation_name(table, &index.column_names(table), "key"),
@@ -291,7 +290,6 @@ impl Ddl<'_> {
             attnum,
             generated: column.generated.clone(),
             identity: column.identity,
-            storage: ColumnStorage { collation: column.collation.clone(), ..ColumnStorage::default() },
             inherited: column.inherited,
             ..ColumnDesc::default()
         });
@@ -419,7 +417,7 @@ pub(crate) fn check_column_count(columns: usize) -> Result<()> {
 }
 
 /// Builds the index descriptor for a key constraint, without its OID and name.
-fn key_index(table: &TableDesc, constraint: &KeyConstraint) -> Result<IndexDesc> {
+fn key_index(ddl: &Ddl<'_>, table: &TableDesc, constraint: &KeyConstraint) -> Result<IndexDesc> {
     let position = |ident: &Ident| {
         let found = table.columns.iter().position(|c| c.name == ident.name && !c.hidden);
         found.ok_or_else(|| {
@@ -439,13 +437,15 @@ fn key_index(table: &TableDesc, constraint: &KeyConstraint) -> Result<IndexDesc>
             .at(constraint.position));
         }
         check_key_type(table.columns[column].ty)?;
-        columns.push(IndexColumn::new(column));
+        let mut part = IndexColumn::new(column);
+        ddl.bind(|binder| binder.set_key_collator(&mut part, table.columns[column].ty, IndexMethod::BTree))?;
+        columns.push(part);
     }
     if columns.len() + constraint.included.len() > MAX_INDEX_COLUMNS {
         let message = format!("cannot use more than {MAX_INDEX_COLUMNS} columns in an index");
         return Err(SqlError::new(SqlState(*b"54011"), message));
     }
-    Ok(IndexDesc {
+    let mut index = IndexDesc {
         unique: !constraint.deferrable,
         deferred_key: deferred_key(constraint),
         columns,
@@ -454,7 +454,9 @@ fn key_index(table: &TableDesc, constraint: &KeyConstraint) -> Result<IndexDesc>
         nulls_not_distinct: constraint.nulls_not_distinct,
         options: validate(OptionTarget::Index(IndexMethod::default().name()), &constraint.options)?,
         ..IndexDesc::default()
-    })
+    };
+    index.record_collation_version(table);
+    Ok(index)
 }
 
 /// Returns the deferral settings of a key constraint, or `None` if it is not deferrable.

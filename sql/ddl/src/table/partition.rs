@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::row_expression::replace_columns;
 use cairn_sql_catalog::inheritance_tree::spans_of;
-use cairn_sql_catalog::{Catalog, ForeignKeyDesc, IndexDesc, PartitionBound, TableDesc, TriggerDesc};
+use cairn_sql_catalog::{
+    Catalog, ForeignKeyDesc, IndexColumn, IndexDesc, PartitionBound, TableDesc, TriggerDesc,
+};
 use cairn_sql_parser::ast::{ObjectName, PartitionBoundSpec};
 use cairn_sql_system::deparse::partition::format_range_bound;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
@@ -188,7 +190,11 @@ impl Ddl<'_> {
                 let message = format!("unsupported {keyword} constraint with partition key definition");
                 return Err(refused(message).detail(detail));
             };
-            if !index.positions().any(|position| position == column) {
+            let has_same_equality = |own: &IndexColumn| {
+                own.collator == part.collator
+                    || own.collator.is_deterministic() && part.collator.is_deterministic()
+            };
+            if !index.columns.iter().any(|own| own.column() == Some(column) && has_same_equality(own)) {
                 let message = "unique constraint on partitioned table must include all partitioning columns";
                 return Err(refused(message.to_owned()).detail(format!(
                     "{keyword} constraint on table \"{}\" lacks column \"{}\" which is part of the partition key.",

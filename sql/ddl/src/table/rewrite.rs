@@ -193,6 +193,7 @@ impl Ddl<'_> {
     pub(crate) async fn assign_new_index_id(&mut self, table: &mut TableDesc, position: usize) -> Result<()> {
         table.renumber_index(position, self.node.new_oid().await?);
         table.indexes[position].is_incomplete = false;
+        table.indexes[position].refresh_collation_version();
         Ok(())
     }
 }

@@ -62,7 +62,7 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let validates = not_null || check.is_some();
         let tables = self.tables_using_domain(&domain, validates)?;
-        let (id, base) = (domain.id, domain.domain().expect("the descriptor is a domain").base);
+        let (id, definition) = (domain.id, domain.domain().expect("the descriptor is a domain").clone());
         self.put_object(domain).await?;
         for table in tables {
             let Some(table) = self.lock(table).await? else { continue };
@@ -74,7 +74,7 @@ impl Ddl<'_> {
                 }
                 let condition = |check: &DomainCheck| {
                     let bound =
-                        self.bind(|binder| binder.bind_stored_domain_check(&check.condition, base))?;
+                        self.bind(|binder| binder.bind_stored_domain_check(&check.condition, &definition))?;
                     Program::compile(&bound.shifted(position))
                 };
                 conditions.push((position, check.map(condition).transpose()?));

@@ -194,6 +194,7 @@ impl TableWriter {
         rules: &WriteConstraints,
         assigned: &[usize],
     ) -> Result<TableWriter> {
+        table.indexes.iter().try_for_each(|index| index.check_collation_version(&table))?;
         let not_null = table.columns.iter().enumerate().filter(|(_, c)| c.not_null && !c.hidden);
         let not_null = not_null.map(|(i, _)| i).collect();
         let is_key = |index: &&IndexDesc| index.unique && index.predicate.is_none() && index.is_plain();
@@ -852,7 +853,7 @@ impl TableWriter {
         let layout = &self.layout.indexes[position];
         let (values, others) = (layout.values(row)?, layout.values(other)?);
         for (part, pair) in index.columns.iter().zip(values.into_iter().zip(others)) {
-            let ty = part.ty(&self.table);
+            let ty = cairn_sql_types::Type::new(part.key_type(&self.table));
             let operator = conflict_operator(part.exclusion_op, ty.kind).ok_or_else(|| {
                 SqlError::new(SqlState::INTERNAL, "operator of an exclusion constraint not found")
             })?;

@@ -135,7 +135,8 @@ impl Subquery {
             let [left, right] = operator.args else { return None };
             let required = if all { Comparison::Ne } else { Comparison::Eq };
             let is_hashable = left == right || is_integer(*left) && is_integer(*right);
-            (is_hashable && left.is_ordered() && operator.comparison() == Some(required)).then_some(*left)
+            (is_hashable && left.is_ordered() && operator.comparison() == Some(required))
+                .then(|| operator.compared_type(self.subplan.kinds()[0]))
         };
         let kind = match &self.kind {
             SubplanKind::Quantified { operator, all } => equality(operator, *all),
@@ -164,7 +165,8 @@ impl Subquery {
                 if let Some(hash_index) = &found.hash_index {
                     return Ok(hash_index.search(values, &left, *all));
                 }
-                let types: Vec<Type> = operator.args.iter().map(|kind| Type::new(*kind)).collect();
+                let types =
+                    [operator.compared_type(self.subplan.kinds()[0]), operator.args[1]].map(Type::new);
                 let mut result = Some(*all);
                 for value in values {
                     let value =

@@ -20,12 +20,25 @@ const OVERSAMPLING: usize = 16;
 
 /// Returns the row numbers of a dense batch in stable sorted order.
 pub async fn sorted_order(keys: &Arc<[SortColumn]>, rows: &Batch, cx: &Context<'_>) -> Result<Vec<u32>> {
+    let rows = &interrupt::catch(|| Ok(with_sort_keys(keys, rows)))?;
     let all = 0..rows.rows as u32;
     let is_sorted = || Ok(all.clone().is_sorted_by(|a, b| compare(keys, rows, *a, *b).is_le()));
     if rows.rows < 2 * TASK_ROWS || max_workers(cx.eval) == 0 || interrupt::catch(is_sorted)? {
         return sort(keys, rows, all.collect());
     }
     Box::pin(sample_sort(keys, rows, cx)).await
+}
+
+/// Replaces collated key columns with their sort keys. Computing one costs about as much as a few
+/// comparisons, and a sort compares each row many times.
+fn with_sort_keys(keys: &[SortColumn], rows: &Batch) -> Batch {
+    let mut rows = rows.clone();
+    for key in keys {
+        if let Some(column) = rows.columns[key.index].sort_keys() {
+            rows.columns[key.index] = Arc::new(column);
+        }
+    }
+    rows
 }
 
 async fn sample_sort(keys: &Arc<[SortColumn]>, rows: &Batch, cx: &Context<'_>) -> Result<Vec<u32>> {

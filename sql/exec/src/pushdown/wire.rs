@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_sql_catalog::FIRST_USER_OID;
 use cairn_sql_catalog::rowenc::value::{decode_datum, put_datum};
-use cairn_sql_expr::func::{Body, Builtin, CastMethod, Volatility, cast, lookup_function};
+use cairn_sql_expr::func::{Body, Builtin, CastMethod, Volatility, cast, collation, lookup_function};
 use cairn_sql_expr::program::evaluate_constant;
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_types::batch::{Batch, Column};
@@ -131,6 +131,11 @@ impl WireExpr {
     /// Returns the function that the expression calls, if it needs no session.
     fn builtin(&self) -> Option<&'static Builtin> {
         let wanted = self.function.as_ref()?;
+        if let Some(function) =
+            collation::lookup(&wanted.name).filter(|function| wanted.has_args(function.args))
+        {
+            return Some(function);
+        }
         let function = if wanted.is_cast {
             match cast(self.args.first()?.ty.to_type()?.kind, self.ty.to_type()?.kind)?.method {
                 CastMethod::Call(function) => function,
@@ -156,16 +161,17 @@ impl WireFunction {
 
 impl WireType {
     /// Returns `None` for a type whose values may depend on the receiver's catalog.
-    pub(super) fn new(Type { kind, modifier }: Type) -> Option<WireType> {
+    pub(super) fn new(Type { kind, modifier, .. }: Type) -> Option<WireType> {
         let (oid, (related_oid, representation)) = (kind.oid(), kind.to_stored());
         let repr = kind.element().unwrap_or(kind).repr();
-        let is_portable = oid < FIRST_USER_OID && repr != Repr::Record || repr == Repr::Enum;
+        let is_portable =
+            oid < FIRST_USER_OID && repr != Repr::Record || repr == Repr::Enum || kind.is_collated();
         is_portable.then_some(WireType { oid, related_oid, representation, modifier })
     }
 
     pub(super) fn to_type(self) -> Option<Type> {
         let kind = TypeKind::from_stored(self.oid, self.related_oid, self.representation)?;
-        Some(Type { kind, modifier: self.modifier })
+        Some(Type::with_modifier(kind, self.modifier))
     }
 }
 

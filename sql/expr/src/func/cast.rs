@@ -150,7 +150,7 @@ static APPLY_TYPMOD: Builtin = Builtin::new(
     &[AnyElement, Int4, Bool],
     AnyElement,
     Body::Typed(|_, types, a| {
-        let ty = Type { kind: target_type(types), modifier: int4(&a[1]) };
+        let ty = Type::with_modifier(target_type(types), int4(&a[1]));
         modifier::coerce(a[0].clone(), ty, boolean(&a[2]))
     }),
 );

@@ -86,7 +86,7 @@ comparisons! {
 }
 
 static OTHERS: &[Builtin] = &[
-    // The pattern operators compare bytewise, like every text comparison in Cairn.
+    // The pattern operators compare bytewise under every collation.
     one!("text_pattern_lt", Text, Text, Lt, "~<~"),
     one!("text_pattern_le", Text, Text, Le, "~<=~"),
     one!("text_pattern_ge", Text, Text, Ge, "~>=~"),

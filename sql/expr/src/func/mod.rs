@@ -11,6 +11,7 @@ mod array;
 mod bits;
 mod buckets;
 pub mod cast;
+pub mod collation;
 mod comparison;
 pub mod contrib;
 mod datetime;
@@ -45,7 +46,7 @@ mod waiting;
 pub mod window;
 pub mod xml;
 
-use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, interrupt};
+use cairn_sql_types::{Datum, Repr, Result, SqlError, Type, TypeKind, compare, interrupt};
 
 use crate::EvalContext;
 
@@ -183,6 +184,8 @@ pub enum Kernel {
     Rem,
     /// Converts an integer to a wider integer, `float8` or `numeric`, or a date to a timestamp.
     Widen,
+    /// Gives a string another type with the same values.
+    Relabel,
 }
 
 /// The implementation of a builtin. Arguments have the representation of their declared type. A
@@ -272,12 +275,24 @@ impl Builtin {
             return Ok(Datum::Null);
         }
         interrupt::checkpoint();
+        if let (Kernel::Compare(comparison), [ty, ..], [a, b]) = (self.kernel, types, args)
+            && ty.kind.collator().is_some()
+        {
+            return Ok(Datum::Bool(comparison.holds(compare(a, b, ty.kind))));
+        }
         match self.body {
             Body::Plain(f) => f(args),
             Body::Context(f) => f(context, args),
             Body::Typed(f) => f(context, types, args),
             Body::Async(_) => Err(SqlError::unsupported(format_args!("{}() in this context", self.name))),
         }
+    }
+
+    /// Returns the type in which this operator compares an operand of the type `actual`. The
+    /// operators of the string types also serve the collated types.
+    #[inline]
+    pub fn compared_type(&self, actual: TypeKind) -> TypeKind {
+        if actual.collator().is_some() { actual } else { self.args[0] }
     }
 
     /// Returns the comparison that this operator performs, if any.
@@ -307,6 +322,7 @@ impl Builtin {
 pub fn comparison_operator(comparison: Comparison, kind: TypeKind) -> Option<&'static Builtin> {
     let kind = match kind {
         TypeKind::Varchar | TypeKind::PgNodeTree => TypeKind::Text,
+        kind if kind.collator().is_some() => TypeKind::Text,
         TypeKind::Cidr => TypeKind::Inet,
         kind if kind.is_oid_alias() => TypeKind::Oid,
         kind if kind.is_array() && kind != TypeKind::OidVector => TypeKind::AnyArray,

@@ -94,6 +94,7 @@ pub struct Comment {
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
 pub enum CommentTarget {
+    Collation(ObjectName),
     Statistics(ObjectName),
     TextSearch(cairn_sql_types::regconfig::SearchKind, ObjectName),
     Object(ObjectKind, ObjectName),

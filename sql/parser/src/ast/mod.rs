@@ -7,6 +7,7 @@
 //! recursively.
 
 mod call_syntax;
+mod collation;
 mod define;
 mod event_trigger;
 mod expr;
@@ -29,6 +30,7 @@ mod unsupported;
 mod user_type;
 
 pub use call_syntax::*;
+pub use collation::*;
 pub use define::*;
 pub use event_trigger::*;
 pub use expr::*;

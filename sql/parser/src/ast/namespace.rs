@@ -35,6 +35,7 @@ pub struct CreateDatabase {
     pub name: Ident,
     pub owner: Option<RoleName>,
     pub template: Option<String>,
+    pub locale: super::LocaleOptions,
     pub options: DatabaseOptions,
 }
 

@@ -43,6 +43,7 @@ pub enum Statement {
     AlterRoutine(Box<AlterRoutine>),
     DropRoutine(DropRoutine),
     CreateAggregate(Box<CreateAggregate>),
+    Collation(Box<super::CollationCommand>),
     CreateOperator(Box<CreateOperator>),
     AlterOperator(Box<AlterOperator>),
     DropOperator(Box<DropOperator>),
@@ -394,8 +395,8 @@ pub struct CreateView {
 pub struct ColumnDef {
     pub name: Ident,
     pub ty: TypeName,
-    /// The COLLATE clause, if it differs from the type's default collation.
-    pub collation: Option<Ident>,
+    /// COLLATE.
+    pub collation: Option<ObjectName>,
     pub not_null: bool,
     pub default: Option<Expr>,
     /// GENERATED … AS IDENTITY.
@@ -750,7 +751,7 @@ pub enum AlterAction {
     SetType {
         column: Ident,
         ty: TypeName,
-        collation: Option<Ident>,
+        collation: Option<ObjectName>,
         using: Option<Expr>,
     },
     AddIdentity {

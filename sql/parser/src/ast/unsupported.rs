@@ -41,7 +41,6 @@ macro_rules! kinds {
 
 kinds! {
     ["access", "method"], "DROP ACCESS METHOD", "access method", ["brin", "btree", "gin", "gist", "hash", "heap", "spgist"];
-    ["collation"], "DROP COLLATION", "collation", ["C", "C.utf8", "POSIX", "default", "ucs_basic"];
     ["conversion"], "DROP CONVERSION", "conversion", [];
     ["foreign", "data", "wrapper"], "DROP FOREIGN DATA WRAPPER", "foreign-data wrapper", [];
     ["language"], "DROP LANGUAGE", "language", ["c", "internal", "plpgsql", "sql"];

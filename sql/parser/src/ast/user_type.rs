@@ -31,7 +31,7 @@ pub struct CreateDomain {
     /// The underlying type.
     pub base: TypeName,
     /// COLLATE.
-    pub collation: Option<Ident>,
+    pub collation: Option<ObjectName>,
     pub default: Option<Expr>,
     pub not_null: bool,
     pub null: bool,

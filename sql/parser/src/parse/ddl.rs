@@ -2,7 +2,6 @@
 //! Also parses TRUNCATE, REINDEX and CLUSTER. Other object kinds are handled by the sibling
 //! modules.
 
-use cairn_sql_types::collation;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::Parser;
@@ -79,6 +78,9 @@ impl Parser<'_> {
         }
         if self.eat_word("extension")? {
             return self.create_extension();
+        }
+        if self.eat_word("collation")? {
+            return self.create_collation();
         }
         if self.eat_word("operator")? {
             return self.create_operator();
@@ -397,20 +399,14 @@ impl Parser<'_> {
         }
     }
 
-    /// Parses an optional COLLATE clause of a column. Returns `None` if it is absent or names the
-    /// default collation. All supported collations have the same order.
-    pub(super) fn collation(&mut self) -> Result<Option<Ident>> {
+    /// Parses an optional COLLATE clause of a column. The result has the position of the keyword.
+    pub(super) fn collation(&mut self) -> Result<Option<ObjectName>> {
         let position = self.token.start;
         if !self.eat_word("collate")? {
             return Ok(None);
         }
         let name = self.ident_if(|_| true)?;
-        let ObjectName { name, .. } = self.object_name_after(name)?;
-        match collation::by_name(&name) {
-            Some(found) if found.locale.is_some() => Ok(Some(Ident { name, position })),
-            Some(_) => Ok(None),
-            None => Err(SqlError::unsupported(format!("collation \"{name}\"")).at(position)),
-        }
+        Ok(Some(ObjectName { position, ..self.object_name_after(name)? }))
     }
 
     /// Parses a DEFAULT expression, stopping before a following NOT NULL.
@@ -710,6 +706,9 @@ impl Parser<'_> {
         if self.eat_word("extension")? {
             return self.drop_extension();
         }
+        if self.eat_word("collation")? {
+            return self.drop_collation();
+        }
         if self.eat_word("operator")? {
             return self.drop_operator();
         }
@@ -864,6 +863,9 @@ impl Parser<'_> {
         }
         if self.eat_word("extension")? {
             return self.alter_extension();
+        }
+        if self.eat_word("collation")? {
+            return self.alter_collation();
         }
         if self.eat_word("operator")? {
             return self.alter_operator();

@@ -276,6 +276,7 @@ impl Parser<'_> {
             (None, "operator") if !self.is_any(&["class", "family"]) => {
                 CommentTarget::Operator(Box::new(self.operator_signature()?))
             }
+            (None, "collation") => CommentTarget::Collation(self.object_name()?),
             (None, "cast") => {
                 let (from, to) = self.cast_types()?;
                 CommentTarget::Cast(Box::new([from, to]))

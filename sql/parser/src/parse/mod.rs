@@ -19,6 +19,7 @@
 
 mod admin;
 mod call_syntax;
+mod collation;
 mod constraint;
 mod copy;
 mod ddl;

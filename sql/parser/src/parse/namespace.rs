@@ -6,11 +6,8 @@ use super::Parser;
 use super::lex::{self, TokenKind};
 use crate::ast::{
     AlterDatabase, AlterLargeObject, AlterSchema, CreateDatabase, CreateSchema, DatabaseChange,
-    DatabaseOptions, DropDatabase, NamespaceChange, SettingDefault, Statement,
+    DatabaseOptions, DropDatabase, LocaleOptions, NamespaceChange, SettingDefault, Statement,
 };
-
-/// The locales that sort bytewise, which is the only order that Cairn supports.
-const LOCALES: [&str; 4] = ["c", "posix", "c.utf-8", "c.utf8"];
 
 impl Parser<'_> {
     /// Parses the rest of CREATE SCHEMA.
@@ -74,6 +71,7 @@ impl Parser<'_> {
             name: self.ident()?,
             owner: None,
             template: None,
+            locale: LocaleOptions::default(),
             options: DatabaseOptions::default(),
         };
         self.eat_word("with")?;
@@ -97,17 +95,12 @@ impl Parser<'_> {
                 "template" => new.template = Some(value),
                 "encoding" if matches!(lower.as_str(), "utf8" | "utf-8" | "unicode" | "6") => {}
                 "encoding" => return Err(SqlError::unsupported(format!("encoding {value}")).at(position)),
-                "locale" | "lc_collate" | "lc_ctype" if LOCALES.contains(&lower.as_str()) => {}
-                "locale" | "lc_collate" | "lc_ctype" | "icu_locale" => {
-                    let error = SqlError::unsupported(format!("locale \"{value}\"")).at(position);
-                    return Err(error.hint(
-                        "Only bytewise text ordering is supported. Use locale \"C\" or omit the option.",
-                    ));
-                }
-                "locale_provider" if lower == "libc" => {}
-                "locale_provider" => {
-                    return Err(SqlError::unsupported(format!("locale provider {value}")).at(position));
-                }
+                "locale" => new.locale.locale = Some(value),
+                "lc_collate" => new.locale.lc_collate = Some(value),
+                "lc_ctype" => new.locale.lc_ctype = Some(value),
+                "icu_locale" | "builtin_locale" => new.locale.provider_locale = Some(value),
+                "locale_provider" => new.locale.provider = Some(lower),
+                "icu_rules" => return Err(SqlError::unsupported("ICU_RULES").at(position)),
                 // These options do not affect the contents of the database.
                 "strategy" | "collation_version" => {}
                 "tablespace" if lower == "pg_default" => {}
@@ -155,7 +148,7 @@ impl Parser<'_> {
         } else if let Some(setting) = self.setting_default()? {
             DatabaseChange::Setting(setting)
         } else if self.eat_words(&["refresh", "collation", "version"])? {
-            // A no-op, because the collation version never changes.
+            // Indexes record the version, so that of a database is always the current one.
             DatabaseChange::Options(DatabaseOptions::default())
         } else {
             self.eat_word("with")?;

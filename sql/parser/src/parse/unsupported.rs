@@ -35,7 +35,6 @@ const UNSUPPORTED_STATEMENTS: &[&str] = &["CLUSTER", "IMPORT", "LOAD", "SECURITY
 /// Keywords after CREATE, ALTER or DROP that denote an unsupported object kind.
 const UNSUPPORTED_OBJECTS: &[&str] = &[
     "ACCESS",
-    "COLLATION",
     "CONVERSION",
     "EVENT",
     "FOREIGN",
@@ -54,6 +53,7 @@ const UNSUPPORTED_OBJECTS: &[&str] = &[
 const SUPPORTED_OBJECTS: &[&str] = &[
     "AGGREGATE",
     "CAST",
+    "COLLATION",
     "CONSTRAINT",
     "DATABASE",
     "DEFAULT",

@@ -31,6 +31,8 @@ pub struct Annotations {
     pub routines: BTreeMap<usize, Oid>,
     /// Uses of user-defined operators.
     pub operators: BTreeMap<usize, Oid>,
+    /// The collations of COLLATE clauses, by the position of their names.
+    pub collations: BTreeMap<usize, Oid>,
     /// The columns that each `*` expands to.
     pub stars: BTreeMap<usize, Vec<ColumnAnnotation>>,
     /// The fields that each `(x).*` expands to.

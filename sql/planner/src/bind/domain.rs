@@ -14,6 +14,7 @@ use cairn_sql_expr::func::{Body, Builtin, DOMAIN_CHECK};
 use cairn_sql_expr::{EvalContext, Program, Scalar};
 use cairn_sql_parser::ast::{self, Expr, Ident};
 use cairn_sql_types::builtin::{AnyElement, Oid};
+use cairn_sql_types::collation::Derivation;
 use cairn_sql_types::domain::{Domain, DomainCheck, split_oid};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
@@ -89,16 +90,14 @@ impl Binder<'_> {
             return Err(SqlError::unsupported("a domain over an array of a domain"));
         }
         let base_domain = parent_domain.and_then(|oid| self.domain(oid));
-        let specified = new.collation.as_ref().map(|collation| collation.name.clone());
-        self.check_collation(specified.as_deref(), base)?;
-        let collation = specified.or_else(|| base_domain.as_ref()?.collation.clone());
+        let base =
+            self.declare_collation(base, new.collation.as_ref()).map_err(super::view::without_position)?;
         let column = Ident { name: new.name.name.clone(), position: new.name.position };
         let default = match &new.default {
             Some(default) => self.default_text(&column, base, None, default)?,
             None => base_domain.and_then(|domain| domain.default),
         };
-        let mut domain =
-            Domain { base, parent_domain, collation, not_null: new.not_null, default, checks: Vec::new() };
+        let mut domain = Domain { base, parent_domain, not_null: new.not_null, default, checks: Vec::new() };
         for (name, condition) in &new.checks {
             let check = self.bind_domain_check(&new.name.name, &domain, name.as_ref(), condition)?;
             domain.checks.push(check);
@@ -132,7 +131,11 @@ impl Binder<'_> {
     }
 
     /// Parses and binds a stored domain constraint. Column 0 of the result is the checked value.
-    pub fn bind_stored_domain_check(&mut self, text: &str, base: Type) -> Result<Scalar> {
+    pub fn bind_stored_domain_check(&mut self, text: &str, domain: &Domain) -> Result<Scalar> {
+        // As in PostgreSQL, VALUE has the collation of the underlying type and not the domain's own.
+        let parent = domain.parent_domain.and_then(|oid| self.domain(oid));
+        let base =
+            domain.base.with_collation(parent.map_or(Derivation::OF_TYPE, |parent| parent.base.collation));
         let condition = cairn_sql_parser::parse::parse_expression(text)?;
         self.in_stored_text(|binder| binder.bind_domain_condition(&condition, base)).map_err(|mut error| {
             // The position refers to the stored text, not to the client's statement.
@@ -229,11 +232,11 @@ impl Binder<'_> {
                 args.push(Scalar::Not(Box::new(Scalar::IsNull(Box::new(value.clone())))));
                 args.push(name(Datum::Null));
             }
-            for check in domain.checks {
-                let mut condition = self.bind_stored_domain_check(&check.condition, domain.base)?;
+            for check in &domain.checks {
+                let mut condition = self.bind_stored_domain_check(&check.condition, &domain)?;
                 substitute_value(&mut condition, &value);
                 args.push(condition);
-                args.push(name(Datum::text(check.name)));
+                args.push(name(Datum::text(check.name.as_str())));
             }
         }
         let ty = value.ty();

@@ -7,6 +7,7 @@
 //! Errors use PostgreSQL's SQLSTATE codes, messages and positions.
 
 mod annotations;
+pub(crate) mod collation;
 pub(crate) mod ddl;
 mod dml;
 mod domain;
@@ -298,7 +299,7 @@ impl<'a> Binder<'a> {
         } else {
             kind
         };
-        let ty = Type { kind, modifier };
+        let ty = Type::with_modifier(kind, modifier);
         self.annotate(|notes| notes.types.insert(name.position, (ty, None)));
         Ok(ty)
     }

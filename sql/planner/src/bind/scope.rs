@@ -608,7 +608,7 @@ pub fn relation_of(alias: &str, schema: &[OutputColumn]) -> Relation {
         .enumerate()
         .map(|(index, column)| ScopeColumn {
             name: column.name.clone(),
-            value: Scalar::Column { index, ty: column.ty },
+            value: Scalar::Column { index, ty: column.ty.referenced() },
             source: column.source,
             hidden: false,
             is_system: false,

@@ -112,6 +112,7 @@ impl Binder<'_> {
                 Utility::DropRoutine { signatures: signatures.collect::<Result<_>>()?, drop: drop.clone() }
             }
             Statement::CreateAggregate(create) => Utility::CreateAggregate(create.clone()),
+            Statement::Collation(command) => Utility::Collation(command.clone()),
             Statement::CreateOperator(create) => Utility::CreateOperator(create.clone()),
             Statement::AlterOperator(alter) => Utility::AlterOperator(alter.clone()),
             Statement::DropOperator(drop) => Utility::DropOperator(drop.clone()),
@@ -318,6 +319,7 @@ impl Binder<'_> {
                 let domain = domains.get(n).copied().flatten();
                 // A function's result lacks the length or precision that its domain enforces.
                 let ty = domain.and_then(|oid| self.domain(oid)).map_or(ty, |domain| domain.base);
+                let ty = self.derived_column_type(name, ty.with_collation(column.ty.collation), false)?;
                 columns.push(NewColumn { domain, ..NewColumn::new(name.clone(), ty) });
             }
             query = Some(plan);
@@ -460,9 +462,7 @@ impl Binder<'_> {
             None => self.resolve_domain(&column.ty)?,
         };
         self.check_column_type(&column.name.name, ty).map_err(|error| error.at(column.name.position))?;
-        if let Some(collation) = &column.collation {
-            self.check_collation(Some(&collation.name), ty).map_err(|error| error.at(collation.position))?;
-        }
+        let ty = self.declare_collation(ty, column.collation.as_ref())?;
         if serial.is_some() && (column.identity.is_some() || column.generated.is_some()) {
             let other = if column.identity.is_some() { "identity" } else { "generation expression" };
             let message = format!("both default and {other} specified for column \"{}\"", column.name.name);
@@ -492,8 +492,6 @@ impl Binder<'_> {
             name: column.name.name.clone(),
             ty,
             domain,
-            collation: self
-                .collation_of(column.collation.as_ref().map(|collation| collation.name.as_str()), domain),
             not_null: column.not_null || sequence.is_some(),
             not_null_name: None,
             default,
@@ -849,8 +847,7 @@ pub(super) fn check_key_type(ty: Type) -> Result<()> {
 }
 
 /// Checks that an operator class exists and accepts `ty`. Returns its name unless it is the type's
-/// default. All classes of ordered indexes use the type's own order, which for text is that of the
-/// "C" collation.
+/// default.
 pub(super) fn check_operator_class(class: &Ident, ty: Type, method: IndexMethod) -> Result<Option<String>> {
     let is_general = matches!(method, IndexMethod::Gist | IndexMethod::SpGist);
     if is_general && ty.kind.category() == Category::Geometric {

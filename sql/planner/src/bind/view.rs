@@ -282,7 +282,8 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
             }
             let attnum = n as i16 + 1;
-            columns.push(ColumnDesc { name: name.clone(), ty: column.ty, attnum, ..ColumnDesc::default() });
+            let ty = self.derived_column_type(name, column.ty, true)?;
+            columns.push(ColumnDesc { name: name.clone(), ty, attnum, ..ColumnDesc::default() });
         }
         Ok(columns)
     }

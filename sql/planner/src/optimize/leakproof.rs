@@ -15,6 +15,7 @@ pub fn is_leakproof(predicate: &Scalar) -> bool {
 }
 
 fn cannot_leak(scalar: &Scalar) -> bool {
+    let scalar = scalar.uncollated();
     if scalar.is_row_independent() {
         return true;
     }
@@ -44,6 +45,7 @@ fn cannot_leak(scalar: &Scalar) -> bool {
 /// evaluate it on: it has no side effects, and fails at most for values at the limits of a type.
 /// This is not sufficient to cross a security barrier.
 pub fn is_safe_to_speculate(scalar: &Scalar) -> bool {
+    let scalar = scalar.uncollated();
     let is_safe_operator = match scalar {
         Scalar::Call { function, args, ty, .. } => match (function.symbol, args.as_slice()) {
             ("+" | "-" | "*", _) => ty.kind == TypeKind::Numeric,

@@ -51,10 +51,12 @@ impl Properties {
             | Op::LockRows { input, .. }
             | Op::Join { kind: JoinKind::Semi | JoinKind::Anti, left: input, .. } => of(input),
             Op::Distinct { input, on } if on.is_empty() => of(input).with_key(plan.schema.clone()),
-            Op::Distinct { input, on } => match on.iter().map(|key| plain_column(cx, key)).collect() {
-                Some(key) => of(input).with_key(key),
-                None => of(input),
-            },
+            Op::Distinct { input, on } => {
+                match on.iter().map(|key| plain_column(cx, key.equality_key())).collect() {
+                    Some(key) => of(input).with_key(key),
+                    None => of(input),
+                }
+            }
             Op::Aggregate { input, keys, empty_sets, .. } if empty_sets.is_empty() => {
                 let kept = if keys.is_empty() { Properties::default() } else { of(input) };
                 kept.with_key(plan.schema[..keys.len()].to_vec())
@@ -106,7 +108,7 @@ impl Properties {
 
     /// Removes trailing sort keys that cannot break a tie, because the earlier keys determine them.
     pub fn shorten_order(&self, cx: &Context<'_>, order: &mut SortOrder) {
-        let columns: Vec<_> = order.iter().map(|part| plain_column(cx, &part.key)).collect();
+        let columns: Vec<_> = order.iter().map(|part| plain_column(cx, part.key.equality_key())).collect();
         let mut known: ColumnSet = self.constants.iter().map(|(id, _)| *id).collect();
         for (n, column) in columns.iter().enumerate() {
             self.add_dependent_columns(&mut known);

@@ -56,6 +56,7 @@ pub enum Utility {
         signatures: Vec<Option<Vec<TypeKind>>>,
     },
     CreateAggregate(Box<ast::CreateAggregate>),
+    Collation(Box<ast::CollationCommand>),
     CreateOperator(Box<ast::CreateOperator>),
     AlterOperator(Box<ast::AlterOperator>),
     DropOperator(Box<ast::DropOperator>),
@@ -287,8 +288,6 @@ pub struct NewColumn {
     pub ty: Type,
     /// The column's domain, if any.
     pub domain: Option<Oid>,
-    /// The collation, if it is not the type's default.
-    pub collation: Option<String>,
     /// NOT NULL, explicit or implied by SERIAL or PRIMARY KEY.
     pub not_null: bool,
     /// The name of the NOT NULL constraint, if one was given.
@@ -314,7 +313,6 @@ impl NewColumn {
             name,
             ty,
             domain: None,
-            collation: None,
             not_null: false,
             not_null_name: None,
             default: None,

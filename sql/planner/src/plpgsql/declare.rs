@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_sql_parser::ast::ObjectName;
 use cairn_sql_parser::parse::{lex, parse_type_name};
-use cairn_sql_types::{Result, SqlError, SqlState, Type, TypeKind, collation};
+use cairn_sql_types::{Result, SqlError, SqlState, Type, TypeKind};
 
 use super::parse::Compiler;
 use super::{BoundCursor, Slot, Step};
@@ -64,11 +64,19 @@ impl Compiler<'_, '_, '_> {
         let is_constant = self.reader.eat_word("constant")?;
         let mut slot = self.declared_type(&name)?;
         slot.is_constant = is_constant;
+        // As in PostgreSQL, local variables take the collation of the call.
+        if let Some(arg) = self.context.args.iter().find(|arg| arg.ty.collation.declared().is_some()) {
+            slot.ty = slot.ty.with_collation(arg.ty.collation);
+        }
         if self.reader.eat_word("collate")? {
-            let name = self.reader.path()?.pop().unwrap_or_default();
-            if collation::by_name(&name).is_none() {
-                return Err(SqlError::unsupported(format!("collation \"{name}\"")).at(position));
-            }
+            let mut path = self.reader.path()?;
+            let name = ObjectName {
+                name: path.pop().unwrap_or_default(),
+                schema: path.pop(),
+                position,
+                only: false,
+            };
+            slot.ty = self.context.binder.declare_collation(slot.ty, Some(&name))?;
         }
         if self.reader.eat_word("not")? {
             self.reader.expect_word("null")?;

@@ -41,6 +41,7 @@ impl EventObject {
             DescriptorKind::TextSearch(kind) => (kind.catalog_oid(), kind.noun()),
             DescriptorKind::Schema => (2615, "schema"),
             DescriptorKind::Extension => (3079, "extension"),
+            DescriptorKind::Collation => (3456, "collation"),
             DescriptorKind::Operator => (2617, "operator"),
             DescriptorKind::Cast => (2605, "cast"),
             kind => (1259, kind.noun()),

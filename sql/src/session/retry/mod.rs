@@ -293,7 +293,7 @@ fn is_repeatable(statement: &Statement) -> bool {
             | S::AlterRoutine(_)
             | S::DropRoutine(_)
             | S::CreateAggregate(_)
-            | S::CreateOperator(_)
+            | S::Collation(_) | S::CreateOperator(_)
             | S::AlterOperator(_)
             | S::DropOperator(_)
             | S::CreateCast(_)

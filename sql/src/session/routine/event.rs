@@ -46,7 +46,7 @@ impl Session {
     /// Returns the compiled function of an event trigger.
     fn event_routine(&mut self, function: Oid) -> Result<Arc<CompiledRoutine>> {
         self.invalidate_stale_routines();
-        let key = RoutineKey { id: function, types: Vec::new(), trigger: 0 };
+        let key = RoutineKey { id: function, types: Vec::new(), collation: None, trigger: 0 };
         if let Some(cached) = self.routines.compiled.get(&key) {
             return Ok(cached.clone());
         }

@@ -90,6 +90,8 @@ struct RoutineKey {
     id: Oid,
     /// Types that the call determines: those of polymorphic arguments and of result columns.
     types: Vec<TypeKind>,
+    /// The collation of the call, unless it is that of the argument types.
+    collation: Option<Oid>,
     /// The calling trigger, or 0. Each trigger may have different transition tables.
     trigger: Oid,
 }

@@ -76,7 +76,8 @@ impl Session {
             // The result columns come from the statement's column definition list.
             types.extend(called.columns.iter().map(|column| column.ty.kind));
         }
-        let key = RoutineKey { id: called.desc.id(), types, trigger: 0 };
+        let collation = called.args.iter().find_map(|ty| ty.collation.declared());
+        let key = RoutineKey { id: called.desc.id(), types, collation, trigger: 0 };
         // A plan that is still running may reference an older definition.
         let is_same = |cached: &CompiledRoutine| {
             cached.desc.as_ref().map(|desc| desc.version) == Some(called.descriptor().version)
@@ -97,7 +98,7 @@ impl Session {
     ) -> Result<Arc<CompiledRoutine>> {
         self.invalidate_stale_routines();
         let function = trigger.function;
-        let key = RoutineKey { id: function, types: Vec::new(), trigger: trigger.id };
+        let key = RoutineKey { id: function, types: Vec::new(), collation: None, trigger: trigger.id };
         if let Some(cached) = self.routines.compiled.get(&key) {
             return Ok(cached.clone());
         }

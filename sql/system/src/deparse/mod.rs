@@ -10,6 +10,7 @@ pub mod routine;
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::descriptor::collation::display_collation;
 use cairn_sql_catalog::descriptor::row_expression;
 use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::{
@@ -108,11 +109,15 @@ pub(crate) fn key_definition(
     if is_call { text } else { format!("({text})") }
 }
 
+/// Returns the COLLATE clause of a key column with a leading space, or nothing.
+fn collate_clause(source: &dyn CatalogSource, part: &IndexColumn) -> String {
+    let name = part.collation.and_then(|oid| Some(display_collation(&source.reader()?, oid)));
+    name.map_or_else(String::new, |name| format!(" COLLATE {name}"))
+}
+
 fn column(source: &dyn CatalogSource, table: &TableDesc, column: &IndexColumn, pretty: bool) -> String {
     let mut text = key_definition(source, table, column, pretty);
-    if let Some(collation) = &column.collation {
-        text += &format!(" COLLATE {}", quote_identifier(collation));
-    }
+    text += &collate_clause(source, column);
     if let Some(class) = column.explicit_opclass() {
         let shown = cairn_sql_catalog::operator_class::extension_of_class(class)
             .and_then(|extension| source.reader()?.display_extension_member(extension, class));

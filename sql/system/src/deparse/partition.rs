@@ -7,7 +7,6 @@ use cairn_sql_catalog::{BoundValue, IndexColumn, PartitionBound, PartitionKey, R
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::deparse::deparse;
 use cairn_sql_expr::func::quote_literal;
-use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Oid, TextContext, TypeKind, text_of};
 
 use super::{key_definition, key_operand};
@@ -65,9 +64,7 @@ pub fn format_key(source: &dyn CatalogSource, table: &TableDesc) -> Option<Strin
     let key = table.partition_key.as_ref()?;
     let part = |part: &IndexColumn| {
         let mut text = key_definition(source, table, part, false);
-        if let Some(collation) = &part.collation {
-            text += &format!(" COLLATE {}", quote_identifier(collation));
-        }
+        text += &super::collate_clause(source, part);
         if let Some(class) = &part.opclass {
             text += &format!(" {class}");
         }

@@ -111,7 +111,7 @@ fn format_type(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
         (_, Some(kind), None) if TypeKind::from_oid(kind.oid()).is_some() && !kind.is_extension() => {
             bare_name(kind)
         }
-        (_, Some(kind), m) => c.text.type_name(Type { kind, modifier: m.unwrap_or(-1) }),
+        (_, Some(kind), m) => c.text.type_name(Type::with_modifier(kind, m.unwrap_or(-1))),
     }))
 }
 
@@ -669,7 +669,6 @@ static VISIBILITY: &[Builtin] = &[
         Body::Context(|c, a| routine_is_visible(c, oid(&a[0]))),
     )
     .stable(),
-    yes!("pg_collation_is_visible"(OID)),
     Builtin::new(
         "pg_statistics_obj_is_visible",
         &[OID],

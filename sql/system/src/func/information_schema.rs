@@ -48,7 +48,7 @@ static FUNCTIONS: &[Builtin] = &[
 ];
 
 fn property(args: &[Datum], column: &str) -> Datum {
-    let ty = TypeKind::from_oid(oid(&args[0])).map(|kind| Type { kind, modifier: int4(&args[1]) });
+    let ty = TypeKind::from_oid(oid(&args[0])).map(|kind| Type::with_modifier(kind, int4(&args[1])));
     ty.map_or(Datum::Null, |ty| type_property(ty, column))
 }
 

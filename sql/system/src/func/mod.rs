@@ -1,6 +1,7 @@
 //! Built-in functions that read the catalog or the state of the session.
 
 mod catalog;
+mod collation;
 mod index_property;
 mod information_schema;
 mod privileges;
@@ -14,6 +15,7 @@ use cairn_sql_expr::func::RoutineList;
 pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(session::LISTS),
     RoutineList::Scalar(catalog::LISTS),
+    RoutineList::Scalar(collation::LISTS),
     RoutineList::Scalar(privileges::LISTS),
     RoutineList::Scalar(replication::LISTS),
     RoutineList::Table(&[replication::SETS]),

@@ -51,7 +51,8 @@ fn attribute(
         ("dtd_identifier", name(&number.to_string())),
         ("is_derived_reference_attribute", text("NO")),
     ]);
-    VIEW.set(&mut row, &type_cells(&database, field.ty, None));
+    VIEW.set(&mut row, &type_cells(field.ty));
+    VIEW.set(&mut row, &super::data_type::collation_cells(source, field.ty));
     row
 }
 

@@ -1,9 +1,8 @@
 //! `information_schema.character_sets`, `collations` and `collation_character_set_applicability`.
 //! The only character set is UTF8.
 
-use cairn_sql_types::collation::ALL;
-
 use crate::cell::*;
+use crate::pg_catalog::pg_collation::names;
 use crate::{CatalogSource, Row};
 
 views! { INFORMATION_SCHEMA {
@@ -25,15 +24,17 @@ fn sets(source: &dyn CatalogSource) -> Vec<Row> {
 
 fn collations(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.database();
-    let row = |collation: &str| vec![name(&database), name(PG_CATALOG), name(collation), text("NO PAD")];
-    ALL.iter().map(|collation| row(collation.name)).collect()
+    let row = |(schema, collation, _): &(String, String, u32)| {
+        vec![name(&database), name(schema), name(collation), text("NO PAD")]
+    };
+    names(source).iter().map(row).collect()
 }
 
 fn collations_of_sets(source: &dyn CatalogSource) -> Vec<Row> {
     let database = source.database();
-    let row = |collation: &str| {
+    let row = |(schema, collation, _): &(String, String, u32)| {
         let set = [Datum::Null, Datum::Null, name("UTF8")];
-        [name(&database), name(PG_CATALOG), name(collation)].into_iter().chain(set).collect()
+        [name(&database), name(schema), name(collation)].into_iter().chain(set).collect()
     };
-    ALL.iter().map(|collation| row(collation.name)).collect()
+    names(source).iter().map(row).collect()
 }

@@ -74,7 +74,9 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                     .map(|text| deparse::expression(source, text, columns, false).text),
             };
             let is_updatable = updatable.get(position) == Some(&true);
-            rows.push(row(&names, column, is_updatable, sequence(column).as_ref()));
+            let mut row = row(&names, column, is_updatable, sequence(column).as_ref());
+            VIEW.set(&mut row, &super::data_type::collation_cells(source, column.ty));
+            rows.push(row);
         }
     }
     rows
@@ -123,6 +125,6 @@ fn row(
         ("generation_expression", shown(default.filter(|_| column.is_generated))),
         ("is_updatable", text(if updatable { "YES" } else { "NO" })),
     ]);
-    VIEW.set(&mut row, &type_cells(names.database, ty, column.storage.collation.as_deref()));
+    VIEW.set(&mut row, &type_cells(ty));
     row
 }

@@ -11,9 +11,27 @@ use crate::CatalogSource;
 use crate::cell::*;
 use crate::relation::RelationColumn;
 
-/// Returns the length, precision and collation columns for a type. `collation` is the explicit
-/// collation, if any.
-pub(crate) fn type_cells(database: &str, ty: Type, collation: Option<&str>) -> [(&'static str, Datum); 10] {
+/// Returns the collation columns for a type, or none if it has the default collation.
+pub(crate) fn collation_cells(source: &dyn CatalogSource, ty: Type) -> Vec<(&'static str, Datum)> {
+    let id = collation_of(ty);
+    if matches!(id, 0 | collation::DEFAULT) {
+        return Vec::new();
+    }
+    let predefined = collation::by_oid(id).map(|found| (name(PG_CATALOG), name(&found.name)));
+    let defined = || {
+        let found = source.collations().into_iter().find(|found| found.id == id)?;
+        Some((name(&source.schema_name(found.schema)), name(&found.name)))
+    };
+    let Some((schema, own)) = predefined.or_else(defined) else { return Vec::new() };
+    vec![
+        ("collation_catalog", name(&source.database())),
+        ("collation_schema", schema),
+        ("collation_name", own),
+    ]
+}
+
+/// Returns the length and precision columns for a type.
+pub(crate) fn type_cells(ty: Type) -> [(&'static str, Datum); 7] {
     let number = |n: Option<i32>| n.map_or(Datum::Null, int4);
     let characters = match ty.kind {
         TypeKind::Varchar | TypeKind::Bpchar => modifier::length(ty.modifier).map(|n| n as i32),
@@ -45,10 +63,6 @@ pub(crate) fn type_cells(database: &str, ty: Type, collation: Option<&str>) -> [
         }
         _ => None,
     };
-    let collation_oid = collation_of(collation, ty.kind);
-    let mut named = collation::ALL.iter().filter(|collation| collation.locale.is_some());
-    let collation = named.find(|collation| collation.oid == collation_oid).map(|collation| collation.name);
-    let if_collated = |value: &str| collation.map_or(Datum::Null, |_| name(value));
     [
         ("character_maximum_length", number(characters)),
         ("character_octet_length", number(octets)),
@@ -57,16 +71,13 @@ pub(crate) fn type_cells(database: &str, ty: Type, collation: Option<&str>) -> [
         ("numeric_scale", number(scale)),
         ("datetime_precision", number(fraction)),
         ("interval_type", interval_fields(ty).map_or(Datum::Null, |fields| text(&fields))),
-        ("collation_catalog", if_collated(database)),
-        ("collation_schema", if_collated(PG_CATALOG)),
-        ("collation_name", collation.map_or(Datum::Null, name)),
     ]
 }
 
 /// Returns what a length or precision column of `information_schema.columns`, such as
 /// `numeric_scale`, shows for a type. The result is NULL if the column does not apply.
 pub fn type_property(ty: Type, column: &str) -> Datum {
-    let cell = type_cells("", ty, None).into_iter().find(|(name, _)| *name == column);
+    let cell = type_cells(ty).into_iter().find(|(name, _)| *name == column);
     cell.map_or(Datum::Null, |(_, value)| value)
 }
 

@@ -65,7 +65,8 @@ fn domains(source: &dyn CatalogSource) -> Vec<Row> {
         ]);
         if domain.parent_domain.is_none() {
             VIEW.set(&mut row, &[("data_type", text(&data_type_name(domain.base.kind)))]);
-            VIEW.set(&mut row, &type_cells(&database, domain.base, domain.collation.as_deref()));
+            VIEW.set(&mut row, &type_cells(domain.base));
+            VIEW.set(&mut row, &super::data_type::collation_cells(source, domain.base));
         }
         row
     };

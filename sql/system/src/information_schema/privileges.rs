@@ -7,7 +7,6 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, default_acl};
 use cairn_sql_catalog::role::Roles;
 use cairn_sql_catalog::{Descriptor, DescriptorKind};
-use cairn_sql_types::collation;
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, Rows, SystemView};
@@ -242,12 +241,10 @@ impl PrivilegeViews<'_> {
             privileges: Privileges::USAGE,
             grantable: Privileges::NONE,
         };
-        for grant_rows in self.expand_acl(OWNER, &[to_public], Privileges::USAGE) {
-            let collations = collation::ALL.iter();
-            rows.extend(
-                collations
-                    .map(|collation_info| row(&grant_rows, PG_CATALOG, collation_info.name, "COLLATION")),
-            );
+        for (schema, collation, owner) in crate::pg_catalog::pg_collation::names(self.source) {
+            let grants =
+                self.expand_acl(owner, &[AclItem { grantor: owner, ..to_public }], Privileges::USAGE);
+            rows.extend(grants.into_iter().map(|grant| row(&grant, &schema, &collation, "COLLATION")));
         }
         let domains = self.source.types().into_iter().filter(|ty| ty.domain().is_some());
         let domains = domains.map(|ty| (ty.acl(Part::Whole), Descriptor::from(ty), "DOMAIN"));

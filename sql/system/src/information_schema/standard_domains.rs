@@ -4,6 +4,7 @@
 use std::sync::LazyLock;
 
 use cairn_sql_catalog::{DescriptorKind, ObjectHeader, TypeDesc, TypeForm, oids};
+use cairn_sql_types::collation::{self, Derivation};
 use cairn_sql_types::domain::{Domain, DomainCheck};
 use cairn_sql_types::{Oid, Type, TypeKind};
 
@@ -13,9 +14,8 @@ use crate::cell::OWNER;
 /// OIDs, so those must not change.
 pub static STANDARD_DOMAINS: LazyLock<[TypeDesc; 5]> = LazyLock::new(|| {
     let over = |kind, modifier| Domain {
-        base: Type { kind, modifier },
+        base: Type::with_modifier(kind, modifier).with_collation(Derivation::implicit(collation::C)),
         parent_domain: None,
-        collation: matches!(kind, TypeKind::Name | TypeKind::Varchar).then(|| "C".into()),
         not_null: false,
         default: None,
         checks: Vec::new(),

@@ -92,7 +92,7 @@ fn row(relation: u32, column: &RelationColumn, grants: Datum) -> Row {
         ("attisdropped", flag(false)),
         ("attislocal", flag(!column.inherited.inherited_only)),
         ("attinhcount", int4(column.inherited.parents.into())),
-        ("attcollation", oid(collation_of(column.storage.collation.as_deref(), column.ty.kind))),
+        ("attcollation", oid(collation_of(column.ty))),
         ("attacl", grants),
         ("attoptions", options(&column.storage.options)),
     ])

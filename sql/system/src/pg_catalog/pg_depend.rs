@@ -27,6 +27,7 @@ const RULES: u32 = 2618;
 const CONSTRAINTS: u32 = 2606;
 const TYPE_CATALOG: u32 = 1247;
 const EXTENSIONS: u32 = 3079;
+const COLLATIONS: u32 = 3456;
 const OPERATORS: u32 = 2617;
 const CASTS: u32 = 2605;
 const TRIGGERS: u32 = 2620;
@@ -244,6 +245,26 @@ fn add_member_rows(relation: &Arc<TableDesc>, classes: &ObjectClasses, rows: &mu
     rows.extend(found.into_iter().map(|(object, other, column, kind)| dep_row(object, other, column, kind)));
 }
 
+/// Adds the user-defined collations to `classes`, and the dependencies from and on them to `rows`.
+fn add_collation_rows(source: &dyn CatalogSource, classes: &mut ObjectClasses, rows: &mut Vec<Row>) {
+    for collation in source.collations() {
+        classes.insert(collation.id, COLLATIONS);
+        rows.push(dep_row((COLLATIONS, collation.id), (SCHEMAS, collation.schema), 0, b'n'));
+    }
+    for object in [crate::descriptors(source.relations()), crate::descriptors(source.types())].concat() {
+        for (part, id) in object.declared_collations() {
+            let collation = (COLLATIONS, id);
+            rows.push(match part {
+                Part::Column(attnum) => column_type_row(object.id, attnum, collation),
+                Part::Index(index) | Part::Constraint(index) => {
+                    dep_row((RELATIONS, index), collation, 0, b'n')
+                }
+                _ => dep_row((classes[&object.id], object.id), collation, 0, b'n'),
+            });
+        }
+    }
+}
+
 /// Adds the dependencies of aggregates, operators and casts.
 fn add_define_rows(source: &dyn CatalogSource, classes: &ObjectClasses, rows: &mut Vec<Row>) {
     let aggregates = source.routines().into_iter().filter(|desc| desc.definition.aggregate.is_some());
@@ -268,6 +289,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     classes.extend(source.routines().iter().map(|found| (found.id, FUNCTIONS)));
     classes.extend(source.operators().iter().map(|found| (found.id, OPERATORS)));
     add_text_search_rows(source, &mut classes, &mut rows);
+    add_collation_rows(source, &mut classes, &mut rows);
     add_type_and_routine_rows(source, &classes, &mut rows);
     for relation in &relations {
         add_constraint_rows(source, relation, &classes, &mut rows);

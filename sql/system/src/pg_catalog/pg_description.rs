@@ -38,6 +38,7 @@ pub(crate) fn objects(source: &dyn CatalogSource) -> Vec<Descriptor> {
             .filter_map(|(_, found)| found.as_text_search().map(Descriptor::from))
             .collect(),
         descriptors(source.routines()),
+        descriptors(source.collations()),
         descriptors(source.operators()),
         descriptors(source.casts()),
         descriptors(source.extensions()),
@@ -54,6 +55,7 @@ pub(crate) fn class_of(kind: DescriptorKind) -> u32 {
         DescriptorKind::Routine => 1255,
         DescriptorKind::TextSearch(kind) => kind.catalog_oid(),
         DescriptorKind::Extension => 3079,
+        DescriptorKind::Collation => 3456,
         DescriptorKind::Operator => 2617,
         DescriptorKind::Cast => 2605,
         DescriptorKind::Database => PG_DATABASE,

@@ -24,8 +24,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let number = |position: usize| Datum::Int2(table.client_attnum(table.columns[position].attnum));
             let parts = index.columns.iter().map(|part| part.column().map_or(Datum::Int2(0), number));
             let parts = parts.chain(index.included.iter().map(|position| number(*position)));
-            let collation_oid =
-                |part: &IndexColumn| collation_of(part.collation.as_deref(), part.ty(&table).kind);
+            let collation_oid = |part: &IndexColumn| collation_of(part.declared_type(&table));
             let class = |part: &IndexColumn| operator_class::opclass_of_column(index.method, part, &table);
             let expressions: Vec<String> =
                 index.columns.iter().filter_map(|part| Some(part.expression()?.text.clone())).collect();

@@ -27,7 +27,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         let class = |part: &IndexColumn| operator_class::opclass_of_column(method, part, table);
         let expr_text = |part: &IndexColumn| Some(part.expression()?.text.clone());
         let expressions: Vec<String> = key.columns.iter().filter_map(expr_text).collect();
-        let collations = key.columns.iter().map(|part| oid(collation(part.ty(table).kind)));
+        let collations = key.columns.iter().map(|part| oid(collation_of(part.declared_type(table))));
         rows.push(VIEW.row(&[
             ("partrelid", oid(table.id)),
             ("partstrat", letter(key.strategy.letter())),

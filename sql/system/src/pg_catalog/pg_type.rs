@@ -84,7 +84,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                         ("typsubscript", oid(0)),
                         ("typelem", oid(0)),
                         ("typarray", oid(kind.array().map_or(0, |_| array_oid(ty.id)))),
-                        ("typcollation", oid(collation_of(domain.collation.as_deref(), kind))),
+                        ("typcollation", oid(collation_of(domain.base))),
                         ("typnotnull", flag(domain.not_null)),
                         ("typbasetype", oid(domain.parent_domain.unwrap_or(kind.oid()))),
                         ("typtypmod", int4(domain.base.modifier)),
@@ -96,7 +96,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 if let Some(array) = kind.array() {
                     let name = format!("_{}", ty.name);
                     let mut array_row = row(&TypeRow { kind: array, name: &name, ..entry });
-                    let collation = collation_of(domain.collation.as_deref(), kind);
+                    let collation = collation_of(domain.base);
                     let cells = [
                         ("oid", oid(array_oid(ty.id))),
                         ("typelem", oid(ty.id)),

@@ -27,7 +27,7 @@ pub(super) fn convert(document: JsonView<'_>, ty: Type, key: &str, context: &Tex
         Repr::Jsonb => return document.to_jsonb().map(Datum::Jsonb),
         Repr::Array if !is_string => {
             let kind = ty.kind.element().expect("an array type has an element type");
-            let element = Type { kind, modifier: ty.modifier };
+            let element = Type { kind, ..ty };
             let mut items =
                 ArrayCollector { element, key, context, items: Vec::new(), lengths: Vec::new(), depth: None };
             if !document.is_array() {

@@ -1,13 +1,12 @@
 //! Binds ALTER COLUMN ... TYPE: builds the new table descriptor and the expressions that convert
 //! the stored values.
 
-use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexKey, TableDesc};
+use cairn_sql_catalog::{ColumnDesc, IndexKey, TableDesc};
 use cairn_sql_expr::Scalar;
-use cairn_sql_parser::ast::{CastContext, Expr, Ident, TypeName};
-use cairn_sql_types::domain::split_oid;
+use cairn_sql_parser::ast::{CastContext, Expr, Ident, ObjectName, TypeName};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Category, Oid, Type, modifier};
+use cairn_sql_types::{Type, modifier};
 
 use super::row_expression::{RowExprKind, visible_name};
 use crate::bind::Binder;
@@ -24,7 +23,7 @@ pub struct ColumnTypeChange<'a> {
     /// The new type.
     pub ty: &'a TypeName,
     /// The COLLATE clause.
-    pub collation: Option<&'a str>,
+    pub collation: Option<&'a ObjectName>,
     /// The USING expression.
     pub using: Option<&'a Expr>,
 }
@@ -60,7 +59,7 @@ impl Binder<'_> {
             }
             let (ty, domain) = self.resolve_domain(change.ty).map_err(without_position)?;
             self.check_column_type(&column.name, ty)?;
-            self.check_collation(change.collation, ty)?;
+            let ty = self.declare_collation(ty, change.collation).map_err(without_position)?;
             if column.identity.is_some() {
                 check_identity_type(ty)?;
             }
@@ -71,17 +70,22 @@ impl Binder<'_> {
                 }
                 _ => change.using.is_none() && modifier::is_widening(column.ty, ty),
             };
+            // Keys and constraints may depend on the collation.
+            skip_rewrite &= self.collator(ty) == self.collator(column.ty);
             skip_rewrite &= is_same && (domain.is_none() || domain == column.domain);
             values.push((change.column, self.coerce_to_domain(value, domain)?));
             self.check_default(column, ty)?;
             let new = &mut table.columns[change.column];
             (new.ty, new.domain) = (ty, domain);
-            new.storage.collation = self.collation_of(change.collation, domain);
         }
         let is_changed = |attnum: &i16| changes.iter().any(|c| old.columns[c.column].attnum == *attnum);
         self.rebind_dependents(old, &mut table, is_changed).map_err(without_position)?;
         if skip_rewrite {
             values.clear();
+        } else {
+            let mut indexes = std::mem::take(&mut table.indexes);
+            indexes.iter_mut().for_each(|index| index.record_collation_version(&table));
+            table.indexes = indexes;
         }
         Ok(BoundTypeChanges { table, values })
     }
@@ -187,7 +191,7 @@ impl Binder<'_> {
                     }
                     _ => continue,
                 };
-                self.check_index_column(part, ty)?;
+                check_key_type(ty)?;
                 let named = part
                     .explicit_opclass()
                     .map(|class| Ident { name: class.to_owned(), position: NO_POSITION });
@@ -195,6 +199,7 @@ impl Binder<'_> {
                     Some(class) => check_operator_class(&class, ty, method)?,
                     None => default_operator_class(ty, method, self.has_extension("btree_gin"))?,
                 };
+                self.set_key_collator(part, ty, method)?;
                 if is_exclusion {
                     self.check_exclusion(part, ty, method)?;
                 }
@@ -214,27 +219,5 @@ impl Binder<'_> {
             self.bind_stored_over_row(&check.condition, columns, RowExprKind::Check)?;
         }
         Ok(())
-    }
-
-    fn check_index_column(&self, part: &IndexColumn, ty: Type) -> Result<()> {
-        self.check_collation(part.collation.as_deref(), ty)?;
-        check_key_type(ty)
-    }
-
-    /// Returns a column's collation: the specified one, or else that of its domain.
-    pub(crate) fn collation_of(&self, specified: Option<&str>, domain: Option<Oid>) -> Option<String> {
-        specified.map(str::to_owned).or_else(|| self.domain(split_oid(domain?).0)?.collation)
-    }
-
-    /// Fails if a collation is specified for a type that is not collatable.
-    pub(crate) fn check_collation(&self, collation: Option<&str>, ty: Type) -> Result<()> {
-        let element = ty.kind.element().unwrap_or(ty.kind);
-        match collation {
-            Some(_) if element.category() != Category::String => Err(datatype_mismatch(format!(
-                "collations are not supported by type {}",
-                self.format_type(ty.kind)
-            ))),
-            _ => Ok(()),
-        }
     }
 }

@@ -109,6 +109,10 @@ impl CatalogReader for CatalogWithRoutine<'_> {
         self.catalog.operators(schema, symbol)
     }
 
+    fn collation(&self, schema: Option<&str>, name: &str) -> Option<Oid> {
+        self.catalog.collation(schema, name)
+    }
+
     fn system_view(&self, schema: Option<&str>, name: &str) -> Option<&'static SystemView> {
         self.catalog.system_view(schema, name)
     }

@@ -14,6 +14,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::row_expression::{INVALID_DEFINITION, RowExprKind, visible_name};
 use crate::bind::Binder;
+use crate::bind::expr::coerce::NO_POSITION;
 use crate::bind::expr::system_column::SYSTEM_COLUMNS;
 use crate::bind::query::figure_name;
 use crate::bind::statement::{check_key_type, check_operator_class, default_operator_class};
@@ -37,6 +38,14 @@ pub(crate) fn as_column_name<'a>(expr: &'a Expr, table: &str) -> Option<&'a Iden
         },
         ExprKind::Collate { operand, .. } => as_column_name(operand, table),
         _ => None,
+    }
+}
+
+/// Removes the outer COLLATE clauses of a key expression. They apply to the key column instead.
+pub(crate) fn without_collate(expr: &Expr) -> &Expr {
+    match &expr.kind {
+        ExprKind::Collate { operand, .. } => without_collate(operand),
+        _ => expr,
     }
 }
 
@@ -133,7 +142,7 @@ impl Binder<'_> {
         let columns = new.columns.iter().map(|item| self.bind_index_column(table, item, method));
         let columns = columns.collect::<Result<_>>()?;
         let included = new.included.iter().map(|item| included_column(table, item)).collect::<Result<_>>()?;
-        Ok(IndexDesc {
+        let mut index = IndexDesc {
             name: new.name.as_ref().map_or_else(String::new, |name| name.name.clone()),
             unique: new.unique,
             columns,
@@ -143,7 +152,9 @@ impl Binder<'_> {
             method,
             options: validate(OptionTarget::Index(method.name()), &new.options)?,
             ..IndexDesc::default()
-        })
+        };
+        index.record_collation_version(table);
+        Ok(index)
     }
 
     fn resolve_index_method(&self, new: &CreateIndex) -> Result<IndexMethod> {
@@ -182,7 +193,8 @@ impl Binder<'_> {
             Some(name) => IndexKey::Column(index_column_position(table, name)?),
             None => {
                 let purpose = RowExprKind::IndexKey;
-                let expression = self.new_row_expression(expr, &table.name, &table.columns, purpose)?;
+                let expression =
+                    self.new_row_expression(without_collate(expr), &table.name, &table.columns, purpose)?;
                 check_immutable(&expression, table, purpose)?;
                 let name = figure_name(expr).unwrap_or_else(|| "expr".into());
                 // A copied definition refers to user-defined functions and types by OID.
@@ -216,14 +228,7 @@ impl Binder<'_> {
             (None, ExprKind::Collate { collation, .. }) => Some(collation),
             (collation, _) => collation.as_ref(),
         };
-        if let Some(collation) = collation {
-            if cairn_sql_types::collation::by_name(&collation.name).is_none() {
-                let what = format!("collation \"{}\"", collation.name);
-                return Err(SqlError::unsupported(what).at(collation.position));
-            }
-            self.check_collation(Some(&collation.name), ty)?;
-            column.collation = Some(collation.name.clone()).filter(|name| name != "default");
-        }
+        column.collation = collation.map(|name| self.resolve_collation(name, NO_POSITION)).transpose()?;
         column.opclass = match &item.class {
             Some(class) => check_operator_class(class, ty, method)?,
             None => default_operator_class(ty, method, self.has_extension("btree_gin"))?,
@@ -231,6 +236,7 @@ impl Binder<'_> {
         if method != IndexMethod::Gin {
             check_key_type(ty)?;
         }
+        self.set_key_collator(&mut column, ty, method)?;
         column.descending = item.order.descending;
         column.nulls_first = item.order.nulls_first.unwrap_or(column.descending);
         Ok(column)
@@ -247,7 +253,7 @@ impl Binder<'_> {
         items: &[IndexItem],
         filter: Option<&Expr>,
     ) -> Result<Vec<usize>> {
-        let (mut columns, mut expressions) = (Vec::new(), Vec::new());
+        let (mut columns, mut expressions, mut collations) = (Vec::new(), Vec::new(), Vec::new());
         for item in items {
             let rejected = match (item.order.descending, item.order.nulls_first) {
                 (true, _) => Some("ASC/DESC"),
@@ -266,6 +272,9 @@ impl Binder<'_> {
                 self.bind_over_row(expr, &table.name, named, visible_name, RowExprKind::IndexKey)?;
             }
             let bound = self.new_row_expression(expr, &table.name, named, RowExprKind::IndexKey)?;
+            if let Some(name) = &item.collation {
+                collations.push(self.resolve_collation(name, expr.position)?);
+            }
             match as_column_name(expr, &table.name) {
                 Some(_) => columns.extend(table.position_of(bound.columns[0])),
                 None => expressions.push(bound),
@@ -280,7 +289,11 @@ impl Binder<'_> {
         };
         let is_arbiter = |index: &IndexDesc| {
             let own = || index.columns.iter().filter_map(IndexColumn::expression);
+            let has_collation = |oid: &u32| {
+                index.columns.iter().any(|part| part.declared_type(table).collation_oid() == *oid)
+            };
             index.is_declared_unique()
+                && collations.iter().all(has_collation)
                 && !index.is_incomplete
                 && index.positions().all(|position| columns.contains(&position))
                 && columns.iter().all(|column| index.positions().any(|position| position == *column))

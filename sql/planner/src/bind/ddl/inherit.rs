@@ -199,7 +199,6 @@ impl Binder<'_> {
             let Some(index) = defs.columns.iter().position(|own| own.name == *name) else {
                 defs.columns.push(NewColumn {
                     domain: column.domain,
-                    collation: column.storage.collation.clone(),
                     not_null: column.not_null,
                     default,
                     inherited: Inherited::ONCE,
@@ -216,6 +215,7 @@ impl Binder<'_> {
                     mismatch(format!("inherited column \"{name}\" has a type conflict")).detail(detail)
                 );
             }
+            self.check_same_collation(&format!("inherited column \"{name}\""), [own.ty, column.ty])?;
             if own.generated.is_some() != column.generated.is_some() {
                 return Err(mismatch(format!("inherited column \"{name}\" has a generation conflict")));
             }
@@ -298,14 +298,7 @@ impl Binder<'_> {
                         format!("{} versus {}", self.format_type(other.ty), self.format_type(column.ty));
                     return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).detail(detail));
                 }
-                if column.collation != other.collation {
-                    let collation_name =
-                        |column: &NewColumn| column.collation.clone().unwrap_or("default".into());
-                    let message = format!("column \"{name}\" has a collation conflict");
-                    let detail =
-                        format!("\"{}\" versus \"{}\"", collation_name(other), collation_name(&column));
-                    return Err(SqlError::new(SqlState(*b"42P21"), message).detail(detail));
-                }
+                self.check_same_collation(&format!("column \"{name}\""), [other.ty, column.ty])?;
             }
             let definition = written.iter().find(|definition| definition.name.name == name);
             defs.merge_column(&mut columns[place], column, definition)?;

@@ -13,6 +13,7 @@ use cairn_sql_parser::ast::{
     KeyConstraint, ObjectName, OrderItem, SequenceOptions, TableLikeClause, TypeName,
 };
 use cairn_sql_parser::parse::parse_expression;
+use cairn_sql_types::collation::COLLATIONS_BY_OID;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::name::TYPES_BY_OID;
 use cairn_sql_types::{Oid, Repr, Type, TypeKind};
@@ -96,7 +97,6 @@ impl Binder<'_> {
             let identity = column.identity.filter(|_| like.identity);
             columns.push(NewColumn {
                 domain: column.domain,
-                collation: column.storage.collation.clone(),
                 not_null: column.not_null,
                 default: column.default.clone().filter(|_| like.defaults && column.identity.is_none()),
                 sequence: identity.map(|_| self.identity_sequence_options(column)),
@@ -279,9 +279,9 @@ pub(crate) fn copy_index(
         let nulls_first = Some(part.nulls_first).filter(|_| index.method == IndexMethod::default());
         columns.push(IndexItem {
             order: OrderItem { expr, descending: part.descending, nulls_first, by_bytes: false },
-            collation: part.collation.as_deref().map(|name| ObjectName {
-                schema: None,
-                name: name.to_owned(),
+            collation: part.collation.map(|oid| ObjectName {
+                schema: Some(COLLATIONS_BY_OID.to_owned()),
+                name: oid.to_string(),
                 position,
                 only: false,
             }),

@@ -14,7 +14,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::order::is_equal;
 use cairn_sql_types::partition_hash::has_hash;
 
-use super::index::{MAX_INDEX_COLUMNS, as_column_name, check_immutable};
+use super::index::{MAX_INDEX_COLUMNS, as_column_name, check_immutable, without_collate};
 use super::inherit::not_partitioned;
 use super::row_expression::RowExprKind;
 use crate::bind::Binder;
@@ -96,7 +96,8 @@ impl Binder<'_> {
             }
             None => {
                 let purpose = RowExprKind::PartitionKey;
-                let expression = self.new_row_expression(expr, &table.name, &table.columns, purpose)?;
+                let expression =
+                    self.new_row_expression(without_collate(expr), &table.name, &table.columns, purpose)?;
                 check_immutable(&expression, table, purpose)?;
                 if expression.columns.is_empty() {
                     return Err(invalid("cannot use constant expression as partition key"));
@@ -119,6 +120,10 @@ impl Binder<'_> {
             }
         })?;
         let kind = column.ty(table).kind;
+        if strategy == PartitionStrategy::Hash && !column.collator.is_deterministic() {
+            // The hash would depend on the collation version.
+            return Err(SqlError::unsupported("hash partitioning with a nondeterministic collation"));
+        }
         if strategy == PartitionStrategy::Hash && !has_hash(kind) {
             return Err(SqlError::unsupported(format!(
                 "hash partitioning by type {}",

@@ -14,6 +14,7 @@ use cairn_sql_catalog::{
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{CastContext, Delete, ObjectName, RuleEvent, TriggerTiming};
 use cairn_sql_parser::parse::parse_expression;
+use cairn_sql_types::collation::Derivation;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Datum, Repr, Type};
@@ -266,6 +267,7 @@ impl Binder<'_> {
             let message = format!("table or index referenced by foreign key \"{}\" is missing", key.name);
             return Err(SqlError::new(SqlState::DATA_CORRUPTED, message));
         };
+        parent.indexes[index].check_collation_version(&parent)?;
         let mut prefix = Vec::with_capacity(key.columns.len());
         for column in parent.indexes[index].positions() {
             let referenced = &parent.columns[column];
@@ -374,7 +376,9 @@ impl Binder<'_> {
     ) -> Result<Node> {
         let (mut types, mut conditions) = (Vec::new(), Vec::new());
         for (number, (attnum, referenced)) in key.columns.iter().zip(&key.referenced).enumerate() {
-            types.push(Some(table.columns[key_column_position(table, *referenced)?].ty));
+            // The collation of the referenced column decides which keys are equal.
+            let ty = table.columns[key_column_position(table, *referenced)?].ty;
+            types.push(Some(ty.with_collation(Derivation::explicit(ty.collation_oid()))));
             let name = quote_identifier(&child.columns[key_column_position(child, *attnum)?].name);
             conditions.push(format!("{name} = ${}", number + 1));
         }

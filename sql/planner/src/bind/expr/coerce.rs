@@ -16,6 +16,7 @@ use super::polymorphic::{
     infer_polymorphic, is_polymorphic_match, is_polymorphic_range, is_wider, resolve_polymorphic, result_type,
 };
 use crate::bind::Binder;
+use crate::bind::collation::with_collation;
 
 /// Text position of an expression that does not appear in the statement.
 pub const NO_POSITION: usize = usize::MAX;
@@ -191,6 +192,18 @@ impl Binder<'_> {
         context: CastContext,
         position: usize,
     ) -> Result<std::result::Result<Scalar, Type>> {
+        // A cast keeps the collation of its operand.
+        let collation = scalar.ty().derivation();
+        Ok(self.convert_type(scalar, to, context, position)?.map(|value| with_collation(value, collation)))
+    }
+
+    fn convert_type(
+        &mut self,
+        scalar: Scalar,
+        to: Type,
+        context: CastContext,
+        position: usize,
+    ) -> Result<std::result::Result<Scalar, Type>> {
         let from = scalar.ty();
         let explicit = context == CastContext::Explicit;
         match scalar {
@@ -228,10 +241,7 @@ impl Binder<'_> {
                 return Ok(Ok(Scalar::Const { value, ty: to }));
             }
             Scalar::Array { items, .. } if from.kind != to.kind && to.kind.element().is_some() => {
-                let element = Type {
-                    kind: to.kind.element().expect("the target is an array type"),
-                    modifier: to.modifier,
-                };
+                let element = Type { kind: to.kind.element().expect("the target is an array type"), ..to };
                 let mut converted = Vec::with_capacity(items.len());
                 for item in items {
                     // Nested arrays are subarrays and take the array type.
@@ -402,7 +412,7 @@ impl Binder<'_> {
                 best.modifier = -1;
             }
         }
-        Ok(best)
+        Ok(best.with_collation(self.common_collation(items.iter().copied())?))
     }
 
     /// Resolves an operator and builds its call. `operands` has one element for a prefix operator.
@@ -498,11 +508,12 @@ impl Binder<'_> {
         operands: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<Scalar> {
+        let collation = self.input_collation(&operands)?;
         let (args, ty) = self.coerce_arguments(builtin, operands, position)?;
         if let ([TypeKind::Record, TypeKind::Record], [left, right]) = (builtin.args, args.as_slice()) {
             self.check_comparable_records(left, right)?;
         }
-        self.build_call(builtin, args, ty, position)
+        self.build_collated_call(builtin, args, ty, collation, position)
     }
 
     /// Coerces the arguments to a built-in's parameter types. Returns them with the result type.

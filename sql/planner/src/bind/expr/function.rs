@@ -18,6 +18,7 @@ use super::polymorphic::{infer_polymorphic, resolve_polymorphic, result_type};
 use super::routine::CallMatch;
 use super::whole_row::json_record_function;
 use crate::bind::Binder;
+use crate::bind::collation::{CollationUse, is_same_key};
 use crate::bind::scope::{AGGREGATE_BASE, Clause};
 use crate::plan::aggregate::AggregateFunction;
 use crate::plan::physical::{AggregateCall, RowSource, SortKey};
@@ -193,6 +194,7 @@ impl Binder<'_> {
         let oid = BuiltinRoutine::Scalar(function).oid();
         let mut coerced = vec![Scalar::constant(Datum::Oid(oid), TypeKind::Oid)];
         let last = args.len() - 1;
+        let ty = Type::new(function.result).with_collation(self.input_collation(&args)?);
         for (n, ((arg, at), to)) in args.into_iter().zip(function.args).enumerate() {
             let to = match *to {
                 TypeKind::Any if arg.ty().kind == TypeKind::Unknown => TypeKind::TextArray,
@@ -203,7 +205,7 @@ impl Binder<'_> {
             };
             coerced.push(self.coerce(arg, Type::new(to), CastContext::Implicit, at)?);
         }
-        self.build_call(&CALL_VARIADIC, coerced, Type::new(function.result), position)
+        self.build_call(&CALL_VARIADIC, coerced, ty, position)
     }
 
     /// Builds the "function does not exist" error for a call, including its argument names.
@@ -400,7 +402,7 @@ impl Binder<'_> {
                 if call.within_group {
                     args.push((value.clone(), item.expr.position));
                 }
-                order.push(self.sort_key(value, item)?);
+                order.push(self.plain_sort_key(value, item)?);
             }
             let filter = call.filter.as_ref().map(|f| self.bind_condition(f, "FILTER")).transpose()?;
             // Direct arguments must be grouped columns, so keep their references for the error
@@ -411,8 +413,18 @@ impl Binder<'_> {
         (self.level().clause, self.level().allows_srfs) = (clause, allows_srfs);
         let (args, order, filter): (Vec<(Scalar, usize)>, Vec<SortKey>, Option<Scalar>) = bound?;
         let written: Vec<Scalar> = args.iter().map(|(arg, _)| arg.clone()).collect();
-        let ResolvedAggregate { function, args, ty } = self.resolve_aggregate(call, args, position)?;
-        let order = aggregate_input_order(order, call, &written, &args, &function)?;
+        let mut resolved = self.resolve_aggregate(call, args, position)?;
+        let mut order = aggregate_input_order(order, call, &written, &resolved.args, &resolved.function)?;
+        let original = self.collate_aggregate(&mut resolved, call.distinct)?;
+        let ResolvedAggregate { function, args, ty } = resolved;
+        // WITHIN GROUP sorts by the last arguments, which are converted already.
+        let first_sorted = args.len().saturating_sub(order.len());
+        for (n, key) in order.iter_mut().enumerate() {
+            key.expr = match call.within_group {
+                true => args[first_sorted + n].clone(),
+                false => self.collate_key(key.expr.clone(), CollationUse::Order, position)?,
+            };
+        }
         let filter = match (&function, args.last()) {
             // Ordered-set aggregates, other than hypothetical-set ones, ignore NULL inputs.
             (AggregateFunction::BuiltIn(function), Some(sorted))
@@ -452,7 +464,7 @@ impl Binder<'_> {
                 level.aggregates.len() - 1
             }
         };
-        Ok(Scalar::Column { index: AGGREGATE_BASE + n, ty })
+        Ok(self.aggregate_result(Scalar::Column { index: AGGREGATE_BASE + n, ty }, original))
     }
 
     /// Resolves an aggregate call. With WITHIN GROUP, `args` holds the direct arguments followed by
@@ -506,7 +518,9 @@ impl Binder<'_> {
                 call,
                 position,
             )?;
-            return self.bind_user_aggregate(fit, call, args, position);
+            let collation = self.input_collation(&args)?;
+            let resolved = self.bind_user_aggregate(fit, call, args, position)?;
+            return Ok(ResolvedAggregate { ty: resolved.ty.with_collation(collation), ..resolved });
         }
         let function = match chosen {
             Ok(Some(i)) => candidates[i],
@@ -525,6 +539,7 @@ impl Binder<'_> {
         };
         check_within_group(name, function.direct, call, position)?;
         let element = infer_polymorphic(function.args, &given);
+        let collation = self.input_collation(&args)?;
         let mut converted = Vec::with_capacity(args.len());
         for ((arg, at), to) in args.into_iter().zip(function.args) {
             let (is_any, is_unknown) = (*to == TypeKind::Any, arg.ty().kind == TypeKind::Unknown);
@@ -535,7 +550,8 @@ impl Binder<'_> {
                 self.annotate_untyped(at);
             }
         }
-        let ty = with_record_typmod(result_type(function.result, element, position)?, &converted);
+        let ty = with_record_typmod(result_type(function.result, element, position)?, &converted)
+            .with_collation(collation);
         Ok(ResolvedAggregate { function: AggregateFunction::BuiltIn(function), args: converted, ty })
     }
 
@@ -589,7 +605,7 @@ pub(crate) fn with_record_typmod(ty: Type, args: &[Scalar]) -> Type {
     let types = args.iter().map(Scalar::ty);
     let mut known =
         types.filter(|ty| matches!(ty.kind, TypeKind::Record | TypeKind::RecordArray) && ty.modifier >= 0);
-    known.next().map_or(ty, |known| Type { kind: ty.kind, modifier: known.modifier })
+    known.next().map_or(ty, |known| Type::with_modifier(ty.kind, known.modifier))
 }
 
 /// Returns the order in which an aggregate must receive its rows. It is empty if the order does not
@@ -613,7 +629,7 @@ fn aggregate_input_order(
         return Ok(order);
     }
     for (key, item) in order.iter_mut().zip(&call.order_by) {
-        match written.iter().position(|arg| arg.is_same(&key.expr)) {
+        match written.iter().position(|arg| is_same_key(arg, &key.expr)) {
             // The lengths differ if variadic arguments were packed into one array.
             Some(argument) if converted.len() == written.len() => key.expr = converted[argument].clone(),
             Some(_) => {}

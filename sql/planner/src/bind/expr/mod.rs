@@ -24,9 +24,10 @@ use cairn_sql_expr::func::{Comparison, ROW_IS_NOT_NULL, ROW_IS_NULL, comparison_
 use cairn_sql_parser::ast::{self, CastContext, Expr, ExprKind, LikeKind, Literal};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::name::TYPES_BY_OID;
-use cairn_sql_types::{Category, Datum, Repr, Type, TypeKind, collation, interrupt, parse_text};
+use cairn_sql_types::{Category, Datum, Repr, Type, TypeKind, interrupt, parse_text};
 
 use super::Binder;
+use super::collation::with_collation;
 use super::scope::{Clause, QueryLevel, Scope};
 use crate::plan::logical::{Op, Subquery};
 use crate::plan::print::is_variable;
@@ -131,11 +132,12 @@ impl Binder<'_> {
                     vec![(self.bind_expr(left)?, left.position), (self.bind_expr(right)?, right.position)];
                 let given: Vec<TypeKind> = operands.iter().map(|(s, _)| s.ty().kind).collect();
                 let equal = self.find_operator(None, "=", &given, position)?;
+                let collation = self.input_collation(&operands)?;
                 let (operands, ty) = self.coerce_arguments(equal, operands, position)?;
                 let symbol = if *negated { "IS NOT DISTINCT FROM" } else { "IS DISTINCT FROM" };
                 let function =
                     cairn_sql_expr::func::lookup_operator(symbol).first().expect("the operator is built in");
-                self.build_call(function, operands, ty, position)
+                self.build_collated_call(function, operands, ty, collation, position)
             }
             ExprKind::Between { operand, low, high, negated, symmetric } => {
                 let within = self.bind_between(operand, low, high, *symmetric, position)?;
@@ -161,26 +163,7 @@ impl Binder<'_> {
             }
             ExprKind::Function(call) => self.bind_function_call(call, position),
             ExprKind::Cast { operand, ty } => self.bind_cast(operand, ty, position),
-            ExprKind::Collate { operand, collation } => {
-                if collation::by_name(&collation.name).is_none() {
-                    return Err(SqlError::new(
-                        SqlState::UNDEFINED_OBJECT,
-                        format!("collation \"{collation}\" for encoding \"UTF8\" does not exist"),
-                    )
-                    .at(position));
-                }
-                let value = self.bind_expr(operand)?;
-                let value = self.unknown_to_text(value, operand.position)?;
-                let kind = value.ty().kind;
-                if kind.category() != Category::String {
-                    return Err(SqlError::new(
-                        SqlState::DATATYPE_MISMATCH,
-                        format!("collations are not supported by type {}", self.format_type(value.ty())),
-                    )
-                    .at(position));
-                }
-                Ok(value)
-            }
+            ExprKind::Collate { operand, collation } => self.bind_collate(operand, collation, position),
             ExprKind::Case { operand, whens, otherwise } => self.forbid_srfs("CASE", |binder| {
                 binder.bind_case(operand.as_deref(), whens, otherwise.as_deref(), position)
             }),
@@ -206,9 +189,10 @@ impl Binder<'_> {
                 let mut shared = LetBuilder::default();
                 let l = shared.share(self.coerce(l, left_type, CastContext::Implicit, left.position)?);
                 let value = self.unknown_to_text(l.clone(), left.position)?;
+                let collation = self.common_collation([(l.ty(), left.position), (r.ty(), right.position)])?;
                 let equal =
                     self.call_builtin(equal, vec![(l, left.position), (r, right.position)], position)?;
-                let ty = value.ty();
+                let ty = value.ty().with_collation(collation);
                 let null = Scalar::Const { value: Datum::Null, ty };
                 let whens = vec![(equal, null)];
                 Ok(shared.finish(Scalar::Case { whens, otherwise: Some(Box::new(value)), ty }))
@@ -216,7 +200,7 @@ impl Binder<'_> {
             ExprKind::MinMax { greatest, args } => {
                 let construct = if *greatest { "GREATEST" } else { "LEAST" };
                 let (args, ty, _) = self.bind_to_common_type(args, construct)?;
-                Ok(Scalar::MinMax { greatest: *greatest, args, ty })
+                self.build_min_max(*greatest, args, ty)
             }
             ExprKind::Subquery(query) => {
                 let (plan, slots) = self.bind_subquery(query)?;
@@ -235,7 +219,7 @@ impl Binder<'_> {
             ExprKind::ArraySubquery(query) => {
                 let (plan, slots) = self.bind_subquery(query)?;
                 let ty = self.single_column(&plan, position)?;
-                let array = array_of(ty.kind, position)?;
+                let array = array_of(ty.kind, position)?.with_collation(ty.collation);
                 Ok(self.apply_subquery(plan, slots, Subquery::Array, array))
             }
             ExprKind::Array(items) => {
@@ -249,7 +233,7 @@ impl Binder<'_> {
                 }
                 let (items, ty, _) = self.bind_to_common_type(items, "ARRAY")?;
                 // Nested arrays become subarrays of an array with one more dimension.
-                let ty = array_of(ty.kind, position)?;
+                let ty = array_of(ty.kind, position)?.with_collation(ty.collation);
                 Ok(Scalar::Array { items, ty })
             }
             ExprKind::Row(items) => self.bind_row_constructor(items, position),
@@ -589,7 +573,7 @@ impl Binder<'_> {
                 && !matches!(value.ty().kind, TypeKind::Float4 | TypeKind::Unknown);
             let equals = equality_operator(TypeKind::Float8).filter(|_| needs_float8).unwrap_or(equals);
             let to = if equals.args[0].is_polymorphic() { common } else { Type::new(equals.args[0]) };
-            let left_value = self.coerce(value, to, CastContext::Implicit, left.position)?;
+            let mut left_value = self.coerce(value, to, CastContext::Implicit, left.position)?;
             // A literal may be parsed as one type and compared as another. For example, a
             // `regclass` name is compared as an OID.
             let read_as = Some(Type::new(common.kind)).filter(|ty| ty.kind.category() != Category::String);
@@ -601,7 +585,9 @@ impl Binder<'_> {
                 self.coerce(item, to, CastContext::Implicit, at)
             };
             let items = bound.into_iter().zip(items).map(|(b, item)| item_of(b, item.position));
-            let items = items.collect::<Result<Vec<_>>>()?;
+            let mut items = items.collect::<Result<Vec<_>>>()?;
+            let operands = std::iter::once(&mut left_value).chain(&mut items);
+            self.collate_operands(equals, common.collation, operands.collect())?;
             return Ok(Scalar::InList { left: Box::new(left_value), items, equals });
         }
         let mut shared = LetBuilder::default();
@@ -702,12 +688,15 @@ impl Binder<'_> {
         }
         let concrete = |kind: TypeKind| if kind.is_polymorphic() { element } else { kind };
         let [left_kind, right_kind] = [concrete(builtin.args[0]), concrete(builtin.args[1])];
-        let value = self.coerce(value, Type::new(left_kind), CastContext::Implicit, left.position)?;
+        let collation =
+            self.common_collation([(value.ty(), left.position), (array_value.ty(), array.position)])?;
+        let mut value = self.coerce(value, Type::new(left_kind), CastContext::Implicit, left.position)?;
         if right_kind != element
             && let Some(to) = right_kind.array()
         {
             array_value = self.coerce(array_value, Type::new(to), CastContext::Implicit, array.position)?;
         }
+        self.collate_operands(builtin, collation, vec![&mut value, &mut array_value])?;
         Ok(Scalar::AnyArray { left: Box::new(value), operator: builtin, array: Box::new(array_value), all })
     }
 
@@ -717,8 +706,9 @@ impl Binder<'_> {
         if domain.is_none() {
             return Ok(value);
         }
+        let collation = if to.collation.declared().is_some() { to.collation } else { value.ty().collation };
         // The domain's constraints may call user-defined functions.
-        let value = self.coerce_to_domain(value, domain)?;
+        let value = with_collation(self.coerce_to_domain(value, domain)?, collation);
         self.hoist_routine_calls(value, String::new())
     }
 
@@ -734,12 +724,13 @@ impl Binder<'_> {
                         return self.cast_to(item, ty, to, position);
                     }
                     let value = self.bind_expr(item)?;
-                    let element = Type { kind: element, modifier: to.modifier };
+                    let element = Type { kind: element, ..to };
                     let element = if value.ty().kind.is_array() { to } else { element };
                     self.coerce(value, element, CastContext::Explicit, item.position)
                 })
                 .collect::<Result<Vec<_>>>()?;
-            return Ok(Scalar::Array { items, ty: to });
+            let collation = self.common_collation(items.iter().map(|item| (item.ty(), position)))?;
+            return Ok(Scalar::Array { items, ty: to.with_collation(collation) });
         }
         let is_stored_xml = self.is_stored && matches!(to.kind, TypeKind::Xml | TypeKind::XmlArray);
         if (ty.schema.as_deref() == Some(TYPES_BY_OID) || is_stored_xml)

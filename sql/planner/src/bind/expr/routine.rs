@@ -285,9 +285,13 @@ impl Binder<'_> {
     ) -> Result<ResolvedRoutine> {
         let routine = &desc.definition;
         let outputs: Vec<&ArgDesc> = routine.outputs().collect();
+        // The body sees all arguments with the collation of the call.
+        let collation = self.common_collation(args.iter().map(|ty| (*ty, position)))?;
+        let args = args.into_iter().map(|ty| ty.with_collation(collation.referenced())).collect();
         let actual = |ty: Type| match is_polymorphic_arg(ty.kind) {
-            true => result_type(ty.kind, element, position),
-            false => Ok(ty),
+            true => result_type(ty.kind, element, position).map(|ty| ty.with_collation(collation)),
+            false if ty.collation.declared().is_some() => Ok(ty),
+            false => Ok(ty.with_collation(collation)),
         };
         let mut fields = Vec::with_capacity(outputs.len());
         for (n, arg) in outputs.iter().enumerate() {
@@ -338,7 +342,7 @@ impl Binder<'_> {
         }
         let in_query = self.levels.last().is_some_and(|level| !level.is_standalone);
         if in_query && let Some(value) = self.try_inline(&called, &args) {
-            return Ok(value);
+            return Ok(crate::bind::collation::with_collation(value, ty.collation));
         }
         self.hoist_routine_calls(Scalar::Routine { called, args, ty }, name)
     }

@@ -13,6 +13,7 @@ use cairn_sql_types::{Field, Type, TypeKind};
 
 use super::negate;
 use crate::bind::Binder;
+use crate::bind::collation::CollationUse;
 use crate::bind::scope::{AGGREGATE_BASE, PENDING_BASE, PendingColumn, PendingSource};
 use crate::plan::OutputColumn;
 use crate::plan::logical::{Op, Plan, Subquery};
@@ -52,18 +53,20 @@ impl Binder<'_> {
         let value = self.bind_expr(left)?;
         let (mut plan, slots) = self.bind_subquery(query)?;
         check_width(&plan, 1, position)?;
-        let column = plan.schema[0].ty;
+        let column = plan.schema[0].ty.referenced();
+        let collation = self.common_collation([(value.ty(), left.position), (column, position)])?;
         let builtin = self.find_operator(
             operator.schema.as_deref(),
             &operator.symbol,
             &[value.ty().kind, column.kind],
             position,
         )?;
-        let left_value =
+        let mut left_value =
             self.coerce(value, Type::new(builtin.args[0]), CastContext::Implicit, left.position)?;
-        if builtin.args[1] != column.kind {
-            let item = Scalar::Column { index: 0, ty: column };
-            let item = self.coerce(item, Type::new(builtin.args[1]), CastContext::Implicit, position)?;
+        let item = Scalar::Column { index: 0, ty: column };
+        let mut item = self.coerce(item, Type::new(builtin.args[1]), CastContext::Implicit, position)?;
+        self.collate_operands(builtin, collation, vec![&mut left_value, &mut item])?;
+        if builtin.args[1] != column.kind || !matches!(item, Scalar::Column { .. }) {
             plan = self.project(plan, vec![item], None);
         }
         let kind = Subquery::Quantified { left: left_value, operator: builtin, all };
@@ -92,9 +95,11 @@ impl Binder<'_> {
             (Vec::with_capacity(left.len()), Vec::with_capacity(left.len()));
         for ((value, at), column) in left.into_iter().zip(columns) {
             self.find_operator(None, "=", &[value.ty().kind, column.ty().kind], position)?;
-            let ty = self.common_type(&[(value.ty(), at), (column.ty(), position)], "IN")?;
+            let ty = self.common_type(&[(value.ty(), at), (column.ty().referenced(), position)], "IN")?;
             left_fields.push(self.coerce(value, ty, CastContext::Implicit, at)?);
             right_fields.push(self.coerce(column, ty, CastContext::Implicit, position)?);
+            let pair = left_fields.last_mut().into_iter().chain(right_fields.last_mut());
+            self.collate_compared(ty.collation, CollationUse::Equality, pair.collect())?;
         }
         let record = Type::new(TypeKind::Record);
         let left = self.build_call(&ROW, left_fields, record, position)?;
@@ -124,7 +129,7 @@ impl Binder<'_> {
     /// Returns the type of a subquery's only column. Fails if it does not have exactly one.
     pub(crate) fn single_column(&self, plan: &Plan, position: usize) -> Result<Type> {
         match plan.schema.as_slice() {
-            [column] => Ok(column.ty),
+            [column] => Ok(column.ty.referenced()),
             _ => {
                 Err(SqlError::new(SqlState::SYNTAX_ERROR, "subquery must return only one column")
                     .at(position))

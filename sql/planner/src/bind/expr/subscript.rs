@@ -139,7 +139,7 @@ impl Binder<'_> {
     fn bind_array_subscripts(&mut self, array: Scalar, element: TypeKind, links: &[&Expr]) -> Result<Scalar> {
         check_dimensions(links.len())?;
         let (ty, position) = (array.ty(), links[0].position);
-        let element = Type { kind: element, modifier: ty.modifier };
+        let element = Type { kind: element, ..ty };
         if let [Expr { kind: ExprKind::Subscript { index, .. }, .. }] = links {
             let mut subscript = self.bind_array_index(index)?;
             if self.is_zero_based(&array) {
@@ -160,7 +160,7 @@ impl Binder<'_> {
             let function = self.syntax_function("array_subscripts", position)?;
             return self.build_call(function, vec![array, int4_array(upper)], element, position);
         }
-        let ty = Type { kind: element.kind.array().unwrap_or(ty.kind), modifier: ty.modifier };
+        let ty = Type { kind: element.kind.array().unwrap_or(ty.kind), ..ty };
         let args = vec![array, int4_array(lower), int4_array(upper)];
         self.build_call(self.syntax_function("array_slice", position)?, args, ty, position)
     }
@@ -341,7 +341,7 @@ impl Binder<'_> {
             };
         };
         check_dimensions(subscripts.len())?;
-        let element = Type { kind, modifier: ty.modifier };
+        let element = Type { kind, ..ty };
         let (lower, upper, is_slice) = self.bind_subscript_bounds(subscripts)?;
         if is_slice {
             let value = self.coerce_assigned_part(value, ty, None, target)?;

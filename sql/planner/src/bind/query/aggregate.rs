@@ -11,6 +11,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
 use crate::bind::Binder;
+use crate::bind::collation::is_same_key;
 use crate::bind::expr::equality_operator;
 use crate::bind::scope::{AGGREGATE_BASE, Clause, GROUPING_BASE, PENDING_BASE, QueryLevel};
 use crate::plan::OutputColumn;
@@ -150,7 +151,9 @@ impl Grouping {
         let known =
             self.volatile_keys.iter().find(|(written, _)| written.is_same(scalar)).map(|(_, column)| column);
         let scalar = known.unwrap_or(scalar);
-        self.keys.iter().position(|key| key.is_same(scalar) && !matches!(key, Scalar::Const { .. }))
+        let same_collation = self.keys.iter().position(|key| is_same_key(key, scalar));
+        let found = same_collation.or_else(|| self.keys.iter().position(|key| key.is_same(scalar)));
+        found.filter(|_| !matches!(scalar, Scalar::Const { .. }))
     }
 
     /// Computes the value of each `GROUPING_BASE(...)` call as a function of the grouping set

@@ -13,6 +13,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use super::item_position;
 use super::search_cycle::not_a_select;
 use crate::bind::Binder;
+use crate::bind::collation::COLLATION_MISMATCH;
 use crate::optimize::walk;
 use crate::plan::logical::{LogicalCte, Op, Plan};
 use crate::plan::physical::CteTiming;
@@ -281,6 +282,10 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
         let types = self.recursive_union_types(&first, &next, &name.name, query, &link.body)?;
+        if !link.all && types.iter().any(|ty| self.is_nondeterministic(*ty)) {
+            return Err(SqlError::unsupported("a recursive UNION with a nondeterministic collation")
+                .at(link.position));
+        }
         self.resolve_unknown(&mut next, &types, &|_| link.position)?;
         let mut next = self.coerce_plan_output(next, &types, link.position)?;
         if let Some(search) = &search {
@@ -320,6 +325,17 @@ impl Binder<'_> {
                 );
                 return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message)
                     .hint("Cast the output of the non-recursive term to the correct type.")
+                    .at(sides[0].1));
+            }
+            // Earlier releases stored views without this check.
+            if overall.collation_oid() != first.ty.collation_oid() && !self.is_stored {
+                let [own, overall] = [first.ty, overall].map(|ty| self.collation_name(ty.collation_oid()));
+                let message = format!(
+                    "recursive query \"{name}\" column {} has collation \"{own}\" in non-recursive term but collation \"{overall}\" overall",
+                    n + 1
+                );
+                return Err(SqlError::new(COLLATION_MISMATCH, message)
+                    .hint("Use the COLLATE clause to set the collation of the non-recursive term.")
                     .at(sides[0].1));
             }
         }

@@ -16,6 +16,7 @@ use cairn_sql_parser::ast::{
     Alias, CallForm, CastContext, Expr, Ident, JoinClause, JoinCondition, JoinType, ObjectName,
     PolicyCommand, TableRef,
 };
+use cairn_sql_types::collation::{self, Derivation};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
@@ -705,7 +706,7 @@ fn system_column_type(view: &SystemView, (name, kind): &(&str, TypeKind)) -> Typ
         ["identity_cycle", "initially_deferred", "with_hierarchy", "cycle_option"];
     let is_yes_no = name.starts_with("is_") && *name != "is_generated" || OTHER_YES_NO_COLUMNS.contains(name);
     let modifier = if view.schema == "information_schema" && is_yes_no { 7 } else { -1 };
-    Type { kind: *kind, modifier }
+    Type::with_modifier(*kind, modifier).with_collation(Derivation::implicit(collation::C))
 }
 
 /// Builds a table scan that returns all columns, then the encoded key, then `xmin`.

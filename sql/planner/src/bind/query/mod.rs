@@ -21,12 +21,14 @@ use cairn_sql_parser::ast::{
     CastContext, Distinct, Expr, ExprKind, GroupItem, Ident, Literal, LockWait, LockingClause, OrderItem,
     Query, QueryBody, Select, SelectItem, SetLink, SetOperator,
 };
+use cairn_sql_types::collation::{self, Derivation};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Type, TypeKind, interrupt};
 
 use self::aggregate::{Grouping, grouping_sets};
 use self::cte::{BoundCte, attach_ctes};
 use super::Binder;
+use super::collation::{CollationUse, is_same_key, key_operand, with_collation};
 use super::expr::coerce::NO_POSITION;
 use super::scope::{
     AGGREGATE_BASE, Clause, PENDING_BASE, PendingColumn, PendingSource, QueryLevel, Scope, relation_of,
@@ -37,7 +39,7 @@ use crate::plan::physical::{JoinKind, SortKey};
 
 /// Target types that leave unknown literals unresolved. The length is the maximum size of a select
 /// list.
-static UNKNOWN_TARGETS: [Type; 1664] = [Type { kind: TypeKind::Unknown, modifier: -1 }; 1664];
+static UNKNOWN_TARGETS: [Type; 1664] = [Type::new(TypeKind::Unknown); 1664];
 
 /// The clauses that follow a SELECT in its enclosing query and affect its plan.
 #[derive(Clone, Copy, Default)]
@@ -240,7 +242,11 @@ impl Binder<'_> {
         }
         let mut types = Vec::with_capacity(left.schema.len());
         for (n, (l, r)) in left.schema.iter().zip(&right.schema).enumerate() {
-            types.push(self.common_type(&[(l.ty, position), (r.ty, item(n))], word)?);
+            let ty = self.common_type(&[(l.ty, position), (r.ty, item(n))], word)?;
+            if operator != SetOperator::Union || !all {
+                self.check_key_collation(ty, item(n))?;
+            }
+            types.push(ty.referenced());
         }
         self.resolve_unknown(&mut left, &types, &|_| position)?;
         self.resolve_unknown(&mut right, &types, &item)?;
@@ -274,22 +280,25 @@ impl Binder<'_> {
                     }
                 }
                 inputs.push(right);
-                let plan = Plan { op: Op::Append { inputs }, schema: schema.clone() };
-                if all {
-                    plan
-                } else {
-                    Plan { op: Op::Distinct { input: Box::new(plan), on: Vec::new() }, schema }
-                }
+                let plan = Plan { op: Op::Append { inputs }, schema };
+                if all { plan } else { self.distinct_rows(plan) }
             }
             _ => {
                 self.count_operator(position)?;
+                let (left, right) =
+                    (self.collate_columns(left, &schema), self.collate_columns(right, &schema));
+                let mut compared = schema.clone();
+                compared
+                    .iter_mut()
+                    .zip(&left.schema)
+                    .for_each(|(column, input)| column.ty.kind = input.ty.kind);
                 let op = Op::SetOp {
                     left: Box::new(left),
                     right: Box::new(right),
                     except: operator == SetOperator::Except,
                     all,
                 };
-                Plan { op, schema }
+                self.uncollate_columns(Plan { op, schema: compared }, &schema)
             }
         })
     }
@@ -454,7 +463,13 @@ impl Binder<'_> {
     }
 
     pub(super) fn sort_key(&mut self, expr: Scalar, item: &OrderItem) -> Result<SortKey> {
-        let expr = self.unknown_to_text(expr, item.expr.position)?;
+        let key = self.plain_sort_key(expr, item)?;
+        Ok(SortKey { expr: self.collate_key(key.expr, CollationUse::Order, item.expr.position)?, ..key })
+    }
+
+    /// Like [`Binder::sort_key`], but the caller must apply the collation.
+    pub(super) fn plain_sort_key(&mut self, expr: Scalar, item: &OrderItem) -> Result<SortKey> {
+        let mut expr = self.unknown_to_text(expr, item.expr.position)?;
         if super::expr::equality_operator(expr.ty().kind).is_none() {
             return Err(SqlError::new(
                 SqlState::UNDEFINED_FUNCTION,
@@ -464,8 +479,8 @@ impl Binder<'_> {
             .at(item.expr.position));
         }
         if item.by_bytes {
-            // All text is ordered bytewise here, so only check that the type has the operator.
             self.find_operator(None, "~<~", &[expr.ty().kind; 2], item.expr.position)?;
+            expr = with_collation(expr, Derivation::explicit(collation::C));
         }
         Ok(SortKey {
             expr,
@@ -649,7 +664,8 @@ impl Binder<'_> {
         if let Distinct::On(exprs) = &select.distinct {
             for expr in exprs {
                 let value = self.output_expr(expr, &mut items, "SELECT DISTINCT ON")?;
-                on.push((self.unknown_to_text(value, expr.position)?, expr.position));
+                let value = self.unknown_to_text(value, expr.position)?;
+                on.push((self.collate_key(value, CollationUse::Order, expr.position)?, expr.position));
             }
         }
         let mut sort = Vec::new();
@@ -722,8 +738,14 @@ impl Binder<'_> {
                     source: (0, 0),
                 });
             }
-            let op = Op::Aggregate { input: Box::new(plan), keys: grouping.keys, calls, empty_sets };
-            plan = Plan { op, schema };
+            let key_columns = schema[..grouping.keys.len()].to_vec();
+            let keys = grouping.keys.into_iter().zip(&mut schema).map(|(key, column)| {
+                let key = self.collate(key, column.ty, CollationUse::Equality);
+                column.ty = key.ty();
+                key
+            });
+            let op = Op::Aggregate { input: Box::new(plan), keys: keys.collect(), calls, empty_sets };
+            plan = self.uncollate_columns(Plan { op, schema }, &key_columns);
         }
         // Window functions see only the rows that pass HAVING.
         let (having_pending, pending) = pending.into_iter().partition(|a| having_range.contains(&a.number));
@@ -772,6 +794,7 @@ impl Binder<'_> {
         }
         if distinct {
             for item in &items {
+                self.check_key_collation(item.value.ty(), item.position)?;
                 if super::expr::equality_operator(item.value.ty().kind).is_none() {
                     return Err(SqlError::new(
                         SqlState::UNDEFINED_FUNCTION,
@@ -784,20 +807,24 @@ impl Binder<'_> {
                 }
             }
             for (key, item) in sort.iter_mut().zip(order_by) {
-                let Some(i) = items.iter().position(|i| i.value.is_same(&key.expr)) else {
+                let operand = key_operand(&mut key.expr);
+                if operand.ty().kind.is_collated() {
+                    // A constant, whose conversion was folded.
+                    continue;
+                }
+                let Some(i) = items.iter().position(|i| i.value.is_same(operand)) else {
                     return Err(SqlError::new(
                         SqlState::INVALID_COLUMN_REFERENCE,
                         "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
                     )
                     .at(item.expr.position));
                 };
-                key.expr = Scalar::Column { index: i, ty: items[i].value.ty() };
+                *operand = Scalar::Column { index: i, ty: items[i].value.ty() };
             }
         }
         plan = project_items(plan, items);
         if distinct {
-            let schema = plan.schema.clone();
-            plan = Plan { op: Op::Distinct { input: Box::new(plan), on: Vec::new() }, schema };
+            plan = self.distinct_rows(plan);
             if !sort.is_empty() {
                 let same = sort.iter().map(|key| key.expr.clone()).collect();
                 plan = sorted(plan, sort);
@@ -816,7 +843,7 @@ impl Binder<'_> {
             let (key, written) = self.group_key(expr, select, items)?;
             self.mark_before_grouping(&key);
             grouping.volatile_keys.extend(written.map(|written| (written, key.clone())));
-            Ok(grouping.keys.iter().position(|known| known.is_same(&key)).unwrap_or_else(|| {
+            Ok(grouping.keys.iter().position(|known| is_same_key(known, &key)).unwrap_or_else(|| {
                 grouping.keys.push(key);
                 grouping.keys.len() - 1
             }))
@@ -945,6 +972,7 @@ impl Binder<'_> {
 
     pub(super) fn check_groupable(&mut self, value: Scalar, position: usize) -> Result<Scalar> {
         let value = self.unknown_to_text(value, position)?;
+        self.check_key_collation(value.ty(), position)?;
         if super::expr::equality_operator(value.ty().kind).is_none() {
             return Err(SqlError::new(
                 SqlState::UNDEFINED_FUNCTION,
@@ -982,7 +1010,7 @@ impl Binder<'_> {
             }
         }
         let value = self.bind_expr(expr)?;
-        match items.iter_mut().find(|i| value.is_volatile() && i.value.is_same(&value)) {
+        match items.iter_mut().find(|i| value.is_volatile() && is_same_key(&i.value, &value)) {
             Some(item) => Ok(self.reuse_item(item)),
             None => Ok(self.evaluate_once(value)),
         }

@@ -42,13 +42,16 @@ impl Binder<'_> {
         };
         let function = candidates[i];
         let element = infer_polymorphic(function.args, &given);
+        let collation = self.input_collation(&args)?;
         let args = args.into_iter().zip(function.args).map(|((arg, at), to)| {
             self.coerce(arg, Type::new(resolve_polymorphic(*to, element)), CastContext::Implicit, at)
         });
         let args = args.collect::<Result<Vec<_>>>()?;
+        self.check_srf_collation(name, &args, collation)?;
         let columns = function.columns.iter().map(|(column, kind)| OutputColumn {
             name: (*column).to_owned(),
-            ty: with_record_typmod(Type::new(resolve_polymorphic(*kind, element)), &args),
+            ty: with_record_typmod(Type::new(resolve_polymorphic(*kind, element)), &args)
+                .with_collation(collation),
             source: (0, 0),
         });
         let columns: Vec<OutputColumn> = columns.collect();
@@ -91,7 +94,9 @@ impl Binder<'_> {
         self.last_srf_position = position;
         // Identical calls share one result set, as in PostgreSQL.
         let known = self.level().pending.iter().find_map(|pending| match &pending.source {
-            PendingSource::SetFunction(other) if is_same_source(other, &source) => Some(pending.value()),
+            PendingSource::SetFunction(other) if is_same_source(other, &source) => {
+                Some(pending.value().retyped(ty))
+            }
             _ => None,
         });
         Ok(known.unwrap_or_else(|| self.add_pending(PendingSource::SetFunction(source), name, ty)))

@@ -12,6 +12,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Repr, Type, TypeKind};
 
 use crate::bind::Binder;
+use crate::bind::collation::CollationUse;
 use crate::bind::expr::coerce::select_candidate;
 use crate::bind::expr::polymorphic::{infer_polymorphic, resolve_polymorphic, result_type};
 use crate::bind::scope::{Clause, PENDING_BASE, PendingSource};
@@ -123,10 +124,12 @@ impl Binder<'_> {
                 .at(position));
         }
         let (args, filter) = args;
+        let mut original = None;
         let (function, args, ty) = if is_window && (args.is_empty() || !has_aggregate) {
             self.resolve_window_function(name, args, position)?
         } else if has_aggregate {
-            let chosen = self.resolve_aggregate(call, args, position)?;
+            let mut chosen = self.resolve_aggregate(call, args, position)?;
+            original = self.collate_aggregate(&mut chosen, false)?;
             let function = match chosen.function {
                 AggregateFunction::BuiltIn(function) => WindowCallee::Aggregate(function),
                 AggregateFunction::UserDefined(function) => WindowCallee::UserAggregate(function),
@@ -158,7 +161,8 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
         let call = WindowCall { function, args, filter, frame, ty };
-        Ok(self.add_pending(PendingSource::Window { partition, order, call }, name.to_owned(), ty))
+        let value = self.add_pending(PendingSource::Window { partition, order, call }, name.to_owned(), ty);
+        Ok(self.aggregate_result(value, original))
     }
 
     /// Fails if the current clause does not allow window functions.
@@ -213,6 +217,7 @@ impl Binder<'_> {
             return Err(self.undefined_function(name, &args, position));
         };
         let function = candidates[chosen];
+        let collation = self.input_collation(&args)?;
         let element = infer_polymorphic(function.args, &given);
         let args = args.into_iter().zip(function.args).map(|((arg, at), to)| {
             let to = Type::new(resolve_polymorphic(*to, element));
@@ -220,7 +225,7 @@ impl Binder<'_> {
             self.coerce(arg, to, CastContext::Implicit, at)
         });
         let args = args.collect::<Result<Vec<_>>>()?;
-        let ty = result_type(function.result, element, position)?;
+        let ty = result_type(function.result, element, position)?.with_collation(collation);
         Ok((WindowCallee::Function(function), args, ty))
     }
 
@@ -233,7 +238,8 @@ impl Binder<'_> {
             let mut partition = Vec::with_capacity(window.partition_by.len());
             for expr in &window.partition_by {
                 let value = binder.bind_expr(expr)?;
-                partition.push(binder.check_groupable(value, expr.position)?);
+                let value = binder.check_groupable(value, expr.position)?;
+                partition.push(binder.collate_key(value, CollationUse::Order, expr.position)?);
             }
             let mut order = Vec::with_capacity(window.order_by.len());
             for item in &window.order_by {

@@ -66,8 +66,8 @@ impl<'a> IndexQualMatcher<'a> {
                 let [left, right] = args.as_slice() else { return None };
                 if let Some(pattern) = pattern_of(function.symbol)
                     && let Some((column, ty)) = self.column(left)
-                    // Prefix ranges do not apply to `bytea`, or to text that is compared folded.
-                    && !matches!(ty.repr(), Repr::Bytea | Repr::FoldedText)
+                    // Prefix ranges do not apply to `bytea`, or to folded or collated keys.
+                    && !matches!(ty.repr(), Repr::Bytea | Repr::FoldedText) && self.is_key_type(column, ty)
                     && (self.is_bound)(right)
                 {
                     let condition = KeyCondition::Matches { column, value: right.clone(), pattern };
@@ -84,11 +84,13 @@ impl<'a> IndexQualMatcher<'a> {
                     }
                     _ => return None,
                 };
-                if comparison != Comparison::Eq && !self.text.has_ordered_keys(ty) {
+                if comparison != Comparison::Eq
+                    && !(self.text.has_ordered_keys(ty) && self.is_key_type(column, ty))
+                {
                     return None;
                 }
                 let condition = KeyCondition::Compare { column, comparison, value: comparable(value, ty)? };
-                Some(IndexQual { condition, exact: !depends_on_time_zone(ty, value.ty().kind) })
+                Some(IndexQual { condition, exact: self.is_exact(column, ty, value.ty().kind) })
             }
             // A bare boolean column means `column = true`.
             Scalar::Column { ty, .. } if ty.kind == TypeKind::Bool => self.boolean_condition(predicate, true),
@@ -105,7 +107,7 @@ impl<'a> IndexQualMatcher<'a> {
                 let (column, ty) = self.column(left)?;
                 let value = |item: &Scalar| comparable(item, ty).filter(self.is_bound);
                 let values = items.iter().map(value).collect::<Option<Vec<_>>>()?;
-                let exact = !items.iter().any(|i| depends_on_time_zone(ty, i.ty().kind));
+                let exact = items.iter().all(|i| self.is_exact(column, ty, i.ty().kind));
                 Some(IndexQual { condition: KeyCondition::OneOf { column, values }, exact })
             }
             Scalar::AnyArray { left, operator, array, all: false } if operator.symbol == "=" => {
@@ -115,7 +117,7 @@ impl<'a> IndexQualMatcher<'a> {
                 comparable(&Scalar::constant(Datum::Null, element), ty)?;
                 (self.is_bound)(array).then_some(())?;
                 let condition = KeyCondition::OneOfArray { column, array: (**array).clone() };
-                Some(IndexQual { condition, exact: !depends_on_time_zone(ty, element) })
+                Some(IndexQual { condition, exact: self.is_exact(column, ty, element) })
             }
             Scalar::And(items) => {
                 let mut quals: Vec<IndexQual> = items.iter().filter_map(|item| self.find(item)).collect();
@@ -243,6 +245,19 @@ impl<'a> IndexQualMatcher<'a> {
         self.index.columns[column].ty(self.columns.table).kind
     }
 
+    /// Returns true if the keys of an index column are in the order of the type `ty`.
+    fn is_key_type(&self, column: usize, ty: TypeKind) -> bool {
+        self.index.columns[column].key_type(self.columns.table) == ty
+    }
+
+    /// Returns true if keys decide the comparison of a column, as type `ty`, with a `value`. Collated
+    /// keys also answer bytewise equality, but may be equal for more strings.
+    fn is_exact(&self, column: usize, ty: TypeKind, value: TypeKind) -> bool {
+        let has_same_equality =
+            self.index.columns[column].collator.is_deterministic() && (ty != TypeKind::Bpchar || value == ty);
+        (self.is_key_type(column, ty) || has_same_equality) && !depends_on_time_zone(ty, value)
+    }
+
     fn boolean_condition(&self, column: &Scalar, value: bool) -> Option<IndexQual> {
         let column = self.plain_column(column).filter(|_| column.ty().kind == TypeKind::Bool)?;
         let value = Scalar::constant(Datum::Bool(value), TypeKind::Bool);
@@ -261,8 +276,13 @@ impl<'a> IndexQualMatcher<'a> {
     }
 
     /// Like [`IndexQualMatcher::plain_column`], but also accepts an order-preserving cast of a
-    /// column. Returns the index column and its type.
+    /// column. Returns the index column and the type in which it is compared.
     fn column(&self, scalar: &Scalar) -> Option<(usize, TypeKind)> {
+        let kind = scalar.ty().kind;
+        if kind.is_collated() {
+            let position = self.plain_column(scalar.uncollated())?;
+            return self.is_key_type(position, kind).then_some((position, kind));
+        }
         let position = self.plain_column(scalar).or_else(|| self.plain_column(comparison_column(scalar)?))?;
         Some((position, self.kind(position)))
     }

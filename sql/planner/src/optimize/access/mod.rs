@@ -44,6 +44,13 @@ pub fn is_same_sort_key(a: &Scalar, b: &Scalar) -> bool {
     match (a, b) {
         // Ignore the type of a column reference.
         (Scalar::Column { index: a, .. }, Scalar::Column { index: b, .. }) => a == b,
+        (Scalar::Call { ty, .. }, Scalar::Call { ty: other, .. }) if ty.kind.is_collated() => {
+            ty.kind == other.kind
+                && match (a.uncollated(), b.uncollated()) {
+                    (Scalar::Column { index: a, .. }, Scalar::Column { index: b, .. }) => a == b,
+                    (a, b) => a.is_same(b),
+                }
+        }
         _ => a.is_same(b),
     }
 }
@@ -152,6 +159,8 @@ pub fn match_index(
     if desc.method.is_vector() {
         return None;
     }
+    // A stale primary index can still be read in full (invariant `collation-version`).
+    let predicates: &[Scalar] = if desc.has_stale_collation() { &[] } else { predicates };
     let (mut used, mut fraction) = usable_rows(columns, desc, predicates, settings)?;
     let finder = IndexQualMatcher::new(columns, desc, is_bound, &settings.text);
     if desc.is_inverted() {
@@ -275,6 +284,10 @@ pub fn usable_rows(
     let table = columns.table;
     let estimator = Estimator { row: Some(columns), values: settings.values.as_deref() };
     if desc.is_incomplete || table.indexes_after_snapshot.contains(&desc.id) {
+        return None;
+    }
+    let primary = &table.indexes[0];
+    if desc.id != primary.id && (desc.has_stale_collation() || primary.has_stale_collation()) {
         return None;
     }
     let (mut used, mut fraction) = (Vec::new(), 1.0);
@@ -412,9 +425,16 @@ pub fn index_order(table: &TableDesc, index: &IndexDesc, prefix: usize, columns:
     let suffix = index.included_in_key().iter().copied().map(IndexColumn::new);
     let suffix = suffix.chain(table.indexes[0].columns.iter().cloned()).filter(|_| !index.unique);
     let mut order = SortOrder::new();
+    if index.has_stale_collation() {
+        return order;
+    }
     for (n, part) in index.columns.iter().cloned().chain(suffix).enumerate().skip(prefix) {
         let position = part.column();
-        if n >= index.columns.len() && index.positions().any(|own| Some(own) == position) {
+        if n >= index.columns.len()
+            && index.columns.iter().any(|own| {
+                own.column() == position && (own.collator.is_deterministic() || own.collator == part.collator)
+            })
+        {
             continue;
         }
         let key = match (position, part.expression()) {
@@ -422,6 +442,8 @@ pub fn index_order(table: &TableDesc, index: &IndexDesc, prefix: usize, columns:
             (None, expression) => expression.and_then(|expression| expression.to_scalar(table)),
         };
         let Some(key) = key.and_then(|key| row.to_row_expr(key)) else { break };
+        let key =
+            if part.collator.is_bytewise() { key } else { key.collated_as(part.key_type(table).into()) };
         let not_null = position.is_some_and(|position| table.columns[position].not_null);
         let IndexColumn { descending, nulls_first, .. } = part;
         order.push(OrderedColumn { key, descending, nulls_first, not_null });
@@ -430,7 +452,10 @@ pub fn index_order(table: &TableDesc, index: &IndexDesc, prefix: usize, columns:
 }
 
 fn constant_columns(index: &IndexDesc, prefix: usize, columns: &[usize]) -> Vec<usize> {
-    let constant_columns = index.columns[..prefix].iter().filter_map(IndexColumn::column);
+    let constant_columns = index.columns[..prefix]
+        .iter()
+        .filter(|part| part.collator.is_deterministic())
+        .filter_map(IndexColumn::column);
     constant_columns.filter_map(|position| columns.iter().position(|column| *column == position)).collect()
 }
 
@@ -455,7 +480,8 @@ pub fn satisfies_order(
     }
     let mut provided = order.iter();
     for required_key in required_order {
-        if matches!(&required_key.key, Scalar::Column { index, .. } if constant_columns.contains(index)) {
+        if matches!(required_key.key.equality_key(), Scalar::Column { index, .. } if constant_columns.contains(index))
+        {
             continue;
         }
         match provided.next() {

@@ -163,12 +163,22 @@ impl ColumnEstimator<'_> {
     }
 
     /// Returns the selectivity of an inequality, or `None` without statistics. NULLs never match.
-    fn ineq_selectivity(&self, comparison: Comparison, value: &Datum) -> Option<f64> {
+    fn ineq_selectivity(&self, comparison: Comparison, value: &Datum, kind: TypeKind) -> Option<f64> {
         let values = self.values()?;
-        let holds = |(common, _): &&(Datum, f64)| comparison.holds(compare_approx(common, value));
+        let is_collated = kind.collator().is_some();
+        let order = |other: &Datum| {
+            if is_collated { compare(other, value, kind) } else { compare_approx(other, value) }
+        };
+        let holds = |(common, _): &&(Datum, f64)| comparison.holds(order(common));
         let mcv_fraction: f64 = values.common.iter().filter(holds).map(|(_, fraction)| fraction).sum();
         let common: f64 = values.common.iter().map(|(_, fraction)| fraction).sum();
-        let below = histogram_fraction(&values.bounds, value);
+        let below = if is_collated {
+            // The bounds are in bytewise order, so they can serve only as a sample.
+            let count = values.bounds.iter().filter(|bound| order(bound).is_lt()).count();
+            count as f64 / values.bounds.len().max(1) as f64
+        } else {
+            histogram_fraction(&values.bounds, value)
+        };
         let part = match comparison {
             Comparison::Lt | Comparison::Le => below,
             _ => 1.0 - below,
@@ -206,7 +216,7 @@ impl ColumnEstimator<'_> {
 
 impl<'a> Estimator<'a> {
     fn column_estimator(&self, scalar: &Scalar) -> Option<ColumnEstimator<'a>> {
-        let Some(Scalar::Column { index, .. }) = comparison_column(scalar) else { return None };
+        let Some(Scalar::Column { index, .. }) = comparison_column(scalar.uncollated()) else { return None };
         let row = self.row?;
         let column = row.position(*index)?;
         let stats = row.table.statistics();
@@ -307,7 +317,7 @@ impl<'a> Estimator<'a> {
             Some(Datum::Null) => 0.0,
             Some(value) => column_stats
                 .as_ref()
-                .and_then(|k| k.ineq_selectivity(comparison, value))
+                .and_then(|k| k.ineq_selectivity(comparison, value, side.ty().kind))
                 .unwrap_or(DEFAULT_INEQ_SEL),
             None => DEFAULT_INEQ_SEL,
         };

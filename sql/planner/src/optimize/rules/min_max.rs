@@ -44,14 +44,16 @@ impl PhysicalPlanner<'_> {
             AggregateKind::Max => true,
             _ => return None,
         };
-        let column = comparison_column(call.args.first()?)?;
+        let arg = call.args.first()?;
+        let column = comparison_column(arg.uncollated())?;
+        let key = if arg.ty().kind.is_collated() { arg } else { column };
         let not_null = Scalar::Not(Box::new(Scalar::IsNull(Box::new(column.clone()))));
         let input = Box::new(restrict(
             self.cx,
             input.clone(),
             call.filter.iter().cloned().chain([not_null]).collect(),
         ));
-        let keys = vec![SortKey { expr: column.clone(), descending, nulls_first: descending }];
+        let keys = vec![SortKey { expr: key.clone(), descending, nulls_first: descending }];
         let first = IdPlan::new(Logical::Sort { input, keys }).first_row();
         let path = self.build(&first, &RequiredProperties::default());
         let calls = vec![AggregateCall { filter: None, ..call.clone() }];

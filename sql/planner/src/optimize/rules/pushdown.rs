@@ -97,7 +97,8 @@ fn can_push(cx: &Context<'_>, plan: &IdPlan, predicate: &Scalar) -> bool {
         Op::Distinct { on, .. } if on.is_empty() => true,
         // A predicate on these keys keeps or removes whole groups.
         Op::Distinct { on: keys, .. } | Op::Window { partition: keys, .. } => {
-            let keys: Vec<ColumnId> = keys.iter().filter_map(|key| plain_column(cx, key)).collect();
+            let keys: Vec<ColumnId> =
+                keys.iter().filter_map(|key| plain_column(cx, key.equality_key())).collect();
             reads_only(predicate, &keys)
         }
         _ => false,

@@ -20,8 +20,10 @@ impl PhysicalPlanner<'_> {
     /// Returns true if `input` has many groups, and the rows of each happen to be adjacent.
     pub fn should_stream_groups(&self, input: &Path, keys: &[Scalar]) -> bool {
         let Some(leading) = input.order.get(..keys.len()) else { return false };
-        leading.iter().all(|part| keys.iter().any(|key| is_same_sort_key(&part.key, key)))
-            && keys.iter().all(|key| leading.iter().any(|part| is_same_sort_key(&part.key, key)))
+        leading.iter().all(|part| keys.iter().any(|key| is_same_sort_key(part.key.equality_key(), key)))
+            && keys
+                .iter()
+                .all(|key| leading.iter().any(|part| is_same_sort_key(part.key.equality_key(), key)))
             && self.cx.group_count(keys, input.node.rows) >= MIN_STREAMED_GROUPS
             && self.cx.is_enabled(OptimizerRule::SortedGrouping)
     }
@@ -68,12 +70,17 @@ impl PhysicalPlanner<'_> {
         }
         let mut order = SortOrder::new();
         for part in &required.order {
-            let id = plain_column(self.cx, &part.key)?;
+            let id = plain_column(self.cx, part.key.equality_key())?;
             let key = keys.get(ids.iter().position(|other| *other == id)?)?;
-            order.push(OrderedColumn { key: key.clone(), ..part.clone() });
+            let key = if part.key.ty().kind.is_collated() {
+                key.clone().collated_as(part.key.ty())
+            } else {
+                key.clone()
+            };
+            order.push(OrderedColumn { key, ..part.clone() });
         }
         for key in keys {
-            if !order.iter().any(|part| is_same_sort_key(&part.key, key)) {
+            if !order.iter().any(|part| is_same_sort_key(part.key.equality_key(), key)) {
                 order.push(OrderedColumn { key: key.clone(), ..last.clone() });
             }
         }

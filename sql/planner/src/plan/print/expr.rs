@@ -4,10 +4,12 @@
 //! operator, and implicit casts. The stored form keeps the original constructs, which lead to
 //! better plans. Without [`super::Layout::pretty`], every operation is parenthesized.
 
+use cairn_sql_catalog::descriptor::collation::display_collation;
 use cairn_sql_expr::func::quote_literal;
 use cairn_sql_parser::ast::{
     ChainLink, Expr, ExprKind, FunctionCall, LikeKind, Literal, OperatorName, TypeName,
 };
+use cairn_sql_types::collation::{COLLATIONS_BY_OID, stored_name};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::name::operator_by_oid;
 use cairn_sql_types::{Category, Datum, Type, TypeKind, text_of};
@@ -404,7 +406,13 @@ impl Printer<'_> {
             ExprKind::Cast { operand, ty } => self.cast(expr, operand, ty),
             ExprKind::Collate { operand, collation } => self.operation(|printer| {
                 printer.operand(operand, NodeClass::Other, false);
-                printer.out += &format!(" COLLATE {}", quote_identifier(&collation.name));
+                let name = match (printer.annotations.collations.get(&collation.position), printer.display) {
+                    (Some(oid), Some((catalog, _))) => display_collation(catalog, *oid),
+                    (Some(oid), None) => stored_name(*oid)
+                        .map_or_else(|| format!("{COLLATIONS_BY_OID}.\"{oid}\""), quote_identifier),
+                    (None, _) => quote_identifier(&collation.name),
+                };
+                printer.out += &format!(" COLLATE {name}");
             }),
             ExprKind::Case { operand, whens, otherwise } => {
                 self.case(operand.as_deref(), whens, otherwise.as_deref(), expr.position);

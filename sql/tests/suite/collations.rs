@@ -1,0 +1,120 @@
+//! Sort keys, collation versions and the version gate. Golden scripts cover the SQL behavior.
+
+use std::hash::Hasher;
+use std::sync::Arc;
+
+use cairn_sql::SqlState;
+use cairn_sql::session::SqlNode;
+use cairn_sql_types::collation::{self, Collator, Locale};
+use cairn_sql_types::order::StableHasher;
+use cairn_txn::cluster_version::Gate;
+use cairn_txn::{CancelToken, DbConfig};
+
+use crate::nodes::{Client, config, with_nodes};
+use crate::unbound_bodies::rewrite;
+use crate::world::World;
+
+/// Returns a collator for each predefined tailoring, and for each option.
+fn collators() -> Vec<Collator> {
+    let options =
+        ["ks-level1", "ks-level2", "ks-identic", "ka-shifted-ks-level4", "kn", "kf-upper", "kc-ks-level1"];
+    let custom = options.map(|option| Locale::icu(&format!("und-u-{option}"), false).unwrap().collator);
+    let predefined = collation::all().filter(|own| own.locale.icu.is_some() || own.name == "en_US");
+    let mut all: Vec<Collator> = predefined.map(|own| own.locale.collator).chain(custom).collect();
+    all.sort_by_key(|collator| collator.to_stored());
+    all.dedup();
+    all
+}
+
+/// Returns all strings of up to 2 pieces.
+fn strings() -> Vec<String> {
+    let pieces = || "|a|A|ä|\u{308}|c|h|ß|İ|-| |0|10|я|Σ|阿|か|한|😀|\u{1}".split('|');
+    pieces().flat_map(|first| pieces().map(move |second| format!("{first}{second}"))).collect()
+}
+
+#[test]
+fn keys_sort_like_comparisons() {
+    let (strings, mut failures) = (strings(), Vec::new());
+    for collator in collators() {
+        let mut keyed: Vec<_> = strings.iter().map(|text| (collator.key(text.as_bytes()), text)).collect();
+        keyed.sort();
+        for ((a_key, a), (b_key, b)) in keyed.iter().zip(&keyed[1..]) {
+            if collator.compare(a.as_bytes(), b.as_bytes()) != a_key.cmp(b_key) {
+                failures.push(format!("{collator:?}: {a:?} and {b:?}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn keys_match_the_collation_version() {
+    let (mut hasher, sample) = (StableHasher::default(), strings().concat());
+    for collator in collators() {
+        hasher.write_u64(collator.to_stored().into());
+        hasher.write(&collator.key(sample.as_bytes()));
+    }
+    let root = Locale::icu("und", true).unwrap().collator;
+    let characters: String = ('\u{1}'..'\u{20000}').collect();
+    hasher.write(&root.key(characters.as_bytes()));
+    hasher.write((root.to_lower(&characters) + &root.to_upper(&characters)).as_bytes());
+    assert_eq!((collation::VERSION, hasher.finish()), (1, 0), "changed keys need a new version");
+}
+
+#[test]
+fn stale_indexes_are_not_used_until_rebuilt() {
+    with_nodes(1, |_, [node, other]| async move {
+        let schema = r#"
+            CREATE TABLE t (k text COLLATE "sv-x-icu" PRIMARY KEY, v text COLLATE "sv-x-icu" UNIQUE);
+            CREATE TABLE child (k text REFERENCES t);
+            INSERT INTO t VALUES ('a', 'a'), ('z', 'z'), ('ä', 'ä')"#;
+        Client::new(&node, 1).sql(schema).await;
+        // The stored Swedish keys now stand for English keys of another version.
+        rewrite(&node, "t", |object| {
+            let (table, english) = (object.as_table_mut().unwrap(), collation::by_name("en-x-icu").unwrap());
+            for (column, index) in table.columns.iter_mut().zip(&mut table.indexes) {
+                assert_eq!(index.collation_version, collation::VERSION);
+                column.ty.collation = collation::Derivation::implicit(english.oid);
+                index.columns[0].collator = english.locale.collator;
+                index.collation_version += 1;
+            }
+        })
+        .await;
+        other.refresh_catalog(&CancelToken::default()).await.unwrap();
+        let mut client = Client::new(&other, 2);
+        client.sql("SET enable_seqscan = off").await;
+        for is_stale in [true, false] {
+            for column in ["k", "v"] {
+                assert_eq!(client.sql(&format!("SELECT k FROM t ORDER BY {column}")).await, ["a", "ä", "z"]);
+                assert_eq!(client.sql(&format!("SELECT k FROM t WHERE {column} = 'ä'")).await, ["ä"]);
+            }
+            for write in
+                ["INSERT INTO t VALUES ('b')", "INSERT INTO child VALUES ('ä')", "CREATE INDEX ON t (v)"]
+            {
+                let state = client.run(write).await.err().map(|error| error.state());
+                assert_eq!(state, is_stale.then_some(SqlState::OBJECT_NOT_IN_STATE), "{write}");
+            }
+            client.sql("REINDEX TABLE t").await;
+        }
+    });
+}
+
+#[test]
+fn definitions_need_a_finalized_upgrade() {
+    let world = World::new(1);
+    let db = world.open(DbConfig { cluster_version: Gate::ExtendedSchemas.version() - 1, ..config() });
+    Arc::clone(&world.executor).run(async move {
+        let mut client = Client::new(&SqlNode::open(db).await.unwrap(), 1);
+        client.sql(r#"CREATE TABLE t (k text COLLATE "C" PRIMARY KEY)"#).await;
+        for sql in [
+            "CREATE DATABASE d LOCALE 'en_US.UTF-8'",
+            "CREATE COLLATION c FROM unicode",
+            "ALTER TABLE t ADD v text COLLATE unicode",
+            "CREATE INDEX ON t (k COLLATE unicode)",
+            "CREATE VIEW v AS SELECT 1 FROM t ORDER BY k COLLATE unicode",
+        ] {
+            let state = client.run(sql).await.err().map(|error| error.state());
+            assert_eq!(state, Some(SqlState::FEATURE_NOT_SUPPORTED), "{sql}");
+        }
+    });
+}
