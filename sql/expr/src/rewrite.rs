@@ -223,7 +223,8 @@ impl Scalar {
                 std::ptr::eq(*f, *g) && s == t
             }
             (Scalar::Routine { called: f, ty: s, .. }, Scalar::Routine { called: g, ty: t, .. }) => {
-                f.desc.id() == g.desc.id() && s == t
+                let is_same_collation = |(a, b): (&Type, &Type)| a.collation_oid() == b.collation_oid();
+                f.desc.id() == g.desc.id() && s == t && f.args.iter().zip(&g.args).all(is_same_collation)
             }
             (Scalar::InList { equals: f, .. }, Scalar::InList { equals: g, .. }) => std::ptr::eq(*f, *g),
             (Scalar::AnyArray { operator: f, all: a, .. }, Scalar::AnyArray { operator: g, all: b, .. }) => {

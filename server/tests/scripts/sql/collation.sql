@@ -37,6 +37,8 @@ CREATE INDEX ON words ((en || sv));
 CREATE FUNCTION less_sql(a text, b text) RETURNS bool LANGUAGE sql IMMUTABLE AS 'SELECT a < b';
 CREATE FUNCTION less_pl(a text, b text) RETURNS text LANGUAGE plpgsql AS 'DECLARE x text := a; y text := b; z text COLLATE "C" := a; BEGIN RETURN concat(a < b, x < y, z < ''B''); END';
 SELECT less_sql(en, 'B'), less_sql(plain, 'B'), less_pl(en, 'B'), less_pl(plain, 'B') FROM words WHERE id = 7;
+ALTER FUNCTION less_pl IMMUTABLE;
+SELECT less_pl(en, 'B'), less_pl(en COLLATE "C", 'B') FROM words WHERE id = 7 GROUP BY 1, 2;
 
 -- Case conversion.
 SELECT upper('straße' COLLATE "de-x-icu"), lower('ΟΔΟΣ' COLLATE "und-x-icu"), initcap('o''neil foo_bar éTÉ-x 1st' COLLATE "en-x-icu"), upper('i' COLLATE "tr-x-icu"), lower('I' COLLATE "tr-x-icu");

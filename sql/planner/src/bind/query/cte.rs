@@ -327,8 +327,7 @@ impl Binder<'_> {
                     .hint("Cast the output of the non-recursive term to the correct type.")
                     .at(sides[0].1));
             }
-            // Earlier releases stored views without this check.
-            if overall.collation_oid() != first.ty.collation_oid() && !self.is_stored {
+            if self.collator(overall) != self.collator(first.ty) {
                 let [own, overall] = [first.ty, overall].map(|ty| self.collation_name(ty.collation_oid()));
                 let message = format!(
                     "recursive query \"{name}\" column {} has collation \"{own}\" in non-recursive term but collation \"{overall}\" overall",
