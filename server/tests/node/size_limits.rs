@@ -132,3 +132,19 @@ async fn large_rows_are_fetched_through_an_index_in_small_batches() {
     }
     node.stop();
 }
+
+#[tokio::test]
+async fn idle_sessions_hold_no_large_values() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &["--max-sql-memory", "64MiB"]);
+    let (value, mut idle) = ("x".repeat(6_000_000), vec![connect(&node).await]);
+    idle[0].batch_execute("CREATE TABLE t (a int PRIMARY KEY, b text)").await.unwrap();
+    for id in 0..11_i32 {
+        let (writer, reader) = (connect(&node).await, connect(&node).await);
+        writer.execute("INSERT INTO t VALUES ($1, $2)", &[&id, &value]).await.unwrap();
+        reader.query_one("SELECT b FROM t WHERE a = $1", &[&id]).await.unwrap();
+        idle.extend([writer, reader]);
+    }
+    assert_eq!(run(&idle[0], "SELECT sum(octet_length(b)) FROM t").await, Ok("66000000".to_owned()));
+    node.stop();
+}

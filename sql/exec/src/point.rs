@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::encoding;
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::MAX_KEY_BYTES;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_value::{self, StoredRow, has_references};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
@@ -358,14 +359,23 @@ impl PointPlan {
         if self.accesses_one_row() {
             cx.txn.mark_single_row();
         }
-        match self {
+        let outcome = match self {
             PointPlan::Read(plan) => plan.run(cx, txn_continues, buffers, output).await,
             // Box the write futures, so that they do not enlarge the future of the more common
             // read.
             PointPlan::Update(plan) => Box::pin(plan.run(cx, buffers, output)).await,
             PointPlan::Delete(plan) => Box::pin(plan.run(cx, buffers, output)).await,
             PointPlan::Insert(plan) => Box::pin(plan.run(cx, buffers, output)).await,
+        };
+        // The buffers outlive the statement, and an idle session must not hold a large value.
+        buffers.out.clear();
+        match self {
+            PointPlan::Insert(plan) if plan.can_defer_unique_checks() => {
+                plan.drop_large_values(&mut buffers.row)
+            }
+            _ => buffers.row.clear(),
         }
+        outcome
     }
 }
 
@@ -505,6 +515,18 @@ impl PointInsert {
     /// Returns whether [`PointInsert::unique_violation`] can describe a duplicate afterwards.
     pub fn can_defer_unique_checks(&self) -> bool {
         self.writer.members.is_none()
+    }
+
+    /// Frees the large values of `row` that [`PointInsert::unique_violation`] does not need.
+    fn drop_large_values(&self, row: &mut [Datum]) {
+        let table = &self.writer.table;
+        for (column, value) in row.iter_mut().enumerate().take(table.columns.len()) {
+            if value.heap_size() > MAX_KEY_BYTES
+                && !table.indexes.iter().any(|index| index.unique && index.uses(table, column))
+            {
+                *value = Datum::Null;
+            }
+        }
     }
 
     /// Returns the error for the last row that this plan inserted with `buffers`, if `key` is one
