@@ -174,6 +174,24 @@ fn policies_and_nested_statements_see_whole_values() {
 }
 
 #[test]
+fn a_vector_index_scan_loads_large_values() {
+    with_node(1, async |_, node| {
+        let mut client = Client::new(&node, 1);
+        let nearest = "SELECT id, length(a) FROM t WHERE a > 'x' ORDER BY v <-> '[9,0]' LIMIT 2";
+        client
+            .script(&format!(
+                "CREATE EXTENSION vector; CREATE TABLE t (id int PRIMARY KEY, v vector(2), a text)
+             INSERT INTO t SELECT i, ARRAY[i, 0]::vector, repeat('x', 70000 + i) FROM generate_series(1, 4) i
+             CREATE INDEX nearest ON t USING hnsw (v vector_l2_ops); SET enable_seqscan = off
+             UPDATE t SET v = '[8,0]' WHERE id = 1
+             {nearest} => 1|70001,4|70004"
+            ))
+            .await;
+        assert!(client.sql(&format!("EXPLAIN {nearest}")).await.concat().contains("using nearest"));
+    });
+}
+
+#[test]
 fn values_stay_inline_until_the_upgrade_is_finalized() {
     let world = World::new(1);
     let db = world.open(DbConfig { cluster_version: 1, ..config() });
