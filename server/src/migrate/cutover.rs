@@ -107,7 +107,8 @@ impl Migration<'_> {
         let sql = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
              WHERE datname = current_database() AND backend_type = 'client backend'
-             AND backend_start <= '{before}' AND application_name <> '{APPLICATION_NAME}'"
+             AND backend_start <= '{before}' AND application_name <> '{APPLICATION_NAME}'
+             AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL)"
         );
         let mut found = false;
         while !self.source.column(&sql).await?.is_empty() {

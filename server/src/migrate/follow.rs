@@ -69,8 +69,13 @@ impl Migration<'_> {
     /// Waits until all tables are copied and the target has caught up once.
     pub(super) async fn wait_for_copy(&self) -> Result<()> {
         let mut next_report = Instant::now();
+        let mut next_check = next_report + DEFINITIONS_INTERVAL;
         while self.target.exists(&format!("{} AND srsubstate <> 'r'", self.subscribed_tables())).await? {
             self.poll(&mut next_report).await?;
+            if Instant::now() >= next_check {
+                self.check_unchanged().await?;
+                next_check = Instant::now() + DEFINITIONS_INTERVAL;
+            }
             sleep(4 * POLL_INTERVAL).await;
         }
         self.catch_up().await?;
