@@ -828,7 +828,7 @@ pub(super) fn default_operator_class(
             }
         }
         IndexMethod::IvfFlat if kind == TypeKind::Vector => check_index_dimensions(ty, method).map(|()| None),
-        IndexMethod::Hnsw | IndexMethod::IvfFlat => Err(no_operator_class(ty, method)),
+        IndexMethod::Hnsw | IndexMethod::IvfFlat => Err(no_operator_class(kind.into(), method)),
         IndexMethod::Gist if kind == TypeKind::TsVector => Ok(Some(INVERTED_GIST_OPS[0].to_owned())),
         IndexMethod::Gist if kind == TypeKind::Hstore => Ok(Some(INVERTED_GIST_OPS[1].to_owned())),
         IndexMethod::Gist | IndexMethod::SpGist if kind.category() == Category::Geometric => {

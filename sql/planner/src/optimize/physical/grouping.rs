@@ -62,10 +62,15 @@ impl PhysicalPlanner<'_> {
     }
 
     pub(super) fn window(&self, plan: &IdPlan) -> Path {
-        let Logical::Window { input, partition, order, calls } = &plan.op else {
+        let Logical::Window { input, .. } = &plan.op else { unreachable!("the plan is a window") };
+        self.add_window(plan, self.build(input, &RequiredProperties::default()))
+    }
+
+    /// Adds the window `plan` to a path that has its order.
+    pub(crate) fn add_window(&self, plan: &IdPlan, input: Path) -> Path {
+        let Logical::Window { partition, order, calls, .. } = &plan.op else {
             unreachable!("the plan is a window")
         };
-        let input = self.build(input, &RequiredProperties::default());
         let cost = input.node.rows * CPU_TUPLE_COST * (1 + calls.len()) as f64;
         input.then(self.cx, &plan.schema[plan.schema.len() - calls.len()..], cost, |input, row| {
             let mut calls = calls.clone();

@@ -59,6 +59,9 @@ impl PhysicalPlanner<'_> {
     }
 
     pub(super) fn conditional(&self, plan: &IdPlan, required: &RequiredProperties) -> Path {
+        if let Some(path) = self.search_for_subquery(plan, required) {
+            return path;
+        }
         let Logical::Conditional { input, subqueries, value } = &plan.op else {
             unreachable!("the plan is a Conditional")
         };

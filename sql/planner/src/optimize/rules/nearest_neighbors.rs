@@ -13,7 +13,8 @@ use cairn_sql_expr::func::{Body, Builtin};
 use cairn_sql_types::TypeKind;
 
 use crate::optimize::access::{
-    RequiredProperties, TableColumns, conjunction, index_order, is_same_sort_key, usable_rows,
+    RequiredProperties, TableColumns, conjunction, index_order, is_same_sort_key, satisfies_order,
+    usable_rows,
 };
 use crate::optimize::columns::{
     ColumnId, IdPlan, all_to_positions, reads_any, reads_only, substitute, to_positions,
@@ -23,7 +24,9 @@ use crate::optimize::cost::table_rows;
 use crate::optimize::physical::{Path, PhysicalPlanner, order_of};
 use crate::optimize::walk::any_operator;
 use crate::plan::logical::{Op as Logical, Subquery};
-use crate::plan::physical::{AccessPath, JoinKind, KeyCondition, Node, Op, SortKey, children};
+use crate::plan::physical::{
+    AccessPath, JoinKind, KeyCondition, Node, Op, SortKey, WindowCall, WindowCallee, children,
+};
 
 /// Cost of one row of a vector index scan, which reads a few candidates for each.
 const NEIGHBOR_COST: f64 = 1.0;
@@ -50,6 +53,9 @@ impl PhysicalPlanner<'_> {
             || !any_operator(input, has_vector_index)
         {
             return None;
+        }
+        if let Some(rows) = ranked_input(input, keys) {
+            return Some(self.add_window(input, self.nearest_neighbors(rows, keys, bound, estimate)?));
         }
         let args = vec![first.expr.clone()];
         let expr = Scalar::Call { function: &APPROXIMATELY, args, ty, position: usize::MAX };
@@ -127,15 +133,20 @@ impl PhysicalPlanner<'_> {
         Some((plans.iter().map(extend).collect(), id))
     }
 
-    /// Plans an Apply whose uncorrelated subquery returns the vector to search for. The subquery
+    /// Plans an uncorrelated subquery or function call that returns the vector to search for. It
     /// runs first, and passes its result to the scan.
     pub(crate) fn search_for_subquery(&self, plan: &IdPlan, required: &RequiredProperties) -> Option<Path> {
         let result = [*plan.schema.last()?];
         required.approximate_key().filter(|key| reads_any(key, &result))?;
         let mut subquery = plan.clone();
         let input = match &mut subquery.op {
-            // This leaves a single row as the input of the Apply.
+            // This leaves a single row as the input of the operator.
             Logical::Apply { input, slots, kind: Subquery::Scalar, .. } if slots.is_empty() => input.take(),
+            Logical::Conditional { input, subqueries, value }
+                if reads_only(value, &[]) && subqueries.iter().all(|subquery| subquery.slots.is_empty()) =>
+            {
+                input.take()
+            }
             _ => return None,
         };
         subquery.refresh_schema();
@@ -163,6 +174,19 @@ impl RequiredProperties {
             _ => None,
         }
     }
+}
+
+/// Returns the unsorted input of a window that only ranks its rows by `keys`, as in hybrid search.
+/// The ranks of the first rows do not depend on the others.
+fn ranked_input<'p>(plan: &'p IdPlan, keys: &[SortKey]) -> Option<&'p IdPlan> {
+    let Logical::Window { input, partition, order, calls } = &plan.op else { return None };
+    let Logical::Sort { input, .. } = &input.op else { return None };
+    let is_rank = |call: &WindowCall| match &call.function {
+        WindowCallee::Function(function) => matches!(function.name, "row_number" | "rank" | "dense_rank"),
+        _ => false,
+    };
+    let has_order = satisfies_order(&order_of(keys), &[], &order_of(order), false);
+    (partition.is_empty() && has_order && !order.is_empty() && calls.iter().all(is_rank)).then_some(&**input)
 }
 
 fn has_vector_index(op: &Logical<ColumnId>) -> bool {
