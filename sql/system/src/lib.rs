@@ -254,14 +254,9 @@ fn extension_of(source: &dyn CatalogSource, kind: TypeKind) -> Option<Arc<Extens
     source.extensions().into_iter().find(|extension| extension.name == name)
 }
 
-/// Returns the schema of an access method's operator classes, or `None` if the method belongs to an
-/// extension that is not installed.
-fn schema_of_method(source: &dyn CatalogSource, method: cairn_sql_catalog::IndexMethod) -> Option<Oid> {
-    if method.is_vector() {
-        Some(extension_of(source, TypeKind::Vector)?.schema)
-    } else {
-        Some(oids::PG_CATALOG)
-    }
+/// Returns false if an access method belongs to an extension that is not installed.
+fn has_method(source: &dyn CatalogSource, method: cairn_sql_catalog::IndexMethod) -> bool {
+    !method.is_vector() || extension_of(source, TypeKind::Vector).is_some()
 }
 
 fn schema_of_builtin(source: &dyn CatalogSource, kind: TypeKind) -> Oid {

@@ -1,9 +1,11 @@
 //! Vector indexes on two nodes, in simulated time. Sequential scans give the expected results.
 
 use cairn_sql::SqlState;
+use cairn_sql::session::SqlNode;
 use cairn_sql_exec::vector_index::worker;
 
-use crate::nodes::{Client, with_nodes};
+use crate::cluster::{Cluster, id};
+use crate::nodes::{Client, config, with_nodes};
 
 /// `at(i)` is a fixed pseudorandom vector.
 const SCHEMA: &str = "
@@ -192,9 +194,10 @@ fn queries_of_many_shapes_use_the_index() {
         for query in [
             "EXECUTE q('[1,0,0,1]', 10, 5)",
             "SELECT id, at(9) <-> v AS distance FROM t ORDER BY distance LIMIT 10",
-            "SELECT id FROM (SELECT id, v <-> at(9) AS d FROM t) s WHERE d < 0.7 ORDER BY d LIMIT 99",
+            "SELECT id FROM (SELECT id, v <-> '[1,0,0,1]' AS d FROM t) s WHERE d < 0.7 ORDER BY d LIMIT 99",
             "SELECT id FROM t WHERE id % 2 = 0 ORDER BY v <=> at(9) LIMIT 10",
             "SELECT id FROM p ORDER BY v <-> at(9) LIMIT 10",
+            "SELECT (id, rank() OVER (ORDER BY v <-> '[1,0,0,1]')) FROM t ORDER BY v <-> '[1,0,0,1]' LIMIT 5",
             "SELECT t.id FROM t JOIN p1 USING (id) WHERE p1.v > at(0) ORDER BY t.v <-> at(9) LIMIT 10",
             "SELECT n.id FROM t a, LATERAL (SELECT id FROM t ORDER BY v <-> a.v LIMIT 5) n WHERE a.id < 3",
         ] {
@@ -205,5 +208,26 @@ fn queries_of_many_shapes_use_the_index() {
         assert_eq!(remote.sql("SELECT id FROM t ORDER BY v <=> at(9) LIMIT 1").await, ["9"]);
         remote.sql("SET ROLE reader").await;
         check(&mut remote, "SELECT id FROM t ORDER BY v <-> at(9) LIMIT 10").await;
+    });
+}
+
+#[test]
+fn a_node_without_replicas_merges_and_searches_across_shards() {
+    let voters = vec![vec![id(0), id(1)], vec![id(0), id(1)], Vec::new()];
+    let cluster = Cluster::with_initial_voters(0, config(), voters);
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        let mut local = Client::new(&SqlNode::open(cluster.db(first).unwrap()).await.unwrap(), 1);
+        local.sql(SCHEMA).await;
+        local.sql("ALTER TABLE t SPLIT AT VALUES (100) WITH NEW SHARD").await;
+        cluster.sleep_ms(2_000).await;
+        let mut remote = Client::new(&SqlNode::open(cluster.db(2).unwrap()).await.unwrap(), 2);
+        remote.sql("SET enable_seqscan = off").await;
+        insert(&mut remote, 1, 200).await;
+        remote.sql("VACUUM t").await;
+        local.sql("UPDATE t SET v = at(-id) WHERE id % 5 = 0; DELETE FROM t WHERE id % 7 = 0").await;
+        check_coverage(&mut remote).await;
+        let segments = "SELECT 1 FROM cairn_internal.versions WHERE \"row\"::text LIKE '%segment_bytes%'";
+        assert!(!local.sql(segments).await.is_empty());
     });
 }

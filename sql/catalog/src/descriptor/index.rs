@@ -230,7 +230,7 @@ impl IndexColumn {
 
 impl IndexDesc {
     /// Returns whether the index has entries for the terms in a value, instead of for the value
-    /// itself. The only term of a vector is its fingerprint.
+    /// itself. A vector index has keys of the same form.
     pub fn is_inverted(&self) -> bool {
         let mut classes = self.columns.iter().filter_map(|part| part.opclass.as_deref());
         match self.method {

@@ -5,7 +5,7 @@
 //!
 //! | Area | Rest of the term | After the term | Value |
 //! |---|---|---|---|
-//! | Pending entry | fingerprint of the vector | primary key | empty |
+//! | Pending entry | | primary key, fingerprint of the vector | empty |
 //! | Segment header | segment ID | | its size |
 //! | Segment block | segment ID, block number | | centroids or postings |
 
@@ -43,8 +43,9 @@ impl<'a> VectorKey<'a> {
         let mut key = index_prefix(index).to_vec();
         match self {
             VectorKey::Pending { fingerprint, primary_key } => {
-                put_term(&mut key, PENDING.into(), &fingerprint.to_be_bytes());
+                put_term(&mut key, PENDING.into(), &[]);
                 key.extend_from_slice(primary_key);
+                key.extend_from_slice(&fingerprint.to_be_bytes());
             }
             VectorKey::Header { segment } => put_term(&mut key, HEADER.into(), &segment.to_be_bytes()),
             VectorKey::Block { segment, number } => {
@@ -64,8 +65,9 @@ impl<'a> VectorKey<'a> {
         let term = encoding::take_bytes(&mut rest).map_err(corrupt)?.unwrap_or_default();
         let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
         Ok(match (term.first().copied(), term.len()) {
-            (Some(PENDING), 5) => {
-                VectorKey::Pending { fingerprint: number(&term[1..]) as u32, primary_key: rest }
+            (Some(PENDING), 1) if rest.len() > 4 => {
+                let (primary_key, fingerprint) = rest.split_at(rest.len() - 4);
+                VectorKey::Pending { fingerprint: number(fingerprint) as u32, primary_key }
             }
             (Some(HEADER), 9) => VectorKey::Header { segment: number(&term[1..]) },
             (Some(BLOCK), 13) => {

@@ -190,7 +190,7 @@ fn shrink(stats: &mut ColumnStats, max_bytes: usize) {
     }
 }
 
-/// Shortens a wide value. Strings are truncated, and a JSON document is replaced by its hash.
+/// Shortens a wide value. Strings and vectors are truncated, and a JSON document becomes its hash.
 fn shorten_value(value: Datum) -> Datum {
     match value {
         Datum::Text(text) if text.len() > MAX_VALUE_BYTES => {
@@ -198,6 +198,10 @@ fn shorten_value(value: Datum) -> Datum {
             Datum::text(&text[..end])
         }
         Datum::Bytea(bytes) if bytes.len() > MAX_VALUE_BYTES => Datum::Bytea(bytes[..MAX_VALUE_BYTES].into()),
+        Datum::Vector(vector) if !vector.is_sparse() && vector.dimensions() > MAX_VALUE_BYTES / 4 => {
+            let leading = vector.values()[..MAX_VALUE_BYTES / 4].to_vec();
+            cairn_sql_types::vector::Vector::new(vector.kind(), leading).expect("a prefix is valid").into()
+        }
         Datum::Jsonb(document) if document.as_bytes().len() > MAX_VALUE_BYTES => {
             let digest = ring::digest::digest(&ring::digest::SHA256, document.as_bytes());
             let digits: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();

@@ -57,7 +57,7 @@ impl MergeOptions {
 }
 
 /// Merges the vector indexes of a table, in transactions of its own. Ignores a temporary or dropped
-/// table. Returns false if a lock or a conflict has left work for a later call.
+/// table. Returns false if a lock, a conflict or a full disk has left work for a later call.
 pub fn maintain<'a>(
     node: &'a Arc<ExecEnv>,
     table: Oid,
@@ -77,7 +77,8 @@ pub fn maintain<'a>(
             }
             let (reader, builder) = (IndexReader::new(table, position), SegmentBuilder::new(table, index));
             let mut merger = Merger { node, table: table.id, reader, builder, options, cancel };
-            let transient = [SqlState::LOCK_NOT_AVAILABLE, SqlState::COMPLETION_UNKNOWN];
+            // VACUUM must go on when the disk is full, because it frees space.
+            let transient = [SqlState::DISK_FULL, SqlState::LOCK_NOT_AVAILABLE, SqlState::COMPLETION_UNKNOWN];
             match merger.run().await {
                 Err(error) if error.fields().retryable || transient.contains(&error.state()) => {
                     is_done = false

@@ -38,6 +38,9 @@ const MIN_RANKED: usize = 12;
 /// Rows to rank ahead per unit of effort, if scores only correlate with distances.
 const LOOKAHEAD_PER_EFFORT: usize = 8;
 
+/// Sparse data forms poor clusters, so a search probes this many times more of them.
+const HASHED_PROBE_FACTOR: usize = 4;
+
 /// The scan reads this many rows by key, plus 1 in `LOOKUP_COST`, before it turns sequential.
 const MIN_LOOKUPS: usize = 500;
 const LOOKUP_COST: usize = 10;
@@ -206,7 +209,8 @@ impl Search {
         let mut keys = Vec::with_capacity(wanted);
         loop {
             if let Some(candidates) = &mut self.candidates {
-                candidates.probe(cx, self.effort).await?;
+                let factor = if self.plan.reader.space.is_hashed() { HASHED_PROBE_FACTOR } else { 1 };
+                candidates.probe(cx, factor * self.effort).await?;
             }
             self.candidates.take_if(|candidates| candidates.is_empty());
             while keys.len() < wanted && self.can_return_nearest() {

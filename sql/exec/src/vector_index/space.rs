@@ -33,6 +33,10 @@ impl Space {
         Space { metric, dimensions, width: dimensions.next_multiple_of(64).min(max_width) }
     }
 
+    pub fn is_hashed(self) -> bool {
+        self.dimensions > self.width
+    }
+
     pub fn is_inner_product(self) -> bool {
         self.metric == Metric::NegativeInnerProduct
     }
@@ -46,7 +50,7 @@ impl Space {
             Metric::Cosine | Metric::NegativeInnerProduct => distance,
             Metric::L1 | Metric::Jaccard => return None,
         };
-        (self.dimensions <= self.width).then_some(score as f32)
+        (!self.is_hashed()).then_some(score as f32)
     }
 
     /// Returns `None` for NULL, for other dimensions, and for zero if only directions matter.

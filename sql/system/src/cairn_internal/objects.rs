@@ -349,6 +349,13 @@ impl StoreIndex {
             return Ok(json::object(context, shown.map(|at| (&*columns[at].name, &row[at], types[at]))));
         }
         // For a secondary index, show the primary key of the row.
+        if self.index().is_vector && !value.is_empty() {
+            let bytes = Datum::Int8(value.len() as i64);
+            return Ok(json::object(
+                context,
+                [("segment_bytes", &bytes, Type::new(TypeKind::Int8))].into_iter(),
+            ));
+        }
         let mut key = self.index().primary_key(rest, value)?;
         let mut values = Vec::new();
         for column in &self.layout.primary().columns {

@@ -22,7 +22,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     ];
     let index_methods = index_methods
         .into_iter()
-        .filter(|(method, _)| crate::schema_of_method(source, *method).is_some())
+        .filter(|(method, _)| crate::has_method(source, *method))
         .map(|(method, handler)| (access_method(method), method.name(), handler, b'i'));
     std::iter::once((HEAP, "heap", "heap_tableam_handler", b't'))
         .chain(index_methods)

@@ -19,12 +19,12 @@ pub(crate) static FAMILIES: SystemView = SystemView {
 };
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
-    let row = |method: IndexMethod, schema: u32, class: &OpClass| {
+    let row = |method: IndexMethod, class: &OpClass| {
         VIEW.row(&[
             ("oid", oid(class.0)),
             ("opcmethod", oid(access_method(method))),
             ("opcname", name(class.1)),
-            ("opcnamespace", oid(schema)),
+            ("opcnamespace", oid(PG_CATALOG_OID)),
             ("opcowner", oid(OWNER)),
             ("opcfamily", oid(class.2)),
             ("opcintype", oid(class.4)),
@@ -34,15 +34,14 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     };
     IndexMethod::ALL
         .iter()
-        .filter_map(|method| Some((*method, crate::schema_of_method(source, *method)?)))
-        .flat_map(|(method, schema)| classes(method).iter().map(move |class| row(method, schema, class)))
+        .filter(|method| crate::has_method(source, **method))
+        .flat_map(|method| classes(*method).iter().map(|class| row(*method, class)))
         .collect()
 }
 
 fn families(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
-    for method in IndexMethod::ALL {
-        let Some(schema) = crate::schema_of_method(source, method) else { continue };
+    for method in IndexMethod::ALL.into_iter().filter(|method| crate::has_method(source, *method)) {
         let mut seen_families = Vec::new();
         for class in classes(method) {
             if seen_families.contains(&class.2) {
@@ -53,7 +52,7 @@ fn families(source: &dyn CatalogSource) -> Vec<Row> {
                 ("oid", oid(class.2)),
                 ("opfmethod", oid(access_method(method))),
                 ("opfname", name(class.3)),
-                ("opfnamespace", oid(schema)),
+                ("opfnamespace", oid(PG_CATALOG_OID)),
                 ("opfowner", oid(OWNER)),
             ]));
         }
