@@ -321,7 +321,8 @@ fn type_name(oid: i32) -> String {
     match known.iter().find(|(known, _)| *known == oid) {
         Some((_, name)) => (*name).to_owned(),
         // The OIDs of user-defined types depend on the order in which the scripts run.
-        None if oid >= 16384 => "of a table".to_owned(),
+        // So do those of extension types in PostgreSQL, which start at 16100 in Cairn.
+        None if oid >= 16100 => "of a table".to_owned(),
         None => oid.to_string(),
     }
 }
