@@ -12,7 +12,7 @@ pub(crate) mod owner;
 pub(crate) mod pin_limits;
 mod row_ttl;
 pub(crate) mod schedule;
-mod scheduler;
+pub(crate) mod scheduler;
 mod session;
 pub(crate) mod store;
 

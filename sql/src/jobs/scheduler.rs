@@ -12,7 +12,7 @@ use cairn_kv::env::Runtime;
 use cairn_kv::version;
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
-use cairn_txn::TxnError;
+use cairn_txn::{Txn, TxnError};
 
 use super::row_ttl::RowTtlScheduler;
 use super::{now, owner, pin_limits, schedule, store};
@@ -46,6 +46,23 @@ pub(super) async fn run(node: Weak<SqlNode>, runtime: Arc<dyn Runtime>) {
         ticks += 1;
         runtime.sleep(TICK).await;
     }
+}
+
+/// Adopts a job that `txn` leaves without an owner as soon as `txn` ends, instead of in the next
+/// round. Does nothing unless this node is the one that schedules.
+pub(crate) async fn adopt_after(node: &Arc<SqlNode>, txn: &mut Txn, id: u64) -> Result<()> {
+    if node.db().serves(&index_prefix(ids::JOBS)) {
+        // The task waits for this lock.
+        store::lock::<JobRecord>(txn, ids::JOBS, id).await?;
+        let adopter = node.clone();
+        let task = async move {
+            if let Err(error) = adopt(&adopter, id).await {
+                tracing::debug!(job = id, %error, "could not adopt a job; the scheduler will");
+            }
+        };
+        super::env(node).runtime.spawn("job adoption", Box::pin(task));
+    }
+    Ok(())
 }
 
 async fn run_round(node: &Arc<SqlNode>, row_ttl: &mut RowTtlScheduler, ticks: u64) -> Result<()> {

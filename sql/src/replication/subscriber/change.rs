@@ -23,6 +23,7 @@ pub struct SubscriptionChange {
     pub refreshes: bool,
     pub copies_data: bool,
     pub skip_lsn: Option<Lsn>,
+    pub warning: Option<&'static str>,
 }
 
 /// The options of a statement that have not been interpreted yet.
@@ -130,7 +131,11 @@ impl SubscriptionChange {
         }
         // This restricts only owners that are not superusers.
         options.flag("password_required")?;
-        for name in ["two_phase", "run_as_owner", "failover"] {
+        // An error would break the restore of any dump that pg_dump 16 or later has made of Cairn.
+        if options.flag("run_as_owner")? == Some(true) {
+            self.warning = Some("run_as_owner is ignored: changes are applied as the owner of each table");
+        }
+        for name in ["two_phase", "failover"] {
             if options.flag(name)? == Some(true) {
                 return Err(SqlError::unsupported(format!("the subscription parameter {name}")));
             }

@@ -5,6 +5,7 @@
 //! worker never commits under an outdated definition. Writers lock the progress before the job.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use cairn_sql_catalog::Catalog;
 use cairn_sql_catalog::descriptor::subscription::{
@@ -19,6 +20,7 @@ use cairn_txn::Txn;
 
 use super::change::SubscriptionChange;
 use super::{decrypt_connection, qualified_name};
+use crate::jobs::scheduler::adopt_after;
 use crate::jobs::store as rows;
 use crate::proto::{JobKind, JobRecord, JobSpec, JobState, SubscriptionPayload};
 use crate::replication::pgoutput::Lsn;
@@ -28,13 +30,14 @@ use crate::{Result, SqlError, SqlState};
 /// Makes the local changes of a statement. `published` has the new tables if they were fetched.
 /// The caller has checked the privileges.
 pub async fn execute(
-    node: &SqlNode,
+    node: &Arc<SqlNode>,
     ddl: &mut Ddl<'_>,
     statement: &SubscriptionStatement,
     published: Option<&[Oid]>,
 ) -> Result<()> {
     let mut all = ddl.lock_subscriptions().await?;
     let mut change = SubscriptionChange::new(node, statement, &all)?;
+    ddl.notices.extend(change.warning.map(|message| SqlError::new(SqlState::WARNING, message)));
     let desc = &mut change.desc;
     match &statement.action {
         Action::Create { .. } => (desc.id, desc.owner) = (node.new_oid().await?, ddl.acting.current.id),
@@ -76,6 +79,9 @@ pub async fn execute(
         job.release(node, if is_enabled { JobState::Running } else { JobState::Paused });
         rows::put(ddl.txn, ids::JOBS, job.id, &job).await?;
         state.job = job.id;
+        if is_enabled {
+            adopt_after(node, ddl.txn, job.id).await?;
+        }
     }
     put_state(ddl.txn, id, &state).await?;
     all.push(change.desc);
