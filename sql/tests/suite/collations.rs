@@ -58,7 +58,11 @@ fn keys_match_the_collation_version() {
     let characters: String = ('\u{1}'..'\u{20000}').collect();
     hasher.write(&root.key(characters.as_bytes()));
     hasher.write((root.to_lower(&characters) + &root.to_upper(&characters)).as_bytes());
-    assert_eq!((collation::VERSION, hasher.finish()), (1, 0), "changed keys need a new version");
+    assert_eq!(
+        (collation::VERSION, hasher.finish()),
+        (1, 14_767_581_827_016_934_815),
+        "changed keys need a new version"
+    );
 }
 
 #[test]
