@@ -1,7 +1,8 @@
 //! Replication slots, and the mapping between timestamps and log sequence numbers (LSNs).
 //!
-//! An LSN has the layout of a [`Timestamp`]: the upper 52 bits are a microsecond. All commits of one
-//! microsecond are sent as one transaction, which frees the lower 12 bits for positions within it:
+//! An LSN has the layout of a [`Timestamp`]: the upper 52 bits are a microsecond. All commits of
+//! one microsecond are sent as one transaction, which frees the lower 12 bits for positions within
+//! it:
 //!
 //! | Lower bits | Use |
 //! |---|---|
@@ -33,7 +34,8 @@ pub fn end_lsn(ts: Timestamp) -> u64 {
     ts.micros() * LSNS_PER_MICROSECOND + END_OFFSET
 }
 
-/// Returns the position of a change at `ts` that `following` more changes of its transaction follow.
+/// Returns the position of a change at `ts` that `following` more changes of its transaction
+/// follow.
 pub fn change_lsn(ts: Timestamp, following: u64) -> u64 {
     let last_shared = ts.micros() * LSNS_PER_MICROSECOND + SHARED_POSITIONS - 1;
     match following.checked_sub(OWN_POSITIONS) {

@@ -2,8 +2,9 @@
 //! transactions. See `docs/design/publisher.md`.
 //!
 //! A session owns a [`stream`], which talks to the consumer and saves its position in a [`slot`].
-//! The stream's [`decoder`] runs concurrently. For each interval of time it follows the [`catalog`],
-//! reads the changed rows and any [`reload`]ed tables, and orders them into [`transactions`].
+//! The stream's [`decoder`] runs concurrently. For each interval of time it follows the
+//! [`catalog`], reads the changed rows and any [`reload`]ed tables, and orders them into
+//! [`transactions`].
 
 mod catalog;
 pub(crate) mod command;

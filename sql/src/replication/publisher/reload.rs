@@ -1,8 +1,8 @@
 //! The changes of a commit that gives a table a new primary index. The change feed lacks them.
 //!
 //! After CREATE TABLE or TRUNCATE, each row of the new index is an insertion. After a rewrite, the
-//! changes are the difference between the old and the new rows. It is usually empty, but it includes
-//! whatever else the transaction did to the table.
+//! changes are the difference between the old and the new rows. It is usually empty, but it
+//! includes whatever else the transaction did to the table.
 
 use std::sync::Arc;
 
@@ -94,8 +94,8 @@ impl<'a> Rewrite<'a> {
         Rewrite { cx, reload, old, old_text, old_layout: RowLayout::new(old), sources, compared, has_key }
     }
 
-    /// Reads the old and the new rows. Returns `None` if a subscriber could not find its old rows by
-    /// the new replica identity, and can be sent a TRUNCATE and all rows instead.
+    /// Reads the old and the new rows. Returns `None` if a subscriber could not find its old rows
+    /// by the new replica identity, and can be sent a TRUNCATE and all rows instead.
     async fn collect_rows(&self) -> Result<Option<Sorter<'a>>> {
         let Reload { ts, table, text, .. } = self.reload;
         let can_resend =

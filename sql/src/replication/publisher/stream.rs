@@ -76,8 +76,8 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Acquires a slot, and starts decoding at `lsn` or at the confirmed position if that is higher.
-    /// The caller must end the stream with [`Stream::finish`].
+    /// Acquires a slot, and starts decoding at `lsn` or at the confirmed position if that is
+    /// higher. The caller must end the stream with [`Stream::finish`].
     pub async fn start(cx: StreamContext, slot: &str, lsn: Lsn) -> Result<Stream> {
         let (node, cx) = (cx.node.clone(), Arc::new(cx));
         if timestamp_before(lsn.0) > node.db().now().await?.add_micros(MAX_AHEAD_MICROS) {

@@ -78,8 +78,8 @@ impl<'a> ChangeSet<'a> {
         ChangeSet { cx, sorter: Sorter::new(cx), counts, truncations, tables }
     }
 
-    /// Adds the change of a row from `old` to `new`, as far as it is published. Changes of one table
-    /// and timestamp must be added in the same order on every replay.
+    /// Adds the change of a row from `old` to `new`, as far as it is published. Changes of one
+    /// table and timestamp must be added in the same order on every replay.
     pub fn add_row(
         &mut self,
         table: &Arc<PublishedTable>,
