@@ -356,6 +356,7 @@ impl CatalogSource for SessionCatalogSource {
                 user: s.user,
                 database: s.database,
                 application: s.application,
+                is_replication: s.is_replication,
                 connection: s.connection,
                 state: s.state,
                 backend_start: s.started as i64 - EPOCH_UNIX_MICROS,

@@ -347,6 +347,7 @@ impl Session {
                 user: client.user.clone(),
                 database: database.name.clone(),
                 application: settings.text("application_name").to_owned(),
+                is_replication: client.is_replication,
                 connection: client.connection,
                 query: "".into(),
                 state: "idle",

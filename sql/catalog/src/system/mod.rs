@@ -202,6 +202,8 @@ pub struct SessionEntry {
     pub database: String,
     /// `application_name`.
     pub application: String,
+    /// Whether this is a replication connection.
+    pub is_replication: bool,
     pub connection: Option<Arc<ConnectionInfo>>,
     /// `idle`, `active`, `idle in transaction`, `idle in transaction (aborted)`.
     pub state: &'static str,

@@ -73,6 +73,8 @@ pub struct SessionEntry {
     pub user: String,
     pub database: String,
     pub application: String,
+    /// Whether this is a replication connection.
+    pub is_replication: bool,
     pub connection: Option<Arc<ConnectionInfo>>,
     /// The running or most recent statement. Other sessions see [`SessionEntry::visible_query`].
     pub query: Arc<str>,

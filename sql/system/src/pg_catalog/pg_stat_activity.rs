@@ -46,7 +46,10 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("wait_event", if_visible(event)),
                 ("state", if_visible(text(s.state))),
                 ("query", text(if s.is_hidden { "<insufficient privilege>" } else { &s.query })),
-                ("backend_type", if_visible(text("client backend"))),
+                (
+                    "backend_type",
+                    if_visible(text(if s.is_replication { "walsender" } else { "client backend" })),
+                ),
             ])
         })
         .collect()

@@ -41,6 +41,7 @@ fn slots_need_the_replication_attribute() {
             CREATE_REPLICATION_SLOT x PHYSICAL => 0A000
             START_REPLICATION SLOT s LOGICAL FFFFFFFF/0 (proto_version '1', publication_names 'p') => 22023";
         sender.script(script).await;
+        admin.script("SELECT backend_type FROM pg_stat_activity WHERE usename = 'r' => walsender").await;
         admin.sql("ALTER ROLE r NOREPLICATION").await;
         sender.script("DROP_REPLICATION_SLOT s => 42501").await;
     });
