@@ -184,6 +184,10 @@ impl ScalarPrinter<'_> {
             [operand, ..] if [&COLLATE, &COLLATE_FIELDS].iter().any(|own| std::ptr::eq(function, *own)) => {
                 return self.text(operand);
             }
+            // The binder has added the second argument.
+            [operand, _] if function.name == "pg_collation_for" => {
+                return format!("pg_collation_for({})", self.text(operand));
+            }
             [array, index] if function.symbol == "[]" => {
                 return format!("({})[{}]", self.text(array), self.text(index));
             }

@@ -26,6 +26,7 @@ SELECT count(*) FROM t WHERE x ILIKE 'a%';
 SELECT count(*) FROM t WHERE x SIMILAR TO 'a%';
 SELECT count(*) FROM t WHERE strpos(x, 'a') > 0;
 SELECT count(*) FROM t WHERE starts_with(x, 'a');
+SELECT count(*) FROM t WHERE substring(x FROM 'a') IS NULL;
 SELECT translate(x, 'a', '-'), btrim(x, 'c') FROM t WHERE x LIKE 'A%' COLLATE "C" ORDER BY id;
 CREATE INDEX ON t (x text_pattern_ops);
 CREATE INDEX ON t (x);

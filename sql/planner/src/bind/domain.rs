@@ -132,7 +132,8 @@ impl Binder<'_> {
 
     /// Parses and binds a stored domain constraint. Column 0 of the result is the checked value.
     pub fn bind_stored_domain_check(&mut self, text: &str, domain: &Domain) -> Result<Scalar> {
-        // As in PostgreSQL, VALUE has the collation of the underlying type and not the domain's own.
+        // As in PostgreSQL, VALUE has the collation of the underlying type and not the domain's
+        // own.
         let parent = domain.parent_domain.and_then(|oid| self.domain(oid));
         let base =
             domain.base.with_collation(parent.map_or(Derivation::OF_TYPE, |parent| parent.base.collation));

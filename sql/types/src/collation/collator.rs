@@ -81,7 +81,8 @@ impl Collator {
         self.0 & NONDETERMINISTIC == 0
     }
 
-    /// Returns the collated type that orders the values of `kind`, a string type or an array of one.
+    /// Returns the collated type that orders the values of `kind`, a string type or an array of
+    /// one.
     pub fn collated_type(self, kind: TypeKind) -> TypeKind {
         let bits = match kind.element().unwrap_or(kind) {
             TypeKind::Bpchar => self.0 | PADDED,

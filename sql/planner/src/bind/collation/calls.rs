@@ -39,6 +39,9 @@ impl Binder<'_> {
         }
         let collator = |binder: &Self| binder.collator(text_type(collation));
         match dependence(function.name, function.symbol, args.first()) {
+            None if function.name == "substring" && function.args.get(1) == Some(&TypeKind::Text) => {
+                self.check_searchable(collation, "regular expressions")?;
+            }
             None => return self.build_call(function, args, ty, position),
             Some(Dependence::ConvertsCase) => {
                 self.check_determinate(collation, &format!("{}() function", function.name))?;

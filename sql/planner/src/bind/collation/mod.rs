@@ -170,8 +170,8 @@ impl Binder<'_> {
         }
     }
 
-    /// For a record or an array of records, returns the argument of [`COLLATE_FIELDS`] that converts
-    /// the fields to collated types, or back. Returns `None` if no field needs that.
+    /// For a record or an array of records, returns the argument of [`COLLATE_FIELDS`] that
+    /// converts the fields to collated types, or back. Returns `None` if no field needs that.
     fn field_types(&self, ty: Type, usage: CollationUse, to_collated: bool) -> Option<Datum> {
         let kind = Some(ty.kind.element().unwrap_or(ty.kind)).filter(|kind| kind.repr() == Repr::Record)?;
         interrupt::checkpoint();

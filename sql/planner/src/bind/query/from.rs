@@ -706,7 +706,8 @@ fn system_column_type(view: &SystemView, (name, kind): &(&str, TypeKind)) -> Typ
         ["identity_cycle", "initially_deferred", "with_hierarchy", "cycle_option"];
     let is_yes_no = name.starts_with("is_") && *name != "is_generated" || OTHER_YES_NO_COLUMNS.contains(name);
     let modifier = if view.schema == "information_schema" && is_yes_no { 7 } else { -1 };
-    // In PostgreSQL, catalogs have the collation "C", but most text in the views over them does not.
+    // In PostgreSQL, catalogs have the collation "C", but most text in the views over them does
+    // not.
     const FIRST_VIEW_OID: u32 = 12_000;
     let is_bytewise = view.oid < FIRST_VIEW_OID || view.schema == "information_schema";
     let derivation = if is_bytewise { Derivation::implicit(collation::C) } else { Derivation::OF_TYPE };

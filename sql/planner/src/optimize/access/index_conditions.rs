@@ -250,8 +250,8 @@ impl<'a> IndexQualMatcher<'a> {
         self.index.columns[column].key_type(self.columns.table) == ty
     }
 
-    /// Returns true if keys decide the comparison of a column, as type `ty`, with a `value`. Collated
-    /// keys also answer bytewise equality, but may be equal for more strings.
+    /// Returns true if keys decide the comparison of a column, as type `ty`, with a `value`.
+    /// Collated keys also answer bytewise equality, but may be equal for more strings.
     fn is_exact(&self, column: usize, ty: TypeKind, value: TypeKind) -> bool {
         let has_same_equality =
             self.index.columns[column].collator.is_deterministic() && (ty != TypeKind::Bpchar || value == ty);
