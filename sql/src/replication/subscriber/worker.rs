@@ -260,13 +260,6 @@ impl Worker {
         hints.extend(disables.then(|| format!("Then use ALTER SUBSCRIPTION {name} ENABLE.")));
         error.fields_mut().hint = (!hints.is_empty()).then(|| hints.join(" "));
         let JobError { sqlstate, message, detail, hint } = JobError::new(&error);
-        tracing::warn!(
-            subscription = self.desc.name,
-            sqlstate,
-            error = message,
-            hint,
-            "a subscription stopped"
-        );
         // The error itself could reveal row values to the readers of SHOW JOBS.
         let summary = format!("stopped with SQLSTATE {sqlstate}; see cairn_internal.subscriptions");
 
@@ -286,6 +279,14 @@ impl Worker {
             Ok(())
         })
         .await?;
+        // A worker that has merely lost its claim does not get here.
+        tracing::warn!(
+            subscription = self.desc.name,
+            sqlstate = stored.sqlstate,
+            error = stored.message,
+            hint = stored.hint,
+            "a subscription stopped"
+        );
         Ok(SqlError::new(if disables { SqlState::OBJECT_NOT_IN_STATE } else { SqlState::IO_ERROR }, summary))
     }
 }
