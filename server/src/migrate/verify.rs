@@ -64,12 +64,16 @@ impl Migration<'_> {
             // Autovacuum yields its lock only after the waiter's deadlock check.
             source.execute("SET deadlock_timeout = '100ms'").await?;
         }
-        'attempts: for _ in 0..MAX_LOCK_ATTEMPTS {
+        'attempts: for attempt in 0..MAX_LOCK_ATTEMPTS {
             let start = Instant::now();
             source.execute("BEGIN").await?;
             for (position, table) in tables.iter().enumerate() {
                 let left = LOCK_TIMEOUT.saturating_sub(start.elapsed()).as_millis().max(1);
-                let sql = format!("SET LOCAL lock_timeout = {left}; LOCK TABLE ONLY {table} IN SHARE MODE");
+                // Cairn detects a deadlock at once and may abort the application's transaction. So wait
+                // while holding locks only if the tables are too busy to be locked otherwise.
+                let is_cautious = source.is_cairn && position > 0 && attempt < MAX_LOCK_ATTEMPTS / 2;
+                let mode = if is_cautious { "SHARE MODE NOWAIT" } else { "SHARE MODE" };
+                let sql = format!("SET LOCAL lock_timeout = {left}; LOCK TABLE ONLY {table} IN {mode}");
                 let Err(error) = source.client.batch_execute(&sql).await else { continue };
                 let conflicts = [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED];
                 if !error.code().is_some_and(|code| conflicts.contains(code)) {
