@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::{Catalog, DatabaseDesc, TableDesc};
 use cairn_sql_exec::dml::triggers::TriggerCall;
@@ -40,7 +41,8 @@ const SETTINGS: [(&str, &str); 12] = [
     ("plan_cache_mode", "force_generic_plan"),
 ];
 
-/// A session without a client. After an error, the caller must roll back.
+/// A session without a client. After an error, the caller must roll back. The deepest futures are
+/// boxed, which keeps the worker's type within the compiler's recursion limit.
 pub(crate) struct ApplySession(Box<Session>);
 
 impl ApplySession {
@@ -120,12 +122,20 @@ impl ApplySession {
     }
 
     /// Runs a prepared query, and returns the number of rows that it found or changed.
-    pub async fn execute(&mut self, prepared: &Prepared, params: Arc<[Datum]>) -> Result<u64> {
-        let compiled = self.0.compile_prepared(prepared).await?.expect("the statement is not empty");
-        let sink = &mut CollectingSink::default();
-        let (tag, _) = self.0.run_query(&compiled, prepared, params, FetchOptions::PLAIN, sink).await?;
-        self.0.restore_apply_settings();
-        Ok(tag.and_then(|tag| tag.rsplit(' ').next()?.parse().ok()).expect("a query's tag ends with a count"))
+    pub fn execute<'a>(
+        &'a mut self,
+        prepared: &'a Prepared,
+        params: Arc<[Datum]>,
+    ) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(async move {
+            let compiled = self.0.compile_prepared(prepared).await?.expect("the statement is not empty");
+            let sink = &mut CollectingSink::default();
+            let (tag, _) = self.0.run_query(&compiled, prepared, params, FetchOptions::PLAIN, sink).await?;
+            self.0.restore_apply_settings();
+            Ok(tag
+                .and_then(|tag| tag.rsplit(' ').next()?.parse().ok())
+                .expect("a query's tag ends with a count"))
+        })
     }
 
     /// Runs TRUNCATE, or starts COPY FROM STDIN.
@@ -156,16 +166,19 @@ impl ApplySession {
     /// Checks the deferred constraints and fires the deferred triggers.
     pub async fn run_deferred(&mut self) -> Result<()> {
         if self.0.txn.as_ref().is_some_and(|txn| txn.txn.deferred_items().next().is_some()) {
-            Box::pin(check_all_deferred(&mut self.0)).await?;
+            let checks: BoxFuture<'_, _> = Box::pin(check_all_deferred(&mut self.0));
+            checks.await?;
             self.0.effects.lock().timing = ConstraintTiming::all_deferred();
         }
         Ok(())
     }
 
-    pub async fn commit(&mut self) -> Result<()> {
-        let outcome = Box::pin(self.0.commit()).await;
-        self.0.report_idle();
-        outcome
+    pub fn commit(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let outcome = self.0.commit().await;
+            self.0.report_idle();
+            outcome
+        })
     }
 
     pub async fn rollback(&mut self) {
@@ -183,21 +196,27 @@ impl ApplySession {
 impl Session {
     /// Fires a trigger that does not belong to the running query: a deferred or TRUNCATE trigger.
     /// While changes are applied, it runs as `role` and neither sees nor leaves changed settings.
-    pub(super) async fn fire_isolated(&mut self, call: TriggerCall<'_>, role: Oid) -> Result<()> {
-        if self.apply_settings.is_none() {
-            return self.fire_trigger(call).await.map(drop);
-        }
-        Box::pin(self.apply_effects()).await?;
-        let (settings, caller) = (self.settings.save(), self.switch_role(role));
-        self.restore_apply_settings();
-        let fired = match self.fire_trigger(call).await {
-            Ok(_) => Box::pin(self.apply_effects()).await,
-            Err(error) => Err(error),
-        };
-        self.restore_role(caller);
-        self.settings.restore(&settings);
-        self.sync_txn_settings();
-        fired
+    pub(super) fn fire_isolated<'a>(
+        &'a mut self,
+        call: TriggerCall<'a>,
+        role: Oid,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if self.apply_settings.is_none() {
+                return self.fire_trigger(call).await.map(drop);
+            }
+            Box::pin(self.apply_effects()).await?;
+            let (settings, caller) = (self.settings.save(), self.switch_role(role));
+            self.restore_apply_settings();
+            let fired = match self.fire_trigger(call).await {
+                Ok(_) => Box::pin(self.apply_effects()).await,
+                Err(error) => Err(error),
+            };
+            self.restore_role(caller);
+            self.settings.restore(&settings);
+            self.sync_txn_settings();
+            fired
+        })
     }
 
     fn restore_apply_settings(&mut self) {
