@@ -389,7 +389,7 @@ mod tests {
         let (layout, mut entries) = (TableLayout::new(&table), EntryBatch::default());
         for (a, b) in rows {
             let row = [Datum::Int8(a), Datum::Int8(b)];
-            entries.add(&layout, [1], &row, 0, b as u64).expect("encodes");
+            entries.add(&layout, [1], &row, (0, false), b as u64).expect("encodes");
         }
         entries.sort()
     }
