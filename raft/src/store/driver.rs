@@ -979,7 +979,6 @@ impl RaftLoop {
         inner.hlc.raise_bound(bound);
         inner.stats.syncs.fetch_add(1, Ordering::Relaxed);
         inner.stats.log_bytes.fetch_add(padded, Ordering::Relaxed);
-        inner.stats.log_end.fetch_max(self.log.end(), Ordering::Relaxed);
         // Discount padding, which recovery reads but does not decode.
         inner.flush.log_bytes.fetch_add(bytes + (padded - bytes) / 4, Ordering::Relaxed);
         Ok(position)

@@ -278,8 +278,6 @@ pub struct StoreStats {
     pub syncs: u64,
     /// Bytes written to the log, padding included.
     pub log_bytes: u64,
-    /// The end of the log ([`crate::wal::Log::end`]), or zero before the first write.
-    pub log_end: u64,
     /// Flushes completed.
     pub flushes: u64,
     /// Replicas visited by periodic work. Idle replicas should not add to this.
@@ -989,7 +987,6 @@ pub(crate) struct StatCounters {
     pub(crate) commits: AtomicU64,
     pub(crate) syncs: AtomicU64,
     pub(crate) log_bytes: AtomicU64,
-    pub(crate) log_end: AtomicU64,
     pub(crate) flushes: AtomicU64,
     pub(crate) visits: AtomicU64,
     pub(crate) snapshot_bytes_sent: AtomicU64,
@@ -1001,7 +998,6 @@ impl StatCounters {
             commits: self.commits.load(Ordering::Relaxed),
             syncs: self.syncs.load(Ordering::Relaxed),
             log_bytes: self.log_bytes.load(Ordering::Relaxed),
-            log_end: self.log_end.load(Ordering::Relaxed),
             flushes: self.flushes.load(Ordering::Relaxed),
             visits: self.visits.load(Ordering::Relaxed),
             snapshot_bytes_sent: self.snapshot_bytes_sent.load(Ordering::Relaxed),
