@@ -9,9 +9,9 @@
 #   {1,NULL,NULL}
 #   {NULL,0,0}
 #
-# PGBIN names the directory with the programs of PostgreSQL 18.6, such as conda-forge's.
+# Needs micromamba.
 set -euo pipefail
-: "${PGBIN:?set PGBIN to the bin directory of PostgreSQL 18}"
+conda_version=18.6
 . "$(dirname "$0")/server.sh"
 
 psql -XAtq <<'END' | tee seen
