@@ -186,12 +186,6 @@ impl Log {
         LogPosition { segment: self.active.header.sequence, offset: self.offset }
     }
 
-    /// Returns the end of the log as a single byte offset, similar to an LSN. A segment switch
-    /// advances it past the unused part of the segment.
-    pub fn end(&self) -> u64 {
-        self.active.header.sequence * self.pool.segment_bytes() + self.offset
-    }
-
     /// Writes a record and makes it durable.
     pub async fn append(&mut self, record: &mut RecordWriter) -> Result<()> {
         self.begin_write()?;
