@@ -81,6 +81,7 @@ impl Migration<'_> {
         if let Err(error) = large_objects::list(&self.source).await {
             problems.push(format!("cannot read the large objects: {error}"));
         }
+        problems.extend(self.role_problems().await?);
         self.report_warnings().await?;
         let definitions = self.definitions().await?;
         let existing_roles = self.target.column("SELECT rolname FROM pg_roles").await?;

@@ -1,5 +1,7 @@
 //! Reads what `pg_dump` omits: roles, and the owner, privileges and settings of the database.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use cairn_sql_expr::func::quote_literal;
 use cairn_sql_types::keyword::quote_identifier;
 
@@ -11,6 +13,30 @@ impl Migration<'_> {
     pub(super) async fn can_read_passwords(&self) -> Result<bool> {
         Ok(self.source.is_superuser
             || self.source.exists("WHERE has_table_privilege('pg_authid', 'SELECT')").await?)
+    }
+
+    /// Reports the roles that exist on both sides and have more powerful attributes on the target.
+    /// Their members and their SECURITY DEFINER functions would gain those attributes.
+    pub(super) async fn role_problems(&self) -> Result<Vec<String>> {
+        let sql = "SELECT rolname, attribute, rolsuper OR is_set FROM pg_roles,
+            unnest(ARRAY['SUPERUSER', 'CREATEROLE', 'REPLICATION', 'BYPASSRLS'],
+                   ARRAY[rolsuper, rolcreaterole, rolreplication, rolbypassrls]) a (attribute, is_set)";
+        let source: BTreeSet<[String; 3]> = self.source.rows::<3>(sql).await?.into_iter().collect();
+        let mut gained: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for [role, attribute, is_set] in self.target.rows::<3>(sql).await? {
+            if is_set == "t" && source.contains(&[role.clone(), attribute.clone(), "f".to_owned()]) {
+                gained.entry(format!("ROLE {role}")).or_default().push(attribute);
+            }
+        }
+        gained.retain(|label, _| !self.options.skip.contains(label));
+        let problems = gained.into_iter().map(|(label, attributes)| {
+            format!(
+                "\"{label}\": its members and functions would gain {} on the target. Rename one of the two \
+                 roles, or accept this with --skip",
+                attributes.join(", ")
+            )
+        });
+        Ok(problems.collect())
     }
 
     pub(super) async fn role_definitions(&self) -> Result<Vec<Definition>> {

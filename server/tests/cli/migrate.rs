@@ -45,7 +45,12 @@ fn a_live_database_moves_in_and_back() {
     sql(old, SCHEMA);
     sql(old, "CREATE DATABASE back");
 
+    sql(old, "CREATE ROLE staff ROLE app");
+    sql(new, "CREATE ROLE staff SUPERUSER");
     let report = migrate(old, new, &[]).unwrap_err();
+    assert!(report.contains("\"ROLE staff\": its members and functions would gain"), "{report}");
+    sql(new, "DROP ROLE staff");
+    sql(old, "DROP ROLE staff");
     assert!(
         report.contains("public.events has no replica identity") && report.contains("synonyms"),
         "{report}"
