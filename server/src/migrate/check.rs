@@ -86,6 +86,7 @@ impl Migration<'_> {
         let definitions = self.definitions().await?;
         let existing_roles = self.target.column("SELECT rolname FROM pg_roles").await?;
         self.target.execute("BEGIN").await?;
+        self.create_state().await?;
         for Definition { label, sql, role } in &definitions {
             if self.options.skip.contains(label) {
                 report(format!("skipped \"{label}\" as requested"));

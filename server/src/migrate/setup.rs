@@ -55,6 +55,16 @@ impl Migration<'_> {
     /// Commits the definitions together with the state.
     async fn create_schema(&self) -> Result<()> {
         let definitions = self.try_definitions().await?;
+        self.set_phase(Phase::Replicating).await?;
+        self.record_definitions(&definitions).await?;
+        self.target.execute("COMMIT").await?;
+        report("created the roles and the schema");
+        Ok(())
+    }
+
+    /// Creates the tables of the state. Call it before the source's default privileges are copied,
+    /// because they could let other roles change the phase.
+    pub(super) async fn create_state(&self) -> Result<()> {
         let state = format!(
             "CREATE SCHEMA cairn_migration;
              CREATE TABLE cairn_migration.state (name text PRIMARY KEY, phase text);
@@ -62,12 +72,7 @@ impl Migration<'_> {
              INSERT INTO cairn_migration.state VALUES ('{}')",
             self.name
         );
-        self.target.execute(&state).await?;
-        self.set_phase(Phase::Replicating).await?;
-        self.record_definitions(&definitions).await?;
-        self.target.execute("COMMIT").await?;
-        report("created the roles and the schema");
-        Ok(())
+        self.target.execute(&state).await
     }
 
     async fn subscribe(&self) -> Result<()> {

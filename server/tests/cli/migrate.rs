@@ -22,6 +22,7 @@ const SCHEMA: &str = r#"
     CREATE MATERIALIZED VIEW words AS SELECT to_tsvector('fr', body) FROM notes WHERE id = 1;
     CREATE TABLE events (id serial, at timestamptz DEFAULT now());
     ALTER TABLE events OWNER TO app;
+    ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO app;
     SELECT lo_from_bytea(7001, 'old'), lo_from_bytea(7002, 'deleted');
     CREATE TEXT SEARCH DICTIONARY synonyms (TEMPLATE = synonym, SYNONYMS = synonym_sample)"#;
 
@@ -58,6 +59,7 @@ fn a_live_database_moves_in_and_back() {
     assert_eq!(sql(old, LEFTOVERS) + &sql(new, "SELECT 1 FROM pg_roles WHERE rolname = 'app'"), "");
     sql(old, "ALTER TABLE events ADD PRIMARY KEY (id)");
     migrate(old, new, &["--detach", SKIP]).unwrap();
+    assert_eq!(sql(new, "SELECT has_schema_privilege('app', 'cairn_migration', 'USAGE')"), "f\n");
 
     // A write to the target shows in the checksums, and later causes a conflict.
     sql(new, "UPDATE notes SET body = 'other'");
