@@ -7,8 +7,15 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::APPLICATION_NAME;
 use super::large_objects::{self, LargeObjects};
+use super::verify::require_equal;
 use super::{Migration, Phase, report};
 use crate::error::{Error, Result};
+
+/// Selects the roles whose own setting overrides the read-only default of the database.
+const WRITABLE_ROLES: &str = "SELECT DISTINCT rolname
+    FROM pg_db_role_setting s JOIN pg_roles r ON r.oid = setrole, unnest(setconfig) setting
+    WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
+    AND setting ~* '^default_transaction_read_only=(of|f|n|0)' ORDER BY 1";
 
 impl Migration<'_> {
     /// Performs the cutover. If it fails or `interrupt` completes before the switch, the source
@@ -50,8 +57,14 @@ impl Migration<'_> {
         self.set_phase(Phase::Switched).await.map_err(incomplete)?;
         report(format!("cutover: writes were paused for {:.2} s", start.elapsed().as_secs_f64()));
         report("the source is read-only: point your applications at the target");
+        let finish = async {
+            self.clean_up().await?;
+            let comparisons = worker.compare_snapshots().await?;
+            worker.check_no_late_writes(&comparisons).await?;
+            require_equal(&comparisons)
+        };
         tokio::select! {
-            result = async { self.clean_up().await?; worker.compare_snapshots().await } => result?,
+            result = finish => result?,
             () = &mut interrupt => return Err(interrupted()),
         }
         report("the migration is complete");
@@ -60,6 +73,14 @@ impl Migration<'_> {
 
     /// Does all that need not wait for the pause. Returns the target's large objects.
     async fn prepare_cutover(&self) -> Result<LargeObjects> {
+        let exempt = self.source.column(WRITABLE_ROLES).await?;
+        if !exempt.is_empty() {
+            return Err(Error::new(format!(
+                "the source would stay writable for these roles: {}. Reset their default_transaction_read_only, \
+                 and run `cairn migrate start --accept-changes`",
+                exempt.join(", ")
+            )));
+        }
         self.verify().await?;
         self.refresh_views().await?;
         self.sync_large_objects(large_objects::list(&self.target).await?).await?;

@@ -17,6 +17,13 @@ use crate::error::{Error, Result};
 const LOCK_TIMEOUT: Duration = Duration::from_millis(700);
 const MAX_LOCK_ATTEMPTS: usize = 20;
 
+/// The checksums of one table on both sides.
+pub(super) struct Comparison {
+    table: String,
+    source: String,
+    target: String,
+}
+
 impl Migration<'_> {
     /// Compares all tables while the source is in use.
     pub async fn verify(&self) -> Result<()> {
@@ -33,7 +40,7 @@ impl Migration<'_> {
         timeout_at(start + self.options.max_pause, snapshots).await.map_err(|_| self.pause_exceeded())??;
         holder.source.execute("ROLLBACK").await?;
         report(format!("verify: writes were paused for {:.2} s", start.elapsed().as_secs_f64()));
-        self.compare_snapshots().await
+        require_equal(&self.compare_snapshots().await?)
     }
 
     /// Waits for as long as the lag is large and shrinking, to keep the next pause short.
@@ -101,34 +108,67 @@ impl Migration<'_> {
     }
 
     /// Compares each table in the open transactions, and ends them.
-    pub(super) async fn compare_snapshots(&self) -> Result<()> {
-        let mut different = Vec::new();
+    pub(super) async fn compare_snapshots(&self) -> Result<Vec<Comparison>> {
+        let mut comparisons = Vec::new();
         for table in self.source.tables().await? {
-            // The target computes generated columns itself.
-            let columns = format!(
-                "SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = {}::regclass
-                 AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum",
-                quote_literal(&table)
-            );
-            let columns = self.source.column(&columns).await?.join(", ");
-            // A sum needs no order and, unlike XOR, does not cancel duplicate rows.
-            let sql = format!(
-                "SELECT count(*) || ' rows, checksum ' || left(md5(coalesce(sum(
-                     ('x' || left(md5(convert_to(ROW({columns})::text, 'UTF8')), 16))::bit(64)::bigint), 0)::text), 16)
-                 FROM ONLY {table}"
-            );
+            let sql = self.checksum_query(&table).await?;
             let (source, target) = tokio::try_join!(self.source.value(&sql), self.target.value(&sql))?;
             if source == target {
                 report(format!("equal: {table}: {source}"));
             } else {
                 report(format!("DIFFERENT: {table}: source {source}; target {target}"));
-                different.push(table);
             }
+            comparisons.push(Comparison { table, source, target });
         }
         tokio::try_join!(self.source.execute("COMMIT"), self.target.execute("COMMIT"))?;
-        match different.is_empty() {
-            true => Ok(()),
-            false => Err(Error::new(format!("these tables differ: {}", different.join(", ")))),
+        Ok(comparisons)
+    }
+
+    /// Fails if the source's tables have changed since the snapshot of the `comparisons`. A client
+    /// can override the read-only default, and no statement makes a database strictly read-only.
+    pub(super) async fn check_no_late_writes(&self, comparisons: &[Comparison]) -> Result<()> {
+        let mut written = Vec::new();
+        for table in self.source.tables().await? {
+            let checksum = self.source.value(&self.checksum_query(&table).await?).await?;
+            if !comparisons.iter().any(|old| old.table == table && old.source == checksum) {
+                written.push(table);
+            }
         }
+        if written.is_empty() {
+            return Ok(());
+        }
+        Err(Error::new(format!(
+            "a client wrote to the source after the switch: {}. Stop it, and copy the missing changes to the \
+             target yourself",
+            written.join(", ")
+        )))
+    }
+
+    /// Returns a query for the row count and checksum of a table, as one value.
+    async fn checksum_query(&self, table: &str) -> Result<String> {
+        // The target computes generated columns itself.
+        let columns = format!(
+            "SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = {}::regclass
+             AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum",
+            quote_literal(table)
+        );
+        let columns = self.source.column(&columns).await?.join(", ");
+        // A sum needs no order and, unlike XOR, does not cancel duplicate rows.
+        let sql = format!(
+            "SELECT count(*) || ' rows, checksum ' || left(md5(coalesce(sum(
+                 ('x' || left(md5(convert_to(ROW({columns})::text, 'UTF8')), 16))::bit(64)::bigint), 0)::text), 16)
+             FROM ONLY {table}"
+        );
+        Ok(sql)
+    }
+}
+
+/// Fails, naming the tables, if any checksums differ.
+pub(super) fn require_equal(comparisons: &[Comparison]) -> Result<()> {
+    let different: Vec<&str> =
+        comparisons.iter().filter(|one| one.source != one.target).map(|one| one.table.as_str()).collect();
+    match different.is_empty() {
+        true => Ok(()),
+        false => Err(Error::new(format!("these tables differ: {}", different.join(", ")))),
     }
 }

@@ -1,5 +1,6 @@
 //! Migrates a database from PostgreSQL to Cairn and back, while a client writes to it.
 
+use std::io::Read;
 use std::process::{Command, Stdio};
 
 use crate::cairn::run;
@@ -83,6 +84,32 @@ fn a_live_database_moves_in_and_back() {
     migrate(back, &url(port, "canceled"), &["--detach"]).unwrap();
     migrate(back, &url(port, "canceled"), &["cancel"]).unwrap();
     assert_eq!(sql(back, LEFTOVERS), "");
+}
+
+#[test]
+fn a_cutover_detects_clients_that_override_read_only() {
+    let Some(postgresql) = PostgreSql::start() else { return };
+    let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", postgresql.address().port());
+    let (old, new) = (&url("postgres"), &url("moved"));
+    let cutover = || migrate(old, new, &["cutover", "--max-pause=15s"]);
+    sql(old, "CREATE TABLE t (id serial PRIMARY KEY); CREATE ROLE app");
+    sql(old, "CREATE DATABASE moved");
+    migrate(old, new, &["--detach"]).unwrap();
+
+    sql(old, "ALTER ROLE app SET default_transaction_read_only = off");
+    assert_fails(cutover(), "writable for these roles: app.");
+    sql(old, "ALTER ROLE app RESET ALL");
+
+    // This client's lock delays the cleanup until the client has written to the source.
+    let lock = "BEGIN; LOCK cairn_migration.definitions IN ACCESS SHARE MODE; SELECT 1";
+    let wait = "DO $$ BEGIN WHILE (SELECT phase <> 'Switched' FROM cairn_migration.state)
+        LOOP PERFORM pg_sleep(0.02); END LOOP; END $$";
+    let write = format!("\\! psql -Xq {old} -c 'BEGIN READ WRITE; INSERT INTO t DEFAULT VALUES; COMMIT'");
+    let args = ["-XqAt", new.as_str(), "-c", lock, "-c", wait, "-c", write.as_str()];
+    let mut client = Command::new("psql").args(args).stdout(Stdio::piped()).spawn().unwrap();
+    client.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    assert_fails(cutover(), "wrote to the source after the switch: public.t.");
+    assert!(crate::cairn::wait(client).status.success());
 }
 
 /// Cuts over while a client inserts rows until it is disconnected.
