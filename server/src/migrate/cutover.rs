@@ -17,6 +17,11 @@ const WRITABLE_ROLES: &str = "SELECT DISTINCT rolname
     WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
     AND setting ~* '^default_transaction_read_only=(of|f|n|0)' ORDER BY 1";
 
+/// Clauses that select a row if the database is read-only by default.
+const READ_ONLY_DATABASE: &str = "FROM pg_db_role_setting, unnest(setconfig) setting
+    WHERE setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database())
+    AND setting ~* '^default_transaction_read_only=(on|t|y|1)'";
+
 impl Migration<'_> {
     /// Performs the cutover. If it fails or `interrupt` completes before the switch, the source
     /// accepts writes again and replication continues.
@@ -38,7 +43,11 @@ impl Migration<'_> {
             result = worker.prepare_cutover() => result?,
             () = &mut interrupt => return Err(interrupted()),
         };
-        self.set_phase(Phase::Fenced).await?;
+        // A source that its administrator has made read-only must stay so if the cutover fails.
+        let was_writable = !self.source.exists(READ_ONLY_DATABASE).await?;
+        if was_writable {
+            self.set_phase(Phase::Fenced).await?;
+        }
         let start = Instant::now();
         let fence = format!("ALTER DATABASE {} SET default_transaction_read_only = on", self.source.database);
         self.source.execute(&fence).await?;
@@ -51,7 +60,9 @@ impl Migration<'_> {
             Error::new(format!("{error}; the source may be read-only: run `cairn migrate cutover` again"))
         };
         if let Err(error) = drained {
-            self.unfence().await.map_err(incomplete)?;
+            if was_writable {
+                self.unfence().await.map_err(incomplete)?;
+            }
             return Err(error);
         }
         self.set_phase(Phase::Switched).await.map_err(incomplete)?;

@@ -100,6 +100,13 @@ fn a_cutover_detects_clients_that_override_read_only() {
     assert_fails(cutover(), "writable for these roles: app.");
     sql(old, "ALTER ROLE app RESET ALL");
 
+    // A cutover that fails in the pause keeps a read-only default that it has not set.
+    sql(old, "ALTER DATABASE postgres SET default_transaction_read_only = on");
+    sql(new, "ALTER SEQUENCE t_id_seq RENAME TO hidden");
+    assert_fails(cutover(), "t_id_seq");
+    assert_eq!(sql(old, "SHOW transaction_read_only"), "on\n");
+    sql(new, "ALTER SEQUENCE hidden RENAME TO t_id_seq");
+
     // This client's lock delays the cleanup until the client has written to the source.
     let lock = "BEGIN; LOCK cairn_migration.definitions IN ACCESS SHARE MODE; SELECT 1";
     let wait = "DO $$ BEGIN WHILE (SELECT phase <> 'Switched' FROM cairn_migration.state)
