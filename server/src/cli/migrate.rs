@@ -69,6 +69,12 @@ enum Action {
 
 pub async fn run(args: MigrateArgs) -> Result<()> {
     hide_connection_strings()?;
+    if (args.detach || args.accept_changes) && !matches!(args.action, Action::Start) {
+        return Err(Error::new("--detach and --accept-changes apply only to `cairn migrate start`"));
+    }
+    if !args.skip.is_empty() && !matches!(args.action, Action::Check | Action::Start) {
+        return Err(Error::new("--skip applies only to `cairn migrate check` and `cairn migrate start`"));
+    }
     let options = Options {
         source: Dsn::parse("--from", &args.from)?,
         target: Dsn::parse("--to", &args.to)?,

@@ -84,6 +84,11 @@ impl Migration<'_> {
         problems.extend(self.role_problems().await?);
         self.report_warnings().await?;
         let definitions = self.definitions().await?;
+        for label in &self.options.skip {
+            if !definitions.iter().any(|definition| definition.label == *label) {
+                problems.push(format!("--skip \"{label}\" matches no definition"));
+            }
+        }
         let existing_roles = self.target.column("SELECT rolname FROM pg_roles").await?;
         self.target.execute("BEGIN").await?;
         self.create_state().await?;

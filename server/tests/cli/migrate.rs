@@ -49,7 +49,10 @@ fn a_live_database_moves_in_and_back() {
 
     sql(old, "CREATE ROLE staff ROLE app");
     sql(new, "CREATE ROLE staff SUPERUSER");
-    let report = migrate(old, new, &[]).unwrap_err();
+    assert_fails(migrate(old, new, &["cutover", "--accept-changes"]), "apply only to");
+    assert_fails(migrate(old, new, &["verify", SKIP]), "applies only to");
+    let report = migrate(old, new, &["--skip=typo"]).unwrap_err();
+    assert!(report.contains("\"typo\" matches no definition"), "{report}");
     assert!(report.contains("\"ROLE staff\": its members and functions would gain"), "{report}");
     sql(new, "DROP ROLE staff");
     sql(old, "DROP ROLE staff");
