@@ -23,7 +23,7 @@ pub struct SubscriptionChange {
     pub refreshes: bool,
     pub copies_data: bool,
     pub skip_lsn: Option<Lsn>,
-    pub warning: Option<&'static str>,
+    pub warnings: Vec<&'static str>,
 }
 
 /// The options of a statement that have not been interpreted yet.
@@ -120,6 +120,9 @@ impl SubscriptionChange {
         desc.disable_on_error = options.flag("disable_on_error")?.unwrap_or(desc.disable_on_error);
         if let Some(value) = options.take("streaming")? {
             desc.streaming = value.as_deref() == Some("parallel") || parse_flag("streaming", value)?;
+            if desc.streaming {
+                self.warnings.push("streaming is ignored: transactions are received after they commit");
+            }
         }
         if let Some(level) = options.text("synchronous_commit")? {
             if parse_bool(&level).is_none() && !["local", "remote_write", "remote_apply"].contains(&&*level) {
@@ -127,13 +130,16 @@ impl SubscriptionChange {
                 return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
                     .hint("Available values: local, remote_write, remote_apply, on, off."));
             }
+            if parse_bool(&level) != Some(true) {
+                self.warnings.push("synchronous_commit is ignored: every commit is durable on a quorum");
+            }
             desc.synchronous_commit = level;
         }
         // This restricts only owners that are not superusers.
         options.flag("password_required")?;
         // An error would break the restore of any dump that pg_dump 16 or later has made of Cairn.
         if options.flag("run_as_owner")? == Some(true) {
-            self.warning = Some("run_as_owner is ignored: changes are applied as the owner of each table");
+            self.warnings.push("run_as_owner is ignored: changes are applied as the owner of each table");
         }
         for name in ["two_phase", "failover"] {
             if options.flag(name)? == Some(true) {

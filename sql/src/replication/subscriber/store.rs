@@ -37,7 +37,7 @@ pub async fn execute(
 ) -> Result<()> {
     let mut all = ddl.lock_subscriptions().await?;
     let mut change = SubscriptionChange::new(node, statement, &all)?;
-    ddl.notices.extend(change.warning.map(|message| SqlError::new(SqlState::WARNING, message)));
+    ddl.notices.extend(change.warnings.iter().map(|&message| SqlError::new(SqlState::WARNING, message)));
     let desc = &mut change.desc;
     match &statement.action {
         Action::Create { .. } => (desc.id, desc.owner) = (node.new_oid().await?, ddl.acting.current.id),
