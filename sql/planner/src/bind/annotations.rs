@@ -33,6 +33,8 @@ pub struct Annotations {
     pub operators: BTreeMap<usize, Oid>,
     /// The collations of COLLATE clauses, by the position of their names.
     pub collations: BTreeMap<usize, Oid>,
+    /// The positions of unknown literals, by the position of the COLLATE clause that follows them.
+    pub collated_literals: BTreeMap<usize, usize>,
     /// The columns that each `*` expands to.
     pub stars: BTreeMap<usize, Vec<ColumnAnnotation>>,
     /// The fields that each `(x).*` expands to.
@@ -221,7 +223,10 @@ impl Binder<'_> {
     /// Records the type that a constant received from its context.
     pub(super) fn annotate_constant(&self, position: usize, value: &Datum, ty: Type) {
         if position != NO_POSITION && ty.kind != TypeKind::Unknown {
-            self.annotate(|annotations| annotations.constants.insert(position, (value.clone(), ty)));
+            self.annotate(|annotations| {
+                let literal = annotations.collated_literals.get(&position).copied().unwrap_or(position);
+                annotations.constants.insert(literal, (value.clone(), ty))
+            });
         }
     }
 

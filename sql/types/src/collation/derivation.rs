@@ -87,10 +87,11 @@ impl Type {
         if self.kind.is_collatable() { self.derivation().declared().unwrap_or(DEFAULT) } else { 0 }
     }
 
-    /// Returns the type with another collation, or with none if it is not collatable.
+    /// Returns the type with another collation, or with none if it is not collatable. An unknown
+    /// literal keeps the collation until its type is resolved.
     #[must_use]
     pub fn with_collation(self, collation: Derivation) -> Type {
-        let applies = collation.oid != 0 && self.kind.is_collatable();
+        let applies = collation.oid != 0 && (self.kind.is_collatable() || self.kind == TypeKind::Unknown);
         Type { collation: if applies { collation } else { Derivation::OF_TYPE }, ..self }
     }
 

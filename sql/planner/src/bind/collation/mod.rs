@@ -11,7 +11,7 @@ mod definitions;
 use cairn_sql_catalog::descriptor::collation::{collation_name, undefined_collation};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::collation::COLLATE_FIELDS;
-use cairn_sql_parser::ast::{Expr, ObjectName};
+use cairn_sql_parser::ast::{Expr, ExprKind, ObjectName};
 use cairn_sql_types::collation::{self, Collator, Derivation};
 use cairn_sql_types::{Datum, Oid, Repr, Result, SqlError, SqlState, Type, TypeKind, interrupt};
 
@@ -64,16 +64,23 @@ pub(crate) fn key_operand(key: &mut Scalar) -> &mut Scalar {
 }
 
 impl Binder<'_> {
-    /// Binds `operand COLLATE name`.
+    /// Binds `operand COLLATE name`. An unknown literal or parameter still takes its type from the
+    /// context, and loses the collation if that type is not collatable.
     pub(crate) fn bind_collate(
         &mut self,
         operand: &Expr,
         name: &ObjectName,
         position: usize,
     ) -> Result<Scalar> {
-        let value = self.bind_expr(operand)?;
-        let value = self.unknown_to_text(value, operand.position)?;
-        self.check_collatable(value.ty()).map_err(|error| error.at(position))?;
+        let mut value = self.bind_expr(operand)?;
+        if value.ty().kind == TypeKind::Unknown
+            && matches!(operand.kind, ExprKind::Literal(_) | ExprKind::Param(_))
+        {
+            self.annotate(|notes| notes.collated_literals.insert(position, operand.position));
+        } else {
+            value = self.unknown_to_text(value, operand.position)?;
+            self.check_collatable(value.ty()).map_err(|error| error.at(position))?;
+        }
         let oid = self.resolve_collation(name, position)?;
         self.annotate(|notes| notes.collations.insert(name.position, oid));
         Ok(with_collation(value, Derivation::explicit(oid)))

@@ -380,7 +380,11 @@ impl Binder<'_> {
     /// Selects the common type of several expressions, as for UNION, CASE or VALUES.
     pub(crate) fn common_type(&self, items: &[(Type, usize)], construct: &str) -> Result<Type> {
         let mut known = items.iter().filter(|(ty, _)| ty.kind != TypeKind::Unknown);
-        let Some(&(first, _)) = known.next() else { return Ok(Type::new(TypeKind::Text)) };
+        let Some(&(first, _)) = known.next() else {
+            return Ok(
+                Type::new(TypeKind::Text).with_collation(self.common_collation(items.iter().copied())?)
+            );
+        };
         let mut best = first;
         if items.iter().any(|(ty, _)| ty.kind == TypeKind::Unknown) {
             // An unknown literal must not be truncated to the length of the other values.

@@ -16,7 +16,9 @@ use crate::bind::statement::check_key_type;
 
 /// Returns the fields of `ROW(...)`, named `f1`, `f2` and so on.
 fn fields_of_row(args: &[Scalar]) -> Vec<Field> {
-    let known = |ty: Type| if ty.kind == TypeKind::Unknown { Type::new(TypeKind::Text) } else { ty };
+    let known = |ty: Type| {
+        if ty.kind == TypeKind::Unknown { Type::new(TypeKind::Text).with_collation(ty.collation) } else { ty }
+    };
     (1..).zip(args).map(|(n, arg)| Field::new(format!("f{n}"), known(arg.ty()))).collect()
 }
 

@@ -41,9 +41,10 @@ impl Binder<'_> {
     /// Clones a value for another use. A parameter gets the type that its first use inferred.
     pub(crate) fn reuse_value(&self, value: &Scalar) -> Scalar {
         match value {
-            Scalar::Param { index, ty } if ty.kind == TypeKind::Unknown => {
-                Scalar::Param { index: *index, ty: self.params[*index].unwrap_or(*ty) }
-            }
+            Scalar::Param { index, ty } if ty.kind == TypeKind::Unknown => Scalar::Param {
+                index: *index,
+                ty: self.params[*index].unwrap_or(*ty).with_collation(ty.collation),
+            },
             value => value.clone(),
         }
     }

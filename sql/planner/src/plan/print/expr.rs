@@ -404,6 +404,7 @@ impl Printer<'_> {
             }
             ExprKind::Function(call) => self.call(call),
             ExprKind::Cast { operand, ty } => self.cast(expr, operand, ty),
+            ExprKind::Collate { operand, .. } if self.is_uncollatable_constant(operand) => self.expr(operand),
             ExprKind::Collate { operand, collation } => self.operation(|printer| {
                 printer.operand(operand, NodeClass::Other, false);
                 let name = match (printer.annotations.collations.get(&collation.position), printer.display) {
@@ -762,6 +763,12 @@ impl Printer<'_> {
         }
         self.push(space);
         self.line("END", -4, 0, 0);
+    }
+
+    /// Returns true if a literal was resolved to a type that would reject a COLLATE clause.
+    fn is_uncollatable_constant(&self, expr: &Expr) -> bool {
+        matches!(expr.kind, ExprKind::Literal(_))
+            && self.annotations.constants.get(&expr.position).is_some_and(|(_, ty)| !ty.kind.is_collatable())
     }
 
     fn literal(&mut self, literal: &Literal, position: usize) {
