@@ -127,3 +127,7 @@ DROP TABLE copied, selected;
 DROP COLLATION hidden.digits CASCADE;
 SELECT * FROM labels ORDER BY c;
 DROP SCHEMA hidden;
+-- Variadic arguments contribute to the collation of a call.
+CREATE FUNCTION ascends(VARIADIC items text[]) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN items[1] < items[2]; END';
+SELECT ascends(x, 'B'), ascends(VARIADIC ARRAY[x, 'B']), ascends(x, 'B' COLLATE "C") FROM (SELECT 'a' COLLATE "en-x-icu") AS s (x);
+DROP FUNCTION ascends;

@@ -244,7 +244,10 @@ impl Binder<'_> {
                     let item = Type::new(to.kind.element().unwrap_or(TypeKind::Text));
                     let rest = args.split_off(*first).into_iter().flatten();
                     let items = rest.map(|(value, at)| self.coerce(value, item, CastContext::Implicit, at));
-                    Scalar::Array { items: items.collect::<Result<_>>()?, ty: array_of(item.kind, position)? }
+                    let items = items.collect::<Result<Vec<_>>>()?;
+                    let collation =
+                        self.common_collation(items.iter().map(|value| (value.ty(), position)))?;
+                    Scalar::Array { items, ty: array_of(item.kind, position)?.with_collation(collation) }
                 }
                 ArgSource::Default => {
                     self.check_code_of(desc.id)?;
