@@ -572,6 +572,13 @@ impl CatalogView {
         })
     }
 
+    /// Returns the quoted schema of an installed extension, unless it is in the search path.
+    pub fn extension_qualifier(&self, extension: &str) -> Option<String> {
+        let schema = self.catalog.extensions().find(|found| found.name == extension)?.schema;
+        let is_visible = schema == oids::PG_CATALOG || self.path().any(|own| own == schema);
+        (!is_visible).then(|| quote_identifier(self.catalog.schema_name(schema)))
+    }
+
     /// Returns an index's name for display, schema-qualified unless it is visible in the search
     /// path.
     pub fn display_index_name(&self, schema: Oid, name: &str) -> String {

@@ -649,6 +649,10 @@ impl ObjectNames for SessionCatalogSource {
         Some((self.names().display_name(found), found.definition.input_oids()))
     }
 
+    fn extension_qualifier(&self, extension: &str) -> Option<String> {
+        self.names().extension_qualifier(extension)
+    }
+
     fn extension_function(&self, name: &str) -> Option<String> {
         self.names().display_extension_member(Extension::of_function(name)?.name, name)
     }

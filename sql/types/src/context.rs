@@ -78,6 +78,11 @@ pub trait ObjectNames: Send + Sync {
         let _ = name;
         None
     }
+    /// Returns the quoted schema of an installed extension, unless it is in the search path.
+    fn extension_qualifier(&self, extension: &str) -> Option<String> {
+        let _ = extension;
+        None
+    }
     /// Returns the OID and argument type OIDs of each user-defined routine with this name.
     fn routines_by_name(&self, schema: Option<&str>, name: &str) -> Vec<(u32, Vec<u32>)> {
         let _ = (schema, name);

@@ -31,6 +31,9 @@ pub struct Annotations {
     pub routines: BTreeMap<usize, Oid>,
     /// Uses of user-defined operators.
     pub operators: BTreeMap<usize, Oid>,
+    /// Uses of built-in operators, with the name of their extension. A construct with several
+    /// operators, such as BETWEEN, has an extension only if all of them belong to it.
+    pub builtin_operators: BTreeMap<usize, Option<&'static str>>,
     /// The collations of COLLATE clauses, by the position of their names.
     pub collations: BTreeMap<usize, Oid>,
     /// The positions of unknown literals, by the position of the COLLATE clause that follows them.

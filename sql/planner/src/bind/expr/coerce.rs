@@ -4,7 +4,6 @@
 use cairn_sql_catalog::unsupported;
 use cairn_sql_expr::func::{
     Body, Builtin, CastMethod, NAMED_ROW, ROW, Volatility, cast, depends_on_result_type, length_coercion,
-    lookup_operator,
 };
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_parser::ast::CastContext;
@@ -443,11 +442,7 @@ impl Binder<'_> {
         given: &[TypeKind],
         position: usize,
     ) -> Result<&'static Builtin> {
-        let candidates: Vec<&'static Builtin> = if schema.is_none_or(|s| s == "pg_catalog") {
-            lookup_operator(symbol).iter().copied().filter(|b| b.args.len() == given.len()).collect()
-        } else {
-            Vec::new()
-        };
+        let candidates = self.builtin_operators(schema, symbol, given.len());
         // An unknown operand is first assumed to have the other one's type.
         if let [left, right] = given
             && (*left == TypeKind::Unknown) != (*right == TypeKind::Unknown)
@@ -457,7 +452,7 @@ impl Binder<'_> {
             let kinds = if known.is_array() { &arrays[..] } else { &[known][..] };
             for kind in kinds {
                 if let Some(found) = candidates.iter().find(|b| b.args == [*kind, *kind]) {
-                    return Ok(found);
+                    return Ok(self.annotate_operator(found, position));
                 }
             }
         }
@@ -471,7 +466,7 @@ impl Binder<'_> {
             {
                 self.find_operator(schema, symbol, &[TypeKind::Text; 2], position)
             }
-            Ok(Some(i)) => Ok(candidates[i]),
+            Ok(Some(i)) => Ok(self.annotate_operator(candidates[i], position)),
             Ok(None) if self.resolve_user_operator(schema, symbol, given, position)?.is_some() => {
                 Err(with_position(
                     SqlError::unsupported(format_args!("user-defined operator {symbol} here")),

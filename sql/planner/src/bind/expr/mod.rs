@@ -6,6 +6,7 @@ pub(crate) mod call_syntax;
 pub(crate) mod casts;
 pub(crate) mod coerce;
 pub(crate) mod composite;
+mod extension_operator;
 pub(crate) mod function;
 pub(crate) mod json_query;
 pub(crate) mod let_builder;

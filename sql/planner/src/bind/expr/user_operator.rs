@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::OperatorDesc;
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::lookup_operator;
 use cairn_sql_types::TypeKind;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
@@ -40,10 +39,8 @@ impl Binder<'_> {
         if user_defined.is_empty() {
             return Ok(None);
         }
-        let is_builtin = schema.is_none_or(|schema| schema == "pg_catalog");
-        let builtins = if is_builtin { lookup_operator(symbol) } else { &[] };
-        let builtins = builtins.iter().map(|b| b.args.to_vec()).filter(|args| args.len() == given.len());
-        let mut candidates: Vec<Vec<TypeKind>> = builtins.collect();
+        let builtins = self.builtin_operators(schema, symbol, given.len());
+        let mut candidates: Vec<Vec<TypeKind>> = builtins.iter().map(|b| b.args.to_vec()).collect();
         let builtin_count = candidates.len();
         candidates.extend(user_defined.iter().map(operands));
         // An unknown operand is first assumed to have the other one's type.

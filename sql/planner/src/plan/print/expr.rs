@@ -224,10 +224,11 @@ impl Printer<'_> {
         self.push(if self.is_pretty() { "" } else { ")" });
     }
 
-    fn binary(&mut self, left: &Expr, symbol: &str, right: &Expr) {
+    fn binary(&mut self, left: &Expr, symbol: &str, right: &Expr, position: usize) {
+        let shown = self.builtin_operator(symbol, position);
         self.operation(|printer| {
             printer.operand(left, operator_class(symbol), true);
-            printer.out += &format!(" {symbol} ");
+            printer.out += &format!(" {shown} ");
             printer.operand(right, operator_class(symbol), false);
         });
     }
@@ -369,12 +370,12 @@ impl Printer<'_> {
                 if *negated { self.negation(distinct) } else { distinct(self) }
             }
             ExprKind::Between { .. } => self.between(expr),
-            ExprKind::InList { left, items, negated } => self.in_list(left, items, *negated),
+            ExprKind::InList { left, items, negated } => self.in_list(left, items, *negated, expr.position),
             ExprKind::InSubquery { left, query, negated } => {
                 let within = |printer: &mut Self| {
                     printer.push("(");
                     printer.compared(left);
-                    printer.push(" IN (");
+                    printer.open_in_subquery(expr.position);
                     printer.query(query, None, false);
                     printer.push("))");
                 };
@@ -393,7 +394,7 @@ impl Printer<'_> {
                 self.push("(");
                 self.compared(left);
                 if symbol.symbol == "=" && !all {
-                    self.push(" IN (");
+                    self.open_in_subquery(expr.position);
                 } else {
                     self.push(" ");
                     self.operator(symbol, expr.position);
@@ -494,8 +495,33 @@ impl Printer<'_> {
         });
         match (shown, name.schema.as_deref().filter(|schema| *schema != "pg_catalog")) {
             (Some(shown), _) => self.push(&shown),
-            (None, Some(schema)) => self.out += &format!("OPERATOR({}.{symbol})", quote_identifier(schema)),
-            (None, None) => self.push(symbol),
+            (None, Some(schema)) if !self.annotations.builtin_operators.contains_key(&position) => {
+                self.out += &format!("OPERATOR({}.{symbol})", quote_identifier(schema));
+            }
+            (None, _) => {
+                let shown = self.builtin_operator(symbol, position);
+                self.push(&shown);
+            }
+        }
+    }
+
+    /// Returns the name of the built-in operator at `position`. The display form qualifies that of
+    /// an extension outside the search path; PostgreSQL would otherwise compare `citext` as `text`.
+    /// The stored form has no schema, because the extension can move.
+    fn builtin_operator(&self, symbol: &str, position: usize) -> String {
+        let extension = self.annotations.builtin_operators.get(&position).copied().flatten();
+        let schema = extension
+            .filter(|_| !self.is_stored())
+            .and_then(|extension| self.context.names.as_ref()?.extension_qualifier(extension));
+        schema.map_or_else(|| symbol.to_owned(), |schema| format!("OPERATOR({schema}.{symbol})"))
+    }
+
+    /// Prints ` IN (`, or its equivalent if the equality operator needs a schema.
+    fn open_in_subquery(&mut self, position: usize) {
+        let equals = self.builtin_operator("=", position);
+        match equals.as_str() {
+            "=" => self.push(" IN ("),
+            _ => self.out += &format!(" {equals} ANY ("),
         }
     }
 
@@ -558,7 +584,10 @@ impl Printer<'_> {
         // The result of each operator is the left operand of the next.
         let has_user_operator =
             rest.iter().any(|link| self.annotations.operators.contains_key(&link.position));
-        let is_flat = self.is_stored() && rest.len() > MAX_NESTED && !has_user_operator;
+        // An extension's operator is stored without its schema, which changes its precedence.
+        let has_schema =
+            rest.iter().any(|link| link.operator.schema.as_deref().is_some_and(|s| s != "pg_catalog"));
+        let is_flat = self.is_stored() && rest.len() > MAX_NESTED && !has_user_operator && !has_schema;
         let needs_parens = |n: usize, pretty: bool| match pretty {
             true => n + 1 < rest.len() && !symbol(n).is_simple_in(symbol(n + 1), true),
             false => !is_flat || n + 1 == rest.len(),
@@ -591,7 +620,7 @@ impl Printer<'_> {
         let (above, below) = if *negated { ("<", ">") } else { (">=", "<=") };
         let within = |printer: &mut Self, low: &Expr, high: &Expr| {
             let pairs = [(above, low), (below, high)];
-            printer.logic(2, !negated, |p, n| p.binary(operand, pairs[n].0, pairs[n].1));
+            printer.logic(2, !negated, |p, n| p.binary(operand, pairs[n].0, pairs[n].1, expr.position));
         };
         if !symmetric {
             return within(self, low, high);
@@ -609,7 +638,7 @@ impl Printer<'_> {
         });
     }
 
-    fn in_list(&mut self, left: &Expr, items: &[Expr], negated: bool) {
+    fn in_list(&mut self, left: &Expr, items: &[Expr], negated: bool, position: usize) {
         if self.is_stored() {
             return self.operation(|printer| {
                 printer.expr(left);
@@ -624,8 +653,8 @@ impl Printer<'_> {
         let single: Vec<&Expr> = if is_array { variable } else { items.iter().collect() };
         let parts = single.len() + usize::from(is_array);
         let part = |printer: &mut Self, n: usize| match n.checked_sub(usize::from(is_array)) {
-            Some(n) => printer.binary(left, symbol, single[n]),
-            None => printer.any_of(left, symbol, &constant),
+            Some(n) => printer.binary(left, symbol, single[n], position),
+            None => printer.any_of(left, symbol, &constant, position),
         };
         match parts {
             1 => part(self, 0),
@@ -639,14 +668,15 @@ impl Printer<'_> {
     }
 
     /// Prints `left = ANY (ARRAY[...])` or `left <> ALL (ARRAY[...])`.
-    fn any_of(&mut self, left: &Expr, symbol: &str, items: &[&Expr]) {
+    fn any_of(&mut self, left: &Expr, symbol: &str, items: &[&Expr], position: usize) {
+        let shown = self.builtin_operator(symbol, position);
         // PostgreSQL chooses the array's type before it resolves the comparison to `text`.
         let is_varchar = self
             .implicit_cast(left)
             .is_some_and(|(from, to)| (from.kind, to.kind) == (TypeKind::Varchar, TypeKind::Text));
         self.operation(|printer| {
             printer.operand(left, NodeClass::Other, true);
-            printer.out += &format!(" {symbol} {} (", if symbol == "=" { "ANY" } else { "ALL" });
+            printer.out += &format!(" {shown} {} (", if symbol == "=" { "ANY" } else { "ALL" });
             let nested = is_varchar && !printer.is_pretty();
             printer.push(if nested { "(ARRAY[" } else { "ARRAY[" });
             for (n, item) in items.iter().enumerate() {
@@ -687,6 +717,8 @@ impl Printer<'_> {
             LikeKind::ILike => "~~*",
             LikeKind::SimilarTo => "~",
         };
+        let shown =
+            self.builtin_operator(&format!("{}{symbol}", if *negated { "!" } else { "" }), expr.position);
         let helper = match (kind, escape) {
             (LikeKind::SimilarTo, _) => Some("similar_to_escape("),
             (_, Some(_)) => Some("like_escape("),
@@ -694,7 +726,7 @@ impl Printer<'_> {
         };
         self.operation(|printer| {
             printer.operand(left, NodeClass::Operator(None), true);
-            printer.out += &format!(" {}{symbol} ", if *negated { "!" } else { "" });
+            printer.out += &format!(" {shown} ");
             let Some(helper) = helper else {
                 return printer.operand(pattern, NodeClass::Operator(None), false);
             };
