@@ -895,6 +895,11 @@ impl Transaction {
 
     /// Returns whether the transaction holds a lock on `relation` that covers `strength`.
     fn has_locked(&self, relation: Oid, strength: LockStrength) -> bool {
+        // This lock is recorded even under a stronger one, because it marks the written tables for
+        // `check_writes_stay_published`.
+        if strength == LockStrength::RowExclusive {
+            return self.locked.contains(&(relation, strength));
+        }
         self.locked.iter().any(|(id, held)| *id == relation && StrengthSet::of(*held).covers(strength))
     }
 

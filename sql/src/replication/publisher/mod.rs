@@ -8,6 +8,7 @@
 
 mod catalog;
 pub(crate) mod command;
+pub(crate) mod ddl_check;
 mod decoder;
 mod reload;
 pub(crate) mod slot;

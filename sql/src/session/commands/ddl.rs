@@ -24,6 +24,7 @@ use super::event_trigger_data::{catalog_for_event_triggers, fire_ddl_end_trigger
 use super::fill::{QueryInputs, fill_table, fill_view, lock_sources};
 use super::reindex::reindex_all;
 use super::schema::create_schema;
+use crate::replication::publisher::ddl_check::check_writes_stay_published;
 use crate::replication::subscriber;
 use crate::session::context::SessionContext;
 use crate::session::prepared::plan_cache::Compiled;
@@ -355,6 +356,9 @@ async fn try_schema_change(
     let notices = ddl.notices;
     session.swap_txn_and_changes(&mut borrowed_txn, &mut changes);
     let txn = session.txn.as_deref_mut().expect("the statement ran in a transaction");
+    let outcome = outcome.and_then(|()| {
+        check_writes_stay_published(&node.catalog_of(ddl_env.database), &saved, &txn.changes, &txn.locked)
+    });
     if let Err(error) = outcome {
         // Discard the descriptor changes of the failed statement.
         let building = std::mem::take(&mut txn.changes.building);

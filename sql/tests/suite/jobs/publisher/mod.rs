@@ -89,6 +89,26 @@ fn partitions_are_published_by_their_own_or_the_root_name() {
 }
 
 #[test]
+fn ddl_cannot_unpublish_the_writes_of_its_transaction() {
+    with_cluster(1, &MemoryStorage::default(), async |_, mut admin, _| {
+        let script = "CREATE TABLE r (id int PRIMARY KEY) PARTITION BY LIST (id)
+            CREATE TABLE a PARTITION OF r FOR VALUES IN (1); INSERT INTO r VALUES (1)
+            CREATE PUBLICATION p FOR TABLE r; CREATE TABLE unpublished (id int)
+            DELETE FROM r; ALTER TABLE r DETACH PARTITION a => 0A000
+            DELETE FROM a WHERE id = 1; DROP TABLE a => 0A000
+            DO $$BEGIN LOCK r; DELETE FROM r; DROP TABLE r; END$$ => 0A000
+            TRUNCATE a; DROP TABLE a => 0A000
+            DELETE FROM a; ALTER PUBLICATION p DROP TABLE r => 0A000
+            DELETE FROM a; ALTER PUBLICATION p SET (publish = 'insert') => 0A000
+            TABLE r => 1
+            INSERT INTO unpublished VALUES (1); DROP TABLE unpublished
+            CREATE TABLE b PARTITION OF r DEFAULT; INSERT INTO b VALUES (2); DROP TABLE b
+            DO $$BEGIN LOCK r; ALTER TABLE r DETACH PARTITION a; DELETE FROM a; DROP TABLE a; END$$";
+        admin.script(script).await;
+    });
+}
+
+#[test]
 fn large_values_are_sent_whole_as_of_their_commit() {
     let script = "CREATE TABLE t AS SELECT 1 AS n, '@a' AS v => insert t 1|@a
          ALTER TABLE t REPLICA IDENTITY FULL; UPDATE t SET n = 2 => update t 1|@a to 2|@a
