@@ -46,6 +46,9 @@ pub struct MigrateArgs {
     /// Resume after a change of roles or schema that you have also made on the target.
     #[arg(long)]
     accept_changes: bool,
+    /// Cancel on the source even if the target is unreachable or has no migration.
+    #[arg(long)]
+    force: bool,
     /// Give up a verification or cutover that would pause writes for longer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     max_pause: Duration,
@@ -75,6 +78,9 @@ pub async fn run(args: MigrateArgs) -> Result<()> {
     if !args.skip.is_empty() && !matches!(args.action, Action::Check | Action::Start) {
         return Err(Error::new("--skip applies only to `cairn migrate check` and `cairn migrate start`"));
     }
+    if args.force && !matches!(args.action, Action::Cancel) {
+        return Err(Error::new("--force applies only to `cairn migrate cancel`"));
+    }
     let options = Options {
         source: Dsn::parse("--from", &args.from)?,
         target: Dsn::parse("--to", &args.to)?,
@@ -89,7 +95,7 @@ pub async fn run(args: MigrateArgs) -> Result<()> {
         Action::Status => connect().await?.status().await,
         Action::Verify => connect().await?.verify().await,
         Action::Cutover => connect().await?.cutover(ShutdownSignals::new()?.next()).await,
-        Action::Cancel => Migration::cancel(&options).await,
+        Action::Cancel => Migration::cancel(&options, args.force).await,
         Action::Start => {
             let mut migration = connect().await?;
             let mut interrupt = install_signal_handler(SignalKind::interrupt())?;

@@ -18,7 +18,7 @@ const WRITABLE_ROLES: &str = "SELECT DISTINCT rolname
     AND setting ~* '^default_transaction_read_only=(of|f|n|0)' ORDER BY 1";
 
 /// Clauses that select a row if the database is read-only by default.
-const READ_ONLY_DATABASE: &str = "FROM pg_db_role_setting, unnest(setconfig) setting
+pub(super) const READ_ONLY_DATABASE: &str = "FROM pg_db_role_setting, unnest(setconfig) setting
     WHERE setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database())
     AND setting ~* '^default_transaction_read_only=(on|t|y|1)'";
 

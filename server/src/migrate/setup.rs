@@ -6,6 +6,7 @@ use cairn_sql_expr::func::quote_literal;
 
 use super::check::fail_on;
 use super::connection::Connection;
+use super::cutover::READ_ONLY_DATABASE;
 use super::{Migration, Options, Phase, large_objects, object_name, report, slot};
 use crate::error::{Error, Result};
 
@@ -105,20 +106,23 @@ impl Migration<'_> {
         self.source.execute(&sql).await
     }
 
-    /// Ends a migration. It cleans up the source even if the target is unreachable.
-    pub async fn cancel(options: &Options) -> Result<()> {
+    /// Ends a migration. If the target is unreachable or does not have the migration, this cleans
+    /// up the source only with `force`, because the slot may belong to another target.
+    pub async fn cancel(options: &Options, force: bool) -> Result<()> {
         let migration = match Migration::connect(options).await {
             Ok(migration) => migration,
             Err(error) => {
                 let source = Connection::open("source", &options.source).await?;
-                clean_source(&source, &object_name(&source).await?).await?;
-                report("removed the slot and the publication; cancel again when the target is reachable");
-                return Err(error);
+                cancel_on_source(&source, &error.to_string(), force).await?;
+                report("cancel again if the target becomes reachable");
+                return if force { Ok(()) } else { Err(error) };
             }
         };
         migration.lock().await?;
-        if migration.phase().await? == Some(Phase::Fenced) {
-            migration.unfence().await?;
+        match migration.phase().await? {
+            None => return cancel_on_source(&migration.source, "the target has no migration", force).await,
+            Some(Phase::Fenced) => migration.unfence().await?,
+            Some(Phase::Replicating | Phase::Switched) => {}
         }
         migration.clean_up().await
     }
@@ -141,7 +145,7 @@ impl Migration<'_> {
                 return Ok(());
             }
         }
-        Migration::cancel(options).await
+        Migration::cancel(options, true).await
     }
 
     /// Removes everything but the copied database. The state goes last, so this can be repeated.
@@ -159,6 +163,33 @@ impl Migration<'_> {
         report("removed the subscription, the slot and the publication");
         Ok(())
     }
+}
+
+/// Cancels a migration whose phase is unknown for the given `reason`.
+async fn cancel_on_source(source: &Connection, reason: &str, force: bool) -> Result<()> {
+    // The source must stay read-only if applications have switched, which only the target records.
+    if source.exists(READ_ONLY_DATABASE).await? {
+        report(format!(
+            "warning: the source is read-only, possibly from a cutover. Unless applications have switched to \
+             the target, run `SET default_transaction_read_only = off` and then `ALTER DATABASE {} RESET \
+             default_transaction_read_only` on the source, and reconnect its clients",
+            source.database
+        ));
+    }
+    let name = object_name(source).await?;
+    let objects = format!("{} UNION SELECT 1 FROM pg_publication WHERE pubname = '{name}'", slot(&name));
+    if !source.exists(&objects).await? {
+        report("the source has no migration");
+        return Ok(());
+    }
+    if !force {
+        return Err(Error::new(format!(
+            "{reason}; nothing was changed. Check --to, or add --force if the target is lost"
+        )));
+    }
+    clean_source(source, &name).await?;
+    report(format!("{reason}; removed only the slot and the publication"));
+    Ok(())
 }
 
 /// Drops the slot and the publication. Fails if a subscriber still uses the slot after 5 s.

@@ -122,6 +122,26 @@ fn a_cutover_detects_clients_that_override_read_only() {
     assert!(crate::cairn::wait(client).status.success());
 }
 
+#[test]
+fn canceling_without_the_target_needs_force() {
+    let Some(postgresql) = PostgreSql::start() else { return };
+    let url = |name| format!("postgresql://postgres@127.0.0.1:{}/{name}", postgresql.address().port());
+    let old = &url("postgres");
+    // An interrupted cutover to a lost target leaves an inactive slot and a read-only source.
+    let slot = "SELECT pg_create_logical_replication_slot('cairn_migrate_' || oid, 'pgoutput')
+        FROM pg_database WHERE datname = 'postgres'";
+    sql(old, slot);
+    sql(old, "ALTER DATABASE postgres SET default_transaction_read_only = on");
+    for wrong in ["missing", "template1"] {
+        let report = migrate(old, &url(wrong), &["cancel"]).unwrap_err();
+        assert!(report.contains("--force") && report.contains("the source is read-only"), "{report}");
+        assert_ne!(sql(old, LEFTOVERS), "");
+    }
+    migrate(old, &url("missing"), &["cancel", "--force"]).unwrap();
+    assert_eq!(sql(old, LEFTOVERS), "");
+    assert_eq!(sql(old, "SHOW transaction_read_only"), "on\n");
+}
+
 /// Cuts over while a client inserts rows until it is disconnected.
 fn cut_over(from: &str, to: &str) {
     let script = r#"printf '%s\n' 'INSERT INTO events DEFAULT VALUES \watch 0.02' | psql -X "$0""#;
