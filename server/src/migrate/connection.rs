@@ -5,7 +5,7 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use super::Dsn;
 use crate::error::{Error, Result};
 
-/// Identifies the sessions that a cutover does not terminate.
+/// Labels the command's sessions in `pg_stat_activity`. Any other client can use the same name.
 pub const APPLICATION_NAME: &str = "cairn migrate";
 
 /// Overrides the defaults of the role and the database, so that both sides print values alike, no

@@ -5,7 +5,6 @@ use std::time::Duration;
 use cairn_sql_expr::func::quote_literal;
 use tokio::time::{Instant, sleep};
 
-use super::connection::APPLICATION_NAME;
 use super::large_objects::{self, LargeObjects};
 use super::verify::require_equal;
 use super::{Migration, Phase, report};
@@ -52,7 +51,7 @@ impl Migration<'_> {
         let fence = format!("ALTER DATABASE {} SET default_transaction_read_only = on", self.source.database);
         self.source.execute(&fence).await?;
         let drained = tokio::select! {
-            result = worker.drain(large_objects) => result,
+            result = worker.drain(large_objects, &self.source.pid) => result,
             () = sleep(self.options.max_pause.saturating_sub(start.elapsed())) => Err(self.pause_exceeded()),
             () = &mut interrupt => Err(interrupted()),
         };
@@ -100,14 +99,15 @@ impl Migration<'_> {
         Ok(large_objects)
     }
 
-    /// Brings the target up to date with a source whose new sessions are read-only.
-    async fn drain(&self, large_objects: LargeObjects) -> Result<()> {
+    /// Brings the target up to date with a source whose new sessions are read-only. `spared_pid`
+    /// is this command's other session on the source.
+    async fn drain(&self, large_objects: LargeObjects, spared_pid: &str) -> Result<()> {
         let fenced_at = self.source.value("SELECT clock_timestamp()").await?;
-        self.terminate_sessions(&fenced_at).await?;
+        self.terminate_sessions(&fenced_at, spared_pid).await?;
         loop {
             tokio::try_join!(self.catch_up(), self.check_unchanged())?;
             // A session that was still starting is not listed at first.
-            if !self.terminate_sessions(&fenced_at).await? {
+            if !self.terminate_sessions(&fenced_at, spared_pid).await? {
                 break;
             }
         }
@@ -124,9 +124,8 @@ impl Migration<'_> {
         let reset = format!("ALTER DATABASE {} RESET default_transaction_read_only", self.source.database);
         self.source.execute(&reset).await?;
         // Sessions that began in the meantime would stay read-only.
-        if let Err(error) =
-            self.terminate_sessions(&self.source.value("SELECT clock_timestamp()").await?).await
-        {
+        let now = self.source.value("SELECT clock_timestamp()").await?;
+        if let Err(error) = self.terminate_sessions(&now, &self.source.pid).await {
             report(format!("warning: some sessions stay read-only until they reconnect: {error}"));
         }
         report("the cutover was abandoned; the source accepts writes again");
@@ -134,12 +133,12 @@ impl Migration<'_> {
     }
 
     /// Ends the source's client sessions that began before a time, and waits until they are gone.
-    /// Returns whether there were any.
-    async fn terminate_sessions(&self, before: &str) -> Result<bool> {
+    /// Spares the current session and `spared_pid`. Returns whether it found any others.
+    async fn terminate_sessions(&self, before: &str, spared_pid: &str) -> Result<bool> {
         let sql = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
              WHERE datname = current_database() AND backend_type = 'client backend'
-             AND backend_start <= '{before}' AND application_name <> '{APPLICATION_NAME}'
+             AND backend_start <= '{before}' AND pid NOT IN (pg_backend_pid(), {spared_pid})
              AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL)"
         );
         let mut found = false;

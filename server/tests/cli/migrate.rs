@@ -146,6 +146,8 @@ fn canceling_without_the_target_needs_force() {
 fn cut_over(from: &str, to: &str) {
     let script = r#"printf '%s\n' 'INSERT INTO events DEFAULT VALUES \watch 0.02' | psql -X "$0""#;
     let mut writer = Command::new("sh");
+    // The name of the command's own sessions must not exempt a client.
+    writer.env("PGAPPNAME", "cairn migrate");
     let writer =
         writer.args(["-c", script, from]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     migrate(from, to, &["cutover", "--max-pause=15s"]).unwrap();
