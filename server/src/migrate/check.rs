@@ -82,6 +82,7 @@ impl Migration<'_> {
             problems.push(format!("cannot read the large objects: {error}"));
         }
         problems.extend(self.role_problems().await?);
+        problems.extend(self.membership_problems().await?);
         self.report_warnings().await?;
         let definitions = self.definitions().await?;
         for label in &self.options.skip {

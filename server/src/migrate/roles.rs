@@ -9,6 +9,15 @@ use super::Migration;
 use super::schema::Definition;
 use crate::error::Result;
 
+/// Selects the member and the group of each direct membership: once with an empty third column, and
+/// once with each of its options. Before PostgreSQL 16, the only stored option is ADMIN.
+const MEMBERSHIPS: &str = "SELECT u.rolname, g.rolname, kind
+    FROM pg_auth_members m JOIN pg_roles u ON u.oid = member JOIN pg_roles g ON g.oid = roleid,
+    unnest(ARRAY['', 'ADMIN', 'INHERIT', 'SET'],
+           ARRAY[true, admin_option, coalesce((to_jsonb(m) ->> 'inherit_option')::bool, u.rolinherit),
+                 coalesce((to_jsonb(m) ->> 'set_option')::bool, true)]) o (kind, is_set)
+    WHERE is_set";
+
 impl Migration<'_> {
     pub(super) async fn can_read_passwords(&self) -> Result<bool> {
         Ok(self.source.is_superuser
@@ -37,6 +46,27 @@ impl Migration<'_> {
             )
         });
         Ok(problems.collect())
+    }
+
+    /// Reports the memberships that only the target has, if the source has one of the two roles.
+    /// Comparing direct memberships suffices, because each new path has such a membership.
+    pub(super) async fn membership_problems(&self) -> Result<Vec<String>> {
+        let roles = self.source.column("SELECT rolname FROM pg_roles WHERE rolname !~ '^pg_'").await?;
+        let source: BTreeSet<[String; 3]> = self.source.rows::<3>(MEMBERSHIPS).await?.into_iter().collect();
+        // A superuser gains nothing from a membership.
+        let target = self.target.rows::<3>(&format!("{MEMBERSHIPS} AND NOT u.rolsuper")).await?;
+        let mut problems = BTreeSet::new();
+        for [member, group, _] in target.into_iter().filter(|row| !source.contains(row)) {
+            let role = if roles.contains(&member) { &member } else { &group };
+            let label = format!("ROLE {role}");
+            if roles.contains(role) && !self.options.skip.contains(&label) {
+                problems.insert(format!(
+                    "\"{label}\": {member} is a member of {group} only on the target, or with more options \
+                     there. Revoke the membership, rename the role, or accept this with --skip"
+                ));
+            }
+        }
+        Ok(problems.into_iter().collect())
     }
 
     pub(super) async fn role_definitions(&self) -> Result<Vec<Definition>> {

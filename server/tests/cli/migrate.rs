@@ -48,13 +48,17 @@ fn a_live_database_moves_in_and_back() {
     sql(old, "CREATE DATABASE back");
 
     sql(old, "CREATE ROLE staff ROLE app");
-    sql(new, "CREATE ROLE staff SUPERUSER");
+    sql(new, "CREATE ROLE staff SUPERUSER; CREATE ROLE guest IN ROLE staff");
+    sql(new, "CREATE ROLE admins; CREATE ROLE app IN ROLE admins, staff");
     assert_fails(migrate(old, new, &["cutover", "--accept-changes"]), "apply only to");
     assert_fails(migrate(old, new, &["verify", SKIP]), "applies only to");
     let report = migrate(old, new, &["--skip=typo"]).unwrap_err();
     assert!(report.contains("\"typo\" matches no definition"), "{report}");
     assert!(report.contains("\"ROLE staff\": its members and functions would gain"), "{report}");
-    sql(new, "DROP ROLE staff");
+    assert!(report.contains("\"ROLE app\": app is a member of admins"), "{report}");
+    assert!(report.contains("\"ROLE staff\": guest is a member of staff"), "{report}");
+    assert!(!report.contains("app is a member of staff"), "{report}");
+    sql(new, "DROP ROLE staff, guest, admins, app");
     sql(old, "DROP ROLE staff");
     assert!(
         report.contains("public.events has no replica identity") && report.contains("synonyms"),
