@@ -10,7 +10,7 @@ use cairn_sql_catalog::Catalog;
 use cairn_sql_catalog::replication_slot::{ReplicationSlot, SenderProgress, is_change_lsn, timestamp_before};
 use cairn_sql_exec::MemoryAccount;
 use cairn_sql_types::TextContext;
-use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
+use cairn_sql_types::datetime::{EPOCH_UNIX_MICROS, check_timestamp};
 use cairn_sql_types::encoding::Encoding;
 use cairn_txn::CancelToken;
 use tokio::sync::mpsc;
@@ -174,8 +174,9 @@ impl Stream {
             self.next_keepalive = self.last_reply;
         }
         let (written_lsn, flushed_lsn, applied_lsn) = (written.0, flushed.0, applied.0);
-        self.progress =
-            SenderProgress { written_lsn, flushed_lsn, applied_lsn, reply_time: time, ..self.progress };
+        // An invalid or infinite time would fail queries on `pg_stat_replication`. 0 shows as NULL.
+        let reply_time = check_timestamp(i128::from(time)).unwrap_or(0);
+        self.progress = SenderProgress { written_lsn, flushed_lsn, applied_lsn, reply_time, ..self.progress };
         // A position inside a transaction confirms only the transactions before it. Debezium does
         // not resume from a slot that has passed its last commit.
         let count = self.unconfirmed.partition_point(|end| *end <= flushed_lsn);

@@ -3,10 +3,10 @@
 mod consumer;
 mod slots;
 
-use cairn_sql::replication::pgoutput::Lsn;
+use cairn_sql::replication::pgoutput::{Frame, Lsn};
 
 use super::storage::MemoryStorage;
-use super::with_cluster;
+use super::{sleep_ms, with_cluster};
 use consumer::Consumer;
 
 const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('s', 'pgoutput')";
@@ -161,5 +161,26 @@ fn a_bulk_load_has_distinct_positions_and_is_resent_whole() {
         assert!(
             second.catch_up(&mut admin).await == changes && second.change_positions == first.change_positions
         );
+    });
+}
+
+#[test]
+fn an_invalid_reply_time_is_shown_as_null() {
+    with_cluster(1, &MemoryStorage::default(), async |node, mut admin, _| {
+        admin.script(&format!("CREATE PUBLICATION p\n{CREATE_SLOT}")).await;
+        let mut consumer = Consumer::start(&node, "p", Lsn(0)).await.unwrap();
+        for (time, is_null) in [(i64::MIN + 1, "t"), (1, "f"), (i64::MAX - 1, "t"), (i64::MAX, "t")] {
+            let (lsn, mut data) = (Lsn(0), Vec::new());
+            Frame::StatusUpdate { written: lsn, flushed: lsn, applied: lsn, time, reply_requested: false }
+                .encode(&mut data);
+            consumer.client.0.copy_data(&data).await.unwrap();
+            // The stream saves its progress twice per second.
+            sleep_ms(&node, 600).await;
+            consumer.poll().await.unwrap();
+            admin
+                .script(&format!("SELECT now() - reply_time IS NULL FROM pg_stat_replication => {is_null}"))
+                .await;
+        }
+        consumer.client.0.close().await;
     });
 }
