@@ -126,7 +126,7 @@ impl Binder<'_> {
             visible.columns.iter_mut().filter(is_oid).for_each(|c| c.value = oid.clone());
         }
         if !target.is_through_view() {
-            visible.columns.push(new_xmin());
+            visible.columns.push(new_xmin(&table));
             if !table.is_view() {
                 visible.columns.push(new_xmax(&table, on_conflict.is_some()));
             }
@@ -529,7 +529,7 @@ impl Binder<'_> {
         };
         let mut existing = visible.clone();
         if !target.is_through_view() {
-            existing.columns.push(xmin(2 * table.columns.len()));
+            existing.columns.push(xmin(table, 2 * table.columns.len()));
         }
         let mut scope = Scope::of(existing);
         // The columns of `excluded` are visible only when qualified.

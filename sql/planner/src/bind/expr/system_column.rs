@@ -8,8 +8,11 @@
 //! when the row is updated.
 //!
 //! `xmin` changes with each transaction that writes the row. ORMs use it for optimistic locking.
+//!
+//! Reading a system column requires SELECT on the whole table, because no column grant covers it.
 
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::inheritance_tree::TABLE_OID_ATTNUM;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{CURRENT_XID, KEY_TO_TID};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
@@ -31,6 +34,8 @@ pub const XMIN: &str = "xmin";
 
 /// PostgreSQL's attribute number for `xmin`. No other plan column has it as its source.
 const XMIN_ATTNUM: i16 = -2;
+const CTID_ATTNUM: i16 = -1;
+const XMAX_ATTNUM: i16 = -4;
 
 /// Returns the plan column for the `xmin` of existing rows.
 pub fn xmin_output_column(table: &TableDesc) -> OutputColumn {
@@ -38,13 +43,13 @@ pub fn xmin_output_column(table: &TableDesc) -> OutputColumn {
 }
 
 /// Returns the scope column for an `xmin` at position `index` of the row.
-pub fn xmin(index: usize) -> ScopeColumn {
-    system_scope_column(XMIN, Scalar::Column { index, ty: TypeKind::Xid.into() })
+pub fn xmin(table: &TableDesc, index: usize) -> ScopeColumn {
+    system_scope_column(XMIN, (table.id, XMIN_ATTNUM), Scalar::Column { index, ty: TypeKind::Xid.into() })
 }
 
 /// Returns the scope column for the `xmin` of a row that the statement writes.
-pub fn new_xmin() -> ScopeColumn {
-    system_scope_column(XMIN, own_xid())
+pub fn new_xmin(table: &TableDesc) -> ScopeColumn {
+    system_scope_column(XMIN, (table.id, XMIN_ATTNUM), own_xid())
 }
 
 /// `xmax` in the RETURNING list of an INSERT: 0 for an inserted row, and the transaction's `xmin`
@@ -55,7 +60,7 @@ pub fn new_xmax(table: &TableDesc, has_on_conflict: bool) -> ScopeColumn {
         true => Scalar::Column { index: table.columns.len() + 1, ty: TypeKind::Xid.into() },
         false => Scalar::constant(Datum::Oid(0), TypeKind::Xid),
     };
-    system_scope_column("xmax", value)
+    system_scope_column("xmax", (table.id, XMAX_ATTNUM), value)
 }
 
 fn own_xid() -> Scalar {
@@ -96,8 +101,8 @@ pub fn unavailable_error(name: &str) -> Option<SqlError> {
     })
 }
 
-fn system_scope_column(name: &str, value: Scalar) -> ScopeColumn {
-    ScopeColumn { name: name.to_owned(), value, source: (0, 0), hidden: true, is_system: true }
+fn system_scope_column(name: &str, source: (u32, i16), value: Scalar) -> ScopeColumn {
+    ScopeColumn { name: name.to_owned(), value, source, hidden: true, is_system: true }
 }
 
 /// Returns `value`, or NULL for a row that an outer join NULL-extended. `never_null` is a column
@@ -112,6 +117,7 @@ fn if_row_present(never_null: &Scalar, value: Scalar) -> Scalar {
 pub fn table_oid(never_null: &Scalar, oid: u32) -> ScopeColumn {
     system_scope_column(
         TABLE_OID,
+        (oid, TABLE_OID_ATTNUM),
         if_row_present(never_null, Scalar::constant(Datum::Oid(oid), TypeKind::Oid)),
     )
 }
@@ -130,5 +136,5 @@ pub fn ctid_column(never_null: &Scalar, table: &TableDesc, offset: usize) -> Opt
     let args = vec![Scalar::Column { index: index + offset, ty }];
     let value =
         Scalar::Call { function: &KEY_TO_TID, args, ty: Type::new(TypeKind::Tid), position: NO_POSITION };
-    is_number.then(|| system_scope_column("ctid", if_row_present(never_null, value)))
+    is_number.then(|| system_scope_column("ctid", (table.id, CTID_ATTNUM), if_row_present(never_null, value)))
 }

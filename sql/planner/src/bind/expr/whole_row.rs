@@ -84,20 +84,24 @@ impl Binder<'_> {
             None => visible_columns.clone().map(|column| Datum::text(column.name.as_str())).collect(),
         };
         let mut args = vec![Scalar::constant(Datum::array(TypeKind::Text, names), TypeKind::TextArray)];
-        let mut value_of = |name: &str| {
+        let value_of = |binder: &mut Self, name: &str| {
             let mut path = parts.to_vec();
             path.push(Ident { name: name.to_owned(), position });
-            self.bind_column_ref(&path, position)
+            binder.bind_column_ref(&path, position)
         };
         let mut fields = Vec::new();
         for column in visible_columns {
-            let value = value_of(&column.name)?;
+            let value = value_of(self, &column.name)?;
             fields.push(Field::new(column.name.clone(), value.ty()));
             args.push(value);
         }
         // On the nullable side of an outer join, a missing row is NULL, not a row of NULLs.
         let table = columns.iter().find(|column| column.is_system && column.name == TABLE_OID);
-        let table = table.map(|column| value_of(&column.name)).transpose()?;
+        // This use of `tableoid` does not reveal its value, so it needs no privilege.
+        let required = std::mem::take(&mut self.required_privileges);
+        let table = table.map(|column| value_of(self, &column.name)).transpose();
+        self.required_privileges = required;
+        let table = table?;
         let marker = columns.iter().find(|column| column.hidden && column.name == ROW_MARKER);
         let is_outer = depth + 1 < self.levels.len();
         let marker = marker

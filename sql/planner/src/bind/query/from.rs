@@ -728,7 +728,7 @@ pub fn table_scan(table: &Arc<TableDesc>) -> (Plan, Relation) {
     let key = Scalar::Column { index: table.columns.len(), ty: Type::new(TypeKind::Bytea) };
     relation.columns.push(table_oid(&key, table.id));
     relation.columns.extend(ctid_column(&key, table, 0));
-    relation.columns.push(xmin(table.columns.len() + 1));
+    relation.columns.push(xmin(table, table.columns.len() + 1));
     relation.table = Some((table.clone(), table.columns.len()));
     relation.row = Some(table.row_type());
     schema.push(OutputColumn { name: String::new(), ty: Type::new(TypeKind::Bytea), source: (0, 0) });

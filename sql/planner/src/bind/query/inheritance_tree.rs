@@ -174,11 +174,11 @@ impl Binder<'_> {
             column.hidden = desc.hidden;
         }
         let oid = &mut relation.columns[width];
-        (oid.hidden, oid.is_system, oid.source) = (true, true, (0, 0));
+        (oid.hidden, oid.is_system) = (true, true);
         oid.value = Scalar::Column { index: width + 1, ty: Type::new(TypeKind::Oid) };
         let key = Scalar::Column { index: width, ty: Type::new(TypeKind::Bytea) };
         relation.columns.extend(ctid_column(&key, table, 0));
-        relation.columns.push(xmin(width + 2));
+        relation.columns.push(xmin(table, width + 2));
         relation.table = Some((table.clone(), width));
         relation.row = Some(table.row_type());
         let columns = (0..schema.len()).collect();

@@ -601,7 +601,7 @@ impl Binder<'_> {
         let scope = &self.levels.last().expect("a query level is open").scope;
         let columns = scope.relations.iter().flat_map(|r| &r.columns);
         columns
-            .filter(|c| matches!(c.value, Scalar::Column { index: i, .. } if i == *index))
+            .filter(|c| !c.hidden && matches!(c.value, Scalar::Column { index: i, .. } if i == *index))
             .map(|c| c.source)
             .next()
             .unwrap_or((0, 0))

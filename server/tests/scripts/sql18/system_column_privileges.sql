@@ -1,0 +1,35 @@
+-- Grants on ordinary columns do not cover system columns.
+CREATE ROLE column_reader;
+GRANT USAGE ON SCHEMA public TO PUBLIC;
+CREATE TABLE t (id int PRIMARY KEY, n int);
+CREATE TABLE parts (n int) PARTITION BY LIST (n);
+CREATE TABLE part PARTITION OF parts DEFAULT;
+INSERT INTO t VALUES (1, 1);
+CREATE VIEW v AS SELECT xmin AS version FROM t;
+GRANT SELECT (id, n), INSERT, UPDATE, DELETE ON t TO column_reader;
+GRANT SELECT (n) ON parts TO column_reader;
+GRANT SELECT ON v TO column_reader;
+SET ROLE column_reader;
+SELECT xmin IS NULL FROM t;
+SELECT ctid IS NULL FROM t;
+SELECT tableoid IS NULL FROM t;
+SELECT tableoid FROM parts;
+SELECT xmin FROM parts;
+UPDATE t SET n = 2 RETURNING old.xmin IS NULL;
+DELETE FROM t WHERE xmin IS NULL;
+INSERT INTO t VALUES (2, 2) RETURNING xmin IS NULL;
+INSERT INTO t VALUES (3, 3) RETURNING xmax IS NULL;
+INSERT INTO t VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET n = 2 WHERE t.xmin IS NULL;
+-- Whole rows and views need no further privilege.
+SELECT t::text FROM t WHERE id = 1;
+SELECT parts::text FROM parts;
+UPDATE t SET n = 3 WHERE id = 1 RETURNING new::text;
+SELECT DISTINCT version IS NULL FROM v;
+RESET ROLE;
+GRANT SELECT ON t TO column_reader;
+SET ROLE column_reader;
+SELECT xmin IS NULL FROM t WHERE id = 1;
+RESET ROLE;
+DROP VIEW v;
+DROP TABLE t, parts;
+DROP ROLE column_reader;
