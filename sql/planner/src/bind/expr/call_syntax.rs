@@ -14,6 +14,7 @@ use cairn_sql_types::{Category, Datum, Oid, Type, TypeKind};
 
 use super::coerce::NO_POSITION;
 use crate::bind::Binder;
+use crate::bind::collation::with_collation;
 use crate::plan::OutputColumn;
 use crate::plan::aggregate::AggregateFunction;
 use crate::plan::logical::{Op, Plan, Subquery};
@@ -47,7 +48,7 @@ impl Binder<'_> {
             }
             CallForm::XmlSerialize { document } => return self.bind_xml_serialize(call, syntax, *document),
             CallForm::JsonContainer(container) if container.is_aggregate => self.bind_json_aggregate(call)?,
-            CallForm::JsonContainer(container) => self.bind_json_container(call, syntax, *container)?,
+            CallForm::JsonContainer(container) => return self.bind_json_container(call, syntax, *container),
             CallForm::JsonArrayQuery => self.bind_json_array_query(call, syntax)?,
             CallForm::JsonScalar => {
                 let value = self.bind_json_argument(call, syntax, 0)?;
@@ -175,10 +176,14 @@ impl Binder<'_> {
     ) -> Result<Scalar> {
         let contents = self.bind_call_arguments(call)?;
         let kind = self.constructed_kind(syntax, &contents)?;
+        let (output, _) = self.resolve_output(syntax.returning.as_ref(), kind)?;
+        let types = contents.iter().map(|(arg, position)| (arg.ty(), *position));
+        let collation = self.common_collation(types.chain([(output, NO_POSITION)]))?;
         let flags =
             [container.is_object, kind == TypeKind::Jsonb, container.absent_on_null, container.unique_keys];
         let args = flags.into_iter().map(flag).chain(contents.into_iter().map(|(arg, _)| arg));
-        self.build_call(&JSON_CONTAINER, args.collect(), kind.into(), NO_POSITION)
+        let json = self.build_call(&JSON_CONTAINER, args.collect(), kind.into(), NO_POSITION)?;
+        Ok(with_collation(self.coerce_json_output(json, syntax, call.name.position)?, collation))
     }
 
     fn bind_json_aggregate(&mut self, call: &FunctionCall) -> Result<Scalar> {

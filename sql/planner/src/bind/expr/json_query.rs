@@ -9,6 +9,7 @@ use cairn_sql_expr::func::sql_query::{JSON_PASSING, JSON_QUERY, JSON_QUERY_IMMUT
 use cairn_sql_parser::ast::{
     CallSyntax, CastContext, Expr, FunctionCall, JsonBehavior, JsonQuery, JsonQueryKind, JsonWrapper,
 };
+use cairn_sql_types::collation::Derivation;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::jsonb::Jsonb;
 use cairn_sql_types::{Category, Datum, Oid, Type, TypeKind};
@@ -16,6 +17,7 @@ use cairn_sql_types::{Category, Datum, Oid, Type, TypeKind};
 use super::coerce::NO_POSITION;
 use super::let_builder::LetBuilder;
 use crate::bind::Binder;
+use crate::bind::collation::with_collation;
 use crate::bind::policy::reads_columns;
 
 /// The result that a query function must produce.
@@ -48,12 +50,13 @@ impl Binder<'_> {
         };
         let (ty, domain) = self.resolve_output(returning, default)?;
         self.annotate(|notes| notes.cases.insert(position, ty));
-        let inputs = [
-            self.bind_json_document(&call.args[0], TypeKind::Jsonb)?,
-            self.bind_json_path(&call.args[1])?,
-            self.bind_json_passing(call, syntax)?,
-        ];
-        self.build_json_query(inputs, query, JsonTarget { kind, ty, domain, column: None, position })
+        let document = self.bind_json_document(&call.args[0], TypeKind::Jsonb)?;
+        let path = self.bind_json_path(&call.args[1])?;
+        let (variables, collation) = self.bind_json_passing(call, syntax)?;
+        let target = JsonTarget { kind, ty, domain, column: None, position };
+        let value = self.build_json_query([document, path, variables], query, target)?;
+        // The collation of the variables overrides that of a domain.
+        Ok(if collation.declared().is_some() { with_collation(value, collation) } else { value })
     }
 
     pub(crate) fn bind_json_path(&mut self, path: &Expr) -> Result<Scalar> {
@@ -70,19 +73,26 @@ impl Binder<'_> {
     }
 
     /// Binds a PASSING clause to one `jsonb` value, which is NULL if there is no such clause.
-    pub(crate) fn bind_json_passing(&mut self, call: &FunctionCall, syntax: &CallSyntax) -> Result<Scalar> {
+    /// Also returns the common collation of the variables.
+    pub(crate) fn bind_json_passing(
+        &mut self,
+        call: &FunctionCall,
+        syntax: &CallSyntax,
+    ) -> Result<(Scalar, Derivation)> {
         if syntax.passing.is_empty() {
-            return Ok(Scalar::constant(Datum::Null, TypeKind::Jsonb));
+            return Ok((Scalar::constant(Datum::Null, TypeKind::Jsonb), Derivation::OF_TYPE));
         }
         let mut variables = BTreeMap::new();
+        let mut types = Vec::new();
         for (name, index) in syntax.passing.iter().zip(call.args.len() - syntax.passing.len()..) {
             let value = self.bind_json_argument(call, syntax, index)?;
+            types.push((value.ty(), call.args[index].position));
             variables.entry(name.name.as_str()).or_insert(value);
         }
         let args = variables
             .into_iter()
             .flat_map(|(name, value)| [Scalar::constant(Datum::text(name), TypeKind::Text), value]);
-        self.call_internal(&JSON_PASSING, args.collect())
+        Ok((self.call_internal(&JSON_PASSING, args.collect())?, self.common_collation(types)?))
     }
 
     /// Builds a query over `inputs`: the document, the path and the variables.

@@ -45,7 +45,7 @@ impl Binder<'_> {
             let parents = paths.iter().map(|(_, parent)| Datum::Int4(*parent)).collect();
             Ok(vec![
                 binder.bind_json_document(&call.args[0], TypeKind::Jsonb)?,
-                binder.bind_json_passing(call, syntax)?,
+                binder.bind_json_passing(call, syntax)?.0,
                 Scalar::Array { items, ty: TypeKind::JsonPathArray.into() },
                 Scalar::constant(Datum::array(TypeKind::Int4, parents), TypeKind::Int4Array),
                 flag(raises_errors),
