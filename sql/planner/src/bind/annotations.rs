@@ -29,6 +29,8 @@ pub struct Annotations {
     pub rows: BTreeMap<usize, (usize, Type)>,
     /// Calls of user-defined routines.
     pub routines: BTreeMap<usize, Oid>,
+    /// Calls of an extension's overloads of built-in functions, with the name of the extension.
+    pub overloads: BTreeMap<usize, &'static str>,
     /// Uses of user-defined operators.
     pub operators: BTreeMap<usize, Oid>,
     /// Uses of built-in operators, with the name of their extension. A construct with several

@@ -18,13 +18,7 @@ impl Binder<'_> {
     ) -> Vec<&'static Builtin> {
         let all = lookup_operator(symbol).iter().copied().filter(|operator| operator.args.len() == count);
         let Some(schema) = schema.filter(|schema| *schema != "pg_catalog") else { return all.collect() };
-        let is_in_schema = |extension: &str| {
-            self.catalog.full_catalog().is_some_and(|catalog| {
-                catalog
-                    .extensions()
-                    .any(|found| found.name == extension && catalog.schema_name(found.schema) == schema)
-            })
-        };
+        let is_in_schema = |extension: &str| self.is_extension_in(extension, schema);
         all.filter(|operator| extension_of(operator).is_some_and(is_in_schema)).collect()
     }
 

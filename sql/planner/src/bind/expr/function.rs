@@ -6,8 +6,8 @@ use cairn_sql_catalog::descriptor::extension::has_function;
 use cairn_sql_catalog::unsupported;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{
-    Aggregate, Builtin, BuiltinRoutine, CALL_VARIADIC, TableFunction, lookup_aggregate, lookup_function,
-    lookup_table_function, lookup_window_function, parameters,
+    Aggregate, Builtin, BuiltinRoutine, CALL_VARIADIC, TableFunction, lookup_function, lookup_table_function,
+    lookup_window_function, parameters,
 };
 use cairn_sql_parser::ast::{CastContext, FunctionCall};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
@@ -57,9 +57,11 @@ impl Binder<'_> {
             Some(_) if has_function(name) => true,
             Some(schema) => schema == "information_schema" && name.starts_with("_pg_"),
         };
-        let aggregates = if builtin_schema { lookup_aggregate(name) } else { &[] };
+        let aggregates = self.builtin_aggregates(call, name);
         let has_aggregate_name = !aggregates.is_empty() || !self.aggregates_named(call).is_empty();
-        let takes = |count: usize| aggregates.iter().any(|function| function.args.len() == count);
+        // An extension's aggregate must not hide a user's function in the same schema.
+        let takes =
+            |count: usize| builtin_schema && aggregates.iter().any(|function| function.args.len() == count);
         let is_aggregate = has_aggregate_name && !self.is_plain_call(call, takes);
         let is_aggregate_call = is_aggregate && (call.within_group || !call.args.is_empty());
         if builtin_schema && !is_aggregate_call && !lookup_window_function(name).is_empty() {
@@ -86,7 +88,7 @@ impl Binder<'_> {
         if let Some(found) = self.find_routine(call, &mut args, position)? {
             return self.bind_routine_expr(found, position);
         }
-        if !builtin_schema {
+        if !builtin_schema && !self.select_overload(call, &mut args)? {
             if let Some(kind) = self.called_type(call.name.schema.as_deref(), name, &args) {
                 self.settings.text.check_schema(call.name.schema.as_deref())?;
                 return self.type_call(kind, name, args, position);
@@ -275,7 +277,10 @@ impl Binder<'_> {
             .collect();
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|(_, s)| s.clone()).collect();
         match select_candidate(&signatures, &given, self.user_casts()) {
-            Ok(Some(i)) => self.call_builtin(candidates[i].0, args, position),
+            Ok(Some(i)) => {
+                self.annotate_overload(name, candidates[i].0.args, position);
+                self.call_builtin(candidates[i].0, args, position)
+            }
             outcome => {
                 if let Some(kind) = self.called_type(None, name, &args) {
                     return self.type_call(kind, name, args, position);
@@ -485,10 +490,8 @@ impl Binder<'_> {
             .iter()
             .filter_map(|desc| CallMatch::new(desc, given.len(), &call.names, call.variadic));
         let mut fits: Vec<CallMatch> = fits.collect();
-        let is_builtin = call.name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog")
-            && call.names.is_empty()
-            && !call.variadic;
-        let candidates = if is_builtin { lookup_aggregate(name) } else { &[] };
+        let is_builtin = call.names.is_empty() && !call.variadic;
+        let candidates = if is_builtin { self.builtin_aggregates(call, name) } else { Vec::new() };
         if call.star != args.is_empty() {
             let takes_none = candidates.iter().any(|function| function.args.is_empty()) || !fits.is_empty();
             if args.is_empty() && takes_none {
@@ -502,7 +505,7 @@ impl Binder<'_> {
             }
             return self.resolve_hypothetical(function, call, args, position);
         }
-        let candidates: Vec<_> = candidates.iter().copied().filter(|a| a.args.len() == given.len()).collect();
+        let candidates: Vec<_> = candidates.into_iter().filter(|a| a.args.len() == given.len()).collect();
         let user_signatures = fits.iter().map(|fit| fit.param_types.clone());
         let signatures: Vec<Vec<TypeKind>> =
             candidates.iter().map(|a| a.args.to_vec()).chain(user_signatures).collect();
@@ -538,6 +541,7 @@ impl Binder<'_> {
             Ok(None) => return Err(self.undefined_call(call, &args, position)),
         };
         check_within_group(name, function.direct, call, position)?;
+        self.annotate_overload(name, function.args, call.name.position);
         let element = infer_polymorphic(function.args, &given);
         let collation = self.input_collation(&args)?;
         let mut converted = Vec::with_capacity(args.len());

@@ -7,6 +7,7 @@ pub(crate) mod casts;
 pub(crate) mod coerce;
 pub(crate) mod composite;
 mod extension_operator;
+mod extension_overload;
 pub(crate) mod function;
 pub(crate) mod json_query;
 pub(crate) mod let_builder;

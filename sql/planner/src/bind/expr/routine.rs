@@ -186,12 +186,11 @@ impl Binder<'_> {
                 None => matches.push(candidate),
             }
         }
-        let builtins = if call.name.schema.is_none() && call.names.is_empty() {
-            lookup_function(&call.name.name)
-        } else {
-            &[]
-        };
-        let builtins = builtins.iter().filter_map(|b| expand_signature(b.args, b.variadic, given.len()));
+        let builtins = if call.names.is_empty() { lookup_function(&call.name.name) } else { &[] };
+        let builtins = builtins
+            .iter()
+            .filter(|b| call.name.schema.is_none() || self.names_overload(call, b.args))
+            .filter_map(|b| expand_signature(b.args, b.variadic, given.len()));
         let mut candidates: Vec<Vec<TypeKind>> = builtins.collect();
         let builtin_count = candidates.len();
         candidates.extend(matches.iter().map(|candidate| candidate.param_types.clone()));

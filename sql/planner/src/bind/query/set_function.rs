@@ -41,6 +41,7 @@ impl Binder<'_> {
             return Err(self.undefined_function(name, &args, position));
         };
         let function = candidates[i];
+        self.annotate_overload(name, function.args, position);
         let element = infer_polymorphic(function.args, &given);
         let collation = self.input_collation(&args)?;
         let args = args.into_iter().zip(function.args).map(|((arg, at), to)| {
@@ -346,6 +347,7 @@ impl Binder<'_> {
             let column = OutputColumn { name: name.to_owned(), ty: value.ty(), source: (0, 0) };
             return Ok(vec![(RowSource::Value(value), vec![column])]);
         }
+        self.select_overload(call, &mut args)?;
         let args = self.to_positional_args(call, args)?;
         if name == "unnest" && args.len() > 1 {
             return args.into_iter().map(|arg| self.resolve_srf(name, vec![arg], position)).collect();

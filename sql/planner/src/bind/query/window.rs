@@ -4,7 +4,7 @@
 //! computed by one `Window` operator above a sort.
 
 use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::{lookup_aggregate, lookup_window_function};
+use cairn_sql_expr::func::lookup_window_function;
 use cairn_sql_parser::ast::{
     self, CastContext, Frame, FrameBound, FrameExclusion, FrameUnit, FunctionCall, Ident, Window,
 };
@@ -105,7 +105,7 @@ impl Binder<'_> {
         let is_builtin = call.name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
         let is_window = is_builtin && !lookup_window_function(name).is_empty();
         let has_aggregate = call.syntax.is_some()
-            || is_builtin && !lookup_aggregate(name).is_empty()
+            || !self.builtin_aggregates(call, name).is_empty()
             || !self.aggregates_named(call).is_empty();
         if has_aggregate && call.within_group {
             let message = format!("OVER is not supported for ordered-set aggregate {name}");

@@ -41,6 +41,7 @@ impl Printer<'_> {
             true => None,
             false => self.context.names.as_ref()?.extension_function(name),
         });
+        let shown = shown.or_else(|| self.overload_name(name, call.name.position));
         match (shown, call.name.schema.as_deref().filter(|s| self.is_stored() || *s != "pg_catalog")) {
             (Some(shown), _) => self.push(&shown),
             (None, Some(schema)) => {
@@ -64,6 +65,17 @@ impl Printer<'_> {
         }
         self.push(")");
         self.filter_and_over(call);
+    }
+
+    /// Returns the name to print if the call at `position` uses an extension's overload. The stored
+    /// form has no schema, because the extension can move.
+    fn overload_name(&self, name: &str, position: usize) -> Option<String> {
+        let extension = *self.annotations.overloads.get(&position)?;
+        let names = self.context.names.as_ref().filter(|_| !self.is_stored());
+        Some(match names.and_then(|names| names.extension_qualifier(extension)) {
+            Some(schema) => format!("{schema}.{}", quote_identifier(name)),
+            None => quote_identifier(name),
+        })
     }
 
     fn filter_and_over(&mut self, call: &FunctionCall) {

@@ -1,0 +1,76 @@
+//! Assigns an extension's overloads of built-in functions to the extension's schema.
+//!
+//! `max(citext)` is built in here, like `max(text)`, but a dump names it `public.max`. Only the
+//! parameter types show that such a function belongs to an extension.
+
+use cairn_sql_catalog::descriptor::extension::has_function;
+use cairn_sql_expr::Scalar;
+use cairn_sql_expr::func::{Aggregate, lookup_aggregate, lookup_function, lookup_table_function};
+use cairn_sql_parser::ast::{CastContext, FunctionCall};
+use cairn_sql_types::error::Result;
+use cairn_sql_types::{Type, TypeKind};
+
+use super::coerce::select_candidate;
+use crate::bind::Binder;
+
+impl Binder<'_> {
+    /// Returns true if the extension is installed in `schema`.
+    pub(super) fn is_extension_in(&self, extension: &str, schema: &str) -> bool {
+        self.catalog.full_catalog().is_some_and(|catalog| {
+            catalog
+                .extensions()
+                .any(|found| found.name == extension && catalog.schema_name(found.schema) == schema)
+        })
+    }
+
+    /// Returns true if the call names the schema of the extension that has the overload with these
+    /// parameter types.
+    pub(super) fn names_overload(&self, call: &FunctionCall, params: &[TypeKind]) -> bool {
+        let Some(schema) = call.name.schema.as_deref() else { return false };
+        extension_of(&call.name.name, params).is_some_and(|extension| self.is_extension_in(extension, schema))
+    }
+
+    /// Returns the built-in aggregates called `name` that are in the schema of the call.
+    pub(crate) fn builtin_aggregates(&self, call: &FunctionCall, name: &str) -> Vec<&'static Aggregate> {
+        let sees_all = call.name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
+        let all = lookup_aggregate(name).iter().copied();
+        all.filter(|function| sees_all || self.names_overload(call, function.args)).collect()
+    }
+
+    /// Returns true if a qualified call matches a scalar or set-returning overload in its schema.
+    /// Unknown arguments then get the extension's types, so that the name alone selects it.
+    pub(crate) fn select_overload(
+        &mut self,
+        call: &FunctionCall,
+        args: &mut [(Scalar, usize)],
+    ) -> Result<bool> {
+        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        let scalars = lookup_function(&call.name.name).iter().map(|function| function.args.to_vec());
+        let sets = lookup_table_function(&call.name.name).iter().map(|function| function.args.to_vec());
+        let signatures: Vec<Vec<TypeKind>> = scalars
+            .chain(sets)
+            .filter(|params| params.len() == given.len() && self.names_overload(call, params))
+            .collect();
+        let Ok(Some(chosen)) = select_candidate(&signatures, &given, self.user_casts()) else {
+            return Ok(false);
+        };
+        for ((arg, position), to) in args.iter_mut().zip(&signatures[chosen]) {
+            if arg.ty().kind == TypeKind::Unknown && to.is_extension() {
+                *arg = self.coerce(arg.clone(), Type::new(*to), CastContext::Implicit, *position)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Records the extension of the built-in function called at `position`, if it is an overload.
+    pub(crate) fn annotate_overload(&self, name: &str, params: &[TypeKind], position: usize) {
+        if let Some(extension) = extension_of(name, params) {
+            self.annotate(|notes| notes.overloads.insert(position, extension));
+        }
+    }
+}
+
+/// Returns the extension that has an overload, unless the name alone identifies the extension.
+fn extension_of(name: &str, params: &[TypeKind]) -> Option<&'static str> {
+    params.iter().find_map(|kind| kind.extension()).filter(|_| !has_function(name))
+}
