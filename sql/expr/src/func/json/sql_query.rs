@@ -6,7 +6,9 @@
 
 use cairn_sql_types::builtin::{Any, AnyElement, Bytea, Int4, Json, JsonPath, Jsonb, Oid, Text};
 use cairn_sql_types::jsonb::{JsonbBuilder, JsonbValue};
-use cairn_sql_types::{Category, Datum, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text};
+use cairn_sql_types::{
+    Category, Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text,
+};
 
 use super::build::append_jsonb;
 use super::document::JsonView;
@@ -73,6 +75,16 @@ pub(super) fn is_data_error(error: &SqlError) -> bool {
         || [SqlState::SYNTAX_ERROR, SqlState::UNDEFINED_TABLE].contains(&error.state())
 }
 
+/// Returns true if a conversion to `kind` failed in the input function of a vector type. ON ERROR
+/// does not handle that, because pgvector's input functions do not report soft errors.
+fn is_vector_input_error(kind: TypeKind, error: &SqlError) -> bool {
+    match kind.element() {
+        // A syntax error may come from the array itself.
+        Some(element) => element.repr() == Repr::Vector && error.state() != SqlState::INVALID_TEXT,
+        None => kind.repr() == Repr::Vector,
+    }
+}
+
 pub(super) fn path_query<'a>(path: &'a Datum, variables: &'a Datum) -> PathQuery<'a> {
     let variables = (!variables.is_null()).then(|| jsonb_arg(variables));
     PathQuery { path: text(path), variables, is_operator: false, is_silent: false, use_tz: true }
@@ -112,7 +124,10 @@ fn run(context: &EvalContext, settings: &TextContext, ty: Type, args: &[Datum]) 
         column: column.as_str(),
     };
     let domain = (!domain.is_null()).then(|| oid(domain));
-    let found = query.evaluate(context, jsonb_arg(document));
+    let found = match query.evaluate(context, jsonb_arg(document)) {
+        Ok(Some(Err(error))) if is_vector_input_error(ty.kind, &error) => return Err(error),
+        found => found.and_then(Option::transpose),
+    };
     match found.and_then(|found| found.map(|value| settings.check_domain(value, domain)).transpose()) {
         Err(error) if query.has(option::RAISE_ERROR) || !is_data_error(&error) => Err(error),
         Ok(None) if query.has(option::RAISE_EMPTY) => {
@@ -142,17 +157,18 @@ impl Query<'_> {
         self.options & option != 0
     }
 
-    /// Returns the result, or `None` if the path selects nothing.
+    /// Returns the result, or `None` if the path selects nothing. The inner error is that of the
+    /// conversion to the result type.
     fn evaluate(
         &self,
         context: &EvalContext,
         document: &cairn_sql_types::jsonb::Jsonb,
-    ) -> Result<Option<Datum>> {
+    ) -> Result<Option<Result<Datum>>> {
         if self.has(option::EXISTS) {
             let exists = self.path.exists(context, document)? == Some(true);
             return match self.ty.kind {
-                TypeKind::Int4 => Ok(Some(Datum::Int4(exists.into()))),
-                _ => self.parse(if exists { "true" } else { "false" }).map(Some),
+                TypeKind::Int4 => Ok(Some(Ok(Datum::Int4(exists.into())))),
+                _ => Ok(Some(self.parse(if exists { "true" } else { "false" }))),
             };
         }
         let mut items = self.path.typed_items(context, document)?;
@@ -169,8 +185,8 @@ impl Query<'_> {
         let [(item, datetime)] = items.as_slice() else { return Err(self.not_single(*b"22034")) };
         let (item, is_scalar) = (item.root(), self.has(option::SCALAR));
         let is_json = self.ty.kind == Json || self.ty.kind == Jsonb;
-        match (item.value(), datetime) {
-            _ if is_scalar && !item.is_scalar() => Err(self.not_single(*b"2203F")),
+        Ok(Some(match (item.value(), datetime) {
+            _ if is_scalar && !item.is_scalar() => return Err(self.not_single(*b"2203F")),
             (JsonbValue::Null, _) if is_scalar => Ok(Datum::Null),
             (_, Some(datetime)) if is_scalar && !is_json => self.parse(&datetime.to_sql_text(self.settings)),
             (JsonbValue::Bool(value), _) if is_scalar && !is_json => {
@@ -183,8 +199,7 @@ impl Query<'_> {
             _ if self.ty.kind == Bytea => Ok(Datum::Bytea(item.to_text().as_bytes().into())),
             _ if item.is_scalar() || self.has(option::OMIT_QUOTES) => self.parse(&item.to_text()),
             _ => convert(JsonView::Jsonb(item), self.ty, self.column.unwrap_or_default(), self.settings),
-        }
-        .map(Some)
+        }))
     }
 
     fn parse(&self, text: &str) -> Result<Datum> {
