@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_sql_catalog::Catalog;
 use cairn_sql_catalog::descriptor::publication::Inclusion;
+use cairn_sql_catalog::{Catalog, TableDesc};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_types::Oid;
 use cairn_txn::LockStrength;
@@ -16,7 +16,7 @@ use cairn_txn::LockStrength;
 use crate::{Result, SqlError, SqlState};
 
 /// Fails with 0A000 if a statement drops or detaches a published table that its transaction may
-/// have written, or changes how a publication includes that table.
+/// have written, truncates it without publishing that, or changes how a publication includes it.
 ///
 /// `before` and `after` are the transaction's changes to `committed` around the statement, and
 /// `locks` are its relation locks. Tables that the transaction has created are exempt.
@@ -43,19 +43,35 @@ pub fn check_writes_stay_published(
             let Some(previous) = publication.inclusion(&old, table) else { continue };
             let current = new.publication(&publication.name).ok().zip(new.table(*id));
             let current = current.and_then(|(publication, table)| publication.inclusion(&new, table));
+            // TRUNCATE discards the earlier writes, which is sound only if subscribers truncate too.
+            let is_truncated = |table: &TableDesc| {
+                new.table(table.id).is_some_and(|now| now.truncations != table.truncations)
+            };
+            let is_sent = publication.actions.truncate && is_truncated(previous.target);
+            if written.contains(id) && is_truncated(table) && !is_sent {
+                let message = format!(
+                    "cannot truncate table \"{}\" in a transaction that has written to it",
+                    table.name
+                );
+                return Err(refusal(message, &publication.name));
+            }
             let is_kept = current.is_some_and(|current| is_equivalent(&previous, &current));
             if is_detached || !is_kept {
                 let message = format!(
                     "cannot change how table \"{}\" is published in a transaction that has written to it",
                     table.name
                 );
-                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-                    .detail(format!("Publication \"{}\" could lose the changes.", publication.name))
-                    .hint("Commit the writes to the table and its ancestors first."));
+                return Err(refusal(message, &publication.name));
             }
         }
     }
     Ok(())
+}
+
+fn refusal(message: String, publication: &str) -> SqlError {
+    SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
+        .detail(format!("Publication \"{publication}\" could lose the changes."))
+        .hint("Commit the writes to the table and its ancestors first.")
 }
 
 /// Returns the relations that are locked for writing. A lock on a table covers its descendants.

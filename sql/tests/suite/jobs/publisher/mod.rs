@@ -63,7 +63,8 @@ fn publications_select_rows_columns_and_actions() {
          UPDATE f SET v = -1 => delete f 5
          CREATE TABLE s.log AS SELECT 1 AS v => insert log 1
          ALTER TABLE s.log ADD id serial PRIMARY KEY
-         DELETE FROM s.log; TRUNCATE s.log, f => truncate f
+         DELETE FROM s.log
+         TRUNCATE s.log, f => truncate f
          ALTER PUBLICATION p DROP TABLE t
          UPDATE t SET v = 3
          ALTER PUBLICATION p ADD TABLE t
@@ -100,6 +101,8 @@ fn ddl_cannot_unpublish_the_writes_of_its_transaction() {
             TRUNCATE a; DROP TABLE a => 0A000
             DELETE FROM a; ALTER PUBLICATION p DROP TABLE r => 0A000
             DELETE FROM a; ALTER PUBLICATION p SET (publish = 'insert') => 0A000
+            ALTER PUBLICATION p SET (publish_via_partition_root = true)
+            DELETE FROM a; TRUNCATE a => 0A000
             TABLE r => 1
             INSERT INTO unpublished VALUES (1); DROP TABLE unpublished
             CREATE TABLE b PARTITION OF r DEFAULT; INSERT INTO b VALUES (2); DROP TABLE b
