@@ -91,7 +91,8 @@ def catch_up(peer, mark):
 
 
 def wait_for(condition):
-    return f"DO $$ BEGIN WHILE NOT {condition} LOOP PERFORM pg_sleep(0.01); END LOOP; END $$"
+    # Without COMMIT, the snapshot of this block would keep PostgreSQL from pruning updated rows.
+    return f"DO $$ BEGIN WHILE NOT {condition} LOOP PERFORM pg_sleep(0.01); COMMIT; END LOOP; END $$"
 
 
 def report(name, count, seconds):
