@@ -76,8 +76,8 @@ impl Migration<'_> {
             source.execute("BEGIN").await?;
             for (position, table) in tables.iter().enumerate() {
                 let left = LOCK_TIMEOUT.saturating_sub(start.elapsed()).as_millis().max(1);
-                // Cairn detects a deadlock at once and may abort the application's transaction. So wait
-                // while holding locks only if the tables are too busy to be locked otherwise.
+                // Cairn detects a deadlock at once and may abort the application's transaction. So
+                // wait while holding locks only if the tables are too busy to be locked otherwise.
                 let is_cautious = source.is_cairn && position > 0 && attempt < MAX_LOCK_ATTEMPTS / 2;
                 let mode = if is_cautious { "SHARE MODE NOWAIT" } else { "SHARE MODE" };
                 let sql = format!("SET LOCAL lock_timeout = {left}; LOCK TABLE ONLY {table} IN {mode}");

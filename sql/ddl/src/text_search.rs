@@ -237,7 +237,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Fails if an index or partition key uses a locked object, directly or through a configuration.
+    /// Fails if an index or partition key uses a locked object, directly or through a
+    /// configuration.
     async fn check_not_indexed(&mut self, object: &ObjectHeader) -> Result<()> {
         let mut affected = self.catalog().dependents_of(object.id);
         affected.retain(|id| self.catalog().search_mapping(*id).is_some());

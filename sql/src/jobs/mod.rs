@@ -214,7 +214,8 @@ impl JobRecord {
         Some(Err(SqlError::new(state, format!("job {} was {}", self.id, self.state().name()))))
     }
 
-    /// Changes the state and fences the owner. The scheduler adopts a running job in its next round.
+    /// Changes the state and fences the owner. The scheduler adopts a running job in its next
+    /// round.
     pub(crate) fn release(&mut self, node: &SqlNode, state: JobState) {
         self.set_state(state);
         self.assign(0, now(node));

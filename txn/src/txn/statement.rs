@@ -134,9 +134,9 @@ impl Txn {
         self.statement.is_single_row = self.options.isolation == Isolation::ReadCommitted && is_own_snapshot;
     }
 
-    /// Revokes [`Txn::mark_single_row`], because the statement is about to read other keys that must
-    /// match the version of the row that it has read. The snapshot contains the commits that wrote
-    /// them, so it is used unchanged at every shard.
+    /// Revokes [`Txn::mark_single_row`], because the statement is about to read other keys that
+    /// must match the version of the row that it has read. The snapshot contains the commits that
+    /// wrote them, so it is used unchanged at every shard.
     pub fn hold_snapshot(&mut self) {
         if std::mem::take(&mut self.statement.is_single_row) && !self.snapshot.is_pending {
             self.participants.iter_mut().for_each(|state| state.is_snapshot_valid = true);

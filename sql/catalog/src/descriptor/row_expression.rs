@@ -105,7 +105,8 @@ impl RowExpression {
     }
 }
 
-/// Collects the user-defined `regconfig` constants in an expression and the functions that it calls.
+/// Collects the user-defined `regconfig` constants in an expression and the functions that it
+/// calls.
 fn find_configurations(scalar: &Scalar, ids: &mut Vec<Oid>) {
     scalar.any(&mut |part| {
         match part {

@@ -76,8 +76,8 @@ impl TableWriter {
         self.check_row(&new, eval)
     }
 
-    /// Encodes the row `new` that replaces `locked` and has the key `key`. Writes the chunks that it
-    /// adds, and deletes those that it no longer references.
+    /// Encodes the row `new` that replaces `locked` and has the key `key`. Writes the chunks that
+    /// it adds, and deletes those that it no longer references.
     pub(super) async fn write_large_values(
         &self,
         txn: &mut Txn,

@@ -163,8 +163,8 @@ impl Sample {
     }
 }
 
-/// Corrects statistics in which `count` of `rows` values were taken for NULL because they are stored
-/// out of line. Like PostgreSQL, assumes that such values are distinct.
+/// Corrects statistics in which `count` of `rows` values were taken for NULL because they are
+/// stored out of line. Like PostgreSQL, assumes that such values are distinct.
 fn add_large_values(stats: &mut ColumnStats, count: f64, rows: f64) {
     stats.null_fraction = (stats.null_fraction - count / rows).max(0.0);
     let distinct = count + if stats.distinct < 0.0 { -stats.distinct * rows } else { stats.distinct };

@@ -255,8 +255,8 @@ impl Merger<'_> {
         Ok(())
     }
 
-    /// Keeps the index from being dropped, because a cleared span must not be written again. A merge
-    /// does this last, so that schema changes do not wait for its computation.
+    /// Keeps the index from being dropped, because a cleared span must not be written again. A
+    /// merge does this last, so that schema changes do not wait for its computation.
     async fn lock_table(&self, txn: &mut Txn) -> Result<()> {
         txn.lock(&object_lock(self.table), LockStrength::AccessShare).await?;
         self.node.refresh_catalog_for(txn).await?;

@@ -2,8 +2,8 @@
 //!
 //! Let c be the centroid, r a point minus c, s the signs of r, and q the query. Every score is the
 //! centroid's score, plus a constant of the point, minus ⟨r, q - c⟩. An unbiased estimate of that
-//! product is ⟨s, q - c⟩ |r|² / ⟨s, r⟩. Only ⟨s, q⟩ remains to be computed for each posting, and one
-//! set of lookup tables provides it for all centroids.
+//! product is ⟨s, q - c⟩ |r|² / ⟨s, r⟩. Only ⟨s, q⟩ remains to be computed for each posting, and
+//! one set of lookup tables provides it for all centroids.
 
 use cairn_sql_types::vector::distance::{dot, l2_squared};
 

@@ -43,7 +43,8 @@ pub fn check_writes_stay_published(
             let Some(previous) = publication.inclusion(&old, table) else { continue };
             let current = new.publication(&publication.name).ok().zip(new.table(*id));
             let current = current.and_then(|(publication, table)| publication.inclusion(&new, table));
-            // TRUNCATE discards the earlier writes, which is sound only if subscribers truncate too.
+            // TRUNCATE discards the earlier writes, which is sound only if subscribers truncate
+            // too.
             let is_truncated = |table: &TableDesc| {
                 new.table(table.id).is_some_and(|now| now.truncations != table.truncations)
             };

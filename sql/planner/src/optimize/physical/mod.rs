@@ -75,7 +75,8 @@ impl<'a> PhysicalPlanner<'a> {
             Logical::Project { input, exprs } => {
                 let wanted = required.substitute(&plan.schema, exprs).within(&input.schema);
                 let path = self.build(input, &wanted);
-                // `project` renames only whole sort keys, not the distance inside an approximate one.
+                // `project` renames only whole sort keys, not the distance inside an approximate
+                // one.
                 let is_nearest = wanted.approximate_key().is_some() && path.is_sorted_by(&wanted.order);
                 let path = self.project(path, exprs, &plan.schema);
                 if is_nearest { path.with_order(&required.order) } else { path }
