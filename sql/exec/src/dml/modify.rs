@@ -484,11 +484,7 @@ async fn insert_on_conflict(
     }
     let key: Bytes = [&writer.layout.primary().prefix, &primary_key[..]].concat().into();
     if state.has_changed(&key) {
-        return Err(SqlError::new(
-            SqlState::CARDINALITY_VIOLATION,
-            "ON CONFLICT DO UPDATE command cannot affect row a second time",
-        )
-        .hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
+        return Err(affected_twice_error());
     }
     if conflict.lock_strength(target) == LockStrength::Exclusive {
         cx.txn.lock_row(&key, LockStrength::Exclusive).await?;
@@ -496,6 +492,12 @@ async fn insert_on_conflict(
     let Some(value) = cx.txn.get_newest(&key).await? else {
         return Err(crate::scan::dangling_entry_error(&key));
     };
+    // The statement sees another version if one of its functions or triggers has written the row.
+    if cx.session.is_some()
+        && cx.txn.get_locked(&key, LockStrength::NO_KEY_UPDATE).await?.as_ref() != Some(&value)
+    {
+        return Err(affected_twice_error());
+    }
     let mut existing = Vec::new();
     target.decode_old_row(cx.txn, (&key[..], &value[..]), &mut existing).await?;
     // A subquery may read a data-modifying CTE and so cause it to run. Hand the shared write state
@@ -543,6 +545,13 @@ async fn insert_on_conflict(
     state.mark_changed(&new_key);
     *row = new;
     Ok(Some(TriggerOp::Update))
+}
+
+fn affected_twice_error() -> SqlError {
+    let message = "ON CONFLICT DO UPDATE command cannot affect row a second time";
+    let hint = "Ensure that no rows proposed for insertion within the same command have duplicate \
+                constrained values.";
+    SqlError::new(SqlState::CARDINALITY_VIOLATION, message).hint(hint)
 }
 
 /// Returns a predicate that is true for the assigned columns.

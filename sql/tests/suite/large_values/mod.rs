@@ -164,7 +164,9 @@ fn policies_and_nested_statements_see_whole_values() {
         Client::new(&node, 1).script(
             "CREATE TABLE t (id int PRIMARY KEY, n int, a int[]); CREATE ROLE r; GRANT ALL ON t TO r
              CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (1, 0, array_fill(1, ARRAY[9000])) RETURNING id'
-             INSERT INTO t VALUES (f()) ON CONFLICT (id) DO UPDATE SET n = cardinality(t.a) RETURNING n => 9000
+             INSERT INTO t VALUES (f()) ON CONFLICT (id) DO UPDATE SET n = cardinality(t.a) => 21000
+             SELECT f() => 1
+             INSERT INTO t VALUES (1) ON CONFLICT (id) DO UPDATE SET n = cardinality(t.a) RETURNING n => 9000
              CREATE VIEW v AS SELECT * FROM t WHERE a IS NULL OR n > 0 WITH CHECK OPTION
              UPDATE v SET n = 0 => 44000
              ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (true) WITH CHECK (a IS NULL); SET ROLE r
