@@ -7,6 +7,7 @@ use cairn_sql_catalog::dependency::{ObjectRef, objects_in_text};
 use cairn_sql_catalog::descriptor::text_search::{SearchDefinition, TextSearchDesc};
 use cairn_sql_catalog::version_gate::{self, Gate};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, RowExpression, TableDesc, oids};
+use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::search_token_type;
 use cairn_sql_parser::ast::{
     DefElem, DefElemValue, Ident, MappingChange, ObjectName, TextSearchAction, TextSearchChange,
@@ -252,16 +253,21 @@ impl Ddl<'_> {
                 || expression.search_configurations().iter().any(|(id, _)| affected.contains(id))
         };
         for table in self.catalog().tables() {
-            // Only the bound form shows what the bodies of functions use. An expression that fails
-            // to bind cannot be in use.
+            // Only the bound form shows what the bodies of functions use. An error leaves
+            // expressions unbound, which `is_opaque` detects.
             let _ = self.bind(|binder| binder.bind_table_expressions(table));
-            if key_expressions(table).any(is_affected) {
-                let (noun, name, table) = (object.kind.noun(), &object.name, &table.name);
-                let feature =
-                    format!("changing {noun} \"{name}\" while an index of table \"{table}\" uses it");
-                return Err(SqlError::unsupported(feature)
-                    .hint("Drop the index first, and create it again afterwards."));
-            }
+            let reason = if key_expressions(table).any(is_affected) {
+                "uses it"
+            } else if key_expressions(table).any(|expression| is_opaque(expression, table)) {
+                "has an invalid expression"
+            } else {
+                continue;
+            };
+            let (noun, name, table) = (object.kind.noun(), &object.name, &table.name);
+            let feature = format!("changing {noun} \"{name}\" while an index of table \"{table}\" {reason}");
+            return Err(
+                SqlError::unsupported(feature).hint("Drop the index first, and create it again afterwards.")
+            );
         }
         Ok(())
     }
@@ -275,6 +281,14 @@ fn key_expressions(table: &TableDesc) -> impl Iterator<Item = &RowExpression> {
             .iter()
             .flat_map(|column| &column.generated)
             .any(|other| std::ptr::eq(other, *expression))
+    })
+}
+
+/// Returns whether an expression, or the body of a function in it, has failed to bind, for example
+/// after a rename. It may then use any configuration.
+fn is_opaque(expression: &RowExpression, table: &TableDesc) -> bool {
+    expression.to_scalar(table).is_none_or(|value| {
+        value.any(&mut |part| matches!(part, Scalar::Routine { called, .. } if called.body.is_none()))
     })
 }
 

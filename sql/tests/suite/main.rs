@@ -46,6 +46,7 @@ mod storage;
 mod stored_expressions;
 mod support;
 mod system_views;
+mod text_search;
 mod unbound_bodies;
 mod values;
 mod vector_index;

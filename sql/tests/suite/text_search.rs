@@ -1,0 +1,30 @@
+//! Changes of text search configurations on a node that has not used their indexes yet.
+
+use cairn_sql::SqlState;
+use cairn_txn::CancelToken;
+
+use crate::nodes::{Client, with_nodes};
+
+#[test]
+fn an_index_protects_its_configuration_after_a_rename() {
+    with_nodes(1, |_, [node, other]| async move {
+        let mut client = Client::new(&node, 1);
+        for sql in [
+            "CREATE TEXT SEARCH CONFIGURATION a (COPY = english)",
+            "CREATE FUNCTION words(text) RETURNS tsvector LANGUAGE sql IMMUTABLE
+             AS $$SELECT to_tsvector('public.a', $1)$$",
+            "CREATE TABLE t (body text)",
+            "CREATE INDEX i ON t USING gin (words(body))",
+            "ALTER TEXT SEARCH CONFIGURATION a RENAME TO b",
+        ] {
+            client.sql(sql).await;
+        }
+        other.refresh_catalog(&CancelToken::default()).await.expect("reload the catalog");
+        let mut client = Client::new(&other, 2);
+        let change = "ALTER TEXT SEARCH CONFIGURATION b DROP MAPPING FOR asciiword";
+        let state = client.run(change).await.err().map(|error| error.state());
+        assert_eq!(state, Some(SqlState::FEATURE_NOT_SUPPORTED));
+        client.sql("DROP INDEX i").await;
+        client.sql(change).await;
+    });
+}
