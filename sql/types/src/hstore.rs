@@ -16,6 +16,16 @@ pub(crate) const FUNCTIONS: TextType = TextType {
     fold: unfolded,
 };
 
+const UNEXPECTED_CHARACTER: &str = "Syntax error near";
+const UNEXPECTED_END: &str = "Unexpected end of string";
+
+/// Returns whether `error` reports malformed `hstore` text. Its SQLSTATE does not tell, because it
+/// is XX000, as in PostgreSQL 15.
+pub fn is_syntax_error(error: &SqlError) -> bool {
+    error.state() == SqlState::INTERNAL
+        && (error.message().starts_with(UNEXPECTED_CHARACTER) || error.message() == UNEXPECTED_END)
+}
+
 /// A key and its value. `None` is NULL.
 pub type Pair = (String, Option<String>);
 
@@ -152,8 +162,8 @@ impl HstoreParser<'_> {
         SqlError::new(
             SqlState::INTERNAL,
             match self.peek() {
-                Some(next) => format!("Syntax error near \"{next}\" at position {}", self.pos),
-                None => "Unexpected end of string".to_owned(),
+                Some(next) => format!("{UNEXPECTED_CHARACTER} \"{next}\" at position {}", self.pos),
+                None => UNEXPECTED_END.to_owned(),
             },
         )
     }

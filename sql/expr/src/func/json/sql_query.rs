@@ -7,7 +7,7 @@
 use cairn_sql_types::builtin::{Any, AnyElement, Bytea, Int4, Json, JsonPath, Jsonb, Oid, Text};
 use cairn_sql_types::jsonb::{JsonbBuilder, JsonbValue};
 use cairn_sql_types::{
-    Category, Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text,
+    Category, Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, hstore, parse_text,
 };
 
 use super::build::append_jsonb;
@@ -69,10 +69,11 @@ pub static JSON_PASSING: Builtin =
     Builtin::new("json_passing", &[Any], Jsonb, Body::Typed(passing)).stable().non_strict().variadic();
 
 /// Returns true for the errors that ON ERROR handles: data exceptions, constraint violations, and
-/// the errors that the input functions of `tsquery` and `regclass` use instead.
+/// the errors that the input functions of `tsquery`, `regclass` and `hstore` use instead.
 pub(super) fn is_data_error(error: &SqlError) -> bool {
     matches!(error.state().0, [b'2', b'2' | b'3', ..])
         || [SqlState::SYNTAX_ERROR, SqlState::UNDEFINED_TABLE].contains(&error.state())
+        || hstore::is_syntax_error(error)
 }
 
 /// Returns true if a conversion to `kind` failed in the input function of a vector type. ON ERROR
