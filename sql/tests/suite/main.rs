@@ -50,6 +50,7 @@ mod text_search;
 mod unbound_bodies;
 mod values;
 mod vector_index;
+mod version_gate;
 
 #[allow(dead_code)]
 #[path = "../../../txn/tests/support/cluster.rs"]
