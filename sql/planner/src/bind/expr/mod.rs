@@ -493,6 +493,11 @@ impl Binder<'_> {
         symmetric: bool,
         position: usize,
     ) -> Result<Scalar> {
+        if let (Some(row), Some(low), Some(high)) =
+            (listed_fields(operand), listed_fields(low), listed_fields(high))
+        {
+            return self.bind_row_between([row, low, high], symmetric, position);
+        }
         let mut shared = LetBuilder::default();
         let value = shared.share(self.bind_expr(operand)?);
         let mut low_value = self.bind_expr(low)?;
@@ -515,6 +520,27 @@ impl Binder<'_> {
             return Ok(shared.finish(within));
         }
         Ok(self.make_conditional(mark, shared.finish(within)))
+    }
+
+    /// Binds BETWEEN on row constructors: the operand, the lower bound and the upper bound. Unlike
+    /// composite values, they are compared with the operators of their fields.
+    fn bind_row_between(&mut self, rows: [&[Expr]; 3], symmetric: bool, position: usize) -> Result<Scalar> {
+        let mut shared = LetBuilder::default();
+        let mut values: Vec<Vec<(Scalar, usize)>> = Vec::new();
+        for row in rows {
+            let fields = self.bind_expr_list(row)?;
+            values.push(fields.into_iter().map(|(field, at)| (shared.share(field), at)).collect());
+        }
+        let mut test = |symbol: &str, limit: usize| {
+            let left = values[0].iter().map(|(field, at)| (self.reuse_value(field), *at)).collect();
+            let right = values[limit].iter().map(|(field, at)| (self.reuse_value(field), *at)).collect();
+            self.row_comparison(left, symbol, right, position)
+        };
+        let mut within = Scalar::And(vec![test(">=", 1)?, test("<=", 2)?]);
+        if symmetric {
+            within = Scalar::Or(vec![within, Scalar::And(vec![test(">=", 2)?, test("<=", 1)?])]);
+        }
+        Ok(shared.finish(within))
     }
 
     fn bind_in_list(&mut self, left: &Expr, items: &[Expr], position: usize) -> Result<Scalar> {
@@ -882,4 +908,12 @@ pub fn negate(scalar: Scalar) -> Scalar {
 /// Returns the `=` operator of a type, for grouping and joins.
 pub fn equality_operator(kind: TypeKind) -> Option<&'static cairn_sql_expr::func::Builtin> {
     comparison_operator(Comparison::Eq, kind)
+}
+
+/// Returns the fields of a row constructor, unless one of them is a `*` that must be expanded.
+fn listed_fields(expr: &Expr) -> Option<&[Expr]> {
+    let ExprKind::Row(fields) = &expr.kind else { return None };
+    let has_star =
+        fields.iter().any(|field| matches!(field.kind, ExprKind::Wildcard(_) | ExprKind::Fields(_)));
+    (!has_star).then_some(fields.as_slice())
 }
