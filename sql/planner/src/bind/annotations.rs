@@ -36,6 +36,9 @@ pub struct Annotations {
     /// Uses of built-in operators, with the name of their extension. A construct with several
     /// operators, such as BETWEEN, has an extension only if all of them belong to it.
     pub builtin_operators: BTreeMap<usize, Option<&'static str>>,
+    /// The extensions whose operators compare single fields of two rows, by the position of the
+    /// comparison and that of the right field.
+    pub field_operators: BTreeMap<(usize, usize), &'static str>,
     /// The collations of COLLATE clauses, by the position of their names.
     pub collations: BTreeMap<usize, Oid>,
     /// The positions of unknown literals, by the position of the COLLATE clause that follows them.

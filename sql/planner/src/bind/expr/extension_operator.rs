@@ -5,6 +5,7 @@
 
 use cairn_sql_catalog::descriptor::extension::Extension;
 use cairn_sql_expr::func::{Builtin, lookup_operator};
+use cairn_sql_types::TypeKind;
 
 use crate::bind::Binder;
 
@@ -32,6 +33,23 @@ impl Binder<'_> {
             }
         });
         operator
+    }
+
+    /// Records the extension, if any, whose operator the row comparison at `position` applies to
+    /// the right field at `field`.
+    pub(super) fn annotate_field_operator(
+        &self,
+        symbol: &str,
+        operands: [TypeKind; 2],
+        position: usize,
+        field: usize,
+    ) {
+        if self.annotations.is_some()
+            && let Ok(operator) = self.find_operator(None, symbol, &operands, position)
+            && let Some(extension) = extension_of(operator)
+        {
+            self.annotate(|notes| notes.field_operators.insert((position, field), extension));
+        }
     }
 }
 

@@ -432,6 +432,9 @@ impl Binder<'_> {
             )
             .at(position));
         }
+        for ((l, _), (r, field)) in left.iter().zip(&right) {
+            self.annotate_field_operator(symbol, [l.ty().kind, r.ty().kind], position, *field);
+        }
         let mut pairs = left.into_iter().zip(right);
         match symbol {
             "=" | "<>" => {

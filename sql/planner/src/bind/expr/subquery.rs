@@ -95,6 +95,7 @@ impl Binder<'_> {
             (Vec::with_capacity(left.len()), Vec::with_capacity(left.len()));
         for ((value, at), column) in left.into_iter().zip(columns) {
             self.find_operator(None, "=", &[value.ty().kind, column.ty().kind], position)?;
+            self.annotate_field_operator("=", [value.ty().kind, column.ty().kind], position, query.position);
             let ty = self.common_type(&[(value.ty(), at), (column.ty().referenced(), position)], "IN")?;
             left_fields.push(self.coerce(value, ty, CastContext::Implicit, at)?);
             right_fields.push(self.coerce(column, ty, CastContext::Implicit, position)?);

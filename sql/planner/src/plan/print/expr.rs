@@ -225,7 +225,17 @@ impl Printer<'_> {
     }
 
     fn binary(&mut self, left: &Expr, symbol: &str, right: &Expr, position: usize) {
+        if let (ExprKind::Row(left), ExprKind::Row(right)) = (&left.kind, &right.kind)
+            && self.field_operator_schema(position).is_some()
+        {
+            return self.compare_fields(left, symbol, right, position);
+        }
         let shown = self.builtin_operator(symbol, position);
+        self.infix(left, symbol, &shown, right);
+    }
+
+    /// Prints a binary operation whose operator `symbol` is written as `shown`.
+    pub(super) fn infix(&mut self, left: &Expr, symbol: &str, shown: &str, right: &Expr) {
         self.operation(|printer| {
             printer.operand(left, operator_class(symbol), true);
             printer.out += &format!(" {shown} ");
@@ -505,17 +515,6 @@ impl Printer<'_> {
         }
     }
 
-    /// Returns the name of the built-in operator at `position`. The display form qualifies that of
-    /// an extension outside the search path; PostgreSQL would otherwise compare `citext` as `text`.
-    /// The stored form has no schema, because the extension can move.
-    fn builtin_operator(&self, symbol: &str, position: usize) -> String {
-        let extension = self.annotations.builtin_operators.get(&position).copied().flatten();
-        let schema = extension
-            .filter(|_| !self.is_stored())
-            .and_then(|extension| self.context.names.as_ref()?.extension_qualifier(extension));
-        schema.map_or_else(|| symbol.to_owned(), |schema| format!("OPERATOR({schema}.{symbol})"))
-    }
-
     /// Prints ` IN (`, or its equivalent if the equality operator needs a schema.
     fn open_in_subquery(&mut self, position: usize) {
         let equals = self.builtin_operator("=", position);
@@ -579,6 +578,11 @@ impl Printer<'_> {
             self.push(" ");
             self.expr_uncast(&link.operand);
             return self.push(")");
+        }
+        if let [link] = rest
+            && self.field_operator_schema(link.position).is_some()
+        {
+            return self.binary(first, &link.operator.symbol, &link.operand, link.position);
         }
         let symbol = |n: usize| operator_class(&rest[n].operator.symbol);
         // The result of each operator is the left operand of the next.
@@ -649,7 +653,7 @@ impl Printer<'_> {
         }
         let symbol = if negated { "<>" } else { "=" };
         let (variable, constant): (Vec<&Expr>, Vec<&Expr>) = items.iter().partition(|item| is_variable(item));
-        let is_array = constant.len() > 1;
+        let is_array = constant.len() > 1 && self.field_operator_schema(position).is_none();
         let single: Vec<&Expr> = if is_array { variable } else { items.iter().collect() };
         let parts = single.len() + usize::from(is_array);
         let part = |printer: &mut Self, n: usize| match n.checked_sub(usize::from(is_array)) {

@@ -13,6 +13,7 @@
 mod call;
 mod call_syntax;
 mod expr;
+mod extension_operator;
 mod from;
 mod query;
 mod statement;
