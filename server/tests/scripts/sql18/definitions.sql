@@ -44,7 +44,6 @@ INSERT INTO cats VALUES (1, -1);
 CREATE TABLE dogs (LIKE pets INCLUDING CONSTRAINTS);
 ALTER TABLE dogs INHERIT cats;
 ALTER TABLE dogs INHERIT pets;
---! differs: temporal keys are not supported
 CREATE TABLE stays (room int4range, during daterange, PRIMARY KEY (room, during WITHOUT OVERLAPS));
 
 -- MAINTAIN allows maintenance, and nothing else.

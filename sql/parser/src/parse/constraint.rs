@@ -85,11 +85,12 @@ impl Parser<'_> {
         if self.is_word("references") {
             return self.references(name, vec![column.clone()], true, position);
         }
-        self.constraint(name, Some(column), position)
+        Ok(self.constraint(name, Some(column), position)?.0)
     }
 
-    /// Parses a table constraint, including any `CONSTRAINT name` prefix.
-    pub(super) fn table_constraint(&mut self, table: &ObjectName) -> Result<Constraint> {
+    /// Parses a table constraint, including any `CONSTRAINT name` prefix. Only a key with WITHOUT
+    /// OVERLAPS yields several constraints.
+    pub(super) fn table_constraint(&mut self, table: &ObjectName) -> Result<Vec<Constraint>> {
         let position = self.token.start;
         let name = if self.eat_word("constraint")? { Some(self.ident()?) } else { None };
         if self.eat_words(&["not", "null"])? {
@@ -99,25 +100,29 @@ impl Parser<'_> {
                 "NOT NULL",
                 &[(attributes.is_deferrable(), "DEFERRABLE"), (attributes.is_unenforced(), "NOT ENFORCED")],
             )?;
-            return Ok(not_null(name, column, attributes.no_inherit, attributes.not_valid, position));
+            return Ok(vec![not_null(name, column, attributes.no_inherit, attributes.not_valid, position)]);
         }
         if self.eat_word("exclude")? {
-            return self.exclusion(name, table);
+            return Ok(vec![self.exclusion(name, table)?]);
         }
         if self.eat_words(&["foreign", "key"])? {
-            let columns = self.parenthesized(Parser::key_column)?;
-            return self.references(name, columns, false, position);
+            let columns = self.parenthesized(Parser::referencing_column)?;
+            return Ok(vec![self.references(name, columns, false, position)?]);
         }
-        self.constraint(name, None, position)
+        match self.constraint(name, None, position)? {
+            (Constraint::Key(key), true) => self.temporal_key(key, table),
+            (constraint, _) => Ok(vec![constraint]),
+        }
     }
 
-    /// Parses PRIMARY KEY, UNIQUE or CHECK. `column` is set for a column constraint.
+    /// Parses PRIMARY KEY, UNIQUE or CHECK. `column` is set for a column constraint. Also returns
+    /// whether the key ends in WITHOUT OVERLAPS.
     fn constraint(
         &mut self,
         name: Option<Ident>,
         column: Option<&Ident>,
         position: usize,
-    ) -> Result<Constraint> {
+    ) -> Result<(Constraint, bool)> {
         if self.eat_word("check")? {
             self.expect("(")?;
             let condition = self.expr()?;
@@ -125,14 +130,15 @@ impl Parser<'_> {
             let attributes = self.constraint_attributes(column.is_some())?;
             reject_attributes("CHECK", &[(attributes.is_deferrable(), "DEFERRABLE")])?;
             let ConstraintAttributes { no_inherit, not_valid, .. } = attributes;
-            return Ok(Constraint::Check(CheckConstraint {
+            let check = CheckConstraint {
                 name,
                 condition,
                 no_inherit,
                 not_enforced: attributes.is_unenforced(),
                 not_valid,
                 position,
-            }));
+            };
+            return Ok((Constraint::Check(check), false));
         }
         let primary_key = if self.eat_words(&["primary", "key"])? {
             true
@@ -153,10 +159,16 @@ impl Parser<'_> {
             deferred: false,
             position,
         };
+        let mut is_temporal = false;
         match column {
             Some(column) => key.columns.push(column.clone()),
             None if self.eat_words(&["using", "index"])? => key.using_index = Some(self.ident()?),
-            None => key.columns = self.parenthesized(Parser::key_column)?,
+            None => {
+                self.expect("(")?;
+                key.columns = self.comma_separated(Parser::ident)?;
+                is_temporal = self.eat_words(&["without", "overlaps"])?;
+                self.expect(")")?;
+            }
         }
         if column.is_none() && key.using_index.is_none() && self.eat_word("include")? {
             key.included = self.parenthesized(Parser::ident)?;
@@ -176,17 +188,12 @@ impl Parser<'_> {
             ],
         )?;
         (key.deferrable, key.deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
-        Ok(Constraint::Key(key))
+        Ok((Constraint::Key(key), is_temporal))
     }
 
-    /// Parses a column of a key, and rejects the temporal forms.
-    fn key_column(&mut self) -> Result<Ident> {
+    /// Parses a column of a foreign key, and rejects the temporal form.
+    fn referencing_column(&mut self) -> Result<Ident> {
         let column = self.ident()?;
-        if self.eat_words(&["without", "overlaps"])? {
-            return Err(SqlError::unsupported("WITHOUT OVERLAPS")
-                .hint("Use an exclusion constraint.")
-                .at(column.position));
-        }
         if column.name == "period" && self.at_ident() {
             return Err(SqlError::unsupported("PERIOD in a foreign key").at(column.position));
         }

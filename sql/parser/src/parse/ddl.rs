@@ -247,8 +247,8 @@ impl Parser<'_> {
             return Ok(());
         }
         if self.at_table_constraint()? {
-            let constraint = self.table_constraint(&table.name)?;
-            table.constraints.push(constraint);
+            let constraints = self.table_constraint(&table.name)?;
+            table.constraints.extend(constraints);
         } else {
             let column = self.column(&table.name)?;
             table.columns.push(column);
@@ -303,8 +303,8 @@ impl Parser<'_> {
     /// column.
     pub(super) fn typed_element(&mut self, table: &mut CreateTable) -> Result<()> {
         if self.at_table_constraint()? {
-            let constraint = self.table_constraint(&table.name)?;
-            table.constraints.push(constraint);
+            let constraints = self.table_constraint(&table.name)?;
+            table.constraints.extend(constraints);
             return Ok(());
         }
         let name = self.ident()?;
@@ -904,7 +904,7 @@ impl Parser<'_> {
         } else if is_index {
             self.comma_separated(Parser::alter_index_action)?
         } else {
-            self.comma_separated(|p| p.alter_action(&name))?
+            self.comma_separated(|p| p.alter_subcommand(&name))?.into_iter().flatten().collect()
         };
         Ok(Statement::AlterTable(Box::new(AlterTable { name, if_exists, object_kind, actions })))
     }
@@ -976,16 +976,22 @@ impl Parser<'_> {
         self.parenthesized(Parser::parameter_name)
     }
 
-    fn alter_action(&mut self, table: &ObjectName) -> Result<AlterAction> {
-        let position = self.token.start;
-        if self.eat_word("add")? {
-            if self.at_table_constraint()? {
-                return Ok(AlterAction::AddConstraint(self.table_constraint(table)?));
-            }
-            self.eat_word("column")?;
-            let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
-            return Ok(AlterAction::AddColumn { column: Box::new(self.column(table)?), if_not_exists });
+    /// Parses one subcommand of ALTER TABLE, which may add several constraints.
+    fn alter_subcommand(&mut self, table: &ObjectName) -> Result<Vec<AlterAction>> {
+        if !self.eat_word("add")? {
+            return Ok(vec![self.alter_action()?]);
         }
+        if self.at_table_constraint()? {
+            return Ok(self.table_constraint(table)?.into_iter().map(AlterAction::AddConstraint).collect());
+        }
+        self.eat_word("column")?;
+        let if_not_exists = self.eat_words(&["if", "not", "exists"])?;
+        Ok(vec![AlterAction::AddColumn { column: Box::new(self.column(table)?), if_not_exists }])
+    }
+
+    /// Parses a subcommand other than ADD.
+    fn alter_action(&mut self) -> Result<AlterAction> {
+        let position = self.token.start;
         if self.eat_word("drop")? {
             let constraint = self.eat_word("constraint")?;
             if !constraint {
