@@ -113,7 +113,7 @@ impl Ddl<'_> {
         let event_name = create.event.name.as_str();
         let event = CommandEvent::ALL.into_iter().find(|event| event.name() == event_name);
         let event = event.ok_or_else(|| match event_name {
-            "table_rewrite" => SqlError::unsupported("event triggers ON table_rewrite"),
+            "table_rewrite" | "login" => SqlError::unsupported(format!("event triggers ON {event_name}")),
             _ => syntax_error(format!("unrecognized event name \"{event_name}\"")),
         })?;
         let mut tags = Vec::new();

@@ -48,6 +48,7 @@ mod support;
 mod system_views;
 mod text_search;
 mod unbound_bodies;
+mod unsupported_syntax;
 mod values;
 mod vector_index;
 mod version_gate;

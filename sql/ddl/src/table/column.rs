@@ -398,6 +398,7 @@ fn parse_storage(name: &str, ty: Type) -> Result<u8> {
         "external" => b'e',
         "extended" => b'x',
         "main" => b'm',
+        "default" => return Err(SqlError::unsupported("SET STORAGE DEFAULT")),
         _ => {
             let message = format!("invalid storage type \"{name}\"");
             return Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));

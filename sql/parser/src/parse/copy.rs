@@ -2,6 +2,7 @@
 
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
+use super::unsupported::unsupported_option;
 use super::{Parser, lex};
 use crate::ast::{Copy, CopyFormat, CopyOptions, CopySource, Ident, Statement};
 
@@ -114,6 +115,9 @@ impl Parser<'_> {
             "force_not_null" => options.force_not_null = self.copy_columns()?,
             "force_null" => options.force_null = self.copy_columns()?,
             "encoding" => options.encoding = Some(self.option_word()?),
+            option @ ("default" | "on_error" | "reject_limit" | "log_verbosity") => {
+                return Err(unsupported_option("COPY", option, position));
+            }
             _ => {
                 return Err(SqlError::new(
                     SqlState::SYNTAX_ERROR,

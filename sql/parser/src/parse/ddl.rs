@@ -7,6 +7,7 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use super::Parser;
 use super::constraint::not_null;
 use super::lex::TokenKind;
+use super::unsupported::unsupported_option;
 use crate::ast::{
     ABSENT, AlterAction, AlterObjectKind, AlterSequence, AlterTable, ColumnDef, ColumnStorage, CreateIndex,
     CreateSequence, CreateTable, Drop, DropUnsupported, Expr, ExprKind, Ident, IdentityDef, IndexItem,
@@ -787,8 +788,7 @@ impl Parser<'_> {
                 match p.option_name()?.as_str() {
                     "concurrently" => concurrently = p.option_bool()?,
                     option @ ("verbose" | "tablespace") => {
-                        let target = format!("option {} of REINDEX", option.to_uppercase());
-                        return Err(SqlError::unsupported(target).at(position));
+                        return Err(unsupported_option("REINDEX", option, position));
                     }
                     option => {
                         let message = format!("unrecognized REINDEX option \"{option}\"");

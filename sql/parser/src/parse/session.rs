@@ -8,6 +8,7 @@ use cairn_txn_types::LockStrength;
 
 use super::Parser;
 use super::lex::TokenKind;
+use super::unsupported::unsupported_option;
 use crate::ast::{
     Analyze, CursorDirection, Declare, DiscardTarget, Execute, Explain, ExplainFormat, Fetch, Isolation,
     LockTable, Prepare, Set, SetConstraints, Statement, TransactionModes, Vacuum, VacuumRelation,
@@ -294,6 +295,9 @@ impl Parser<'_> {
                             }
                         };
                     }
+                    option @ ("generic_plan" | "memory" | "serialize") => {
+                        return Err(unsupported_option("EXPLAIN", option, position));
+                    }
                     _ => {
                         return Err(SqlError::new(
                             SqlState::SYNTAX_ERROR,
@@ -372,6 +376,9 @@ impl Parser<'_> {
                 match p.option_name()?.as_str() {
                     "verbose" => verbose = p.option_bool()?,
                     "skip_locked" => skip_locked = p.option_bool()?,
+                    option @ "buffer_usage_limit" => {
+                        return Err(unsupported_option("ANALYZE", option, position));
+                    }
                     option => {
                         return Err(SqlError::new(
                             SqlState::SYNTAX_ERROR,
@@ -419,6 +426,12 @@ impl Parser<'_> {
                     }
                     "index_cleanup" | "parallel" => {
                         p.option_word()?;
+                    }
+                    option @ ("buffer_usage_limit"
+                    | "process_main"
+                    | "skip_database_stats"
+                    | "only_database_stats") => {
+                        return Err(unsupported_option("VACUUM", option, position));
                     }
                     option => {
                         return Err(SqlError::new(

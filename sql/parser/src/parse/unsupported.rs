@@ -8,6 +8,8 @@ use cairn_sql_types::error::{SqlError, SqlState};
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::Parser as SqlParser;
 
+use super::lex;
+
 /// Longer statements are not passed to `sqlparser`, because parsing and dropping its tree are
 /// recursive.
 const MAX_LEN: usize = 4096;
@@ -22,11 +24,60 @@ pub fn classify_error(sql: &str, start: usize, error: SqlError) -> SqlError {
     if error.state() != SqlState::SYNTAX_ERROR {
         return error;
     }
+    if let Some(position) = error.fields().position
+        && let Some(feature) = later_syntax(sql, start, position)
+    {
+        return SqlError::unsupported(feature).at(position);
+    }
     let statement = &sql[start..];
     match unsupported_feature(statement) {
         Some(feature) => SqlError::unsupported(feature).at(start),
         None => error,
     }
+}
+
+/// Syntax of PostgreSQL 16 to 18: the statement's first keyword if it matters, a word, the tokens
+/// that may follow that word, and the name of the feature.
+const LATER_SYNTAX: &[(&str, &str, &[&str], &str)] = &[
+    ("", "at", &["local"], "AT LOCAL"),
+    ("", "storage", &["plain", "external", "extended", "main", "default"], "STORAGE in a column definition"),
+    ("", "analyze", &["only"], "ANALYZE ONLY"),
+    ("vacuum", "vacuum", &["only"], "VACUUM ONLY"),
+    ("alter", "add", &["not"], "ADD NOT NULL on a domain"),
+    ("alter", "large", &["objects"], "ALTER DEFAULT PRIVILEGES on large objects"),
+    ("alter", "statistics", &["default"], "SET STATISTICS DEFAULT"),
+    ("copy", "force_not_null", &["*"], "FORCE_NOT_NULL *"),
+    ("copy", "force_null", &["*"], "FORCE_NULL *"),
+    ("create", "statistics", &["on", "("], "CREATE STATISTICS without a name"),
+    ("reindex", "database", &[";", ""], "REINDEX DATABASE without a name"),
+    ("reindex", "system", &[";", ""], "REINDEX SYSTEM without a name"),
+    ("revoke", "inherit", &["option"], "REVOKE INHERIT OPTION"),
+    ("revoke", "set", &["option"], "REVOKE SET OPTION"),
+];
+
+/// Returns the feature of [`LATER_SYNTAX`] that has one of its two tokens at `position`, where the
+/// statement at `start` has a syntax error.
+fn later_syntax(sql: &str, start: usize, position: usize) -> Option<&'static str> {
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+    let before = sql.get(start..position)?.trim_end();
+    let (command, previous) = (before.split(is_separator).next()?, before.rsplit(is_separator).next()?);
+    let current = lex::scan(sql, position).ok()?;
+    let next = lex::scan(sql, current.end).ok()?;
+    let (current, next) = (sql.get(current.start..current.end)?, sql.get(next.start..next.end)?);
+    let found = LATER_SYNTAX.iter().find(|(keyword, word, followers, _)| {
+        let is_pair = |first: &str, second: &str| {
+            word.eq_ignore_ascii_case(first)
+                && followers.iter().any(|token| token.eq_ignore_ascii_case(second))
+        };
+        (keyword.is_empty() || keyword.eq_ignore_ascii_case(command))
+            && (is_pair(previous, current) || is_pair(current, next))
+    });
+    found.map(|entry| entry.3)
+}
+
+/// Returns the error for an option of `command` that PostgreSQL has and Cairn lacks.
+pub fn unsupported_option(command: &str, option: &str, position: usize) -> SqlError {
+    SqlError::unsupported(format!("option {} of {command}", option.to_uppercase())).at(position)
 }
 
 /// First keywords of statements that are not supported, or not in all forms.
