@@ -15,6 +15,8 @@ fn valid_statements_are_reported_as_unsupported() {
             CREATE STATISTICS ON a, b FROM t => 0A000
             REINDEX DATABASE => 0A000
             DROP DATABASE => 42601
+            GRANT SELECT (xmin) ON t TO PUBLIC => 0A000
+            GRANT SELECT (absent) ON t TO PUBLIC => 42703
             VACUUM ONLY t => 0A000
             VACUUM (SKIP_DATABASE_STATS) t => 0A000
             EXPLAIN (GENERIC_PLAN) SELECT 1 => 0A000

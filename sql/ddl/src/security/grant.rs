@@ -17,6 +17,7 @@ use cairn_sql_parser::ast::{
     AlterDefaultPrivileges, Comment, CommentTarget, EventTriggerChange, EventTriggerStatement,
     GrantPrivileges, Ident, ObjectKind, ObjectName, ReassignOrDropOwned, RoleName, RoutineKind,
 };
+use cairn_sql_planner::bind::SYSTEM_COLUMNS;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
@@ -136,7 +137,15 @@ impl Ddl<'_> {
             }
         }
         for (column, privileges) in on_columns {
-            let part = column_part(object, &column.name)?;
+            let part = column_part(object, &column.name).map_err(|error| {
+                let has_rows = object.as_table().is_some_and(|table| table.has_rows());
+                if has_rows && SYSTEM_COLUMNS.contains(&column.name.as_str()) {
+                    SqlError::unsupported(format!("a privilege on the system column \"{}\"", column.name))
+                        .hint("Grant SELECT on the table, or on a view that selects the column.")
+                } else {
+                    error
+                }
+            })?;
             self.change_acl(&mut changed, part, privileges, is_all, statement, grantees)?;
         }
         Ok(changed)

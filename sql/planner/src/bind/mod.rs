@@ -33,7 +33,7 @@ pub use dml::foreign_key::TableChanges;
 pub use dml::rule::RULE_ROWS;
 pub use domain::check_domain;
 pub use expr::equality_operator;
-pub use expr::system_column::check_column_name;
+pub use expr::system_column::{SYSTEM_COLUMNS, check_column_name};
 pub use query::figure_name;
 pub use statement::{BoundStatement, check_identity_type};
 pub use view::merge_view_options;
