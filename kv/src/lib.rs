@@ -34,5 +34,6 @@ pub mod thresholds;
 pub mod timestamp;
 pub mod version;
 
+pub use cairn_kv_macros::boxed;
 pub use error::{Error, Result};
 pub use timestamp::Timestamp;

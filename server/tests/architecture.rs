@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates from top to bottom. A crate may depend only on those after it.
-const LAYERS: [&str; 15] = [
+const LAYERS: [&str; 16] = [
     "jepsen",
     "server",
     "sql",
@@ -25,6 +25,7 @@ const LAYERS: [&str; 15] = [
     "txn/types",
     "raft",
     "kv",
+    "kv/macros",
 ];
 
 /// Returns the name of the package in a directory, without the `cairn-` prefix.
