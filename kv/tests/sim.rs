@@ -269,3 +269,15 @@ fn injected_disk_faults() {
         assert_eq!(file.read_at(8, &mut buf).unwrap(), 2);
     });
 }
+
+#[test]
+fn boxed_future_owns_an_argument_that_it_does_not_use() {
+    #[cairn_kv::boxed]
+    async fn hold(_: Arc<()>) {}
+
+    let guard = Arc::new(());
+    let future = hold(Arc::clone(&guard));
+    assert_eq!(Arc::strong_count(&guard), 2);
+    drop(future);
+    assert_eq!(Arc::strong_count(&guard), 1);
+}

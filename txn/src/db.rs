@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::env::BoxFuture;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, SplitReason, Store};
 use futures_util::future::{join_all, try_join_all};
@@ -314,9 +314,10 @@ impl Db {
     pub fn open(store: Arc<Store>, config: DbConfig) -> BoxFuture<'static, Result<Arc<Db>, TxnError>> {
         // Box the future so that its code is generated once, here, and not in every crate that
         // awaits it.
-        Box::pin(Db::open_inner(store, config))
+        Db::open_inner(store, config)
     }
 
+    #[boxed]
     async fn open_inner(store: Arc<Store>, config: DbConfig) -> Result<Arc<Db>, TxnError> {
         let (env, node, changes) = (store.env().clone(), store.identity().store, store.lease_changes());
         let (inline_tasks, inbox) = InlineSpawner::new(Arc::clone(&env.runtime));
@@ -327,12 +328,13 @@ impl Db {
         if let Some(lease) = db.store.lease(FIRST_SHARD).filter(|_| db.store.is_alone()) {
             lifecycle::start_leaseholder(&db, &db.first_shard, lease).await?;
         }
-        env.runtime.spawn("shards", Box::pin(lifecycle::track_shards(Arc::downgrade(&db), changes)));
+        env.runtime.spawn("shards", lifecycle::track_shards(Arc::downgrade(&db), changes));
         Ok(db)
     }
 
     /// Opens a gateway-only instance on `node`, which never holds a lease and first sends requests
     /// to `leaseholder`. It uses only the clock and the environment of `store`.
+    #[boxed]
     pub async fn open_remote(
         store: Arc<Store>,
         remote: Arc<dyn RpcClient>,
@@ -400,6 +402,7 @@ impl Db {
 
     /// Sends an opaque request from the layer above to all other nodes and collects the responses.
     /// Nodes that do not respond promptly are omitted.
+    #[boxed]
     pub async fn broadcast(&self, request: Bytes) -> Vec<Bytes> {
         let (sender, mut responses) = mpsc::unbounded_channel();
         let client = &self.first_shard.client;
@@ -457,6 +460,7 @@ impl Db {
 
     /// Executes an encoded request from another node and returns the encoded response. The caller
     /// must poll the future to completion even if the sender has stopped waiting.
+    #[boxed]
     pub async fn serve(&self, request: Bytes) -> Bytes {
         self.serve_decoded(Request::decode(request).ok()).await
     }
@@ -586,6 +590,7 @@ impl Db {
     ///
     /// After an error, any of the keys may be present or may still appear, so the span must be
     /// discarded.
+    #[boxed]
     pub async fn load(
         self: &Arc<Db>,
         entries: Bytes,
@@ -749,12 +754,14 @@ impl Db {
     /// Removes the versions in `spans` that neither open transactions nor reads within
     /// [`Db::history_retention`] need: raises the thresholds, flushes, and compacts if worthwhile.
     /// An empty end key means no upper bound.
+    #[boxed]
     pub async fn vacuum(&self, spans: &[(Bytes, Bytes)], cancel: &CancelToken) -> Result<(), TxnError> {
         self.collect_older_than(self.config.gc_ttl_micros, spans, cancel).await
     }
 
     /// Like [`Db::vacuum`], but ignores the retention period, which ends historical reads of the
     /// whole store. Tests and the simulator use it to stress garbage collection.
+    #[boxed]
     pub async fn collect_garbage(
         &self,
         spans: &[(Bytes, Bytes)],
@@ -821,11 +828,13 @@ impl Db {
     }
 
     /// Runs [`Db::collect_garbage`] on the whole key space.
+    #[boxed]
     pub async fn collect_all_garbage(&self, cancel: &CancelToken) -> Result<(), TxnError> {
         self.collect_garbage(&[(Bytes::new(), Bytes::new())], cancel).await
     }
 
     /// Splits the range that contains `at`, so that a range starts at that key.
+    #[boxed]
     pub async fn split(&self, at: &Bytes) -> Result<(), TxnError> {
         match &self.shard(self.shard_id_of(at)).target() {
             Target::Local(leaseholder) => leaseholder.split(at).await,
@@ -841,6 +850,7 @@ impl Db {
     ///
     /// Each span must belong to an object that was dropped at or below [`Db::gc_threshold`], so
     /// that no read can need it, and must never be written again.
+    #[boxed]
     pub async fn clear_spans(&self, spans: &[(Bytes, Bytes)]) -> Result<(), TxnError> {
         let dropped_at = self.gc_threshold();
         for (shard_id, spans) in self.split_spans_by_shard(spans)? {
@@ -901,6 +911,7 @@ impl Db {
     }
 
     /// Returns the in-memory locks of all shards, held or requested.
+    #[boxed]
     pub async fn all_locks(&self, cancel: &CancelToken) -> Result<Vec<LockEntry>, TxnError> {
         let shards = self.shards();
         let tables = try_join_all(shards.iter().map(|shard| self.lock_table(shard, cancel))).await?;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use tokio::sync::Semaphore;
 
 use crate::cluster_version::Gate;
@@ -115,6 +115,7 @@ impl Txn {
 }
 
 impl Leaseholder {
+    #[boxed]
     pub(crate) async fn handle_scan_fragment(
         self: &Arc<Leaseholder>,
         ScanFragmentRequest { span, read_ts, fragment }: ScanFragmentRequest,

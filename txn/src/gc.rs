@@ -18,7 +18,7 @@ use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::thresholds::{self, Thresholds};
 use cairn_kv::version::{self, physical_end};
-use cairn_kv::{Timestamp, env};
+use cairn_kv::{Timestamp, boxed, env};
 use cairn_raft::SplitReason;
 
 use crate::closed_timestamp::stop_commits_until;
@@ -120,6 +120,7 @@ async fn replicate_thresholds(leaseholder: &Arc<Leaseholder>, to: Thresholds) ->
 
 /// Vacuums `spans`, keeping the history of the last `retention_micros`. Cancellation skips the
 /// spans that have not been started.
+#[boxed]
 pub async fn collect(
     leaseholder: &Arc<Leaseholder>,
     spans: &[(Bytes, Bytes)],
@@ -208,6 +209,7 @@ fn has_dead_data(engine: &dyn Engine, start: &[u8], end: &[u8]) -> cairn_kv::Res
 
 /// Irreversibly removes everything in `spans` (see [`ClearSpan`]). Their objects were dropped at or
 /// below `dropped_at`, which the GC threshold known to the caller has passed.
+#[boxed]
 pub async fn clear(
     leaseholder: &Arc<Leaseholder>,
     spans: &[(Bytes, Bytes)],

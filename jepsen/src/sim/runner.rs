@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::Runtime;
 use cairn_kv::sim::{Digest, DiskFaults, Machine, SimRng, Stopped, Timeline};
@@ -272,12 +273,9 @@ async fn run_incarnation(
     if config.driver == Driver::Sql && config.faults.contains(&NodeFault::Ddl) {
         incarnation.clients.fetch_add(1, Ordering::SeqCst);
         let client = sql_client(&node, 900)?;
-        runtime.spawn("ddl", Box::pin(rebuild_index(Arc::clone(&incarnation), client, Arc::clone(&runtime))));
+        runtime.spawn("ddl", rebuild_index(Arc::clone(&incarnation), client, Arc::clone(&runtime)));
     }
-    runtime.spawn(
-        "nemesis",
-        Box::pin(nemesis(Arc::clone(&incarnation), Arc::clone(&node), Arc::clone(&runtime))),
-    );
+    runtime.spawn("nemesis", nemesis(Arc::clone(&incarnation), Arc::clone(&node), Arc::clone(&runtime)));
     tokio::select! {
         biased;
         () = all_clients_ended(&incarnation) => {}
@@ -337,6 +335,7 @@ async fn run_client<C: Client>(
 
 /// Injects random faults. Once the commit target is reached, schedules a crash or stops the
 /// clients.
+#[boxed]
 async fn nemesis(incarnation: Arc<Incarnation>, node: Arc<Layers>, runtime: Arc<dyn Runtime>) {
     let rng = &incarnation.rng;
     let trace = &incarnation.machine.env.trace;
@@ -420,6 +419,7 @@ fn random_key(node: &Layers, rng: &SimRng) -> Option<Bytes> {
 }
 
 /// Repeatedly drops and rebuilds the set workload's index until the incarnation ends.
+#[boxed]
 async fn rebuild_index(incarnation: Arc<Incarnation>, mut client: SqlClient, runtime: Arc<dyn Runtime>) {
     let rng = SimRng::new(incarnation.rng.draw());
     while !incarnation.stop.load(Ordering::SeqCst) {

@@ -2,8 +2,7 @@
 
 use proc_macro::TokenStream;
 use quote::{format_ident, quote};
-use syn::spanned::Spanned;
-use syn::visit_mut::{self, VisitMut};
+use syn::visit_mut::VisitMut;
 use syn::{FnArg, ItemFn, Lifetime, Pat, ReturnType, parse_macro_input, parse_quote};
 
 /// Makes an `async fn` return a boxed `dyn Future + Send`, at the cost of one allocation per call.
@@ -19,14 +18,14 @@ use syn::{FnArg, ItemFn, Lifetime, Pat, ReturnType, parse_macro_input, parse_quo
 pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
     let ItemFn { attrs, vis, mut sig, block } = parse_macro_input!(item);
     if sig.asyncness.take().is_none() || sig.generics.type_params().next().is_some() {
-        let error = syn::Error::new(sig.ident.span(), "#[boxed] requires an async fn without type parameters");
+        let error =
+            syn::Error::new(sig.ident.span(), "#[boxed] requires an async fn without type parameters");
         return error.into_compile_error().into();
     }
 
-    let mut elided = ElidedLifetimes(Vec::new());
     let mut captures = Vec::new();
     for (position, input) in sig.inputs.iter_mut().enumerate() {
-        elided.visit_fn_arg_mut(input);
+        BorrowForFuture.visit_fn_arg_mut(input);
         // An async block captures only what it uses, which would release an unused guard too early.
         captures.push(match input {
             FnArg::Receiver(receiver) => {
@@ -44,12 +43,11 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
         });
     }
 
-    sig.generics.params.extend(elided.0.iter().map(|lifetime| -> syn::GenericParam { parse_quote!(#lifetime) }));
     for parameter in sig.generics.lifetimes_mut() {
         parameter.bounds.push(parse_quote!('future));
     }
     sig.generics.params.push(parse_quote!('future));
-    if sig.receiver().is_some() {
+    if sig.receiver().is_some_and(|receiver| receiver.reference.is_none() && receiver.colon_token.is_none()) {
         sig.generics.make_where_clause().predicates.push(parse_quote!(Self: 'future));
     }
     let output = match &sig.output {
@@ -76,27 +74,28 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
     .into()
 }
 
-/// Names the elided lifetimes of the arguments, so that they can be required to outlive the future.
-struct ElidedLifetimes(Vec<Lifetime>);
+/// Replaces the outermost elided lifetimes of an argument with the lifetime of the future.
+///
+/// Separate lifetimes would need `where` clauses. Those defeat the cache of rustc's trait solver,
+/// which makes type checking several times slower.
+struct BorrowForFuture;
 
-impl VisitMut for ElidedLifetimes {
+impl VisitMut for BorrowForFuture {
     fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
         if lifetime.ident == "_" {
-            *lifetime = Lifetime::new(&format!("'elided_{}", self.0.len()), quote!().span());
-            self.0.push(lifetime.clone());
+            *lifetime = parse_quote!('future);
         }
     }
 
     fn visit_receiver_mut(&mut self, receiver: &mut syn::Receiver) {
         self.visit_type_mut(&mut receiver.ty);
-        if let (Some((_, lifetime)), syn::Type::Reference(reference)) = (&mut receiver.reference, &*receiver.ty) {
-            lifetime.clone_from(&reference.lifetime);
+        if let Some((_, lifetime)) = &mut receiver.reference {
+            lifetime.get_or_insert_with(|| parse_quote!('future));
         }
     }
 
     fn visit_type_reference_mut(&mut self, reference: &mut syn::TypeReference) {
-        reference.lifetime.get_or_insert_with(|| parse_quote!('_));
-        visit_mut::visit_type_reference_mut(self, reference);
+        reference.lifetime.get_or_insert_with(|| parse_quote!('future));
     }
 
     // Lifetimes elided in `Fn(&T)` and `fn(&T)` belong to those types.

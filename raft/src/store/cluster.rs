@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::env::{Channel, Clock, Disk, Env, NodeId};
 use cairn_kv::hlc::Hlc;
-use cairn_kv::{Result, Timestamp, injected};
+use cairn_kv::{Result, Timestamp, boxed, injected};
 use futures_util::FutureExt;
 use parking_lot::RwLock;
 use prost::Message as _;
@@ -183,12 +183,13 @@ pub(crate) fn start(inner: &Arc<StoreInner>, file: SupportFile) {
     let grace = (inner.config.liveness.support * STARTUP_GRACE_FACTOR).as_nanos() as u64;
     inner.cluster.grace_ends_nanos.store(inner.env.clock.monotonic_nanos() + grace, Ordering::Relaxed);
     let runtime = &inner.env.runtime;
-    runtime.spawn_dedicated("liveness", Box::pin(run_liveness(Arc::downgrade(inner), file)));
-    runtime.spawn_dedicated("raft", Box::pin(run_raft(Arc::downgrade(inner))));
+    runtime.spawn_dedicated("liveness", run_liveness(Arc::downgrade(inner), file));
+    runtime.spawn_dedicated("raft", run_raft(Arc::downgrade(inner)));
     runtime.spawn("snapshots", Box::pin(crate::snapshot::run(Arc::downgrade(inner))));
 }
 
 /// The liveness task. Requests, grants and withdraws support until the store is dropped or fails.
+#[boxed]
 async fn run_liveness(weak: Weak<StoreInner>, mut file: SupportFile) {
     let Some(env) = weak.upgrade().map(|inner| inner.env.clone()) else { return };
     let (mut schedule, mut timer) = (BTreeMap::new(), None);
@@ -387,6 +388,7 @@ fn send(inner: &StoreInner, to: NodeId, message: &LivenessMessage) {
 ///
 /// It has a dedicated thread that also reads the peers' streams, so a follower handles a commit
 /// without waking another thread.
+#[boxed]
 async fn run_raft(weak: Weak<StoreInner>) {
     let Some(env) = weak.upgrade().map(|inner| inner.env.clone()) else { return };
     let mut last_tick = env.clock.monotonic_nanos();

@@ -32,7 +32,7 @@ use cairn_kv::env::{BoxFuture, Env, NodeId};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::stats::StatsDelta;
 use cairn_kv::thresholds::{self, Thresholds};
-use cairn_kv::{Timestamp, injected, local_keys};
+use cairn_kv::{Timestamp, boxed, injected, local_keys};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 
@@ -573,6 +573,7 @@ impl Store {
     /// This store stops serving the shard and asks the target to campaign immediately. If the
     /// transfer fails, this store may lead again. Proposals in flight are not lost. Returns an
     /// error if this store is not the leader or the target is lagging.
+    #[boxed]
     pub async fn transfer_leadership(&self, shard: ShardId, to: NodeId) -> Result<(), ProposeError> {
         let transfer = async || {
             self.inner.submit(|reply| WorkItem::TransferLeadership { shard, to, reply }).await.map(|_| ())

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_kv::env::NodeId;
 use cairn_sql::{Result, SqlError, SqlState};
 use cairn_sql_catalog::rowenc::ids;
@@ -175,6 +176,7 @@ async fn put(txn: &mut Txn, node: NodeId, value: Vec<u8>) -> Result<()> {
     Ok(())
 }
 
+#[boxed]
 pub(super) async fn read_members(txn: &mut Txn) -> Result<Vec<Member>> {
     let rows = scan_all(txn, ids::NODES).await?;
     let members = rows.into_iter().filter(|(node, _)| *node != NEXT_ID_KEY);

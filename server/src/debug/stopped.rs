@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use cairn_kv::engine::{Cf, Engine, OverlayEngine, RocksEngine, RocksOptions, SharedEngine, WriteBatch};
 use cairn_kv::env::{Clock, Disk, Env, NoPeers};
-use cairn_kv::{Timestamp, encoding, local_keys};
+use cairn_kv::{Timestamp, boxed, encoding, local_keys};
 use cairn_raft::debug::offline::{OfflineStore, OnLogDamage, replay};
 use cairn_raft::wal::reader::{self, ReplicaInfo};
 use cairn_raft::{Store, StoreConfig};
@@ -113,6 +113,7 @@ pub struct StoppedNode {
 
 impl StoppedNode {
     /// Opens the store in `path` and starts serving SQL.
+    #[boxed]
     pub async fn start(
         path: PathBuf,
         sql_addr: &str,

@@ -2,6 +2,8 @@
 //!
 //! There is no list of unsupported features: the target executes each definition in a transaction.
 
+use cairn_kv::boxed;
+
 use super::schema::Definition;
 use super::{Migration, large_objects, report, slot};
 use crate::error::{Error, Result};
@@ -64,6 +66,7 @@ impl Migration<'_> {
     }
 
     /// Like [`Migration::check`], but leaves the target's transaction open.
+    #[boxed]
     pub(super) async fn try_definitions(&self) -> Result<Vec<Definition>> {
         if !self.target.is_superuser {
             return Err(Error::new("the target's user must be a superuser"));

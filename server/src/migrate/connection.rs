@@ -1,5 +1,6 @@
 //! A SQL connection to one side of a migration. Values travel as text.
 
+use cairn_kv::boxed;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use super::Dsn;
@@ -30,6 +31,7 @@ pub struct Connection {
 }
 
 impl Connection {
+    #[boxed]
     pub async fn open(side: &'static str, dsn: &Dsn) -> Result<Connection> {
         let client = dsn.connect().await;
         let client = client.map_err(|error| Error::new(format!("cannot connect to the {side}: {error}")))?;

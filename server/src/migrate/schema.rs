@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use cairn_kv::boxed;
 use cairn_sql_expr::func::quote_literal;
 use cairn_sql_parser::parse::lex;
 use ring::digest::{SHA256, digest};
@@ -33,6 +34,7 @@ impl Definition {
 
 impl Migration<'_> {
     /// Returns the source's roles, schema and database properties, in the order of creation.
+    #[boxed]
     pub(super) async fn definitions(&self) -> Result<Vec<Definition>> {
         let mut all = self.role_definitions().await?;
         all.extend(split_dump(&self.dump().await?)?);

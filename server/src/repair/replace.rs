@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::env::{self, NodeId};
 use cairn_raft::Store;
 use tokio::time::{sleep, timeout};
@@ -32,6 +33,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILED_STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits for damage, and then works towards the restart that replaces the store.
+#[boxed]
 pub async fn run(state: Arc<NodeState>, config: NodeConfig, runtime: Arc<dyn env::Runtime>) {
     state.repair.damage_found.notified().await;
     if let Some(engine) = state.repair.engine.get().cloned()

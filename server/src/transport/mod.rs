@@ -33,6 +33,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::{BoxFuture, Channel, NodeId, Transport};
 use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use futures_util::future::{select_all, try_join, try_join_all};
@@ -502,6 +503,7 @@ async fn send_until_broken(
 }
 
 /// Connects to the Admin service of the node at `address`.
+#[boxed]
 pub(crate) async fn dial(links: &NodeConnector, address: &str) -> Result<tonic::transport::Channel, Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| Status::invalid_argument(format!("{address} is not an address: HOST:PORT is expected")))?

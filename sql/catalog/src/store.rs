@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::encoding::{self, Direction};
 use cairn_sql_types::text::split_name;
 use cairn_sql_types::{Oid, Result, SqlError};
@@ -30,6 +31,7 @@ pub fn system_key(table: u32, id: u64) -> Bytes {
 }
 
 /// Reads the whole catalog at the transaction's snapshot.
+#[boxed]
 pub async fn load(txn: &mut Txn) -> Result<Catalog> {
     let mut catalog = Catalog::default();
     for (_, value) in scan_all(txn, ids::DESCRIPTORS).await? {
@@ -77,12 +79,14 @@ fn resolve_nextval_name(text: &str, schema: Oid, catalog: &Catalog) -> Option<St
 }
 
 /// Reads one descriptor.
+#[boxed]
 pub async fn read(txn: &mut Txn, id: Oid) -> Result<Option<Descriptor>> {
     let value = txn.get(&system_key(ids::DESCRIPTORS, id as u64)).await?;
     value.map(|v| codec::decode(&v)).transpose()
 }
 
 /// Writes a descriptor. The object must be new or locked exclusively.
+#[boxed]
 pub async fn write(txn: &mut Txn, object: &Descriptor) -> Result<()> {
     let key = system_key(ids::DESCRIPTORS, object.id as u64);
     txn.get_for_update(&key).await?;
@@ -92,6 +96,7 @@ pub async fn write(txn: &mut Txn, object: &Descriptor) -> Result<()> {
 
 /// Writes the newest version of a descriptor again, unchanged, and returns it. Returns `None` if it
 /// is not stored.
+#[boxed]
 pub async fn touch(txn: &mut Txn, id: Oid) -> Result<Option<Descriptor>> {
     let key = system_key(ids::DESCRIPTORS, id as u64);
     let Some(value) = txn.get_for_update(&key).await? else { return Ok(None) };
@@ -101,6 +106,7 @@ pub async fn touch(txn: &mut Txn, id: Oid) -> Result<Option<Descriptor>> {
 
 /// Deletes a descriptor. An initial database or schema is replaced by a tombstone: a descriptor
 /// with an empty name.
+#[boxed]
 pub async fn remove(txn: &mut Txn, object: &ObjectHeader) -> Result<()> {
     let key = system_key(ids::DESCRIPTORS, object.id as u64);
     txn.get_for_update(&key).await?;
@@ -113,6 +119,7 @@ pub async fn remove(txn: &mut Txn, object: &ObjectHeader) -> Result<()> {
 }
 
 /// Writes a role, which must be new or locked.
+#[boxed]
 pub async fn write_role(txn: &mut Txn, role: &Role) -> Result<()> {
     let key = system_key(ids::ROLES, role.id as u64);
     txn.get_for_update(&key).await?;
@@ -121,6 +128,7 @@ pub async fn write_role(txn: &mut Txn, role: &Role) -> Result<()> {
 }
 
 /// Deletes a role, which must be locked.
+#[boxed]
 pub async fn remove_role(txn: &mut Txn, id: Oid) -> Result<()> {
     let key = system_key(ids::ROLES, id as u64);
     txn.get_for_update(&key).await?;
@@ -129,6 +137,7 @@ pub async fn remove_role(txn: &mut Txn, id: Oid) -> Result<()> {
 }
 
 /// Returns the id and value of every row in one of the catalog's internal tables.
+#[boxed]
 pub async fn scan_all(txn: &mut Txn, table: u32) -> Result<Vec<(u64, Bytes)>> {
     let mut rows = Vec::new();
     let mut failure = None;

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::cast;
@@ -59,6 +60,7 @@ impl Ddl<'_> {
     }
 
     /// Executes CREATE CAST.
+    #[boxed]
     pub async fn create_cast(&mut self, create: &CreateCast) -> Result<()> {
         let types = self.bind(|binder| binder.cast_types(&create.from, &create.to))?;
         self.must_own_types(types)?;
@@ -163,6 +165,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP CAST.
+    #[boxed]
     pub async fn drop_cast(&mut self, drop: &DropCast) -> Result<()> {
         let found = match self.find_cast(&drop.from, &drop.to, true) {
             Err(error) if drop.if_exists && error.state() == SqlState::UNDEFINED_OBJECT => {

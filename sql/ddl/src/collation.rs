@@ -1,5 +1,6 @@
 //! CREATE, ALTER and DROP COLLATION, and the locale options of CREATE DATABASE.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::collation::{display_collation, undefined_collation};
 use cairn_sql_catalog::privilege::Privileges;
@@ -17,6 +18,7 @@ use crate::Ddl;
 
 impl Ddl<'_> {
     /// Executes CREATE, ALTER or DROP COLLATION.
+    #[boxed]
     pub async fn collation_command(&mut self, command: &CollationCommand) -> Result<()> {
         match command {
             CollationCommand::Create { name, if_not_exists, source } => {

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::role::{Role, check_signal, permission_denied};
 use cairn_sql_catalog::rowenc::{large_object, object_lock};
@@ -35,6 +36,7 @@ pub trait SessionRegistry: Sync {
 
 impl Ddl<'_> {
     /// Executes CREATE DATABASE.
+    #[boxed]
     pub async fn create_database(&mut self, new: &CreateDatabase) -> Result<()> {
         let current = self.acting.current.clone();
         self.check_createdb("create")?;
@@ -68,10 +70,11 @@ impl Ddl<'_> {
             plpgsql_comment: source.plpgsql_comment.clone(),
             ..DatabaseDesc::new(id, name, owner.id)
         };
-        Box::pin(self.copy_database(source.id, database)).await
+        self.copy_database(source.id, database).await
     }
 
     /// Executes ALTER DATABASE.
+    #[boxed]
     pub async fn alter_database(&mut self, alter: &AlterDatabase) -> Result<()> {
         let name = &alter.name.name;
         let database = self.lock_owned_database(name).await?;
@@ -190,6 +193,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP DATABASE.
+    #[boxed]
     pub async fn drop_database(&mut self, drop: &DropDatabase) -> Result<()> {
         let name = &drop.name.name;
         if self.catalog().database_named(name).is_none() && drop.if_exists {

@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{Dependency, DependencyType, ObjectRef, Part};
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{
@@ -155,6 +156,7 @@ fn creation_order(object: ObjectRef, is_expression: bool) -> (Oid, bool, Option<
 
 impl Ddl<'_> {
     /// Executes DROP for relations of one kind.
+    #[boxed]
     pub async fn drop_relations(&mut self, drop: &Drop, kind: DescriptorKind) -> Result<()> {
         // Resolve all names before dropping anything, so that errors refer to the objects that the
         // statement named.
@@ -220,6 +222,7 @@ impl Ddl<'_> {
 
     /// Drops objects or parts of objects. Dependent objects are dropped too if `cascade` is set,
     /// and are an error otherwise.
+    #[boxed]
     pub async fn drop_objects(&mut self, roots: &[ObjectRef], cascade: bool) -> Result<()> {
         if roots.is_empty() {
             return Ok(());
@@ -363,6 +366,7 @@ impl Ddl<'_> {
 
     /// Locks an object against DROP until the transaction ends, so that a new object can refer to
     /// it. Fails if it no longer exists.
+    #[boxed]
     pub async fn lock_referenced(&mut self, object: Oid) -> Result<()> {
         if object == oids::TEMPORARY || object < FIRST_USER_OID && self.catalog().get(object).is_none() {
             // No lock is needed for the session's temporary schema or for a built-in object.

@@ -3,6 +3,7 @@
 //! Event triggers are stored in the database's descriptor. Other DDL in the database holds a lock
 //! on that descriptor, so no trigger takes effect while a schema change is in progress.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::event_trigger::{EventTriggerDesc, is_supported_tag, is_unsupported_tag};
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::{DatabaseDesc, Descriptor};
@@ -28,6 +29,7 @@ fn duplicate_trigger(name: &Ident) -> SqlError {
 
 impl Ddl<'_> {
     /// Executes CREATE, ALTER or DROP EVENT TRIGGER.
+    #[boxed]
     pub async fn change_event_triggers(&mut self, statement: &EventTriggerStatement) -> Result<()> {
         let unlocked = self.catalog().database_by_id(self.database).cloned();
         let owns_one = |database: &DatabaseDesc| {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::extension::{BUILT_IN, Extension};
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
@@ -17,6 +18,7 @@ use crate::Ddl;
 
 impl Ddl<'_> {
     /// Executes CREATE EXTENSION.
+    #[boxed]
     pub async fn create_extension(&mut self, create: &CreateExtension) -> Result<()> {
         let name = &create.name.name;
         // Serialize concurrent creations, so that the second one sees the first.
@@ -61,6 +63,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER EXTENSION.
+    #[boxed]
     pub async fn alter_extension(&mut self, alter: &AlterExtension) -> Result<()> {
         let name = &alter.name.name;
         let found = self.find_extension(name).ok_or_else(|| undefined_extension(name))?;
@@ -89,6 +92,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP EXTENSION.
+    #[boxed]
     pub async fn drop_extension(&mut self, drop: &DropExtension) -> Result<()> {
         let mut roots = Vec::with_capacity(drop.names.len());
         for name in drop.names.iter().map(|name| &name.name) {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::notify::queue;
 use cairn_sql_catalog::rowenc::{ids, key, object_lock};
 use cairn_sql_catalog::store::{scan_all, system_key};
@@ -73,12 +73,14 @@ pub fn temp_owner(reason: &[u8]) -> Option<Oid> {
 }
 
 /// Adds an index to the garbage list in `txn`.
+#[boxed]
 pub async fn list(txn: &mut Txn, index: Oid, reason: GarbageReason) -> Result<()> {
     txn.put(system_key(ids::GARBAGE, index as u64), reason.encode()).await?;
     Ok(())
 }
 
 /// Removes an index from the garbage list in `txn`.
+#[boxed]
 pub async fn unlist(txn: &mut Txn, index: Oid) -> Result<()> {
     txn.delete(system_key(ids::GARBAGE, index as u64)).await?;
     Ok(())
@@ -86,6 +88,7 @@ pub async fn unlist(txn: &mut Txn, index: Oid) -> Result<()> {
 
 /// The node's collector task. Runs a pass when it is woken and periodically, until the node is
 /// dropped.
+#[boxed]
 pub async fn run_collector(node: Weak<ExecEnv>, wakeup: Arc<tokio::sync::Notify>) {
     let env_parts = node.upgrade().map(|node| {
         let env = node.db().store().env();
@@ -125,6 +128,7 @@ pub async fn run_collector(node: Weak<ExecEnv>, wakeup: Arc<tokio::sync::Notify>
 
 /// Runs one pass: removes old notifications and the listed indexes that are no longer needed.
 /// Returns the number of indexes that remain on the list.
+#[boxed]
 pub async fn collect(node: &Arc<ExecEnv>) -> Result<usize> {
     queue::remove_old(node.db()).await?;
     let listed = listed_at(node, None).await?;
@@ -168,6 +172,7 @@ pub async fn collect(node: &Arc<ExecEnv>) -> Result<usize> {
 /// An index that still belongs to a session is not cleared yet. It is only claimed from the
 /// session, and returned with its new listing. If it were cleared at once and the commit then
 /// failed, a session that had lost its lock could continue to use the cleared data.
+#[boxed]
 async fn remove(node: &Arc<ExecEnv>, collectable: &[(Oid, Bytes)]) -> Result<Vec<(Oid, Bytes)>> {
     let options = TxnOptions { lock_timeout: Some(LOCK_TIMEOUT), ..TxnOptions::default() };
     let mut txn = node.db().begin(options);

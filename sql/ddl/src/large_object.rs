@@ -1,5 +1,6 @@
 //! ALTER LARGE OBJECT.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::rowenc::large_object::LargeObjects;
 use cairn_sql_parser::ast::AlterLargeObject;
@@ -22,6 +23,7 @@ impl Ddl<'_> {
     }
 
     /// Changes the owner of a large object.
+    #[boxed]
     pub async fn alter_large_object(&mut self, alter: &AlterLargeObject) -> Result<()> {
         let (object, owner) = (alter.object, self.resolve_role(&alter.owner)?.id);
         let catalog = self.catalog();

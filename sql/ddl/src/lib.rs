@@ -369,7 +369,7 @@ impl Ddl<'_> {
         self.check_type_usage(&object)?;
         self.lock_new_references(&object).await?;
         object.as_table().map_or(Ok(()), |table| self.check_search_configurations(table))?;
-        Box::pin(self.check_nesting(&object)).await?;
+        self.check_nesting(&object).await?;
         let last = self.catalog().get(object.id).map_or(0, |last| last.version);
         object.header_mut().version = object.version.max(last) + 1;
         match object.is_temporary() {

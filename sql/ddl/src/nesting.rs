@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::cache::Catalog;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
@@ -17,6 +18,7 @@ const MAX_NESTING: usize = 100;
 impl Ddl<'_> {
     /// Checks a descriptor before it is stored. Fails with 42P16 for a cycle, and with 54001 for a
     /// chain longer than [`MAX_NESTING`].
+    #[boxed]
     pub(crate) async fn check_nesting(&mut self, object: &Descriptor) -> Result<()> {
         let previous = self.catalog().get(object.id).map(|old| old.components());
         let mut level = object.components();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::operator::find_by_operands;
 use cairn_sql_catalog::role::permission_denied;
@@ -24,6 +25,7 @@ enum OperatorLookup {
 
 impl Ddl<'_> {
     /// Executes CREATE OPERATOR.
+    #[boxed]
     pub async fn create_operator(&mut self, create: &CreateOperator) -> Result<()> {
         self.notices.extend(operator_warnings(create));
         let new = self.bind(|binder| binder.bind_create_operator(create))?;
@@ -141,6 +143,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER OPERATOR.
+    #[boxed]
     pub async fn alter_operator(&mut self, alter: &AlterOperator) -> Result<()> {
         let found = self.resolve_operator(&alter.operator, "ALTER")?;
         let Some(found) = self.lock_owned_as(found.id, Descriptor::as_operator).await? else {
@@ -167,6 +170,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP OPERATOR.
+    #[boxed]
     pub async fn drop_operators(&mut self, drop: &DropOperator) -> Result<()> {
         let mut roots = Vec::new();
         for signature in &drop.operators {

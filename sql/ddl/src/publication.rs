@@ -3,6 +3,7 @@
 //! Publications are stored in the database's descriptor. A statement checks privileges before it
 //! locks that descriptor, so that an unauthorized role cannot block others.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::publication::{PublicationDesc, PublicationMember, PublishedActions};
@@ -19,6 +20,7 @@ use crate::Ddl;
 
 impl Ddl<'_> {
     /// Executes CREATE, ALTER, DROP or COMMENT ON PUBLICATION.
+    #[boxed]
     pub async fn change_publications(&mut self, statement: &PublicationStatement) -> Result<()> {
         match statement {
             PublicationStatement::Create { name, all_tables, objects, options } => {

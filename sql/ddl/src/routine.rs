@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part, objects_in_text};
 use cairn_sql_catalog::descriptor::routine::find_by_signature;
 use cairn_sql_catalog::privilege::Privileges;
@@ -26,6 +27,7 @@ pub(crate) const DUPLICATE_FUNCTION: SqlState = SqlState(*b"42723");
 
 impl Ddl<'_> {
     /// Executes CREATE FUNCTION or CREATE PROCEDURE.
+    #[boxed]
     pub async fn create_routine(&mut self, new: &NewRoutine) -> Result<()> {
         let mut routine = new.routine.clone();
         self.apply_routine_options(&mut routine, &new.options)?;
@@ -34,6 +36,7 @@ impl Ddl<'_> {
     }
 
     /// Executes CREATE AGGREGATE.
+    #[boxed]
     pub async fn create_aggregate(&mut self, create: &CreateAggregate) -> Result<()> {
         self.notices.extend(aggregate_warnings(create));
         let routine = self.bind(|binder| binder.bind_create_aggregate(create))?;
@@ -259,6 +262,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER FUNCTION, PROCEDURE, ROUTINE or AGGREGATE.
+    #[boxed]
     pub async fn alter_routine(
         &mut self,
         alter: &AlterRoutine,
@@ -316,6 +320,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP FUNCTION, PROCEDURE, ROUTINE or AGGREGATE.
+    #[boxed]
     pub async fn drop_routines(
         &mut self,
         drop: &DropRoutine,

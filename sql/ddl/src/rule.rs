@@ -1,6 +1,7 @@
 //! CREATE RULE and DROP RULE, the renaming of rules and triggers, and checks for renames that would
 //! break a stored rule or routine body.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, NamedMember, RuleDesc, TableDesc};
 use cairn_sql_parser::ast::{DropRule, RenameTriggerOrRule};
@@ -12,6 +13,7 @@ use crate::trigger::supports_triggers;
 
 impl Ddl<'_> {
     /// Executes CREATE RULE.
+    #[boxed]
     pub async fn create_rule(&mut self, create: &NewRule) -> Result<()> {
         let table = self.lock_relation(&create.table, supports_triggers).await?;
         self.check_owner(&table)?;
@@ -37,6 +39,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP RULE.
+    #[boxed]
     pub async fn drop_rule(&mut self, drop: &DropRule) -> Result<()> {
         let locked = self.lock_to_drop_member(&drop.table, drop.if_exists, supports_triggers).await?;
         let Some(table) = locked else { return Ok(()) };
@@ -137,6 +140,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER RULE … RENAME TO or ALTER TRIGGER … RENAME TO.
+    #[boxed]
     pub async fn rename_member(&mut self, rename: &RenameTriggerOrRule) -> Result<()> {
         let table = self.lock_relation(&rename.table, supports_triggers).await?;
         self.check_owner(&table)?;

@@ -1,6 +1,7 @@
 //! CREATE, ALTER and DROP SCHEMA, and the SET SCHEMA and OWNER TO actions that many kinds of
 //! objects share.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::{AclItem, Privileges, grant};
@@ -14,6 +15,7 @@ use crate::{Ddl, duplicate_relation};
 
 impl Ddl<'_> {
     /// Executes CREATE SCHEMA.
+    #[boxed]
     pub async fn create_schema(&mut self, new: &CreateSchema) -> Result<()> {
         let owner = match &new.owner {
             Some(owner) => self.resolve_role(owner)?,
@@ -41,6 +43,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER SCHEMA.
+    #[boxed]
     pub async fn alter_schema(&mut self, alter: &AlterSchema) -> Result<()> {
         let missing = || undefined_schema(&alter.name.name);
         let found = self.catalog().schema_named(&alter.name.name).ok_or_else(missing)?;
@@ -62,6 +65,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP SCHEMA.
+    #[boxed]
     pub async fn drop_schemas(&mut self, drop: &Drop) -> Result<()> {
         let mut roots = Vec::new();
         for ObjectName { name, .. } in &drop.names {

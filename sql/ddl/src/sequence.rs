@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::sequence::{SequenceState, limits, set_position};
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::{DescriptorKind, ObjectHeader, SequenceDesc, TableDesc};
@@ -17,6 +18,7 @@ use crate::{Ddl, duplicate_relation, wrong_object_type};
 
 impl Ddl<'_> {
     /// Executes CREATE SEQUENCE.
+    #[boxed]
     pub async fn create_sequence(&mut self, new: &CreateSequence) -> Result<()> {
         let schema = self.schema_for_new_object(&new.name, new.temporary)?;
         let name = &new.name.name;
@@ -80,6 +82,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER SEQUENCE.
+    #[boxed]
     pub async fn alter_sequence(&mut self, alter: &AlterSequence) -> Result<()> {
         self.check_schema_usage(alter.name.schema.as_deref())?;
         let Some(found) = self.find(&alter.name) else {

@@ -1,5 +1,6 @@
 //! CREATE, ALTER and DROP STATISTICS.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::statistics::{MAX_STATISTICS_COLUMNS, STATISTICS_KINDS};
 use cairn_sql_catalog::privilege::Privileges;
@@ -15,6 +16,7 @@ const MAX_TARGET: u32 = 10_000;
 
 impl Ddl<'_> {
     /// Executes CREATE, ALTER or DROP STATISTICS.
+    #[boxed]
     pub async fn change_statistics(&mut self, statement: &StatisticsStatement) -> Result<()> {
         match statement {
             StatisticsStatement::Create(create) => self.create_statistics(create).await,

@@ -1,6 +1,7 @@
 //! Stores the definitions of subscriptions. The session layer interprets their statements, because
 //! those also involve jobs and the publisher.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::subscription::SubscriptionDesc;
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::{DatabaseDesc, Descriptor};
@@ -11,6 +12,7 @@ use crate::Ddl;
 
 impl Ddl<'_> {
     /// Locks the current database and returns its subscriptions.
+    #[boxed]
     pub async fn lock_subscriptions(&mut self) -> Result<Vec<SubscriptionDesc>> {
         let database = self.lock_as(self.database, Descriptor::as_database).await?.ok_or_else(|| {
             SqlError::new(SqlState::INVALID_CATALOG_NAME, "the database was dropped concurrently")
@@ -19,6 +21,7 @@ impl Ddl<'_> {
     }
 
     /// Replaces the result of [`Ddl::lock_subscriptions`].
+    #[boxed]
     pub async fn put_subscriptions(&mut self, subscriptions: Vec<SubscriptionDesc>) -> Result<()> {
         let catalog = self.catalog();
         let database = catalog.database_by_id(self.database).expect("the database is locked");

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::descriptor::namespace::public;
 use cairn_sql_catalog::descriptor::sequence::copy_position;
@@ -61,6 +62,7 @@ impl TemplateIndex {
 
 impl Ddl<'_> {
     /// Creates `database` as a copy of `template`.
+    #[boxed]
     pub(crate) async fn copy_database(&mut self, template: Oid, database: DatabaseDesc) -> Result<()> {
         let (isolation, options) = (Isolation::RepeatableRead, self.eval.session.aux_txn_options());
         let mut reader = self.node.db().begin(TxnOptions { isolation, read_only: true, ..options });

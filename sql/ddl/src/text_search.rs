@@ -3,6 +3,7 @@
 //! A write finds a row's old index entries by computing them again, so a configuration must not
 //! change while an index expression uses it.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, objects_in_text};
 use cairn_sql_catalog::descriptor::text_search::{SearchDefinition, TextSearchDesc};
 use cairn_sql_catalog::version_gate::{self, Gate};
@@ -21,6 +22,7 @@ use crate::Ddl;
 
 impl Ddl<'_> {
     /// Executes CREATE, ALTER or DROP TEXT SEARCH.
+    #[boxed]
     pub async fn change_text_search(&mut self, statement: &TextSearchStatement) -> Result<()> {
         let kind = statement.kind;
         match &statement.action {

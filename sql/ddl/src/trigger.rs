@@ -1,6 +1,7 @@
 //! CREATE TRIGGER, DROP TRIGGER, the renaming of triggers, and ALTER TABLE … ENABLE and DISABLE
 //! TRIGGER.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
@@ -98,6 +99,7 @@ fn check_trigger_options(create: &CreateTrigger, table: &TableDesc) -> Result<()
 
 impl Ddl<'_> {
     /// Executes CREATE TRIGGER.
+    #[boxed]
     pub async fn create_trigger(&mut self, new: &NewTrigger) -> Result<()> {
         let create = &new.create;
         let table = self.lock_relation(&create.table, supports_triggers).await?;
@@ -196,6 +198,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP TRIGGER.
+    #[boxed]
     pub async fn drop_trigger(&mut self, drop: &DropTrigger) -> Result<()> {
         let locked = self.lock_to_drop_member(&drop.table, drop.if_exists, supports_triggers).await?;
         let Some(table) = locked else { return Ok(()) };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::collation::collation_name;
 use cairn_sql_catalog::descriptor::storage_option::{self, OptionTarget};
 use cairn_sql_catalog::{ColumnDesc, DescriptorKind, ObjectHeader, TableDesc};
@@ -18,6 +19,7 @@ use crate::{Ddl, duplicate_relation, wrong_object_type};
 
 impl Ddl<'_> {
     /// Executes CREATE VIEW.
+    #[boxed]
     pub async fn create_view(&mut self, new: &NewView) -> Result<()> {
         let catalog = self.catalog();
         let uses_temporary = |(id, _): &(Oid, u64)| catalog.get(*id).is_some_and(|used| used.is_temporary());
@@ -80,6 +82,7 @@ impl Ddl<'_> {
     ///
     /// With or without CONCURRENTLY, readers see the old rows until the refresh commits, unless
     /// they are in a transaction that began earlier.
+    #[boxed]
     pub async fn refresh_view(&mut self, refresh: &RefreshView) -> Result<Option<Arc<TableDesc>>> {
         self.check_schema_usage(refresh.name.schema.as_deref())?;
         let Some(found) = self.find(&refresh.name) else {

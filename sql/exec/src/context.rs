@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::memo::{EvalMemo, EvalRequest};
 use cairn_sql_expr::{EvalContext, Program, ResolvedRoutine, SessionView};
@@ -166,10 +167,11 @@ impl Context<'_> {
     pub async fn evaluate(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
         match program.calls_routines() || !program.sequences().is_empty() {
             false => program.eval_row(self.eval, row),
-            true => Box::pin(self.evaluate_with_calls(program, row)).await,
+            true => self.evaluate_with_calls(program, row).await,
         }
     }
 
+    #[boxed]
     async fn evaluate_with_calls(&mut self, program: &Program, row: &[Datum]) -> Result<Datum> {
         let memo = Arc::new(EvalMemo::default());
         loop {

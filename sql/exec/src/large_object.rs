@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::FIRST_USER_OID;
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::rowenc::large_object::{LargeObjects, ObjectPage, ResumeKey};
@@ -156,6 +157,7 @@ impl LargeObjectCall<'_> {
     }
 
     /// Reads the latest owner outside the statement's snapshot; `None` if the object was removed.
+    #[boxed]
     async fn current_owner(&mut self, object: Oid) -> Result<Option<Oid>> {
         let cancel = self.objects.txn.cancel_token().clone();
         let mut txn = self.node.db().begin(TxnOptions { read_only: true, cancel, ..TxnOptions::default() });
@@ -169,7 +171,7 @@ impl LargeObjectCall<'_> {
     async fn check_access(&mut self, object: Oid) -> Result<()> {
         let mut owner = self.objects.owner(object).await?.ok_or_else(|| undefined_object(object))?;
         if self.source.reader().is_some_and(|reader| reader.catalog.is_historical()) {
-            owner = Box::pin(self.current_owner(object)).await?.unwrap_or(owner);
+            owner = self.current_owner(object).await?.unwrap_or(owner);
         }
         if self.source.is_superuser() || self.source.has_privs_of_role(owner) {
             return Ok(());

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::counter::{self, Counter, counters, format_key, update_key};
 use cairn_sql_catalog::descriptor::sequence::{Sequences, SuspensionGuard};
 use cairn_sql_catalog::rowenc::ids;
@@ -259,12 +259,13 @@ impl ExecEnv {
     pub async fn refresh_catalog_for(&self, txn: &Txn) -> Result<()> {
         self.await_publication(txn.cancel_token()).await?;
         if txn.catalog_version() != self.watch() {
-            Box::pin(self.refresh_catalog(txn.cancel_token())).await?;
+            self.refresh_catalog(txn.cancel_token()).await?;
         }
         Ok(())
     }
 
     /// Brings the catalog cache up to date with all schema changes committed so far, on any node.
+    #[boxed]
     pub async fn refresh_catalog(&self, cancel: &CancelToken) -> Result<()> {
         self.await_publication(cancel).await?;
         let mut tries = 0;

@@ -404,7 +404,7 @@ impl PointRead {
             return Ok(0);
         }
         if txn_continues && cx.txn.predict_write(key, &self.write_predictor) {
-            Box::pin(cx.txn.wait_in_contention_queue()).await?;
+            cx.txn.wait_in_contention_queue().await?;
         }
         let value = cx.txn.get(key).await?;
         self.counter.add(cx.node, 1, value.is_some().into());

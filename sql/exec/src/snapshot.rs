@@ -1,13 +1,14 @@
 //! Exported snapshots.
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::rowenc::SNAPSHOT_LOCK;
 use cairn_sql_types::Result;
 use cairn_txn::{LockStrength, Txn, TxnError};
 
 /// Implements `pg_export_snapshot`: returns the name of the transaction's snapshot, and registers
 /// it cluster-wide with a shared lock that ends with the transaction.
+#[boxed]
 pub async fn export_snapshot(txn: &mut Txn) -> Result<String> {
     txn.fix_snapshot().await?;
     let ts = txn.read_ts().await?;

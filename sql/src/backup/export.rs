@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::rowenc::{ids, size};
@@ -38,7 +38,7 @@ pub struct BackupJob;
 
 impl JobHandler for BackupJob {
     fn resume<'a>(&self, claim: &'a Claim, job: &'a JobRecord) -> BoxFuture<'a, Result<()>> {
-        Box::pin(resume(claim, job))
+        resume(claim, job)
     }
 
     fn clean_up<'a>(&self, claim: &'a Claim, job: &'a JobRecord) -> BoxFuture<'a, Result<Vec<Oid>>> {
@@ -52,6 +52,7 @@ impl JobHandler for BackupJob {
     }
 }
 
+#[boxed]
 async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let node = &claim.node;
     let payload: BackupPayload = job.spec.decode_payload(node)?;

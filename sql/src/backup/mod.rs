@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::{Catalog, DescriptorKind};
@@ -134,6 +135,7 @@ fn backup_spec(node: &SqlNode, user: &str, repository: &Repository, payload: &Ba
 }
 
 /// Chooses the backup, checks that the restore is possible, and returns its job.
+#[boxed]
 pub(crate) async fn prepare_restore(node: &SqlNode, user: &str, request: RestoreRequest) -> Result<JobSpec> {
     let RestoreRequest { url, passphrase, database, table, as_of, new_name } = request;
     let invalid = |message: &'static str| Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));

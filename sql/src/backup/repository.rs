@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::{BoxFuture, Rng, Runtime};
 use prost::Message;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
@@ -155,6 +156,7 @@ impl Repository {
 
     /// Reads an object. Fails with 58P01 if it is missing, and with XX001 if it is damaged or has
     /// another checksum than a non-empty `expected.checksum`.
+    #[boxed]
     pub(super) async fn read(&self, expected: &ObjectRef) -> Result<Vec<u8>> {
         let object = self.request(&|| self.storage.get(&expected.name)).await?;
         let object = object.ok_or_else(|| self.missing(&expected.name))?;

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::FIRST_USER_OID;
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::rowenc::key::index_prefix;
@@ -45,7 +45,7 @@ pub struct RestoreJob;
 
 impl JobHandler for RestoreJob {
     fn resume<'a>(&self, claim: &'a Claim, job: &'a JobRecord) -> BoxFuture<'a, Result<()>> {
-        Box::pin(resume(claim, job))
+        resume(claim, job)
     }
 
     fn clean_up<'a>(&self, _: &'a Claim, job: &'a JobRecord) -> BoxFuture<'a, Result<Vec<Oid>>> {
@@ -53,6 +53,7 @@ impl JobHandler for RestoreJob {
     }
 }
 
+#[boxed]
 async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let node = &claim.node;
     let payload: RestorePayload = job.spec.decode_payload(node)?;

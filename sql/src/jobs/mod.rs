@@ -62,7 +62,7 @@ pub trait JobEnv: Send + Sync {
 pub fn start(node: &Arc<SqlNode>, job_env: Arc<dyn JobEnv>) {
     assert!(node.job_env.set(job_env).is_ok(), "a node starts its jobs once");
     let runtime = &env(node).runtime;
-    runtime.spawn("job scheduler", Box::pin(scheduler::run(Arc::downgrade(node), runtime.clone())));
+    runtime.spawn("job scheduler", scheduler::run(Arc::downgrade(node), runtime.clone()));
 }
 
 /// Reads a job, finished or not. Fails with 42704 if it does not exist.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_ddl::garbage::{self, GarbageReason};
@@ -82,7 +83,7 @@ pub fn spawn(node: &Arc<SqlNode>, job: &JobRecord) {
     tracing::debug!(job = job.id, claim = job.claim, description = job.spec.description, "claimed a job");
     let claim = Claim { node: node.clone(), job: job.id, number: job.claim, stop: CancelToken::default() };
     let runtime = &env(node).runtime;
-    runtime.spawn("job heartbeat", Box::pin(claim.clone().send_heartbeats()));
+    runtime.spawn("job heartbeat", claim.clone().send_heartbeats());
     runtime.spawn("job", Box::pin(claim.run(handler, job.spec.kind())));
 }
 
@@ -201,6 +202,7 @@ impl Claim {
         Ok(())
     }
 
+    #[boxed]
     async fn send_heartbeats(self) {
         loop {
             env(&self.node).runtime.sleep(HEARTBEAT_INTERVAL).await;

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_kv::engine::Cf;
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::settings::Settings;
@@ -21,6 +22,7 @@ use crate::{Result, SqlError, SqlState};
 const MIN_BLAMED_AGE_MICROS: u64 = 60_000_000;
 
 /// Returns a warning for each pin, because VACUUM (PURGE_HISTORY) leaves the history after it.
+#[boxed]
 pub(crate) async fn purge_warnings(node: &SqlNode) -> Result<Vec<SqlError>> {
     let pins = scan_all(&mut store::begin(node).await?, ids::HISTORY_PINS).await?;
     let slots = crate::replication::publisher::slot::list(node).await?;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::cache::RELATIONS_BY_OID;
 use cairn_sql_catalog::{Catalog, TableDesc};
@@ -111,7 +112,7 @@ pub(super) struct RowTtlJob;
 
 impl JobHandler for RowTtlJob {
     fn resume<'a>(&self, claim: &'a Claim, job: &'a JobRecord) -> BoxFuture<'a, Result<()>> {
-        Box::pin(resume(claim, job))
+        resume(claim, job)
     }
 
     /// Deletions that have committed are final.
@@ -120,6 +121,7 @@ impl JobHandler for RowTtlJob {
     }
 }
 
+#[boxed]
 async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let node = &claim.node;
     let payload: RowTtlPayload = job.spec.decode_payload(node)?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_kv::engine::Cf;
 use cairn_kv::env::Runtime;
-use cairn_kv::version;
+use cairn_kv::{boxed, version};
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_txn::{Txn, TxnError};
@@ -36,6 +36,7 @@ const ARCHIVE_CLAIM_TIMEOUT_MICROS: u64 = 2_500_000;
 /// Number of ticks between two checks of the limits on history pins.
 const PIN_CHECK_TICKS: u64 = 10;
 
+#[boxed]
 pub(super) async fn run(node: Weak<SqlNode>, runtime: Arc<dyn Runtime>) {
     let (mut row_ttl, mut ticks) = (RowTtlScheduler::default(), 0_u64);
     while let Some(node) = node.upgrade() {

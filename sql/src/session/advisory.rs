@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::ADVISORY_LOCK;
 use cairn_sql_expr::func::AsyncOp;
 use cairn_sql_types::Datum;
@@ -221,6 +222,7 @@ impl AdvisoryLocks {
     }
 
     /// Releases or downgrades the locks that are no longer needed. Called after a statement.
+    #[boxed]
     pub async fn release_unneeded(&mut self) {
         self.counts.by_session.retain(|_, counts| *counts != [0, 0]);
         if self.counts != self.counts_at_start {
@@ -256,6 +258,7 @@ impl Session {
 
     /// Makes the statement's advisory lock changes final, after it succeeded or failed with no
     /// retry left. As in PostgreSQL, session-level locks taken by a failed statement stay held.
+    #[boxed]
     pub(super) async fn finish_advisory(&mut self) {
         if !self.effects.lock().uses_advisory {
             return;
@@ -268,7 +271,7 @@ impl Session {
         self.effects.lock().uses_advisory = false;
         // A transaction retry would apply these lock changes twice.
         self.journal.disable();
-        Box::pin(self.advisory.lock().await.release_unneeded()).await;
+        self.advisory.lock().await.release_unneeded().await;
     }
 
     /// Releases all but the first `keep` transaction-level locks, at transaction end or on rollback
@@ -284,7 +287,7 @@ impl Session {
             self.effects.lock().uses_advisory = true;
             return;
         }
-        Box::pin(advisory.release_unneeded()).await;
+        advisory.release_unneeded().await;
         self.has_advisory = advisory.holds_any();
     }
 }

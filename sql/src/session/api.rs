@@ -20,7 +20,7 @@ impl SqlNode {
     /// Opens the SQL layer on a database. Writes the initial catalog if there is none.
     pub fn open(db: Arc<Db>) -> BoxFuture<'static, Result<Arc<SqlNode>>> {
         let inspected = InspectedStore::live(&db);
-        Box::pin(SqlNode::open_with(db, inspected, None))
+        SqlNode::open_with(db, inspected, None)
     }
 
     /// Opens the SQL layer read-only on a stopped store, which `db` overlays in memory. Each
@@ -30,12 +30,12 @@ impl SqlNode {
         inspected: InspectedStore,
         notice: SqlError,
     ) -> BoxFuture<'static, Result<Arc<SqlNode>>> {
-        Box::pin(SqlNode::open_with(db, inspected, Some(notice)))
+        SqlNode::open_with(db, inspected, Some(notice))
     }
 
     /// Returns the current credentials of `user`, including changes made on other nodes.
     pub fn credentials<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<Credentials>> {
-        Box::pin(self.find_credentials(user))
+        self.find_credentials(user)
     }
 }
 
@@ -50,7 +50,7 @@ impl Session {
         if self.reload_settings() {
             sink.set_statement_timeout(self.statement_timeout());
         }
-        self.observer(Execution::Query(sql)).observe(Box::pin(self.on_query(sql, sink)))
+        self.observer(Execution::Query(sql)).observe(self.on_query(sql, sink))
     }
 
     /// Handles a Parse message.
@@ -84,7 +84,7 @@ impl Session {
         name: &'a str,
         sink: &'a mut dyn ResultSink,
     ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.on_describe_statement(name, sink))
+        self.on_describe_statement(name, sink)
     }
 
     /// Handles Describe for a portal.
@@ -116,7 +116,7 @@ impl Session {
         format: Format,
         sink: &'a mut dyn ResultSink,
     ) -> BoxFuture<'a, Result<Option<Vec<u8>>>> {
-        Box::pin(self.on_call(function, formats, args, format, sink))
+        self.on_call(function, formats, args, format, sink)
     }
 
     /// Handles a Sync message: commits the implicit transaction, or rolls it back if `failed`. A
@@ -127,23 +127,23 @@ impl Session {
 
     /// Handles a CopyData message. Chunks need not end at row boundaries.
     pub fn copy_data<'a>(&'a mut self, data: &'a [u8]) -> BoxFuture<'a, Result<()>> {
-        self.observer(Execution::Continuation).observe(Box::pin(self.on_copy_data(data)))
+        self.observer(Execution::Continuation).observe(self.on_copy_data(data))
     }
 
     /// Handles a CopyDone message. In the simple protocol, continues with the rest of the query
     /// string.
     pub fn copy_done<'a>(&'a mut self, sink: &'a mut dyn ResultSink) -> BoxFuture<'a, Result<Outcome>> {
-        self.observer(Execution::Continuation).observe(Box::pin(self.on_copy_done(sink)))
+        self.observer(Execution::Continuation).observe(self.on_copy_done(sink))
     }
 
     /// Handles a CopyFail message and returns the error to send.
     pub fn copy_fail<'a>(&'a mut self, message: &'a str) -> BoxFuture<'a, SqlError> {
-        Box::pin(self.on_copy_fail(message))
+        self.on_copy_fail(message)
     }
 
     /// Ends the session and rolls back any open transaction.
     pub fn close(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(self.on_close())
+        self.on_close()
     }
 }
 

@@ -41,8 +41,7 @@ const SETTINGS: [(&str, &str); 12] = [
     ("plan_cache_mode", "force_generic_plan"),
 ];
 
-/// A session without a client. After an error, the caller must roll back. The deepest futures are
-/// boxed, which keeps the worker's type within the compiler's recursion limit.
+/// A session without a client. After an error, the caller must roll back.
 pub(crate) struct ApplySession(Box<Session>);
 
 impl ApplySession {
@@ -166,7 +165,7 @@ impl ApplySession {
     /// Checks the deferred constraints and fires the deferred triggers.
     pub async fn run_deferred(&mut self) -> Result<()> {
         if self.0.txn.as_ref().is_some_and(|txn| txn.txn.deferred_items().next().is_some()) {
-            let checks: BoxFuture<'_, _> = Box::pin(check_all_deferred(&mut self.0));
+            let checks: BoxFuture<'_, _> = check_all_deferred(&mut self.0);
             checks.await?;
             self.0.effects.lock().timing = ConstraintTiming::all_deferred();
         }
@@ -183,7 +182,7 @@ impl ApplySession {
 
     pub async fn rollback(&mut self) {
         self.0.copy = None;
-        Box::pin(self.0.discard_effects()).await;
+        self.0.discard_effects().await;
         Box::pin(self.0.rollback()).await;
         self.0.report_idle();
     }
@@ -205,11 +204,11 @@ impl Session {
             if self.apply_settings.is_none() {
                 return self.fire_trigger(call).await.map(drop);
             }
-            Box::pin(self.apply_effects()).await?;
+            self.apply_effects().await?;
             let (settings, caller) = (self.settings.save(), self.switch_role(role));
             self.restore_apply_settings();
             let fired = match self.fire_trigger(call).await {
-                Ok(_) => Box::pin(self.apply_effects()).await,
+                Ok(_) => self.apply_effects().await,
                 Err(error) => Err(error),
             };
             self.restore_role(caller);

@@ -143,7 +143,7 @@ impl SessionCatalogSource {
 
 impl CatalogSource for SessionCatalogSource {
     fn fetch_remote_sessions(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.node.refresh_remote_sessions())
+        self.0.node.refresh_remote_sessions()
     }
 
     fn fetch_replication_slots(&self) -> BoxFuture<'_, Result<()>> {

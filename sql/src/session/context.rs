@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::activity::ActivityDeltas;
 use cairn_sql_catalog::dependency::Part;
@@ -265,9 +266,10 @@ impl SessionContext {
     }
 
     /// Executes a built-in function that may have to wait.
+    #[boxed]
     async fn call_async_function(&self, wait: AsyncOp, args: &[Datum]) -> Result<Datum> {
         if let AsyncOp::Replication(op) = wait {
-            return Box::pin(self.call_replication_function(op, args)).await;
+            return self.call_replication_function(op, args).await;
         }
         if wait == AsyncOp::BlockingPids {
             let blockers = self.blockers(&args[0], true).await?;
@@ -506,7 +508,7 @@ impl SessionView for SessionContext {
     }
 
     fn wait<'a>(&'a self, wait: AsyncOp, args: &'a [Datum]) -> BoxFuture<'a, Result<Datum>> {
-        Box::pin(self.call_async_function(wait, args))
+        self.call_async_function(wait, args)
     }
 
     fn notify(&self, channel: &str, payload: &str) -> Result<()> {

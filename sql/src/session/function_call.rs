@@ -2,6 +2,7 @@
 //! write large objects. The call is executed as a prepared `SELECT f($1, …)`.
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_expr::func::function_by_oid;
 use cairn_sql_types::encoding::ConversionDirection;
@@ -19,6 +20,7 @@ const STATEMENT_NAME: &str = " function call";
 impl Session {
     /// Calls a function by OID, as a separate statement. Returns the encoded result, or `None` for
     /// NULL.
+    #[boxed]
     pub(super) async fn on_call(
         &mut self,
         function: u32,

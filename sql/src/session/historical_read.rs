@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::Catalog;
 use cairn_sql_catalog::cache::{CatalogView, historical_version};
 use cairn_sql_exec::snapshot::{parse_snapshot_name, snapshot_lock};
@@ -96,13 +96,14 @@ impl Session {
         }
         self.ensure_transaction();
         match self.statement_as_of(statement)? {
-            Some(ts) => Box::pin(self.begin_historical_read(ts)).await,
+            Some(ts) => self.begin_historical_read(ts).await,
             None => Ok(()),
         }
     }
 
     /// Makes the transaction a historical read at `ts`. It must already be at `ts`, or have run no
     /// statement.
+    #[boxed]
     pub(super) async fn begin_historical_read(&mut self, ts: Timestamp) -> Result<()> {
         let txn = self.txn.as_deref().expect("statements run in transactions");
         if txn.options.as_of == Some(ts) {
@@ -192,7 +193,7 @@ impl Session {
             if self.check_historical_read(&query.required_privileges, &view.catalog, role, is_recent).is_err()
             {
                 // Another node may just have granted the privilege.
-                Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
+                self.node.refresh_catalog(&self.cancel).await?;
                 self.check_historical_read(&query.required_privileges, &view.catalog, role, is_recent)?;
             }
         }

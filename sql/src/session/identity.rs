@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::{Role, Roles, SessionRoles, Verifier, permission_denied};
@@ -31,6 +32,7 @@ pub struct Credentials {
 }
 
 impl SqlNode {
+    #[boxed]
     pub(crate) async fn find_credentials(&self, user: &str) -> Result<Credentials> {
         self.refresh_catalog(&CancelToken::default()).await?;
         let catalog = self.catalog();

@@ -43,6 +43,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::settings::Settings;
@@ -512,6 +513,7 @@ impl Session {
         self.settings.timeout("statement_timeout")
     }
 
+    #[boxed]
     async fn on_query(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {
         self.run_post_commit().await;
         self.cancel.reset();
@@ -536,7 +538,7 @@ impl Session {
     async fn run_query_string(&mut self, sql: &str, sink: &mut dyn ResultSink) -> Result<Outcome> {
         self.check_advisory().await?;
         if self.walsender.is_some()
-            && let Some(outcome) = Box::pin(self.run_replication_command(sql, sink)).await?
+            && let Some(outcome) = self.run_replication_command(sql, sink).await?
         {
             return Ok(outcome);
         }
@@ -587,6 +589,7 @@ impl Session {
         self.after_message(outcome).await
     }
 
+    #[boxed]
     async fn on_describe_statement(&mut self, name: &str, sink: &mut dyn ResultSink) -> Result<()> {
         let outcome = self.describe_prepared(name, sink).await;
         self.after_message(outcome).await
@@ -661,7 +664,7 @@ impl Session {
     async fn after_message<T>(&mut self, outcome: Result<T>) -> Result<T> {
         match outcome {
             Ok(done) => Ok(done),
-            Err(error) => Err(Box::pin(self.fail_with(error)).await),
+            Err(error) => Err(self.fail_with(error).await),
         }
     }
 
@@ -689,9 +692,7 @@ impl Session {
                     self.txn.as_ref().filter(|t| t.txn.has_writes()).map(|_| self.monotonic_nanos());
                 let outcome = match Box::pin(self.commit_before_response()).await {
                     Ok(()) => Ok(()),
-                    Err(error) => {
-                        Box::pin(self.retry_transaction(error, sink.mark(), true, sink)).await.map(|_| ())
-                    }
+                    Err(error) => self.retry_transaction(error, sink.mark(), true, sink).await.map(|_| ()),
                 };
                 let outcome = self.after_message(outcome).await;
                 if let Some(started) = started {
@@ -718,6 +719,7 @@ impl Session {
         outcome
     }
 
+    #[boxed]
     async fn on_copy_data(&mut self, data: &[u8]) -> Result<()> {
         if let Some(stream) = self.running_stream() {
             return stream.receive(data);
@@ -730,6 +732,7 @@ impl Session {
         self.after_message(outcome).await
     }
 
+    #[boxed]
     async fn on_copy_done(&mut self, sink: &mut dyn ResultSink) -> Result<Outcome> {
         if Box::pin(self.end_stream()).await {
             sink.copy_done();
@@ -752,6 +755,7 @@ impl Session {
         outcome
     }
 
+    #[boxed]
     async fn on_copy_fail(&mut self, message: &str) -> SqlError {
         let context = self.copy.take().map(|copy| copy.error_context());
         self.batch = QueryString::default();
@@ -764,6 +768,7 @@ impl Session {
         }
     }
 
+    #[boxed]
     async fn on_close(&mut self) {
         self.run_post_commit().await;
         self.end_stream().await;

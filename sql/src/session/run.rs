@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::sequence::set_position;
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_exec::copy::Format;
@@ -175,7 +176,7 @@ impl Session {
                 // the error.
                 let parsed = parse::parse_one_in(&self.database.name, &fingerprint);
                 let Ok(Some(parsed)) = parsed else { return None };
-                match Box::pin(self.compile_statement(&parsed.statement, &declared_types, Some(key))).await {
+                match self.compile_statement(&parsed.statement, &declared_types, Some(key)).await {
                     Ok(compiled) => (compiled, Some(parsed.statement)),
                     Err(_) => return None,
                 }
@@ -313,7 +314,7 @@ impl Session {
             txn.txn.expire_catalog_version();
         }
         if compiled.query.as_ref().is_some_and(|query| query.reads_store) {
-            Box::pin(self.refresh_privileges()).await?;
+            self.refresh_privileges().await?;
         }
         loop {
             self.ensure_transaction();
@@ -339,10 +340,10 @@ impl Session {
                 }
                 Err(error) => error,
             };
-            let can_retry = self.can_retry_statement(&error, tries)
-                || Box::pin(self.wait_for_intact_replica(&error, tries)).await;
+            let can_retry =
+                self.can_retry_statement(&error, tries) || self.wait_for_intact_replica(&error, tries).await;
             if !can_retry || self.must_report_conflict(&error) || !sink.rewind(mark) {
-                Box::pin(self.discard_effects()).await;
+                self.discard_effects().await;
                 return Err(match (&compiled.planned, error.state()) {
                     // Otherwise the error came from a function, and already names it.
                     (PlannedStatement::Query(plan), SqlState::READ_ONLY_TRANSACTION)
@@ -354,10 +355,10 @@ impl Session {
                 });
             }
             tries += 1;
-            Box::pin(self.undo_statement(&error, tries)).await?;
+            self.undo_statement(&error, tries).await?;
             let first = self.txn.as_ref().is_some_and(|t| t.is_untouched());
             if first {
-                Box::pin(self.restart_transaction()).await;
+                self.restart_transaction().await;
             } else {
                 let txn = self.txn.as_deref_mut().expect("the statement ran in a transaction");
                 if !has_begun {
@@ -365,7 +366,7 @@ impl Session {
                     // statement.
                     txn.txn.begin_statement().await?;
                 }
-                if Box::pin(txn.txn.restart_statement()).await.is_err() {
+                if txn.txn.restart_statement().await.is_err() {
                     return Err(error);
                 }
             }
@@ -384,6 +385,7 @@ impl Session {
 
     /// Resets the session state for retry number `tries` of a statement. The caller must undo the
     /// statement's reads and writes.
+    #[boxed]
     pub(super) async fn undo_statement(&mut self, error: &SqlError, tries: u32) -> Result<()> {
         self.node.metrics().statement_retries.inc();
         self.routines.notices.clear();
@@ -406,7 +408,7 @@ impl Session {
         has_begun: &mut bool,
     ) -> Result<(Option<String>, PortalState)> {
         if self.txn.as_ref().is_some_and(|txn| txn.needs_safe_snapshot()) {
-            Box::pin(self.wait_for_writers()).await?;
+            self.wait_for_writers().await?;
         }
         if let PlannedStatement::Query(plan) = &compiled.planned
             && let Some(as_of) = plan.as_of.clone()
@@ -414,17 +416,16 @@ impl Session {
             let eval = self.eval_context(params.clone(), 0);
             let value = cairn_sql_expr::program::evaluate_constant(&as_of, &eval)?;
             let ts = self.as_of_timestamp(&value)?;
-            Box::pin(self.begin_historical_read(ts)).await?;
+            self.begin_historical_read(ts).await?;
         }
         if self.txn.as_ref().is_some_and(|t| t.historical_catalog.is_some()) {
             if compiled.version != self.derived().version {
                 let statement = prepared.statement.as_ref().expect("historical reads are not fingerprinted");
-                let mut replanned =
-                    Box::pin(self.compile_statement(statement, &prepared.declared_types, None)).await?;
+                let mut replanned = self.compile_statement(statement, &prepared.declared_types, None).await?;
                 // The parameter values were already parsed as these types.
                 let types = compiled.parameter_types();
                 if types.iter().zip(replanned.parameter_types()).any(|(read, then)| read.kind != then.kind) {
-                    replanned = Box::pin(self.compile_with_types(statement, types)).await?;
+                    replanned = self.compile_with_types(statement, types).await?;
                 }
                 prepared.check_columns(&replanned)?;
                 *compiled = replanned;
@@ -446,7 +447,7 @@ impl Session {
                     self.schedule_revalidation(executable);
                     break;
                 }
-                *compiled = Box::pin(self.replan_stale(prepared, params)).await?;
+                *compiled = self.replan_stale(prepared, params).await?;
                 plans += 1;
             }
         }
@@ -466,7 +467,7 @@ impl Session {
             }
         }
         if let Some(planned_with) = self.take_revalidation(outcome.as_ref().err())
-            && let Err(error) = Box::pin(self.revalidate(executable, &planned_with)).await
+            && let Err(error) = self.revalidate(executable, &planned_with).await
         {
             // Only the point fast path has produced a row by now, and it does not flush.
             sink.rewind(before_rows);
@@ -492,7 +493,7 @@ impl Session {
             {
                 return Err(TxnError::StaleCatalog.into());
             }
-            Box::pin(self.check_locks_after_error(error)).await?;
+            self.check_locks_after_error(error).await?;
             self.check_unlocked_plan()?;
         }
         outcome
@@ -501,6 +502,7 @@ impl Session {
     /// Verifies the transaction's locks after an internal error (class XX). Rows can look corrupt
     /// if the table lock was lost at another leaseholder and the table has changed since. In that
     /// case the lost lock is reported instead.
+    #[boxed]
     async fn check_locks_after_error(&mut self, error: &SqlError) -> Result<()> {
         match self.txn.as_deref_mut().filter(|_| error.state().0.starts_with(b"XX")) {
             Some(txn) => Ok(txn.txn.check_locks_held().await?),
@@ -509,6 +511,7 @@ impl Session {
     }
 
     /// Replans a statement whose plan predates a schema change.
+    #[boxed]
     async fn replan_stale(&mut self, prepared: &Prepared, params: &Arc<[Datum]>) -> Result<Arc<Compiled>> {
         if let Some(sql) = &prepared.original_text {
             // The constants were parsed with the old types and enum labels too, so plan the
@@ -617,7 +620,7 @@ impl Session {
         let executable = compiled.query.as_ref().expect("a query");
         let batch = self.next_batch(executable, &mut **operator, eval, memory).await;
         if let Some(planned_with) = self.take_revalidation(batch.as_ref().err()) {
-            Box::pin(self.revalidate(executable, &planned_with)).await?;
+            self.revalidate(executable, &planned_with).await?;
         }
         if let Some(txn) = self.txn.as_deref_mut().filter(|_| executable.writes && batch.is_ok()) {
             txn.txn.take_deferred_locks(true).await?;
@@ -632,7 +635,7 @@ impl Session {
             Box::pin(txn.txn.read_ts()).await?;
         }
         if let Err(error) = &batch {
-            Box::pin(self.check_locks_after_error(error)).await?;
+            self.check_locks_after_error(error).await?;
         }
         // An error may be due to a stale plan, so check in that case too. For a write, the caller
         // does so once it has the deferred table locks.
@@ -655,7 +658,7 @@ impl Session {
             if executable.writes {
                 self.routines.in_use.extend(executable.tables.iter().cloned());
             }
-            let batch = Box::pin(self.next_batch_with_routines(operator, eval, memory)).await;
+            let batch = self.next_batch_with_routines(operator, eval, memory).await;
             self.routines.in_use.truncate(others);
             self.check_temporary_reads(executable).await?;
             return batch;
@@ -671,6 +674,7 @@ impl Session {
     /// Returns the next batch of a plan that calls user-defined routines. The routines run on this
     /// session, so the plan borrows both the session and its transaction. The session holds a
     /// placeholder transaction, except during a routine call.
+    #[boxed]
     pub(super) async fn next_batch_with_routines(
         &mut self,
         operator: &mut dyn Operator,
@@ -748,7 +752,7 @@ impl Session {
                     running.returned += 1;
                     left -= 1;
                     if sink.is_full() {
-                        Box::pin(self.fix_snapshot_before_send(&running.compiled)).await?;
+                        self.fix_snapshot_before_send(&running.compiled).await?;
                         sink.flush().await?;
                     }
                 }
@@ -782,6 +786,7 @@ impl Session {
     /// Fixes the snapshot before rows are sent. After that the query cannot be retried, so a query
     /// that may reach another shard must move its snapshot now. This is done only if a retry is
     /// certain to recover from a failure here.
+    #[boxed]
     async fn fix_snapshot_before_send(&mut self, compiled: &Compiled) -> Result<()> {
         let executable = compiled.query.as_ref().expect("a query");
         if let Some(txn) = self.txn.as_deref_mut()
@@ -822,6 +827,7 @@ impl Session {
     }
 
     /// Applies the side effects that functions queued during the statement.
+    #[boxed]
     pub(super) async fn apply_effects(&mut self) -> Result<()> {
         self.finish_advisory().await;
         let (settings, notifications) = {
@@ -838,7 +844,7 @@ impl Session {
         self.queue_notifications(notifications)?;
         for change in settings {
             let cx = &mut CommandContext::new(self);
-            Box::pin(change_setting(cx, &change.name, change.value.as_deref(), change.local)).await?;
+            change_setting(cx, &change.name, change.value.as_deref(), change.local).await?;
         }
         self.apply_setvals().await
     }
@@ -858,7 +864,7 @@ impl Session {
         }
         let options = self.derived().view.aux_txn_options();
         for (state, (sequence, position)) in setvals {
-            let logged_at = Box::pin(set_position(self.node.db(), &options, &sequence, position)).await?;
+            let logged_at = set_position(self.node.db(), &options, &sequence, position).await?;
             let own = &mut self.effects.lock().sequences;
             own.discard(state);
             own.logged_at = own.logged_at.max(logged_at);
@@ -868,6 +874,7 @@ impl Session {
 
     /// Discards the queued side effects of a statement that failed with no retry left. As in
     /// PostgreSQL, `setval` still takes effect.
+    #[boxed]
     pub(super) async fn discard_effects(&mut self) {
         self.finish_advisory().await;
         {

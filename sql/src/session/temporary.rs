@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::{ids, object_lock};
 use cairn_sql_catalog::store::scan_all;
 use cairn_sql_ddl::garbage::{IN_USE, temp_owner};
@@ -51,6 +52,7 @@ impl TempGuard {
 
 impl Session {
     /// Sets up the guard. Call it before creating a temporary relation.
+    #[boxed]
     pub(super) async fn begin_temporary(&mut self) -> Result<()> {
         if self.temp_guard.is_none() {
             let owner = self.node.new_oid().await?;
@@ -70,6 +72,7 @@ impl Session {
     /// Checks that the session still holds the lock on its temporary relations. If it was lost with
     /// the leaseholder, takes it again. The rows are intact unless the collector got the lock
     /// meanwhile; in that case this fails with 57P01.
+    #[boxed]
     pub(super) async fn verify_temp_lock(&mut self) -> Result<()> {
         let Some(guard) = &mut self.temp_guard else { return Ok(()) };
         // The guard's transaction sends no other requests that would reveal the loss.
@@ -107,12 +110,13 @@ impl Session {
     /// session's tables and clearing them, so rows read before a successful check are complete.
     pub(super) async fn check_temporary_reads(&mut self, executable: &Executable) -> Result<()> {
         if self.temp_guard.is_some() && executable.tables.iter().any(|table| table.is_temporary()) {
-            Box::pin(self.verify_temp_lock()).await?;
+            self.verify_temp_lock().await?;
         }
         Ok(())
     }
 
     /// Before a commit, protects the roles that temporary objects will refer to from DROP ROLE.
+    #[boxed]
     pub(super) async fn hold_temporary_roles(&mut self) -> Result<()> {
         let roles = self.local_changes().after_commit().temporary.roles();
         let Some(guard) = &mut self.temp_guard else { return Ok(()) };
@@ -120,6 +124,7 @@ impl Session {
     }
 
     /// After a transaction, releases the roles that no temporary object refers to.
+    #[boxed]
     pub(super) async fn release_temporary_roles(&mut self) {
         let Some(guard) = &mut self.temp_guard else { return };
         let unused = &guard.roles - &self.session_changes.temporary.roles();
@@ -141,6 +146,7 @@ impl Session {
     }
 
     /// Executes the ON COMMIT actions of the temporary tables that the transaction used.
+    #[boxed]
     pub(super) async fn run_on_commit_actions(&mut self) -> Result<()> {
         let catalog = self.derived().view.catalog.clone();
         let txn = self.txn.as_deref().expect("a transaction is committing");
@@ -159,6 +165,7 @@ impl Session {
     }
 
     /// Executes DISCARD TEMP, which is also part of DISCARD ALL.
+    #[boxed]
     pub(super) async fn discard_temporary(&mut self) -> Result<()> {
         if self.local_changes().has_no_overlay() {
             return Ok(());

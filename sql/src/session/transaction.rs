@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::settings::{SavedSettings, TxnModes};
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc};
@@ -337,7 +337,7 @@ impl Session {
         }
         self.apply_modes(requested);
         match as_of {
-            Some(ts) => Box::pin(self.begin_historical_read(ts)).await,
+            Some(ts) => self.begin_historical_read(ts).await,
             None => Ok(()),
         }
     }
@@ -396,8 +396,8 @@ impl Session {
         self.before_commit().await?;
         if has_ddl && self.temp_guard.is_some() {
             // A rewrite or an index build may have read a temporary table that was being collected.
-            Box::pin(self.verify_temp_lock()).await?;
-            Box::pin(self.hold_temporary_roles()).await?;
+            self.verify_temp_lock().await?;
+            self.hold_temporary_roles().await?;
         }
         let allocated_at = self.finish_sequences().await;
         self.check_advisory().await?;
@@ -440,11 +440,11 @@ impl Session {
             }
         }
         if has_ddl && self.temp_guard.is_some() {
-            Box::pin(self.release_temporary_roles()).await;
+            self.release_temporary_roles().await;
         }
         self.release_xact_advisory(0).await;
         if self.notifications.is_committing() {
-            Box::pin(self.notifications.post_commit(&self.node, self.id, outcome.is_ok())).await;
+            self.notifications.post_commit(&self.node, self.id, outcome.is_ok()).await;
         }
         outcome
     }
@@ -453,24 +453,25 @@ impl Session {
     async fn before_commit(&mut self) -> Result<()> {
         self.run_deferred_checks().await?;
         if self.txn.as_ref().is_some_and(|txn| !txn.changes.has_no_overlay()) {
-            Box::pin(self.run_on_commit_actions()).await?;
+            self.run_on_commit_actions().await?;
         }
         hold_cursors(self).await?;
         // Functions called by the cursors' queries may have queued more deferred checks.
         self.run_deferred_checks().await?;
         if self.local_changes().has_pending_writes() {
-            Box::pin(self.write_pending_changes()).await?;
+            self.write_pending_changes().await?;
         }
         if let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.has_called_setval) {
-            Box::pin(txn.restart_waiting_inserts()).await?;
+            txn.restart_waiting_inserts().await?;
         }
         if self.has_queued_events() {
             let txn = &mut self.txn.as_deref_mut().expect("a transaction is committing").txn;
-            Box::pin(self.notifications.pre_commit(&self.node, self.id, self.database.id, txn)).await?;
+            self.notifications.pre_commit(&self.node, self.id, self.database.id, txn).await?;
         }
         Ok(())
     }
 
+    #[boxed]
     async fn write_pending_changes(&mut self) -> Result<()> {
         let ddl_env = DdlEnvironment::new(self);
         let txn = self.txn.as_deref_mut().expect("a transaction is committing");
@@ -489,7 +490,7 @@ impl Session {
 
     async fn run_deferred_checks(&mut self) -> Result<()> {
         if self.has_queued_events() {
-            Box::pin(check_all_deferred(self)).await?;
+            check_all_deferred(self).await?;
         }
         Ok(())
     }
@@ -510,12 +511,12 @@ impl Session {
     pub(super) async fn clean_up_aborted(&mut self, txn: &Transaction) {
         self.finish_changes(txn);
         if self.temp_guard.is_some() {
-            Box::pin(self.release_temporary_roles()).await;
+            self.release_temporary_roles().await;
         }
         self.settings.restore(&txn.saved);
         self.release_xact_advisory(0).await;
         if self.notifications.is_committing() {
-            Box::pin(self.notifications.post_commit(&self.node, self.id, false)).await;
+            self.notifications.post_commit(&self.node, self.id, false).await;
         }
     }
 
@@ -542,7 +543,7 @@ impl Session {
     /// Handles an error: rolls back an implicit transaction, and marks an explicit one as failed.
     pub(super) async fn fail(&mut self) {
         // Otherwise the next statement would apply the queued effects as its own.
-        Box::pin(self.discard_effects()).await;
+        self.discard_effects().await;
         let Some(txn) = self.txn.as_deref_mut() else { return };
         if !txn.explicit || txn.is_committing {
             return self.rollback().await;
@@ -750,15 +751,15 @@ impl Session {
         if txn.historical_catalog.is_some() {
             // A historical catalog cannot change, but the current privileges apply.
             if executable.reads_catalog {
-                Box::pin(node.refresh_catalog(&self.cancel)).await?;
+                node.refresh_catalog(&self.cancel).await?;
             } else if !executable.plan.is_catalog_independent {
-                Box::pin(self.refresh_privileges()).await?;
+                self.refresh_privileges().await?;
             }
             self.check_privileges(&executable.plan.required_privileges)?;
             return Ok(true);
         }
         if !txn.changes.temporary.relations.is_empty() {
-            Box::pin(self.verify_temp_lock()).await?;
+            self.verify_temp_lock().await?;
         }
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.prepare_read(executable);
@@ -766,7 +767,7 @@ impl Session {
         txn.txn.prefer_shard_of(|| executable.last_key())?;
         if executable.locks(txn.shared).nth(1).is_some() && txn.txn.should_prefetch() {
             let objects = txn.missing_locks(executable);
-            Box::pin(txn.txn.prefetch_object_locks(objects)).await?;
+            txn.txn.prefetch_object_locks(objects).await?;
         }
         for (relation, strength) in executable.locks(txn.shared) {
             txn.lock_relation(relation, strength).await?;
@@ -782,7 +783,7 @@ impl Session {
         // Responses that arrive after this point are not compared with the plan below.
         txn.is_plan_checked = must_refresh || is_fresh;
         if must_refresh {
-            Box::pin(node.refresh_catalog(&self.cancel)).await?;
+            node.refresh_catalog(&self.cancel).await?;
         } else {
             node.refresh_catalog_for(&txn.txn).await?;
         }
@@ -809,7 +810,7 @@ impl Session {
         }
         for table in &executable.tables {
             if !table.layout_changed_at.is_zero() && table.layout_changed_at > txn.txn.read_ts().await? {
-                Box::pin(txn.txn.refresh_to(table.layout_changed_at)).await?;
+                txn.txn.refresh_to(table.layout_changed_at).await?;
             }
         }
         Ok(true)
@@ -850,6 +851,7 @@ impl Session {
     }
 
     /// Replaces the transaction with a new one. No statement may have completed in it.
+    #[boxed]
     pub(super) async fn restart_transaction(&mut self) {
         if let Some(txn) = &mut self.txn {
             let mut next = self.node.db().begin(txn.options.clone());
@@ -908,6 +910,7 @@ impl Transaction {
     /// An INSERT with deferred table locks calls `nextval` before it waits. If the lock holder then
     /// inserts explicit keys and calls `setval`, that value is taken. The INSERT restarts with a
     /// new one when it finds the catalog changed.
+    #[boxed]
     async fn restart_waiting_inserts(&mut self) -> Result<()> {
         for (relation, strength) in &self.locked {
             if self.changes.has_shared_changes() || !strength.conflicts().contains(LockStrength::RowExclusive)

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_txn::{LockEntry, LockStrength, TxnError, unless_canceled};
 
 use crate::Result;
@@ -91,6 +92,7 @@ impl Session {
     /// Its reads could abort transactions that read and wrote before others committed, and that
     /// commit later. It therefore waits for the local ones that are open now. It also fixes its
     /// snapshot, because moving the snapshot could make it fail.
+    #[boxed]
     pub(crate) async fn wait_for_writers(&mut self) -> Result<()> {
         self.txn.as_deref_mut().expect("statements run in transactions").txn.fix_snapshot().await?;
         let sessions = self.node.sessions().into_iter().filter(|(id, _)| *id != self.id);

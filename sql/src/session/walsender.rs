@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::replication_slot::{SlotOwner, timestamp_before};
 use cairn_sql_catalog::role::{Role, permission_denied};
@@ -79,6 +80,7 @@ impl Session {
     }
 
     /// Runs a query string of a replication connection. Returns `None` if it is ordinary SQL.
+    #[boxed]
     pub(super) async fn run_replication_command(
         &mut self,
         sql: &str,
@@ -188,6 +190,7 @@ impl Session {
 
 impl SessionContext {
     /// Executes a function of logical replication. No argument is NULL.
+    #[boxed]
     pub(super) async fn call_replication_function(&self, op: ReplicationOp, args: &[Datum]) -> Result<Datum> {
         let text = |position: usize| args[position].as_str().unwrap_or_default();
         let flag = |position: usize| args.get(position).and_then(Datum::as_bool) == Some(true);

@@ -214,7 +214,7 @@ fn interrupted_collection_never_exposes_partial_temporary_table() {
         let finished = cluster.run(async {
             let (local, mut client) = session_with_lost_locks(&cluster, CREATE_TEMP_TABLE).await;
             // Drop the collection at each await point in turn, as a crash or a lost lease would.
-            let (mut collection, mut polls_left) = (Box::pin(garbage::collect(local.env())), polls);
+            let (mut collection, mut polls_left) = (garbage::collect(local.env()), polls);
             let finished = std::future::poll_fn(|context| {
                 polls_left -= 1;
                 let finished = collection.as_mut().poll(context).is_ready();

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 use futures_util::future::join_all;
@@ -40,6 +40,7 @@ impl Db {
     /// Has the leaseholders of all keys execute `request`, possibly more than once. Returns a
     /// timestamp above their clocks, and the ascending [`NodeResponse::conflicting_shards`].
     /// `planned` is the first shard's catalog version that must still be current.
+    #[boxed]
     pub(crate) async fn ask_all_nodes(
         &self,
         request: &NodeRequest,

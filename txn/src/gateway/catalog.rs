@@ -58,7 +58,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
 
@@ -210,9 +210,10 @@ impl Txn {
     pub async fn take_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
         let is_due = self.deferred_locks.is_some()
             || self.participants.iter().any(|state| state.participant.has_deferred_locks());
-        if is_due { Box::pin(self.take_all_deferred_locks(check_version)).await } else { Ok(()) }
+        if is_due { self.take_all_deferred_locks(check_version).await } else { Ok(()) }
     }
 
+    #[boxed]
     async fn take_all_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
         self.assign_deferred_locks(check_version).await?;
         let (ctx, participants) = self.all_participants();
@@ -227,6 +228,7 @@ impl Txn {
 
     /// Assigns the deferred locks to the current participant. A local participant takes them now; a
     /// remote one takes them with its next sequenced request.
+    #[boxed]
     pub(crate) async fn assign_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
         let current = self.current_shard();
         while let Some(DeferredLocks { locks, planned }) = &self.deferred_locks {
@@ -258,6 +260,7 @@ impl Txn {
     }
 
     /// Locks a catalog object at the shards that its strength requires.
+    #[boxed]
     pub(crate) async fn lock_catalog_object(
         &mut self,
         key: &[u8],
@@ -397,6 +400,6 @@ impl CatalogNotification {
     /// Notifies all leaseholders, and returns a lower bound for the commit timestamp.
     pub(crate) async fn send(&self, ctx: &RequestContext<'_>) -> Result<Timestamp, TxnError> {
         let Some(request) = &self.0 else { return Ok(Timestamp::ZERO) };
-        Ok(Box::pin(ctx.db.ask_all_nodes(request, None, &ctx.options.cancel)).await?.0)
+        Ok(ctx.db.ask_all_nodes(request, None, &ctx.options.cancel).await?.0)
     }
 }

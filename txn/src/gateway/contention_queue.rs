@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::env::Runtime;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -231,6 +232,7 @@ impl Txn {
     }
 
     /// Waits in the queue of the key last passed to [`Txn::predict_write`].
+    #[boxed]
     pub async fn wait_in_contention_queue(&mut self) -> Result<(), TxnError> {
         let Some(key) = self.write_candidates.0.last().map(|candidate| candidate.key) else { return Ok(()) };
         let (db, max_wait) =

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::{self, Row};
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::ShardId;
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use smallvec::smallvec;
@@ -78,6 +78,7 @@ impl Intents {
 impl Txn {
     /// Writes the buffer as intents. `is_last` indicates that no read or rollback follows, so older
     /// values can be dropped.
+    #[boxed]
     pub(crate) async fn flush_buffer(&mut self, is_last: bool) -> Result<(), TxnError> {
         if self.buffer.is_empty() {
             return Ok(());
@@ -154,6 +155,7 @@ impl Txn {
     /// - Shared locks without an observed version are released. SERIALIZABLE takes them only to
     ///   make writers wait; the reads themselves are in the read set.
     /// - Shared locks with an observed version stay in memory until the transaction ends.
+    #[boxed]
     pub(crate) async fn spill_locks(&mut self) -> Result<(), TxnError> {
         self.flush_buffer(false).await?;
         self.update_read_points();
@@ -180,6 +182,7 @@ impl Txn {
     ///
     /// After an error, some keys may have been written. The caller must roll back, at least to a
     /// savepoint.
+    #[boxed]
     pub async fn insert_new(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), TxnError> {
         // A new sequence number distinguishes these rows from earlier ones of the same statement
         // ([`IntentConditions::previous_seq`]).
@@ -192,7 +195,7 @@ impl Txn {
                 if self.tracks_reads() && !injected!(self.db.faults(), forget_bulk_duplicate) =>
             {
                 let read_seq = std::mem::replace(&mut self.statement.read_seq, self.write_seq);
-                let exists = Box::pin(self.exists_now(&key)).await;
+                let exists = self.exists_now(&key).await;
                 self.statement.read_seq = read_seq;
                 Err(if exists? { TxnError::Exists { key } } else { read_write_conflict(&key) })
             }
@@ -354,7 +357,7 @@ impl Txn {
                 .others()
                 .any(|state| !state.has_no_dependencies() || self.has_intents_at(state.shard_id))
         {
-            return Box::pin(self.commit_multi_shard_intents(notification)).await;
+            return self.commit_multi_shard_intents(notification).await;
         }
         self.participants.current_mut().end_statement();
         let read_ts = self.snapshot.read_ts;

@@ -44,7 +44,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::{Ranges, ShardId, Store};
 use futures_util::future::join_all;
 
@@ -151,6 +151,7 @@ impl Txn {
     }
 
     /// Acquires the snapshot, or advances it until it is valid at the current participant.
+    #[boxed]
     pub(crate) async fn acquire_multi_shard_snapshot(&mut self) -> Result<Timestamp, TxnError> {
         self.ensure_pinned().await?;
         let ts = match self.needs_global_snapshot() {
@@ -207,6 +208,7 @@ impl Txn {
 
     /// Returns a timestamp above the clock of the current participant, or of all leaseholders if
     /// `is_global`.
+    #[boxed]
     pub(crate) async fn get_shard_timestamp(&self, is_global: bool) -> Result<Timestamp, TxnError> {
         if is_global {
             return self.get_fixed_timestamp(None).await;
@@ -274,6 +276,7 @@ impl Txn {
     }
 
     /// Advances the snapshot to `upto`, provided that no read at any shard has changed up to there.
+    #[boxed]
     pub(crate) async fn refresh_all_participants(&mut self, upto: Timestamp) -> Result<(), TxnError> {
         let after = self.snapshot.read_ts;
         let (ctx, participants) = self.all_participants();

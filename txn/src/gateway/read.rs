@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::{Timestamp, boxed};
 
 use super::participant::{ScanResult, TxnParts};
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback};
@@ -29,6 +29,7 @@ impl Txn {
 
     /// Reads several keys, as for an index join. Calls `row` with the position and value of each,
     /// in order, until it returns false. Returns the number of keys read.
+    #[boxed]
     pub async fn get_many(
         &mut self,
         keys: &[Bytes],
@@ -66,6 +67,7 @@ impl Txn {
     /// Locks a key for an update and reads it. Sees all of the transaction's own writes, including
     /// those of nested statements that the running statement does not see. Deleting the key needs a
     /// stronger lock.
+    #[boxed]
     pub async fn get_newest(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
         self.get_newest_locked(key, LockStrength::NO_KEY_UPDATE).await
     }
@@ -85,8 +87,9 @@ impl Txn {
     }
 
     /// Locks a key that is about to be inserted, and returns whether it already exists.
+    #[boxed]
     pub async fn is_duplicate_key(&mut self, key: &[u8]) -> Result<bool, TxnError> {
-        if self.statement.defers_unique_checks && Box::pin(self.try_defer_unique_check(key)).await? {
+        if self.statement.defers_unique_checks && self.try_defer_unique_check(key).await? {
             return Ok(false);
         }
         // As in PostgreSQL, a duplicate is reported regardless of the snapshot.
@@ -106,13 +109,14 @@ impl Txn {
             Err(conflict @ TxnError::Retry { .. })
                 if is_strict && self.options.isolation != Isolation::Serializable =>
             {
-                if Box::pin(self.exists_now(key)).await? { Ok(true) } else { Err(conflict) }
+                if self.exists_now(key).await? { Ok(true) } else { Err(conflict) }
             }
             found => found.map(|value| value.is_some()),
         }
     }
 
     /// Returns whether a key exists now, regardless of the snapshot.
+    #[boxed]
     pub async fn exists_now(&mut self, key: &[u8]) -> Result<bool, TxnError> {
         Ok(self.check_references(&[Bytes::copy_from_slice(key)], Vec::new()).await? == [true])
     }
@@ -179,6 +183,7 @@ impl Txn {
     /// If the key has a version newer than the snapshot, SERIALIZABLE and READ COMMITTED advance
     /// the snapshot past it, provided that earlier reads allow this. Otherwise, and always for
     /// REPEATABLE READ and strict SERIALIZABLE, fails with [`TxnError::Retry`].
+    #[boxed]
     pub async fn get_locked(
         &mut self,
         key: &[u8],
@@ -206,7 +211,7 @@ impl Txn {
                 self.adopt_snapshot(found.read_ts)?;
             }
             if found.newer {
-                Box::pin(self.advance_snapshot_past(key, found.ts, found.writer)).await?;
+                self.advance_snapshot_past(key, found.ts, found.writer).await?;
                 assert!(found.ts <= self.snapshot.read_ts, "the snapshot advanced past the version");
             }
             if found.is_recorded {
@@ -233,6 +238,7 @@ impl Txn {
     /// Handles a locked key that has a version at `ts`, above the snapshot. A zero `ts` stands for
     /// a deletion whose tombstone has been collected. `writer` is the session that wrote the
     /// version.
+    #[boxed]
     async fn advance_snapshot_past(
         &mut self,
         key: &[u8],
@@ -261,6 +267,7 @@ impl Txn {
     ///
     /// Returns the resume key (the next call's `start`, or its `end` for a reverse scan), or `None`
     /// at the end of the span. Only the part that was scanned is recorded as read.
+    #[boxed]
     pub async fn scan(&mut self, scan: &Scan, row: &mut RowCallback<'_>) -> Result<Option<Bytes>, TxnError> {
         self.check_running()?;
         self.maybe_yield(0).await;

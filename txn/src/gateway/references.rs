@@ -15,9 +15,9 @@
 //! savepoint.
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::injected;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::{Timestamp, boxed};
 use hashbrown::HashTable;
 
 use super::deadlock::with_deadlock_detection;
@@ -78,6 +78,7 @@ impl Txn {
     ///
     /// `locks` is empty, or has the existence lock key for each of `keys`. A transaction that
     /// deletes a key must first take its existence lock exclusively.
+    #[boxed]
     pub async fn check_references(
         &mut self,
         keys: &[Bytes],
@@ -125,7 +126,7 @@ impl Txn {
         let mut found = vec![false; to_check.len()];
         let are_locked = locks.len() == to_check.len();
         let now = if self.db.is_multi_shard() {
-            Box::pin(self.lock_to_read_by_shard(locks, to_check)).await?
+            self.lock_to_read_by_shard(locks, to_check).await?
         } else {
             let TxnParts { participant, ctx, locks: held, .. } = self.parts();
             participant.lock_to_read(&ctx, held, locks, to_check).await?
@@ -159,6 +160,7 @@ impl Txn {
     ///
     /// This is needed if the snapshot has moved, because a refresh does not check these keys, or if
     /// they were found at a later time for writes that have since been undone.
+    #[boxed]
     pub(crate) async fn validate_references_at_snapshot(&mut self) -> Result<(), TxnError> {
         let mut keys: Vec<Bytes> = Vec::new();
         for state in self.all_participants().1 {
@@ -177,6 +179,7 @@ impl Txn {
 
     /// Locks objects at the shards that own them, and returns a timestamp for reading `keys`. It is
     /// above every commit of the previous lock holders at the keys' shards.
+    #[boxed]
     async fn lock_to_read_by_shard(
         &mut self,
         mut locks: Vec<(Bytes, LockStrength)>,

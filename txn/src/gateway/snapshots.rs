@@ -9,7 +9,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 
 use crate::Db;
 
@@ -21,6 +21,7 @@ const LONG_SNAPSHOT_AGE: Duration = Duration::from_millis(250);
 pub const MAX_REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Background task of a node in a multi-shard cluster. Ends when the [`Db`] is dropped.
+#[boxed]
 pub async fn report_long_snapshots(db: Weak<Db>) {
     loop {
         let Some(runtime) = db.upgrade().map(|db| db.store().env().runtime.clone()) else { return };

@@ -238,11 +238,9 @@ impl Leaseholder {
             RequestBody::Get(points) if !is_sequenced => self.handle_get(points, holder, &no_cancel).await,
             RequestBody::Scan(chunk) => self.handle_scan(chunk, holder, &no_cancel).await,
             RequestBody::ScanFragment(scan) => {
-                Box::pin(self.handle_scan_fragment(scan, &no_cancel)).await.map(ResponseBody::ScanFragment)
+                self.handle_scan_fragment(scan, &no_cancel).await.map(ResponseBody::ScanFragment)
             }
-            RequestBody::ScanBatch(batch) => {
-                Box::pin(self.handle_scan_batch(batch, holder, &no_cancel)).await
-            }
+            RequestBody::ScanBatch(batch) => self.handle_scan_batch(batch, holder, &no_cancel).await,
             RequestBody::Refresh(refresh) => self.handle_refresh(refresh, holder, &no_cancel).await,
             RequestBody::GetTimestamp(_) | RequestBody::GetTimestampForSpans(_) => {
                 let ts = self.get_timestamp().await?;
@@ -255,9 +253,7 @@ impl Leaseholder {
                 return self.stable_catalog_version(gateway.node).await.map(|_| DONE);
             }
             RequestBody::ListStrongLocks(awaited) => {
-                return Box::pin(self.list_strong_locks(awaited))
-                    .await
-                    .map(|locks| ResponseBody::Locks(locks.into()));
+                return self.list_strong_locks(awaited).await.map(|locks| ResponseBody::Locks(locks.into()));
             }
             RequestBody::WaitForSpanCommit(known) => {
                 return self.handle_long_poll(known.into()).await.map(ResponseBody::SpanCommitCount);
@@ -574,7 +570,7 @@ impl Leaseholder {
         let taken = match body {
             _ if prepared.is_err() => prepared.map(|()| DONE),
             RequestBody::Lock(lock) => self.handle_lock(ctx, lock).await,
-            RequestBody::LockBatch(batch) => Box::pin(self.handle_lock_batch(ctx, batch)).await,
+            RequestBody::LockBatch(batch) => self.handle_lock_batch(ctx, batch).await,
             RequestBody::Get(points) => {
                 self.handle_get(points, ctx.txn.holder(), ctx.wait_policy.cancel).await
             }
@@ -599,7 +595,7 @@ impl Leaseholder {
             }
             RequestBody::Load(rpc::LoadRequest { load, others_upto, .. }) => {
                 let at = (load.ts != 0).then_some(Timestamp(load.ts));
-                Box::pin(self.load(load, Timestamp(others_upto), at)).await.map(|()| DONE)
+                self.load(load, Timestamp(others_upto), at).await.map(|()| DONE)
             }
             _ => Err(malformed()),
         };
@@ -703,7 +699,7 @@ impl Leaseholder {
             if lock.must_be_absent {
                 // A stale plan must not report a duplicate. The table locks precede the keys.
                 check_catalog()?;
-                Box::pin(self.lock_absent_key(ctx, lock.key, lock.strength)).await?;
+                self.lock_absent_key(ctx, lock.key, lock.strength).await?;
             } else {
                 let (hash, strength) = (KeyHash::of(&lock.key), lock.strength()?);
                 self.lock_for_txn(ctx, lock.key, hash, strength).await?;

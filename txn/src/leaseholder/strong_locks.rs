@@ -22,6 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_raft::ShardId;
 use cairn_raft::store::FIRST_SHARD;
@@ -148,6 +149,7 @@ impl WeakLockGate {
 impl Leaseholder {
     /// Returns the strong locks that this leaseholder of the first shard has granted. First fences
     /// the gateway of the node `awaited` if it is unresponsive, as for a local waiter.
+    #[boxed]
     pub(super) async fn list_strong_locks(
         self: &Arc<Leaseholder>,
         awaited: NodeId,
@@ -283,6 +285,7 @@ impl Drop for ExternalWaitGuard<'_> {
 }
 
 /// Background task of a node in a multi-shard cluster. Ends when the [`Db`] is dropped.
+#[boxed]
 pub(crate) async fn forget_released_locks(db: Weak<Db>) {
     while let Some(db) = db.upgrade() {
         db.strong_locks.holder_nodes(&db).await;

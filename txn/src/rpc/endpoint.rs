@@ -28,6 +28,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::{BoxFuture, Channel, Env};
 use cairn_raft::{child_span, trace};
 use futures_util::StreamExt;
@@ -297,6 +298,7 @@ impl RpcEndpoint {
     }
 
     /// Calls this node itself. The gateway expected the leaseholder to be remote, but it is here.
+    #[boxed]
     async fn call_local(&self, request: Bytes) -> Result<Bytes, CallError> {
         let server = self.server().ok_or_else(|| CallError::NotSent("the node is stopping".into()))?;
         let ((sender, response), (served, mode)) = (oneshot::channel(), prepare_request(server, request));
@@ -312,6 +314,7 @@ impl RpcEndpoint {
         response.await.map_err(|_| CallError::Unknown("the node is stopping".into()))
     }
 
+    #[boxed]
     async fn call_remote(&self, node: NodeId, request: Bytes) -> Result<Bytes, CallError> {
         let call_id = (self.incarnation, self.next_call.fetch_add(1, Ordering::Relaxed));
         let (sender, mut events) = mpsc::unbounded_channel();
@@ -420,10 +423,10 @@ fn is_cheap(request: &Request) -> bool {
 impl RpcClient for RpcEndpoint {
     fn call(&self, node: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>> {
         if node == self.node {
-            Box::pin(self.call_local(request))
+            self.call_local(request)
         } else {
             let span = child_span!("rpc.call", otel.kind = "client", node, bytes = request.len());
-            trace::within(span, Box::pin(self.call_remote(node, request)))
+            trace::within(span, self.call_remote(node, request))
         }
     }
 }

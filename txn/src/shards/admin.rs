@@ -23,6 +23,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::version::in_span;
 use cairn_raft::ShardId;
 
@@ -51,6 +52,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 impl Db {
     /// Creates a shard that starts at `at`. It ends at `end`, or at an earlier manual split point
     /// or shard boundary. Keys after that stay in their current shard.
+    #[boxed]
     pub async fn create_shard(&self, at: &Bytes, end: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
         self.refresh_range_cache().await;
         let ranges = self.store().cached_ranges();
@@ -85,6 +87,7 @@ impl Db {
     ///
     /// The wait is short, because another session may have reverted the change. Cancellation only
     /// ends the wait.
+    #[boxed]
     pub async fn wait_for_boundaries(&self, keys: &[Bytes], are_bounds: bool, cancel: &CancelToken) {
         let is_known = || {
             let ranges = self.store().cached_ranges();
@@ -155,6 +158,7 @@ impl Db {
     }
 
     /// Makes one attempt to move the keys from `at` up to the next manual split to a new shard.
+    #[boxed]
     pub async fn split_with_new_shard(&self, at: &Bytes) -> Result<(), TxnError> {
         self.check_shard_split(at)?;
         match self.shard(self.shard_id_of(at)).target() {
@@ -181,6 +185,7 @@ impl Db {
     }
 
     /// Transfers a shard's lease to node `to`, which must have a voting replica.
+    #[boxed]
     pub async fn relocate_lease(
         &self,
         shard_id: ShardId,

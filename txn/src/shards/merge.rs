@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 
 use crate::db::Target;
 use crate::leaseholder::Leaseholder;
@@ -26,6 +27,7 @@ impl Db {
     }
 
     /// Like [`Db::merge`], but `cancel` interrupts the wait for the shards to merge.
+    #[boxed]
     pub async fn merge_cancelable(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
         self.refresh_range_cache().await;
         self.merge_shards_at(at, cancel).await?;

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_raft::Ranges;
 use futures_util::future::join_all;
 
@@ -86,6 +87,7 @@ impl Db {
     }
 
     /// Asks `node` whether it is drained.
+    #[boxed]
     pub async fn is_drained(&self, node: NodeId) -> bool {
         self.fetch_gossip(node).await.is_some_and(|response| response.is_drained)
     }
@@ -145,6 +147,7 @@ impl Descriptors {
 }
 
 /// Background task that polls for range gossip. Started once a node lacks a replica of some range.
+#[boxed]
 pub(crate) async fn run_range_gossip(db: Weak<Db>) {
     while let Some(db) = db.upgrade() {
         db.poll_gossip(GOSSIP_FANOUT).await;

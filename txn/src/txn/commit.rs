@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use cairn_kv::mvcc::TxnId;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use futures_util::future::join_all;
 
 use super::statement::Nesting;
@@ -36,6 +36,7 @@ impl Txn {
     ///
     /// Cancellation ends the wait for an in-flight commit after a grace period. The outcome is then
     /// unknown.
+    #[boxed]
     pub async fn commit(&mut self) -> Result<Timestamp, TxnError> {
         let result = self.try_commit().await;
         self.rollback().await;
@@ -44,11 +45,12 @@ impl Txn {
 
     /// Like [`Txn::commit`], but a conflict leaves the transaction open for [`Txn::restart`] or
     /// [`Txn::rollback`].
+    #[boxed]
     pub async fn try_commit(&mut self) -> Result<Timestamp, TxnError> {
         let is_read_only = !self.has_writes();
         let result = match self.check_running() {
             Ok(()) if self.statement.defers_unique_checks && self.snapshot.read_ts.is_zero() => {
-                Box::pin(self.commit_without_snapshot()).await
+                self.commit_without_snapshot().await
             }
             Ok(()) => self.commit_writes().await,
             Err(canceled) => Err(canceled),
@@ -70,6 +72,7 @@ impl Txn {
 
     /// Like [`Txn::try_commit`], but returns as soon as the commit is durable. The caller should
     /// acknowledge it to the client and then promptly await the remaining work ([`PostCommit`]).
+    #[boxed]
     pub async fn commit_with_early_ack(&mut self) -> Result<Option<PostCommit>, TxnError> {
         if let Participant::Local(local) = &mut self.participants.current_mut().participant {
             local.early_ack = true;
@@ -128,7 +131,7 @@ impl Txn {
             self.db.store().hlc().observe(self.min_commit_ts);
         }
         if self.options.is_strict {
-            Box::pin(self.try_advance_to_now()).await?;
+            self.try_advance_to_now().await?;
         }
         if self.intents.is_some() {
             return Box::pin(self.commit_intents()).await;
@@ -142,10 +145,10 @@ impl Txn {
             && self.tracks_reads()
             && !injected!(self.db.faults(), unchecked_read_only_references)
         {
-            Box::pin(self.validate_references_at_snapshot()).await?;
+            self.validate_references_at_snapshot().await?;
         }
         if self.db.is_multi_shard() && !self.commits_with_locks() {
-            return Box::pin(self.commit_multi_shard()).await;
+            return self.commit_multi_shard().await;
         }
         if self.buffer.is_empty() {
             // A remote leaseholder serves reads even if it has lost the transaction's table locks,
@@ -221,14 +224,16 @@ impl Txn {
     }
 
     /// Aborts the transaction at all participants.
+    #[boxed]
     async fn abort(&mut self) {
         let TxnParts { participant, ctx, .. } = self.parts();
         participant.abort(&ctx).await;
         if self.participants.has_others() {
-            Box::pin(self.abort_other_participants()).await;
+            self.abort_other_participants().await;
         }
     }
 
+    #[boxed]
     async fn abort_other_participants(&mut self) {
         let (ctx, participants) = self.all_participants();
         join_all(participants.into_iter().skip(1).map(|state| state.participant.abort(&ctx))).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 
 use super::{Isolation, Txn};
 use crate::gateway::deadlock::with_deadlock_detection;
@@ -30,7 +30,7 @@ impl Txn {
         let locked = if self.db.is_strong_lock(key, strength)
             || self.db.is_multi_shard() && self.db.is_catalog_lock(key)
         {
-            Box::pin(self.lock_catalog_object(key, strength)).await
+            self.lock_catalog_object(key, strength).await
         } else {
             self.lock_hashed(key, KeyHash::of(key), strength, 0, false).await
         };
@@ -194,10 +194,10 @@ impl Txn {
         self.check_may_lock(strength, since)?;
         self.route_to_key(key)?;
         if self.deferred_locks.is_some() && since > 0 {
-            Box::pin(self.assign_deferred_locks(true)).await?;
+            self.assign_deferred_locks(true).await?;
         }
         if self.lock_prefetch.is_some() {
-            Box::pin(self.prefetch_for_lock((key, hash), strength, reads)).await?;
+            self.prefetch_for_lock((key, hash), strength, reads).await?;
         }
         self.lock_at_participant(key, hash, strength, since, reads).await
     }
@@ -214,7 +214,7 @@ impl Txn {
     }
 
     /// Like [`Txn::lock_hashed`], but at the current participant, whichever shard owns the key.
-    #[inline]
+    #[boxed]
     pub(crate) async fn lock_at_participant(
         &mut self,
         key: &[u8],
@@ -280,7 +280,7 @@ impl Txn {
         if self.participants.current().locks.row_lock_count() < self.db.config.max_locks {
             return Ok(());
         }
-        Box::pin(self.spill_locks()).await
+        self.spill_locks().await
     }
 
     /// Releases or downgrades locks at the current participant before the transaction ends.

@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_kv::mvcc::SeqNum;
 
 use super::Txn;
@@ -103,6 +104,7 @@ impl Txn {
     ///
     /// After an error, the transaction can only be rolled back: to this savepoint, to an earlier
     /// one, or completely.
+    #[boxed]
     pub async fn rollback_to(&mut self, savepoint: Savepoint) -> Result<(), TxnError> {
         self.undo_writes(savepoint);
         self.finish_expected_locks().await?;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 
 use super::{Isolation, ParticipantState, Txn};
 use crate::gateway::participant::TxnParts;
@@ -81,6 +81,7 @@ impl Txn {
     /// Advances the read timestamp to at least `ts`, for example past a newer descriptor (invariant
     /// `catalog-freshness`). Fails with [`TxnError::Retry`] if something that was read has changed,
     /// or if the isolation level does not allow the snapshot to move.
+    #[boxed]
     pub async fn refresh_to(&mut self, ts: Timestamp) -> Result<(), TxnError> {
         if self.snapshot().await? >= ts {
             return Ok(());
@@ -109,10 +110,11 @@ impl Txn {
         self.acquire_snapshot().await
     }
 
+    #[boxed]
     async fn acquire_snapshot(&mut self) -> Result<Timestamp, TxnError> {
         self.check_running()?;
         if self.db.is_multi_shard() && self.options.as_of.is_none() {
-            return Box::pin(self.acquire_multi_shard_snapshot()).await;
+            return self.acquire_multi_shard_snapshot().await;
         }
         if let Some(as_of) = self.options.as_of {
             let now = self.db.now().await?;
@@ -130,7 +132,7 @@ impl Txn {
             self.ensure_pinned().await?;
             let parts = self.parts();
             let remote = parts.participant.as_remote().expect("the participant is remote");
-            let ts = Box::pin(remote.acquire_snapshot(&parts.ctx)).await?;
+            let ts = remote.acquire_snapshot(&parts.ctx).await?;
             self.adopt_snapshot(ts)?;
         } else {
             let ts = self.acquire_local_snapshot().await?;
@@ -232,19 +234,20 @@ impl Txn {
     ///
     /// If there are reads to refresh, it goes no further than `min_ts`, so that later commits
     /// cannot cause a conflict.
+    #[boxed]
     pub(crate) async fn advance_snapshot(&mut self, min_ts: Option<Timestamp>) -> Result<(), TxnError> {
         if self.snapshot.is_pending {
             return self.acquire_snapshot().await.map(|_| ());
         }
         let upto = match min_ts {
             _ if self.snapshot.expected_catalog.is_some() && self.db.is_multi_shard() => {
-                Box::pin(self.get_shard_timestamp(false)).await?
+                self.get_shard_timestamp(false).await?
             }
             Some(min_ts) if self.has_read() => min_ts,
             _ => self.db.now().await?,
         };
         if self.db.is_multi_shard() {
-            return Box::pin(self.refresh_all_participants(upto)).await;
+            return self.refresh_all_participants(upto).await;
         }
         let after = self.snapshot.read_ts;
         let TxnParts { participant, ctx, earlier_reads, reads, .. } = self.parts();

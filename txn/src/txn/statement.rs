@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 
 use super::{Isolation, ParticipantState, Savepoint, Txn};
 use crate::TxnError;
@@ -268,11 +268,7 @@ impl Txn {
             return Ok(self.snapshot.read_ts);
         }
         self.snapshot().await?;
-        if self.db.is_multi_shard() {
-            Box::pin(self.get_shard_timestamp(true)).await
-        } else {
-            self.db.now().await
-        }
+        if self.db.is_multi_shard() { self.get_shard_timestamp(true).await } else { self.db.now().await }
     }
 
     /// Makes reads see the commits up to `ts`, a result of [`Txn::latest_timestamp`], until
@@ -308,6 +304,7 @@ impl Txn {
     /// of its output.
     ///
     /// After an error, only a retry of the whole transaction can succeed.
+    #[boxed]
     pub async fn restart_statement(&mut self) -> Result<(), TxnError> {
         self.check_running()?;
         if self.statement.nesting != Nesting::TopLevel {

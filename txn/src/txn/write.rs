@@ -39,7 +39,7 @@ impl Txn {
         self.db.check_disk_space(Some(&key[..]))?;
         let len = check_size(&key, value.value().map_or(0, Bytes::len))?;
         if self.buffer.bytes() + len > self.db.config.max_buffer_bytes {
-            Box::pin(self.flush_buffer(false)).await?;
+            self.flush_buffer(false).await?;
         }
         let hash = KeyHash::of(&key);
         self.update_read_points();

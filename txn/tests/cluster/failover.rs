@@ -1159,7 +1159,7 @@ fn vacuum_reports_corruption_even_after_losing_the_lease() {
         damage.put(Cf::Data, bytes("k"), vec![0_u8; DAMAGED]);
         machine.traced_engine().write(&damage).expect("written");
         let (never, before) = (CancelToken::default(), machine.engine.value_bytes_read());
-        let mut vacuum = Box::pin(db.collect_all_garbage(&never));
+        let mut vacuum = db.collect_all_garbage(&never);
         // Stop polling the vacuum once the damaged value has been read, until the lease has moved.
         while machine.engine.value_bytes_read() < before + DAMAGED as u64 {
             assert!(vacuum.as_mut().now_or_never().is_none());

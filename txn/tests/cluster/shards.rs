@@ -946,7 +946,7 @@ fn cleanup_of_a_lost_first_request_spares_later_intents() {
         let savepoint = txn.savepoint();
         {
             cluster.network.set_link(id(other), id(gateway), delayed(20));
-            let mut first = Box::pin(txn.insert_new(vec![row("u"), row("w")]));
+            let mut first = txn.insert_new(vec![row("u"), row("w")]);
             tokio::select! {
                 biased;
                 outcome = &mut first => panic!("the response should be delayed: {outcome:?}"),

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::sequence::{Block, MOVED, Operation, Sequence, Version};
 use cairn_txn::{Db, Txn, TxnOptions};
@@ -96,6 +97,7 @@ impl Sequences {
 
 /// Sets a sequence's position for all nodes, in a transaction of its own with `options`. Returns
 /// the commit timestamp.
+#[boxed]
 pub async fn set_position(
     db: &Arc<Db>,
     options: &TxnOptions,

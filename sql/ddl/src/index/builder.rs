@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::effects::BulkLoad;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
@@ -113,6 +114,7 @@ struct InFlightChunk {
 }
 
 /// Starts loading a table, and marks its indexes as being built.
+#[boxed]
 pub async fn begin_filling(
     node: &Arc<ExecEnv>,
     txn: &mut Txn,
@@ -132,6 +134,7 @@ pub async fn begin_filling(
 
 /// Writes entries packed by [`EntryMerge::pack`] in a transaction. With `may_exist`, fails with
 /// [`TxnError::Exists`] if the transaction has already written one of the keys.
+#[boxed]
 async fn insert(txn: &mut Txn, entries: Bytes, may_exist: bool) -> std::result::Result<(), TxnError> {
     let mut writes = Vec::new();
     BulkLoad { ts: 0, entries }.for_each(|key, value| {
@@ -218,6 +221,7 @@ impl<'a> IndexBuilder<'a> {
     }
 
     /// Writes the remaining entries and waits for all writes.
+    #[boxed]
     pub async fn finish(mut self, txn: &mut Txn) -> Result<()> {
         for index in 0..self.vector_indexes.len() {
             self.write_segment(txn, index).await?;
@@ -305,7 +309,7 @@ impl<'a> IndexBuilder<'a> {
                 self.in_flight.push_back(InFlightChunk { run: run.clone(), outcome });
             }
             Destination::Transaction => {
-                let written = Box::pin(insert(txn, entries, may_exist)).await;
+                let written = insert(txn, entries, may_exist).await;
                 written.map_err(|error| self.write_error(error, run))?;
             }
         }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_value::{decode_columns, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
@@ -96,6 +97,7 @@ impl Ddl<'_> {
     }
 
     /// Marks a backfilled index as complete, and swaps it in for the index that it replaces.
+    #[boxed]
     pub async fn finish_backfill(&mut self, pending: &PendingBackfill) -> Result<()> {
         let mut table =
             (*self.lock(pending.table.id).await?.ok_or_else(|| pending.concurrently_dropped())?).clone();
@@ -154,6 +156,7 @@ impl PendingBackfill {
 }
 
 /// Writes the entries for all existing rows to an incomplete index of a table in `database`.
+#[boxed]
 pub async fn backfill(
     (node, database): (&Arc<ExecEnv>, Oid),
     pending: &PendingBackfill,

@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{ColumnDesc, IndexDesc, TableDesc};
@@ -42,6 +43,7 @@ use crate::{Ddl, SchemaChanges, duplicate_relation, garbage, wrong_object_type};
 
 impl Ddl<'_> {
     /// Executes CREATE INDEX.
+    #[boxed]
     pub async fn create_index(&mut self, new: &CreateIndex) -> Result<()> {
         if let Some(view) = self.find(&new.table).filter(|found| found.is_view()) {
             let message = format!("cannot create index on relation \"{}\"", view.name);
@@ -76,7 +78,7 @@ impl Ddl<'_> {
         }
         index.is_incomplete = only && self.catalog().children(table.id).next().is_some();
         self.add_index(&table, index).await?;
-        if only { Ok(()) } else { Box::pin(self.clone_to_partitions(table.id, id)).await }
+        if only { Ok(()) } else { self.clone_to_partitions(table.id, id).await }
     }
 
     /// Adds an index to a locked table and builds it.
@@ -94,6 +96,7 @@ impl Ddl<'_> {
     ///
     /// Columns are matched by attribute number, except those that `values` computes. Such values
     /// require all indexes to be rebuilt. Rows get new hidden row ids if `old` has none.
+    #[boxed]
     pub(crate) async fn build_indexes(
         &mut self,
         old: &TableDesc,
@@ -114,7 +117,7 @@ impl Ddl<'_> {
         if has_fixed_snapshot
             && !ids.is_empty()
             && values.is_empty()
-            && Box::pin(LatestRowScan::changed_since_snapshot(old, self.txn)).await?
+            && LatestRowScan::changed_since_snapshot(old, self.txn).await?
         {
             if positions.contains(&0) {
                 let reason = RetryReason::ConcurrentUpdate;
@@ -204,7 +207,7 @@ impl Ddl<'_> {
             let index = &mut unique_copy.indexes[*position];
             (index.unique, index.id) = (true, self.node.new_oid().await?);
         }
-        Box::pin(self.build_indexes(table, &unique_copy, positions, &RewriteValues::default())).await?;
+        self.build_indexes(table, &unique_copy, positions, &RewriteValues::default()).await?;
         for position in positions {
             self.drop_index_data(unique_copy.indexes[*position].id).await?;
         }
@@ -234,6 +237,7 @@ impl Ddl<'_> {
 
     /// Executes REINDEX. The primary index holds the rows themselves, so it is rebuilt only if its
     /// collation version is stale.
+    #[boxed]
     pub async fn reindex(&mut self, reindex: &Reindex) -> Result<()> {
         let (name, only) = (&reindex.name, reindex.target == ReindexTarget::Index);
         let found = if only { self.lock_index(name).await? } else { None };
@@ -281,7 +285,7 @@ impl Ddl<'_> {
         concurrently: bool,
     ) -> Result<()> {
         if old.indexes[0].has_stale_collation() && !concurrently {
-            return Box::pin(self.rewrite(old, old.clone(), &RewriteValues::default())).await.map(drop);
+            return self.rewrite(old, old.clone(), &RewriteValues::default()).await.map(drop);
         }
         if positions.is_empty() {
             return Ok(());
@@ -302,6 +306,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP INDEX.
+    #[boxed]
     pub async fn drop_indexes(&mut self, drop: &Drop) -> Result<()> {
         let mut roots = Vec::new();
         for name in &drop.names {
@@ -374,6 +379,7 @@ impl Ddl<'_> {
 }
 
 /// Marks new indexes as being built until the transaction ends. They are garbage unless it commits.
+#[boxed]
 pub async fn begin_building(
     node: &Arc<ExecEnv>,
     txn: &mut Txn,

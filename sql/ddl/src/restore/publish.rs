@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::privilege::AclItem;
 use cairn_sql_catalog::role::{Membership, Role};
 use cairn_sql_catalog::rowenc::{ids, object_lock};
@@ -26,6 +27,7 @@ impl RestorePlan {
     /// `positions` has the stored state of each sequence, by its OID in the backup. `owners` has
     /// the roles of the backup that own restored large objects. Fails with a retryable error if
     /// the plan is out of date.
+    #[boxed]
     pub async fn write(
         &self,
         node: &ExecEnv,

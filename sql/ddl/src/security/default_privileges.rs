@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::privilege::DefaultPrivileges;
 use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID};
 use cairn_sql_types::{Oid, Result};
@@ -69,6 +70,7 @@ impl Ddl<'_> {
     }
 
     /// Writes the pending changes. No user code may run between this call and the commit.
+    #[boxed]
     pub async fn write_default_privileges(&mut self) -> Result<()> {
         self.strength = LockStrength::ShareUpdateExclusive;
         let mut holders: Vec<Oid> = self.changes.default_privileges.0.keys().map(|key| key.0).collect();

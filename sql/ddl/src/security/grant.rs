@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::event_trigger::EventTriggerDesc;
 use cairn_sql_catalog::descriptor::extension::BUILT_IN;
@@ -32,6 +33,7 @@ use crate::{Ddl, KindSelector, wrong_object_type};
 
 impl Ddl<'_> {
     /// Executes GRANT or REVOKE on objects.
+    #[boxed]
     pub async fn grant_privileges(&mut self, grant: &GrantPrivileges) -> Result<()> {
         let grantees = self.grantees(grant)?;
         for object in self.granted_objects(grant)? {
@@ -214,6 +216,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER DEFAULT PRIVILEGES.
+    #[boxed]
     pub async fn alter_default_privileges(&mut self, alter: &AlterDefaultPrivileges) -> Result<()> {
         let (statement, grantees) = (&alter.grant, self.grantees(&alter.grant)?);
         let (kind, noun) = match statement.objects.kind {
@@ -277,6 +280,7 @@ impl Ddl<'_> {
 
     /// Executes REASSIGN OWNED or DROP OWNED. They cover the objects in the current database.
     /// REASSIGN OWNED also covers databases.
+    #[boxed]
     pub async fn change_owned(&mut self, owned: &ReassignOrDropOwned) -> Result<()> {
         let (mut by, current) = (Vec::new(), self.acting.current.id);
         for role in owned.owners.iter().chain(&owned.new_owner) {
@@ -431,6 +435,7 @@ impl Ddl<'_> {
     }
 
     /// Executes COMMENT ON.
+    #[boxed]
     pub async fn comment(&mut self, comment: &Comment) -> Result<()> {
         if let CommentTarget::Role(role) = &comment.target {
             return self.comment_on_role(role, comment.text.clone()).await;

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::Catalog;
 use cairn_sql_catalog::role::Role;
 use cairn_sql_catalog::rowenc::object_lock;
@@ -78,6 +79,7 @@ impl Ddl<'_> {
     }
 
     /// Writes the pending changes. No user code may run between this call and the commit.
+    #[boxed]
     pub async fn write_pending_roles(&mut self) -> Result<()> {
         let ids: Vec<Oid> = self.changes.pending_roles.keys().copied().collect();
         for id in ids {

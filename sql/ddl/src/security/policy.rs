@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::{PolicyDesc, TableDesc, ViewDesc};
 use cairn_sql_parser::ast::{
@@ -25,6 +26,7 @@ fn check_clauses(command: PolicyCommand, using: bool, check: bool) -> Result<()>
 
 impl Ddl<'_> {
     /// Executes CREATE POLICY.
+    #[boxed]
     pub async fn create_policy(&mut self, create: &CreatePolicy) -> Result<()> {
         check_clauses(create.command, create.using.is_some(), create.check.is_some())?;
         let roles = self.policy_roles(&create.roles)?;
@@ -45,6 +47,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER POLICY.
+    #[boxed]
     pub async fn alter_policy(&mut self, alter: &AlterPolicy) -> Result<()> {
         let new_roles = match &alter.change {
             PolicyChange::Set { roles: Some(roles), .. } => Some(self.policy_roles(roles)?),
@@ -89,6 +92,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP POLICY.
+    #[boxed]
     pub async fn drop_policy(&mut self, drop: &DropPolicy) -> Result<()> {
         let locked = self.lock_to_drop_member(&drop.table, drop.if_exists, is_table).await?;
         let Some(table) = locked else { return Ok(()) };

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::DefaultPrivileges;
 use cairn_sql_catalog::role::{Membership, Role, SALT_BYTES, Verifier, permission_denied};
@@ -26,6 +27,7 @@ const SESSION_EXIT_WAIT: Duration = Duration::from_secs(1);
 
 impl Ddl<'_> {
     /// Executes a statement that creates, alters or drops roles or memberships.
+    #[boxed]
     pub async fn change_roles(&mut self, statement: &RoleStatement, text: &TextContext) -> Result<()> {
         if self.is_role_administrator(statement) {
             self.lock_roles().await?;

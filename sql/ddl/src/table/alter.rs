@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, apply_reset, apply_set};
 use cairn_sql_catalog::{DescriptorKind, IndexDesc, IndexMethod, ReplicaIdentity, TableDesc};
 use cairn_sql_parser::ast::{
@@ -80,6 +81,7 @@ fn changes_row_type(action: &AlterAction) -> bool {
 
 impl Ddl<'_> {
     /// Executes ALTER TABLE or ALTER INDEX.
+    #[boxed]
     pub async fn alter_table(&mut self, alter: &AlterTable) -> Result<()> {
         self.check_schema_usage(alter.name.schema.as_deref())?;
         let found = self.find(&alter.name);
@@ -188,10 +190,10 @@ impl Ddl<'_> {
         action: &AlterAction,
         descendants: Option<&[Oid]>,
     ) -> Result<()> {
-        Box::pin(self.alter_one(table, action, descendants.is_none())).await?;
+        self.alter_one(table, action, descendants.is_none()).await?;
         for child in descendants.unwrap_or_default() {
             if applies_to_child(action, &self.locked(*child)) {
-                Box::pin(self.alter_one(*child, action, true)).await?;
+                self.alter_one(*child, action, true).await?;
             }
         }
         Ok(())
@@ -204,6 +206,7 @@ impl Ddl<'_> {
 
     /// Executes an action on one table. Actions that are batched by `alter_table` must not be
     /// passed.
+    #[boxed]
     async fn alter_one(&mut self, table: Oid, action: &AlterAction, only: bool) -> Result<()> {
         let table = self.locked(table);
         match action {
@@ -264,7 +267,7 @@ impl Ddl<'_> {
                 self.put(TableDesc { options, ..(*table).clone() }).await.map(|_| ())
             }
             AlterAction::ClusterOn(index) => self.cluster_on(&table, index.as_ref()).await,
-            AlterAction::Cluster(index) => Box::pin(self.cluster(&table, index.as_ref())).await,
+            AlterAction::Cluster(index) => self.cluster(&table, index.as_ref()).await,
             AlterAction::SetUnlogged(unlogged) => self.set_unlogged(&table, *unlogged).await,
             AlterAction::SetTriggerState(switch) => self.set_trigger_states(&table, switch, only).await,
             AlterAction::RowSecurity(change) => self.set_row_security(&table, *change).await,
@@ -274,10 +277,10 @@ impl Ddl<'_> {
             AlterAction::Inherit(parent) => self.inherit(&table, parent).await,
             AlterAction::NoInherit(parent) => self.no_inherit(&table, parent).await,
             AlterAction::AttachPartition { name, values } => {
-                Box::pin(self.attach_partition(&table, name, values)).await
+                self.attach_partition(&table, name, values).await
             }
             AlterAction::DetachPartition { name, concurrently, finalize } => {
-                Box::pin(self.detach_partition(&table, name, *concurrently, *finalize)).await
+                self.detach_partition(&table, name, *concurrently, *finalize).await
             }
             AlterAction::SetType { .. } | AlterAction::AddColumn { .. } | AlterAction::AddConstraint(_) => {
                 unreachable!("alter_table executes these actions in batches")
@@ -373,6 +376,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ADD CONSTRAINT. With `only`, no indexes are created on the partitions.
+    #[boxed]
     pub(crate) async fn add_constraint(
         &mut self,
         table: &Arc<TableDesc>,
@@ -382,7 +386,7 @@ impl Ddl<'_> {
         let key = match constraint {
             Constraint::Key(key) => key,
             Constraint::NotNull { name, column } => {
-                return Box::pin(self.add_not_null(table, name.as_ref(), column, only)).await;
+                return self.add_not_null(table, name.as_ref(), column, only).await;
             }
             Constraint::Check(check) => {
                 let check = self.bind(|binder| binder.bind_new_check(check, &table.name, &table.columns))?;
@@ -427,15 +431,12 @@ impl Ddl<'_> {
         let id = index.id;
         new.indexes.push(index);
         let position = new.indexes.len() - 1;
-        Box::pin(self.add_key(table, new, position)).await?;
-        if only || !table.is_partitioned() {
-            Ok(())
-        } else {
-            Box::pin(self.clone_to_partitions(table.id, id)).await
-        }
+        self.add_key(table, new, position).await?;
+        if only || !table.is_partitioned() { Ok(()) } else { self.clone_to_partitions(table.id, id).await }
     }
 
     /// Builds the key index at `position` in the new descriptor, and stores the descriptor.
+    #[boxed]
     async fn add_key(&mut self, old: &TableDesc, mut new: TableDesc, position: usize) -> Result<()> {
         if new.indexes[position].primary_key && new.indexes[position].unique {
             // The index becomes the primary index, so the table is rewritten without the hidden row
@@ -534,6 +535,7 @@ impl Ddl<'_> {
 
     /// Executes CLUSTER. Records the index, and rewrites the table in its order if the table has no
     /// primary key.
+    #[boxed]
     async fn cluster(&mut self, table: &TableDesc, name: Option<&Ident>) -> Result<()> {
         if name.is_some() {
             self.cluster_on(table, name).await?;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::large_value::{decode_inline, decode_row};
@@ -45,6 +45,7 @@ impl LatestRowScan {
 
     /// Returns whether the latest rows of a locked table differ from those in the transaction's
     /// snapshot. Scans the table twice, and holds one chunk of each scan in memory.
+    #[boxed]
     pub async fn changed_since_snapshot(table: &TableDesc, txn: &mut Txn) -> Result<bool> {
         let (mut latest, mut snapshot) =
             (LatestRowScan::new(table, txn).await?, LatestRowScan::new(table, txn).await?);
@@ -82,6 +83,7 @@ impl LatestRowScan {
     }
 
     /// Returns whether the table has at least one row.
+    #[boxed]
     pub async fn has_any(mut self, txn: &mut Txn) -> Result<bool> {
         let mut has_any = false;
         while let Some(scan) = self.remaining.take().filter(|_| !has_any) {

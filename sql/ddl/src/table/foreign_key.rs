@@ -98,7 +98,7 @@ impl Ddl<'_> {
         if key.validated && !is_new {
             self.check_references(&changed, key.id).await?;
         }
-        Box::pin(self.clone_to_partitions(table.id, key.id)).await
+        self.clone_to_partitions(table.id, key.id).await
     }
 
     /// Executes ALTER CONSTRAINT, which changes the deferrability of a foreign key and of its

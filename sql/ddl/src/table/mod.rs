@@ -14,6 +14,7 @@ pub(crate) mod temporary;
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::publication::Truncations;
 use cairn_sql_catalog::descriptor::sequence::nextval;
@@ -42,18 +43,20 @@ const MAX_COLUMNS: usize = 1600;
 
 impl Ddl<'_> {
     /// Executes CREATE TABLE. Returns `None` if the table exists and IF NOT EXISTS was specified.
+    #[boxed]
     pub async fn create_table(&mut self, new: &NewTable) -> Result<Option<Arc<TableDesc>>> {
         let Some(create) = &new.written else { return self.make_table(new).await };
         let new = self.bind_with_parents(create).await?;
-        let Some(table) = Box::pin(self.make_table(&new)).await? else { return Ok(None) };
+        let Some(table) = self.make_table(&new).await? else { return Ok(None) };
         if let Some((_, values)) = &create.partition_of {
             self.check_bound(&table, values)?;
             self.check_default_partition(&table).await?;
-            Box::pin(self.clone_from_parent(table.id, None)).await?;
+            self.clone_from_parent(table.id, None).await?;
         }
         Ok(Some(self.locked(table.id)))
     }
 
+    #[boxed]
     async fn make_table(&mut self, new: &NewTable) -> Result<Option<Arc<TableDesc>>> {
         let schema = self.schema_for_new_object(&new.name, new.temporary)?;
         new.likes.iter().try_for_each(|(_, source)| self.check_privilege(source.id, Privileges::SELECT))?;
@@ -307,6 +310,7 @@ impl Ddl<'_> {
     }
 
     /// Executes TRUNCATE. The tables get new, empty indexes, and the old ones become garbage.
+    #[boxed]
     pub async fn truncate(&mut self, truncate: &Truncate) -> Result<()> {
         let mut named = Vec::new();
         for name in &truncate.tables {

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_parser::ast::{AlterAction, AlterTable, Ident};
 use cairn_sql_types::{Oid, Result};
@@ -14,6 +15,7 @@ use crate::Ddl;
 
 impl Ddl<'_> {
     /// Executes `ADD [CONSTRAINT name] NOT NULL column`.
+    #[boxed]
     pub(crate) async fn add_not_null(
         &mut self,
         table: &TableDesc,

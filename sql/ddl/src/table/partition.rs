@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::row_expression::replace_columns;
 use cairn_sql_catalog::inheritance_tree::spans_of;
 use cairn_sql_catalog::{
@@ -206,6 +207,7 @@ impl Ddl<'_> {
     }
 
     /// Clones the new index, foreign key or trigger `new` to each partition of a table.
+    #[boxed]
     pub(crate) async fn clone_to_partitions(&mut self, table: Oid, new: Oid) -> Result<()> {
         let catalog = self.catalog();
         let partitions = catalog.children(table).filter(|child| child.is_partition());
@@ -218,23 +220,25 @@ impl Ddl<'_> {
 
     /// Clones the parent's indexes, foreign keys and row triggers to a partition. If `new` is
     /// given, clones only that one.
+    #[boxed]
     pub(crate) async fn clone_from_parent(&mut self, partition: Oid, new: Option<Oid>) -> Result<()> {
         let Some(parent) = self.locked(partition).partition_of() else { return Ok(()) };
         let parent = self.locked(parent);
         let is_target = |id: Oid| new.is_none_or(|new| new == id);
         for index in parent.indexes.iter().filter(|index| !index.name.is_empty() && is_target(index.id)) {
-            Box::pin(self.clone_index(&parent, index, partition)).await?;
+            self.clone_index(&parent, index, partition).await?;
         }
         for key in parent.foreign_keys.iter().filter(|key| is_target(key.id)) {
-            Box::pin(self.clone_foreign_key(&parent, key, partition)).await?;
+            self.clone_foreign_key(&parent, key, partition).await?;
         }
         for trigger in parent.triggers.iter().filter(|trigger| trigger.for_each_row && is_target(trigger.id))
         {
-            Box::pin(self.clone_trigger(&parent, trigger, partition)).await?;
+            self.clone_trigger(&parent, trigger, partition).await?;
         }
         Ok(())
     }
 
+    #[boxed]
     async fn clone_index(&mut self, parent: &TableDesc, index: &IndexDesc, partition: Oid) -> Result<()> {
         let own = self.locked(partition);
         if own.indexes.iter().any(|other| other.parent == Some(index.id)) {
@@ -243,12 +247,12 @@ impl Ddl<'_> {
         if find_attachable_index(&own, parent, index).is_none() {
             let (constraints, indexes) = self.bind(|binder| binder.clone_index_definition(parent, index))?;
             for constraint in &constraints {
-                Box::pin(self.add_constraint(&own, constraint, false)).await?;
+                self.add_constraint(&own, constraint, false).await?;
             }
             for mut new in indexes {
                 new.table.schema = Some(self.catalog().schema_name(own.schema).to_owned());
                 new.table.name.clone_from(&own.name);
-                Box::pin(self.create_index(&new)).await?;
+                self.create_index(&new).await?;
             }
         }
         let mut changed = (*self.locked(partition)).clone();
@@ -264,6 +268,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    #[boxed]
     async fn clone_foreign_key(
         &mut self,
         parent: &TableDesc,
@@ -311,6 +316,7 @@ impl Ddl<'_> {
         self.clone_to_partitions(partition, new.id).await
     }
 
+    #[boxed]
     async fn clone_trigger(
         &mut self,
         parent: &TableDesc,
@@ -349,6 +355,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER TABLE … ATTACH PARTITION.
+    #[boxed]
     pub(crate) async fn attach_partition(
         &mut self,
         parent: &Arc<TableDesc>,
@@ -407,11 +414,12 @@ impl Ddl<'_> {
         })
         .await?;
         self.check_default_partition(&changed).await?;
-        Box::pin(self.clone_from_parent(changed.id, None)).await
+        self.clone_from_parent(changed.id, None).await
     }
 
     /// Executes ALTER TABLE … DETACH PARTITION. With `concurrently`, only marks the partition as
     /// detach pending. `finalize` completes a pending detach.
+    #[boxed]
     pub(crate) async fn detach_partition(
         &mut self,
         parent: &Arc<TableDesc>,
@@ -449,6 +457,7 @@ impl Ddl<'_> {
 
     /// Runs the second phase of DETACH CONCURRENTLY, unless another session has already completed
     /// it.
+    #[boxed]
     pub async fn complete_detach(&mut self, partition: Oid) -> Result<()> {
         let Some(child) = self.lock(partition).await?.filter(|child| child.detach_pending) else {
             return Ok(());

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::descriptor::sequence::exhausted;
 use cairn_sql_catalog::session::CatalogSession;
@@ -167,6 +168,7 @@ impl RewriteValues {
 
 impl Ddl<'_> {
     /// Rewrites all rows and index entries under new index ids, and stores the new descriptor.
+    #[boxed]
     pub(crate) async fn rewrite(
         &mut self,
         old: &TableDesc,

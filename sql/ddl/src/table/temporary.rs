@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
@@ -180,6 +181,7 @@ impl Ddl<'_> {
     }
 
     /// Executes the ON COMMIT actions of temporary tables.
+    #[boxed]
     pub async fn run_on_commit_actions(&mut self, tables: &[Arc<TableDesc>]) -> Result<()> {
         let (dropped, emptied): (Vec<_>, Vec<_>) =
             tables.iter().partition(|table| table.on_commit == OnCommit::Drop);
@@ -189,6 +191,7 @@ impl Ddl<'_> {
     }
 
     /// Drops all temporary relations of the session.
+    #[boxed]
     pub async fn drop_temporary(&mut self) -> Result<()> {
         let catalog = self.catalog();
         let all = catalog.all().filter(|table| table.is_temporary());

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{Dependency, ObjectRef, Part};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, TableDesc, TypeDesc, TypeForm};
 use cairn_sql_parser::ast::{FieldChange, Ident, TypeName};
@@ -61,6 +62,7 @@ impl FieldMapping {
 
 impl Ddl<'_> {
     /// Applies changes to the fields of a composite type.
+    #[boxed]
     pub(crate) async fn change_fields(&mut self, mut found: TypeDesc, changes: &[FieldChange]) -> Result<()> {
         let tables = self.tables_storing_type(&found, changes)?;
         let TypeForm::Composite(fields) = &mut found.form else {

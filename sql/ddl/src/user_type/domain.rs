@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::{TableDesc, TypeDesc, TypeForm};
 use cairn_sql_expr::Program;
@@ -31,6 +32,7 @@ impl Ddl<'_> {
     }
 
     /// Executes VALIDATE CONSTRAINT.
+    #[boxed]
     pub(crate) async fn validate_domain_check(&mut self, mut desc: TypeDesc, name: &str) -> Result<()> {
         let domain_name = desc.name.clone();
         let Some(check) = domain_of(&mut desc)?.checks.iter_mut().find(|check| check.name == name) else {
@@ -45,6 +47,7 @@ impl Ddl<'_> {
     }
 
     /// Executes SET NOT NULL.
+    #[boxed]
     pub(crate) async fn set_domain_not_null(&mut self, mut desc: TypeDesc) -> Result<()> {
         if std::mem::replace(&mut domain_of(&mut desc)?.not_null, true) {
             return Ok(());

@@ -6,6 +6,7 @@ pub(crate) mod domain;
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, TypeDesc, TypeForm};
 use cairn_sql_parser::ast::{
@@ -25,6 +26,7 @@ const MAX_LABEL: usize = 63;
 impl Ddl<'_> {
     /// Executes CREATE TYPE. `fields` holds the fields of a composite type, or the subtype of a
     /// range type.
+    #[boxed]
     pub async fn create_type(&mut self, new: &CreateType, fields: &[Field]) -> Result<()> {
         let schema = self.creation_schema(&new.name)?;
         self.lock_type_name(schema, &new.name.name).await?;
@@ -75,6 +77,7 @@ impl Ddl<'_> {
     }
 
     /// Executes CREATE DOMAIN.
+    #[boxed]
     pub async fn create_domain(&mut self, name: &ObjectName, domain: &Domain) -> Result<()> {
         let schema = self.creation_schema(name)?;
         self.lock_type_name(schema, &name.name).await?;
@@ -120,6 +123,7 @@ impl Ddl<'_> {
     }
 
     /// Executes ALTER TYPE or ALTER DOMAIN.
+    #[boxed]
     pub async fn alter_type(&mut self, alter: &AlterType) -> Result<()> {
         let found = self.find_type(&alter.name).map_err(|error| match error.state() {
             SqlState::DEPENDENT_OBJECTS => SqlError::unsupported("ALTER TYPE of a built-in type"),
@@ -144,13 +148,13 @@ impl Ddl<'_> {
                 };
             }
             TypeChange::DropNotNull => domain_of(&mut changed)?.not_null = false,
-            TypeChange::SetNotNull => return Box::pin(self.set_domain_not_null(changed)).await,
+            TypeChange::SetNotNull => return self.set_domain_not_null(changed).await,
             TypeChange::AddConstraint { name, condition, validated } => {
                 let added = self.add_domain_check(changed, name.as_ref(), condition, *validated);
                 return Box::pin(added).await;
             }
             TypeChange::ValidateConstraint(name) => {
-                return Box::pin(self.validate_domain_check(changed, &name.name)).await;
+                return self.validate_domain_check(changed, &name.name).await;
             }
             TypeChange::DropConstraint { name, if_exists } => {
                 let checks = &domain_of(&mut changed)?.checks;
@@ -164,7 +168,7 @@ impl Ddl<'_> {
                     return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
                 };
                 let constraint = ObjectRef { object: found.id, part: Part::Constraint(place as Oid + 1) };
-                return Box::pin(self.drop_objects(&[constraint], false)).await;
+                return self.drop_objects(&[constraint], false).await;
             }
             TypeChange::RenameConstraint { from, to } => {
                 let checks = &mut domain_of(&mut changed)?.checks;
@@ -186,7 +190,7 @@ impl Ddl<'_> {
             }
             TypeChange::OwnerTo(role) => return self.set_owner(&found, role).await,
             TypeChange::SetSchema(schema) => return self.set_schema(&found, schema).await,
-            TypeChange::Fields(changes) => return Box::pin(self.change_fields(changed, changes)).await,
+            TypeChange::Fields(changes) => return self.change_fields(changed, changes).await,
             TypeChange::AddValue { label, if_not_exists, position: place } => {
                 let labels = labels_of(&mut changed)?;
                 if labels.by_name(label).is_some() && *if_not_exists {
@@ -216,6 +220,7 @@ impl Ddl<'_> {
     }
 
     /// Executes DROP TYPE or DROP DOMAIN.
+    #[boxed]
     pub async fn drop_types(&mut self, drop: &Drop, domains: bool) -> Result<()> {
         let mut roots = Vec::new();
         for name in &drop.names {

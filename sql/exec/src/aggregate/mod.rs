@@ -491,7 +491,7 @@ impl Operator for Aggregation {
                     cx.check_cancel()?;
                     let was_small = self.rows < TASK_ROWS;
                     self.consume(batch.compact(), cx).await?;
-                    if was_small && self.rows >= TASK_ROWS && Box::pin(self.consume_in_parallel(cx)).await? {
+                    if was_small && self.rows >= TASK_ROWS && self.consume_in_parallel(cx).await? {
                         break;
                     }
                 }

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_expr::func::aggregate::{Accumulator, AggregateKind};
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::batch::{Batch, Column};
@@ -47,6 +48,7 @@ enum PartialCall {
 
 impl Aggregation {
     /// Consumes input with workers for as long as that helps. Returns true if the input has ended.
+    #[boxed]
     pub(super) async fn consume_in_parallel(&mut self, cx: &mut Context<'_>) -> Result<bool> {
         let plan = self.plan.clone();
         // Counting rows is cheaper than handing them over.

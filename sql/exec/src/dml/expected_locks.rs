@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::large_value::decode_inline;
 use cairn_sql_catalog::rowenc::layout::EntryKind;
 use cairn_sql_expr::{EvalContext, Program};
@@ -201,6 +202,7 @@ impl TableWriter {
 
 /// Declares the locks for inserting the first `rows` rows of `batch`. `columns` has their values,
 /// or is empty if they are evaluated row by row.
+#[boxed]
 pub(super) async fn expect_inserts(
     cx: &mut Context<'_>,
     plan: &InsertPlan,

@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
-use cairn_kv::{Timestamp, encoding};
+use cairn_kv::{Timestamp, boxed, encoding};
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::rowenc::EXISTENCE_LOCK;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
@@ -542,7 +542,7 @@ impl TableKeyConstraints {
             let locks = keys.iter().map(|key| existence_lock(key)).collect();
             let found = txn.check_references(keys, locks).await?;
             if txn.has_strict_snapshot() {
-                newer.extend(Box::pin(keys_after_snapshot(txn, keys, &found)).await?);
+                newer.extend(keys_after_snapshot(txn, keys, &found).await?);
             }
             absent.extend(keys.iter().zip(found).filter(|(_, exists)| !exists).map(|(key, _)| key.clone()));
         }
@@ -568,6 +568,7 @@ impl TableKeyConstraints {
 
 /// Returns the keys that exist now (`found`) but not in the snapshot. Fails with a retry error if a
 /// key exists in the snapshot but has since been deleted.
+#[boxed]
 async fn keys_after_snapshot(txn: &mut Txn, keys: &[Bytes], found: &[bool]) -> Result<Vec<Bytes>> {
     let (mut newer, mut was_deleted) = (Vec::new(), false);
     let mut visit = |position: usize, value: Option<&[u8]>| {
@@ -762,9 +763,10 @@ impl ForeignKeyChecks {
         if events.is_empty() {
             return Box::pin(std::future::ready(Ok(())));
         }
-        Box::pin(self.run_all_checks(cx, events))
+        self.run_all_checks(cx, events)
     }
 
+    #[boxed]
     async fn run_all_checks(&self, cx: &mut Context<'_>, events: &mut StatementEvents) -> Result<()> {
         // Make the statement's writes visible.
         cx.txn.advance_command();

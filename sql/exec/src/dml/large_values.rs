@@ -4,6 +4,7 @@
 //! not lock chunks, because only the holder of the row's lock writes them.
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::large_value::{self, Reference, StoredRow, has_references};
 use cairn_sql_catalog::version_gate::Gate;
 use cairn_sql_expr::EvalContext;
@@ -27,6 +28,7 @@ impl<'a> LockedRow<'a> {
     }
 
     /// Deletes the chunks of the row's values, except for those in `retained`.
+    #[boxed]
     pub async fn delete_chunks(self, txn: &mut Txn, retained: &[Reference]) -> Result<()> {
         for reference in StoredRow::new(self.stored)?.references() {
             if !retained.contains(&reference) {
@@ -56,6 +58,7 @@ impl TableWriter {
     }
 
     /// Like [`TableWriter::check_row`], for a new row that lacks the values in `kept`.
+    #[boxed]
     pub(super) async fn check_partial_row(
         &self,
         txn: &mut Txn,
@@ -78,6 +81,7 @@ impl TableWriter {
 
     /// Encodes the row `new` that replaces `locked` and has the key `key`. Writes the chunks that
     /// it adds, and deletes those that it no longer references.
+    #[boxed]
     pub(super) async fn write_large_values(
         &self,
         txn: &mut Txn,

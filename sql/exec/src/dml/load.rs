@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::rowenc::entry_batch::{EntryMerge, SortedEntries};
 use cairn_txn::{Txn, TxnError, UnavailableCause};
 use tokio::sync::oneshot;
@@ -42,6 +42,7 @@ impl BulkLoader {
     /// Writes new entries, whose keys must be distinct. The transaction sees them after
     /// [`BulkLoader::flush`]. With `may_exist`, a key that already exists is reported before this
     /// returns.
+    #[boxed]
     pub async fn write(
         &mut self,
         txn: &mut Txn,

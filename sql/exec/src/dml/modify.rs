@@ -408,7 +408,7 @@ async fn insert(
         batch.rows
     };
     if should_expect_locks(&plan.writer, locked_rows, cx) {
-        Box::pin(expect_inserts(cx, plan, (batch, &columns), locked_rows)).await?;
+        expect_inserts(cx, plan, (batch, &columns), locked_rows).await?;
     }
     let (mut row, mut source): (Vec<Datum>, Vec<Datum>) = (Vec::new(), Vec::new());
     for i in 0..batch.rows {

@@ -22,6 +22,7 @@
 //! no rows, and its INSTEAD OF triggers replace all steps.
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_planner::plan::PolicyEvent;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, is_equal};
 use cairn_txn::LockStrength;
@@ -129,7 +130,7 @@ pub async fn update_row<'w>(
     writer.compute_generated(new, cx.eval)?;
     if let Some(partition) = target.new_partition(new, cx.eval)? {
         // Box the future, so that other updates do not pay for its size.
-        return Box::pin(move_row(cx, state, target, partition, old, new)).await;
+        return move_row(cx, state, target, partition, old, new).await;
     }
     check_new_row(cx, target, PolicyEvent::Update, new).await?;
     let change = RowModification { old: old.values, key: old.key, new: Some(new) };
@@ -217,7 +218,7 @@ async fn prepare_routed_row(
 ) -> Result<bool> {
     let has_triggers = target.writer.triggers.is_some();
     // Box the future, because COPY needs a small one for its buffered rows.
-    if has_triggers && !Box::pin(target.writer.before_insert(cx, row)).await? {
+    if has_triggers && !target.writer.before_insert(cx, row).await? {
         return Ok(false);
     }
     target.writer.compute_generated(row, cx.eval)?;
@@ -242,6 +243,7 @@ async fn check_new_row(
 
 /// Runs step 4 of [`update_row`]: moves a row from `source` to the member `partition`. As in
 /// PostgreSQL, the row stays deleted if a BEFORE INSERT trigger skips it.
+#[boxed]
 async fn move_row<'w>(
     cx: &mut Context<'_>,
     state: &mut WriteState,

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::inheritance_tree::TreeMember;
 use cairn_sql_catalog::{ColumnDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Program;
@@ -403,6 +404,7 @@ impl TableWriter {
 
     /// Fires the BEFORE INSERT row triggers, which may modify the row. Returns false if the row
     /// must be skipped.
+    #[boxed]
     pub(super) async fn before_insert(&self, cx: &mut Context<'_>, row: &mut Vec<Datum>) -> Result<bool> {
         match &self.triggers {
             Some(triggers) => {

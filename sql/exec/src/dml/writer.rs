@@ -578,7 +578,7 @@ impl TableWriter {
         let mut value = Vec::with_capacity(64);
         if !self.layout.small_row_value(row, eval.xid(), &mut value)? {
             let absent = LockedRow::new(&key, None);
-            value = Box::pin(self.write_large_values(txn, absent, &key, (row, &[]), eval.xid())).await?;
+            value = self.write_large_values(txn, absent, &key, (row, &[]), eval.xid()).await?;
         }
         if let Some(key_constraints) = &self.key_constraints {
             key_constraints.queue_reference_checks(
@@ -657,7 +657,7 @@ impl TableWriter {
         if kept.is_empty() {
             self.check_row(new, eval)?;
         } else {
-            Box::pin(self.check_partial_row(txn, locked, (new, &kept), eval)).await?;
+            self.check_partial_row(txn, locked, (new, &kept), eval).await?;
         }
         if self.change_lock_strength(old, Some(new)) == LockStrength::Exclusive {
             txn.lock_row(old_key, LockStrength::Exclusive).await?;
@@ -714,8 +714,7 @@ impl TableWriter {
         state.key = key;
         let mut value = Vec::with_capacity(64);
         if has_references(locked.stored) || !self.layout.small_row_value(new, eval.xid(), &mut value)? {
-            value =
-                Box::pin(self.write_large_values(txn, locked, &new_key, (new, &kept), eval.xid())).await?;
+            value = self.write_large_values(txn, locked, &new_key, (new, &kept), eval.xid()).await?;
         }
         if let Some(key_constraints) = &self.key_constraints {
             let (old_row, new_row) = (Some((old_key, old)), (&new_key, new));
@@ -746,7 +745,7 @@ impl TableWriter {
     ) -> Result<()> {
         let old_key = locked.key;
         if has_references(locked.stored) {
-            Box::pin(locked.delete_chunks(txn, &[])).await?;
+            locked.delete_chunks(txn, &[]).await?;
         }
         for (position, index) in self.layout.indexes.iter().enumerate().skip(1) {
             if index.is_vector {
@@ -939,7 +938,7 @@ async fn read_unique_key(txn: &mut Txn, key: &[u8], will_update: bool) -> Result
     match found.map_err(SqlError::from) {
         Err(mut error) if error.fields().retryable && txn.has_strict_snapshot() => {
             // In PostgreSQL, a key that was deleted after the snapshot is free.
-            error.fields_mut().is_spurious = !Box::pin(txn.exists_now(key)).await?;
+            error.fields_mut().is_spurious = !txn.exists_now(key).await?;
             Err(error)
         }
         found => found,

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::Program;
 use cairn_sql_planner::plan::physical::JoinKind;
@@ -175,7 +176,7 @@ impl HashJoin {
     /// the recursion limit allows it, partitions both inputs instead.
     async fn build(&mut self, cx: &mut Context<'_>) -> Result<()> {
         if self.plan.filters_build_side && self.level == 0 {
-            Box::pin(self.filter_build_side(cx)).await?;
+            self.filter_build_side(cx).await?;
         }
         let (rows, is_complete) = materialize(&mut self.right, self.plan.right.kinds(), cx).await?;
         if !is_complete && self.level < MAX_SPILL_DEPTH {
@@ -208,6 +209,7 @@ impl HashJoin {
 
     /// Reads ahead in the left input. If all its rows fit in memory, restricts the right input to
     /// their keys.
+    #[boxed]
     async fn filter_build_side(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let mut hashes = Vec::new();
         let mut bytes = 0;

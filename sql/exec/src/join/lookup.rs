@@ -147,7 +147,7 @@ impl LookupBatch {
                 break;
             }
         }
-        Ok(Box::pin(prefetch.run(cx.txn)).await?.0)
+        Ok(prefetch.run(cx.txn).await?.0)
     }
 
     /// Advances to the next left row, or saves `cursor` if it has more entries.

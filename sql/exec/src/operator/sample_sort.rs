@@ -8,6 +8,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Result, interrupt};
 
@@ -26,7 +27,7 @@ pub async fn sorted_order(keys: &Arc<[SortColumn]>, rows: &Batch, cx: &Context<'
     if rows.rows < 2 * TASK_ROWS || max_workers(cx.eval) == 0 || interrupt::catch(is_sorted)? {
         return sort(keys, rows, all.collect());
     }
-    Box::pin(sample_sort(keys, rows, cx)).await
+    sample_sort(keys, rows, cx).await
 }
 
 /// Replaces collated key columns with their sort keys. Computing one costs about as much as a few
@@ -41,6 +42,7 @@ fn with_sort_keys(keys: &[SortColumn], rows: &Batch) -> Batch {
     rows
 }
 
+#[boxed]
 async fn sample_sort(keys: &Arc<[SortColumn]>, rows: &Batch, cx: &Context<'_>) -> Result<Vec<u32>> {
     let count = rows.rows as u32;
     // An odd step is less likely to coincide with a period of the data.

@@ -70,7 +70,7 @@ impl FunctionScanPlan {
                     continue;
                 }
                 FunctionSource::Blocking(_, AsyncOp::ExportSnapshot, _) => {
-                    Datum::text(Box::pin(export_snapshot(cx.txn)).await?)
+                    Datum::text(export_snapshot(cx.txn).await?)
                 }
                 FunctionSource::Blocking(function, AsyncOp::LargeObject(call), args) => {
                     let args = values(args, cx)?;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::{EvalContext, Program};
@@ -170,6 +170,7 @@ impl<'p> LookupPrefetch<'p> {
 
     /// Sends the requests. Returns the outer row at which the next prefetch should start, and the
     /// table rows that were fetched, by outer row.
+    #[boxed]
     pub(crate) async fn run(mut self, txn: &mut Txn) -> Result<(usize, Vec<PrefetchedRow>)> {
         txn.set_speculative_reads(true);
         let rows = match self.fetch_entries(txn).await {
@@ -257,7 +258,7 @@ pub(crate) async fn prefetch_correlated(
             break;
         }
     }
-    Ok(Box::pin(prefetch.run(cx.txn)).await?.0)
+    Ok(prefetch.run(cx.txn).await?.0)
 }
 
 /// Returns whether an expression may be evaluated an extra time, ahead of its row.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::changes::ChangeQuery;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::rowenc::key::{index_prefix, rows_end};
 use cairn_sql_catalog::rowenc::large_value::is_chunk_key;
 use cairn_sql_types::Oid;
@@ -30,6 +30,7 @@ const MAX_INTERVAL_MICROS: u64 = 600_000_000;
 const MAX_SPANS: usize = 8;
 
 /// Sends the transactions that committed after `after`, until an error or the end of the stream.
+#[boxed]
 pub async fn run(cx: Arc<StreamContext>, after: Timestamp, sender: mpsc::Sender<Result<Vec<Event>>>) {
     if let Err(error) = decode(&cx, after, TransactionWriter::new(sender.clone())).await {
         // The stream may have ended.

@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::replication_slot::{
     ReplicationSlot, SenderProgress, SlotOwner, end_lsn, timestamp_before,
@@ -240,6 +240,7 @@ async fn insert(node: &SqlNode, user: SlotUser, name: &str) -> Result<Replicatio
 
 /// Replaces a slot by the result of `change`, or deletes it for `None`, and makes the pin follow.
 /// Fails if the slot has been dropped (42704) or has changed its owner (55006) since it was `seen`.
+#[boxed]
 async fn update(
     node: &SqlNode,
     seen: &ReplicationSlot,

@@ -86,7 +86,7 @@ impl Stream {
         }
         let (job_env, slot) = (job_env(&node)?, slot::acquire(&node, cx.user, slot).await?);
         let (sent_lsn, (sender, events)) = (lsn.0.max(slot.confirmed_lsn), mpsc::channel(2));
-        let decoding = Box::pin(decoder::run(cx.clone(), timestamp_before(sent_lsn), sender.clone()));
+        let decoding = decoder::run(cx.clone(), timestamp_before(sent_lsn), sender.clone());
         let decoding = job_env.run_session(cx.stop.clone(), decoding);
         let supervisor = async move {
             if let Err(error) = decoding.await {

@@ -43,7 +43,7 @@ impl InsertRun {
         if self.rows == MIN_RUN_ROWS + 1 {
             let columns: Vec<String> =
                 target.relation.columns.iter().map(|column| column.name.clone()).collect();
-            Box::pin(super::start_copy(session, target.table(), &columns)).await?;
+            super::start_copy(session, target.table(), &columns).await?;
         }
         self.line.clear();
         for field in row {

@@ -15,6 +15,7 @@ pub(crate) mod worker;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::cache::RELATIONS_BY_OID;
 use cairn_sql_catalog::{Catalog, DescriptorKind, TableDesc};
@@ -69,6 +70,7 @@ pub(crate) fn find_table(catalog: &Catalog, schema: &str, name: &str) -> Result<
 }
 
 /// Starts a COPY into a locked table, as its owner.
+#[boxed]
 async fn start_copy(session: &mut ApplySession, table: &TableDesc, columns: &[String]) -> Result<()> {
     let columns = if columns.is_empty() { String::new() } else { format!("({})", identifier_list(columns)) };
     session.act_as(table.owner);

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::Catalog;
 use cairn_sql_catalog::descriptor::subscription::{
     SubscribedTable, SubscriptionDesc, SubscriptionEntry, SubscriptionState,
@@ -29,6 +30,7 @@ use crate::{Result, SqlError, SqlState};
 
 /// Makes the local changes of a statement. `published` has the new tables if they were fetched.
 /// The caller has checked the privileges.
+#[boxed]
 pub async fn execute(
     node: &Arc<SqlNode>,
     ddl: &mut Ddl<'_>,

@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 
 use super::insert_run::InsertRun;
 use super::publisher::Publisher;
@@ -165,7 +166,7 @@ impl<'a> Stream<'a> {
                 return self.end_transaction(*commit_lsn, *end_lsn).await;
             }
             Message::Truncate { relations, restart_identity, .. } => {
-                return Box::pin(self.truncate(relations, *restart_identity)).await;
+                return self.truncate(relations, *restart_identity).await;
             }
             Message::Relation(relation) => {
                 self.targets.insert(relation.oid, Target::new(relation.clone()));
@@ -245,6 +246,7 @@ impl<'a> Stream<'a> {
     }
 
     /// Empties tables. The publisher lists all that CASCADE has reached, and no other may be lost.
+    #[boxed]
     async fn truncate(&mut self, relations: &[u32], restarts_identity: bool) -> Result<()> {
         let mut names = Vec::new();
         for relation in relations {
@@ -270,7 +272,7 @@ impl<'a> Stream<'a> {
 
     async fn commit(&mut self) -> Result<()> {
         self.worker.progress.rows += self.group.rows;
-        Box::pin(self.worker.commit(&[])).await?;
+        self.worker.commit(&[]).await?;
         self.group = Group { number: self.group.number + 1, ..Group::default() };
         (self.durable, self.committed_at) = (Lsn(self.worker.state.applied_lsn), self.nanos());
         self.acknowledge(false).await

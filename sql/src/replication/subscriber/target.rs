@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::{ColumnDesc, TableDesc};
 use cairn_sql_types::binary::validate_utf8;
 use cairn_sql_types::{Datum, TextContext, Type, interrupt, parse_text, read_binary, text_for_message};
@@ -139,7 +140,7 @@ impl Target {
         loop {
             let prepared = match self.statements.iter().position(|(known, _)| *known == shape) {
                 Some(found) => found,
-                None => Box::pin(self.prepare(session, &shape)).await?,
+                None => self.prepare(session, &shape).await?,
             };
             let params = interrupt::catch(|| {
                 let fields =
@@ -208,6 +209,7 @@ impl Target {
     }
 
     /// Prepares a statement and returns its position in `statements`.
+    #[boxed]
     async fn prepare(&mut self, session: &mut ApplySession, shape: &StatementShape) -> Result<usize> {
         let columns = shape.assigned.iter().chain(&shape.compared);
         let types = columns.map(|n| Some(Type::new(self.column(*n).ty.kind))).collect();

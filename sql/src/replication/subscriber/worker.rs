@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::descriptor::subscription::{
     SubscribedTable, SubscriptionDesc, SubscriptionError, SubscriptionState,
@@ -53,7 +54,7 @@ pub(super) struct Worker {
 
 impl JobHandler for SubscriptionJob {
     fn resume<'a>(&self, claim: &'a Claim, job: &'a JobRecord) -> BoxFuture<'a, Result<()>> {
-        Box::pin(resume(claim, job))
+        resume(claim, job)
     }
 
     /// The subscription remains, disabled.
@@ -62,6 +63,7 @@ impl JobHandler for SubscriptionJob {
     }
 }
 
+#[boxed]
 async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let node = &claim.node;
     let payload: SubscriptionPayload = job.spec.decode_payload(node)?;
@@ -99,6 +101,7 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
 impl Worker {
     /// Commits the session's transaction together with the progress and the state of the `changed`
     /// tables, if the claim is still valid (invariant `apply-exactly-once`).
+    #[boxed]
     pub async fn commit(&mut self, changed: &[Oid]) -> Result<()> {
         self.owner()?;
         let (id, txn) = (self.desc.id, self.session.txn());

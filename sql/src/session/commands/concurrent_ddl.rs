@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::Catalog;
 use cairn_sql_ddl::PendingBackfill;
 use cairn_sql_ddl::index::concurrent;
@@ -76,6 +77,7 @@ fn referencing_tables(catalog: &Catalog, partition: Oid) -> Vec<Oid> {
 }
 
 /// Executes a concurrent DDL statement as a series of transactions. Returns the command tag.
+#[boxed]
 pub(crate) async fn run_concurrent_ddl(
     session: &mut Session,
     utility: &Utility,

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::{Catalog, TableDesc, TriggerDesc};
 use cairn_sql_exec::dml::foreign_key::{DeferredEvent, ForeignKeyChecks, StatementEvents};
@@ -72,7 +73,7 @@ pub(crate) async fn set_constraints(
     session.ensure_transaction();
     if !set.names.is_empty() {
         // Another node may just have created the constraints.
-        Box::pin(session.node.refresh_catalog(&session.cancel)).await?;
+        session.node.refresh_catalog(&session.cancel).await?;
     }
     let named = resolve_constraints(&session.derived().view, set)?;
     {
@@ -118,6 +119,7 @@ fn resolve_constraints(view: &SessionContext, set: &SetConstraints) -> Result<Ve
 }
 
 /// Makes all constraints immediate and runs all pending checks.
+#[boxed]
 pub(crate) async fn check_all_deferred(session: &mut Session) -> Result<()> {
     session.effects.lock().timing = ConstraintTiming { all: Some(false), named: BTreeMap::new() };
     run_due_events(session).await
@@ -127,7 +129,7 @@ pub(crate) async fn check_all_deferred(session: &mut Session) -> Result<()> {
 /// triggers queue meanwhile.
 async fn run_due_events(session: &mut Session) -> Result<()> {
     while run_due_events_once(session).await? {}
-    Box::pin(session.apply_effects()).await
+    session.apply_effects().await
 }
 
 /// Runs the events that are due now. Returns false if there were none.

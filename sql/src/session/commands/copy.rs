@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_ddl::index::builder::begin_filling;
@@ -20,6 +21,7 @@ use crate::session::{Outcome, ResultSink, Session, StatementToRun};
 use crate::{Result, SqlError, SqlState};
 
 /// Starts COPY FROM, or runs COPY TO.
+#[boxed]
 pub(super) async fn copy(
     session: &mut Session,
     mut compiled: Arc<Compiled>,
@@ -75,7 +77,7 @@ async fn try_copy(
             if session.txn.as_ref().is_some_and(|t| t.options.read_only) {
                 return Err(read_only_error("COPY FROM"));
             }
-            Box::pin(session.verify_temp_lock()).await?;
+            session.verify_temp_lock().await?;
             let tables: Vec<_> = std::iter::once(table).chain(constraints.used_tables()).collect();
             for table in tables {
                 if !lock_for_copy(session, table).await? {
@@ -125,7 +127,7 @@ async fn try_copy(
                 return Ok(None);
             }
             let rows = copy_out(session, &executable, options, sink).await?;
-            Box::pin(session.apply_effects()).await?;
+            session.apply_effects().await?;
             if last && session.txn.as_ref().is_some_and(|t| !t.explicit) {
                 session.commit().await?;
             }
@@ -198,7 +200,7 @@ async fn copy_out(
 /// Processes a chunk of COPY FROM data.
 pub(crate) async fn copy_chunk(session: &mut Session, data: &[u8]) -> Result<()> {
     if session.copy.as_ref().is_some_and(|copy| copy.calls_routines()) {
-        return Box::pin(copy_with_routines(session, Some(data))).await;
+        return copy_with_routines(session, Some(data)).await;
     }
     let (Some(copy), Some(txn)) = (session.copy.as_deref_mut(), session.txn.as_deref_mut()) else {
         return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY data without COPY"));
@@ -208,6 +210,7 @@ pub(crate) async fn copy_chunk(session: &mut Session, data: &[u8]) -> Result<()>
 
 /// Processes a chunk of COPY FROM data, or the end if `data` is `None`, when the rows invoke
 /// user-defined routines.
+#[boxed]
 async fn copy_with_routines(session: &mut Session, data: Option<&[u8]>) -> Result<()> {
     let mut copy = session.copy.take().expect("a COPY is in progress");
     let (mut eval, memory) = (copy.context(), session.memory());
@@ -221,7 +224,7 @@ async fn copy_with_routines(session: &mut Session, data: Option<&[u8]>) -> Resul
 pub(crate) async fn copy_finish(session: &mut Session, sink: &mut dyn ResultSink) -> Result<Outcome> {
     let calls = session.copy.as_ref().is_some_and(|copy| copy.calls_routines());
     if calls {
-        Box::pin(copy_with_routines(session, None)).await?;
+        copy_with_routines(session, None).await?;
     }
     let (Some(copy), Some(txn)) = (session.copy.as_deref_mut(), session.txn.as_deref_mut()) else {
         return Err(SqlError::new(SqlState::PROTOCOL_VIOLATION, "COPY end without COPY"));
@@ -232,7 +235,7 @@ pub(crate) async fn copy_finish(session: &mut Session, sink: &mut dyn ResultSink
     let (rows, last) = (copy.rows(), copy.is_last_statement);
     txn.statements += 1;
     session.copy = None;
-    Box::pin(session.apply_effects()).await?;
+    session.apply_effects().await?;
     if last && !session.txn.as_ref().is_some_and(|t| t.explicit) {
         session.commit().await?;
     }

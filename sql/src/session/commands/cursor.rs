@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::system::CursorEntry;
 use cairn_sql_exec::ExecState;
 use cairn_sql_exec::copy::Format;
@@ -308,7 +309,7 @@ pub(super) async fn fetch(
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
     let rows = fetch_rows(session, fetch, &work.formats, work.is_simple, sink).await?;
-    Box::pin(session.apply_effects()).await?;
+    session.apply_effects().await?;
     Ok(format!("{} {rows}", if fetch.is_move { "MOVE" } else { "FETCH" }))
 }
 
@@ -329,7 +330,7 @@ pub(crate) async fn fetch_rows(
 ) -> Result<u64> {
     let name = &fetch.cursor.name;
     if !session.cursors.contains(name) && session.portals.contains_key(name.as_str()) {
-        return Box::pin(session.move_portal(fetch, sink)).await;
+        return session.move_portal(fetch, sink).await;
     }
     let mut cursor = session.cursors.open.remove(name).ok_or_else(|| no_cursor(name))?;
     if cursor.is_failed {
@@ -505,7 +506,7 @@ pub(crate) async fn hold_cursors(session: &mut Session) -> Result<()> {
     let names: Vec<String> = names.map(|(name, _)| name.clone()).collect();
     for name in names {
         let mut cursor = session.cursors.open.remove(&name).expect("just seen");
-        let result = Box::pin(materialize_cursor(session, &mut cursor)).await;
+        let result = materialize_cursor(session, &mut cursor).await;
         session.cursors.open.insert(name, cursor);
         result?;
     }
@@ -513,6 +514,7 @@ pub(crate) async fn hold_cursors(session: &mut Session) -> Result<()> {
 }
 
 /// Reads a cursor to its end and stores every row that can still be fetched.
+#[boxed]
 async fn materialize_cursor(session: &mut Session, cursor: &mut Cursor) -> Result<()> {
     if let CursorStorage::Last(last) = &mut cursor.rows.storage {
         if cursor.is_scrollable {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{CatalogReader, DescriptorKind, TriggerDesc};
@@ -92,6 +93,7 @@ impl DdlEnvironment {
 
 /// Executes a statement that changes the catalog. Rejects the forms that cannot run in a
 /// transaction block.
+#[boxed]
 pub(super) async fn execute_ddl(
     session: &mut Session,
     utility: &Utility,
@@ -132,15 +134,16 @@ pub(super) async fn execute_ddl(
         }
         Utility::AlterTable(alter) if is_concurrent_detach(alter) => {
             session.check_not_in_block("ALTER TABLE ... DETACH CONCURRENTLY")?;
-            Box::pin(run_ddl_with_rebind(session, compiled, work, sink)).await
+            run_ddl_with_rebind(session, compiled, work, sink).await
         }
-        Utility::CreateSchema(new) => Box::pin(create_schema(session, utility, new, sink)).await,
-        _ => Box::pin(run_ddl_with_rebind(session, compiled, work, sink)).await,
+        Utility::CreateSchema(new) => create_schema(session, utility, new, sink).await,
+        _ => run_ddl_with_rebind(session, compiled, work, sink).await,
     }
 }
 
 /// Runs a DDL statement, and binds it again if an object that it references changed before it
 /// was locked. This happens with `pg_restore -j`, for example.
+#[boxed]
 pub(super) async fn run_ddl_with_rebind(
     session: &mut Session,
     compiled: &Arc<Compiled>,
@@ -156,7 +159,7 @@ pub(super) async fn run_ddl_with_rebind(
                 meters: session.exec_state(),
                 catalog_version: compiled.version,
             };
-            Box::pin(run_blocking_ddl(session, utility, &inputs, sink)).await
+            run_blocking_ddl(session, utility, &inputs, sink).await
         } else {
             run_ddl(session, utility, sink).await
         };
@@ -180,13 +183,14 @@ pub(super) async fn run_ddl(
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
     if is_concurrent_ddl(utility) {
-        return Box::pin(run_concurrent_ddl(session, utility, sink)).await;
+        return run_concurrent_ddl(session, utility, sink).await;
     }
     run_blocking_ddl(session, utility, &QueryInputs::default(), sink).await
 }
 
 /// Runs a DDL statement that queues for its locks as usual. Retries it after conflicts if
 /// possible.
+#[boxed]
 pub(crate) async fn run_blocking_ddl(
     session: &mut Session,
     utility: &Utility,
@@ -214,7 +218,7 @@ pub(crate) async fn run_blocking_ddl(
         let error = match try_schema_change(session, utility, inputs, sink).await {
             Ok(tag) => {
                 session.txn.as_deref_mut().expect("the statement ran in a transaction").statements += 1;
-                Box::pin(session.apply_effects()).await?;
+                session.apply_effects().await?;
                 return Ok(tag);
             }
             Err(error) => error,
@@ -223,12 +227,12 @@ pub(crate) async fn run_blocking_ddl(
             // In a nested statement the effects belong to the enclosing one, which may
             // continue.
             if !session.routines.is_nested() {
-                Box::pin(session.discard_effects()).await;
+                session.discard_effects().await;
             }
             return Err(error);
         }
         tries += 1;
-        Box::pin(session.undo_statement(&error, tries)).await?;
+        session.undo_statement(&error, tries).await?;
         let txn = session.txn.as_deref_mut().expect("the statement ran in a transaction");
         txn.options.lock_timeout = lock_timeout;
         txn.txn.set_lock_timeout(lock_timeout);
@@ -240,6 +244,7 @@ pub(crate) async fn run_blocking_ddl(
     }
 }
 
+#[boxed]
 async fn try_schema_change(
     session: &mut Session,
     utility: &Utility,
@@ -251,7 +256,7 @@ async fn try_schema_change(
     session.txn.as_deref_mut().expect("the caller opened one").txn.begin_statement().await?;
     // Check first: after a rewrite it would be impossible to tell that a temporary table had
     // been collected.
-    Box::pin(session.verify_temp_lock()).await?;
+    session.verify_temp_lock().await?;
     // The new table's columns come from the plan, so validate that before anything is created.
     if let Utility::CreateTable(new) = utility
         && let Some(query) = &new.query
@@ -266,10 +271,10 @@ async fn try_schema_change(
         fire_truncate(session, truncate, TriggerTiming::Before).await?;
     }
     if creates_temporary(utility) {
-        Box::pin(session.begin_temporary()).await?;
+        session.begin_temporary().await?;
     }
     if catalog_for_event_triggers(session, utility).is_some() {
-        Box::pin(session.fire_event(CommandEvent::Start, ddl_command_tag(utility), Vec::new())).await?;
+        session.fire_event(CommandEvent::Start, ddl_command_tag(utility), Vec::new()).await?;
     }
     let before_event = catalog_for_event_triggers(session, utility);
     let text = session.derived().text.clone();
@@ -332,7 +337,7 @@ async fn try_schema_change(
         Utility::DropOperator(drop) => ddl.drop_operators(drop).await,
         Utility::CreateCast(create) => ddl.create_cast(create).await,
         Utility::DropCast(drop) => ddl.drop_cast(drop).await,
-        Utility::TextSearch(statement) => Box::pin(ddl.change_text_search(statement)).await,
+        Utility::TextSearch(statement) => ddl.change_text_search(statement).await,
         Utility::CreateTrigger(new) => ddl.create_trigger(new).await,
         Utility::DropTrigger(drop) => ddl.drop_trigger(drop).await,
         Utility::CreateRule(new) => ddl.create_rule(new).await,
@@ -345,7 +350,7 @@ async fn try_schema_change(
         Utility::Statistics(statement) => ddl.change_statistics(statement).await,
         Utility::Publication(statement) => ddl.change_publications(statement).await,
         Utility::Subscription { statement, tables } => {
-            Box::pin(subscriber::store::execute(&node, &mut ddl, statement, tables.as_deref())).await
+            subscriber::store::execute(&node, &mut ddl, statement, tables.as_deref()).await
         }
         Utility::Truncate(truncate) => ddl.truncate(truncate).await,
         Utility::Reindex(reindex) => ddl.reindex(reindex).await,
@@ -375,20 +380,20 @@ async fn try_schema_change(
         fire_truncate(session, truncate, TriggerTiming::After).await?;
     }
     if let Some(view) = refreshed {
-        Box::pin(fill_view(session, &view, None)).await?;
+        fill_view(session, &view, None).await?;
     }
     let tag = match created {
         None => ddl_command_tag(utility).to_owned(),
         Some((table, query)) => {
             let rows = match table.kind {
-                DescriptorKind::MaterializedView => Box::pin(fill_view(session, &table, Some(query))).await?,
+                DescriptorKind::MaterializedView => fill_view(session, &table, Some(query)).await?,
                 _ => fill_table(session, &table, &query, inputs).await?,
             };
             format!("SELECT {rows}")
         }
     };
     if let Some(before) = before_event {
-        Box::pin(fire_ddl_end_triggers(session, utility, &before)).await?;
+        fire_ddl_end_triggers(session, utility, &before).await?;
     }
     Ok(tag)
 }

@@ -23,7 +23,7 @@ pub(super) async fn discard(session: &mut Session, target: DiscardTarget) -> Res
             session.advisory.lock().await.unlock_all();
             session.release_xact_advisory(0).await;
             *session.effects.lock() = Default::default();
-            Box::pin(session.discard_temporary()).await?;
+            session.discard_temporary().await?;
             if session.notifications.listener().is_listening() {
                 session.notify_queue().listen(ListenAction::UnlistenAll)?;
             }
@@ -38,7 +38,7 @@ pub(super) async fn discard(session: &mut Session, target: DiscardTarget) -> Res
             "DISCARD SEQUENCES".into()
         }
         DiscardTarget::Temp => {
-            Box::pin(session.discard_temporary()).await?;
+            session.discard_temporary().await?;
             "DISCARD TEMP".into()
         }
     })

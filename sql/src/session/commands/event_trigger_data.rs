@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::event_trigger::is_supported_tag;
 use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, ObjectHeader, oids};
 use cairn_sql_parser::ast::CommandEvent;
@@ -154,6 +155,7 @@ pub(crate) fn catalog_for_event_triggers(session: &mut Session, utility: &Utilit
 }
 
 /// Fires the `sql_drop` and `ddl_command_end` event triggers.
+#[boxed]
 pub(crate) async fn fire_ddl_end_triggers(
     session: &mut Session,
     utility: &Utility,

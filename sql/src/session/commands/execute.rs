@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_expr::program::evaluate_constant;
 use cairn_sql_parser::ast::{CreateTable, Execute, Statement};
@@ -38,12 +39,13 @@ pub(super) async fn create_table_as(
     work: StatementToRun,
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
-    let (compiled, work) = Box::pin(plan_table_as_execute(session, table, execute, work)).await?;
-    let tag = Box::pin(run_ddl_with_rebind(session, &compiled, &work, sink)).await?;
+    let (compiled, work) = plan_table_as_execute(session, table, execute, work).await?;
+    let tag = run_ddl_with_rebind(session, &compiled, &work, sink).await?;
     Ok(if table.no_data { "SELECT 0".into() } else { tag })
 }
 
 /// Returns the prepared query that EXECUTE names, and its current plan.
+#[boxed]
 pub(crate) async fn resolve_execute(
     session: &mut Session,
     execute: &Execute,
@@ -60,6 +62,7 @@ pub(crate) async fn resolve_execute(
 
 /// Turns CREATE TABLE AS EXECUTE into a CREATE TABLE AS of the prepared query, with the
 /// arguments as its parameters. Fails with 42809 if the prepared statement is not a query.
+#[boxed]
 async fn plan_table_as_execute(
     session: &mut Session,
     table: &CreateTable,
@@ -79,6 +82,7 @@ async fn plan_table_as_execute(
 
 /// Evaluates the arguments of EXECUTE as `types`. Refreshes the catalog first if they may
 /// depend on it.
+#[boxed]
 pub(crate) async fn execute_arguments(
     session: &mut Session,
     execute: &Execute,
@@ -90,7 +94,7 @@ pub(crate) async fn execute_arguments(
     let uses_catalog =
         !execute.args.iter().all(is_independent_expr) || !types.iter().all(|ty| is_independent_type(ty.kind));
     if uses_catalog && session.is_top_level_current(compiled) {
-        Box::pin(session.node.refresh_catalog(&session.cancel)).await?;
+        session.node.refresh_catalog(&session.cancel).await?;
     }
     evaluate_arguments(session, execute, types).await
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_exec::{ExecState, NodeStats};
 use cairn_sql_expr::deparse::deparse;
 use cairn_sql_expr::readable::readable;
@@ -31,7 +32,7 @@ pub(super) async fn explain(
         let Some(Utility::Explain { plan, .. }) = utility_of(&compiled) else {
             unreachable!("the statement is EXPLAIN")
         };
-        let lines = match Box::pin(differing_cached_plan(session, plan, work)).await? {
+        let lines = match differing_cached_plan(session, plan, work).await? {
             Some((cached, params)) => {
                 explain_lines(session, &cached.planned, cached.version, options, &params).await?
             }
@@ -42,7 +43,7 @@ pub(super) async fn explain(
             None => compiled = super::replan(session, &compiled, work).await?,
         }
     };
-    Box::pin(session.apply_effects()).await?;
+    session.apply_effects().await?;
     let context = session.derived().text.clone();
     let columns = [plan_column(options)];
     if work.is_simple {
@@ -57,6 +58,7 @@ pub(super) async fn explain(
 /// Returns the plan and the parameters with which the explained statement would run if the client
 /// sent it alone. Returns `None` if `planned` reads and joins the tables in the same way. That plan
 /// is the more useful one to show, because it has the constants and their estimates.
+#[boxed]
 async fn differing_cached_plan(
     session: &mut Session,
     planned: &PlannedStatement,

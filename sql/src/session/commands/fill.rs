@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::version_gate::Gate;
@@ -92,6 +93,7 @@ pub(crate) async fn fill_table(
 /// Fills a materialized view from `query`, if it was just created, or else from its stored
 /// query. Functions in the query run as the view's owner, and their changes to settings are
 /// undone afterwards.
+#[boxed]
 pub(super) async fn fill_view(
     session: &mut Session,
     view: &Arc<TableDesc>,

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::{Catalog, Descriptor};
 use cairn_sql_exec::ExecState;
 use cairn_sql_exec::spill::RowBuffer;
@@ -48,6 +48,7 @@ pub(crate) fn has_historical_source(statement: &Statement) -> bool {
 }
 
 /// Executes a statement for which [`has_historical_source`] holds.
+#[boxed]
 pub(super) async fn execute(
     session: &mut Session,
     work: StatementToRun,
@@ -72,7 +73,7 @@ pub(super) async fn execute(
     let ts = session.evaluate_constant_as_of(&take_as_of(&mut query), "INSERT or CREATE TABLE AS")?;
     let mut reader = Box::new(session.auxiliary());
     let present = session.current_catalog();
-    let read = Box::pin(read_rows(&mut reader, ts, query.clone(), &present, needs_rows, sink)).await;
+    let read = read_rows(&mut reader, ts, query.clone(), &present, needs_rows, sink).await;
     reader.rollback().await;
     let mut rows = read?;
     *source = Some(Box::new(match is_insert {
@@ -80,8 +81,7 @@ pub(super) async fn execute(
         false => parse_query(&format!("SELECT * FROM \"{TABLE_NAME}\""))?.0,
     }));
     session.historical_rows = Some(rows);
-    let written =
-        Box::pin(write_rows(session, StatementToRun { statement: Arc::new(statement), ..work }, sink)).await;
+    let written = write_rows(session, StatementToRun { statement: Arc::new(statement), ..work }, sink).await;
     session.historical_rows = None;
     written.map_err(|mut error| {
         // The position may refer to the generated query.
@@ -98,6 +98,7 @@ fn take_as_of(query: &mut Query) -> Expr {
     }
 }
 
+#[boxed]
 async fn read_rows(
     reader: &mut Session,
     ts: Timestamp,
@@ -136,6 +137,7 @@ async fn read_rows(
     Ok(HistoricalRows { columns: columns.collect(), rows: Arc::new(rows) })
 }
 
+#[boxed]
 async fn write_rows(
     session: &mut Session,
     work: StatementToRun,

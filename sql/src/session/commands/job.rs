@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::row_ttl::parse_duration;
 use cairn_sql_catalog::oids;
 use cairn_sql_catalog::role::permission_denied;
@@ -73,6 +74,7 @@ pub(crate) fn columns(statement: &JobStatement) -> Option<Vec<OutputColumn>> {
     )
 }
 
+#[boxed]
 pub(super) async fn execute(
     session: &mut Session,
     statement: &JobStatement,

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{CatalogReader, DescriptorKind, TableDesc};
@@ -78,6 +79,7 @@ pub(crate) async fn lock_table(cx: &mut CommandContext<'_>, lock: &LockTable) ->
 /// Locks a relation on behalf of `role`. For a view, recursively locks the relations it reads,
 /// as the view's owner or invoker. `done` holds the (relation, role) pairs already visited,
 /// because views can reference each other.
+#[boxed]
 async fn lock_relation(
     cx: &mut CommandContext<'_>,
     relation: &TableDesc,
@@ -142,7 +144,7 @@ async fn lock_relation(
     for base in &view.relations {
         let found = cx.view().catalog.table(base.id).cloned();
         if let Some(found) = found.filter(|found| is_lockable(found)) {
-            Box::pin(lock_relation(cx, &found, mode, role, depth + 1, done)).await?;
+            lock_relation(cx, &found, mode, role, depth + 1, done).await?;
         }
     }
     Ok(())

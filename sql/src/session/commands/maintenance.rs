@@ -109,14 +109,14 @@ async fn try_vacuum(cx: &mut CommandContext<'_>, vacuum: &Vacuum, sink: &mut dyn
             .filter(|_| vacuum.verbose)
             .for_each(|target| report_verbose(cx, "vacuuming", &target.table, sink));
         if vacuum.purge_history {
-            for warning in Box::pin(crate::jobs::pin_limits::purge_warnings(cx.node())).await? {
+            for warning in crate::jobs::pin_limits::purge_warnings(cx.node()).await? {
                 cx.send_notice(Severity::Warning, &warning, sink);
             }
             // Remove dropped tables first, because compacting them needs space that may be missing.
             // Collecting a span without keys only raises the threshold.
             let no_keys = (Bytes::new(), Bytes::from_static(&[0]));
             cx.node().db().collect_garbage(&[no_keys], cx.cancel()).await?;
-            unless_canceled(cx.cancel(), Box::pin(garbage::collect(cx.node().env()))).await??;
+            unless_canceled(cx.cancel(), garbage::collect(cx.node().env())).await??;
             cx.node().db().collect_all_garbage(cx.cancel()).await?;
         } else {
             cx.node().db().vacuum(&[(Bytes::new(), Bytes::new())], cx.cancel()).await?;

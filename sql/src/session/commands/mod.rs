@@ -38,7 +38,7 @@ mod transaction;
 
 use std::sync::Arc;
 
-use cairn_kv::env::BoxFuture;
+use cairn_kv::boxed;
 use cairn_sql_catalog::settings::{Settings, is_identity_setting};
 use cairn_sql_parser::ast::{DiscardTarget, Set};
 use cairn_sql_planner::plan::Utility;
@@ -51,19 +51,8 @@ use crate::{Result, SqlError, SqlState};
 
 /// Runs a utility statement. If `last` is set it ends a simple query string, and the implicit
 /// transaction commits before CommandComplete is sent.
-///
-/// The future is boxed for the reason given in [`super::api`]: otherwise 5% of the crate's code
-/// would be generated once for each caller.
-pub(super) fn run_utility<'a>(
-    session: &'a mut Session,
-    work: StatementToRun,
-    sink: &'a mut dyn ResultSink,
-    last: bool,
-) -> BoxFuture<'a, Result<Outcome>> {
-    Box::pin(execute_utility(session, work, sink, last))
-}
-
-async fn execute_utility(
+#[boxed]
+pub(super) async fn run_utility(
     session: &mut Session,
     work: StatementToRun,
     sink: &mut dyn ResultSink,
@@ -71,16 +60,16 @@ async fn execute_utility(
 ) -> Result<Outcome> {
     let mut compiled = match &work.compiled {
         Some(compiled) => compiled.clone(),
-        None => Box::pin(session.compile_statement(&work.statement, &[], None)).await?,
+        None => session.compile_statement(&work.statement, &[], None).await?,
     };
     if utility_of(&compiled).is_some_and(needs_catalog_refresh) && session.is_top_level_current(&compiled) {
-        Box::pin(session.node.refresh_catalog(&session.cancel)).await?;
+        session.node.refresh_catalog(&session.cancel).await?;
         if compiled.version != session.derived().version {
             let types = compiled.parameter_types().to_vec();
-            compiled = Box::pin(session.compile_with_types(&work.statement, &types)).await?;
+            compiled = session.compile_with_types(&work.statement, &types).await?;
         }
     } else if utility_of(&compiled).is_some_and(needs_catalog_refresh) && !session.routines.is_nested() {
-        Box::pin(session.refresh_privileges()).await?;
+        session.refresh_privileges().await?;
         compiled
             .planned
             .query()
@@ -93,9 +82,8 @@ async fn execute_utility(
         Utility::Begin(modes) => transaction::begin(session, modes, sink).await?,
         Utility::Commit { chain } => transaction::commit(session, *chain, sink).await?,
         Utility::Rollback { chain } => transaction::rollback(session, *chain, sink).await?,
-        Utility::Copy(_) => return Box::pin(copy::copy(session, compiled.clone(), &work, sink, last)).await,
-        // Boxed, so that the future for BEGIN and COMMIT stays small.
-        _ => Box::pin(dispatch(session, utility, &compiled, work, sink)).await?,
+        Utility::Copy(_) => return copy::copy(session, compiled.clone(), &work, sink, last).await,
+        _ => dispatch(session, utility, &compiled, work, sink).await?,
     };
     if (last || commits_at_once(utility)) && session.txn.as_ref().is_some_and(|t| !t.explicit) {
         session.try_commit(false).await?;
@@ -114,6 +102,7 @@ async fn execute_utility(
 
 /// Calls the handler of any utility statement except BEGIN, COMMIT, ROLLBACK and COPY. Returns the
 /// command tag.
+#[boxed]
 async fn dispatch(
     session: &mut Session,
     utility: &Utility,
@@ -160,23 +149,21 @@ async fn dispatch(
         Utility::Notify(message) => notify::notify(session.notify_queue(), message),
         Utility::Do(_) | Utility::Call { .. } => call::call(session, utility, &work, sink).await,
         Utility::Discard(target) => discard::discard(session, *target).await,
-        Utility::Job(statement) => Box::pin(job::execute(session, statement, &work, sink)).await,
-        Utility::HistoricalSource => Box::pin(historical_source::execute(session, work, sink)).await,
-        Utility::Subscription { statement, .. } => {
-            Box::pin(subscription::execute(session, statement, sink)).await
-        }
+        Utility::Job(statement) => job::execute(session, statement, &work, sink).await,
+        Utility::HistoricalSource => historical_source::execute(session, work, sink).await,
+        Utility::Subscription { statement, .. } => subscription::execute(session, statement, sink).await,
         Utility::Checkpoint => checkpoint::checkpoint(cx).await,
         Utility::LockTable(lock) => lock_table::lock_table(cx, lock).await,
         Utility::Vacuum(vacuum) => maintenance::vacuum(cx, vacuum, sink).await,
         Utility::Analyze(analyze) => maintenance::analyze(cx, analyze, sink).await,
         // All remaining statements change the catalog.
-        _ => Box::pin(ddl::execute_ddl(session, utility, compiled, &work, sink)).await,
+        _ => ddl::execute_ddl(session, utility, compiled, &work, sink).await,
     }
 }
 
 /// Plans a utility statement again, because one of its tables changed before it was locked.
 async fn replan(session: &mut Session, stale: &Compiled, work: &StatementToRun) -> Result<Arc<Compiled>> {
-    let compiled = Box::pin(session.compile_with_types(&work.statement, stale.parameter_types())).await?;
+    let compiled = session.compile_with_types(&work.statement, stale.parameter_types()).await?;
     with_parameter_values(session, compiled, work)
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_catalog::notify::queue::{self, NotifySender};
 use cairn_sql_parser::ast::Ident;
@@ -127,6 +128,7 @@ impl Notifications {
 
     /// Registers new listeners and writes the notifications to the queue. Must be the last step
     /// before the commit.
+    #[boxed]
     pub async fn pre_commit(
         &mut self,
         node: &Arc<SqlNode>,
@@ -158,6 +160,7 @@ impl Notifications {
 
     /// Applies or discards the LISTEN changes after the commit attempt, and delivers notifications
     /// locally.
+    #[boxed]
     pub async fn post_commit(&mut self, node: &Arc<SqlNode>, session: u32, has_committed: bool) {
         let Some(commit) = self.commit.take() else { return };
         self.listener.apply_actions(if has_committed { &commit.changes[..] } else { &[] });

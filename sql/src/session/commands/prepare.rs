@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_parser::ast::{Ident, Statement};
 use cairn_sql_types::Type;
 
@@ -29,7 +30,7 @@ pub(super) async fn prepare(
     let (statement, text) = (Arc::new(statement.clone()), work.text.clone());
     let mut prepared = session.make_prepared(Some(statement), text, types.to_vec(), origin).await?;
     if session.in_block() {
-        Box::pin(lock_prepared(session, &prepared)).await?;
+        lock_prepared(session, &prepared).await?;
         if prepared.inferred.is_unconfirmed() {
             // The lock wait may have spanned a change to the columns that determine the parameter
             // types.
@@ -56,6 +57,7 @@ pub(super) fn deallocate(statements: &PreparedStatements, name: Option<&Ident>) 
 
 /// Locks the tables of a statement prepared inside a transaction, so that their definitions
 /// cannot change until it ends.
+#[boxed]
 async fn lock_prepared(session: &mut Session, prepared: &Prepared) -> Result<()> {
     let Some(compiled) = session.compile_prepared(prepared).await? else { return Ok(()) };
     let txn = session.txn.as_deref_mut().filter(|txn| txn.historical_catalog.is_none());

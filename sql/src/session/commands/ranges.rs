@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::NodeId;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::{RangeId, SplitReason};
@@ -106,6 +107,7 @@ pub(crate) fn may_span_shards(db: &Db, executable: &Executable) -> bool {
 ///
 /// A change of the set of shards ends leases, which can abort these transactions, whichever
 /// relation they have locked. Honours `lock_timeout` and cancellation.
+#[boxed]
 async fn lock_for_shard_change(view: &SessionContext, table: Oid) -> Result<Txn> {
     let db = view.node.db();
     let (first, end) = SqlNode::object_lock_span();
@@ -213,7 +215,7 @@ pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Re
     let changes_shards = split.new_shard || split.is_merge && keys.iter().any(is_shard_bound);
     for key in &keys {
         let _table_lock = match changes_shards {
-            true => Some(Box::pin(lock_for_shard_change(&view, table.id)).await?),
+            true => Some(lock_for_shard_change(&view, table.id).await?),
             false => None,
         };
         if cx.cancel().is_canceled() {
@@ -229,7 +231,7 @@ pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Re
     }
     // Wait for the local range cache to learn the new bounds. The next statement, such as SHOW
     // RANGES or another split into a new shard, relies on it.
-    Box::pin(cx.node().db().wait_for_boundaries(&keys, !split.is_merge, cx.cancel())).await;
+    cx.node().db().wait_for_boundaries(&keys, !split.is_merge, cx.cancel()).await;
     Ok(tag.into())
 }
 
@@ -241,7 +243,7 @@ pub(crate) async fn relocate_lease(cx: &mut CommandContext<'_>, relocate: Reloca
     check_manages_ranges(cx, "RELOCATE LEASE")?;
     Box::pin(cx.node().db().refresh_range_cache()).await;
     let (shard_id, to) = check_relocation(cx.node().db(), relocate)?;
-    if Box::pin(cx.node().db().is_drained(to)).await {
+    if cx.node().db().is_drained(to).await {
         let hint = "The node accepts leases again after a restart.";
         return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("node {to} is drained")).hint(hint));
     }
@@ -316,10 +318,10 @@ pub(crate) async fn show_ranges(
     work: &StatementToRun,
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
-    Box::pin(cx.refresh_privileges()).await?;
+    cx.refresh_privileges().await?;
     // The bootstrap superuser contacts the leaseholder only for an unknown relation.
     if resolve_target_index(cx, of).is_err() {
-        Box::pin(cx.refresh_catalog()).await?;
+        cx.refresh_catalog().await?;
     }
     Box::pin(cx.node().db().refresh_range_cache()).await;
     send_ranges(cx, of, sink, work.is_simple, &work.formats)?;

@@ -1,5 +1,6 @@
 //! CREATE SCHEMA with nested schema elements.
 
+use cairn_kv::boxed;
 use cairn_sql_parser::ast::{CreateSchema, RoleName, Statement};
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::keyword::quote_identifier;
@@ -11,6 +12,7 @@ use crate::{Result, SqlError, SqlState};
 
 /// Creates a schema and then its elements. The elements are created as the schema's owner, with
 /// the new schema first in the search path.
+#[boxed]
 pub(crate) async fn create_schema(
     session: &mut Session,
     utility: &Utility,

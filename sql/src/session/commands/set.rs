@@ -3,6 +3,7 @@
 //! Every change belongs to the open transaction, so a rollback of the transaction or to a savepoint
 //! undoes it. A statement outside a transaction block runs in its own transaction.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::settings::{Settings, flatten, is_identity_setting};
 use cairn_sql_expr::SessionView;
@@ -102,6 +103,7 @@ pub(super) fn show(
 }
 
 /// Changes a setting. `None` resets it to its value at session start.
+#[boxed]
 pub(crate) async fn change_setting(
     cx: &mut CommandContext<'_>,
     name: &str,

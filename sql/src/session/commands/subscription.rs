@@ -4,6 +4,7 @@
 //! change. A retry of that change then does not repeat the requests, and the session holds no lock
 //! while it waits for a publisher, which may be this cluster.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::version_gate::{self, Gate};
@@ -19,6 +20,7 @@ use crate::session::run::read_only_error;
 use crate::session::{ResultSink, Session, Severity};
 use crate::{Result, SqlError, SqlState};
 
+#[boxed]
 pub(super) async fn execute(
     session: &mut Session,
     statement: &SubscriptionStatement,

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::role::check_signal;
 use cairn_sql_ddl::SessionRegistry;
@@ -219,6 +220,7 @@ impl SqlNode {
     }
 
     /// Refreshes the list that [`SqlNode::cached_remote_sessions`] returns.
+    #[boxed]
     pub async fn refresh_remote_sessions(&self) {
         let sessions = self.fetch_remote_sessions(None).await;
         *self.cluster_sessions.cached.lock() = Arc::new(sessions);

@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_sql_catalog::rowenc::{OBJECT_LOCK, ids};
 use cairn_sql_catalog::system::inspect::InspectedStore;
@@ -109,6 +109,7 @@ impl SessionEntry {
 }
 
 impl SqlNode {
+    #[boxed]
     pub(super) async fn open_with(
         db: Arc<Db>,
         inspected: InspectedStore,
@@ -136,7 +137,7 @@ impl SqlNode {
         let runtime = node.db().store().env().runtime.clone();
         runtime.spawn(
             "sql garbage",
-            Box::pin(cairn_sql_ddl::garbage::run_collector(collector, node.garbage_notify().clone())),
+            cairn_sql_ddl::garbage::run_collector(collector, node.garbage_notify().clone()),
         );
         let follower = run_delivery_task(Arc::downgrade(&node), node.listeners.changed());
         runtime.spawn("notifications", Box::pin(follower));

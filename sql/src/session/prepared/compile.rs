@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::dependency::Part;
@@ -166,6 +167,7 @@ impl Session {
     }
 
     /// Plans and compiles a statement. Uses the plan cache if `key` is given.
+    #[boxed]
     pub(crate) async fn compile_statement(
         &mut self,
         statement: &Statement,
@@ -178,7 +180,7 @@ impl Session {
         if compiled.is_err() {
             // Compare versions afterwards, because another session may have refreshed the catalog
             // first.
-            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
+            self.node.refresh_catalog(&self.cancel).await?;
             if self.node.catalog_version() != version {
                 return self.compile_with_cached_catalog(statement, types, key.as_ref());
             }
@@ -245,6 +247,7 @@ impl Session {
     /// Plans a prepared statement with fixed parameter types, for use when inference would now give
     /// different ones. The types must stay as reported to the client, which may already have bound
     /// values of those types.
+    #[boxed]
     pub(crate) async fn compile_with_types(
         &mut self,
         statement: &Statement,

@@ -43,7 +43,7 @@ impl Session {
             // An unknown statement is described as returning no rows; executing it reports the
             // error.
             Utility::Execute(execute) if self.statements.contains(&execute.name.name) => {
-                let (_, compiled) = Box::pin(resolve_execute(self, execute)).await?;
+                let (_, compiled) = resolve_execute(self, execute).await?;
                 match &compiled.planned {
                     PlannedStatement::Query(plan) if plan.returns_rows => Some(plan.columns.clone()),
                     _ => None,
@@ -81,9 +81,7 @@ impl Session {
         }
         let compiled = self.compile_prepared(&prepared).await;
         let compiled = match compiled {
-            Err(error) if prepared.inferred.may_change() => {
-                Box::pin(self.reinfer_types(&mut prepared, error)).await?
-            }
+            Err(error) if prepared.inferred.may_change() => self.reinfer_types(&mut prepared, error).await?,
             compiled => compiled?,
         };
         prepared.inferred.mark_described();

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_types::encoding::ConversionDirection;
 use cairn_sql_types::{Type, TypeKind};
@@ -105,6 +106,7 @@ impl Session {
 
     /// Replaces a statement that failed because of its inferred types, and returns the new plan.
     /// Returns `error` if it had another cause.
+    #[boxed]
     pub(crate) async fn reinfer_types(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -127,6 +129,7 @@ impl Session {
 
     /// Runs a portal again that failed because of its inferred types, after parsing its values as
     /// the correct types. Returns `error` if it had another cause.
+    #[boxed]
     pub(crate) async fn retry_with_new_types(
         &mut self,
         portal: &mut Portal,

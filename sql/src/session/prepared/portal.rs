@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_exec::{MemoryAccount, Operator};
 use cairn_sql_expr::EvalContext;
@@ -275,7 +276,7 @@ impl Session {
         let mut compiled = self.compile_statement(statement, &prepared.declared_types, Some(key)).await?;
         if !prepared.has_same_param_types(&compiled) {
             self.check_inferred(prepared, &compiled)?;
-            compiled = Box::pin(self.compile_with_types(statement, &prepared.types)).await?;
+            compiled = self.compile_with_types(statement, &prepared.types).await?;
         }
         prepared.check_columns(&compiled)?;
         *prepared.compiled.lock() = Some((environment, compiled.clone()));
@@ -296,7 +297,7 @@ impl Session {
             && self.is_top_level_current(&compiled)
             && prepared.types.iter().any(|ty| !is_independent_type(ty.kind))
         {
-            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
+            self.node.refresh_catalog(&self.cancel).await?;
             return Box::pin(self.compile_prepared(prepared)).await;
         }
         Ok(Some(compiled))
@@ -324,7 +325,7 @@ impl Session {
         let compiled = self.compile_for_bind(&prepared).await;
         let compiled = match compiled {
             Err(error) if prepared.can_reparse(parameter_formats, parameters) => {
-                Box::pin(self.reinfer_types(&mut prepared, error)).await?
+                self.reinfer_types(&mut prepared, error).await?
             }
             compiled => compiled?,
         };
@@ -352,7 +353,7 @@ impl Session {
         let params = match self.read_parameters(types, parameter_formats, parameters) {
             // Another node may just have added the enum label.
             Err(_) if types.iter().any(|ty| !is_independent_type(ty.kind)) => {
-                Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
+                self.node.refresh_catalog(&self.cancel).await?;
                 self.read_parameters(types, parameter_formats, parameters)?
             }
             params => params?,
@@ -424,7 +425,7 @@ impl Session {
         let (name, mut portal) = self.portals.remove_entry(name).expect("just seen");
         let outcome = self.run_portal(&mut portal, max_rows, sink).await;
         let outcome = match outcome {
-            Err(error) => Box::pin(self.retry_with_new_types(&mut portal, error, max_rows, sink)).await,
+            Err(error) => self.retry_with_new_types(&mut portal, error, max_rows, sink).await,
             done => done,
         };
         if outcome.is_ok() && (self.txn.is_some() || portal.is_fresh()) {
@@ -456,7 +457,7 @@ impl Session {
                 };
                 let resumed = self.resume(running, &columns, &portal.formats, max_rows, sink);
                 let finished = Box::pin(resumed).await?;
-                Box::pin(self.apply_effects()).await?;
+                self.apply_effects().await?;
                 if finished {
                     let tag = crate::session::run::command_tag(columns.kind, running.returned);
                     portal.state = PortalState::Done;
@@ -478,9 +479,8 @@ impl Session {
             }
             Some(PlannedStatement::Utility(utility)) => match &**utility {
                 Utility::Execute(execute) => {
-                    let (prepared, compiled) = Box::pin(resolve_execute(self, execute)).await?;
-                    let params =
-                        Box::pin(execute_arguments(self, execute, &compiled, &prepared.types)).await?;
+                    let (prepared, compiled) = resolve_execute(self, execute).await?;
+                    let params = execute_arguments(self, execute, &compiled, &prepared.types).await?;
                     Some((prepared, compiled, params, None))
                 }
                 _ => None,
@@ -511,7 +511,7 @@ impl Session {
         let compiled = match portal.compiled.clone() {
             // The values were already parsed as these types.
             Some(old) if old.version != version && !portal.params.is_empty() => {
-                Some(Box::pin(self.compile_with_types(&statement, old.parameter_types())).await?)
+                Some(self.compile_with_types(&statement, old.parameter_types()).await?)
             }
             compiled => compiled.filter(|c| c.version == version),
         };
@@ -523,6 +523,7 @@ impl Session {
 
     /// Executes MOVE on a protocol-level portal, which drivers use to skip rows. Returns the row
     /// count.
+    #[boxed]
     pub(crate) async fn move_portal(&mut self, fetch: &ast::Fetch, sink: &mut dyn ResultSink) -> Result<u64> {
         let unsupported =
             || SqlError::unsupported("a cursor command other than MOVE FORWARD on a protocol-level portal");

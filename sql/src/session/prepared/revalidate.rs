@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::{Catalog, Descriptor, TableDesc, oids};
 use cairn_sql_expr::SessionView;
 use cairn_sql_types::Oid;
@@ -51,6 +52,7 @@ impl Session {
     /// Checks the running plan against the latest catalog. Fails with 42501 if a privilege was
     /// revoked, and with a retryable error if the statement must be planned again. Unrelated
     /// changes, such as new statistics, are ignored.
+    #[boxed]
     pub(crate) async fn revalidate(
         &mut self,
         executable: &Executable,
@@ -61,7 +63,7 @@ impl Session {
         if txn.txn.has_fresh_catalog_version() {
             self.node.refresh_catalog_for(&txn.txn).await?;
         } else {
-            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
+            self.node.refresh_catalog(&self.cancel).await?;
         }
         if self.derived().version == planned_with.catalog.version {
             return Ok(());
@@ -100,13 +102,14 @@ impl Session {
     /// Fetches current privileges for a statement that this node could answer from local data
     /// alone. The bootstrap superuser cannot lose privileges, so its statements skip the request
     /// and keep working on a node that cannot reach the leaseholder.
+    #[boxed]
     pub(crate) async fn refresh_privileges(&mut self) -> Result<()> {
         let current = self.derived().view.acting.current.clone();
         let is_bootstrap = self.login.id == oids::POSTGRES_ROLE && current.id == self.login.id;
         if is_bootstrap && current.is_superuser || self.routines.is_nested() {
             return Ok(());
         }
-        Box::pin(self.node.refresh_catalog(&self.cancel)).await
+        self.node.refresh_catalog(&self.cancel).await
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::sync::{Arc, Weak};
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
 use cairn_sql_catalog::key_text::format_key_column;
@@ -92,6 +93,7 @@ impl Session {
 
     /// Fails the transaction and returns the error for the client. Adds a DETAIL to conflicts and
     /// deadlocks.
+    #[boxed]
     pub(crate) async fn fail_with(&mut self, mut error: SqlError) -> SqlError {
         self.record_failure(&error);
         if let Some(cycle) = error.fields_mut().cycle.take() {

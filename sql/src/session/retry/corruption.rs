@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use cairn_kv::boxed;
+
 use crate::session::Session;
 use crate::{SqlError, SqlState};
 
@@ -14,6 +16,7 @@ const DELAYS_MS: [u64; 5] = [100, 200, 400, 800, 1600];
 impl Session {
     /// If another replica may not fail with `error`, waits for it to take over and returns true.
     /// `tries` is the number of earlier retries of the statement.
+    #[boxed]
     pub(crate) async fn wait_for_intact_replica(&mut self, error: &SqlError, tries: u32) -> bool {
         let store = self.node.db().store();
         let is_storage_error =

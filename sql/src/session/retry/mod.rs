@@ -47,7 +47,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::injected;
+use cairn_kv::{boxed, injected};
 use cairn_sql_exec::copy::Format;
 use cairn_sql_parser::ast::Statement;
 use cairn_sql_types::Datum;
@@ -412,7 +412,7 @@ impl Session {
                 self.record_step(start, None, sink);
                 Ok(outcome)
             }
-            Err(error) => Box::pin(self.retry_transaction(error, start, false, sink)).await,
+            Err(error) => self.retry_transaction(error, start, false, sink).await,
         };
         self.finish_sequences().await;
         outcome
@@ -495,6 +495,7 @@ impl Session {
     /// Retries the transaction after `error` for as long as that may help. Otherwise returns the
     /// error for the client. The error comes from the statement whose output starts at `start`, or
     /// from the commit at Sync if `commits` is set.
+    #[boxed]
     pub(super) async fn retry_transaction(
         &mut self,
         mut error: SqlError,

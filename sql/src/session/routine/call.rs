@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::descriptor::routine::CalledRoutine;
 use cairn_sql_catalog::privilege::Privileges;
@@ -84,7 +85,7 @@ impl Session {
         };
         if uses_advisory {
             // Advisory locks were taken while fetching from a cursor or during COPY.
-            Box::pin(self.finish_advisory()).await;
+            self.finish_advisory().await;
         }
     }
 
@@ -166,7 +167,7 @@ impl Session {
         let has_context = |routine: &RoutineDefinition| routine.is_definer || !routine.settings.is_empty();
         let desc = frame.routine.desc.as_ref().filter(|desc| has_context(&desc.definition));
         let outcome = match desc.cloned() {
-            Some(desc) => Box::pin(self.run_in_own_context(frame, &desc)).await,
+            Some(desc) => self.run_in_own_context(frame, &desc).await,
             None => self.run_frame(frame).await,
         };
         self.leave_nested(before);
@@ -177,6 +178,7 @@ impl Session {
     ///
     /// `set_config` only queues its change, so the queue is applied on entry and on exit. Otherwise
     /// a change by the caller would take effect inside the routine and override its SET clause.
+    #[boxed]
     async fn run_in_own_context(&mut self, frame: &mut Frame, desc: &RoutineDesc) -> Result<()> {
         let routine = &desc.definition;
         let mut applied = self.apply_queued_settings().await?;
@@ -206,7 +208,7 @@ impl Session {
     ) -> Result<Vec<SettingChange>> {
         for (name, value) in settings {
             let cx = &mut CommandContext::new(self);
-            Box::pin(change_setting(cx, name, Some(value.as_str()), true)).await?;
+            change_setting(cx, name, Some(value.as_str()), true).await?;
         }
         self.refresh_frame(frame);
         if let Err(error) = self.run_frame(frame).await {
@@ -222,7 +224,7 @@ impl Session {
         let mut applied: Vec<SettingChange> = Vec::new();
         for change in queued {
             let cx = &mut CommandContext::new(self);
-            Box::pin(change_setting(cx, &change.name, change.value.as_deref(), change.local)).await?;
+            change_setting(cx, &change.name, change.value.as_deref(), change.local).await?;
             applied.retain(|earlier| earlier.name != change.name || earlier.local != change.local);
             applied.push(change);
         }
@@ -444,7 +446,7 @@ impl Session {
             let outcome = self.try_procedure(utility, params, is_atomic).await;
             let error = match outcome {
                 Ok(returned) => {
-                    Box::pin(self.apply_effects()).await?;
+                    self.apply_effects().await?;
                     self.flush_notices(sink);
                     if let Some(txn) = self.txn.as_deref_mut() {
                         txn.statements += 1;
@@ -457,18 +459,21 @@ impl Session {
             let may_retry =
                 self.routines.ended_transactions == ended && self.can_retry_statement(&error, tries);
             if !may_retry || self.must_report_conflict(&error) {
-                Box::pin(self.discard_effects()).await;
+                self.discard_effects().await;
                 return Err(error);
             }
             tries += 1;
-            Box::pin(self.undo_statement(&error, tries)).await?;
+            self.undo_statement(&error, tries).await?;
             if first {
-                Box::pin(self.restart_transaction()).await;
-            } else if Box::pin(
-                self.txn.as_deref_mut().expect("the statement ran in a transaction").txn.restart_statement(),
-            )
-            .await
-            .is_err()
+                self.restart_transaction().await;
+            } else if self
+                .txn
+                .as_deref_mut()
+                .expect("the statement ran in a transaction")
+                .txn
+                .restart_statement()
+                .await
+                .is_err()
             {
                 return Err(error);
             }

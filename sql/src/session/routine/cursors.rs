@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::system::CursorEntry;
 use cairn_sql_parser::ast::{self, Ident};
 use cairn_sql_planner::plan::variables::TransitionTableRef;
@@ -51,7 +52,7 @@ impl Session {
         let (mut rows, _) = self.open_source(frame, source, true).await?;
         let is_complete = rows.running.is_none() && !rows.columns.is_empty();
         if is_complete {
-            rows = Box::pin(self.scan_result(frame, rows)).await?;
+            rows = self.scan_result(frame, rows).await?;
         }
         // A cursor cannot restart a plan that reads buffered rows, so it must keep what it has
         // read.
@@ -78,6 +79,7 @@ impl Session {
 
     /// Opens a scan over the result of a statement that has run to completion, such as INSERT with
     /// RETURNING, SHOW or EXPLAIN. A cursor can only read from a plan.
+    #[boxed]
     async fn scan_result(&mut self, frame: &mut Frame, rows: NestedRows) -> Result<NestedRows> {
         let kinds = rows.columns.iter().map(|column| column.ty.kind).collect();
         let mut output = Box::new(ResultBuffer::new(kinds, self.memory()));

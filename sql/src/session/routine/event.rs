@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_expr::func::EventTriggerData;
 use cairn_sql_parser::ast::CommandEvent;
@@ -15,6 +16,7 @@ use crate::{Result, SqlError, SqlState};
 impl Session {
     /// Fires the event triggers that match an event and a command tag. `rows` is the data that
     /// their functions can query.
+    #[boxed]
     pub(in crate::session) async fn fire_event(
         &mut self,
         event: CommandEvent,

@@ -216,7 +216,7 @@ impl Session {
         let mut built = with_limits(|| self.build_prepared_fragment(frame, fragment));
         if built.is_err() {
             // A missing object may just have been created on another node.
-            Box::pin(self.node.refresh_catalog(&self.cancel)).await?;
+            self.node.refresh_catalog(&self.cancel).await?;
             if self.derived().version != version {
                 built = with_limits(|| self.build_prepared_fragment(frame, fragment));
             }

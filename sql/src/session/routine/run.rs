@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::routine::CalledRoutine;
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::ast::Statement;
@@ -45,19 +46,20 @@ impl Session {
                         false => Ok(false),
                     }
                 }
-                Ok(FrameExit::Wait) => with_growing_stack(Box::pin(self.execute_step(frame))).await,
+                Ok(FrameExit::Wait) => with_growing_stack(self.execute_step(frame)).await,
                 Err(error) => Err(error),
             };
             match stopped {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                Err(error) => Box::pin(self.handle_exception(frame, error)).await?,
+                Err(error) => self.handle_exception(frame, error).await?,
             }
         }
     }
 
     /// Jumps to the innermost matching exception handler, after rolling back its block. Returns the
     /// error if there is none.
+    #[boxed]
     async fn handle_exception(&mut self, frame: &mut Frame, error: SqlError) -> Result<()> {
         let error = frame.routine.code.add_error_context(error, &frame.routine.context_name, frame.pc);
         // Two errors cannot be caught: a conflict must retry the outermost statement, and a
@@ -88,6 +90,7 @@ impl Session {
     }
 
     /// Executes the current step, which may wait. Returns true if the routine has returned.
+    #[boxed]
     async fn execute_step(&mut self, frame: &mut Frame) -> Result<bool> {
         let routine = frame.routine.clone();
         let code = &routine.code;
@@ -741,7 +744,7 @@ const STACK_RED_ZONE: usize = cairn_sql_planner::plan::PLANNER_STACK_BYTES;
 const STACK_GROWTH: usize = 2 * STACK_RED_ZONE;
 
 /// Polls a future that may run nested statements, and grows the stack if needed.
-async fn with_growing_stack<F: Future>(mut future: Pin<Box<F>>) -> F::Output {
+async fn with_growing_stack<F: Future + ?Sized>(mut future: Pin<Box<F>>) -> F::Output {
     std::future::poll_fn(move |cx| {
         stacker::maybe_grow(STACK_RED_ZONE, STACK_GROWTH, || future.as_mut().poll(cx))
     })

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_exec::copy::Format;
@@ -51,6 +52,7 @@ impl Session {
     }
 
     /// Like [`Session::open_rows`]. With `is_cursor`, the rows are fetched later, if at all.
+    #[boxed]
     pub(super) async fn open_statement(
         &mut self,
         frame: &mut Frame,
@@ -80,7 +82,7 @@ impl Session {
             }
         }
         if matches!(utility_of(&compiled), Some(Utility::Explain { options, .. }) if options.analyze) {
-            compiled = Box::pin(self.lock_or_replan(frame, scope, prepared_fragment, compiled)).await?;
+            compiled = self.lock_or_replan(frame, scope, prepared_fragment, compiled).await?;
         }
         if let Some(query) = compiled.planned.query() {
             self.check_privileges(&query.required_privileges)?;
@@ -185,6 +187,7 @@ impl Session {
 
     /// Locks the tables of the query within a utility statement, and returns a plan that is valid
     /// under the locks. The statement's handler could not plan it with the routine's variables.
+    #[boxed]
     async fn lock_or_replan(
         &mut self,
         frame: &mut Frame,
@@ -292,7 +295,7 @@ impl Session {
         compiled: &'a Arc<Compiled>,
         params: Arc<[Datum]>,
     ) -> BoxFuture<'a, Result<UtilityResult>> {
-        Box::pin(self.execute_nested_utility(utility, statement, compiled, params))
+        self.execute_nested_utility(utility, statement, compiled, params)
     }
 
     /// Fails if DDL has changed the columns or indexes of a table that an enclosing statement is
@@ -323,6 +326,7 @@ impl Session {
         Err(SqlError::new(SqlState::OBJECT_IN_USE, message))
     }
 
+    #[boxed]
     async fn execute_nested_utility(
         &mut self,
         utility: &Utility,

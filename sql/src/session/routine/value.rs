@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_expr::memo::{EvalMemo, EvalRequest};
 use cairn_sql_expr::{EvalContext, Program, SessionView};
 use cairn_sql_planner::bind::Binder;
@@ -101,7 +102,7 @@ impl Session {
             match value {
                 Err(error) if error.fields().retryable && tries < MAX_RETRIES => {
                     tries += 1;
-                    if !Box::pin(self.reserve_missing_values(tries)).await? {
+                    if !self.reserve_missing_values(tries).await? {
                         return Err(error);
                     }
                 }
@@ -111,6 +112,7 @@ impl Session {
     }
 
     /// Reserves the sequence values that an expression lacked. Returns false if it lacked none.
+    #[boxed]
     async fn reserve_missing_values(&mut self, tries: u32) -> Result<bool> {
         let wanted = std::mem::take(&mut self.effects.lock().missing_sequences);
         let view = self.derived().view.clone();

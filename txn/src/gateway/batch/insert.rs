@@ -16,7 +16,7 @@
 //! before the SQL layer's check (invariant `catalog-freshness`).
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 
 use crate::gateway::participant::Participant;
 use crate::{Isolation, Txn, TxnError};
@@ -71,6 +71,7 @@ impl Txn {
     }
 
     /// Tries to append the uniqueness check of `key` to the deferred locks.
+    #[boxed]
     pub(crate) async fn try_defer_unique_check(&mut self, key: &[u8]) -> Result<bool, TxnError> {
         self.check_writable()?;
         self.route_to_key(key)?;
@@ -87,6 +88,7 @@ impl Txn {
     /// Commits an INSERT that has needed no snapshot. It has read nothing that the commit does not
     /// check, so every isolation level allows it to commit at the leaseholder's current time, as
     /// READ COMMITTED does.
+    #[boxed]
     pub(crate) async fn commit_without_snapshot(&mut self) -> Result<Timestamp, TxnError> {
         self.ensure_pinned().await?;
         let now = self.db.now().await?;

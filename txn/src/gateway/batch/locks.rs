@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::{Timestamp, boxed};
 use futures_util::future::join_all;
 use hashbrown::HashMap;
 
@@ -135,7 +135,7 @@ impl Txn {
         match self.lock_prefetch.as_mut().filter(|prefetch| !prefetch.unused.is_empty()) {
             Some(prefetch) => {
                 let unused = std::mem::take(&mut prefetch.unused);
-                Box::pin(self.release_at_all_shards(unused)).await
+                self.release_at_all_shards(unused).await
             }
             None => Ok(()),
         }
@@ -143,6 +143,7 @@ impl Txn {
 
     /// Takes the leading weak locks on catalog `objects` that need no waiting, in one request. The
     /// caller must then request all of them with [`Txn::lock`], in the same order.
+    #[boxed]
     pub async fn prefetch_object_locks(
         &mut self,
         objects: Vec<(Bytes, LockStrength)>,
@@ -209,6 +210,7 @@ impl Txn {
     /// Prepares for a request to lock `key`, whose shard is current: sends a batch if the lock is
     /// expected, and releases the unused locks if the request may still have to wait. `reads`
     /// indicates that the caller needs the value.
+    #[boxed]
     pub(crate) async fn prefetch_for_lock(
         &mut self,
         (key, hash): (&[u8], KeyHash),
@@ -310,6 +312,7 @@ impl Txn {
         (batches, end)
     }
 
+    #[boxed]
     async fn release_at_all_shards(&mut self, unused: BTreeMap<Bytes, UnusedLock>) -> Result<(), TxnError> {
         let existing: Vec<Bytes> = unused
             .iter()
@@ -348,6 +351,7 @@ impl LockPrefetch {
 
 /// Takes the leading `locks` that need no waiting at one participant. `ctx.seq` is the sequence
 /// number that the row locks belong to.
+#[boxed]
 async fn lock_batch(
     state: &mut ParticipantState,
     ctx: &RequestContext<'_>,

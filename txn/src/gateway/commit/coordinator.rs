@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{FaultPoint, ShardId};
 use futures_util::future::join_all;
@@ -60,6 +60,7 @@ struct CommitPart<'a> {
 
 impl Txn {
     /// Commits the write buffer in a multi-shard cluster.
+    #[boxed]
     pub(crate) async fn commit_multi_shard(&mut self) -> Result<Timestamp, TxnError> {
         let mut entries: BTreeMap<ShardId, Vec<(Bytes, BufferEntry)>> = BTreeMap::new();
         for (key, entry) in self.buffer.take() {
@@ -141,6 +142,7 @@ impl Txn {
     }
 
     /// Commits a transaction that involves several shards and whose writes are all intents.
+    #[boxed]
     pub(crate) async fn commit_multi_shard_intents(
         &mut self,
         notification: CatalogNotification,
@@ -299,7 +301,7 @@ impl CommitCoordinator<'_> {
             return Err(error.unwrap_or_else(leaseholder_changed));
         }
         if let Some(error) = error {
-            Box::pin(self.recover_outcome(parts, commit_ts, error)).await?;
+            self.recover_outcome(parts, commit_ts, error).await?;
         }
         self.fault_point(parts, FaultPoint::VotesCollected).await;
         self.end_prepared(parts, Outcome::Committed(commit_ts)).await;
@@ -317,6 +319,7 @@ impl CommitCoordinator<'_> {
 
     /// Asks the anchor for the outcome after a participant, which may have voted, failed with
     /// `error`. Returns that error if the transaction has aborted.
+    #[boxed]
     async fn recover_outcome(
         &self,
         parts: &mut [CommitPart<'_>],

@@ -15,6 +15,8 @@
 //! later commit, and the reader fails instead. To match that, a strict transaction first advances
 //! to the current time if it can.
 
+use cairn_kv::boxed;
+
 use crate::{Txn, TxnError};
 
 /// Transactions with more writes are not checked, because each check visits all writes.
@@ -58,6 +60,7 @@ impl Txn {
 
     /// Before the commit, advances the snapshot above those of all other transactions, unless this
     /// one must serialize before a transaction that has already committed.
+    #[boxed]
     pub(crate) async fn try_advance_to_now(&mut self) -> Result<(), TxnError> {
         if !self.has_writes() || !self.tracks_reads() || self.snapshot.is_pending {
             return Ok(());

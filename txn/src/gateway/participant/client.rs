@@ -10,8 +10,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::BulkLoad;
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{LeaseChanges, ShardId, Store};
 use parking_lot::Mutex;
@@ -292,6 +292,7 @@ impl LeaseholderClient {
 
     /// Sends one request to a specific node, regardless of leases. Returns `None` if it does not
     /// respond.
+    #[boxed]
     pub async fn call_node(&self, node: NodeId, body: RequestBody) -> Option<ResponseBody> {
         let request = new_request(None, body);
         let request = Request { version: WIRE_VERSION, gateway: self.gateway(), ..request };
@@ -529,6 +530,7 @@ impl LeaseholderClient {
 
     /// Sends an idempotent request. `txn` identifies the transaction if the request must see its
     /// intents.
+    #[boxed]
     pub async fn send_idempotent(
         &self,
         txn: Option<TxnRef>,

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::Row as BlockRow;
+use cairn_kv::{Timestamp, boxed};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -423,6 +423,7 @@ impl LocalParticipant {
         self.resolve_ambiguity(ctx, &intents.identity, outcome).await
     }
 
+    #[boxed]
     pub(crate) async fn prepare(
         &mut self,
         ctx: &RequestContext<'_>,

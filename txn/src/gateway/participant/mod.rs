@@ -307,7 +307,7 @@ impl Participant {
     ) -> Result<PointResult, TxnError> {
         match self {
             Participant::Local(local) => local.read(ctx, key, hash, at, out).await,
-            Participant::Remote(remote) => Box::pin(remote.read(ctx, key, at, out)).await,
+            Participant::Remote(remote) => remote.read(ctx, key, at, out).await,
         }
     }
 
@@ -323,7 +323,7 @@ impl Participant {
     ) -> Result<ScanResult, TxnError> {
         match self {
             Participant::Local(local) => local.scan(ctx, scan, at, buffer, row).await,
-            Participant::Remote(remote) => Box::pin(remote.scan(ctx, scan, at, buffer, row)).await,
+            Participant::Remote(remote) => remote.scan(ctx, scan, at, buffer, row).await,
         }
     }
 
@@ -500,7 +500,7 @@ impl Participant {
     ) -> Result<Timestamp, TxnError> {
         match self {
             Participant::Local(local) => local.commit(ctx, locks, reads, writes).await,
-            Participant::Remote(remote) => Box::pin(remote.commit(ctx, locks, reads, writes)).await,
+            Participant::Remote(remote) => remote.commit(ctx, locks, reads, writes).await,
         }
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::mvcc::block::Row as BlockRow;
 use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 
 use self::batch::Prefetched;
 use super::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
@@ -268,6 +268,7 @@ impl RemoteParticipant {
 
     /// Like [`Self::send_sequenced`]. `planned` is the catalog version that must be current once
     /// the deferred locks are granted.
+    #[boxed]
     async fn send_with_catalog_check(
         &mut self,
         ctx: &RequestContext<'_>,
@@ -322,6 +323,7 @@ impl RemoteParticipant {
     }
 
     /// Requests a snapshot from the leaseholder.
+    #[boxed]
     pub(crate) async fn acquire_snapshot(&mut self, ctx: &RequestContext<'_>) -> Result<Timestamp, TxnError> {
         let response = self.send_idempotent(ctx, RequestBody::GetTimestamp(EmptyRequest {}), true).await?;
         check_snapshot(ctx, Timestamp::ZERO, &response)?;
@@ -331,6 +333,7 @@ impl RemoteParticipant {
         }
     }
 
+    #[boxed]
     pub(crate) async fn read(
         &mut self,
         ctx: &RequestContext<'_>,
@@ -383,6 +386,7 @@ impl RemoteParticipant {
         Ok((if at.is_zero() { Timestamp(found.read_ts) } else { at }, found.points))
     }
 
+    #[boxed]
     pub(crate) async fn scan(
         &mut self,
         ctx: &RequestContext<'_>,
@@ -885,6 +889,7 @@ impl RemoteParticipant {
         }
     }
 
+    #[boxed]
     pub(crate) async fn commit(
         &mut self,
         ctx: &RequestContext<'_>,

@@ -29,6 +29,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
+
 use super::Participant;
 use super::client::RemoteTxnHandle;
 use super::local::LocalParticipant;
@@ -53,6 +55,7 @@ impl Txn {
     /// Does nothing on a single-node cluster, if the lease is in doubt or over, if the transaction
     /// has not begun, or if it holds too many locks to be resumed. Returns false if a later attempt
     /// may succeed.
+    #[boxed]
     pub async fn make_resumable(&mut self) -> bool {
         if self.finished || self.db.store().is_alone() || !self.has_begun() {
             return true;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::effects::{BulkLoad, Effects, LOAD_FORMAT};
 use cairn_kv::engine::{AscendingReader, Cf, SharedEngine};
-use cairn_kv::{Timestamp, env, version};
+use cairn_kv::{Timestamp, boxed, env, version};
 
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::propose::store_unavailable;
@@ -37,6 +37,7 @@ impl Leaseholder {
     ///
     /// Unless `others_upto` is zero, fails with [`TxnError::Exists`] if a key has a version at or
     /// below it, from an earlier load.
+    #[boxed]
     pub async fn load(
         self: &Arc<Leaseholder>,
         mut load: BulkLoad,

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::{self, SeqNum};
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::FaultPoint;
 
 use super::read::{BlockReader, IntentView};
@@ -122,7 +122,7 @@ impl Leaseholder {
         let before = match &attempt {
             LockAttempt::AlreadyHeld => {
                 if let Some(own) = own {
-                    Box::pin(self.resolve_below_block(own, key, wait_policy.cancel)).await?;
+                    self.resolve_below_block(own, key, wait_policy.cancel).await?;
                 }
                 return Ok(None);
             }
@@ -203,9 +203,9 @@ impl Leaseholder {
                     timeout: wait_policy.timeout.filter(|_| wait_policy.waits()),
                     ..wait_policy
                 };
-                Box::pin(self.wait_for_lock(attempt, wait_policy)).await?;
+                self.wait_for_lock(attempt, wait_policy).await?;
             } else {
-                Box::pin(self.wait_for_resolution(holder, key, wait_policy.cancel)).await?;
+                self.wait_for_resolution(holder, key, wait_policy.cancel).await?;
             }
         }
     }
@@ -214,6 +214,7 @@ impl Leaseholder {
     /// have been granted the lock without waiting, because another request met its block
     /// ([`LockTable::yield_to`]). Any other intent on the key is then older than the block, and
     /// committed.
+    #[boxed]
     async fn resolve_below_block(
         &self,
         own: &Arc<IntentHolder>,
@@ -233,6 +234,7 @@ impl Leaseholder {
 
     /// Has a committed transaction's intent on `key` resolved ahead of its others, and waits for
     /// that. This involves no lock wait.
+    #[boxed]
     async fn wait_for_resolution(
         &self,
         holder: Arc<IntentHolder>,
@@ -381,14 +383,16 @@ impl Leaseholder {
         Ok(None)
     }
 
+    #[boxed]
     async fn wait_for_lock(&self, attempt: LockAttempt, wait_policy: WaitPolicy<'_>) -> Result<(), TxnError> {
         match attempt {
             LockAttempt::Granted { .. } | LockAttempt::AlreadyHeld => Ok(()),
             LockAttempt::Deadlock(cycle) => Err(TxnError::Deadlock { cycle }),
-            LockAttempt::Waiting(waiting) => Box::pin(self.wait_in_queue(waiting, wait_policy)).await,
+            LockAttempt::Waiting(waiting) => self.wait_in_queue(waiting, wait_policy).await,
         }
     }
 
+    #[boxed]
     async fn wait_in_queue(
         &self,
         mut waiting: LockWait,

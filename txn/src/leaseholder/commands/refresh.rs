@@ -92,7 +92,7 @@ impl Leaseholder {
                         break;
                     }
                     RefreshStatus::Blocked(blocker) => {
-                        Box::pin(self.wait_as(own, blocker, upto, cancel)).await?;
+                        self.wait_as(own, blocker, upto, cancel).await?;
                     }
                 }
             }
@@ -102,7 +102,7 @@ impl Leaseholder {
                 match self.refresh_span(start, end, (after, upto), own)? {
                     RefreshStatus::Unchanged(()) => break,
                     RefreshStatus::Blocked(blocker) => {
-                        Box::pin(self.wait_as(own, blocker, upto, cancel)).await?;
+                        self.wait_as(own, blocker, upto, cancel).await?;
                     }
                 }
             }

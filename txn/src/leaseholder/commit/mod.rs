@@ -36,7 +36,7 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::{self, TxnId};
-use cairn_kv::{Timestamp, injected, local_keys};
+use cairn_kv::{Timestamp, boxed, injected, local_keys};
 use cairn_raft::FaultPoint;
 use cairn_raft::store::FIRST_SHARD;
 
@@ -122,6 +122,7 @@ pub struct CommitResult {
 
 impl Leaseholder {
     /// Commits a transaction in one phase; see the module documentation.
+    #[boxed]
     pub async fn commit(self: &Arc<Leaseholder>, request: CommitArgs<'_>) -> Result<CommitResult, TxnError> {
         let CommitArgs { requester, node, identity, isolation, read_ts, floor, mut writes, .. } = request;
         let CommitArgs { locks, reads, wait_policy, early_ack, .. } = request;
@@ -275,7 +276,7 @@ impl Leaseholder {
                         && let Some(index) = unlocked_among(writes, &other)
                     {
                         let write = &mut writes[index];
-                        taken.extend(Box::pin(self.lock_write(requester, own, write, wait_policy)).await?);
+                        taken.extend(self.lock_write(requester, own, write, wait_policy).await?);
                     }
                     continue;
                 }
@@ -284,7 +285,7 @@ impl Leaseholder {
             keys = latch.keys().to_vec();
             drop(latch);
             let write = &mut writes[index];
-            taken.extend(Box::pin(self.lock_write(requester, own, write, wait_policy)).await?);
+            taken.extend(self.lock_write(requester, own, write, wait_policy).await?);
         }
     }
 
@@ -320,6 +321,7 @@ impl Leaseholder {
     }
 
     /// Locks a key for the duration of its write.
+    #[boxed]
     async fn lock_write(
         &self,
         requester: Requester,

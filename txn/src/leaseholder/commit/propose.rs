@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::effects::Effects;
 use cairn_kv::env::BoxFuture;
 use cairn_raft::{Applied, CommitNotifier, Lease, ProposeError, Store};
@@ -86,6 +87,7 @@ impl Leaseholder {
         self.propose_inner(lease, effects, Some(latch), early_ack, cancel).await
     }
 
+    #[boxed]
     async fn propose_inner(
         self: &Arc<Leaseholder>,
         lease: Lease,

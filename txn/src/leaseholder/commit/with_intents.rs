@@ -15,9 +15,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects};
 use cairn_kv::mvcc::SeqNum;
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::FaultPoint;
 use tokio::sync::oneshot;
 
@@ -216,6 +216,7 @@ async fn commit_and_resolve(
 
 /// Resolves the intents in `spans` of a committed or aborted transaction, and unblocks its waiters.
 /// If `keep_record` is set, other shards still need the record.
+#[boxed]
 pub(crate) async fn resolve_and_finish(
     leaseholder: &Arc<Leaseholder>,
     holder: &Arc<IntentHolder>,

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 
 use super::latch::{LatchSet, LatchState};
 use super::slot::{KeyHash, SlotVersion};
@@ -92,6 +92,7 @@ impl Leaseholder {
     }
 
     /// Like [`Leaseholder::wait_for`], for a transaction that may hold latches itself.
+    #[boxed]
     pub(crate) async fn wait_as(
         &self,
         own: OwnWrites<'_>,

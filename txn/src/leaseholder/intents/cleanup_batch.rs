@@ -10,6 +10,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_kv::boxed;
 use cairn_kv::effects::{Effects, RawWrite};
 use cairn_raft::ProposeError;
 use cairn_raft::store::MAX_COMMAND_BYTES;
@@ -54,12 +55,13 @@ impl Leaseholder {
         }
         let queued = self.cleanup_batch.lock().queued.remove(&number);
         match queued {
-            Some((effects, _)) => Box::pin(self.replicate_with_cleanup(effects)).await.is_ok(),
+            Some((effects, _)) => self.replicate_with_cleanup(effects).await.is_ok(),
             None => applied.await.is_ok(),
         }
     }
 
     /// Like [`Leaseholder::replicate`], but adds queued cleanup work to the entry.
+    #[boxed]
     pub(crate) async fn replicate_with_cleanup(&self, mut effects: Effects) -> Result<(), ProposeError> {
         let (mut bytes, mut senders) = (effects.encoded_len(), Vec::new());
         while let Some(oldest) = self.cleanup_batch.lock().queued.first_entry() {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
 use cairn_kv::mvcc::TxnId;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::FaultPoint;
 use parking_lot::Mutex;
 
@@ -55,6 +55,7 @@ impl Leaseholder {
     ///
     /// `last`, the removal of the record, goes with the last command. If `holder` is given, the
     /// spans that requests wait for are resolved first.
+    #[boxed]
     pub async fn resolve(
         self: &Arc<Leaseholder>,
         txn_id: TxnId,
@@ -177,6 +178,7 @@ impl Leaseholder {
 
     /// Proposes effects repeatedly until they are applied or the lease ends. Nothing else would
     /// apply them before the next lease. They must be idempotent.
+    #[boxed]
     pub(crate) async fn propose_until_done(
         self: &Arc<Leaseholder>,
         effects: Effects,

@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{FaultPoint, Lease, LeaseChanges, ProposeError, ShardId, SplitReason};
 
@@ -259,7 +259,7 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
         };
         store.env().runtime.spawn("GC grace period", Box::pin(unpin_later));
     }
-    store.env().runtime.spawn("gateways", Box::pin(monitor_gateways(Arc::downgrade(&leaseholder))));
+    store.env().runtime.spawn("gateways", monitor_gateways(Arc::downgrade(&leaseholder)));
     if !leaseholder.owns_span(b"", b"") {
         // From now on, this node's transactions must route by key.
         db.is_multi_shard.store(true, Ordering::SeqCst);
@@ -272,6 +272,7 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
 }
 
 /// Background task that ends the transactions of unresponsive gateways, to release their locks.
+#[boxed]
 async fn monitor_gateways(leaseholder: Weak<Leaseholder>) {
     // Start with the short interval: resumed transactions may come from an unresponsive node.
     let mut interval = SUSPECT_CHECK_INTERVAL;
@@ -302,6 +303,7 @@ async fn monitor_gateways(leaseholder: Weak<Leaseholder>) {
 
 /// Spawns the background tasks of each shard as it appears, until the store or `db` is gone. Each
 /// lease of this store has its own task, so that none delays another.
+#[boxed]
 pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
     let (mut is_gossiping, mut is_reporting) = (false, false);
     let mut known_shards: Vec<ShardId> = Vec::new();
@@ -310,7 +312,7 @@ pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
         let store = strong_db.store();
         if !is_gossiping && !store.ranges().cover_all_keys() {
             is_gossiping = true;
-            store.env().runtime.spawn("range gossip", Box::pin(run_range_gossip(Weak::clone(&db))));
+            store.env().runtime.spawn("range gossip", run_range_gossip(Weak::clone(&db)));
         }
         let cached = store.cached_ranges();
         if cached.shard_ids() != known_shards {
@@ -321,11 +323,8 @@ pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
         }
         if !is_reporting && known_shards.len() > 1 {
             is_reporting = true;
-            store.env().runtime.spawn("strong locks", Box::pin(forget_released_locks(Weak::clone(&db))));
-            store
-                .env()
-                .runtime
-                .spawn("long snapshot reports", Box::pin(report_long_snapshots(Weak::clone(&db))));
+            store.env().runtime.spawn("strong locks", forget_released_locks(Weak::clone(&db)));
+            store.env().runtime.spawn("long snapshot reports", report_long_snapshots(Weak::clone(&db)));
         }
         for shard in store.leased_shards().into_iter().map(|shard_id| strong_db.shard(shard_id)) {
             if shard.lease_task.try_claim() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::Timestamp;
+use cairn_kv::{Timestamp, boxed};
 use prost::Message;
 
 use super::{MAX_RESPONSE_BYTES, SequencedContext};
@@ -33,6 +33,7 @@ impl Leaseholder {
             }
     }
 
+    #[boxed]
     pub(super) async fn handle_scan_batch(
         self: &Arc<Leaseholder>,
         batch: ScanBatchRequest,
@@ -64,6 +65,7 @@ impl Leaseholder {
         Ok(ResponseBody::ScanBatch(ScanBatchResponse { scans }))
     }
 
+    #[boxed]
     pub(super) async fn handle_lock_batch(
         &self,
         mut ctx: SequencedContext<'_>,
@@ -98,6 +100,7 @@ impl Leaseholder {
     }
 
     /// Locks a key, waiting if necessary, and fails with [`TxnError::Exists`] if it has a value.
+    #[boxed]
     pub(super) async fn lock_absent_key(
         &self,
         ctx: &mut SequencedContext<'_>,

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, memory};
 use cairn_txn::{Scan, Txn, TxnError};
 
@@ -131,6 +132,7 @@ async fn read_chunks(txn: &mut Txn, values: &[(&[u8], Reference)]) -> Result<Vec
 }
 
 /// Returns whether any row of a primary index has an out-of-line value.
+#[boxed]
 pub async fn has_chunks(txn: &mut Txn, index: Oid) -> Result<bool> {
     let (mut next, mut found) = (Some(Bytes::copy_from_slice(&rows_end(index))), false);
     while let Some(start) = next.filter(|_| !found) {

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use cairn_kv::boxed;
 use cairn_sql_catalog::ReferentialAction::{Cascade, NoAction};
 use cairn_sql_catalog::rowenc::key::rows_end;
 use cairn_sql_catalog::rowenc::large_value::has_references;
@@ -58,9 +59,10 @@ impl ForeignKeyChecks {
         {
             return Ok(());
         }
-        Box::pin(self.delete_descendants(cx, removed, events)).await
+        self.delete_descendants(cx, removed, events).await
     }
 
+    #[boxed]
     async fn delete_descendants(
         &self,
         cx: &mut Context<'_>,

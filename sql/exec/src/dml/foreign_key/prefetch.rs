@@ -82,7 +82,7 @@ pub(super) async fn prefetch_children(
         }
     }
     let saved = cx.txn.begin_latest_read(now, false);
-    let fetched = Box::pin(prefetch.run(cx.txn)).await;
+    let fetched = prefetch.run(cx.txn).await;
     cx.txn.end_latest_read(saved);
     fetched
 }

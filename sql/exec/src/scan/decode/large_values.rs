@@ -5,6 +5,7 @@
 //! [`BatchBuilder::load`]. A reader without a transaction, such as a parallel worker, gets an error
 //! when it finishes the batch, and leaves those rows to the gateway.
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::large_value::{self, Reference, StoredRow, has_references};
 use cairn_sql_catalog::rowenc::row::RowReader;
 use cairn_sql_expr::EvalContext;
@@ -68,9 +69,10 @@ impl BatchBuilder<'_> {
     /// Loads the out-of-line values of the added rows. `txn` must still be at the snapshot at which
     /// it read them.
     pub async fn load(&mut self, txn: &mut Txn) -> Result<()> {
-        if self.needs_load() { Box::pin(self.load_deferred(txn)).await } else { Ok(()) }
+        if self.needs_load() { self.load_deferred(txn).await } else { Ok(()) }
     }
 
+    #[boxed]
     async fn load_deferred(&mut self, txn: &mut Txn) -> Result<()> {
         let (rows, mut values) = (std::mem::take(&mut self.deferred), Vec::new());
         for row in &rows {

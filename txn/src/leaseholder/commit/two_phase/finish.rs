@@ -212,7 +212,7 @@ impl Leaseholder {
         let outcome = tokio::select! {
             biased;
             outcome = reported => outcome,
-            outcome = async { Box::pin(self.find_outcome(identity, staging, writes.held_at())).await } => outcome?,
+            outcome = async { self.find_outcome(identity, staging, writes.held_at()).await } => outcome?,
         };
         self.store.fault_point(FaultPoint::OutcomeLearned, self.shard_id).await;
         let (commit_ts, ignored) = (Timestamp(outcome.commit_ts), &outcome.ignored[..]);
@@ -236,14 +236,13 @@ impl Leaseholder {
         match &writes.latched {
             Some(latched) => self.resolve_latched(prepared, latched, (commit_ts, ignored), local).await?,
             None if local.is_empty() => {}
-            None => Box::pin(self.propose_until_done(record_effects(local))).await?,
+            None => self.propose_until_done(record_effects(local)).await?,
         }
         drop(prepared.take_guards());
         if let Some(holder) = &writes.holder {
             prepared.update(|state| state.stage = Stage::Decided);
             self.delay_resolution().await;
-            Box::pin(resolve_and_finish(self, holder, &holder.spans(), (commit_ts, ignored), has_committed))
-                .await;
+            resolve_and_finish(self, holder, &holder.spans(), (commit_ts, ignored), has_committed).await;
             if holder.is_outcome_unknown() {
                 return Err(self.outcome_unknown());
             }
@@ -280,7 +279,7 @@ impl Leaseholder {
         if !is_resolved {
             let spans = self.own_parts(&keys[0].0, &next_key(&keys[keys.len() - 1].0).into());
             let by_span = span_resolution(&identity.txn_id, &spans, (commit_ts, ignored));
-            Box::pin(self.propose_until_done(Effects { local, ..by_span })).await?;
+            self.propose_until_done(Effects { local, ..by_span }).await?;
         }
         if !commit_ts.is_zero() && !injected!(self.faults, forget_writes) {
             keys.iter().for_each(|(key, _)| self.last_writes.record(key, commit_ts));

@@ -25,7 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{self, Strength, TxnId};
-use cairn_kv::{Timestamp, injected, local_keys};
+use cairn_kv::{Timestamp, boxed, injected, local_keys};
 use cairn_raft::{FaultPoint, ShardId};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -114,6 +114,7 @@ impl Leaseholder {
 
     /// Counts the votes if this shard has proposed the `staging` record, and otherwise asks the
     /// anchor. The intents here are held at `held_at`. Fails only if the lease ends.
+    #[boxed]
     pub(super) async fn find_outcome(
         &self,
         identity: &TxnIdentity,

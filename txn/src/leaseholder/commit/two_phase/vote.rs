@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::{Timestamp, injected};
+use cairn_kv::{Timestamp, boxed, injected};
 use cairn_raft::{FaultPoint, ProposeError};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
@@ -146,6 +146,7 @@ impl Leaseholder {
 
     /// Validates the transaction's `locks` and `reads` at the commit timestamp, and logs the vote.
     /// After any error except a conflict, the vote may still have been logged.
+    #[boxed]
     pub async fn vote(
         self: &Arc<Leaseholder>,
         prepared: &Arc<PreparedTxn>,
