@@ -194,6 +194,24 @@ fn lease_transfer_costs_a_version_check_but_fails_no_running_read() {
 }
 
 #[test]
+fn table_lock_at_a_dissolved_shard_does_not_cause_endless_restarts() {
+    let cluster = Cluster::new(1, config(TestingKnobs::default()));
+    cluster.run(async {
+        let (nodes, dbs) = setup_shards(&cluster).await;
+        let options = TxnOptions { isolation: Isolation::ReadCommitted, ..TxnOptions::default() };
+        let mut txn = dbs[0].begin(options);
+        lock_at(&mut txn, "t", TABLE, RowExclusive).await.expect("lock is free");
+        let db = Arc::clone(&dbs[0]);
+        let merged = cluster.run_on(nodes[0], async move { db.merge(&bytes("t")).await }).await;
+        merged.expect("node is running").expect("merged");
+        cluster.sleep_ms(100).await;
+        let locked = lock_at(&mut txn, "t", OTHER, RowExclusive).await;
+        assert!(matches!(locked, Err(TxnError::Retry { .. })), "{locked:?}");
+        assert!(txn.restart_statement().await.is_err());
+    });
+}
+
+#[test]
 fn table_locks_conflict_across_shards() {
     let cluster = Cluster::new(4, config(TestingKnobs::default()));
     cluster.run(async {

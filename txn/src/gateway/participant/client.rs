@@ -988,20 +988,21 @@ impl RemoteTxnHandle {
     }
 
     /// Sends a sequenced request. The leaseholder takes the locks on `objects` before it executes
-    /// `body`.
+    /// `body`. `is_catalog_lock` indicates that `body` itself locks a catalog object.
     pub async fn send_sequenced(
         &mut self,
         body: RequestBody,
+        is_catalog_lock: bool,
         objects: Option<ObjectLocks>,
         expected: Option<CatalogVersion>,
         cancel: &CancelToken,
     ) -> Result<Reply, TxnError> {
-        let has_objects = objects.is_some();
+        let has_objects = is_catalog_lock || objects.is_some();
         let taken = self.send_next(body, objects, expected, cancel).await;
         self.is_lost |= match &taken {
             Err(RequestError::UnknownTxn) => true,
-            // The transaction needs these locks, and would keep requesting them from a shard that
-            // no longer exists.
+            // These locks are not routed by key, so each restart of the statement would request
+            // them from the same shard, which no longer exists.
             Err(RequestError::WrongShard) => has_objects && self.client.is_shard_gone(),
             _ => false,
         };

@@ -279,7 +279,9 @@ impl RemoteParticipant {
         self.locked = None;
         let objects = self.deferred.as_ref().map(|deferred| deferred.to_wire(planned));
         let cancel = &ctx.options.cancel;
-        let response = self.handle.send_sequenced(body, objects, ctx.expected_catalog, cancel).await;
+        let is_catalog_lock = matches!(&body, RequestBody::Lock(lock) if ctx.db.is_catalog_lock(&lock.key));
+        let response =
+            self.handle.send_sequenced(body, is_catalog_lock, objects, ctx.expected_catalog, cancel).await;
         let response = response.inspect_err(|error| self.note_duplicate(error))?;
         (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
         for lock in self.deferred.take().into_iter().flat_map(|deferred| deferred.locks) {
