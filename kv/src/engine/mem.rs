@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -22,15 +22,28 @@ type Map = BTreeMap<Bytes, Bytes>;
 
 /// One map per column family, indexed by [`Cf`].
 #[derive(Clone, Default)]
-struct Maps([Arc<Map>; 4]);
+struct Maps {
+    by_cf: [Arc<Map>; 4],
+    /// The cached result of [`Maps::size_bytes`], which every bulk write requests.
+    size_bytes: OnceLock<u64>,
+}
 
 impl Maps {
     fn get(&self, cf: Cf) -> &Arc<Map> {
-        &self.0[cf as usize]
+        &self.by_cf[cf as usize]
     }
 
     fn get_mut(&mut self, cf: Cf) -> &mut Map {
-        Arc::make_mut(&mut self.0[cf as usize])
+        self.size_bytes = OnceLock::new();
+        Arc::make_mut(&mut self.by_cf[cf as usize])
+    }
+
+    /// Returns the total size of all keys and values.
+    fn size_bytes(&self) -> u64 {
+        *self.size_bytes.get_or_init(|| {
+            let entries = self.by_cf.iter().flat_map(|map| map.iter());
+            entries.map(|(key, value)| (key.len() + value.len()) as u64).sum()
+        })
     }
 }
 
@@ -270,7 +283,7 @@ impl Engine for MemEngine {
             current: None,
             value_bytes_read: Arc::clone(&self.value_bytes_read),
         };
-        Ok(Box::new(MemSnapshot(maps.0.map(iter))))
+        Ok(Box::new(MemSnapshot(maps.by_cf.map(iter))))
     }
 
     fn create_sst(&self, _cf: Cf) -> Result<Box<dyn SstWriter>> {
@@ -345,11 +358,7 @@ impl Engine for MemEngine {
 
     fn stats(&self) -> EngineStats {
         let state = self.state.read();
-        let table_bytes = Cf::ALL
-            .iter()
-            .flat_map(|cf| state.flushed.get(*cf).iter())
-            .map(|(key, value)| (key.len() + value.len()) as u64)
-            .sum();
+        let table_bytes = state.flushed.size_bytes();
         EngineStats { memtable_bytes: state.unflushed_bytes, table_bytes, l0_files: state.l0_files }
     }
 }
@@ -398,25 +407,15 @@ struct MemIter {
 
 impl MemIter {
     fn first_in(&mut self, from: Bound<&[u8]>) {
-        let upper = if self.upper.is_empty() { Bound::Unbounded } else { Bound::Excluded(&self.upper[..]) };
-        // `BTreeMap::range` panics on an inverted range.
-        let empty = match (from, upper) {
-            (Bound::Included(from) | Bound::Excluded(from), Bound::Excluded(upper)) => from >= upper,
-            _ => false,
-        };
-        let found = if empty { None } else { self.map.range::<[u8], _>((from, upper)).next() };
+        // Check the other bound afterwards, because `BTreeMap::range` would search for it too.
+        let found = self.map.range::<[u8], _>((from, Bound::Unbounded)).next();
+        let found = found.filter(|(key, _)| self.upper.is_empty() || key[..] < self.upper[..]);
         self.current = found.map(|(key, value)| (key.clone(), value.clone()));
     }
 
     fn last_in(&mut self, to: Bound<&[u8]>) {
-        let lower = &self.lower[..];
-        let empty = match to {
-            Bound::Included(to) => to < lower,
-            Bound::Excluded(to) => to <= lower,
-            Bound::Unbounded => false,
-        };
-        let range = (Bound::Included(lower), to);
-        let found = if empty { None } else { self.map.range::<[u8], _>(range).next_back() };
+        let found = self.map.range::<[u8], _>((Bound::Unbounded, to)).next_back();
+        let found = found.filter(|(key, _)| key[..] >= self.lower[..]);
         self.current = found.map(|(key, value)| (key.clone(), value.clone()));
     }
 }
