@@ -262,3 +262,36 @@ fn overwritten_entries_skipped_are_counted_until_a_flush() {
     engine.flush().unwrap();
     assert_eq!(scan(), 0);
 }
+
+#[test]
+fn only_compactions_that_fit_run_while_space_is_short() {
+    #[derive(Debug)]
+    struct AlmostFull;
+
+    impl cairn_kv::engine::rocks::SpaceReserve for AlmostFull {
+        fn make_room(&self) -> Option<u64> {
+            Some(512 << 10)
+        }
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let options = RocksOptions { reserve: Some(std::sync::Arc::new(AlmostFull)), ..RocksOptions::default() };
+    let engine = RocksEngine::open(dir.path(), &options).unwrap();
+    let rng = cairn_kv::sim::SimRng::new(1);
+    for _ in 0..8 {
+        let mut batch = WriteBatch::default();
+        let incompressible: Vec<u8> = (0..16_384).flat_map(|_| rng.draw().to_le_bytes()).collect();
+        batch.put(Cf::Data, b"b".to_vec(), incompressible);
+        engine.write(&batch).unwrap();
+        engine.flush().unwrap();
+    }
+    assert!(matches!(engine.compact(Cf::Data, b"a", b"c"), Err(Error::DiskFull(_))));
+    assert_eq!(engine.stats().l0_files, 8);
+
+    let (start, end) = (b"a".to_vec().into(), b"c".to_vec().into());
+    let ops = vec![cairn_kv::engine::WriteOp::DeleteRange { cf: Cf::Data, start, end }];
+    engine.write(&WriteBatch { ops }).unwrap();
+    engine.flush().unwrap();
+    engine.compact(Cf::Data, b"a", b"c").unwrap();
+    assert!(engine.stats().table_bytes < 64 << 10);
+}

@@ -33,6 +33,14 @@ use crate::thresholds::{self, FilterThresholds, SharedThresholds, Thresholds};
 use crate::version::escape;
 use crate::{Error, Result, gc, local_keys};
 
+/// Disk space that is set aside for writes that must not fail.
+pub trait SpaceReserve: std::fmt::Debug + Send + Sync {
+    /// Returns the space to the file system if that is almost full. May block.
+    ///
+    /// Returns the free bytes if they are still too few for a typical compaction, otherwise `None`.
+    fn make_room(&self) -> Option<u64>;
+}
+
 /// Options for opening a [`RocksEngine`].
 #[derive(Clone, Debug)]
 pub struct RocksOptions {
@@ -45,6 +53,9 @@ pub struct RocksOptions {
     /// Set by the engine when it finds a corrupt file. If it is set at open, compactions are off:
     /// RocksDB refuses all writes once a compaction has read a corrupt block.
     pub damage: DamageFlag,
+    /// Consulted before the engine writes files. After a failure would be too late: once a
+    /// compaction has run out of space, the next atomic flush fails, and then all writes do.
+    pub reserve: Option<Arc<dyn SpaceReserve>>,
 }
 
 impl Default for RocksOptions {
@@ -54,6 +65,7 @@ impl Default for RocksOptions {
             background_jobs: 2,
             iterator: IteratorKind::AVAILABLE[0],
             damage: DamageFlag::default(),
+            reserve: None,
         }
     }
 }
@@ -113,6 +125,9 @@ pub struct RocksEngine {
     read_only: bool,
     iterator: IteratorKind,
     damage: DamageFlag,
+    reserve: Option<Arc<dyn SpaceReserve>>,
+    /// Whether automatic compactions are off. Locked while that option changes.
+    compactions_suspended: Mutex<bool>,
     /// Counter for naming unfinished SST files.
     next_sst_number: AtomicU64,
     /// See [`Engine::overwritten_entries_skipped`].
@@ -260,9 +275,11 @@ impl RocksEngine {
     fn open_db(path: &Path, options: &RocksOptions, read_only: bool) -> Result<RocksEngine> {
         let cache = Cache::new_hyper_clock_cache(options.cache_bytes, 0);
         let thresholds = Arc::new(SharedThresholds::default());
+        let is_short_of_space = options.reserve.as_ref().is_some_and(|reserve| reserve.make_room().is_some());
+        let suspended = is_short_of_space || options.damage.is_set();
         let families = Cf::ALL.map(|cf| {
             let mut family = family_options(cf, &cache, &thresholds);
-            family.set_disable_auto_compactions(options.damage.is_set());
+            family.set_disable_auto_compactions(suspended);
             ColumnFamilyDescriptor::new(cf.name(), family)
         });
         let db_options = db_options(options, read_only);
@@ -296,6 +313,8 @@ impl RocksEngine {
             read_only,
             iterator: options.iterator,
             damage: options.damage.clone(),
+            reserve: options.reserve.clone(),
+            compactions_suspended: Mutex::new(suspended),
             next_sst_number: AtomicU64::new(0),
             overwritten_skipped: AtomicU64::new(0),
             loaded: Mutex::default(),
@@ -357,10 +376,25 @@ impl RocksEngine {
         self.verify_files()
     }
 
-    /// Stops automatic compactions until the engine is reopened; see [`RocksOptions::damage`].
+    /// Stops the automatic compactions of a damaged store; see [`RocksOptions::damage`].
     pub fn suspend_compactions(&self) -> Result<()> {
-        let suspend = |cf| self.db.set_options_cf(self.handle(cf), &[("disable_auto_compactions", "true")]);
-        Cf::ALL.into_iter().try_for_each(suspend).map_err(|error| write_error("suspend compactions", error))
+        self.set_compactions_suspended(true)
+    }
+
+    /// Turns automatic compactions off or on. In a damaged store they stay off.
+    fn set_compactions_suspended(&self, suspend: bool) -> Result<()> {
+        let mut suspended = self.compactions_suspended.lock();
+        if *suspended == suspend || (!suspend && self.damage.is_set()) {
+            return Ok(());
+        }
+        let option = [("disable_auto_compactions", if suspend { "true" } else { "false" })];
+        for cf in Cf::ALL {
+            self.db
+                .set_options_cf(self.handle(cf), &option)
+                .map_err(|error| write_error("set options", error))?;
+        }
+        *suspended = suspend;
+        Ok(())
     }
 
     /// Reads every SST file, bypassing the block cache, and verifies its checksums. May block for a
@@ -453,8 +487,32 @@ impl RocksEngine {
         Ok(())
     }
 
-    fn new_sst_writer(&self, cf: Cf) -> Result<RocksSstWriter> {
+    /// Must precede an operation that writes files. Fails in read-only mode. While space is short,
+    /// keeps the new files from triggering compactions, and returns the free bytes.
+    fn prepare_file_write(&self) -> Result<Option<u64>> {
         self.check_writable()?;
+        let Some(reserve) = &self.reserve else { return Ok(None) };
+        let available = reserve.make_room();
+        self.set_compactions_suspended(available.is_some())?;
+        Ok(available)
+    }
+
+    /// Fails with [`Error::DiskFull`] if compacting a span might use more than half of `available`
+    /// bytes. A level-0 file can overlap all others, so the whole column family may be rewritten,
+    /// except for the span itself if that has no keys.
+    fn check_compaction_fits(&self, cf: Cf, start: &[u8], end: &[u8], available: u64) -> Result<()> {
+        let mut keys = self.iter(cf, start, end)?;
+        keys.seek_to_first();
+        keys.status()?;
+        let dropped = if keys.valid() { 0 } else { self.approximate_size(cf, start, end)? };
+        if self.int_property(cf, "rocksdb.live-sst-files-size").saturating_sub(dropped) > available / 2 {
+            return Err(Error::DiskFull("too little free disk space for a compaction".into()));
+        }
+        Ok(())
+    }
+
+    fn new_sst_writer(&self, cf: Cf) -> Result<RocksSstWriter> {
+        self.prepare_file_write()?;
         let dir = self.path.join(STAGING_DIR);
         std::fs::create_dir_all(&dir).map_err(|error| staging_error(&dir, &error))?;
         let number = self.next_sst_number.fetch_add(1, Ordering::Relaxed);
@@ -488,6 +546,7 @@ impl RocksEngine {
     }
 
     fn ingest_bulk_load(&self, BulkLoadSst { cf, stage, first, last }: BulkLoadSst) -> Result<()> {
+        self.prepare_file_write()?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         self.db
@@ -584,7 +643,7 @@ impl Engine for RocksEngine {
     }
 
     fn flush(&self) -> Result<()> {
-        self.check_writable()?;
+        self.prepare_file_write()?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
         let handles = Cf::ALL.map(|cf| self.handle(cf));
@@ -596,7 +655,9 @@ impl Engine for RocksEngine {
     }
 
     fn compact(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<()> {
-        self.check_writable()?;
+        if let Some(available) = self.prepare_file_write()? {
+            self.check_compaction_fits(cf, start, end, available)?;
+        }
         if let Some(reason) = self.damage.reason() {
             return Err(Error::Corruption(format!("cannot compact a damaged store: {reason}")));
         }
@@ -657,7 +718,7 @@ impl Engine for RocksEngine {
     }
 
     fn ingest(&self, cf: Cf, names: &[String]) -> Result<()> {
-        self.check_writable()?;
+        self.prepare_file_write()?;
         let copy = |name: &String| self.small_ssts.lock().get(name).map(|copy| copy.ops.clone());
         if let Some(batches) = names.iter().map(copy).collect::<Option<Vec<_>>>() {
             return self.write(&WriteBatch { ops: batches.concat() });

@@ -12,6 +12,8 @@ use cairn_kv::{Error, Result};
 use parking_lot::Mutex;
 use rustix::io::{Errno, ReadWriteFlags};
 
+use super::ballast::Ballast;
+
 /// A directory of files. All operations block the calling thread, so the futures returned by
 /// [`Disk::sync_dir`] and [`DiskFile::sync`] are already complete.
 pub struct DirectoryDisk {
@@ -20,6 +22,7 @@ pub struct DirectoryDisk {
     directory: File,
     /// Writes fail if they would leave fewer bytes free on the file system.
     reserved_bytes: u64,
+    ballast: Option<Arc<Ballast>>,
     read_only: bool,
     direct: bool,
 }
@@ -38,7 +41,7 @@ impl DirectoryDisk {
 
     fn open_existing(path: &Path, read_only: bool) -> io::Result<DirectoryDisk> {
         let (path, directory) = (path.to_owned(), File::open(path)?);
-        Ok(DirectoryDisk { path, directory, reserved_bytes: 0, read_only, direct: false })
+        Ok(DirectoryDisk { path, directory, reserved_bytes: 0, ballast: None, read_only, direct: false })
     }
 
     /// Enables direct I/O for block-aligned writes. This suits files that are synced after every
@@ -50,6 +53,11 @@ impl DirectoryDisk {
     /// Makes a write fail with a disk-full error if it would leave fewer than this many bytes free.
     pub fn with_reserved_space(self, reserved_bytes: u64) -> DirectoryDisk {
         DirectoryDisk { reserved_bytes, ..self }
+    }
+
+    /// Releases `ballast` when a file cannot be created or extended without its space.
+    pub fn with_ballast(self, ballast: Arc<Ballast>) -> DirectoryDisk {
+        DirectoryDisk { ballast: Some(ballast), ..self }
     }
 
     /// Returns a file's path. `name` must be a single component, so that it cannot escape the
@@ -117,11 +125,15 @@ impl Disk for DirectoryDisk {
 
     fn open(&self, name: &str, create: bool) -> Result<Arc<dyn DiskFile>> {
         let path = self.path(name)?;
+        if create && let Some(ballast) = &self.ballast {
+            ballast.release_if_needed();
+        }
         let mut options = OpenOptions::new();
         options.read(true).write(!self.read_only).create(create && !self.read_only).mode(0o600);
         let file = options.open(&path).map_err(|error| io_error("open", &path, &error))?;
         let direct = if self.direct && !self.read_only { DirectFile::open(&path) } else { None };
-        Ok(Arc::new(RealFile { file, direct, path, reserved_bytes: self.reserved_bytes }))
+        let ballast = self.ballast.clone();
+        Ok(Arc::new(RealFile { file, direct, path, reserved_bytes: self.reserved_bytes, ballast }))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<()> {
@@ -146,6 +158,7 @@ struct RealFile {
     direct: Option<DirectFile>,
     path: PathBuf,
     reserved_bytes: u64,
+    ballast: Option<Arc<Ballast>>,
 }
 
 impl DiskFile for RealFile {
@@ -176,9 +189,17 @@ impl DiskFile for RealFile {
                 return Err(io_error("write", &self.path, &io::ErrorKind::StorageFull.into()));
             }
         }
-        let written = match self.try_write_direct(offset, data, ReadWriteFlags::empty()) {
+        let write = || match self.try_write_direct(offset, data, ReadWriteFlags::empty()) {
             Some(written) => written,
             None => self.file.write_all_at(data, offset),
+        };
+        let written = match (write(), &self.ballast) {
+            // Unlike a failed sync, this has lost no earlier write, so it is safe to repeat.
+            (Err(error), Some(ballast)) if error.kind() == io::ErrorKind::StorageFull => {
+                ballast.release_if_needed();
+                write()
+            }
+            (written, _) => written,
         };
         written.map_err(|error| io_error("write", &self.path, &error))
     }

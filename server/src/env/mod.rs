@@ -1,6 +1,7 @@
 //! The production environment (invariant `injected-environment`): the operating system's clocks and
 //! entropy, and tokio as the task runtime. The production disk is in [`disk`].
 
+pub mod ballast;
 pub mod disk;
 pub mod jobs;
 pub mod object_storage;

@@ -1,5 +1,6 @@
 //! Watches the free space of the store's file system, and has the cluster refuse writes while it is
 //! below the reserve. The reserve is for the log, flushes and compactions, which must not fail.
+//! Also allocates the store's [`Ballast`] whenever there is room for it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_kv::encoding::prefix_end;
+use cairn_kv::engine::rocks::SpaceReserve;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine};
 use cairn_kv::env::blocking;
 use cairn_sql::session::SqlNode;
@@ -15,6 +17,7 @@ use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use tokio::time::sleep;
 
 use crate::cluster::NodeState;
+use crate::env::ballast::Ballast;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -27,6 +30,12 @@ const MIN_RECLAIMED_BYTES: u64 = 1 << 20;
 /// One compaction writes up to several hundred MiB before it frees its input. In a small store,
 /// that can be all the data.
 const MAX_DEFAULT_RESERVE_BYTES: u64 = 1 << 30;
+
+/// Room for one log segment and one flush.
+const MAX_BALLAST_BYTES: u64 = 128 << 20;
+
+/// Pause between two checks for a missing ballast.
+const BALLAST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The space of a file system, in bytes.
 #[derive(Clone, Copy, Default)]
@@ -57,9 +66,58 @@ impl DiskSpace {
     }
 }
 
+/// The disk space that the engine of the store in `path` can use.
+#[derive(Debug)]
+pub struct EngineSpace {
+    pub path: PathBuf,
+    /// See [`DiskSpace::measure`].
+    pub reserve: Option<u64>,
+    pub ballast: Arc<Ballast>,
+}
+
+impl SpaceReserve for EngineSpace {
+    fn make_room(&self) -> Option<u64> {
+        self.ballast.release_if_needed();
+        let DiskSpace { available, reserve, .. } = DiskSpace::measure(&self.path, self.reserve).ok()?;
+        (available < reserve.min(MAX_DEFAULT_RESERVE_BYTES) / 2).then_some(available)
+    }
+}
+
 /// Checks the space of the store in `path` periodically. Never returns.
-pub async fn watch(state: Arc<NodeState>, sql: Arc<SqlNode>, path: PathBuf, reserve: Option<u64>) {
-    tokio::join!(report_space(&state, &sql, &path, reserve), reclaim_space(&state, &sql));
+pub async fn watch(
+    state: Arc<NodeState>,
+    sql: Arc<SqlNode>,
+    path: PathBuf,
+    reserve: Option<u64>,
+    ballast: Arc<Ballast>,
+) {
+    tokio::join!(
+        report_space(&state, &sql, &path, reserve),
+        reclaim_space(&state, &sql),
+        maintain_ballast(&state, &sql, &ballast)
+    );
+}
+
+/// Allocates a ballast of a quarter of the reserve, unless that would make the node refuse writes.
+async fn maintain_ballast(state: &NodeState, sql: &SqlNode, ballast: &Arc<Ballast>) {
+    let store = sql.db().store();
+    let mut has_warned = false;
+    loop {
+        sleep(BALLAST_INTERVAL).await;
+        let DiskSpace { available, reserve, .. } = *state.health.disk.lock();
+        let bytes = (reserve / 4).min(MAX_BALLAST_BYTES);
+        if available.saturating_sub(bytes) < reserve || ballast.allocated_bytes() >= bytes {
+            continue;
+        }
+        let ballast = Arc::clone(ballast);
+        let work = move || ballast.allocate(bytes).map_err(|error| cairn_kv::Error::Io(error.to_string()));
+        if let Err(error) = blocking(&*store.env().runtime, "allocate ballast", work).await
+            && !has_warned
+        {
+            tracing::warn!(%error, "could not allocate the ballast");
+            has_warned = true;
+        }
+    }
 }
 
 async fn report_space(state: &NodeState, sql: &SqlNode, path: &Path, reserve: Option<u64>) {
@@ -118,7 +176,11 @@ fn compact_empty_spans(engine: &dyn Engine, cf: Cf) -> cairn_kv::Result<()> {
         };
         let end = next_index.as_deref().unwrap_or(BEYOND_ALL_KEYS);
         if start[..] < *end && engine.approximate_size(cf, &start, end)? >= MIN_RECLAIMED_BYTES {
-            engine.compact(cf, &start, end)?;
+            match engine.compact(cf, &start, end) {
+                // A larger span leaves less to rewrite, and may still fit.
+                Err(cairn_kv::Error::DiskFull(_)) => {}
+                outcome => outcome?,
+            }
         }
         start = next_index.map(|prefix| prefix_end(&prefix)).unwrap_or_default();
         if start.is_empty() {

@@ -26,6 +26,7 @@ use crate::cluster::{
     FIRST_NODE, InitCommand, NodeState, NodeStorage, admin, discovery, format_cluster_id, join, registry,
 };
 use crate::connection::readiness::Readiness;
+use crate::env::ballast::Ballast;
 use crate::env::disk::DirectoryDisk;
 use crate::env::{SystemClock, SystemRng, TokioRuntime};
 use crate::error::{Error, Result, describe_io_error};
@@ -87,8 +88,9 @@ impl NodeStartup {
         // From here on, `cairn init` is rejected.
         drop(init_requests);
         let recorded_identity = state.file.identity();
+        let ballast = Arc::new(Ballast::new(&self.config.store));
         let (engine, join_check) = tokio::join!(
-            open_engine(&self.config, self.data_dir, state.repair.damage.clone()),
+            open_engine(&self.config, self.data_dir, state.repair.damage.clone(), Arc::clone(&ballast)),
             check_join_addresses(&self.config, &self.state.links, recorded_identity)
         );
         let engine = engine?;
@@ -100,6 +102,7 @@ impl NodeStartup {
         };
         let disk = DirectoryDisk::open(&self.log_dir)
             .map_err(|error| cannot_open(&self.log_dir, error))?
+            .with_ballast(Arc::clone(&ballast))
             .with_direct_io();
         let reserve = self.config.disk_reserve_bytes.map(|bytes| bytes as u64);
         let space = DiskSpace::measure(&path, reserve).map_err(|error| cannot_open(&path, error))?;
@@ -174,7 +177,7 @@ impl NodeStartup {
         let _ = state.sql_metrics.set(sql.metrics().clone());
         let directory = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         let _ = sql.data_directory.set(directory.display().to_string());
-        let watch_disk = disk::watch(Arc::clone(&state), Arc::clone(&sql), directory, reserve);
+        let watch_disk = disk::watch(Arc::clone(&state), Arc::clone(&sql), directory, reserve, ballast);
         env.runtime.spawn("disk space", Box::pin(watch_disk));
         env.runtime.spawn("health", Box::pin(health::run(Arc::clone(&state), Arc::clone(&sql))));
         let member = Member { peer: state.peer(), token: state.file.token().to_vec().into() };
@@ -215,14 +218,26 @@ impl NodeStartup {
     }
 }
 
-async fn open_engine(config: &NodeConfig, data: PathBuf, damage: DamageFlag) -> Result<Arc<RocksEngine>> {
+async fn open_engine(
+    config: &NodeConfig,
+    data: PathBuf,
+    damage: DamageFlag,
+    ballast: Arc<Ballast>,
+) -> Result<Arc<RocksEngine>> {
     // This count respects the affinity mask and the CPU quota of the control group. With 2 jobs, a
     // flush need not wait for a compaction.
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let background_jobs = (cores / 2).clamp(2, MAX_BACKGROUND_JOBS) as i32;
     tracing::debug!(cores, background_jobs, cache_mib = config.cache_bytes >> 20, "sized the storage engine");
-    let options =
-        RocksOptions { cache_bytes: config.cache_bytes, damage, background_jobs, ..RocksOptions::default() };
+    let reserve = config.disk_reserve_bytes.map(|bytes| bytes as u64);
+    let space = disk::EngineSpace { path: config.store.clone(), reserve, ballast };
+    let options = RocksOptions {
+        cache_bytes: config.cache_bytes,
+        damage,
+        background_jobs,
+        reserve: Some(Arc::new(space)),
+        ..RocksOptions::default()
+    };
     let engine = tokio::task::spawn_blocking(move || RocksEngine::open(&data, &options))
         .await
         .map_err(|_| Error::new("opening the store panicked"))?

@@ -8,6 +8,7 @@
 //!   log/     the Raft log, accessed through `Disk`
 //!   data/    RocksDB
 //!   tmp/     spill files; emptied at startup
+//!   BALLAST  holds disk space for an emergency; see `env::ballast`
 //!   DAMAGED  present if the store is known to be damaged; see `repair`
 //!   quarantine/  a damaged store that this one has replaced
 //! ```
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+use crate::env::ballast::Ballast;
 use crate::env::disk::create_directory;
 use crate::error::{Error, Result, describe_io_error};
 
@@ -53,6 +55,10 @@ impl StoreDirectory {
             Error::new(format!("cannot open the store in {}: {}", path.display(), describe_io_error(&error)))
         })?;
         take_lock(&mut lock, path, FlockOperation::NonBlockingLockExclusive)?;
+        // Every start writes files. Without `FORMAT`, the directory may belong to someone else.
+        if path.join("FORMAT").exists() {
+            Ballast::new(path).release_if_needed();
+        }
         let mut write_pid = || -> io::Result<()> {
             lock.set_len(0)?;
             lock.rewind()?;

@@ -1,6 +1,93 @@
 //! Behavior while a node's free disk space is below its reserve.
 
+use std::fs::{self, File};
+use std::io;
+use std::process::{Child, Command, Stdio};
+
+use cairn_kv::env::Disk;
+use cairn_server::env::ballast::Ballast;
+use cairn_server::env::disk::DirectoryDisk;
+
 use super::*;
+
+/// A tmpfs of 64 MiB. It is mounted in the namespaces of a child process, which needs no
+/// privileges, and disappears with that process.
+struct SmallFileSystem(Child);
+
+impl SmallFileSystem {
+    /// Makes `link` a symbolic link to a new file system. Returns `None` if the system forbids user
+    /// namespaces, as many container runtimes do.
+    fn mount(link: &Path) -> Option<SmallFileSystem> {
+        let script = "mount -t tmpfs -o size=64m tmpfs /tmp && echo && read line";
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--mount", "sh", "-c", script]);
+        let mut mounted = SmallFileSystem(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok()?);
+        if mounted.0.stdout.as_mut().unwrap().read_exact(&mut [0]).is_err() {
+            eprintln!("skipped: cannot mount a file system in a user namespace");
+            return None;
+        }
+        std::os::unix::fs::symlink(format!("/proc/{}/root/tmp", mounted.0.id()), link).unwrap();
+        Some(mounted)
+    }
+}
+
+impl Drop for SmallFileSystem {
+    fn drop(&mut self) {
+        // This closes the child's standard input, which ends it.
+        let _ = self.0.wait();
+    }
+}
+
+/// Writes to a new file until its file system has no space left.
+fn fill_disk(path: &Path) {
+    let error = io::copy(&mut io::repeat(0), &mut File::create(path).unwrap()).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+}
+
+#[test]
+fn a_log_file_grows_into_the_ballast() {
+    let root = tempfile::tempdir().unwrap();
+    let store = root.path().join("n1");
+    let Some(_mounted) = SmallFileSystem::mount(&store) else { return };
+    let ballast = Ballast::new(&store);
+    ballast.allocate(1 << 20).unwrap();
+    let disk = DirectoryDisk::open(&store).unwrap().with_ballast(ballast.into());
+    let file = disk.open("segment", true).unwrap();
+    fill_disk(&store.join("filler"));
+    file.write_at(0, &vec![1; 512 << 10]).unwrap();
+    assert!(matches!(file.write_at(0, &vec![1; 2 << 20]), Err(cairn_kv::Error::DiskFull(_))));
+}
+
+#[tokio::test]
+async fn node_runs_and_starts_when_another_program_has_filled_the_disk() {
+    let root = tempfile::tempdir().unwrap();
+    let store = root.path().join("n1");
+    let Some(_mounted) = SmallFileSystem::mount(&store) else { return };
+    let (ballast, filler) = (Ballast::new(&store), store.join("filler"));
+    let (mut node, http) = start(&store, &[], &[]);
+    let client = node.connect().await;
+    execute(
+        &client,
+        &["CREATE TABLE t AS SELECT 0 AS a", "CREATE TABLE old AS TABLE t", "UPDATE t SET a = 1"],
+    )
+    .await;
+    wait_until("the ballast is allocated", async || ballast.allocated_bytes() >= 8 << 20).await;
+
+    fill_disk(&filler);
+    wait_until("writes are refused", async || metric(http, "cairn_writes_refused") == Some(1.0)).await;
+    assert_eq!(query(&client, "INSERT INTO t VALUES (2)").await, "53100");
+    execute(&client, &["DROP TABLE old", "VACUUM (PURGE_HISTORY)"]).await;
+    assert_eq!(query(&client, "TABLE t").await, "1");
+
+    fs::remove_file(&filler).unwrap();
+    wait_until("writes resume", async || query(&client, "INSERT INTO t VALUES (2)").await.is_empty()).await;
+    wait_until("the ballast is allocated again", async || ballast.allocated_bytes() >= 8 << 20).await;
+
+    node.kill();
+    fill_disk(&filler);
+    let (node, _) = start(&store, &[], &[]);
+    assert_eq!(query(&node.connect().await, "SELECT sum(a) FROM t").await, "3");
+}
 
 #[tokio::test]
 async fn full_node_stops_writes_on_all_nodes_but_not_reads_or_drops() {
