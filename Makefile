@@ -37,7 +37,7 @@ run: build ## start a durable single node on 127.0.0.1:26432
 release: tools ## build the binary for benchmarks: up to 50% faster, but slower to compile
 	.ci/cargo build --release -p cairn-server
 
-.PHONY: dist dist-test console-test drill
+.PHONY: dist dist-test console-test drill drill-smoke
 
 dist: release ## write a tarball and a Debian package to target/dist
 	server/deploy/dist.sh $(CARGO_TARGET_DIR)/release/cairn target/dist
@@ -109,7 +109,15 @@ jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS,
 
 jepsen-smoke: suite ## run a real three-node cluster with a few kills and pauses
 	$(BUILT)/cairn-jepsen real --faults 4 --kinds kill,pause --workload bank --out $(CARGO_TARGET_DIR)/jepsen-smoke
-	$(BUILT)/cairn-jepsen drill new-addresses --out $(CARGO_TARGET_DIR)/drill-smoke
+
+SMOKE_DRILL = $(BUILT)/cairn-jepsen drill --think-ms 100 --new $(BUILT)/cairn --out $(CARGO_TARGET_DIR)/drill-smoke
+
+# The drills mostly wait, so three run at a time, the longest first. `full-disk` runs alone, because
+# it measures the free space of the file system.
+drill-smoke: suite ## perform all runbooks under a light load
+	echo restore upgrade lost-quorum corruption rolling-restart lost-store new-addresses \
+		| xargs -n 1 -P 3 $(SMOKE_DRILL)
+	$(SMOKE_DRILL) full-disk
 
 bench: setup release ## compare with PostgreSQL 15; writes docs/benchmarks; for BENCH options see server/bench/bench.py --help
 	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
@@ -128,7 +136,7 @@ bench-smoke: suite
 clients: setup build ## run the client compatibility tests, or those in CLIENTS
 	python3 server/clients/run.py $(CARGO_TARGET_DIR)/quick/cairn $(CLIENTS)
 
-check: fmt deny clippy doc test simulation bench-smoke jepsen-smoke ## everything that CI runs
+check: fmt deny clippy doc test simulation bench-smoke jepsen-smoke drill-smoke ## everything that CI runs
 
 crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'

@@ -16,6 +16,7 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_server::cli::{LogLevel, log_to_stderr, run_node};
 use cairn_server::error::{Error, Result};
 use cairn_server::node::{Node, NodeConfig};
+use cairn_txn::cluster_version::{BINARY_VERSIONS, VersionRange};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Grace period for open transactions after SIGTERM.
@@ -38,6 +39,9 @@ pub struct NodeArgs {
     /// Free disk space, in bytes, below which the cluster refuses writes.
     #[arg(long)]
     disk_reserve: Option<usize>,
+    /// Support only the previous cluster version.
+    #[arg(long)]
+    previous_version: bool,
     /// Inject a bug into the node.
     #[arg(long = "fault", value_enum)]
     injected_bug: Option<RealInjectedBug>,
@@ -58,7 +62,9 @@ pub fn run(args: &NodeArgs) -> ExitCode {
 async fn serve(args: &NodeArgs) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())
         .map_err(|error| Error::new(format!("cannot wait for signals: {error}")))?;
+    let max = if args.previous_version { BINARY_VERSIONS.min } else { BINARY_VERSIONS.max };
     let config = NodeConfig {
+        supported_versions: VersionRange { max, ..BINARY_VERSIONS },
         store: args.store.clone(),
         sql_addr: args.sql_addr.clone(),
         rpc_addr: args.rpc_addr.clone(),

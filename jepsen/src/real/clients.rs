@@ -29,7 +29,7 @@ enum ClientRole {
     ReadCommitted,
 }
 
-/// Maximum pause between two steps. It bounds the size of the in-memory histories.
+/// Default maximum pause between two steps. It bounds the size of the in-memory histories.
 const MAX_THINK_TIME: Duration = Duration::from_millis(30);
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
@@ -40,6 +40,8 @@ pub struct WorkloadRun {
     pub recorder: Arc<Recorder>,
     /// A SQLSTATE that the run provokes. It counts as an unknown outcome.
     pub expected_error: Option<&'static str>,
+    /// Maximum pause between two steps of a client.
+    pub max_think_time: Duration,
 }
 
 impl WorkloadRun {
@@ -47,7 +49,12 @@ impl WorkloadRun {
     pub fn new(workload: Workload, real_time: RealTimeOrder) -> WorkloadRun {
         let recorder = Recorder::new(|| true);
         recorder.invoke(|histories| histories.real_time = real_time);
-        WorkloadRun { workload, recorder: Arc::new(recorder), expected_error: None }
+        WorkloadRun {
+            workload,
+            recorder: Arc::new(recorder),
+            expected_error: None,
+            max_think_time: MAX_THINK_TIME,
+        }
     }
 
     /// Formats the numbers of commits, conflicts and unknown outcomes.
@@ -100,6 +107,7 @@ impl Clients {
                 tasks.spawn(run_client(
                     workload_run.workload,
                     workload_run.expected_error,
+                    workload_run.max_think_time,
                     role,
                     nodes,
                     context,
@@ -120,6 +128,7 @@ impl Clients {
 async fn run_client(
     workload: Workload,
     expected_error: Option<&'static str>,
+    max_think_time: Duration,
     role: ClientRole,
     nodes: Vec<SocketAddr>,
     context: ClientContext,
@@ -155,6 +164,6 @@ async fn run_client(
             timeline.note(&format!("{workload:?}: {failure}"));
             context.recorder.report_violation(failure.to_string());
         }
-        context.pause(MAX_THINK_TIME).await;
+        context.pause(max_think_time).await;
     }
 }

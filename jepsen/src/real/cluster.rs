@@ -43,12 +43,22 @@ pub struct NodeLocation {
     pub log: PathBuf,
 }
 
+/// What a node's process runs.
+#[derive(Clone, PartialEq, Eq)]
+pub enum NodeProgram {
+    /// This program.
+    Current,
+    /// This program, limited to the previous cluster version.
+    PreviousVersion,
+    /// A `cairn` binary, which takes no control commands.
+    Binary(PathBuf),
+}
+
 /// The processes of a cluster. Dropping it kills them all.
 pub struct ProcessCluster {
     nodes: Vec<ManagedNode>,
-    /// The `cairn` binary with which nodes are launched, which takes no control commands. `None`
-    /// stands for this program.
-    pub binary: Option<PathBuf>,
+    /// The program with which nodes are launched.
+    pub program: NodeProgram,
     injected_bug: Option<RealInjectedBug>,
 }
 
@@ -88,7 +98,8 @@ impl ProcessCluster {
         directory: &Path,
         injected_bug: Option<RealInjectedBug>,
     ) -> Result<ProcessCluster, String> {
-        let mut cluster = ProcessCluster::bootstrap(count, directory, injected_bug, None).await?;
+        let mut cluster =
+            ProcessCluster::bootstrap(count, directory, injected_bug, NodeProgram::Current).await?;
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
             let statuses = cluster.statuses().await;
@@ -112,7 +123,7 @@ impl ProcessCluster {
         count: usize,
         directory: &Path,
         injected_bug: Option<RealInjectedBug>,
-        binary: Option<PathBuf>,
+        program: NodeProgram,
     ) -> Result<ProcessCluster, String> {
         let mut nodes = Vec::new();
         for number in 1..=count {
@@ -133,7 +144,7 @@ impl ProcessCluster {
             }
             nodes.push(ManagedNode { location, process: None, disk_reserve: None });
         }
-        let mut cluster = ProcessCluster { nodes, binary, injected_bug };
+        let mut cluster = ProcessCluster { nodes, program, injected_bug };
         // Start the nodes sequentially, so that node ids follow their indexes.
         for index in 0..count {
             cluster.launch(index)?;
@@ -179,11 +190,14 @@ impl ProcessCluster {
         let node = &mut self.nodes[index];
         let failed = |error: io::Error| format!("cannot start node {}: {error}", index + 1);
         let log = OpenOptions::new().create(true).append(true).open(&node.location.log).map_err(failed)?;
-        let mut command =
-            Command::new(self.binary.clone().map_or_else(std::env::current_exe, Ok).map_err(failed)?);
-        match self.binary {
-            Some(_) => command.args(["start", "--http-addr", "none"]),
-            None => command.arg("node"),
+        let mut command = match &self.program {
+            NodeProgram::Binary(path) => Command::new(path),
+            _ => Command::new(std::env::current_exe().map_err(failed)?),
+        };
+        match self.program {
+            NodeProgram::Current => command.arg("node"),
+            NodeProgram::PreviousVersion => command.args(["node", "--previous-version"]),
+            NodeProgram::Binary(_) => command.args(["start", "--http-addr", "none"]),
         };
         command.arg("--store").arg(&node.location.store);
         command.args([

@@ -63,6 +63,7 @@ pub async fn run(
     runbook: Runbook,
     directory: &Path,
     seed: u64,
+    max_think_time: Duration,
     releases: &Releases,
 ) -> Result<String, String> {
     fs::create_dir_all(directory)
@@ -71,7 +72,7 @@ pub async fn run(
         Runbook::Upgrade => upgrade::start(directory, releases).await?,
         _ => ProcessCluster::start(NODES, directory, None).await?,
     };
-    let mut connection = SocketClient::open(sql_addresses(&cluster)[0]).await?;
+    let mut connection = connect(&cluster, 0).await?;
     workload::set_up(&mut connection, &[Workload::Bank], true).await.map_err(|error| error.to_string())?;
     for point in workload::split_points(&[Workload::Bank], true).0 {
         connection.run(&point.to_split_sql(true)).await.map_err(|error| error.to_string())?;
@@ -83,8 +84,11 @@ pub async fn run(
         Runbook::FullDisk => Some("53100"),
         _ => None,
     };
-    let bank =
-        WorkloadRun { expected_error, ..WorkloadRun::new(Workload::Bank, RealTimeOrder::SharedKeyOrGateway) };
+    let bank = WorkloadRun {
+        expected_error,
+        max_think_time,
+        ..WorkloadRun::new(Workload::Bank, RealTimeOrder::SharedKeyOrGateway)
+    };
     let (rng, timeline) = (SimRng::stream(seed, "drill"), Arc::new(Timeline::start()));
     let runtime: Arc<dyn Runtime> = TokioRuntime::current();
     let start_clients =
@@ -112,7 +116,7 @@ pub async fn run(
         clients.stop().await;
     }
 
-    let mut connection = SocketClient::open(sql_addresses(&cluster)[0]).await?;
+    let mut connection = connect(&cluster, 0).await?;
     workload::check_one(Workload::Bank, &mut connection, &bank.recorder).await?;
     (0..cluster.locations().len()).try_for_each(|index| cluster.wipe(index))?;
     Ok(bank.summary())
@@ -172,6 +176,18 @@ async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) -> Res
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Connects to a node. One attempt has the short timeout of a client that can fail over.
+async fn connect(cluster: &ProcessCluster, index: usize) -> Result<SocketClient, String> {
+    let (address, deadline) = (sql_addresses(cluster)[index], Instant::now() + STEP_TIMEOUT);
+    loop {
+        let outcome = SocketClient::open(address).await;
+        if outcome.is_ok() || Instant::now() > deadline {
+            return outcome;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 fn sql_addresses(cluster: &ProcessCluster) -> Vec<SocketAddr> {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::clients::WorkloadRun;
-use super::cluster::ProcessCluster;
+use super::cluster::{NodeProgram, ProcessCluster};
 use super::drill::{wait_for_commits, wait_until_replicated};
 
 /// One more than a shard has replicas, so that some gateways have no copy of the data.
@@ -12,25 +12,29 @@ const NODES: usize = 4;
 
 #[derive(clap::Args)]
 pub struct Releases {
-    /// For `upgrade`: a `cairn` binary of the previous cluster version.
+    /// For `upgrade`: a `cairn` binary of the previous cluster version. By default, this program
+    /// claims that version, which tests the procedure but not the compatibility of two builds.
     #[arg(long, value_name = "FILE", requires = "new")]
     old: Option<PathBuf>,
     /// For `upgrade`: the `cairn` binary to upgrade to.
-    #[arg(long, value_name = "FILE", requires = "old")]
+    #[arg(long, value_name = "FILE")]
     new: Option<PathBuf>,
 }
 
 impl Releases {
-    /// Returns the old and the new binary.
-    pub fn binaries(&self) -> Result<(&Path, &Path), &'static str> {
-        self.old.as_deref().zip(self.new.as_deref()).ok_or("it needs --old and --new")
+    /// Returns the binary to upgrade to, or why the drill cannot run.
+    pub fn new_binary(&self) -> Result<&Path, &'static str> {
+        self.new.as_deref().ok_or("it needs --new")
+    }
+
+    fn old_program(&self) -> NodeProgram {
+        self.old.clone().map_or(NodeProgram::PreviousVersion, NodeProgram::Binary)
     }
 }
 
 /// Starts a cluster of the old release.
 pub(super) async fn start(directory: &Path, releases: &Releases) -> Result<ProcessCluster, String> {
-    let cluster =
-        ProcessCluster::bootstrap(NODES, directory, None, Some(releases.binaries()?.0.into())).await?;
+    let cluster = ProcessCluster::bootstrap(NODES, directory, None, releases.old_program()).await?;
     wait_until_replicated(&cluster).await?;
     Ok(cluster)
 }
@@ -40,30 +44,31 @@ pub(super) async fn perform(
     releases: &Releases,
     bank: &WorkloadRun,
 ) -> Result<(), String> {
-    let (old, new) = releases.binaries()?;
+    let cli = releases.new_binary()?;
+    let (old, new) = (&releases.old_program(), &NodeProgram::Binary(cli.into()));
     let host = cluster.locations()[0].rpc.to_string();
     let expect = |command: &str, expected: &str| {
         let output = tokio::task::block_in_place(|| {
-            Command::new(new).args(["upgrade", command, "--host", &host]).output()
+            Command::new(cli).args(["upgrade", command, "--host", &host]).output()
         });
-        let output = output.map_err(|error| format!("cannot run {}: {error}", new.display()))?;
+        let output = output.map_err(|error| format!("cannot run {}: {error}", cli.display()))?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         match text.contains(expected) {
             true => Ok(()),
             false => Err(format!("`cairn upgrade {command}` did not print \"{expected}\": {text}")),
         }
     };
-    for (binary, status) in
+    for (program, status) in
         [(new, "ready to finalize"), (old, "no upgrade in progress"), (new, "ready to finalize")]
     {
         for index in 0..NODES {
-            if binary == old {
+            if program == old {
                 // After a crash, the old release must also replay the log that the new one wrote.
                 cluster.kill(index);
             } else {
                 cluster.drain(index).await?;
             }
-            launch(cluster, index, binary).await?;
+            launch(cluster, index, program).await?;
             wait_for_commits(bank).await?;
             if index == 1 {
                 expect("finalize", "upgrade it first")?;
@@ -81,8 +86,8 @@ pub(super) async fn perform(
     }
 }
 
-async fn launch(cluster: &mut ProcessCluster, index: usize, binary: &Path) -> Result<(), String> {
-    cluster.binary = Some(binary.into());
+async fn launch(cluster: &mut ProcessCluster, index: usize, program: &NodeProgram) -> Result<(), String> {
+    cluster.program = program.clone();
     cluster.launch_joining(index, NODES)?;
     cluster.wait_until_serving(index).await?;
     wait_until_replicated(cluster).await

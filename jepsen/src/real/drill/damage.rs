@@ -16,17 +16,16 @@ use cairn_server::transport::NodeConnector;
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::time::{Instant, sleep};
 
-use super::{NODES, POLL_INTERVAL, sql_addresses, wait_for_commits, wait_until, wait_until_replicated};
+use super::{NODES, POLL_INTERVAL, connect, wait_for_commits, wait_until, wait_until_replicated};
 use crate::history::Outcome;
 use crate::real::clients::WorkloadRun;
 use crate::real::cluster::ProcessCluster;
-use crate::real::connection::SocketClient;
 
 /// Duration of the load before the quorum is lost. Recovery discards its last seconds.
 const LOAD_BEFORE_LOSS: Duration = Duration::from_secs(10);
 
 /// Size of the file that fills the disk. Other programs may use or free half of that meanwhile.
-const BALLAST_BYTES: u64 = 2 << 30;
+const FILLER_BYTES: u64 = 2 << 30;
 
 /// Flips a byte in an SST file of a running leaseholder, and starts a consistency check.
 pub(super) async fn corrupt_a_file(cluster: &mut ProcessCluster, bank: &WorkloadRun) -> Result<(), String> {
@@ -104,12 +103,12 @@ pub(super) async fn fill_a_disk(cluster: &mut ProcessCluster) -> Result<(), Stri
         .await?;
     cluster.drain(0).await?;
     let available = DiskSpace::measure(&store, None).map_err(|error| error.to_string())?.available;
-    cluster.set_disk_reserve(0, available.saturating_sub(BALLAST_BYTES / 2));
+    cluster.set_disk_reserve(0, available.saturating_sub(FILLER_BYTES / 2));
     cluster.launch_joining(0, NODES)?;
     wait_until_replicated(cluster).await?;
     run_sql(cluster, 0, WRITE).await?;
 
-    let ballast = allocate_ballast(&store).map_err(|error| format!("cannot fill the disk: {error}"))?;
+    let filler = allocate_filler(&store).map_err(|error| format!("cannot fill the disk: {error}"))?;
     for node in 0..NODES {
         let is_refused =
             async || run_sql(cluster, node, WRITE).await.is_err_and(|error| error.contains("53100"));
@@ -118,7 +117,7 @@ pub(super) async fn fill_a_disk(cluster: &mut ProcessCluster) -> Result<(), Stri
     }
     run_sql(cluster, 1, "DROP TABLE old").await?;
     run_sql(cluster, 1, "VACUUM (PURGE_HISTORY)").await?;
-    drop(ballast);
+    drop(filler);
     wait_until("writes resume", async || run_sql(cluster, 0, WRITE).await.is_ok()).await?;
     check_consistency(cluster).await
 }
@@ -138,7 +137,7 @@ async fn check_consistency(cluster: &ProcessCluster) -> Result<(), String> {
 }
 
 async fn run_sql(cluster: &ProcessCluster, node: usize, sql: &str) -> Result<(), String> {
-    let mut connection = SocketClient::open(sql_addresses(cluster)[node]).await?;
+    let mut connection = connect(cluster, node).await?;
     connection.run(sql).await.map(drop).map_err(|error| error.to_string())
 }
 
@@ -154,10 +153,10 @@ fn flip_a_byte(directory: &Path) -> io::Result<()> {
 }
 
 /// Returns a file without a name, whose space is freed when it is dropped.
-fn allocate_ballast(store: &Path) -> io::Result<File> {
-    let path = store.with_extension("ballast");
+fn allocate_filler(store: &Path) -> io::Result<File> {
+    let path = store.with_extension("filler");
     let file = File::create(&path)?;
     fs::remove_file(path)?;
-    fallocate(&file, FallocateFlags::empty(), 0, BALLAST_BYTES)?;
+    fallocate(&file, FallocateFlags::empty(), 0, FILLER_BYTES)?;
     Ok(file)
 }
