@@ -65,6 +65,22 @@ fn timers_fire_in_virtual_time() {
 }
 
 #[test]
+fn polls_take_less_virtual_time_with_more_cpus() {
+    for (cpus, expected_micros) in [(1, 1_800..2_400), (10, 180..240)] {
+        let env = Env::new(1);
+        env.executor.set_cpus(cpus);
+        let (runtime, before) = (env.env().runtime, env.clock.wall_micros());
+        env.block_on(async {
+            for _ in 0..1_000 {
+                runtime.yield_now().await;
+            }
+        });
+        let passed = env.clock.wall_micros() - before;
+        assert!(expected_micros.contains(&passed), "{cpus} CPUs: {passed}");
+    }
+}
+
+#[test]
 fn blocking_work_runs_as_a_separate_task() {
     let env = Env::new(5);
     let runtime = env.env().runtime;

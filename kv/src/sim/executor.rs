@@ -94,6 +94,8 @@ struct State {
     next_timer: u64,
     timers: BTreeMap<(u64, u64), (u32, Waker)>,
     polls: u64,
+    /// See [`SimExecutor::set_cpus`].
+    cpus: u64,
     time_limit_nanos: Option<u64>,
 }
 
@@ -134,6 +136,7 @@ impl SimExecutor {
             next_timer: 0,
             timers: BTreeMap::new(),
             polls: 0,
+            cpus: 1,
             time_limit_nanos: None,
         };
         let shared = Shared { clock, rng, trace, ready: Arc::default(), state: Mutex::new(state) };
@@ -189,6 +192,15 @@ impl SimExecutor {
     pub fn set_time_limit(&self, limit: Option<Duration>) {
         let now = self.shared.clock.now_nanos();
         self.shared.state.lock().time_limit_nanos = limit.map(|d| now + d.as_nanos() as u64);
+    }
+
+    /// Divides the virtual time that a poll takes by `cpus`, which must be positive.
+    ///
+    /// By default, all nodes share one CPU, which performs about 475,000 polls per virtual second.
+    /// In a cluster that needs more, ready tasks queue up and timeouts expire.
+    pub fn set_cpus(&self, cpus: u64) {
+        assert!(cpus > 0, "a simulation needs a CPU");
+        self.shared.state.lock().cpus = cpus;
     }
 
     /// Runs all tasks until `root` completes. After [`Stopped::Crashed`], `root` and the tasks
@@ -289,10 +301,10 @@ impl SimExecutor {
         drop(ready);
         let mut state = shared.state.lock();
         state.polls += 1;
-        let polls = state.polls;
+        let (polls, cpus) = (state.polls, state.cpus);
         let name = state.tasks.get(&id).map_or("root", |t| t.name);
         drop(state);
-        shared.clock.advance_to(shared.clock.now_nanos() + shared.rng.between(200, 4_000));
+        shared.clock.advance_to(shared.clock.now_nanos() + shared.rng.between(200 / cpus, 4_000 / cpus));
         shared.trace.event(POLL, &[id, among, polls], || format!("{name}#{id} of {among} ready"));
         id
     }

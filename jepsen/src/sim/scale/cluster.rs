@@ -29,6 +29,8 @@ const MAX_BALANCING_SECS: usize = 600;
 #[derive(Clone, Copy)]
 pub struct Topology {
     pub nodes: usize,
+    /// The number of simulated CPUs, which all nodes share.
+    pub cpus: u64,
     pub regions: usize,
     /// Between regions.
     pub round_trip_ms: u64,
@@ -56,6 +58,7 @@ impl Topology {
     pub fn local(nodes: usize) -> Topology {
         Topology {
             nodes,
+            cpus: 1,
             regions: 1,
             round_trip_ms: 0,
             rebalances_leases: true,
@@ -93,6 +96,7 @@ impl ScaleCluster {
 
     fn new(seed: u64, topology: Topology) -> ScaleCluster {
         let harness = Env::new(seed);
+        harness.executor.set_cpus(topology.cpus);
         let (network, delay) = (SimNetwork::new(&harness), topology.round_trip_ms * 500_000);
         for from in 0..topology.nodes {
             for to in (0..topology.nodes).filter(|to| to % topology.regions != from % topology.regions) {

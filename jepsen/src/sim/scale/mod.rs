@@ -1,8 +1,8 @@
 //! Scenarios that measure large or distant clusters in virtual time.
 //!
-//! The nodes run the production layers, allocator and timeouts. Computation takes no virtual time,
-//! so the results count messages and round trips, not CPU time. A scenario panics if the cluster
-//! does not reach the expected state or loses an update.
+//! The nodes run the production layers, allocator and timeouts. A task poll takes at most 4 µs of
+//! virtual time whatever it computes, so the results count messages and round trips, not CPU time.
+//! A scenario panics if the cluster does not reach the expected state or loses an update.
 
 mod clients;
 pub mod cluster;
@@ -64,7 +64,9 @@ pub struct RegionLoss {
 /// counts the messages of some statements.
 pub fn balance(seed: u64, nodes: usize, shards: u64) -> Balance {
     const RUNS: u64 = 30;
-    ScaleCluster::run(seed, Topology::local(nodes), async |cluster| {
+    // The background tasks of 100 nodes with 1,000 shards would saturate a single simulated CPU.
+    let topology = Topology { cpus: nodes as u64 / 3, ..Topology::local(nodes) };
+    ScaleCluster::run(seed, topology, async |cluster| {
         cluster.create_tables(shards, 1).await;
         cluster.start_spare_nodes().await;
         let (imbalance, converged_secs) = cluster.wait_for_balance().await;
