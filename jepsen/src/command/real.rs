@@ -44,6 +44,10 @@ pub struct RealArgs {
     /// Interval between the probe's statements on each node.
     #[arg(long, default_value_t = 5)]
     probe_ms: u64,
+    /// Maximum pause between two transactions of a client, in milliseconds. Raise it if the clients
+    /// saturate the machine, because the gaps then measure the wait for a CPU.
+    #[arg(long, default_value_t = 30)]
+    think_ms: u64,
     /// Maximum allowed time without an acknowledged write.
     #[arg(long)]
     max_gap_ms: Option<u64>,
@@ -63,6 +67,7 @@ pub fn run(args: &RealArgs) -> ExitCode {
         injected_bug: args.injected_bug,
         seed: args.seed,
         probe_period: Duration::from_millis(args.probe_ms),
+        max_think_time: Duration::from_millis(args.think_ms),
         max_gap: args.max_gap_ms.map(Duration::from_millis),
         out: args.out.clone(),
     };

@@ -42,6 +42,8 @@ pub struct RealConfig {
     pub seed: u64,
     /// Interval between the probe's statements on one node.
     pub probe_period: Duration,
+    /// Maximum pause between two steps of a workload's client.
+    pub max_think_time: Duration,
     /// Maximum allowed availability gap.
     pub max_gap: Option<Duration>,
     /// Directory for stores, logs, the timeline and its plot.
@@ -89,8 +91,14 @@ pub async fn run(config: &RealConfig) -> Result<RealReport, String> {
 
     let real_time =
         if config.multi_shard { RealTimeOrder::SharedKeyOrGateway } else { RealTimeOrder::Global };
-    let runs: Vec<WorkloadRun> =
-        config.workloads.iter().map(|workload| WorkloadRun::new(*workload, real_time)).collect();
+    let runs: Vec<WorkloadRun> = config
+        .workloads
+        .iter()
+        .map(|workload| WorkloadRun {
+            max_think_time: config.max_think_time,
+            ..WorkloadRun::new(*workload, real_time)
+        })
+        .collect();
     let mut probe = Probe::start(&nodes, lanes, config.probe_period, Arc::clone(&timeline));
     let clients = Clients::start(&runs, &nodes, &rng, &runtime, &timeline);
     let splitter = (!runs.is_empty()).then(|| {
