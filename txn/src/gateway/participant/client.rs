@@ -428,8 +428,13 @@ impl LeaseholderClient {
             // The range cache may be stale. Nodes with replicas know better.
             None => after(&self.others_with_replicas()),
         });
-        let next =
-            next.filter(|next| redirect.is_some() || *next != node).or_else(|| after(&self.peers.lock()));
+        let next = next.filter(|next| redirect.is_some() || *next != node).or_else(|| {
+            // A request to a dead node would wait for the RPC timeout.
+            let peers = self.peers();
+            let mut responsive = peers.clone();
+            responsive.retain(|peer| *peer == node || !self.store.is_unresponsive(*peer));
+            after(if responsive.len() > 1 { &responsive } else { &peers })
+        });
         if let Some(next) = next {
             // Keep the target if another request has already changed it.
             let order = Ordering::SeqCst;
@@ -702,6 +707,8 @@ impl LeaseholderClient {
                         self.leaseholder.store(leaseholder, Ordering::SeqCst);
                     }
                 }
+                // A node without a replica learns of the new lease only this way.
+                () = self.txns_reported.notified() => {}
                 () = env.runtime.sleep(backoff) => {}
             }
             backoff = (backoff * 2).min(MAX_BACKOFF);
