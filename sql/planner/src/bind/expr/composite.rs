@@ -1,6 +1,7 @@
 //! Composite types: their definition, ROW constructors and field selection. Also binds the
 //! constructors of user-defined range types.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_sql_expr::Scalar;
@@ -261,18 +262,37 @@ impl Binder<'_> {
 
     /// Fails if two composite values that are being compared have different field types.
     pub(crate) fn check_comparable_records(&self, left: &Scalar, right: &Scalar) -> Result<()> {
-        let (Some(left), Some(right)) = (self.field_kinds(left), self.field_kinds(right)) else {
-            return Ok(());
-        };
+        self.check_comparable_fields(
+            self.compared_types(left, right),
+            self.compared_types(right, left),
+            &mut BTreeSet::new(),
+        )
+    }
+
+    /// `seen` holds the typmods of nested records, which can repeat exponentially often.
+    fn check_comparable_fields(
+        &self,
+        left: Option<Vec<Type>>,
+        right: Option<Vec<Type>>,
+        seen: &mut BTreeSet<(i32, i32)>,
+    ) -> Result<()> {
+        let (Some(left), Some(right)) = (left, right) else { return Ok(()) };
         for (i, (left, right)) in left.iter().zip(&right).enumerate() {
-            if left != right {
+            if left.kind != right.kind {
                 let message = format!(
                     "cannot compare dissimilar column types {} and {} at record column {}",
-                    self.format_type(*left),
-                    self.format_type(*right),
+                    self.format_type(left.kind),
+                    self.format_type(right.kind),
                     i + 1
                 );
                 return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
+            }
+            if left.kind == TypeKind::Record && seen.insert((left.modifier, right.modifier)) {
+                self.check_comparable_fields(
+                    self.record_field_types(*left),
+                    self.record_field_types(*right),
+                    seen,
+                )?;
             }
         }
         if left.len() != right.len() {
@@ -282,16 +302,28 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Returns the field types of a composite value, if they are known.
-    fn field_kinds(&self, value: &Scalar) -> Option<Vec<TypeKind>> {
-        if let Some(fields) = self.settings.text.fields(value.ty().kind) {
-            return Some(fields.iter().map(|field| field.ty.kind).collect());
-        }
+    /// Returns the field types of a composite value that is compared with `other`, if they are known.
+    fn compared_types(&self, value: &Scalar, other: &Scalar) -> Option<Vec<Type>> {
         match value {
-            Scalar::Call { function, args, .. } if std::ptr::eq(*function, &ROW) => {
-                Some(args.iter().map(|arg| arg.ty().kind).collect())
+            Scalar::Call { function, args, .. }
+                if std::ptr::eq(*function, &ROW) && value.ty().kind == TypeKind::Record =>
+            {
+                // An anonymous record type lists an unknown literal as `text`.
+                Some(if other.ty().kind == TypeKind::Record {
+                    fields_of_row(args).iter().map(|field| field.ty).collect()
+                } else {
+                    args.iter().map(Scalar::ty).collect()
+                })
             }
-            _ => None,
+            _ => self.record_field_types(value.ty()),
         }
+    }
+
+    /// Returns the field types of a composite type or a registered anonymous record type.
+    fn record_field_types(&self, ty: Type) -> Option<Vec<Type>> {
+        if let Some(fields) = self.settings.text.fields(ty.kind) {
+            return Some(fields.iter().map(|field| field.ty).collect());
+        }
+        ty.record_fields().map(|fields| fields.iter().map(|field| field.ty).collect())
     }
 }
