@@ -39,6 +39,10 @@ pub struct Annotations {
     /// The extensions whose operators compare single fields of two rows, by the position of the
     /// comparison and that of the right field.
     pub field_operators: BTreeMap<(usize, usize), &'static str>,
+    /// The extensions whose operators take their left operand without a cast, by the position of
+    /// the operator and that of the right operand. IN and BETWEEN may cast the same left operand for
+    /// their other comparisons.
+    pub uncast_operators: BTreeMap<(usize, usize), &'static str>,
     /// The collations of COLLATE clauses, by the position of their names.
     pub collations: BTreeMap<usize, Oid>,
     /// The positions of unknown literals, by the position of the COLLATE clause that follows them.

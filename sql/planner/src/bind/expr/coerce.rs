@@ -431,6 +431,9 @@ impl Binder<'_> {
             return self.call_user_operator(&defined, operands, position);
         }
         let builtin = self.find_operator(schema, symbol, &given, position)?;
+        if let [_, (_, right)] = operands.as_slice() {
+            self.annotate_uncast_operator(builtin, given[0], position, *right);
+        }
         self.call_builtin(builtin, operands, position)
     }
 

@@ -35,6 +35,20 @@ impl Binder<'_> {
         operator
     }
 
+    /// Records an extension's operator at `position` if it accepts the type `left` without a cast.
+    /// `right` is the position of its right operand.
+    pub(super) fn annotate_uncast_operator(
+        &self,
+        operator: &Builtin,
+        left: TypeKind,
+        position: usize,
+        right: usize,
+    ) {
+        if let Some(extension) = left.extension().filter(|_| operator.args[0] == left) {
+            self.annotate(|notes| notes.uncast_operators.insert((position, right), extension));
+        }
+    }
+
     /// Records the extension, if any, whose operator the row comparison at `position` applies to
     /// the right field at `field`.
     pub(super) fn annotate_field_operator(

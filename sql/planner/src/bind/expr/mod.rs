@@ -578,7 +578,7 @@ impl Binder<'_> {
                 .map(Scalar::Or);
         }
         let value = self.bind_expr(left)?;
-        let bound = items.iter().map(|item| self.bind_expr(item)).collect::<Result<Vec<_>>>()?;
+        let mut bound = items.iter().map(|item| self.bind_expr(item)).collect::<Result<Vec<_>>>()?;
         if let [item] = items {
             let right = bound.into_iter().next().expect("one item");
             return self.bind_operator(
@@ -592,12 +592,29 @@ impl Binder<'_> {
         // with each item separately.
         let mut types = vec![(value.ty(), left.position)];
         types.extend(bound.iter().zip(items).map(|(b, item)| (b.ty(), item.position)));
-        let common = self.common_type(&types, "IN").ok();
+        let mut common = self.common_type(&types, "IN").ok();
+        // The common type would replace the equality of a type such as `citext`, so it must apply
+        // only to the items without columns.
+        let kind = value.ty().kind;
+        if kind.extension().is_some()
+            && common.is_some_and(|ty| ty.kind != kind)
+            && items.iter().any(is_variable)
+        {
+            common = None;
+            let constants: Vec<usize> = (0..items.len()).filter(|n| !is_variable(&items[*n])).collect();
+            types.truncate(1);
+            types.extend(constants.iter().map(|n| (bound[*n].ty(), items[*n].position)));
+            let ty = Type::new(self.common_type(&types, "IN")?.kind);
+            for n in constants {
+                bound[n] = self.coerce(bound[n].clone(), ty, CastContext::Implicit, items[n].position)?;
+            }
+        }
         let equals = common.and_then(|ty| {
             let known = self.find_operator(None, "=", &[ty.kind, ty.kind], position).ok()?;
             (known.args[0] == known.args[1]).then_some((ty, known))
         });
         if let Some((common, equals)) = equals {
+            self.annotate_uncast_operator(equals, value.ty().kind, position, items[0].position);
             // The items are cast to `real`, but the left side is not: other numeric types are
             // compared with `real` in double precision.
             let needs_float8 = common.kind == TypeKind::Float4

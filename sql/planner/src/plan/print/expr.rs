@@ -217,6 +217,20 @@ impl Printer<'_> {
         self.push(if needs_parens { ")" } else { "" });
     }
 
+    /// Prints the operand that the construct at `position` compares with `right`, without a cast
+    /// that only its other comparisons need.
+    fn left_operand(&mut self, left: &Expr, parent: NodeClass, position: usize, right: &Expr) {
+        if !self.has_implicit_cast(left)
+            || !self.annotations.uncast_operators.contains_key(&(position, right.position))
+        {
+            return self.operand(left, parent, true);
+        }
+        let needs_parens = self.is_pretty() && !self.plain_kind(left, true).is_simple_in(parent, true);
+        self.push(if needs_parens { "(" } else { "" });
+        self.expr_uncast(left);
+        self.push(if needs_parens { ")" } else { "" });
+    }
+
     /// Prints an operation, in parentheses unless the layout is pretty.
     fn operation(&mut self, print: impl FnOnce(&mut Self)) {
         self.push(if self.is_pretty() { "" } else { "(" });
@@ -230,14 +244,14 @@ impl Printer<'_> {
         {
             return self.compare_fields(left, symbol, right, position);
         }
-        let shown = self.builtin_operator(symbol, position);
-        self.infix(left, symbol, &shown, right);
+        let shown = self.operator_before(symbol, position, right);
+        self.infix(left, symbol, &shown, right, position);
     }
 
     /// Prints a binary operation whose operator `symbol` is written as `shown`.
-    pub(super) fn infix(&mut self, left: &Expr, symbol: &str, shown: &str, right: &Expr) {
+    pub(super) fn infix(&mut self, left: &Expr, symbol: &str, shown: &str, right: &Expr, position: usize) {
         self.operation(|printer| {
-            printer.operand(left, operator_class(symbol), true);
+            printer.left_operand(left, operator_class(symbol), position, right);
             printer.out += &format!(" {shown} ");
             printer.operand(right, operator_class(symbol), false);
         });
@@ -673,13 +687,13 @@ impl Printer<'_> {
 
     /// Prints `left = ANY (ARRAY[...])` or `left <> ALL (ARRAY[...])`.
     fn any_of(&mut self, left: &Expr, symbol: &str, items: &[&Expr], position: usize) {
-        let shown = self.builtin_operator(symbol, position);
+        let shown = self.operator_before(symbol, position, items[0]);
         // PostgreSQL chooses the array's type before it resolves the comparison to `text`.
         let is_varchar = self
             .implicit_cast(left)
             .is_some_and(|(from, to)| (from.kind, to.kind) == (TypeKind::Varchar, TypeKind::Text));
         self.operation(|printer| {
-            printer.operand(left, NodeClass::Other, true);
+            printer.left_operand(left, NodeClass::Other, position, items[0]);
             printer.out += &format!(" {shown} {} (", if symbol == "=" { "ANY" } else { "ALL" });
             let nested = is_varchar && !printer.is_pretty();
             printer.push(if nested { "(ARRAY[" } else { "ARRAY[" });

@@ -23,6 +23,14 @@ impl Printer<'_> {
         qualified(schema.or_else(|| self.field_operator_schema(position)), symbol)
     }
 
+    /// Returns the name of the built-in operator that the construct at `position` applies to `right`.
+    pub(super) fn operator_before(&self, symbol: &str, position: usize, right: &Expr) -> String {
+        match self.annotations.uncast_operators.get(&(position, right.position)) {
+            Some(extension) => qualified(self.operator_schema(extension), symbol),
+            None => self.builtin_operator(symbol, position),
+        }
+    }
+
     /// Returns the first schema that an operator of the row comparison at `position` needs.
     pub(super) fn field_operator_schema(&self, position: usize) -> Option<String> {
         let mut fields = self.annotations.field_operators.range((position, 0)..=(position, usize::MAX));
@@ -55,7 +63,7 @@ impl Printer<'_> {
     fn compare_field(&mut self, left: &Expr, symbol: &str, right: &Expr, position: usize) {
         let extension = self.annotations.field_operators.get(&(position, right.position));
         let shown = qualified(extension.and_then(|extension| self.operator_schema(extension)), symbol);
-        self.infix(left, symbol, &shown, right);
+        self.infix(left, symbol, &shown, right, position);
     }
 
     fn operator_schema(&self, extension: &str) -> Option<String> {
