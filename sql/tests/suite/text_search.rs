@@ -24,6 +24,13 @@ fn an_index_protects_its_configuration_after_a_rename() {
         let change = "ALTER TEXT SEARCH CONFIGURATION b DROP MAPPING FOR asciiword";
         let state = client.run(change).await.err().map(|error| error.state());
         assert_eq!(state, Some(SqlState::FEATURE_NOT_SUPPORTED));
+        let script = "SELECT count(*) FROM t => 0
+            INSERT INTO t VALUES ('cats') => 0A000
+            ALTER TEXT SEARCH CONFIGURATION b RENAME TO a
+            INSERT INTO t VALUES ('cats')
+            SELECT body FROM t WHERE words(body) @@ 'cat'::tsquery => cats
+            ALTER TEXT SEARCH CONFIGURATION a RENAME TO b";
+        client.script(script).await;
         client.sql("DROP INDEX i").await;
         client.sql(change).await;
     });

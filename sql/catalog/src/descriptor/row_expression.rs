@@ -27,6 +27,8 @@ pub struct RowExpression {
     pub columns: Vec<i16>,
     /// The bound expression. It also refers to columns by attribute number.
     bound: Arc<OnceLock<Scalar>>,
+    /// Used until `bound` is set. See [`RowExpression::bind_provisionally`].
+    provisional: Arc<OnceLock<Scalar>>,
     /// Set before `bound`.
     search_configurations: Arc<OnceLock<Vec<(Oid, Configuration)>>>,
 }
@@ -44,7 +46,14 @@ impl PartialEq for RowExpression {
 impl RowExpression {
     /// Creates an unbound expression.
     pub fn new(text: String, ty: Type, columns: Vec<i16>) -> RowExpression {
-        RowExpression { text, ty, columns, bound: Arc::default(), search_configurations: Arc::default() }
+        RowExpression {
+            text,
+            ty,
+            columns,
+            bound: Arc::default(),
+            provisional: Arc::default(),
+            search_configurations: Arc::default(),
+        }
     }
 
     pub fn is_bound(&self) -> bool {
@@ -68,10 +77,17 @@ impl RowExpression {
         let _ = self.bound.set(scalar);
     }
 
+    /// Stores a form in which the body of a function has failed to bind, so that the table stays
+    /// readable. The expression still counts as unbound, and the next statement tries again.
+    pub fn bind_provisionally(&self, columns: &[ColumnDesc], mut scalar: Scalar) {
+        scalar.map_columns(&mut |position| columns[position].attnum as usize);
+        let _ = self.provisional.set(scalar);
+    }
+
     /// Returns the bound expression with columns identified by their position in `table`. Returns
     /// `None` if it is not bound yet or a column is missing.
     pub fn to_scalar(&self, table: &TableDesc) -> Option<Scalar> {
-        let mut scalar = self.bound.get()?.clone();
+        let mut scalar = self.bound.get().or_else(|| self.provisional.get())?.clone();
         let mut all_found = true;
         scalar.map_columns(&mut |attnum| {
             let position = table.position_of(attnum as i16);

@@ -274,8 +274,13 @@ impl Binder<'_> {
             let mut binder = Binder::new(self.catalog, self.settings, &[]);
             let value =
                 binder.bind_stored_over_row(&generated.text, &table.columns, RowExprKind::Generation)?;
+            let lacks_body = value.calls_routines();
             let value = binder.coerce_default(value, &table.columns[position], NO_POSITION)?;
-            generated.bind(&table.columns, value, self.catalog.full_catalog());
+            if lacks_body {
+                generated.bind_provisionally(&table.columns, value);
+            } else {
+                generated.bind(&table.columns, value, self.catalog.full_catalog());
+            }
         }
         table.row_expressions().try_for_each(|expression| self.bind_row_expression(expression, table))
     }
@@ -304,7 +309,11 @@ impl Binder<'_> {
         if !expression.is_bound() {
             // The text of a predicate is already Boolean, so it can be bound like a key.
             let value = self.bind_stored_over_row(&expression.text, &table.columns, RowExprKind::IndexKey)?;
-            expression.bind(&table.columns, value, self.catalog.full_catalog());
+            if value.calls_routines() {
+                expression.bind_provisionally(&table.columns, value);
+            } else {
+                expression.bind(&table.columns, value, self.catalog.full_catalog());
+            }
         }
         Ok(())
     }
