@@ -70,8 +70,8 @@ doc: setup ## build the API documentation, and fail on broken links
 test: suite ## run the test suite; `make check` adds the long simulations and smoke tests
 
 suite: setup
-	.ci/cargo test --doc --workspace
 	.ci/cargo nextest run --workspace --no-fail-fast
+	.ci/cargo test --doc --workspace
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
 simulation: suite ## simulate 500 single-node seeds and 140 cluster seeds (43 with several shards)
