@@ -7,11 +7,12 @@ STORE ?= cairn-data
 BUILT := $(CARGO_TARGET_DIR)/debug
 
 # Parameters of `make jepsen`: the simulation seeds, the number of faults injected into real
-# processes, and the longest unavailability allowed after a fault.
+# processes, and the longest unavailability allowed after a fault. With these counts it takes 20
+# minutes on 2 cores, after a release build that takes about as long.
 SEED ?= 1000
-SEEDS ?= 10000
-CLUSTER_SEEDS ?= 1000
-FAULTS ?= 100
+SEEDS ?= 200
+CLUSTER_SEEDS ?= 40
+FAULTS ?= 25
 GAP_MS ?= 1000
 
 # A workload whose clients catch errors. No seed selects it by default.
