@@ -2,19 +2,22 @@
 //! transactions and their locks, bulk loads, snapshots, unresponsive gateways, canceled commits,
 //! and catalog version checks between gateways.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::engine::{Cf, WriteBatch};
-use cairn_kv::env::Runtime;
+use cairn_kv::env::{BoxFuture, NodeId, Runtime};
 use cairn_kv::sim::{Link, SimRng};
+use cairn_txn::rpc::{CallError, RpcClient};
 use cairn_txn::{
     CancelToken, CatalogVersion, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, Txn, TxnError,
     TxnOptions,
 };
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 
 use super::client::assert_nothing_is_left;
 use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, delayed, id};
@@ -1624,4 +1627,43 @@ fn snapshot_of_an_unresponsive_gateway_is_kept_for_a_minute() {
             }
         });
     }
+}
+
+/// An RPC client that fails every call and records its target.
+#[derive(Default)]
+struct FailingRpc {
+    targets: Mutex<BTreeSet<NodeId>>,
+}
+
+impl RpcClient for FailingRpc {
+    fn call(&self, node: NodeId, _request: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        self.targets.lock().insert(node);
+        Box::pin(std::future::ready(Err(CallError::NotSent("connection refused".into()))))
+    }
+}
+
+#[test]
+fn search_for_the_leaseholder_skips_dead_nodes() {
+    let cluster = Cluster::new(0, DbConfig::default());
+    cluster.run(async {
+        cluster.start_all().await;
+        cluster.crash(1);
+        cluster.sleep_ms(3_000).await;
+        let store = Arc::clone(cluster.db(0).expect("node is running").store());
+        assert!(store.is_unresponsive(id(1)));
+
+        // This gateway takes liveness from the store, but no leader hints, so it tries its peers.
+        let rpc = Arc::new(FailingRpc::default());
+        let remote = Arc::clone(&rpc) as Arc<dyn RpcClient>;
+        let gateway = Db::open_remote(store, remote, id(NODES), id(0), DbConfig::default())
+            .await
+            .expect("the database opens");
+        gateway.set_peers((0..NODES).map(id).collect());
+        tokio::select! {
+            biased;
+            outcome = get(&gateway, "a") => panic!("the read was not retried: {outcome:?}"),
+            () = cluster.sleep_ms(200) => {}
+        }
+        assert_eq!(*rpc.targets.lock(), BTreeSet::from([id(0), id(2)]));
+    });
 }
