@@ -189,3 +189,46 @@ fn large_commits_in_several_shards_apply_in_order_on_all_replicas() {
         assert_eq!(cluster.sql((leaseholder + 1) % 3, complete).await, ["6"]);
     });
 }
+
+/// Each row's vector and large value are functions of its update count `n`. A large value has two
+/// chunks, which are in another shard than the row.
+#[test]
+fn large_values_and_vector_index_survive_a_failover() {
+    const SETUP: [&str; 3] = [
+        "CREATE EXTENSION vector;
+         CREATE TABLE t (id int PRIMARY KEY, n int, body text, v vector(2));
+         INSERT INTO t SELECT i, 0, '', ARRAY[i, 0]::vector FROM generate_series(1, 40) i",
+        "CREATE INDEX ON t USING hnsw (v vector_l2_ops)",
+        "ALTER TABLE t SPLIT AT VALUES (20) WITH NEW SHARD",
+    ];
+    const UPDATE: &str = "UPDATE t
+        SET n = n + 1, body = repeat(id || ':' || n + 1, 100000), v = ARRAY[id, n + 1]::vector";
+    const INTACT: &str = "SELECT n FROM t WHERE id <= 3 AND body = repeat(id || ':' || n, 100000)";
+    const NEAREST: &str = "SELECT v FROM t ORDER BY v <-> '[0,4]' LIMIT 4";
+    // One run per node, so that the leaseholder of each shard crashes in some run.
+    for crashed in 0..3 {
+        ScaleCluster::run(7, Topology::local(3), async |cluster| {
+            for sql in SETUP {
+                cluster.sql(0, sql).await;
+            }
+            let survivors = [(crashed + 1) % 3, (crashed + 2) % 3];
+            let writer = async |id: usize| {
+                for round in 0..4 {
+                    // The other writers have statements in flight.
+                    if (id, round) == (1, 2) {
+                        cluster.crash(crashed);
+                    }
+                    cluster.sql(survivors[id % 2], &format!("{UPDATE} WHERE id = {id}")).await;
+                }
+            };
+            futures_util::future::join_all([1, 2, 3].map(writer)).await;
+            for node in survivors {
+                assert_eq!(cluster.sql(node, INTACT).await, ["4"; 3], "node {crashed} crashed");
+                let plan = cluster.sql(node, &format!("SET enable_seqscan = off; EXPLAIN {NEAREST}")).await;
+                assert!(plan.concat().contains("Order By"), "{plan:?}");
+                let nearest = cluster.sql(node, &format!("SET enable_seqscan = off; {NEAREST}")).await;
+                assert_eq!(nearest, ["[1,4]", "[2,4]", "[3,4]", "[4,0]"], "node {crashed} crashed");
+            }
+        });
+    }
+}
