@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::clients::{Clients, WorkloadRun};
 use super::cluster::{ProcessCluster, node_id};
-use super::connection::SocketClient;
+use super::run::connect;
 use super::timeline::Timeline;
 use super::upgrade::{self, Releases};
 use crate::history::RealTimeOrder;
@@ -72,7 +72,7 @@ pub async fn run(
         Runbook::Upgrade => upgrade::start(directory, releases).await?,
         _ => ProcessCluster::start(NODES, directory, None).await?,
     };
-    let mut connection = connect(&cluster, 0).await?;
+    let mut connection = connect(&[cluster.locations()[0].sql]).await?;
     workload::set_up(&mut connection, &[Workload::Bank], true).await.map_err(|error| error.to_string())?;
     for point in workload::split_points(&[Workload::Bank], true).0 {
         connection.run(&point.to_split_sql(true)).await.map_err(|error| error.to_string())?;
@@ -116,7 +116,7 @@ pub async fn run(
         clients.stop().await;
     }
 
-    let mut connection = connect(&cluster, 0).await?;
+    let mut connection = connect(&[cluster.locations()[0].sql]).await?;
     workload::check_one(Workload::Bank, &mut connection, &bank.recorder).await?;
     (0..cluster.locations().len()).try_for_each(|index| cluster.wipe(index))?;
     Ok(bank.summary())
@@ -176,18 +176,6 @@ async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) -> Res
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// Connects to a node. One attempt has the short timeout of a client that can fail over.
-async fn connect(cluster: &ProcessCluster, index: usize) -> Result<SocketClient, String> {
-    let (address, deadline) = (sql_addresses(cluster)[index], Instant::now() + STEP_TIMEOUT);
-    loop {
-        let outcome = SocketClient::open(address).await;
-        if outcome.is_ok() || Instant::now() > deadline {
-            return outcome;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 fn sql_addresses(cluster: &ProcessCluster) -> Vec<SocketAddr> {

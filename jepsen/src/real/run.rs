@@ -191,7 +191,7 @@ async fn set_up(config: &RealConfig, lanes: &[Lane], node: SocketAddr) -> Result
 }
 
 /// Connects to any node that accepts a connection.
-async fn connect(nodes: &[SocketAddr]) -> Result<SocketClient, String> {
+pub(super) async fn connect(nodes: &[SocketAddr]) -> Result<SocketClient, String> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut next = nodes.iter().cycle();
     loop {

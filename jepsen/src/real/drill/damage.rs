@@ -16,10 +16,11 @@ use cairn_server::transport::NodeConnector;
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::time::{Instant, sleep};
 
-use super::{NODES, POLL_INTERVAL, connect, wait_for_commits, wait_until, wait_until_replicated};
+use super::{NODES, POLL_INTERVAL, wait_for_commits, wait_until, wait_until_replicated};
 use crate::history::Outcome;
 use crate::real::clients::WorkloadRun;
 use crate::real::cluster::ProcessCluster;
+use crate::real::run::connect;
 
 /// Duration of the load before the quorum is lost. Recovery discards its last seconds.
 const LOAD_BEFORE_LOSS: Duration = Duration::from_secs(10);
@@ -137,7 +138,7 @@ async fn check_consistency(cluster: &ProcessCluster) -> Result<(), String> {
 }
 
 async fn run_sql(cluster: &ProcessCluster, node: usize, sql: &str) -> Result<(), String> {
-    let mut connection = connect(cluster, node).await?;
+    let mut connection = connect(&[cluster.locations()[node].sql]).await?;
     connection.run(sql).await.map(drop).map_err(|error| error.to_string())
 }
 
