@@ -2,7 +2,8 @@
 //!
 //! The code of a future is generated in the crate that awaits it, along with everything that it
 //! awaits. With plain `async fn`s, the server would compile half of this crate a second time. These
-//! functions therefore return boxed futures and are not `async` themselves.
+//! functions therefore return boxed futures and are not `async` themselves. Entry points that need
+//! no wrapper are `#[boxed]` methods in the other modules.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use cairn_sql_exec::copy::Format;
 use cairn_txn::Db;
 
 use super::monitoring::Execution;
-use super::{Credentials, Outcome, ResultSink, Session, SqlNode};
+use super::{Outcome, ResultSink, Session, SqlNode};
 use crate::{Result, SqlError};
 
 impl SqlNode {
@@ -31,11 +32,6 @@ impl SqlNode {
         notice: SqlError,
     ) -> BoxFuture<'static, Result<Arc<SqlNode>>> {
         SqlNode::open_with(db, inspected, Some(notice))
-    }
-
-    /// Returns the current credentials of `user`, including changes made on other nodes.
-    pub fn credentials<'a>(&'a self, user: &'a str) -> BoxFuture<'a, Result<Credentials>> {
-        self.find_credentials(user)
     }
 }
 
@@ -78,15 +74,6 @@ impl Session {
         Box::pin(self.on_bind(portal, statement, parameter_formats, parameters, result_formats))
     }
 
-    /// Handles Describe for a statement: sends the parameter types, then the columns or NoData.
-    pub fn describe_statement<'a>(
-        &'a mut self,
-        name: &'a str,
-        sink: &'a mut dyn ResultSink,
-    ) -> BoxFuture<'a, Result<()>> {
-        self.on_describe_statement(name, sink)
-    }
-
     /// Handles Describe for a portal.
     pub fn describe_portal<'a>(
         &'a mut self,
@@ -106,19 +93,6 @@ impl Session {
         self.observer(Execution::Portal(portal)).observe(Box::pin(self.on_execute(portal, max_rows, sink)))
     }
 
-    /// Handles a FunctionCall message as a separate statement. Returns the encoded result, or
-    /// `None` for NULL.
-    pub fn call<'a>(
-        &'a mut self,
-        function: u32,
-        formats: &'a [Format],
-        args: &'a [Option<Bytes>],
-        format: Format,
-        sink: &'a mut dyn ResultSink,
-    ) -> BoxFuture<'a, Result<Option<Vec<u8>>>> {
-        self.on_call(function, formats, args, format, sink)
-    }
-
     /// Handles a Sync message: commits the implicit transaction, or rolls it back if `failed`. A
     /// conflict at commit is retried transparently if no response has been sent yet.
     pub fn sync<'a>(&'a mut self, failed: bool, sink: &'a mut dyn ResultSink) -> BoxFuture<'a, Result<()>> {
@@ -134,16 +108,6 @@ impl Session {
     /// string.
     pub fn copy_done<'a>(&'a mut self, sink: &'a mut dyn ResultSink) -> BoxFuture<'a, Result<Outcome>> {
         self.observer(Execution::Continuation).observe(self.on_copy_done(sink))
-    }
-
-    /// Handles a CopyFail message and returns the error to send.
-    pub fn copy_fail<'a>(&'a mut self, message: &'a str) -> BoxFuture<'a, SqlError> {
-        self.on_copy_fail(message)
-    }
-
-    /// Ends the session and rolls back any open transaction.
-    pub fn close(&mut self) -> BoxFuture<'_, ()> {
-        self.on_close()
     }
 }
 

@@ -18,10 +18,10 @@ use crate::{Result, SqlError, SqlState};
 const STATEMENT_NAME: &str = " function call";
 
 impl Session {
-    /// Calls a function by OID, as a separate statement. Returns the encoded result, or `None` for
-    /// NULL.
+    /// Handles a FunctionCall message as a separate statement. Returns the encoded result, or
+    /// `None` for NULL.
     #[boxed]
-    pub(super) async fn on_call(
+    pub async fn call(
         &mut self,
         function: u32,
         formats: &[Format],

@@ -32,8 +32,9 @@ pub struct Credentials {
 }
 
 impl SqlNode {
+    /// Returns the current credentials of `user`, including changes made on other nodes.
     #[boxed]
-    pub(crate) async fn find_credentials(&self, user: &str) -> Result<Credentials> {
+    pub async fn credentials(&self, user: &str) -> Result<Credentials> {
         self.refresh_catalog(&CancelToken::default()).await?;
         let catalog = self.catalog();
         let role = catalog.roles.find(user);

@@ -589,8 +589,9 @@ impl Session {
         self.after_message(outcome).await
     }
 
+    /// Handles Describe for a statement: sends the parameter types, then the columns or NoData.
     #[boxed]
-    async fn on_describe_statement(&mut self, name: &str, sink: &mut dyn ResultSink) -> Result<()> {
+    pub async fn describe_statement(&mut self, name: &str, sink: &mut dyn ResultSink) -> Result<()> {
         let outcome = self.describe_prepared(name, sink).await;
         self.after_message(outcome).await
     }
@@ -755,8 +756,9 @@ impl Session {
         outcome
     }
 
+    /// Handles a CopyFail message and returns the error to send.
     #[boxed]
-    async fn on_copy_fail(&mut self, message: &str) -> SqlError {
+    pub async fn copy_fail(&mut self, message: &str) -> SqlError {
         let context = self.copy.take().map(|copy| copy.error_context());
         self.batch = QueryString::default();
         self.fail().await;
@@ -768,8 +770,9 @@ impl Session {
         }
     }
 
+    /// Ends the session and rolls back any open transaction.
     #[boxed]
-    async fn on_close(&mut self) {
+    pub async fn close(&mut self) {
         self.run_post_commit().await;
         self.end_stream().await;
         self.portals.clear();
