@@ -22,6 +22,24 @@ pub struct Query {
     pub position: usize,
 }
 
+impl Query {
+    /// Creates a query that has no clauses besides its body.
+    pub fn new(body: QueryBody, position: usize) -> Query {
+        Query {
+            with: Vec::new(),
+            body,
+            order_by: Vec::new(),
+            limit: None,
+            with_ties: false,
+            offset: None,
+            is_cursor: false,
+            locking: Vec::new(),
+            as_of: None,
+            position,
+        }
+    }
+}
+
 /// The body of a query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum QueryBody {

@@ -97,18 +97,7 @@ impl Parser<'_> {
     }
 
     fn query_tail(&mut self, with: Vec<CommonTableExpr>, body: QueryBody, position: usize) -> Result<Query> {
-        let mut query = Query {
-            with,
-            body,
-            order_by: Vec::new(),
-            limit: None,
-            with_ties: false,
-            offset: None,
-            locking: Vec::new(),
-            as_of: None,
-            is_cursor: false,
-            position,
-        };
+        let mut query = Query { with, ..Query::new(body, position) };
         if self.is_word("order") {
             query.order_by = self.order_by()?;
         }

@@ -141,16 +141,5 @@ fn recursive_view_query(name: &ObjectName, names: Vec<Ident>, query: Query) -> Q
         search: None,
         cycle: None,
     };
-    Query {
-        with: vec![table],
-        body: QueryBody::Select(Box::new(select)),
-        order_by: Vec::new(),
-        limit: None,
-        with_ties: false,
-        offset: None,
-        locking: Vec::new(),
-        as_of: None,
-        is_cursor: false,
-        position,
-    }
+    Query { with: vec![table], ..Query::new(QueryBody::Select(Box::new(select)), position) }
 }

@@ -747,18 +747,7 @@ fn copy_to_query(name: &ast::ObjectName, columns: impl Iterator<Item = String>) 
         windows: Vec::new(),
         position,
     };
-    Statement::Query(Box::new(ast::Query {
-        with: Vec::new(),
-        body: ast::QueryBody::Select(Box::new(select)),
-        order_by: Vec::new(),
-        limit: None,
-        with_ties: false,
-        offset: None,
-        locking: Vec::new(),
-        as_of: None,
-        is_cursor: false,
-        position,
-    }))
+    Statement::Query(Box::new(ast::Query::new(ast::QueryBody::Select(Box::new(select)), position)))
 }
 
 /// Returns a provisional descriptor for a new column.

@@ -460,16 +460,5 @@ fn select(expr: Expr) -> Statement {
         windows: Vec::new(),
         position,
     };
-    Statement::Query(Box::new(Query {
-        with: Vec::new(),
-        body: QueryBody::Select(Box::new(select)),
-        order_by: Vec::new(),
-        limit: None,
-        with_ties: false,
-        offset: None,
-        locking: Vec::new(),
-        as_of: None,
-        is_cursor: false,
-        position,
-    }))
+    Statement::Query(Box::new(Query::new(QueryBody::Select(Box::new(select)), position)))
 }

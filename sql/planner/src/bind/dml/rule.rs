@@ -162,18 +162,10 @@ fn join_old_new(mut statement: Statement) -> Result<Statement> {
                     let name = Ident { name: "*values*".to_owned(), position };
                     let alias = Some(Alias { name, columns: Vec::new() });
                     let inner = TableRef::Subquery { query: source, alias, lateral: true, position };
-                    source = Box::new(Query {
-                        with: Vec::new(),
-                        body: select(vec![SelectItem::Star(position)], vec![rows, inner]),
-                        order_by: Vec::new(),
-                        limit: None,
-                        with_ties: false,
-                        offset: None,
-                        is_cursor: false,
-                        locking: Vec::new(),
-                        as_of: None,
+                    source = Box::new(Query::new(
+                        select(vec![SelectItem::Star(position)], vec![rows, inner]),
                         position,
-                    });
+                    ));
                 }
             }
             insert.source = Some(source);
