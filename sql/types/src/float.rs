@@ -1,6 +1,8 @@
 //! Text input and output for float4 and float8, matching PostgreSQL digit for digit.
 
+use std::fmt::LowerExp;
 use std::io::Write;
+use std::str::FromStr;
 
 use num_bigint::BigInt;
 
@@ -56,58 +58,46 @@ fn write_special(value: f64, out: &mut Vec<u8>) -> bool {
 /// Appends a float8. If `extra_digits` is positive, writes the shortest text that round-trips.
 /// Otherwise rounds to 15 + `extra_digits` significant digits.
 pub fn write_f64(value: f64, extra_digits: i32, out: &mut Vec<u8>) {
-    if write_special(value, out) {
-        return;
-    }
-    let mut scratch = Scratch::new();
-    if extra_digits <= 0 {
-        let digits = (14 + extra_digits).max(0) as usize;
-        write!(scratch, "{value:.digits$e}").expect("float fits in the buffer");
-        return write_formatted(scratch.as_bytes(), digits as i32 + 1, true, out);
-    }
-    write!(scratch, "{value:e}").expect("float fits in the buffer");
-    let (mantissa, power) = parts_f64(value);
-    if is_halfway(mantissa, power, scratch.as_bytes()) {
-        // PostgreSQL prints more digits rather than a decimal that is halfway between two floats.
-        for digits in 1..=16 {
-            let mut longer = Scratch::new();
-            write!(longer, "{value:.digits$e}").expect("float fits in the buffer");
-            let text = std::str::from_utf8(longer.as_bytes()).expect("ASCII");
-            if text.parse() == Ok(value) && !is_halfway(mantissa, power, longer.as_bytes()) {
-                scratch = longer;
-                break;
-            }
-        }
-    }
-    write_formatted(scratch.as_bytes(), 15, false, out);
+    write_float(value, parts_f64(value), (15, 17), extra_digits, out);
 }
 
 /// Appends a float4.
 pub fn write_f32(value: f32, extra_digits: i32, out: &mut Vec<u8>) {
+    write_float(value, parts_f32(value), (6, 9), extra_digits, out);
+}
+
+/// Appends `value`, whose magnitude is `mantissa` × 2^`power`. Its type preserves `precision`
+/// significant digits, and needs up to `max_digits` to round-trip.
+fn write_float<F: Copy + PartialEq + LowerExp + FromStr + Into<f64>>(
+    value: F,
+    (mantissa, power): (u64, i64),
+    (precision, max_digits): (i32, usize),
+    extra_digits: i32,
+    out: &mut Vec<u8>,
+) {
     if write_special(value.into(), out) {
         return;
     }
     let mut scratch = Scratch::new();
     if extra_digits <= 0 {
-        let digits = (5 + extra_digits).max(0) as usize;
+        let digits = (precision - 1 + extra_digits).max(0) as usize;
         write!(scratch, "{value:.digits$e}").expect("float fits in the buffer");
-        write_formatted(scratch.as_bytes(), digits as i32 + 1, true, out);
-    } else {
-        write!(scratch, "{value:e}").expect("float fits in the buffer");
-        let (mantissa, power) = parts_f32(value);
-        if is_halfway(mantissa, power, scratch.as_bytes()) {
-            for digits in 1..=8 {
-                let mut longer = Scratch::new();
-                write!(longer, "{value:.digits$e}").expect("float fits in the buffer");
-                let text = std::str::from_utf8(longer.as_bytes()).expect("ASCII");
-                if text.parse() == Ok(value) && !is_halfway(mantissa, power, longer.as_bytes()) {
-                    scratch = longer;
-                    break;
-                }
+        return write_formatted(scratch.as_bytes(), digits as i32 + 1, true, out);
+    }
+    write!(scratch, "{value:e}").expect("float fits in the buffer");
+    if is_halfway(mantissa, power, scratch.as_bytes()) {
+        // PostgreSQL prints more digits rather than a decimal that is halfway between two floats.
+        for digits in 1..max_digits {
+            let mut longer = Scratch::new();
+            write!(longer, "{value:.digits$e}").expect("float fits in the buffer");
+            let text = std::str::from_utf8(longer.as_bytes()).expect("ASCII");
+            if text.parse::<F>().ok() == Some(value) && !is_halfway(mantissa, power, longer.as_bytes()) {
+                scratch = longer;
+                break;
             }
         }
-        write_formatted(scratch.as_bytes(), 6, false, out);
     }
+    write_formatted(scratch.as_bytes(), precision, false, out);
 }
 
 /// Returns true if the decimal text lies exactly halfway between the float `mantissa` × 2^`power`
@@ -191,7 +181,7 @@ fn write_formatted(scientific: &[u8], limit: i32, trim: bool, out: &mut Vec<u8>)
 
 /// Parses the syntax that `strtod` accepts, except hexadecimal. The returned flag is true if the
 /// input spells out NaN or infinity.
-fn parse<F: std::str::FromStr + Copy>(input: &str, type_name: &str) -> Result<(F, bool)> {
+fn parse<F: FromStr + Copy>(input: &str, type_name: &str) -> Result<(F, bool)> {
     let text = input.trim_matches(BLANKS);
     let invalid = || {
         SqlError::new(
