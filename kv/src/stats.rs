@@ -3,6 +3,9 @@
 //! Apply already reads the versions that a command supersedes, so the delta costs no extra I/O.
 //! Only keys and their newest values count, at their uncompressed size. Deleted rows and old
 //! versions are excluded because garbage collection removes them.
+//!
+//! [`RangeChanges`] also records the last log entry that wrote to each range, so that a Raft
+//! snapshot can omit the ranges that have not changed.
 
 use bytes::Bytes;
 

@@ -2,6 +2,9 @@
 //!
 //! The leaseholder proposes the change that [`super::membership`] plans. Each replica updates its
 //! Raft configuration and its descriptor together when it applies the entry.
+//!
+//! This module also maps replica ids to stores, including replicas that the applied descriptor does
+//! not list yet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //! campaign or vote for another store (invariant `liveness-support`,
 //! [`crate::lease::fortification`]). This module enforces that promise. It also decides when to
 //! campaign, in place of the election timer of raft-rs.
+//!
+//! A replica that hears from no leader may have been removed from its shard, so this module also
+//! decides when it asks its peers whether it is still a member.
 
 use std::time::Duration;
 
@@ -147,7 +150,8 @@ impl Replica {
         Some(transfer.to)
     }
 
-    /// Steps down if a leadership transfer has timed out. Returns whether it did.
+    /// Steps down if a leadership transfer has timed out. Returns whether it did. `step_nanos` is
+    /// the expected time for one log sync and one message delay.
     pub(super) fn check_transfer_timeout(&mut self, now: ClockReading, step_nanos: u64) -> bool {
         let is_late = |transfer: LeadershipTransfer| {
             now.nanos >= transfer.until_nanos + STEPS_PER_ELECTION * step_nanos

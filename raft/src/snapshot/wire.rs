@@ -1,4 +1,5 @@
-//! The wire format of the snapshot channel.
+//! Decodes and validates the messages that transfer a Raft snapshot, and encodes the entries of a
+//! chunk. `raft/proto/snapshot.proto` defines the messages.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use cairn_kv::engine::Cf;

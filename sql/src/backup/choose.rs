@@ -1,4 +1,4 @@
-//! Chooses the backup and the timestamp that a RESTORE statement means.
+//! Chooses the backup that RESTORE starts from, and the timestamp that it restores to.
 
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ const MAX_POLLS: u32 = 10;
 /// `as_of` that can be restored from it. Times are microseconds since the Unix epoch.
 ///
 /// Fails with 42704 if there is no such backup, and with 22023 if the archive ends before `as_of`.
+/// If no archive continues the backup, returns the backup's own timestamp instead of 22023.
 pub(super) async fn choose_restore_point(
     repository: &Repository,
     database: Option<&str>,

@@ -72,7 +72,7 @@ pub(super) async fn enforce(node: &Arc<SqlNode>) -> Result<()> {
 }
 
 /// Returns why a pin of this age must expire, if it must. `disk_reason` is set if the pin
-/// should give way to a shortage of disk space.
+/// may be expired to free disk space.
 pub(crate) fn exceeded_limit(
     node: &SqlNode,
     disk_reason: Option<&str>,

@@ -1,8 +1,8 @@
 //! Query execution: runs a compiled plan in the session's transaction and sends its rows.
 //!
-//! Each attempt locks the plan's tables, checks that the plan is still valid and executes it. If
-//! the statement loses a conflict before any of its output is sent, it is retried on its own. If
-//! that is not possible, [`super::retry`] may retry the whole transaction.
+//! Each attempt ensures that the plan is still valid, usually by locking its tables, and executes
+//! it. If the statement loses a conflict before any of its output is sent, it is retried on its
+//! own. If that is not possible, [`super::retry`] may retry the whole transaction.
 
 use std::sync::Arc;
 use std::time::Duration;

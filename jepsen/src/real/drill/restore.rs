@@ -21,7 +21,7 @@ use crate::real::cluster::ProcessCluster;
 /// The recovery point objective.
 const MAX_LOST_SECONDS: f64 = 5.0;
 
-/// The drill records one time after each of these, and a COPY in the same transaction.
+/// The drill commits each of these together with a COPY, and then records a time to restore.
 const CHANGES: [&str; 4] = [
     "DELETE FROM copied WHERE v % 2 = 0",
     "TRUNCATE copied",
@@ -65,7 +65,7 @@ pub(super) async fn archive_and_destroy(
     query(&client, &format!("BACKUP INTO '{url}' WITH (continuous)")).await?;
     let (total_balance, mut points) = (query(&client, "SELECT sum(v) FROM accounts").await?, Vec::new());
     for (round, change) in CHANGES.into_iter().enumerate() {
-        // Every node is killed once, and so the job's owner and each leaseholder.
+        // Kill every node once, to interrupt the backup job and each leaseholder.
         if round < NODES {
             cluster.kill(round);
             sleep(Duration::from_millis(rng.between(1000, 4000))).await;

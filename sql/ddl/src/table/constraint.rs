@@ -1,5 +1,5 @@
-//! Adds, validates, renames and drops table constraints, in particular CHECK constraints. Also
-//! provides the table scan with which DDL validates existing rows.
+//! Adds CHECK constraints, and executes VALIDATE, RENAME and DROP CONSTRAINT. Also provides the
+//! table scan with which DDL validates existing rows.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -343,7 +343,7 @@ casts! {
     Interval => Time Assignment None |a| Ok(Datum::Time(interval(a).micros.rem_euclid(datetime::MICROS_PER_DAY)));
 }
 
-/// Casts that depend on the session's time zone.
+/// Casts that depend on the session's time zone or, for `regclass`, on the catalog.
 static TIME_ZONE_CASTS: &[(CastContext, Builtin)] = &[
     (
         Implicit,

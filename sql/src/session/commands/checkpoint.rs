@@ -1,4 +1,4 @@
-//! CHECKPOINT.
+//! CHECKPOINT, which flushes the store of the client's node only.
 
 use cairn_sql_catalog::oids;
 use cairn_sql_catalog::role::permission_denied;

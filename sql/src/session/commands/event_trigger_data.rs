@@ -1,5 +1,6 @@
-//! Builds the rows of `pg_event_trigger_ddl_commands` and `pg_event_trigger_dropped_objects`, by
-//! comparing the catalog before and after a DDL statement.
+//! Fires the `sql_drop` and `ddl_command_end` event triggers. Builds their rows of
+//! `pg_event_trigger_dropped_objects` and `pg_event_trigger_ddl_commands` by comparing the catalog
+//! before and after the DDL statement.
 
 use std::sync::Arc;
 

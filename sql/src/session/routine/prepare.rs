@@ -2,6 +2,9 @@
 //!
 //! As in PostgreSQL, a fragment is prepared when it first runs. A simple expression becomes a
 //! program; anything else becomes a plan with the routine's variables as parameters.
+//!
+//! This file also has the accessors of `RoutineState`, which track nested statements and the read
+//! points of running queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Functions for publications and replication slots. The session runs those that access slots.
+//! SQL functions for logical replication: publications, replica identity, replication slots and the
+//! current LSN. Those for slots and the LSN are only declared here, and the session runs them.
 
 use cairn_sql_expr::EvalContext;
 use cairn_sql_expr::func::args::{oid, text};

@@ -1,5 +1,5 @@
-//! `information_schema.domains` and the related views of domain constraints, domain base types and
-//! column types.
+//! `information_schema.domains`, `domain_constraints`, `domain_udt_usage`, `column_domain_usage`
+//! and `column_udt_usage`: domains, their constraints and base types, and the types of columns.
 
 use std::sync::Arc;
 

@@ -14,6 +14,8 @@
 //! transactions, which then see it and serialize after it. In PostgreSQL, a snapshot never sees a
 //! later commit, and the reader fails instead. To match that, a strict transaction first advances
 //! to the current time if it can.
+//!
+//! Both mechanisms run only if the cluster has one shard and the gateway is its leaseholder.
 
 use cairn_kv::boxed;
 
