@@ -634,6 +634,8 @@ impl From<&RowExpression> for StoredExpression {
             representation,
             array_or_element,
             collation_oid,
+            configurations: expression.recorded_configurations.as_deref().unwrap_or_default().to_vec(),
+            records_configurations: expression.recorded_configurations.is_some(),
         }
     }
 }
@@ -650,6 +652,8 @@ impl TryFrom<StoredExpression> for RowExpression {
             representation,
             array_or_element,
             collation_oid,
+            configurations,
+            records_configurations,
         } = stored;
         let ty = StoredColumn {
             type_oid,
@@ -659,7 +663,9 @@ impl TryFrom<StoredExpression> for RowExpression {
             collation_oid,
             ..StoredColumn::default()
         };
-        Ok(RowExpression::new(text, decode_type(&ty)?, narrow_attnums(columns)))
+        let mut expression = RowExpression::new(text, decode_type(&ty)?, narrow_attnums(columns));
+        expression.recorded_configurations = records_configurations.then(|| configurations.into());
+        Ok(expression)
     }
 }
 

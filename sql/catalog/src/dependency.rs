@@ -14,8 +14,8 @@ use cairn_sql_types::{Domain, Oid, TypeKind};
 
 use crate::descriptor::cast::UserCastMethod;
 use crate::{
-    CastDesc, Catalog, ColumnDesc, Descriptor, DescriptorKind, FunctionRef, ObjectHeader, OperatorDesc,
-    RoutineDesc, TableDesc, TypeDesc, TypeForm, ViewDesc, ViewRelation,
+    CastDesc, Catalog, ColumnDesc, Descriptor, DescriptorKind, FunctionRef, IndexColumn, ObjectHeader,
+    OperatorDesc, RoutineDesc, RowExpression, TableDesc, TypeDesc, TypeForm, ViewDesc, ViewRelation,
 };
 
 /// A part of an object that can be dropped on its own.
@@ -241,6 +241,11 @@ impl TableDesc {
             let columns = key_columns.chain(expr_columns).map(Part::Column);
             deps.extend(columns.map(|column| Dependency::auto(dependent, self.part_ref(column))));
             deps.extend(index.expressions().flat_map(|expression| text_deps(&expression.text, dependent)));
+            deps.extend(index.expressions().flat_map(|expression| configuration_deps(expression, dependent)));
+        }
+        let partition_columns = self.partition_key.iter().flat_map(|key| &key.columns);
+        for expression in partition_columns.filter_map(IndexColumn::expression) {
+            deps.extend(configuration_deps(expression, Part::Whole));
         }
         for check in &self.checks {
             let dependent = Part::Constraint(check.id);
@@ -507,6 +512,14 @@ fn column_deps(relations: &[ViewRelation], dependent: Part) -> impl Iterator<Ite
 
 fn text_deps(text: &str, dependent: Part) -> impl Iterator<Item = Dependency> {
     objects_in_text(text).into_iter().map(move |referenced| Dependency::normal(dependent, referenced))
+}
+
+/// Returns the dependencies on the text search configurations that only function bodies name.
+fn configuration_deps(expression: &RowExpression, dependent: Part) -> Vec<Dependency> {
+    let ids = expression.recorded_configurations.as_deref().unwrap_or_default();
+    let mut ids: BTreeSet<Oid> = ids.iter().copied().collect();
+    ids.retain(|id| objects_in_text(&expression.text).iter().all(|named| named.object != *id));
+    ids.into_iter().map(|id| Dependency::normal(dependent, ObjectRef::whole(id))).collect()
 }
 
 /// Pseudo-schemas by which stored SQL text refers to objects by OID, as in `pg_type."16390"`.

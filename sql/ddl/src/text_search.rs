@@ -4,7 +4,7 @@
 //! change while an index expression uses it.
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::dependency::{ObjectRef, objects_in_text};
+use cairn_sql_catalog::dependency::{ObjectRef, Part, objects_in_text};
 use cairn_sql_catalog::descriptor::text_search::{SearchDefinition, TextSearchDesc};
 use cairn_sql_catalog::version_gate::{self, Gate};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, RowExpression, TableDesc, oids};
@@ -250,29 +250,42 @@ impl Ddl<'_> {
             self.lock_object(*configuration).await?;
         }
         affected.push(object.id);
-        let is_affected = |expression: &RowExpression| {
-            objects_in_text(&expression.text).iter().any(|used| affected.contains(&used.object))
-                || expression.search_configurations().iter().any(|(id, _)| affected.contains(id))
-        };
         for table in self.catalog().tables() {
-            // Only the bound form shows what the bodies of functions use. An error leaves
-            // expressions unbound, which `is_opaque` detects.
-            let _ = self.bind(|binder| binder.bind_table_expressions(table));
-            let reason = if key_expressions(table).any(is_affected) {
-                "uses it"
-            } else if key_expressions(table).any(|expression| is_opaque(expression, table)) {
-                "has an invalid expression"
-            } else {
+            if key_expressions(table).any(|expression| expression.recorded_configurations.is_none()) {
+                // Only the bound form shows what the bodies of functions use. An error leaves
+                // expressions unbound, which `is_opaque` detects.
+                let _ = self.bind(|binder| binder.bind_table_expressions(table));
+            }
+            let is_affected = |expression: &RowExpression| may_use(expression, table, &affected);
+            if !key_expressions(table).any(is_affected) {
                 continue;
-            };
-            let (noun, name, table) = (object.kind.noun(), &object.name, &table.name);
-            let feature = format!("changing {noun} \"{name}\" while an index of table \"{table}\" {reason}");
-            return Err(
-                SqlError::unsupported(feature).hint("Drop the index first, and create it again afterwards.")
+            }
+            // If no index is affected, the partition key is.
+            let index = table.indexes.iter().find(|index| index.expressions().any(is_affected));
+            let part = index.map_or(Part::Whole, |index| Part::Index(index.id));
+            let dependent = self.catalog_view().describe(&ObjectRef { object: table.id, part });
+            let (noun, name) = (object.kind.noun(), &object.name);
+            let feature = format!("changing {noun} \"{name}\" while {dependent} depends on it");
+            let hint = format!(
+                "Have role \"{}\" drop {dependent} first, or change a copy of the {noun}.",
+                self.role(table.owner)?.name
             );
+            return Err(SqlError::unsupported(feature).hint(hint));
         }
         Ok(())
     }
+}
+
+/// Returns whether an expression's values may depend on one of these text search objects.
+fn may_use(expression: &RowExpression, table: &TableDesc, objects: &[Oid]) -> bool {
+    let uses_configuration = match &expression.recorded_configurations {
+        Some(ids) => ids.iter().any(|id| objects.contains(id)),
+        None => {
+            is_opaque(expression, table)
+                || expression.search_configurations().iter().any(|(id, _)| objects.contains(id))
+        }
+    };
+    uses_configuration || objects_in_text(&expression.text).iter().any(|used| objects.contains(&used.object))
 }
 
 /// Returns the expressions of a table's indexes and partition key.

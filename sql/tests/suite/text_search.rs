@@ -35,3 +35,42 @@ fn an_index_protects_its_configuration_after_a_rename() {
         client.sql(change).await;
     });
 }
+
+#[test]
+fn an_invalid_index_protects_only_its_own_configuration() {
+    with_nodes(1, |_, [node, other]| async move {
+        let script = "CREATE ROLE alice
+            CREATE ROLE bob
+            GRANT CREATE ON SCHEMA public TO alice, bob
+            SET ROLE alice
+            CREATE TEXT SEARCH CONFIGURATION a (COPY = english)
+            CREATE TEXT SEARCH CONFIGURATION unused (COPY = english)
+            SET ROLE bob
+            CREATE FUNCTION words(text) RETURNS tsvector LANGUAGE sql IMMUTABLE \
+                AS $$SELECT to_tsvector('public.a', $1)$$
+            CREATE TABLE t (body text)
+            CREATE INDEX i ON t USING gin (words(body))
+            SET ROLE alice
+            ALTER TEXT SEARCH CONFIGURATION a RENAME TO b";
+        Client::new(&node, 1).script(script).await;
+        other.refresh_catalog(&CancelToken::default()).await.expect("reload the catalog");
+        let mut client = Client::new(&other, 2);
+        client.sql("SET ROLE alice").await;
+        client.sql("ALTER TEXT SEARCH CONFIGURATION unused DROP MAPPING FOR asciiword").await;
+        let change = "ALTER TEXT SEARCH CONFIGURATION b DROP MAPPING FOR asciiword";
+        let error = client.run(change).await.expect_err("the index uses the configuration");
+        let hint = error.fields().hint.as_deref().unwrap_or_default();
+        assert!(hint.starts_with("Have role \"bob\" drop index i first"), "{error:?}");
+        // The index must not adopt another configuration that takes the old name.
+        let script = "DROP TEXT SEARCH CONFIGURATION b => 2BP01
+            ALTER TEXT SEARCH CONFIGURATION unused RENAME TO a
+            SET ROLE bob
+            INSERT INTO t VALUES ('cats') => 0A000
+            ALTER TABLE t ALTER body TYPE varchar => 0A000
+            SET ROLE alice
+            DROP TEXT SEARCH CONFIGURATION b CASCADE
+            SET ROLE bob
+            INSERT INTO t VALUES ('cats')";
+        client.script(script).await;
+    });
+}

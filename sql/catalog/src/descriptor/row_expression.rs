@@ -25,6 +25,10 @@ pub struct RowExpression {
     pub ty: Type,
     /// Attribute numbers of the columns that it uses.
     pub columns: Vec<i16>,
+    /// The result of [`configurations_in`] when the expression was defined. It is stored because
+    /// the body of a function names configurations by name, and may no longer bind. `None` for a
+    /// generation expression, and in a descriptor that an earlier version wrote.
+    pub recorded_configurations: Option<Arc<[Oid]>>,
     /// The bound expression. It also refers to columns by attribute number.
     bound: Arc<OnceLock<Scalar>>,
     /// Used until `bound` is set. See [`RowExpression::bind_provisionally`].
@@ -50,6 +54,7 @@ impl RowExpression {
             text,
             ty,
             columns,
+            recorded_configurations: None,
             bound: Arc::default(),
             provisional: Arc::default(),
             search_configurations: Arc::default(),
@@ -68,8 +73,7 @@ impl RowExpression {
 
     /// Stores the bound form. `scalar` refers to `columns` by position.
     pub fn bind(&self, columns: &[ColumnDesc], mut scalar: Scalar, catalog: Option<&Catalog>) {
-        let mut ids = Vec::new();
-        find_configurations(&scalar, &mut ids);
+        let ids = configurations_in(&scalar);
         let configurations = ids.into_iter().filter_map(|id| Some((id, catalog?.search_configuration(id)?)));
         let _ = self.search_configurations.set(configurations.collect());
         scalar.map_columns(&mut |position| columns[position].attnum as usize);
@@ -102,7 +106,8 @@ impl RowExpression {
     pub fn remap(&self, number: &dyn Fn(i16) -> Option<i16>) -> RowExpression {
         let text = replace_columns(&self.text, |attnum| Some(format!("\"${}\"", number(attnum)?)));
         let columns = self.columns.iter().map(|attnum| number(*attnum).unwrap_or(*attnum));
-        RowExpression::new(text, self.ty, columns.collect())
+        let recorded_configurations = self.recorded_configurations.clone();
+        RowExpression { recorded_configurations, ..RowExpression::new(text, self.ty, columns.collect()) }
     }
 
     /// Returns the SQL text with the current column names.
@@ -121,8 +126,14 @@ impl RowExpression {
     }
 }
 
-/// Collects the user-defined `regconfig` constants in an expression and the functions that it
-/// calls.
+/// Returns the user-defined `regconfig` constants in an expression and the functions that it calls,
+/// in order of appearance.
+pub fn configurations_in(scalar: &Scalar) -> Vec<Oid> {
+    let mut ids = Vec::new();
+    find_configurations(scalar, &mut ids);
+    ids
+}
+
 fn find_configurations(scalar: &Scalar, ids: &mut Vec<Oid>) {
     scalar.any(&mut |part| {
         match part {

@@ -182,11 +182,8 @@ impl Binder<'_> {
                         columns[*position].ty
                     }
                     IndexKey::Expression(_, expression) if expression.columns.iter().any(&is_changed) => {
-                        *expression = self.row_expression_from_text(
-                            expression.text.clone(),
-                            columns,
-                            RowExprKind::IndexKey,
-                        )?;
+                        *expression =
+                            self.retype_row_expression(expression, columns, RowExprKind::IndexKey)?;
                         expression.ty
                     }
                     _ => continue,
@@ -207,11 +204,7 @@ impl Binder<'_> {
             if let Some(predicate) = &mut index.predicate
                 && predicate.columns.iter().any(&is_changed)
             {
-                *predicate = self.row_expression_from_text(
-                    predicate.text.clone(),
-                    columns,
-                    RowExprKind::IndexPredicate,
-                )?;
+                *predicate = self.retype_row_expression(predicate, columns, RowExprKind::IndexPredicate)?;
             }
         }
         for check in checks.iter().filter(|check| check.columns.iter().any(&is_changed)) {

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::descriptor::row_expression::configurations_in;
 use cairn_sql_catalog::{Catalog, ColumnDesc, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{CastContext, Expr, ExprKind};
@@ -195,7 +196,27 @@ impl Binder<'_> {
         purpose: RowExprKind,
     ) -> Result<RowExpression> {
         let value = self.bind_stored_over_row(&text, columns, purpose)?;
-        Ok(make_row_expression(text, value, columns, self.catalog.full_catalog()))
+        let configurations = (!value.calls_routines()).then(|| configurations_in(&value));
+        let mut expression = make_row_expression(text, value, columns, self.catalog.full_catalog());
+        expression.recorded_configurations = configurations.map(Arc::from);
+        Ok(expression)
+    }
+
+    /// Binds an index expression again for changed column types. Fails with 0A000 if that would
+    /// lose or change its recorded text search configurations.
+    pub(crate) fn retype_row_expression(
+        &self,
+        old: &RowExpression,
+        columns: &[ColumnDesc],
+        purpose: RowExprKind,
+    ) -> Result<RowExpression> {
+        let new = self.row_expression_from_text(old.text.clone(), columns, purpose)?;
+        if old.recorded_configurations.is_some() && old.recorded_configurations != new.recorded_configurations
+        {
+            let feature = "changing the type of a column that an invalid index expression uses";
+            return Err(SqlError::unsupported(feature).hint("Drop the index first."));
+        }
+        Ok(new)
     }
 
     /// Binds GENERATED ALWAYS AS for the column at `position`. `generated` lists the positions of
@@ -308,7 +329,14 @@ impl Binder<'_> {
     pub(crate) fn bind_row_expression(&self, expression: &RowExpression, table: &TableDesc) -> Result<()> {
         if !expression.is_bound() {
             // The text of a predicate is already Boolean, so it can be bound like a key.
-            let value = self.bind_stored_over_row(&expression.text, &table.columns, RowExprKind::IndexKey)?;
+            let mut value =
+                self.bind_stored_over_row(&expression.text, &table.columns, RowExprKind::IndexKey)?;
+            let recorded = expression.recorded_configurations.as_deref();
+            if recorded.is_some_and(|ids| ids != configurations_in(&value).as_slice()) {
+                // A name in a function's body now refers to another configuration, with which a
+                // write would not find the existing index entries.
+                remove_bodies(&mut value);
+            }
             if value.calls_routines() {
                 expression.bind_provisionally(&table.columns, value);
             } else {
@@ -363,6 +391,14 @@ impl Binder<'_> {
         let layout = Layout { pretty, wrap: 0 };
         Ok(print::display_expression(expr, &notes, columns, self.catalog, &self.settings.text, layout))
     }
+}
+
+/// Removes the bound bodies of the functions in an expression, as if they had failed to bind.
+fn remove_bodies(value: &mut Scalar) {
+    if let Scalar::Routine { called, .. } = value {
+        Arc::make_mut(called).body = None;
+    }
+    value.children_mut().into_iter().for_each(remove_bodies);
 }
 
 /// Returns the stored text of an expression that was bound over a row with these columns.
