@@ -9,6 +9,10 @@ fn valid_statements_are_reported_as_unsupported() {
             SELECT now() AT LOCAL => 0A000
             SELECT 1 WHERE now() AT LOCAL IS NULL => 0A000
             SELECT now() AT HOME => 42601
+            SELECT 0x1_0000_0000_0000_0000_0000_0000_0000_0000 => 0A000
+            SELECT 0x => 42601
+            SELECT 0b12 => 42601
+            SELECT 1__0 => 42601
             CREATE TABLE u (a text STORAGE EXTERNAL) => 0A000
             ALTER TABLE t ALTER b SET STORAGE DEFAULT => 0A000
             ALTER TABLE t ALTER b SET STATISTICS DEFAULT => 0A000

@@ -134,10 +134,6 @@ SELECT E'\u0000';
 SELECT E'\ud800';
 --! differs: the message is worded differently
 SELECT U&'\zzzz';
---! differs: the message is worded differently
-SELECT 0x1F;
---! differs: the message is worded differently
-SELECT 1_000;
 SELECT 1e;
 --! differs: the message is worded differently
 SELECT 123abc;

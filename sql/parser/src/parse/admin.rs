@@ -205,7 +205,9 @@ impl<'p, 'a> AdminParser<'p, 'a> {
 fn convert_token(kind: TokenKind, text: &str) -> Token {
     match (kind, text) {
         (TokenKind::Word, _) => Token::make_word(text, None),
-        (TokenKind::Integer, _) => Token::Number(text.to_owned(), false),
+        (TokenKind::Integer, _) => {
+            Token::Number(lex::decimal_text(text).as_deref().unwrap_or(text).to_owned(), false)
+        }
         (TokenKind::Punctuation, "(") => Token::LParen,
         (TokenKind::Punctuation, ")") => Token::RParen,
         (TokenKind::Punctuation, ",") => Token::Comma,

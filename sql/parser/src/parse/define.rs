@@ -30,7 +30,7 @@ impl Parser<'_> {
             if !matches!(self.token.kind, TokenKind::Integer | TokenKind::Numeric) {
                 return Err(self.unexpected());
             }
-            let text = format!("{sign}{}", self.text());
+            let text = format!("{sign}{}", self.decimal_text()?);
             self.advance()?;
             return Ok(DefElemValue::Text(text));
         }

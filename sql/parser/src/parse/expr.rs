@@ -466,8 +466,8 @@ impl Parser<'_> {
     pub(super) fn primary(&mut self) -> Result<Expr> {
         let position = self.token.start;
         match self.token.kind {
-            TokenKind::Integer => self.literal(Literal::Integer(self.text().to_owned())),
-            TokenKind::Numeric => self.literal(Literal::Numeric(self.text().to_owned())),
+            TokenKind::Integer => self.literal(Literal::Integer(self.decimal_text()?)),
+            TokenKind::Numeric => self.literal(Literal::Numeric(self.decimal_text()?)),
             TokenKind::String if self.text().starts_with(['n', 'N']) => self.national_literal(),
             TokenKind::String
             | TokenKind::EscapeString

@@ -376,9 +376,9 @@ impl<'a> Scanner<'a> {
             return Some((None, (TypeKind::Unknown, Datum::text(text.as_ref()))));
         }
         let sign = self.before[0].filter(|_| self.is_sign(self.before[0], self.before[1]));
-        let digits = &self.sql[token.start..token.end];
+        let digits = lex::decimal_text(&self.sql[token.start..token.end]).ok()?;
         if token.kind == TokenKind::Numeric {
-            let text = if sign.is_some() { format!("-{digits}") } else { digits.to_owned() };
+            let text = if sign.is_some() { format!("-{digits}") } else { digits.into_owned() };
             return Some((sign, (TypeKind::Numeric, Datum::text(text))));
         }
         let value: i64 = match sign {

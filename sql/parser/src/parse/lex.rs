@@ -14,7 +14,7 @@ pub enum TokenKind {
     Word,
     /// `"quoted identifier"`.
     Quoted,
-    /// A number that consists only of digits.
+    /// A number without a decimal point or an exponent. See [`decimal_text`].
     Integer,
     /// A number with a decimal point or an exponent.
     Numeric,
@@ -228,9 +228,52 @@ fn continuation(bytes: &[u8], pos: usize) -> Option<usize> {
     (newline && bytes.get(pos + blank) == Some(&b'\'')).then_some(pos + blank)
 }
 
+/// Returns the base that a leading `0x`, `0o` or `0b` selects.
+fn prefix_radix(bytes: &[u8]) -> Option<u32> {
+    match bytes {
+        [b'0', b'x' | b'X', ..] => Some(16),
+        [b'0', b'o' | b'O', ..] => Some(8),
+        [b'0', b'b' | b'B', ..] => Some(2),
+        _ => None,
+    }
+}
+
+/// Returns the length of the leading digits, each of which may follow one underscore.
+fn digits_len(bytes: &[u8], radix: u32) -> usize {
+    let mut len = 0;
+    loop {
+        let digit = len + usize::from(bytes.get(len) == Some(&b'_'));
+        match bytes.get(digit) {
+            Some(&byte) if char::from(byte).is_digit(radix) => len = digit + 1,
+            _ => return len,
+        }
+    }
+}
+
+/// Returns the text of a number token in base 10 and without underscores. Fails with 0A000 if a
+/// number in another base exceeds 128 bits.
+pub fn decimal_text(text: &str) -> Result<Cow<'_, str>> {
+    let text: Cow<'_, str> = if text.contains('_') { text.replace('_', "").into() } else { text.into() };
+    let Some(radix) = prefix_radix(text.as_bytes()) else { return Ok(text) };
+    match u128::from_str_radix(&text[2..], radix) {
+        Ok(value) => Ok(value.to_string().into()),
+        Err(_) => Err(SqlError::unsupported("a non-decimal integer of more than 128 bits")),
+    }
+}
+
 fn number(sql: &str, start: usize) -> Result<Token> {
     let bytes = sql.as_bytes();
-    let digits = |pos: usize| count_while(&bytes[pos.min(bytes.len())..], |b| b.is_ascii_digit());
+    if let Some(radix) = prefix_radix(&bytes[start..]) {
+        let end = start + 2 + digits_len(&bytes[start + 2..], radix);
+        // A malformed number is reported below, as junk after the 0.
+        if end > start + 2 && bytes.get(end).is_none_or(|&b| !is_word_byte(b)) {
+            return Ok(Token { kind: TokenKind::Integer, start, end });
+        }
+    }
+    let digits = |pos: usize| match bytes.get(pos) {
+        Some(b'0'..=b'9') => digits_len(&bytes[pos..], 10),
+        _ => 0,
+    };
     let mut end = start + digits(start);
     let mut kind = TokenKind::Integer;
     // In `1..10`, the dots are the `..` token and not a decimal point.

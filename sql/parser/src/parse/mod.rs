@@ -244,6 +244,11 @@ impl<'a> Parser<'a> {
         self.text_of(self.token)
     }
 
+    /// Returns the current token, which must be a number, in plain decimal notation.
+    fn decimal_text(&self) -> Result<String> {
+        Ok(lex::decimal_text(self.text()).map_err(|error| error.at(self.token.start))?.into_owned())
+    }
+
     fn text_of(&self, token: Token) -> &'a str {
         &self.sql[token.start..token.end]
     }
@@ -513,7 +518,7 @@ impl<'a> Parser<'a> {
         if self.token.kind != TokenKind::Integer {
             return Err(self.unexpected());
         }
-        let text = format!("{}{}", if negative { "-" } else { "" }, self.text());
+        let text = format!("{}{}", if negative { "-" } else { "" }, self.decimal_text()?);
         let value = text.parse().map_err(|_| self.unexpected())?;
         self.advance()?;
         Ok(value)

@@ -263,7 +263,7 @@ impl Parser<'_> {
         if !matches!(self.token.kind, TokenKind::Integer | TokenKind::Numeric) {
             return Err(self.unexpected());
         }
-        let value = self.text().parse().map_err(|_| self.unexpected())?;
+        let value = self.decimal_text()?.parse().map_err(|_| self.unexpected())?;
         self.advance()?;
         Ok(value)
     }
@@ -470,7 +470,7 @@ impl Parser<'_> {
                 // Numbers and words are passed as strings.
                 match p.token.kind {
                     TokenKind::Integer | TokenKind::Numeric => {
-                        Ok(p.text().to_owned()).and_then(|text| p.advance().map(|_| text))
+                        p.decimal_text().and_then(|text| p.advance().map(|_| text))
                     }
                     _ => p.label().map(|label| label.name),
                 }

@@ -196,7 +196,7 @@ impl Parser<'_> {
             }
             match p.token.kind {
                 TokenKind::Integer | TokenKind::Numeric => {
-                    let text = p.text().to_owned();
+                    let text = p.decimal_text()?;
                     p.advance()?;
                     Ok(text)
                 }
@@ -206,7 +206,7 @@ impl Parser<'_> {
                     if !matches!(p.token.kind, TokenKind::Integer | TokenKind::Numeric) {
                         return Err(p.unexpected());
                     }
-                    let text = format!("{sign}{}", p.text());
+                    let text = format!("{sign}{}", p.decimal_text()?);
                     p.advance()?;
                     Ok(text)
                 }
@@ -360,7 +360,7 @@ impl Parser<'_> {
             return self.string();
         }
         if matches!(self.token.kind, TokenKind::Integer | TokenKind::Numeric) {
-            let text = self.text().to_owned();
+            let text = self.decimal_text()?;
             self.advance()?;
             return Ok(text);
         }
