@@ -161,8 +161,8 @@ pub struct OrderItem {
 pub enum TableRef {
     /// A table, view or CTE.
     Table { name: ObjectName, alias: Option<Alias> },
-    /// A subquery.
-    Subquery { query: Box<Query>, alias: Option<Alias>, lateral: bool, position: usize },
+    /// A subquery. The parser generates an alias if the text has none.
+    Subquery { query: Box<Query>, alias: Alias, lateral: bool, position: usize },
     /// A function call, or several calls in ROWS FROM.
     Functions {
         calls: Vec<FunctionCall>,

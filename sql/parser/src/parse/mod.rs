@@ -54,6 +54,7 @@ mod user_type;
 mod view;
 mod window;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cairn_sql_types::error::{Result, SqlError, SqlState};
@@ -219,6 +220,10 @@ struct Parser<'a> {
     /// The INTO clause and position of the last SELECT, held until the enclosing statement takes
     /// it.
     pending_into: Option<(IntoClause, usize)>,
+    /// All identifiers in `sql`. Collected when the first alias is generated.
+    identifiers: Option<BTreeSet<String>>,
+    /// The numeric suffix of the next generated alias.
+    next_alias: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -236,6 +241,8 @@ impl<'a> Parser<'a> {
             nodes: 0,
             pending_as_of: None,
             pending_into: None,
+            identifiers: None,
+            next_alias: 0,
         })
     }
 

@@ -621,6 +621,29 @@ impl Parser<'_> {
         Ok(TableRef::Sampled { table: Box::new(table), method, args, seed })
     }
 
+    /// Names a subquery that has no alias. The name occurs nowhere in the text, so it neither
+    /// conflicts with another relation nor hides one.
+    fn generate_alias(&mut self, position: usize) -> Alias {
+        let sql = self.sql;
+        let taken = self.identifiers.get_or_insert_with(|| {
+            let mut tokens = lex::tokens(sql).unwrap_or_default();
+            tokens.retain(|token| {
+                matches!(token.kind, TokenKind::Word | TokenKind::Quoted | TokenKind::UnicodeIdent)
+            });
+            tokens.into_iter().filter_map(|token| lex::identifier(sql, token).ok()).collect()
+        });
+        loop {
+            let name = match self.next_alias {
+                0 => "unnamed_subquery".to_owned(),
+                suffix => format!("unnamed_subquery_{suffix}"),
+            };
+            self.next_alias += 1;
+            if !taken.contains(&name) {
+                return Alias { name: Ident { name, position }, columns: Vec::new() };
+            }
+        }
+    }
+
     fn parenthesized_table(&mut self, lateral: bool, position: usize) -> Result<TableRef> {
         self.advance()?;
         // Telling a query in several parentheses from a join needs unbounded lookahead, as
@@ -628,7 +651,7 @@ impl Parser<'_> {
         if self.at_query() || self.is("(") && self.at_nested_query() {
             let query = Box::new(self.query()?);
             self.expect(")")?;
-            let alias = self.table_alias()?;
+            let alias = self.table_alias()?.unwrap_or_else(|| self.generate_alias(position));
             return Ok(TableRef::Subquery { query, alias, lateral, position });
         }
         let inner = self.joined_table()?;

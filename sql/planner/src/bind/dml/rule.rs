@@ -160,7 +160,7 @@ fn join_old_new(mut statement: Statement) -> Result<Statement> {
                 QueryBody::Select(select) => select.from.insert(0, rows),
                 _ => {
                     let name = Ident { name: "*values*".to_owned(), position };
-                    let alias = Some(Alias { name, columns: Vec::new() });
+                    let alias = Alias { name, columns: Vec::new() };
                     let inner = TableRef::Subquery { query: source, alias, lateral: true, position };
                     source = Box::new(Query::new(
                         select(vec![SelectItem::Star(position)], vec![rows, inner]),

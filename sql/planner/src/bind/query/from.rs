@@ -123,11 +123,6 @@ impl Binder<'_> {
                 Ok((plan, Scope::of(relation)))
             }
             TableRef::Subquery { query, alias, lateral, position } => {
-                let Some(alias) = alias else {
-                    return Err(SqlError::new(SqlState::SYNTAX_ERROR, "subquery in FROM must have an alias")
-                        .hint("For example, FROM (SELECT ...) [AS] foo.")
-                        .at(*position));
-                };
                 let plan = self.with_lateral(*lateral, |binder| binder.bind_query(query))?;
                 let mut relation = relation_of(&alias.name.name, &plan.schema);
                 apply_alias(&mut relation, alias, "table")?;

@@ -29,11 +29,11 @@ pub fn with_outer_locking(query: &Query, outer: impl Iterator<Item = LockingClau
 /// Returns a copy of a FROM clause with the applicable locking clauses pushed into its subqueries.
 pub fn push_down_locking(from: &[TableRef], locking: &[LockingClause]) -> Vec<TableRef> {
     let push = |item: &TableRef| match item {
-        TableRef::Subquery { query, alias: Some(alias), lateral, position } if is_lockable(query) => {
+        TableRef::Subquery { query, alias, lateral, position } if is_lockable(query) => {
             let applies =
                 locking.iter().filter(|clause| locking_applies_to(clause, &alias.name.name)).cloned();
             let query = Box::new(with_outer_locking(query, applies));
-            TableRef::Subquery { query, alias: Some(alias.clone()), lateral: *lateral, position: *position }
+            TableRef::Subquery { query, alias: alias.clone(), lateral: *lateral, position: *position }
         }
         TableRef::Joined { first, joins } => {
             let mut joins = joins.clone();
@@ -63,7 +63,7 @@ pub fn find_from_item<'a>(from: &'a [TableRef], name: &str) -> Option<&'a TableR
     from.iter().find_map(|item| {
         let item_name = match item {
             TableRef::Table { name, alias } => alias.as_ref().map_or(&name.name, |alias| &alias.name.name),
-            TableRef::Subquery { alias, .. } => &alias.as_ref()?.name.name,
+            TableRef::Subquery { alias, .. } => &alias.name.name,
             TableRef::Functions { calls, alias, .. } => {
                 alias.as_ref().map_or(&calls[0].name.name, |alias| &alias.name.name)
             }

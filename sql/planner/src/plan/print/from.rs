@@ -58,7 +58,7 @@ impl Printer<'_> {
     fn assign_item_names(&mut self, item: &TableRef, merged_columns: &[&String]) {
         let (position, alias, name) = match item {
             TableRef::Table { name, alias } => (name.position, alias.as_ref(), self.unaliased_name(name)),
-            TableRef::Subquery { alias, position, .. } => (*position, alias.as_ref(), String::new()),
+            TableRef::Subquery { alias, position, .. } => (*position, Some(alias), String::new()),
             TableRef::Functions { calls, alias, .. } => {
                 (calls[0].name.position, alias.as_ref(), calls[0].name.name.clone())
             }
@@ -165,7 +165,7 @@ impl Printer<'_> {
                 self.push(if *lateral { "LATERAL (" } else { "(" });
                 self.query(query, None, true);
                 self.push(")");
-                self.alias(*position, alias.as_ref(), None);
+                self.alias(*position, Some(alias), None);
             }
             TableRef::Functions { calls, ordinality, alias, column_types } => {
                 self.functions(calls, *ordinality, alias, column_types);
