@@ -9,6 +9,8 @@ fn valid_statements_are_reported_as_unsupported() {
             SELECT now() AT LOCAL => 0A000
             SELECT 1 WHERE now() AT LOCAL IS NULL => 0A000
             SELECT now() AT HOME => 42601
+            SELECT SYSTEM_USER => 0A000
+            SELECT system_user FROM (SELECT 1 AS system_user) s => 1
             SELECT 0x1_0000_0000_0000_0000_0000_0000_0000_0000 => 0A000
             SELECT 0x => 42601
             SELECT 0b12 => 42601

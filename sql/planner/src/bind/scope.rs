@@ -555,6 +555,10 @@ impl Binder<'_> {
             .at(position);
         }
         let name = &parts[0].name;
+        // Not a keyword in PostgreSQL 15, so a column with this name takes precedence.
+        if name == "system_user" {
+            return SqlError::unsupported("SYSTEM_USER").at(position);
+        }
         let error = SqlError::new(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" does not exist"))
             .at(position);
         match self.similar_column_hint(name) {
