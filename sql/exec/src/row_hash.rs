@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
 use cairn_sql_types::batch::{BATCH_BYTES, Batch, Column};
-use cairn_sql_types::{Result, TypeKind};
+use cairn_sql_types::{Result, TypeKind, interrupt};
 use hashbrown::HashTable;
 
 use crate::{Context, Operator};
@@ -59,9 +59,15 @@ impl RowHashTable {
     }
 
     /// Finds or inserts all rows of another table. Returns their numbers in this one.
-    pub fn add_all(&mut self, other: &RowHashTable) -> Vec<usize> {
+    pub fn add_all(&mut self, other: &RowHashTable) -> Result<Vec<usize>> {
         let columns: Vec<&Column> = other.columns.iter().collect();
-        other.hashes.iter().enumerate().map(|(i, hash)| self.find_or_add(&columns, i, *hash).0).collect()
+        self.check_records(&columns, &other.hashes)?;
+        Ok(other.hashes.iter().enumerate().map(|(i, hash)| self.find_or_add(&columns, i, *hash).0).collect())
+    }
+
+    /// Applies [`check_record_keys`] to rows that are looked up in this table.
+    pub fn check_records(&self, columns: &[&Column], hashes: &[u64]) -> Result<()> {
+        check_record_keys(&self.table, &|n| &self.columns[n], columns, hashes)
     }
 
     /// Returns the approximate memory usage in bytes. It is recomputed only after the row count has
@@ -74,6 +80,36 @@ impl RowHashTable {
         }
         self.measured.1
     }
+}
+
+/// Returns true if values of this type can fail to compare, because their fields can differ.
+pub fn has_anonymous_records(kind: TypeKind) -> bool {
+    kind == TypeKind::Record || kind == TypeKind::RecordArray
+}
+
+/// Fails with 42804 if `keys` hold anonymous records that are not comparable with those of a hash
+/// table. `stored` returns the table's key column with a given number.
+///
+/// Lookups cannot fail, so this repeats their comparisons inside [`interrupt::catch`]. Values of
+/// different types rarely share a hash, so it also compares each key with the table's first row.
+pub fn check_record_keys<'a>(
+    table: &HashTable<u32>,
+    stored: &dyn Fn(usize) -> &'a Column,
+    keys: &[&Column],
+    hashes: &[u64],
+) -> Result<()> {
+    if table.is_empty() || !keys.iter().any(|key| has_anonymous_records(key.kind())) {
+        return Ok(());
+    }
+    interrupt::catch(|| {
+        for (i, hash) in hashes.iter().enumerate() {
+            for row in std::iter::once(0).chain(table.iter_hash(*hash).map(|row| *row as usize)) {
+                // Only a failure matters, not the result.
+                let _ = keys.iter().enumerate().all(|(n, key)| stored(n).rows_equal(row, key, i));
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Returns the hash of each row of dense columns.

@@ -114,6 +114,15 @@ pub fn reserve(bytes: usize) {
     }
 }
 
+/// Unwinds to [`catch`] with an error that the caller cannot return, as in a comparator. Returns
+/// normally outside of `catch`.
+#[cold]
+pub(crate) fn raise(error: impl FnOnce() -> SqlError) {
+    if IS_CATCHING.get() && !std::thread::panicking() {
+        resume_unwind(Box::new(Interrupt(error())));
+    }
+}
+
 /// Gives a PL/pgSQL handler for `query_canceled` a few ticks to run before it is canceled in turn.
 pub fn postpone_cancel() {
     POSTPONED_POLLS.set(4);

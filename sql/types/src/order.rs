@@ -39,6 +39,10 @@ pub fn compare_f64(a: f64, b: f64) -> Ordering {
 
 /// Compares two values of the same type. NULL equals NULL and sorts last, as in array comparison
 /// and the default sort order. Comparison operators handle NULL before calling this.
+///
+/// Anonymous records share a type even if their fields differ. Inside [`interrupt::catch`], a
+/// comparison that reaches such a difference fails with 42804. Outside, those records have an
+/// arbitrary total order.
 pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
     use Datum::*;
     match (a, b) {
@@ -91,16 +95,7 @@ pub fn compare(a: &Datum, b: &Datum, kind: TypeKind) -> Ordering {
             }
             x.items.len().cmp(&y.items.len()).then_with(|| x.compare_shapes(y))
         }
-        (Record(x), Record(y)) => {
-            for ((kind, p), (other, q)) in x.fields.iter().zip(&y.fields) {
-                // Anonymous records may have different field types. Order them arbitrarily by type.
-                let order = if kind == other { compare(p, q, *kind) } else { kind.cmp(other) };
-                if order.is_ne() {
-                    return order;
-                }
-            }
-            x.fields.len().cmp(&y.fields.len())
-        }
+        (Record(x), Record(y)) => x.compare(y),
         // Integers of different widths, as compared by cross-type operators.
         _ => match (a.as_i64(), b.as_i64()) {
             (Some(x), Some(y)) => x.cmp(&y),

@@ -1,5 +1,6 @@
 //! Composite values, their text form (`(1,"a b",)`), and the registry of anonymous record types.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,6 +33,39 @@ impl Record {
         let nesting = 1 + fields.iter().map(|(_, value)| value.nesting()).max().unwrap_or(0);
         Record { fields, names, nesting }
     }
+
+    /// Implements [`crate::compare`]. Like PostgreSQL's `record_cmp`, it checks the field types
+    /// only up to the first unequal field.
+    pub(crate) fn compare(&self, other: &Record) -> Ordering {
+        for (index, ((left, a), (right, b))) in self.fields.iter().zip(&other.fields).enumerate() {
+            if left != right {
+                interrupt::raise(|| dissimilar_fields(*left, *right, index, &TextContext::default()));
+                return left.cmp(right);
+            }
+            let order = crate::compare(a, b, *left);
+            if order.is_ne() {
+                return order;
+            }
+        }
+        if self.fields.len() != other.fields.len() {
+            interrupt::raise(different_field_counts);
+        }
+        self.fields.len().cmp(&other.fields.len())
+    }
+}
+
+/// Returns the error (42804) for comparing records whose types differ in the 0-based field `index`.
+pub fn dissimilar_fields(left: TypeKind, right: TypeKind, index: usize, context: &TextContext) -> SqlError {
+    let [left, right] = [left, right].map(|kind| context.type_name(kind.uncollated()));
+    let message =
+        format!("cannot compare dissimilar column types {left} and {right} at record column {}", index + 1);
+    SqlError::new(SqlState::DATATYPE_MISMATCH, message)
+}
+
+/// Returns the error (42804) for comparing records with different numbers of fields.
+pub fn different_field_counts() -> SqlError {
+    let message = "cannot compare record types with different numbers of columns";
+    SqlError::new(SqlState::DATATYPE_MISMATCH, message)
 }
 
 impl Datum {

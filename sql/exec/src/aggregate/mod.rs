@@ -301,6 +301,7 @@ impl DistinctArgs {
                 Vec::new()
             }
         };
+        self.rows.check_records(&columns, &hashes)?;
         if self.spill.is_none() && self.rows.memory() > cx.memory.limit() {
             self.spill = Some(SpillPartitions::new(&self.kinds, 0, cx)?);
         }
@@ -355,8 +356,10 @@ impl Aggregation {
         let Some(split) = &mut self.spill else {
             let groups = (0..batch.rows).map(|i| self.groups.find_or_add(&keys, i, hashes[i]).0 as u32);
             let groups = groups.collect();
+            self.groups.check_records(&keys, &hashes)?;
             return Ok((batch, groups));
         };
+        self.groups.check_records(&keys, &hashes)?;
         let (mut groups, mut in_memory, mut spilled) = (Vec::new(), Vec::new(), Vec::new());
         for (i, hash) in hashes.iter().enumerate() {
             match self.groups.find(&keys, i, *hash) {

@@ -86,7 +86,7 @@ impl Aggregation {
         cx: &mut Context<'_>,
     ) -> Result<()> {
         let own_group: Vec<usize> =
-            if self.plan.keys.is_empty() { vec![0] } else { self.groups.add_all(&keys) };
+            if self.plan.keys.is_empty() { vec![0] } else { self.groups.add_all(&keys)? };
         for (state, call) in self.states.iter_mut().zip(calls) {
             state.groups.resize(self.groups.len().max(1));
             match call {
@@ -126,6 +126,7 @@ fn aggregate_morsel(
         let columns: Vec<&Column> = columns.iter().map(Arc::as_ref).collect();
         let hashes = hash_rows(&columns, batch.rows);
         group_of.extend((0..batch.rows).map(|i| keys.find_or_add(&columns, i, hashes[i]).0 as u32));
+        keys.check_records(&columns, &hashes)?;
         if keys.memory() > max_bytes {
             return Ok(None);
         }

@@ -13,7 +13,7 @@ use super::hash::{HashJoinPlan, NO_ROW, apply_join_kind, join_rows};
 use crate::Context;
 use crate::operator::limit::slice;
 use crate::parallel::morsel::MORSEL_BYTES;
-use crate::row_hash::{MaterializedRows, count_fitting_pairs, hash_rows};
+use crate::row_hash::{MaterializedRows, check_record_keys, count_fitting_pairs, hash_rows};
 
 /// Number of matching pairs at which probing of a batch pauses. Without a limit, duplicate keys
 /// could produce a quadratic number of pairs at once.
@@ -72,6 +72,7 @@ impl JoinHashTable {
                 }
             }
         }
+        check_record_keys(&table, &|n| key_columns[n], &key_columns, &hashes)?;
         let matched = match plan.kind {
             JoinKind::Right | JoinKind::Full => (0..rows.rows).map(|_| AtomicBool::new(false)).collect(),
             _ => Vec::new(),
@@ -130,6 +131,7 @@ impl JoinHashTable {
         let keys = plan.left_keys.iter().map(|p| p.eval(eval, &batch)).collect::<Result<Vec<_>>>()?;
         let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
         let hashes = hash_rows(&keys, batch.rows);
+        check_record_keys(&self.table, &|n| &*self.keys[n], &keys, &hashes)?;
         let (mut left, mut right) = (Vec::new(), Vec::new());
         let mut probed = batch.rows;
         for (i, hash) in hashes.into_iter().enumerate() {

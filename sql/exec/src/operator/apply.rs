@@ -14,6 +14,7 @@ use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, 
 use hashbrown::HashTable;
 
 use crate::join::nested_loop::set_slots;
+use crate::row_hash::has_anonymous_records;
 use crate::scan::prefetch::{IndexLookup, PrefetchProgress, prefetch_correlated};
 use crate::scan::read_row;
 use crate::scan::runtime_filter::{KeyFilteredInput, RuntimeFilter};
@@ -163,7 +164,16 @@ impl Subquery {
             SubplanKind::Quantified { operator, all } => {
                 let left = left.expect("IN, ANY and ALL have a left operand");
                 if let Some(hash_index) = &found.hash_index {
-                    return Ok(hash_index.search(values, &left, *all));
+                    if !has_anonymous_records(self.subplan.kinds()[0]) {
+                        return Ok(hash_index.search(values, &left, *all));
+                    }
+                    // Detect dissimilar records in the same way as `check_record_keys`.
+                    return interrupt::catch(|| {
+                        if let Some(first) = values.first() {
+                            is_equal(&left, first, hash_index.kind);
+                        }
+                        Ok(hash_index.search(values, &left, *all))
+                    });
                 }
                 let types =
                     [operator.compared_type(self.subplan.kinds()[0]), operator.args[1]].map(Type::new);

@@ -64,11 +64,13 @@ impl Distinct {
         let Some(split) = &mut self.spill else {
             let new = rows.filter(|i| self.seen.find_or_add(&columns, *i as usize, hashes[*i as usize]).1);
             let new = new.collect();
+            self.seen.check_records(&columns, &hashes)?;
             if self.seen.memory() > cx.memory.limit() && self.level < MAX_SPILL_DEPTH {
                 self.spill = Some(SpillPartitions::new(&self.kinds, self.level, cx)?);
             }
             return Ok(new);
         };
+        self.seen.check_records(&columns, &hashes)?;
         let unknown = rows.filter(|i| self.seen.find(&columns, *i as usize, hashes[*i as usize]).is_none());
         split.add(&columns, &hashes, unknown)?;
         Ok(Vec::new())

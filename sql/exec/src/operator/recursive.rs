@@ -50,7 +50,7 @@ impl Plan for Arc<RecursivePlan> {
 
 impl RecursiveUnion {
     /// Removes the rows that have been returned before.
-    fn deduplicate(&mut self, batch: Batch) -> Batch {
+    fn deduplicate(&mut self, batch: Batch) -> Result<Batch> {
         let mut batch = batch.compact();
         if let Some(seen) = &mut self.seen {
             let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
@@ -58,8 +58,9 @@ impl RecursiveUnion {
             let rows = 0..batch.rows as u32;
             let new = rows.filter(|i| seen.find_or_add(&columns, *i as usize, hashes[*i as usize]).1);
             batch.selection = Some(new.collect());
+            seen.check_records(&columns, &hashes)?;
         }
-        batch.compact()
+        Ok(batch.compact())
     }
 }
 
@@ -69,7 +70,7 @@ impl Operator for RecursiveUnion {
             loop {
                 cx.yield_now().await?;
                 if let Some(batch) = self.source.next(cx).await? {
-                    let batch = self.deduplicate(batch);
+                    let batch = self.deduplicate(batch)?;
                     if let Some(seen) = &mut self.seen {
                         // Check the size, but release it again: the parent may stop reading early
                         // and restart this operator, which would leak the reservation.

@@ -96,14 +96,16 @@ impl SetOp {
                 continue;
             }
             let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-            for (i, hash) in hash_rows(&columns, batch.rows).into_iter().enumerate() {
-                let (row, new) = self.rows.find_or_add(&columns, i, hash);
+            let hashes = hash_rows(&columns, batch.rows);
+            for (i, hash) in hashes.iter().enumerate() {
+                let (row, new) = self.rows.find_or_add(&columns, i, *hash);
                 if new {
                     self.counts.push(0);
                     self.returned.push(false);
                 }
                 self.counts[row] += 1;
             }
+            self.rows.check_records(&columns, &hashes)?;
             let counted = self.counts.len() * size_of::<(u64, bool)>();
             if self.rows.memory() + counted > cx.memory.limit() && self.level < MAX_SPILL_DEPTH {
                 let partitions = right.insert(SpillPartitions::new(&self.kinds, self.level, cx)?);
@@ -176,7 +178,9 @@ impl Operator for SetOp {
                 let mut batch = batch.compact();
                 let mut selected = Vec::new();
                 let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-                for (i, hash) in hash_rows(&columns, batch.rows).into_iter().enumerate() {
+                let hashes = hash_rows(&columns, batch.rows);
+                self.rows.check_records(&columns, &hashes)?;
+                for (i, hash) in hashes.into_iter().enumerate() {
                     let row = self.rows.find(&columns, i, hash);
                     if self.should_emit(row) {
                         selected.push(i as u32);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::Program;
 use cairn_sql_types::batch::{BATCH_ROWS, Batch, Column};
-use cairn_sql_types::{Result, TypeKind};
+use cairn_sql_types::{Result, TypeKind, interrupt};
 
 use super::sample_sort::sorted_order;
 use super::sorted_merge::{SortedMerge, fan_in};
@@ -124,7 +124,8 @@ impl Sort {
                 if let Some(nth_row) = &nth_row {
                     let comes_before =
                         |i: &u32| compare_sort_keys(&self.columns, &batch, *i as usize, nth_row, 0).is_lt();
-                    let first: Vec<u32> = (0..batch.rows as u32).filter(comes_before).collect();
+                    let first: Vec<u32> =
+                        interrupt::catch(|| Ok((0..batch.rows as u32).filter(comes_before).collect()))?;
                     batch = gather(&batch, &first);
                 }
                 buffered.push(&batch);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_sql_types::batch::{BATCH_BYTES, BATCH_ROWS, Batch, Column};
-use cairn_sql_types::{Result, TypeKind};
+use cairn_sql_types::{Result, TypeKind, interrupt};
 
 use super::sort::{SortColumn, compare_sort_keys};
 use crate::spill::{RunScan, SpillRun, TempFile};
@@ -75,7 +75,7 @@ impl SortedMerge {
         let heap = (0..sources.len()).collect();
         let mut merge =
             SortedMerge { kinds: kinds.clone(), keys: keys.clone(), sources, heap, batch_rows: 16 };
-        (0..merge.heap.len() / 2).rev().for_each(|position| merge.sift_down(position));
+        (0..merge.heap.len() / 2).rev().try_for_each(|position| merge.try_sift_down(position))?;
         Ok(merge)
     }
 
@@ -103,6 +103,14 @@ impl SortedMerge {
             runs = merged;
         }
         SortedMerge::new(runs.iter().map(scan).collect(), kinds, keys, cx).await
+    }
+
+    /// Like [`SortedMerge::sift_down`], but returns the error of a failed comparison.
+    fn try_sift_down(&mut self, position: usize) -> Result<()> {
+        interrupt::catch(|| {
+            self.sift_down(position);
+            Ok(())
+        })
     }
 
     /// Restores the heap order below position `position`.
@@ -157,12 +165,12 @@ impl SortedMerge {
             rows: Vec::with_capacity(self.batch_rows),
             bytes: 0,
         };
-        while !self.select_rows(&mut selection) {
+        while !interrupt::catch(|| Ok(self.select_rows(&mut selection)))? {
             let first = self.heap[0];
             if !self.sources[first].read(cx).await? {
                 self.heap.swap_remove(0);
             }
-            self.sift_down(0);
+            self.try_sift_down(0)?;
         }
         self.batch_rows = (self.batch_rows * 2).min(BATCH_ROWS);
         let MergeSelection { batches, rows, .. } = selection;

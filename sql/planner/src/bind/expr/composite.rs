@@ -9,6 +9,7 @@ use cairn_sql_expr::func::{FIELD_SELECT, MAKE_MULTIRANGE, MAKE_RANGE, ROW};
 use cairn_sql_parser::ast::{CastContext, Expr, ExprKind, Ident, TypeDefinition, TypeName};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::range::{self, Multirange};
+use cairn_sql_types::record::{different_field_counts, dissimilar_fields};
 use cairn_sql_types::{Category, Datum, Field, Repr, Type, TypeKind};
 
 use super::coerce::NO_POSITION;
@@ -261,6 +262,7 @@ impl Binder<'_> {
     }
 
     /// Fails if two composite values that are being compared have different field types.
+    /// Execution checks this too, but a hash join does not compare every pair of values.
     pub(crate) fn check_comparable_records(&self, left: &Scalar, right: &Scalar) -> Result<()> {
         self.check_comparable_fields(
             self.compared_types(left, right),
@@ -279,13 +281,7 @@ impl Binder<'_> {
         let (Some(left), Some(right)) = (left, right) else { return Ok(()) };
         for (i, (left, right)) in left.iter().zip(&right).enumerate() {
             if left.kind != right.kind {
-                let message = format!(
-                    "cannot compare dissimilar column types {} and {} at record column {}",
-                    self.format_type(left.kind),
-                    self.format_type(right.kind),
-                    i + 1
-                );
-                return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
+                return Err(dissimilar_fields(left.kind, right.kind, i, &self.settings.text));
             }
             if left.kind == TypeKind::Record && seen.insert((left.modifier, right.modifier)) {
                 self.check_comparable_fields(
@@ -296,8 +292,7 @@ impl Binder<'_> {
             }
         }
         if left.len() != right.len() {
-            let message = "cannot compare record types with different numbers of columns";
-            return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
+            return Err(different_field_counts());
         }
         Ok(())
     }

@@ -65,6 +65,9 @@ impl Binder<'_> {
             self.coerce(value, Type::new(builtin.args[0]), CastContext::Implicit, left.position)?;
         let item = Scalar::Column { index: 0, ty: column };
         let mut item = self.coerce(item, Type::new(builtin.args[1]), CastContext::Implicit, position)?;
+        if matches!(builtin.args, [TypeKind::Record, TypeKind::Record]) {
+            self.check_comparable_records(&left_value, &item)?;
+        }
         self.collate_operands(builtin, collation, vec![&mut left_value, &mut item])?;
         if builtin.args[1] != column.kind || !matches!(item, Scalar::Column { .. }) {
             plan = self.project(plan, vec![item], None);
