@@ -15,6 +15,7 @@ use cairn_sql_types::{Datum, Field, Type, TypeKind};
 use super::coerce::NO_POSITION;
 use super::system_column::TABLE_OID;
 use crate::bind::Binder;
+use crate::bind::annotations::ColumnAnnotation;
 use crate::bind::query::from::apply_alias;
 use crate::bind::scope::{Scope, relation_of};
 use crate::plan::OutputColumn;
@@ -62,12 +63,17 @@ impl Binder<'_> {
             let Some(relation) = self.relation_at(depth, parts)? else { continue };
             let visible_columns = relation.columns.iter().filter(|column| !column.hidden);
             let names: Vec<String> = visible_columns.map(|column| column.name.clone()).collect();
-            let value_of = |name: String| {
+            let mut expanded: Vec<ColumnAnnotation> = Vec::new();
+            let value_of = |name: String| -> Result<(String, Scalar)> {
                 let mut path = parts.to_vec();
                 path.push(Ident { name: name.clone(), position });
-                self.bind_column_ref(&path, position).map(|value| (name, value))
+                let value = self.bind_column_ref(&path, position)?;
+                self.annotate(|notes| expanded.extend(notes.columns.get(&position).cloned()));
+                Ok((name, value))
             };
-            return names.into_iter().map(value_of).collect::<Result<_>>().map(Some);
+            let columns = names.into_iter().map(value_of).collect::<Result<Vec<_>>>()?;
+            self.annotate(|notes| notes.stars.insert(position, expanded));
+            return Ok(Some(columns));
         }
         Ok(None)
     }

@@ -328,6 +328,17 @@ impl Printer<'_> {
             ExprKind::Column(parts) if self.annotations.routines.contains_key(&expr.position) => {
                 self.call(&FunctionCall::from_attribute_notation(parts, expr.position));
             }
+            // `t.*` in a row constructor stands for the columns that it expanded to.
+            ExprKind::Wildcard(_) | ExprKind::Fields(_)
+                if self.names_column(expr) && annotations.stars.contains_key(&expr.position) =>
+            {
+                self.list(&annotations.stars[&expr.position], ", ", |printer, column| {
+                    match printer.column_namer {
+                        Some(name) => printer.push(&name(column)),
+                        None => printer.column(column),
+                    }
+                });
+            }
             // A field of a whole row is a column.
             ExprKind::Field { .. } if self.names_column(expr) => {
                 let column = &self.annotations.columns[&expr.position];
@@ -667,7 +678,8 @@ impl Printer<'_> {
         }
         let symbol = if negated { "<>" } else { "=" };
         let (variable, constant): (Vec<&Expr>, Vec<&Expr>) = items.iter().partition(|item| is_variable(item));
-        let is_array = constant.len() > 1 && self.field_operator_schema(position).is_none();
+        // Rows in an array would be compared as records, not field by field.
+        let is_array = constant.len() > 1 && !matches!(left.kind, ExprKind::Row(_));
         let single: Vec<&Expr> = if is_array { variable } else { items.iter().collect() };
         let parts = single.len() + usize::from(is_array);
         let part = |printer: &mut Self, n: usize| match n.checked_sub(usize::from(is_array)) {
