@@ -89,20 +89,8 @@ impl Binder<'_> {
 
     /// Binds a `ROW(...)` constructor.
     pub(crate) fn bind_row_constructor(&mut self, items: &[Expr], position: usize) -> Result<Scalar> {
-        let mut args = Vec::with_capacity(items.len());
-        for item in items {
-            match self.expand_row_item(item)? {
-                Some(fields) => args.extend(fields.into_iter().map(|(_, value)| value)),
-                None => {
-                    self.annotate(|notes| {
-                        let positions = notes.row_fields.entry(position).or_default();
-                        positions.resize(args.len(), NO_POSITION);
-                        positions.push(item.position);
-                    });
-                    args.push(self.bind_expr(item)?);
-                }
-            }
-        }
+        let (args, positions): (Vec<Scalar>, Vec<usize>) = self.bind_row_fields(items)?.into_iter().unzip();
+        self.annotate(|notes| notes.row_fields.insert(position, positions));
         let ty = Type::row_of(&fields_of_row(&args));
         self.build_call(&ROW, args, ty, position)
     }

@@ -378,13 +378,13 @@ impl Binder<'_> {
         if let [link] = rest
             && let (ExprKind::Row(left), ExprKind::Row(right)) = (&first.kind, &link.operand.kind)
         {
-            let (left, right) = (self.bind_expr_list(left)?, self.bind_expr_list(right)?);
+            let (left, right) = (self.bind_row_fields(left)?, self.bind_row_fields(right)?);
             return self.row_comparison(left, &link.operator.symbol, right, link.position);
         }
         if let [link] = rest
             && let (ExprKind::Row(left), ExprKind::Subquery(query)) = (&first.kind, &link.operand.kind)
         {
-            let left = self.bind_expr_list(left)?;
+            let left = self.bind_row_fields(left)?;
             let (plan, slots) = self.bind_subquery(query)?;
             check_width(&plan, left.len(), link.position)?;
             let right = self.subquery_row_values(plan, slots, link.position)?;
@@ -413,9 +413,19 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// Binds a list of expressions and pairs each with its text position.
-    pub(super) fn bind_expr_list(&mut self, exprs: &[Expr]) -> Result<Vec<(Scalar, usize)>> {
-        exprs.iter().map(|e| Ok((self.bind_expr(e)?, e.position))).collect()
+    /// Binds the fields of a row constructor and pairs each with its text position. Fields that are
+    /// expanded from a `*` have none.
+    pub(super) fn bind_row_fields(&mut self, exprs: &[Expr]) -> Result<Vec<(Scalar, usize)>> {
+        let mut fields = Vec::with_capacity(exprs.len());
+        for expr in exprs {
+            match self.expand_row_item(expr)? {
+                Some(expanded) => {
+                    fields.extend(expanded.into_iter().map(|(_, value)| (value, coerce::NO_POSITION)))
+                }
+                None => fields.push((self.bind_expr(expr)?, expr.position)),
+            }
+        }
+        Ok(fields)
     }
 
     fn row_comparison(
@@ -472,11 +482,11 @@ impl Binder<'_> {
     }
 
     fn row_is_null(&mut self, items: &[Expr], negated: bool) -> Result<Scalar> {
-        let tests = items
-            .iter()
-            .map(|item| {
-                let value = self.bind_expr(item)?;
-                let value = self.unknown_to_text(value, item.position)?;
+        let tests = self
+            .bind_row_fields(items)?
+            .into_iter()
+            .map(|(value, at)| {
+                let value = self.unknown_to_text(value, at)?;
                 let test = Scalar::IsNull(Box::new(value));
                 Ok(if negated { negate(test) } else { test })
             })
@@ -496,10 +506,10 @@ impl Binder<'_> {
         symmetric: bool,
         position: usize,
     ) -> Result<Scalar> {
-        if let (Some(row), Some(low), Some(high)) =
-            (listed_fields(operand), listed_fields(low), listed_fields(high))
+        if let (ExprKind::Row(row), ExprKind::Row(low), ExprKind::Row(high)) =
+            (&operand.kind, &low.kind, &high.kind)
         {
-            return self.bind_row_between([row, low, high], symmetric, position);
+            return self.bind_row_between([row, low, high].map(Vec::as_slice), symmetric, position);
         }
         let mut shared = LetBuilder::default();
         let value = shared.share(self.bind_expr(operand)?);
@@ -531,7 +541,7 @@ impl Binder<'_> {
         let mut shared = LetBuilder::default();
         let mut values: Vec<Vec<(Scalar, usize)>> = Vec::new();
         for row in rows {
-            let fields = self.bind_expr_list(row)?;
+            let fields = self.bind_row_fields(row)?;
             values.push(fields.into_iter().map(|(field, at)| (shared.share(field), at)).collect());
         }
         let mut test = |symbol: &str, limit: usize| {
@@ -550,7 +560,7 @@ impl Binder<'_> {
         if let ExprKind::Row(parts) = &left.kind {
             let mut shared = LetBuilder::default();
             let parts: Vec<(Scalar, usize)> =
-                self.bind_expr_list(parts)?.into_iter().map(|(part, at)| (shared.share(part), at)).collect();
+                self.bind_row_fields(parts)?.into_iter().map(|(part, at)| (shared.share(part), at)).collect();
             let mut tests = Vec::with_capacity(items.len());
             for item in items {
                 let ExprKind::Row(right) = &item.kind else {
@@ -561,7 +571,7 @@ impl Binder<'_> {
                     .at(item.position));
                 };
                 let left = parts.iter().map(|(part, at)| (self.reuse_value(part), *at)).collect();
-                let right = self.bind_expr_list(right)?;
+                let right = self.bind_row_fields(right)?;
                 tests.push(self.row_comparison(left, "=", right, position)?);
             }
             return Ok(shared.finish(if tests.len() == 1 { tests.remove(0) } else { Scalar::Or(tests) }));
@@ -928,12 +938,4 @@ pub fn negate(scalar: Scalar) -> Scalar {
 /// Returns the `=` operator of a type, for grouping and joins.
 pub fn equality_operator(kind: TypeKind) -> Option<&'static cairn_sql_expr::func::Builtin> {
     comparison_operator(Comparison::Eq, kind)
-}
-
-/// Returns the fields of a row constructor, unless one of them is a `*` that must be expanded.
-fn listed_fields(expr: &Expr) -> Option<&[Expr]> {
-    let ExprKind::Row(fields) = &expr.kind else { return None };
-    let has_star =
-        fields.iter().any(|field| matches!(field.kind, ExprKind::Wildcard(_) | ExprKind::Fields(_)));
-    (!has_star).then_some(fields.as_slice())
 }

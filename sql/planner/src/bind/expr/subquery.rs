@@ -83,7 +83,7 @@ impl Binder<'_> {
         query: &ast::Query,
         position: usize,
     ) -> Result<Scalar> {
-        let left = self.bind_expr_list(parts)?;
+        let left = self.bind_row_fields(parts)?;
         let (plan, slots) = self.bind_subquery(query)?;
         check_width(&plan, left.len(), position)?;
         let (input, columns) = match plan {

@@ -241,6 +241,10 @@ impl Printer<'_> {
     fn binary(&mut self, left: &Expr, symbol: &str, right: &Expr, position: usize) {
         if let (ExprKind::Row(left), ExprKind::Row(right)) = (&left.kind, &right.kind)
             && self.field_operator_schema(position).is_some()
+            && !left
+                .iter()
+                .chain(right)
+                .any(|field| matches!(field.kind, ExprKind::Wildcard(_) | ExprKind::Fields(_)))
         {
             return self.compare_fields(left, symbol, right, position);
         }
