@@ -130,16 +130,12 @@ impl Binder<'_> {
                 Ok(if *negated { negate(test) } else { test })
             }
             ExprKind::IsDistinct { left, right, negated } => {
+                if let (ExprKind::Row(left), ExprKind::Row(right)) = (&left.kind, &right.kind) {
+                    return self.row_is_distinct(left, right, *negated, position);
+                }
                 let operands =
                     vec![(self.bind_expr(left)?, left.position), (self.bind_expr(right)?, right.position)];
-                let given: Vec<TypeKind> = operands.iter().map(|(s, _)| s.ty().kind).collect();
-                let equal = self.find_operator(None, "=", &given, position)?;
-                let collation = self.input_collation(&operands)?;
-                let (operands, ty) = self.coerce_arguments(equal, operands, position)?;
-                let symbol = if *negated { "IS NOT DISTINCT FROM" } else { "IS DISTINCT FROM" };
-                let function =
-                    cairn_sql_expr::func::lookup_operator(symbol).first().expect("the operator is built in");
-                self.build_collated_call(function, operands, ty, collation, position)
+                self.distinct_test(operands, *negated, position)
             }
             ExprKind::Between { operand, low, high, negated, symmetric } => {
                 let within = self.bind_between(operand, low, high, *symmetric, position)?;
@@ -436,11 +432,7 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<Scalar> {
         if left.len() != right.len() || left.is_empty() {
-            return Err(SqlError::new(
-                SqlState::SYNTAX_ERROR,
-                "unequal number of entries in row expressions",
-            )
-            .at(position));
+            return Err(unequal_rows(position));
         }
         for ((l, _), (r, field)) in left.iter().zip(&right) {
             self.annotate_field_operator(symbol, [l.ty().kind, r.ty().kind], position, *field);
@@ -479,6 +471,45 @@ impl Binder<'_> {
             }
             _ => Err(SqlError::unsupported(format!("operator {symbol} on rows")).at(position)),
         }
+    }
+
+    /// Builds `IS [NOT] DISTINCT FROM` for two operands.
+    fn distinct_test(
+        &mut self,
+        operands: Vec<(Scalar, usize)>,
+        negated: bool,
+        position: usize,
+    ) -> Result<Scalar> {
+        let given: Vec<TypeKind> = operands.iter().map(|(s, _)| s.ty().kind).collect();
+        let equal = self.find_operator(None, "=", &given, position)?;
+        let collation = self.input_collation(&operands)?;
+        let (operands, ty) = self.coerce_arguments(equal, operands, position)?;
+        let symbol = if negated { "IS NOT DISTINCT FROM" } else { "IS DISTINCT FROM" };
+        let function =
+            cairn_sql_expr::func::lookup_operator(symbol).first().expect("the operator is built in");
+        self.build_collated_call(function, operands, ty, collation, position)
+    }
+
+    fn row_is_distinct(
+        &mut self,
+        left: &[Expr],
+        right: &[Expr],
+        negated: bool,
+        position: usize,
+    ) -> Result<Scalar> {
+        let (left, right) = (self.bind_row_fields(left)?, self.bind_row_fields(right)?);
+        if left.len() != right.len() {
+            return Err(unequal_rows(position));
+        }
+        let tests =
+            left.into_iter().zip(right).map(|(l, r)| self.distinct_test(vec![l, r], negated, position));
+        let mut tests = tests.collect::<Result<Vec<_>>>()?;
+        Ok(match tests.len() {
+            0 => Scalar::constant(Datum::Bool(negated), TypeKind::Bool),
+            1 => tests.remove(0),
+            _ if negated => Scalar::And(tests),
+            _ => Scalar::Or(tests),
+        })
     }
 
     fn row_is_null(&mut self, items: &[Expr], negated: bool) -> Result<Scalar> {
@@ -564,11 +595,7 @@ impl Binder<'_> {
             let mut tests = Vec::with_capacity(items.len());
             for item in items {
                 let ExprKind::Row(right) = &item.kind else {
-                    return Err(SqlError::new(
-                        SqlState::SYNTAX_ERROR,
-                        "unequal number of entries in row expressions",
-                    )
-                    .at(item.position));
+                    return Err(unequal_rows(item.position));
                 };
                 let left = parts.iter().map(|(part, at)| (self.reuse_value(part), *at)).collect();
                 let right = self.bind_row_fields(right)?;
@@ -938,4 +965,8 @@ pub fn negate(scalar: Scalar) -> Scalar {
 /// Returns the `=` operator of a type, for grouping and joins.
 pub fn equality_operator(kind: TypeKind) -> Option<&'static cairn_sql_expr::func::Builtin> {
     comparison_operator(Comparison::Eq, kind)
+}
+
+fn unequal_rows(position: usize) -> SqlError {
+    SqlError::new(SqlState::SYNTAX_ERROR, "unequal number of entries in row expressions").at(position)
 }
