@@ -43,6 +43,8 @@ pub struct Annotations {
     /// the operator and that of the right operand. IN and BETWEEN may cast the same left operand for
     /// their other comparisons.
     pub uncast_operators: BTreeMap<(usize, usize), &'static str>,
+    /// BETWEEN and IN constructs that compare a volatile operand more than once.
+    pub volatile_operands: BTreeSet<usize>,
     /// The collations of COLLATE clauses, by the position of their names.
     pub collations: BTreeMap<usize, Oid>,
     /// The positions of unknown literals, by the position of the COLLATE clause that follows them.

@@ -38,6 +38,11 @@ impl LetBuilder {
 }
 
 impl Binder<'_> {
+    /// Records that the construct at `position` uses `value` more than once, if it is volatile.
+    pub(super) fn annotate_reuse(&self, value: &Scalar, position: usize) {
+        self.annotate(|notes| value.is_volatile() && notes.volatile_operands.insert(position));
+    }
+
     /// Clones a value for another use. A parameter gets the type that its first use inferred.
     pub(crate) fn reuse_value(&self, value: &Scalar) -> Scalar {
         match value {

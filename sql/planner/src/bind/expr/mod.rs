@@ -543,12 +543,16 @@ impl Binder<'_> {
             return self.bind_row_between([row, low, high].map(Vec::as_slice), symmetric, position);
         }
         let mut shared = LetBuilder::default();
-        let value = shared.share(self.bind_expr(operand)?);
+        let value = self.bind_expr(operand)?;
+        self.annotate_reuse(&value, position);
+        let value = shared.share(value);
         let mut low_value = self.bind_expr(low)?;
         // The upper bound is not evaluated if the lower bound decides the result.
         let mark = self.pending_mark();
         let mut high_value = self.bind_expr(high)?;
         if symmetric {
+            self.annotate_reuse(&low_value, position);
+            self.annotate_reuse(&high_value, position);
             (low_value, high_value) = (shared.share(low_value), shared.share(high_value));
         }
         let mut test = |symbol: &str, limit: &Scalar, at: usize| {
@@ -573,6 +577,9 @@ impl Binder<'_> {
         let mut values: Vec<Vec<(Scalar, usize)>> = Vec::new();
         for row in rows {
             let fields = self.bind_row_fields(row)?;
+            if symmetric || values.is_empty() {
+                fields.iter().for_each(|(field, _)| self.annotate_reuse(field, position));
+            }
             values.push(fields.into_iter().map(|(field, at)| (shared.share(field), at)).collect());
         }
         let mut test = |symbol: &str, limit: usize| {
@@ -590,8 +597,10 @@ impl Binder<'_> {
     fn bind_in_list(&mut self, left: &Expr, items: &[Expr], position: usize) -> Result<Scalar> {
         if let ExprKind::Row(parts) = &left.kind {
             let mut shared = LetBuilder::default();
+            let parts = self.bind_row_fields(parts)?;
+            parts.iter().for_each(|(part, _)| self.annotate_reuse(part, position));
             let parts: Vec<(Scalar, usize)> =
-                self.bind_row_fields(parts)?.into_iter().map(|(part, at)| (shared.share(part), at)).collect();
+                parts.into_iter().map(|(part, at)| (shared.share(part), at)).collect();
             let mut tests = Vec::with_capacity(items.len());
             for item in items {
                 let ExprKind::Row(right) = &item.kind else {
@@ -615,6 +624,7 @@ impl Binder<'_> {
                 .map(Scalar::Or);
         }
         let value = self.bind_expr(left)?;
+        self.annotate_reuse(&value, position);
         let mut bound = items.iter().map(|item| self.bind_expr(item)).collect::<Result<Vec<_>>>()?;
         if let [item] = items {
             let right = bound.into_iter().next().expect("one item");

@@ -637,17 +637,26 @@ impl Printer<'_> {
         }
     }
 
+    /// Returns true if the BETWEEN or IN at `position` is displayed as written, because separate
+    /// comparisons would repeat a volatile operand. An extension's operators still need those, for
+    /// their schemas and casts.
+    fn keeps_construct(&self, position: usize) -> bool {
+        self.annotations.volatile_operands.contains(&position)
+            && self.builtin_operator("=", position) == "="
+            && !self.annotations.uncast_operators.keys().any(|(at, _)| *at == position)
+    }
+
     fn between(&mut self, expr: &Expr) {
         let ExprKind::Between { operand, low, high, negated, symmetric } = &expr.kind else { return };
-        if self.is_stored() {
+        if self.is_stored() || self.keeps_construct(expr.position) {
             // Keep BETWEEN, so that the operand is evaluated once.
             return self.operation(|printer| {
-                printer.expr(operand);
+                printer.operand(operand, NodeClass::Other, true);
                 printer.push(if *negated { " NOT BETWEEN " } else { " BETWEEN " });
                 printer.push(if *symmetric { "SYMMETRIC " } else { "" });
-                printer.expr(low);
+                printer.operand(low, NodeClass::Other, false);
                 printer.push(" AND ");
-                printer.expr(high);
+                printer.operand(high, NodeClass::Other, false);
             });
         }
         let (above, below) = if *negated { ("<", ">") } else { (">=", "<=") };
@@ -672,20 +681,20 @@ impl Printer<'_> {
     }
 
     fn in_list(&mut self, left: &Expr, items: &[Expr], negated: bool, position: usize) {
-        if self.is_stored() {
-            return self.operation(|printer| {
-                printer.expr(left);
-                printer.push(if negated { " NOT IN (" } else { " IN (" });
-                printer.exprs(items);
-                printer.push(")");
-            });
-        }
         let symbol = if negated { "<>" } else { "=" };
         let (variable, constant): (Vec<&Expr>, Vec<&Expr>) = items.iter().partition(|item| is_variable(item));
         // Rows in an array would be compared as records, not field by field.
         let is_array = constant.len() > 1 && !matches!(left.kind, ExprKind::Row(_));
         let single: Vec<&Expr> = if is_array { variable } else { items.iter().collect() };
         let parts = single.len() + usize::from(is_array);
+        if self.is_stored() || parts > 1 && self.keeps_construct(position) {
+            return self.operation(|printer| {
+                printer.operand(left, NodeClass::Other, true);
+                printer.push(if negated { " NOT IN (" } else { " IN (" });
+                printer.exprs(items);
+                printer.push(")");
+            });
+        }
         let part = |printer: &mut Self, n: usize| match n.checked_sub(usize::from(is_array)) {
             Some(n) => printer.binary(left, symbol, single[n], position),
             None => printer.any_of(left, symbol, &constant, position),
