@@ -261,6 +261,8 @@ pub struct ErrorFields {
     /// The error is a conflict that PostgreSQL would not report. It is retried if possible, even if
     /// the client has asked to see conflicts.
     pub is_spurious: bool,
+    /// An input function rejected malformed text. Set only if the SQLSTATE does not show that.
+    pub is_invalid_input: bool,
     /// The conflicting key and session. Set only for `TxnError::Retry`.
     pub conflict: Option<Conflict>,
     /// The deadlock cycle. Set only for `TxnError::Deadlock`.
@@ -299,6 +301,7 @@ impl SqlError {
             retryable: false,
             stale: false,
             is_spurious: false,
+            is_invalid_input: false,
             conflict: None,
             cycle: None,
         }))

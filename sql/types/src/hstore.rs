@@ -16,16 +16,6 @@ pub(crate) const FUNCTIONS: TextType = TextType {
     fold: unfolded,
 };
 
-const UNEXPECTED_CHARACTER: &str = "Syntax error near";
-const UNEXPECTED_END: &str = "Unexpected end of string";
-
-/// Returns whether `error` reports malformed `hstore` text. Its SQLSTATE does not tell, because it
-/// is XX000, as in PostgreSQL 15.
-pub fn is_syntax_error(error: &SqlError) -> bool {
-    error.state() == SqlState::INTERNAL
-        && (error.message().starts_with(UNEXPECTED_CHARACTER) || error.message() == UNEXPECTED_END)
-}
-
 /// A key and its value. `None` is NULL.
 pub type Pair = (String, Option<String>);
 
@@ -158,14 +148,14 @@ impl HstoreParser<'_> {
     }
 
     fn unexpected(&self) -> SqlError {
-        // PostgreSQL reports these as internal errors, too.
-        SqlError::new(
-            SqlState::INTERNAL,
-            match self.peek() {
-                Some(next) => format!("{UNEXPECTED_CHARACTER} \"{next}\" at position {}", self.pos),
-                None => UNEXPECTED_END.to_owned(),
-            },
-        )
+        let message = match self.peek() {
+            Some(next) => format!("Syntax error near \"{next}\" at position {}", self.pos),
+            None => "Unexpected end of string".to_owned(),
+        };
+        // PostgreSQL 15 reports these as internal errors, too.
+        let mut error = SqlError::new(SqlState::INTERNAL, message);
+        error.fields_mut().is_invalid_input = true;
+        error
     }
 
     fn expect(&mut self, expected: char) -> Result<()> {

@@ -7,7 +7,7 @@
 use cairn_sql_types::builtin::{Any, AnyElement, Bytea, Int4, Json, JsonPath, Jsonb, Oid, Text};
 use cairn_sql_types::jsonb::{JsonbBuilder, JsonbValue};
 use cairn_sql_types::{
-    Category, Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, hstore, parse_text,
+    Category, Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text,
 };
 
 use super::build::append_jsonb;
@@ -73,7 +73,7 @@ pub static JSON_PASSING: Builtin =
 pub(super) fn is_data_error(error: &SqlError) -> bool {
     matches!(error.state().0, [b'2', b'2' | b'3', ..])
         || [SqlState::SYNTAX_ERROR, SqlState::UNDEFINED_TABLE].contains(&error.state())
-        || hstore::is_syntax_error(error)
+        || error.fields().is_invalid_input
 }
 
 /// Returns true if a conversion to `kind` failed in the input function of a vector type. ON ERROR
