@@ -40,8 +40,8 @@ pub struct Annotations {
     /// comparison and that of the right field.
     pub field_operators: BTreeMap<(usize, usize), &'static str>,
     /// The extensions whose operators take their left operand without a cast, by the position of
-    /// the operator and that of the right operand. IN and BETWEEN may cast the same left operand for
-    /// their other comparisons.
+    /// the operator and that of the right operand. IN and BETWEEN may cast the same left operand
+    /// for their other comparisons.
     pub uncast_operators: BTreeMap<(usize, usize), &'static str>,
     /// BETWEEN and IN constructs that compare a volatile operand more than once.
     pub volatile_operands: BTreeSet<usize>,

@@ -285,7 +285,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Returns the field types of a composite value that is compared with `other`, if they are known.
+    /// Returns the field types of a composite value that is compared with `other`, if they are
+    /// known.
     fn compared_types(&self, value: &Scalar, other: &Scalar) -> Option<Vec<Type>> {
         match value {
             Scalar::Call { function, args, .. }

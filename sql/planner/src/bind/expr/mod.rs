@@ -612,8 +612,8 @@ impl Binder<'_> {
             }
             return Ok(shared.finish(if tests.len() == 1 { tests.remove(0) } else { Scalar::Or(tests) }));
         }
-        // PostgreSQL finds a common type only for the items without columns, and compares the others
-        // one by one. A definition must show the casts that result from that.
+        // PostgreSQL finds a common type only for the items without columns, and compares the
+        // others one by one. A definition must show the casts that result from that.
         if self.annotations.is_some() && items.len() > 1 && items.iter().any(is_variable) {
             let (variable, constant): (Vec<_>, Vec<_>) = items.iter().cloned().partition(is_variable);
             let lists =

@@ -23,7 +23,8 @@ impl Printer<'_> {
         qualified(schema.or_else(|| self.field_operator_schema(position)), symbol)
     }
 
-    /// Returns the name of the built-in operator that the construct at `position` applies to `right`.
+    /// Returns the name of the built-in operator that the construct at `position` applies to
+    /// `right`.
     pub(super) fn operator_before(&self, symbol: &str, position: usize, right: &Expr) -> String {
         match self.annotations.uncast_operators.get(&(position, right.position)) {
             Some(extension) => qualified(self.operator_schema(extension), symbol),
