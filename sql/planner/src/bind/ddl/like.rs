@@ -209,7 +209,7 @@ impl Binder<'_> {
                 generated: None,
                 constraints: Vec::new(),
             });
-            columns.push(with_type(column, field.ty.kind, None));
+            columns.push(with_type(column, field.ty.kind, field.domain));
         }
         if let Some(other) = table.columns.iter().find(|c| !fields.iter().any(|f| f.name == c.name.name)) {
             let message = format!("column \"{}\" does not exist", other.name.name);
