@@ -605,6 +605,13 @@ impl CatalogReader for CatalogView {
         self.search(schema, |schema| self.catalog.find(schema, name).cloned())
     }
 
+    fn composite_type(&self, schema: Option<&str>, name: &str) -> Option<Arc<TypeDesc>> {
+        let composite = |schema: Oid| self.catalog.find_type(schema, name).filter(|ty| ty.fields().is_some());
+        let has_name = |schema: Oid| composite(schema).is_some() || self.catalog.find(schema, name).is_some();
+        let first = self.search(schema, |schema| has_name(schema).then_some(schema))?;
+        composite(first).cloned()
+    }
+
     fn children(&self, id: Oid) -> Vec<Arc<TableDesc>> {
         self.catalog.children(id).cloned().collect()
     }

@@ -497,6 +497,12 @@ pub trait CatalogReader: Send + Sync {
     }
     /// Finds a relation by name: in `schema`, or along the search path.
     fn table(&self, schema: Option<&str>, name: &str) -> Option<std::sync::Arc<TableDesc>>;
+    /// Resolves a relation name to a composite type. Returns `None` if a relation earlier in the
+    /// search path hides the type.
+    fn composite_type(&self, schema: Option<&str>, name: &str) -> Option<std::sync::Arc<TypeDesc>> {
+        let _ = (schema, name);
+        None
+    }
     /// Finds an object of any kind by OID.
     fn object(&self, id: Oid) -> Option<&Descriptor> {
         self.full_catalog()?.get(id)

@@ -60,6 +60,7 @@ impl Ddl<'_> {
     async fn make_table(&mut self, new: &NewTable) -> Result<Option<Arc<TableDesc>>> {
         let schema = self.schema_for_new_object(&new.name, new.temporary)?;
         new.likes.iter().try_for_each(|(_, source)| self.check_privilege(source.id, Privileges::SELECT))?;
+        new.like_types.iter().try_for_each(|ty| self.check_privilege(*ty, Privileges::USAGE))?;
         let name = &new.name.name;
         if !self.lock_name(schema, name).await? {
             if new.if_not_exists {

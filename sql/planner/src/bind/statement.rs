@@ -402,6 +402,7 @@ impl Binder<'_> {
             exclusions,
             indexes: copied.indexes,
             likes: copied.likes,
+            like_types: copied.like_types,
             of: of_type.map(|(ty, _)| ty),
             query,
             options: validate(OptionTarget::Table, &table.options)?,

@@ -242,6 +242,8 @@ pub struct NewTable {
     pub indexes: Vec<ast::CreateIndex>,
     /// The LIKE clauses, with their source tables.
     pub likes: Vec<(ast::TableLikeClause, Arc<TableDesc>)>,
+    /// The composite types that LIKE clauses copy. Each requires the USAGE privilege.
+    pub like_types: Vec<Oid>,
     /// The composite type of an OF clause.
     pub of: Option<Oid>,
     /// The query of CREATE TABLE AS.

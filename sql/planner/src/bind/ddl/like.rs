@@ -35,6 +35,7 @@ pub(crate) struct CopiedDefs {
     pub indexes: Vec<CreateIndex>,
     pub checks: Vec<NewCheck>,
     pub likes: Vec<(TableLikeClause, Arc<TableDesc>)>,
+    pub like_types: Vec<Oid>,
 }
 
 impl Binder<'_> {
@@ -78,6 +79,18 @@ impl Binder<'_> {
             return Err(
                 SqlError::unsupported(format!("LIKE on system relation {}", view.name)).at(name.position)
             );
+        }
+        if let Some(source) = self.catalog.composite_type(name.schema.as_deref(), &name.name) {
+            self.check_schema_usage(name.schema.as_deref(), source.schema, name.position)?;
+            for field in source.fields().unwrap_or_default() {
+                if columns.iter().any(|other| other.name == field.name) {
+                    return Err(duplicate_column(&field.name));
+                }
+                columns
+                    .push(NewColumn { domain: field.domain, ..NewColumn::new(field.name.clone(), field.ty) });
+            }
+            copied.like_types.push(source.id);
+            return Ok(());
         }
         let Some(source) = self.catalog.table(name.schema.as_deref(), &name.name) else {
             return Err(self.undefined_relation(name));
