@@ -123,36 +123,41 @@ impl Ddl<'_> {
         let role = role.map(|role| self.resolve_alterable_role(role)).transpose()?;
         if role.as_ref().is_some_and(|role| role.is_superuser) {
             self.acting.require_superuser("must be superuser to alter superusers")?;
-        } else if role.as_ref().is_none_or(|role| role.id != self.acting.current.id)
+        } else if role.as_ref().is_some_and(|role| role.id != self.acting.current.id)
             && !self.acting.current.is_superuser
             && !self.acting.current.creates_roles
         {
             return Err(permission_denied("permission denied"));
         }
-        self.check_setting_privilege(setting)?;
         match (role, database) {
-            (role, Some(database)) => {
-                let database = self.lock_owned_database(&database.name).await?;
-                if let Some(role) = &role {
-                    self.lock_referenced_roles(&[role.id]).await?;
-                }
-                let mut changed = (*database).clone();
-                change_settings(
-                    &mut changed.settings,
-                    role.map_or(0, |role| role.id),
-                    setting,
-                    &self.acting.current,
-                )?;
-                self.put_object(changed).await
+            (Some(role), Some(database)) => {
+                self.lock_referenced_roles(&[role.id]).await?;
+                let found = self.catalog().database_named(&database.name).cloned();
+                let database = found.ok_or_else(|| undefined_database(&database.name))?;
+                self.check_setting_privilege(setting)?;
+                let mut new = database.settings.clone();
+                change_settings(&mut new, role.id, setting, &self.acting.current)?;
+                let name = setting.name.as_deref().map(Settings::canonical_name);
+                self.changes.role_settings.record(&database, role.id, name, &new);
+                self.changes.count += 1;
+                Ok(())
+            }
+            (None, Some(database)) => {
+                let change = DatabaseChange::Setting(setting.clone());
+                self.alter_database(&AlterDatabase { name: database.clone(), change }).await
             }
             (Some(role), None) => {
+                self.check_setting_privilege(setting)?;
                 self.update_role(role.id, |ddl, role| {
                     change_settings(&mut role.settings, 0, setting, &ddl.acting.current)
                 })
                 .await
             }
-            (None, None) => Err(SqlError::unsupported("setting a parameter for all roles in all databases")
-                .hint("Use ALTER SYSTEM.")),
+            (None, None) => {
+                self.acting.require_superuser("must be superuser to alter settings globally")?;
+                Err(SqlError::unsupported("setting a parameter for all roles in all databases")
+                    .hint("Use ALTER SYSTEM."))
+            }
         }
     }
 

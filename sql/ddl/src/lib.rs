@@ -41,6 +41,7 @@ mod view;
 
 pub use security::default_privileges::PendingDefaultPrivileges;
 pub use security::own_role::PendingRole;
+pub use security::role_settings::PendingRoleSettings;
 pub use table::column::column_position;
 pub use table::temporary::TempRelations;
 
@@ -84,6 +85,8 @@ pub struct SchemaChanges {
     pub pending_roles: BTreeMap<Oid, PendingRole>,
     /// Changes to default privileges that the commit has yet to write.
     pub default_privileges: PendingDefaultPrivileges,
+    /// Changes to per-database role settings that the commit has yet to write.
+    pub role_settings: PendingRoleSettings,
     /// Incremented by every change and every rollback. It is part of the version of the
     /// transaction's private catalog.
     pub count: u64,
@@ -163,9 +166,11 @@ impl SchemaChanges {
         self.descriptors.is_empty() && self.roles.is_empty() && !self.has_pending_writes()
     }
 
-    /// Returns whether the commit has to write default privileges or roles.
+    /// Returns whether the commit has to write default privileges, roles or role settings.
     pub fn has_pending_writes(&self) -> bool {
-        !self.default_privileges.is_empty() || !self.pending_roles.is_empty()
+        !self.default_privileges.is_empty()
+            || !self.pending_roles.is_empty()
+            || !self.role_settings.is_empty()
     }
 
     /// Applies the changes to `catalog`. `ts` is the commit timestamp, or `None` if they are
@@ -197,6 +202,8 @@ impl SchemaChanges {
             }
             catalog.roles.changed_at = ts.unwrap_or(catalog.roles.changed_at);
         }
+        // This comes last because it skips the roles that the transaction has dropped.
+        self.role_settings.overlay(catalog);
     }
 
     /// Returns the transaction's private catalog: `base` with the changes applied.

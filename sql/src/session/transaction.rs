@@ -481,6 +481,7 @@ impl Session {
         let mut ddl = ddl_env.ddl(&self.node, txn, "COMMIT");
         // Roles come last, so that none stays locked while the commit waits for a schema.
         ddl.write_default_privileges().await?;
+        ddl.write_role_settings().await?;
         ddl.write_pending_roles().await
     }
 

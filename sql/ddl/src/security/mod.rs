@@ -5,3 +5,4 @@ pub(crate) mod grant;
 pub(crate) mod own_role;
 pub(crate) mod policy;
 pub(crate) mod role;
+pub(crate) mod role_settings;
