@@ -1,9 +1,10 @@
 -- Only superusers change a restricted parameter, by whatever path.
-CREATE ROLE limited;
+CREATE ROLE limited LOGIN;
 GRANT ALL ON SCHEMA public TO limited;
 CREATE DATABASE of_limited OWNER limited;
 ALTER ROLE limited SET temp_file_limit = '1MB';
 ALTER ROLE limited SET work_mem = '2MB';
+SELECT u.useconfig, s.useconfig FROM pg_user u JOIN pg_shadow s USING (usename) WHERE usename = 'limited';
 ALTER DATABASE of_limited SET temp_file_limit = '3MB';
 CREATE FUNCTION as_owner() RETURNS text LANGUAGE sql SECURITY DEFINER SET temp_file_limit = '4MB' AS $$ SELECT current_setting('temp_file_limit') $$;
 CREATE FUNCTION as_caller() RETURNS int LANGUAGE sql SET temp_file_limit = '5MB' SET work_mem = '2MB' AS 'SELECT 1';

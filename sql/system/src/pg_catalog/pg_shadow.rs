@@ -4,6 +4,7 @@
 use cairn_sql_catalog::role::Role;
 
 use super::pg_authid::{password, valid_until};
+use super::pg_db_role_setting::config_array;
 use crate::cell::*;
 use crate::{CatalogSource, Row, Rows, SystemView};
 
@@ -42,6 +43,7 @@ fn logins(source: &dyn CatalogSource, password: fn(&Role) -> Datum) -> Vec<Row> 
                 ("usebypassrls", flag(r.bypasses_rls)),
                 ("passwd", password(r)),
                 ("valuntil", valid_until(r)),
+                ("useconfig", config_array(&r.settings)),
             ])
         })
         .collect()
