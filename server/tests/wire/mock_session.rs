@@ -132,7 +132,7 @@ impl MockSession {
                 let mut error = SqlError::new(SqlState::UNIQUE_VIOLATION, "duplicate key")
                     .detail("Key (a)=(1) exists.")
                     .hint("Use another.")
-                    .context("puppet")
+                    .context("mock")
                     .at(sql.find('!').unwrap_or(0));
                 let fields = error.fields_mut();
                 fields.schema = Some("public".into());
@@ -179,7 +179,7 @@ impl MockSession {
             }
             "length" => sink.complete(&format!("LENGTH {}", sql.len())),
             _ => {
-                let message = format!("puppets cannot {verb}");
+                let message = format!("the mock session cannot {verb}");
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
             }
         }

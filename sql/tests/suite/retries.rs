@@ -380,7 +380,7 @@ async fn execute_script(grammar: &Grammar, script: &Script, nodes: &[Arc<SqlNode
     }
     client_session.request_each(&["ROLLBACK".to_owned()]).await;
     run.final_state = client_session.request_each(grammar.lines("left")).await;
-    run.non_transactional_state = client_session.request_each(grammar.lines("lasting")).await;
+    run.non_transactional_state = client_session.request_each(grammar.lines("nontransactional")).await;
     client_session.session.send_notifications(&mut client_session.output);
     run.final_state.push(client_session.output.send());
     run

@@ -740,10 +740,10 @@ impl ClusterRun<'_> {
                     let shard_ids = store.ranges().shard_ids().to_vec();
                     let shard_id = shard_ids.get(event.at_ms as usize % shard_ids.len().max(1)).copied();
                     // Fails harmlessly if the node does not hold the lease.
-                    let cede = async move {
+                    let transfer = async move {
                         drop(store.transfer_leadership(shard_id.unwrap_or(FIRST_SHARD), to).await)
                     };
-                    runtime.spawn("leadership transfer", Box::pin(cede));
+                    runtime.spawn("leadership transfer", Box::pin(transfer));
                 }
             }
             ClusterFault::TransferRangeLeader { range, to } => {

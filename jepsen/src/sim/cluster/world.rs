@@ -368,12 +368,12 @@ impl SimCluster {
     pub fn transfer_lease(&self, shard_id: ShardId, to: usize, then: impl FnOnce() + Send + 'static) {
         let Some(store) = self.leaseholder(shard_id).and_then(|node| self.store(node)) else { return };
         let (runtime, to) = (Arc::clone(&store.env().runtime), self.id(to));
-        let cede = async move {
+        let transfer = async move {
             if store.transfer_leadership(shard_id, to).await.is_ok() {
                 then();
             }
         };
-        runtime.spawn("leadership transfer", Box::pin(cede));
+        runtime.spawn("leadership transfer", Box::pin(transfer));
     }
 
     /// Describes leftover transaction state in the memory or the engine of any running node.

@@ -38,8 +38,8 @@ impl TestCluster {
         let machine = &self.machines[node as usize - 1];
         let env = machine.env.env_with_transport(self.network.endpoint(node, &machine.env));
         let voters = if node == FIRST_NODE { vec![node] } else { Vec::new() };
-        let founding = BootstrapConfig { cluster: Some([7; 16]), store: node, voters };
-        Store::open_or_bootstrap(env, machine.traced_engine(), StoreConfig::default(), founding)
+        let bootstrap = BootstrapConfig { cluster: Some([7; 16]), store: node, voters };
+        Store::open_or_bootstrap(env, machine.traced_engine(), StoreConfig::default(), bootstrap)
             .await
             .unwrap()
     }

@@ -253,9 +253,9 @@ impl Worker {
 
     /// Stores and logs an error. Returns the error for the job, which decides whether it retries.
     async fn record_error(&mut self, mut error: SqlError) -> Result<SqlError> {
-        let is_lasting = !is_transient(error.state().as_str());
-        let disables = is_lasting && self.desc.disable_on_error;
-        let (name, lsn) = (quote_identifier(&self.desc.name), self.current_lsn.filter(|_| is_lasting));
+        let is_permanent = !is_transient(error.state().as_str());
+        let disables = is_permanent && self.desc.disable_on_error;
+        let (name, lsn) = (quote_identifier(&self.desc.name), self.current_lsn.filter(|_| is_permanent));
         let mut hints = Vec::from_iter(error.fields_mut().hint.take());
         hints.extend(lsn.map(|lsn| {
             format!("To discard the whole transaction instead, use ALTER SUBSCRIPTION {name} SKIP (lsn = '{lsn}').")
@@ -275,7 +275,7 @@ impl Worker {
             let mut state = store::lock_state(&mut txn, id).await?;
             claim.save_in(&mut txn, &(), progress).await?;
             let count = if is_copying { &mut state.sync_errors } else { &mut state.apply_errors };
-            *count += i64::from(is_lasting);
+            *count += i64::from(is_permanent);
             (state.pid, state.copying_table, state.error) = (0, 0, Some(stored.clone()));
             store::put_state(&mut txn, id, &state).await?;
             txn.commit().await?;
