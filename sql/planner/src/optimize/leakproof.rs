@@ -5,11 +5,75 @@
 //! evaluated only on rows that have passed row security policies and security barrier views.
 
 use cairn_sql_expr::Scalar;
-use cairn_sql_types::TypeKind;
+use cairn_sql_expr::func::{CastMethod, cast};
+use cairn_sql_types::{Repr, TypeKind};
 
 use super::access::index_conditions::comparison_column;
+use super::columns::IdPlan;
+use crate::plan::logical::Op;
 
-/// Returns true if a predicate may be pushed below a [`crate::plan::logical::Op::Barrier`].
+/// Returns true if a predicate may be pushed into `input`, the plan below an [`Op::Barrier`].
+///
+/// An operand that reads no column can still leak: `secret > 5 AND x = 1 / $1` fails only if some
+/// row passes the first test. Such an operand may enter only a plain scan, which evaluates it
+/// either before it reads any row or after the barrier's own predicates. That does not hold inside
+/// an OR, because an index union evaluates the branches first.
+pub fn may_cross_barrier(predicate: &Scalar, input: &IdPlan) -> bool {
+    let has_branches = predicate.any(&mut |part| matches!(part, Scalar::And(_) | Scalar::Or(_)));
+    is_leakproof(predicate) && (cannot_fail(predicate) || !has_branches && is_filtered_scan(input))
+}
+
+fn is_filtered_scan(mut plan: &IdPlan) -> bool {
+    while let Op::Project { input, .. } = &plan.op {
+        plan = input;
+    }
+    while let Op::Filter { input, .. } = &plan.op {
+        plan = input;
+    }
+    matches!(plan.op, Op::Scan { .. } | Op::TreeScan { .. })
+}
+
+/// Returns true if an expression is known to raise no error for any column or parameter values.
+fn cannot_fail(scalar: &Scalar) -> bool {
+    let scalar = scalar.uncollated();
+    let is_safe_operator = match scalar {
+        Scalar::Call { function, .. } => {
+            function.comparison().is_some()
+                || matches!(function.name, "now" | "current_user" | "lower" | "upper")
+                || is_widening_cast(scalar)
+        }
+        Scalar::AnyArray { operator, .. } => operator.comparison().is_some(),
+        // Nested arrays must have matching dimensions.
+        Scalar::Array { items, .. } => items.iter().all(|item| item.ty().kind.element().is_none()),
+        Scalar::Routine { .. } | Scalar::Subquery { .. } => false,
+        _ => true,
+    };
+    // Comparing records fails for fields that have no ordering or differ in type.
+    let kind = scalar.ty().kind;
+    is_safe_operator
+        && kind.element().unwrap_or(kind).repr() != Repr::Record
+        && scalar.children().into_iter().all(cannot_fail)
+}
+
+fn is_widening_cast(scalar: &Scalar) -> bool {
+    let Scalar::Call { function, args, ty, .. } = scalar else { return false };
+    let [operand] = args.as_slice() else { return false };
+    let from = operand.ty().kind;
+    let Some(CastMethod::Call(method)) = cast(from, ty.kind).map(|cast| cast.method) else { return false };
+    let widens = match from {
+        TypeKind::Int2 if ty.kind == TypeKind::Int4 => true,
+        TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8 => {
+            matches!(ty.kind, TypeKind::Int8 | TypeKind::Float8 | TypeKind::Numeric)
+        }
+        TypeKind::Float4 => ty.kind == TypeKind::Float8,
+        TypeKind::Bpchar | TypeKind::Name => ty.kind == TypeKind::Text,
+        _ => false,
+    };
+    widens && std::ptr::eq(method, *function)
+}
+
+/// Returns true if a predicate is not volatile and passes column values only to leakproof
+/// functions. Its operands that read no column may still fail.
 pub fn is_leakproof(predicate: &Scalar) -> bool {
     !predicate.is_volatile() && cannot_leak(predicate)
 }

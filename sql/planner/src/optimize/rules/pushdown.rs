@@ -8,7 +8,7 @@ use cairn_sql_expr::Scalar;
 
 use super::{decorrelation, init_plan, or_factoring, outer_join_reduction, prune, semijoin, simplify};
 use crate::optimize::columns::{ColumnId, Context, IdPlan, reads_any, reads_only, substitute};
-use crate::optimize::leakproof::is_leakproof;
+use crate::optimize::leakproof::{is_leakproof, may_cross_barrier};
 use crate::optimize::properties::plain_column;
 use crate::plan::logical::Op;
 use crate::plan::physical::JoinKind;
@@ -79,7 +79,7 @@ fn can_push(cx: &Context<'_>, plan: &IdPlan, predicate: &Scalar) -> bool {
         Op::Sort { .. } | Op::Append { .. } | Op::With { .. } => true,
         // Rows of a locking subquery that the outer query rejects are not locked.
         Op::LockRows { .. } => true,
-        Op::Barrier { .. } => is_leakproof(predicate),
+        Op::Barrier { input } => may_cross_barrier(predicate, input),
         // A leakproof predicate does not fail on the rows that a set operation removes, and does
         // not distinguish equal values such as 1.0 and 1.00.
         Op::SetOp { .. } => is_leakproof(predicate) && !relabels_columns(cx, predicate),

@@ -1,0 +1,28 @@
+-- Whether a query fails must not depend on the values of rows that a policy hides.
+CREATE ROLE prober;
+GRANT USAGE ON SCHEMA public TO prober;
+CREATE TABLE t (id int PRIMARY KEY, a int, b int, owner text, secret int);
+INSERT INTO t SELECT g, g, g, 'other', 42 FROM generate_series(1, 500) g;
+CREATE INDEX ON t (a);
+CREATE INDEX ON t (b);
+CREATE TABLE members (name text);
+INSERT INTO members VALUES ('prober');
+ANALYZE t;
+GRANT SELECT ON t, members TO prober;
+ALTER TABLE t ENABLE ROW LEVEL SECURITY;
+CREATE POLICY p ON t USING (owner = current_user);
+CREATE FUNCTION fails(condition text, guess int) RETURNS bool LANGUAGE plpgsql AS $$BEGIN EXECUTE 'SELECT id FROM t WHERE ' || format(condition, guess); RETURN false; EXCEPTION WHEN invalid_text_representation THEN RETURN true; END$$;
+CREATE VIEW leaks AS SELECT c, fails(c, 42) <> fails(c, 43) AS leaks FROM unnest(ARRAY['(a = 2 AND secret = %s AND current_user::text::int = 1) OR b = 3', 'id = 2 AND (secret <> %s OR current_user::text::int = 1)', 'secret = %s AND current_user::text::int = 1', 'secret = %s AND b <> current_user::text::int']) c;
+GRANT SELECT ON leaks TO prober;
+SET ROLE prober;
+SELECT * FROM leaks;
+RESET ROLE;
+ALTER POLICY p ON t USING (owner IN (SELECT name FROM members));
+SET ROLE prober;
+SELECT * FROM leaks;
+RESET ROLE;
+DROP VIEW leaks;
+DROP FUNCTION fails;
+DROP TABLE t, members;
+DROP OWNED BY prober;
+DROP ROLE prober;
