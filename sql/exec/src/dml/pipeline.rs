@@ -125,6 +125,7 @@ pub async fn update_row<'w>(
     };
     let writer = target.writer;
     if !writer.before_change(cx, old.values, old.key, Some(new)).await? {
+        state.unmark_changed(old.key);
         return Ok(None);
     }
     writer.compute_generated(new, cx.eval)?;
@@ -151,6 +152,7 @@ pub async fn delete_row(
         return Ok(false);
     };
     if !target.writer.before_change(cx, old.values, old.key, None).await? {
+        state.unmark_changed(old.key);
         return Ok(false);
     }
     let change = RowModification { old: old.values, key: old.key, new: None };
@@ -259,6 +261,7 @@ async fn move_row<'w>(
     };
     cx.txn.lock_row(old.key, LockStrength::Exclusive).await?;
     if !source.writer.before_change(cx, old.values, old.key, None).await? {
+        state.unmark_changed(old.key);
         return Ok(None);
     }
     let (root, member) = (source.root, source.member().expect("only rows of partitions move"));

@@ -449,6 +449,8 @@ impl TableWriter {
         // Lock the row, so that no other transaction changes it while the triggers run.
         let strength = self.change_lock_strength(old, new.as_deref().map(|new| &new[..]));
         let seen = cx.txn.get_locked(key, strength).await?;
+        // PostgreSQL says "updated" here even for a deletion.
+        check_unmodified(cx, key, seen.as_ref(), "updated").await?;
         if !triggers.fire_row_triggers(cx, TriggerTiming::Before, event, Some(old), new).await? {
             return Ok(false);
         }

@@ -171,7 +171,12 @@ impl WriteState {
         self.changed.insert(Bytes::copy_from_slice(row_key))
     }
 
-    /// Returns true if this statement has changed or inserted the row.
+    /// Reverts [`WriteState::mark_changed`] for a row whose change a BEFORE trigger has skipped.
+    pub(super) fn unmark_changed(&mut self, row_key: &[u8]) {
+        self.changed.remove(row_key);
+    }
+
+    /// Returns true if the row is marked as changed by this statement.
     pub fn has_changed(&self, row_key: &[u8]) -> bool {
         self.changed.contains(row_key)
     }
