@@ -492,8 +492,9 @@ async fn insert_on_conflict(
     let Some(value) = cx.txn.get_newest(&key).await? else {
         return Err(crate::scan::dangling_entry_error(&key));
     };
-    // The statement sees another version if one of its functions or triggers has written the row.
-    if cx.session.is_some()
+    // The statement sees another version if one of its functions, triggers or data-modifying CTEs
+    // has written the row.
+    if (cx.session.is_some() || state.is_shared)
         && cx.txn.get_locked(&key, LockStrength::NO_KEY_UPDATE).await?.as_ref() != Some(&value)
     {
         return Err(affected_twice_error());
