@@ -289,7 +289,8 @@ impl<'a> IndexQualMatcher<'a> {
 }
 
 /// Returns the column reference in a comparison operand that is a column or an order-preserving
-/// cast of one.
+/// cast of one. The cast from `timestamp` to `timestamptz` is included, although it does not
+/// preserve the order around a daylight saving gap.
 pub fn comparison_column(side: &Scalar) -> Option<&Scalar> {
     let (function, args, to) = match side {
         Scalar::Column { .. } => return Some(side),

@@ -4,6 +4,7 @@
 use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::aggregate::AggregateKind;
+use cairn_sql_types::TypeKind;
 
 use super::pushdown::restrict;
 use crate::optimize::access::RequiredProperties;
@@ -46,6 +47,11 @@ impl PhysicalPlanner<'_> {
         };
         let arg = call.args.first()?;
         let column = comparison_column(arg.uncollated())?;
+        // A local time in a daylight saving gap converts to a later instant than the local times
+        // just after the gap.
+        if column.ty().kind == TypeKind::Timestamp && arg.ty().kind == TypeKind::TimestampTz {
+            return None;
+        }
         let key = if arg.ty().kind.is_collated() { arg } else { column };
         let not_null = Scalar::Not(Box::new(Scalar::IsNull(Box::new(column.clone()))));
         let input = Box::new(restrict(
