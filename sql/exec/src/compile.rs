@@ -212,10 +212,13 @@ pub(crate) fn compile_aggregate_call(call: &AggregateCall) -> Result<CompiledAgg
     })
 }
 
-/// Returns true if the plan may read `table`.
+/// Returns true if the plan may read `table`. Any scan is assumed to read a partition of a
+/// partitioned table.
 fn may_read_table(node: &Node, table: &TableDesc) -> bool {
     let matches_here = match &node.op {
-        Op::TableScan { table: t, .. } | Op::LookupJoin { table: t, .. } => t.id == table.id,
+        Op::TableScan { table: t, .. } | Op::LookupJoin { table: t, .. } => {
+            t.id == table.id || table.is_partitioned()
+        }
         Op::CteScan { .. } => true,
         _ => false,
     };
