@@ -105,6 +105,8 @@ pub async fn finish_insert(
     target: WriteTarget<'_>,
     row: &[Datum],
 ) -> Result<()> {
+    // Stable functions and the subqueries of policies may read the table, and must not see the row.
+    state.reads_own_table |= cx.session.is_some() || target.root.has_policies();
     target.writer.insert(cx.txn, state, row, cx.eval).await?;
     queue_after_events(cx, state, target, TriggerOp::Insert, None, Some(row)).await
 }

@@ -116,9 +116,9 @@ impl SharedWriteState {
 /// The record of a statement's writes that its later writes and end-of-statement checks need.
 #[derive(Debug, Default)]
 pub struct WriteState {
-    /// Whether the statement reads the table that it writes. If not, each write is made visible to
-    /// the statement immediately. Otherwise only uniqueness checks see its writes.
-    reads_own_table: bool,
+    /// Whether the statement may read the table that it writes. If not, each inserted row is made
+    /// visible to the statement immediately. Otherwise only uniqueness checks see its writes.
+    pub(super) reads_own_table: bool,
     /// Keys of the rows already changed. A statement changes each row at most once.
     changed: HashSet<Bytes>,
     /// Whether the statement has several data-modifying nodes. Rows are then written individually,
