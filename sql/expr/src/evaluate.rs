@@ -282,7 +282,7 @@ pub(crate) fn is_true(node: &Node, context: &EvalContext, row: &[Datum]) -> Resu
     }
 }
 
-/// Returns whether `value` replaces `best` as the result of `GREATEST` or `MIN_BASE_LOAD`.
+/// Returns whether `value` replaces `best` as the result of `GREATEST` or `LEAST`.
 pub(crate) fn is_better(value: &Datum, best: &Datum, greatest: bool, kind: TypeKind) -> bool {
     if value.is_null() || best.is_null() {
         return !value.is_null();

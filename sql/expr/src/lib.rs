@@ -109,9 +109,9 @@ pub enum Scalar {
         /// `ALL` instead of `ANY`.
         all: bool,
     },
-    /// `GREATEST` or `MIN_BASE_LOAD`. NULL arguments are ignored.
+    /// `GREATEST` or `LEAST`. NULL arguments are ignored.
     MinMax {
-        /// `GREATEST` instead of `MIN_BASE_LOAD`.
+        /// `GREATEST` instead of `LEAST`.
         greatest: bool,
         /// Arguments, all of the same type.
         args: Vec<Scalar>,

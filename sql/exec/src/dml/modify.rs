@@ -83,8 +83,7 @@ pub struct UpdatePlan {
     pub foreign_keys: Option<Arc<ForeignKeyChecks>>,
     /// Each input row has all table columns, then the encoded primary key, then any extra columns.
     pub input: PlanRef,
-    /// Whether a table row can occur more than once in the input. Only the first occurrence is
-    /// updated.
+    /// Whether a table row can occur more than once in the input. It is updated at most once.
     pub may_repeat: bool,
     /// Whether the column after the encoded primary key is `tableoid`.
     pub has_tableoid: bool,
@@ -204,17 +203,17 @@ struct ModifyTable {
 }
 
 impl ModifyTable {
-    /// See [`WriteState::new`] for `tracks_changes`.
+    /// If `reads_own_table` is true, the statement's reads do not see the rows that it inserts.
     fn open(
         kind: ModifyKind,
         input: &PlanRef,
-        tracks_changes: bool,
+        reads_own_table: bool,
         exec_state: &ExecState,
     ) -> Box<dyn Operator> {
         let input = input.open(exec_state);
         let (writes, is_sole_writer) = match &exec_state.writes {
             Some(writes) => (writes.clone(), false),
-            None => (SharedWriteState::new(WriteState::new(tracks_changes)), true),
+            None => (SharedWriteState::new(WriteState::new(reads_own_table)), true),
         };
         Box::new(ModifyTable { kind, input, writes, is_sole_writer, started: false })
     }
@@ -222,8 +221,8 @@ impl ModifyTable {
 
 impl Plan for Arc<InsertPlan> {
     fn open(&self, exec_state: &ExecState) -> Box<dyn Operator> {
-        // DO UPDATE must recognize the rows that this statement has inserted, so they are tracked.
-        let tracks_changes = self.reads_own_table || self.on_conflict.is_some();
+        // The subqueries of ON CONFLICT may also read the table.
+        let reads_own_table = self.reads_own_table || self.on_conflict.is_some();
         let subqueries = self.on_conflict.iter().flat_map(|conflict| &conflict.subqueries);
         let insert_state = InsertState {
             exec_state: exec_state.clone(),
@@ -234,7 +233,7 @@ impl Plan for Arc<InsertPlan> {
         ModifyTable::open(
             ModifyKind::Insert(self.clone(), insert_state),
             &self.input,
-            tracks_changes,
+            reads_own_table,
             exec_state,
         )
     }

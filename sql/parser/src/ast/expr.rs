@@ -124,7 +124,7 @@ pub enum ExprKind {
     },
     Coalesce(Vec<Expr>),
     NullIf(Box<Expr>, Box<Expr>),
-    /// `GREATEST` or `MIN_BASE_LOAD`.
+    /// `GREATEST` or `LEAST`.
     MinMax {
         /// True for GREATEST, false for LEAST.
         greatest: bool,
