@@ -328,7 +328,10 @@ impl Ddl<'_> {
                 self.notice(SqlState::SUCCESS, format!("truncate cascades to table \"{}\"", child.name));
                 self.check_privilege(child.id, Privileges::TRUNCATE)?;
                 tables.push(child.id);
-                tables.extend(catalog.descendants(child.id));
+                // Inheritance children do not have their parent's foreign keys.
+                if child.is_partitioned() {
+                    tables.extend(catalog.descendants(child.id));
+                }
             }
         }
         Ok(tables)
