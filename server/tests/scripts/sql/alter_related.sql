@@ -8,3 +8,12 @@ INSERT INTO refs_child VALUES (5);
 TRUNCATE keys CASCADE;
 SELECT x FROM refs_child;
 
+-- The partition key of a partition cannot be changed through its parent.
+CREATE TABLE tree (x int, y int) PARTITION BY LIST (x);
+CREATE TABLE branch PARTITION OF tree FOR VALUES IN (1) PARTITION BY LIST (y);
+CREATE TABLE leaf PARTITION OF branch FOR VALUES IN (1);
+INSERT INTO tree VALUES (1, 1);
+ALTER TABLE tree ALTER y TYPE int USING y + 1;
+ALTER TABLE tree DROP y;
+SELECT * FROM tree;
+

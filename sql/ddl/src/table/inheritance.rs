@@ -155,7 +155,13 @@ impl Ddl<'_> {
         let (table_name, is_partitioned) = (&table.name, table.is_partitioned());
         let is_inherited =
             |name: &Ident| column(table, &name.name).is_some_and(|column| column.inherited.is_inherited());
+        let partitioned_by = |name: &Ident| {
+            let descendants = if only { Vec::new() } else { catalog.descendants(table.id) };
+            let mut tree = [table.id].into_iter().chain(descendants).filter_map(|id| catalog.table(id));
+            tree.find(|member| is_in_partition_key(member, &name.name)).map(|member| member.name.clone())
+        };
         let key_error = |verb: &str, name: &Ident| {
+            let table_name = partitioned_by(name).unwrap_or_default();
             let name = &name.name;
             format!(
                 "cannot {verb} column \"{name}\" because it is part of the partition key of relation \"{table_name}\""
@@ -170,9 +176,7 @@ impl Ddl<'_> {
             A::DropColumn { name, .. } if is_inherited(name) => {
                 invalid(format!("cannot drop inherited column \"{}\"", name.name))
             }
-            A::DropColumn { name, .. } if is_in_partition_key(table, &name.name) => {
-                invalid(key_error("drop", name))
-            }
+            A::DropColumn { name, .. } if partitioned_by(name).is_some() => invalid(key_error("drop", name)),
             A::DropColumn { .. } if only && is_partitioned => {
                 invalid("cannot drop column from only the partitioned table when partitions exist")
                     .hint(NO_ONLY_HINT)
@@ -189,7 +193,7 @@ impl Ddl<'_> {
             A::SetType { column, .. } if is_inherited(column) => {
                 invalid(format!("cannot alter inherited column \"{}\"", column.name))
             }
-            A::SetType { column, .. } if is_in_partition_key(table, &column.name) => {
+            A::SetType { column, .. } if partitioned_by(column).is_some() => {
                 invalid(key_error("alter", column))
             }
             A::SetType { column, .. } if self.child_with_other_parent(table, &column.name).is_some() => {
