@@ -17,3 +17,24 @@ ALTER TABLE tree ALTER y TYPE int USING y + 1;
 ALTER TABLE tree DROP y;
 SELECT * FROM tree;
 
+-- The owner of a parent cannot alter a child that another role owns.
+CREATE ROLE parent_owner LOGIN;
+GRANT ALL ON SCHEMA public TO PUBLIC;
+CREATE TABLE mine (x int CONSTRAINT positive CHECK (x > 0));
+CREATE TABLE theirs () INHERITS (mine);
+ALTER TABLE mine OWNER TO parent_owner;
+SET ROLE parent_owner;
+ALTER TABLE mine ALTER x SET DEFAULT 1;
+ALTER TABLE mine ALTER x TYPE bigint;
+ALTER TABLE mine ADD y int;
+ALTER TABLE mine ADD CHECK (x < 9);
+ALTER TABLE mine DROP CONSTRAINT positive;
+ALTER TABLE mine DROP x;
+ALTER TABLE ONLY mine ALTER x SET DEFAULT 1;
+ALTER TABLE mine ADD CHECK (x < 9) NO INHERIT;
+RESET ROLE;
+
+-- Roles outlive the script's schema.
+REASSIGN OWNED BY parent_owner TO postgres;
+DROP OWNED BY parent_owner;
+DROP ROLE parent_owner;

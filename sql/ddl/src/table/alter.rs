@@ -17,7 +17,7 @@ use cairn_sql_planner::bind::check_column_name;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use super::column::{column_position, duplicate_column, remove_column};
-use super::inheritance::applies_to_child;
+use super::inheritance::{applies_to_child, changes_child};
 use super::partition::FINALIZE_HINT;
 use super::rewrite::RewriteValues;
 use super::{deferred_key, multiple_primary_keys};
@@ -133,6 +133,12 @@ impl Ddl<'_> {
         let table = table.id;
         let descendants = if only { None } else { Some(self.lock_descendants(table).await?) };
         let descendants = descendants.as_deref();
+        for child in descendants.unwrap_or_default() {
+            let child = self.locked(*child);
+            if alter.actions.iter().any(|action| changes_child(action, &child)) {
+                self.check_owner(&child)?;
+            }
+        }
         if alter.actions.iter().any(changes_row_type) {
             for table in [table].iter().chain(descendants.unwrap_or_default()) {
                 self.check_row_type_unused(&self.locked(*table))?;

@@ -411,6 +411,19 @@ impl Ddl<'_> {
     }
 }
 
+/// Returns whether an ALTER TABLE action changes the columns or inherited constraints of the
+/// descendant `child`, which requires ownership of it.
+pub(crate) fn changes_child(action: &AlterAction, child: &TableDesc) -> bool {
+    use AlterAction as A;
+    match action {
+        A::AddColumn { .. } | A::SetType { .. } | A::AddConstraint(Constraint::NotNull { .. }) => true,
+        A::AddConstraint(Constraint::Check(new)) => !new.no_inherit,
+        A::DropColumn { name, .. } => column(child, &name.name).is_some(),
+        A::DropConstraint { name, .. } => is_inherited_constraint(child, &name.name),
+        _ => applies_to_child(action, child),
+    }
+}
+
 /// Returns whether an ALTER TABLE action must be repeated on the descendant `child`.
 pub(crate) fn applies_to_child(action: &AlterAction, child: &TableDesc) -> bool {
     use AlterAction as A;
