@@ -34,6 +34,17 @@ ALTER TABLE ONLY mine ALTER x SET DEFAULT 1;
 ALTER TABLE mine ADD CHECK (x < 9) NO INHERIT;
 RESET ROLE;
 
+-- REFERENCES on another column does not cover the primary key.
+CREATE TABLE secrets (x int PRIMARY KEY, y int);
+GRANT REFERENCES (y) ON secrets TO parent_owner;
+SET ROLE parent_owner;
+CREATE TABLE probe (x int REFERENCES secrets);
+RESET ROLE;
+GRANT REFERENCES (x) ON secrets TO parent_owner;
+SET ROLE parent_owner;
+CREATE TABLE probe (x int REFERENCES secrets);
+RESET ROLE;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

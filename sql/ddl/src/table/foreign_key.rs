@@ -75,6 +75,11 @@ impl Ddl<'_> {
                 self.lock(partition).await?;
             }
         }
+        if new.referenced.is_empty() && parent.indexes[0].primary_key {
+            for position in parent.indexes[0].positions() {
+                required.add_column(0, (parent.id, parent.columns[position].attnum), Privileges::REFERENCES);
+            }
+        }
         required.check(&self.catalog(), self.acting.current.id)?;
         // SET UNLOGGED may have committed during the lock wait.
         check_reference(table, &parent)?;
