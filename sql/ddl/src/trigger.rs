@@ -105,12 +105,24 @@ impl Ddl<'_> {
         let table = self.lock_relation(&create.table, supports_triggers).await?;
         check_trigger_options(create, &table)?;
         self.check_privilege(table.id, Privileges::TRIGGER)?;
+        if create.for_each_row && table.is_partitioned() {
+            for partition in self.catalog().descendants(table.id) {
+                self.check_privilege(partition, Privileges::TRIGGER)?;
+            }
+        }
         let function = self.trigger_function(create)?;
         let name = &create.name.name;
         let old = table.triggers.iter().position(|trigger| trigger.name == *name);
         if let Some(old) = old {
             if !create.replace {
                 let message = format!("trigger \"{name}\" for relation \"{}\" already exists", table.name);
+                return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
+            }
+            if table.triggers[old].parent.is_some() {
+                let message = format!(
+                    "trigger \"{name}\" for relation \"{}\" is an internal or a child trigger",
+                    table.name
+                );
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
             if table.triggers[old].is_constraint || create.is_constraint {

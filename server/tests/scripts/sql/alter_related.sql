@@ -45,6 +45,15 @@ SET ROLE parent_owner;
 CREATE TABLE probe (x int REFERENCES secrets);
 RESET ROLE;
 
+-- A row trigger requires TRIGGER on each partition, and its clones cannot be replaced.
+CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN new; END';
+GRANT TRIGGER ON tree, branch TO parent_owner;
+SET ROLE parent_owner;
+CREATE TRIGGER audit BEFORE INSERT ON tree FOR EACH ROW EXECUTE FUNCTION pass();
+RESET ROLE;
+CREATE TRIGGER audit BEFORE INSERT ON tree FOR EACH ROW EXECUTE FUNCTION pass();
+CREATE OR REPLACE TRIGGER audit BEFORE DELETE ON leaf FOR EACH ROW EXECUTE FUNCTION pass();
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;
