@@ -296,7 +296,8 @@ impl Ddl<'_> {
             ));
         }
         // Also change the clones in partitions.
-        let descendants = if only { Vec::new() } else { self.catalog().descendants(table.id) };
+        let descendants =
+            if only || !table.is_partitioned() { Vec::new() } else { self.catalog().descendants(table.id) };
         for table in [table.id].into_iter().chain(descendants) {
             let mut changed = (*self.locked(table)).clone();
             let count_before = trigger_ids.len();

@@ -54,6 +54,12 @@ RESET ROLE;
 CREATE TRIGGER audit BEFORE INSERT ON tree FOR EACH ROW EXECUTE FUNCTION pass();
 CREATE OR REPLACE TRIGGER audit BEFORE DELETE ON leaf FOR EACH ROW EXECUTE FUNCTION pass();
 
+-- DISABLE TRIGGER does not apply to inheritance children.
+DELETE FROM refs_child;
+ALTER TABLE refs_child ADD FOREIGN KEY (x) REFERENCES keys;
+ALTER TABLE refs DISABLE TRIGGER ALL;
+INSERT INTO refs_child VALUES (7);
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;
