@@ -60,6 +60,22 @@ ALTER TABLE refs_child ADD FOREIGN KEY (x) REFERENCES keys;
 ALTER TABLE refs DISABLE TRIGGER ALL;
 INSERT INTO refs_child VALUES (7);
 
+-- A type change validates foreign keys from and to partitioned tables.
+DROP TABLE refs_child, refs;
+INSERT INTO keys VALUES (1);
+CREATE TABLE uses (x int REFERENCES keys, y int) PARTITION BY LIST (y);
+CREATE TABLE all_uses PARTITION OF uses DEFAULT;
+INSERT INTO uses VALUES (1, 1);
+ALTER TABLE keys ALTER x TYPE int USING x + 1;
+ALTER TABLE keys ALTER x TYPE bigint;
+CREATE TABLE pairs (x int, y int, PRIMARY KEY (x, y)) PARTITION BY LIST (x);
+CREATE TABLE all_pairs PARTITION OF pairs DEFAULT;
+CREATE TABLE pair_refs (x int, y int, FOREIGN KEY (x, y) REFERENCES pairs);
+INSERT INTO pairs VALUES (1, 1);
+INSERT INTO pair_refs VALUES (1, 1);
+ALTER TABLE pairs ALTER y TYPE int USING y + 1;
+SELECT * FROM pairs;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

@@ -157,9 +157,11 @@ impl Ddl<'_> {
         });
         let types: Vec<_> = types.collect();
         if !types.is_empty() {
+            let mut keys = Vec::new();
             for table in [table].iter().chain(descendants.unwrap_or_default()) {
-                self.change_types(*table, &types).await?;
+                keys.extend(self.change_types(*table, &types).await?);
             }
+            self.revalidate_foreign_keys(keys).await?;
         }
         let columns = actions_in(AlterPass::Columns).filter_map(|action| match action {
             AlterAction::AddColumn { column, if_not_exists } => Some((&**column, *if_not_exists)),

@@ -139,12 +139,13 @@ impl Ddl<'_> {
         values.compute(position, &value)
     }
 
-    /// Executes all ALTER COLUMN … TYPE actions of a statement together.
+    /// Executes all ALTER COLUMN … TYPE actions of a statement together. Returns the foreign keys,
+    /// as (table, constraint), that the caller must validate once all partitions are rewritten.
     pub(crate) async fn change_types(
         &mut self,
         table: Oid,
         changes: &[(&Ident, &TypeName, Option<&ast::ObjectName>, Option<&Expr>)],
-    ) -> Result<()> {
+    ) -> Result<Vec<(Oid, Oid)>> {
         let old = self.locked(table);
         let mut retypes = Vec::with_capacity(changes.len());
         for &(column, ty, collation, using) in changes {
@@ -180,7 +181,7 @@ impl Ddl<'_> {
         }
         if values.is_empty() {
             self.put(new).await?;
-            return Ok(());
+            return Ok(Vec::new());
         }
         new.stats = None;
         let mut converted = RewriteValues::default();
@@ -191,16 +192,17 @@ impl Ddl<'_> {
         for check in new.checks.iter().filter(|check| check.validated && uses_changed(&check.columns)) {
             self.check_rows(&new, &check.name).await?;
         }
-        for (child, key) in keys.into_iter().filter(|(_, key)| key.validated) {
-            self.check_references(&self.locked(child), key.id).await?;
-        }
         for ColumnTypeChange { column, .. } in &retypes {
             if let Some(sequence) = self.identity_sequence(&new, *column).await? {
                 let ty = Some(new.columns[*column].ty.kind);
                 self.change_sequence(&sequence, ty, &ast::SequenceOptions::default()).await?;
             }
         }
-        Ok(())
+        Ok(keys
+            .into_iter()
+            .filter(|(_, key)| key.parent.is_none())
+            .map(|(child, key)| (child, key.id))
+            .collect())
     }
 
     /// Fails if a view, rule, trigger, policy or routine uses a column whose type is to change.

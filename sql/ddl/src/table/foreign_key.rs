@@ -3,8 +3,10 @@
 //! A referenced table records the tables that reference it. Adding or dropping a foreign key
 //! therefore changes both descriptors, which invalidates the cached plans for both tables.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{DescriptorKind, ForeignKeyDesc, IndexDesc, TableDesc};
 use cairn_sql_exec::dml::foreign_key::TableKeyConstraints;
@@ -297,6 +299,25 @@ impl Ddl<'_> {
             let checked = relations.check_rows(table, self.txn, &chunk, self.eval).await;
             self.txn.end_latest_read(before);
             checked?;
+        }
+        Ok(())
+    }
+
+    /// Verifies foreign keys, given as (table, constraint), and their clones in partitions. Skips
+    /// those that are NOT VALID. The referenced tables must be locked.
+    #[boxed]
+    pub(crate) async fn revalidate_foreign_keys(&mut self, keys: Vec<(Oid, Oid)>) -> Result<()> {
+        let mut pending = VecDeque::from(keys);
+        while let Some((table, id)) = pending.pop_front() {
+            let Some(table) = self.lock(table).await? else { continue };
+            if table.foreign_keys.iter().any(|key| key.id == id && key.validated) {
+                self.check_references(&table, id).await?;
+            }
+            let catalog = self.catalog();
+            for child in catalog.children(table.id) {
+                let clones = child.foreign_keys.iter().filter(|key| key.parent == Some(id));
+                pending.extend(clones.map(|key| (child.id, key.id)));
+            }
         }
         Ok(())
     }
