@@ -76,6 +76,15 @@ INSERT INTO pair_refs VALUES (1, 1);
 ALTER TABLE pairs ALTER y TYPE int USING y + 1;
 SELECT * FROM pairs;
 
+-- Children inherit the NOT NULL constraints of a new primary key.
+CREATE TABLE parent (x int);
+CREATE TABLE child (a int) INHERITS (parent);
+INSERT INTO child VALUES (NULL);
+ALTER TABLE parent ADD PRIMARY KEY (x);
+UPDATE child SET x = -1;
+ALTER TABLE parent ADD PRIMARY KEY (x);
+INSERT INTO child VALUES (NULL);
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

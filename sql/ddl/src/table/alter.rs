@@ -183,6 +183,9 @@ impl Ddl<'_> {
         constraints.sort_by_key(|constraint| !matches!(constraint, Constraint::Key(_)));
         for constraint in constraints {
             self.add_constraint(&self.locked(table), constraint, only).await?;
+            if !only && matches!(constraint, Constraint::Key(key) if key.primary_key) {
+                self.propagate_key_not_null(table).await?;
+            }
         }
         for action in actions_in(AlterPass::Defaults).chain(actions_in(AlterPass::Misc)) {
             self.alter_recursive(table, action, descendants).await?;

@@ -31,6 +31,25 @@ impl Ddl<'_> {
         self.name_not_null(table.id, column_position(table, &column.name)?, &name.name).await
     }
 
+    /// Marks the columns of a table's primary key NOT NULL in its locked descendants.
+    #[boxed]
+    pub(crate) async fn propagate_key_not_null(&mut self, table: Oid) -> Result<()> {
+        let table = self.locked(table);
+        let Some(key) = table.indexes.iter().find(|index| index.primary_key) else { return Ok(()) };
+        let positions: Vec<usize> = key.positions().collect();
+        for position in positions {
+            let column = Ident { name: table.columns[position].name.clone(), position: 0 };
+            for child in self.catalog().descendants(table.id) {
+                let child = self.locked(child);
+                if !child.columns[column_position(&child, &column.name)?].not_null {
+                    self.check_owner(&child)?;
+                    self.set_not_null(&child, &column, true).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Sets the name of the NOT NULL constraint on the column at `position`.
     pub(crate) async fn name_not_null(&mut self, table: Oid, position: usize, name: &str) -> Result<()> {
         let mut table = (*self.locked(table)).clone();
