@@ -85,6 +85,14 @@ UPDATE child SET x = -1;
 ALTER TABLE parent ADD PRIMARY KEY (x);
 INSERT INTO child VALUES (NULL);
 
+-- Neither a merge nor ONLY can skip the validation or inheritance of a CHECK constraint.
+ALTER TABLE parent ADD CONSTRAINT k CHECK (x > 0) NOT VALID;
+ALTER TABLE child ADD CONSTRAINT k CHECK (x > 0);
+ALTER TABLE child ADD CONSTRAINT k CHECK (x > 0) NO INHERIT;
+ALTER TABLE ONLY parent VALIDATE CONSTRAINT k;
+ALTER TABLE child ADD CONSTRAINT small CHECK (x < 9) NO INHERIT;
+ALTER TABLE parent ADD CONSTRAINT small CHECK (x < 9);
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

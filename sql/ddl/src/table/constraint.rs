@@ -19,6 +19,7 @@ use cairn_sql_types::batch::BATCH_BYTES;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 use cairn_txn::{Scan, Txn};
 
+use super::inheritance::check_mergeable;
 use super::not_null::find_not_null;
 use crate::Ddl;
 
@@ -194,6 +195,7 @@ impl Ddl<'_> {
                 && existing.not_enforced == new.not_enforced
         });
         if let Some(existing) = same {
+            check_mergeable(existing, new, &table.name)?;
             existing.inherited.inherited_only = table.is_partition();
             let name = existing.name.clone();
             self.notice_merged(&name);

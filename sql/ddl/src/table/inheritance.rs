@@ -220,6 +220,13 @@ impl Ddl<'_> {
                 }
                 invalid("constraint must be added to child tables too").hint(NO_ONLY_HINT)
             }
+            A::ValidateConstraint(name)
+                if only
+                    && check(table, &name.name)
+                        .is_some_and(|check| !check.validated && !check.no_inherit) =>
+            {
+                invalid("constraint must be validated on child tables too")
+            }
             A::DropConstraint { name, .. } if is_inherited_constraint(table, &name.name) => {
                 let name = &name.name;
                 invalid(format!("cannot drop inherited constraint \"{name}\" of relation \"{table_name}\""))
@@ -319,13 +326,7 @@ impl Ddl<'_> {
                             format!("constraint \"{name}\" for relation \"{}\" already exists", child.name);
                         return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
                     }
-                    if new.validated && !in_child.validated {
-                        let message = format!(
-                            "constraint \"{name}\" conflicts with NOT VALID constraint on relation \"{}\"",
-                            child.name
-                        );
-                        return Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message));
-                    }
+                    check_mergeable(in_child, &new, &child.header.name)?;
                     in_child.inherited.parents += 1;
                     in_child.inherited.inherited_only |= child.bound.is_some();
                     self.notice_merged(name);
@@ -442,6 +443,21 @@ pub(crate) fn applies_to_child(action: &AlterAction, child: &TableDesc) -> bool 
         }
         _ => false,
     }
+}
+
+/// Fails with 42P17 if a new CHECK constraint cannot be merged with the one of the same name and
+/// condition that `table` already has.
+pub(crate) fn check_mergeable(existing: &CheckDesc, new: &NewCheck, table: &str) -> Result<()> {
+    let conflict = match existing {
+        CheckDesc { no_inherit: true, .. } => "non-inherited",
+        _ if new.no_inherit => "inherited",
+        CheckDesc { validated: false, .. } if new.validated => "NOT VALID",
+        _ => return Ok(()),
+    };
+    let name = &existing.name;
+    let message =
+        format!("constraint \"{name}\" conflicts with {conflict} constraint on relation \"{table}\"");
+    Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message))
 }
 
 /// Returns whether a constraint is inherited, so that it can be dropped only with the parent's.
