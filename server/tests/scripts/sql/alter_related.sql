@@ -93,6 +93,11 @@ ALTER TABLE ONLY parent VALIDATE CONSTRAINT k;
 ALTER TABLE child ADD CONSTRAINT small CHECK (x < 9) NO INHERIT;
 ALTER TABLE parent ADD CONSTRAINT small CHECK (x < 9);
 
+-- A column that is merged in a child is not added to its children again.
+CREATE TABLE grandchild () INHERITS (child);
+ALTER TABLE parent ADD a int, ADD b int;
+SELECT attinhcount FROM pg_attribute WHERE attrelid = 'grandchild'::regclass AND attname = 'a';
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

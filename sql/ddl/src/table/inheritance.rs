@@ -356,8 +356,8 @@ impl Ddl<'_> {
         names: &[String],
         sequences: &[(String, Arc<TableDesc>)],
     ) -> Result<()> {
-        let mut parents = vec![table];
-        while let Some(parent) = parents.pop() {
+        let mut parents = vec![(table, names.to_vec())];
+        while let Some((parent, names)) = parents.pop() {
             let parent = self.locked(parent);
             let children: Vec<Oid> = self.catalog().children(parent.id).map(|child| child.id).collect();
             for child in children {
@@ -403,7 +403,8 @@ impl Ddl<'_> {
                     column.generated = generated;
                 }
                 if child.columns.len() > old.columns.len() {
-                    parents.push(child.id);
+                    let added = &child.columns[old.columns.len()..];
+                    parents.push((child.id, added.iter().map(|column| column.name.clone()).collect()));
                 }
                 self.put_columns(&old, child, sequences).await?;
             }
