@@ -98,6 +98,13 @@ CREATE TABLE grandchild () INHERITS (child);
 ALTER TABLE parent ADD a int, ADD b int;
 SELECT attinhcount FROM pg_attribute WHERE attrelid = 'grandchild'::regclass AND attname = 'a';
 
+-- DROP EXPRESSION must apply to a parent and all its children.
+CREATE TABLE computed (x int, g int GENERATED ALWAYS AS (x) STORED);
+CREATE TABLE computed_child () INHERITS (computed);
+ALTER TABLE computed_child ALTER g DROP EXPRESSION;
+ALTER TABLE ONLY computed ALTER g DROP EXPRESSION;
+ALTER TABLE computed ALTER g DROP EXPRESSION;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

@@ -181,6 +181,13 @@ impl Ddl<'_> {
                 invalid("cannot drop column from only the partitioned table when partitions exist")
                     .hint(NO_ONLY_HINT)
             }
+            A::DropExpression { .. } if only => SqlError::new(
+                SqlState::FEATURE_NOT_SUPPORTED,
+                "ALTER TABLE / DROP EXPRESSION must be applied to child tables too",
+            ),
+            A::DropExpression { column, .. } if is_inherited(column) => {
+                invalid("cannot drop generation expression from inherited column")
+            }
             A::RenameColumn { from, .. } if is_inherited(from) => {
                 invalid(format!("cannot rename inherited column \"{}\"", from.name))
             }
