@@ -105,6 +105,10 @@ ALTER TABLE computed_child ALTER g DROP EXPRESSION;
 ALTER TABLE ONLY computed ALTER g DROP EXPRESSION;
 ALTER TABLE computed ALTER g DROP EXPRESSION;
 
+-- Only a table can be a parent.
+CREATE VIEW one AS SELECT 1 AS x;
+ALTER TABLE computed INHERIT one;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

@@ -15,7 +15,7 @@ use cairn_sql_planner::plan::{NewCheck, NewTable};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use super::column::column_position;
-use crate::Ddl;
+use crate::{Ddl, is_table};
 
 const NO_ONLY_HINT: &str = "Do not specify the ONLY keyword.";
 
@@ -83,9 +83,14 @@ impl Ddl<'_> {
     /// Executes ALTER TABLE … INHERIT.
     pub(crate) async fn inherit(&mut self, child: &Arc<TableDesc>, name: &ObjectName) -> Result<()> {
         self.check_schema_usage(name.schema.as_deref())?;
-        let status_in = self.find(name).ok_or_else(|| self.undefined_relation(name))?;
-        let parent = self.lock_owned(status_in.id).await?.ok_or_else(|| self.undefined_relation(name))?;
+        let found = self.find(name).ok_or_else(|| self.undefined_relation(name))?;
+        let parent = self.lock_owned(found.id).await?.ok_or_else(|| self.undefined_relation(name))?;
         let name = &parent.name;
+        if !is_table(&parent) {
+            let message = format!("ALTER action INHERIT cannot be performed on relation \"{name}\"");
+            let detail = format!("This operation is not supported for {}s.", parent.kind.noun());
+            return Err(wrong_type(message).detail(detail));
+        }
         let rejection = match child {
             _ if child.of_type.is_some() => Some("cannot change inheritance of typed table".to_owned()),
             _ if child.is_partition() => Some("cannot change inheritance of a partition".to_owned()),
