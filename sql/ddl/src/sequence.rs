@@ -40,7 +40,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Stores a new sequence.
+    /// Stores a new sequence. If it is linked to an existing table, it gets that table's owner.
     pub(crate) async fn put_sequence(
         &mut self,
         id: Oid,
@@ -49,8 +49,14 @@ impl Ddl<'_> {
         sequence: SequenceDesc,
         unlogged: bool,
     ) -> Result<Arc<TableDesc>> {
+        let mut header = ObjectHeader::new(DescriptorKind::Sequence, id, schema, name);
+        if let Some((table, _)) = sequence.owned_by
+            && let Some(table) = self.catalog().table(table)
+        {
+            header.owner = table.owner;
+        }
         self.put(TableDesc {
-            header: ObjectHeader::new(DescriptorKind::Sequence, id, schema, name),
+            header,
             unlogged,
             next_attnum: 1,
             sequence: Some(sequence),

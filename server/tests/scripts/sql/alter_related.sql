@@ -109,6 +109,12 @@ ALTER TABLE computed ALTER g DROP EXPRESSION;
 CREATE VIEW one AS SELECT 1 AS x;
 ALTER TABLE computed INHERIT one;
 
+-- The sequence of a new column belongs to the table's owner.
+ALTER TABLE probe ADD id serial;
+SET ROLE parent_owner;
+INSERT INTO probe DEFAULT VALUES RETURNING id;
+RESET ROLE;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;
