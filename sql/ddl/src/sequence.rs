@@ -232,8 +232,8 @@ pub(crate) fn build_sequence_desc(
     let ascending = increment > 0;
     // When the type changes, a limit that equalled the old type's limit follows the new type.
     let (old_type_min, old_type_max) = old.map(|old| limits(old.ty)).unwrap_or_default();
-    let old_max = old.map(|old| old.max).filter(|max| given.is_none() || *max != old_type_max);
-    let old_min = old.map(|old| old.min).filter(|min| given.is_none() || *min != old_type_min);
+    let old_max = old.map(|old| if old.max == old_type_max { type_max } else { old.max });
+    let old_min = old.map(|old| if old.min == old_type_min { type_min } else { old.min });
     let max = options.max.unwrap_or(old_max).unwrap_or(if ascending { type_max } else { -1 });
     if max > type_max || max < type_min {
         let ty = Type::new(ty);

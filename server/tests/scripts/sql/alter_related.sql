@@ -115,6 +115,11 @@ SET ROLE parent_owner;
 INSERT INTO probe DEFAULT VALUES RETURNING id;
 RESET ROLE;
 
+-- A sequence limit that equals the limit of the type follows a type change.
+CREATE SEQUENCE signed AS int MINVALUE -2147483648 START 1;
+ALTER SEQUENCE signed AS bigint;
+SELECT seqmin, seqmax FROM pg_sequence WHERE seqrelid = 'signed'::regclass;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;
