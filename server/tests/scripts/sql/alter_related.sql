@@ -120,6 +120,11 @@ CREATE SEQUENCE signed AS int MINVALUE -2147483648 START 1;
 ALTER SEQUENCE signed AS bigint;
 SELECT seqmin, seqmax FROM pg_sequence WHERE seqrelid = 'signed'::regclass;
 
+-- The columns of a replica identity stay NOT NULL.
+CREATE TABLE published (x int NOT NULL UNIQUE);
+ALTER TABLE published REPLICA IDENTITY USING INDEX published_x_key;
+ALTER TABLE published ALTER x DROP NOT NULL;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

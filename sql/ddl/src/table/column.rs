@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, apply_reset, apply_set};
-use cairn_sql_catalog::{ForeignKeyDesc, IndexKey, TableDesc};
+use cairn_sql_catalog::{ForeignKeyDesc, IndexKey, ReplicaIdentity, TableDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::{self, ColumnDef, Constraint, Expr, Ident, TypeName};
 use cairn_sql_planner::bind::{BoundTypeChanges, ColumnTypeChange, check_column_name};
@@ -320,6 +320,12 @@ impl Ddl<'_> {
         let mut keys = table.indexes.iter().filter(|index| index.primary_key);
         if !not_null && keys.any(|key| key.positions().any(|column| column == position)) {
             let message = format!("column \"{}\" is in a primary key", column.name);
+            return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
+        }
+        let identity =
+            table.indexes.iter().find(|index| table.replica_identity == ReplicaIdentity::Index(index.id));
+        if !not_null && identity.is_some_and(|index| index.positions().any(|column| column == position)) {
+            let message = format!("column \"{}\" is in index used as replica identity", column.name);
             return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
         }
         let mut changed = table.clone();
