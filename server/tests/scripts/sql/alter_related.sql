@@ -125,6 +125,19 @@ CREATE TABLE published (x int NOT NULL UNIQUE);
 ALTER TABLE published REPLICA IDENTITY USING INDEX published_x_key;
 ALTER TABLE published ALTER x DROP NOT NULL;
 
+-- A type cannot change while row types or partition bounds store its values.
+CREATE DOMAIN amount AS int;
+CREATE TYPE wrapper AS (a int);
+CREATE TABLE inner_rows (x amount, w wrapper);
+CREATE TABLE outer_rows (r inner_rows);
+ALTER DOMAIN amount ADD CHECK (VALUE > 0);
+--! cairn: values inside a table's row type are not rewritten
+ALTER TYPE wrapper DROP ATTRIBUTE a, ADD ATTRIBUTE b text;
+DROP TABLE outer_rows;
+CREATE TABLE by_wrapper (w wrapper) PARTITION BY LIST (w);
+--! cairn: partition bounds are not rewritten
+ALTER TYPE wrapper ADD ATTRIBUTE c int;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

@@ -40,7 +40,7 @@ fn check<'t>(table: &'t TableDesc, name: &str) -> Option<&'t CheckDesc> {
 }
 
 /// Returns whether a table's partition key uses the named column.
-fn is_in_partition_key(table: &TableDesc, name: &str) -> bool {
+pub(crate) fn is_in_partition_key(table: &TableDesc, name: &str) -> bool {
     let Some(position) = table.columns.iter().position(|column| column.name == name) else { return false };
     let mut parts = table.partition_key.iter().flat_map(|key| &key.columns);
     parts.any(|part| match part.expression() {

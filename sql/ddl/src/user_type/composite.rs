@@ -11,6 +11,7 @@ use cairn_sql_parser::ast::{FieldChange, Ident, TypeName};
 use cairn_sql_types::{Datum, Oid, Record, Result, SqlError, SqlState, TypeKind};
 
 use crate::table::column::{duplicate_column, undefined_column};
+use crate::table::inheritance::is_in_partition_key;
 use crate::table::rewrite::RewriteValues;
 use crate::{Ddl, wrong_object_type};
 
@@ -172,6 +173,7 @@ impl Ddl<'_> {
     /// be adapted to the changes.
     fn tables_storing_type(&self, ty: &TypeDesc, changes: &[FieldChange]) -> Result<BTreeSet<Oid>> {
         let adds = changes.iter().all(|change| matches!(change, FieldChange::Add(..)));
+        let renames = changes.iter().all(|change| matches!(change, FieldChange::Rename { .. }));
         let retypes = changes.iter().any(|change| matches!(change, FieldChange::SetType(..)));
         let (mut tables, dependencies) = (BTreeSet::new(), self.catalog().dependencies());
         for TypeDependent { object, part, .. } in self.type_dependents(ty.id) {
@@ -180,8 +182,14 @@ impl Ddl<'_> {
                 (Descriptor::Routine(_) | Descriptor::Operator(_) | Descriptor::Cast(_), _) => continue,
                 (Descriptor::Relation(object), Part::Column(attnum)) => {
                     let column = object.position_of(attnum).map(|index| &object.columns[index]);
-                    let is_plain = column.is_some_and(|column| column.generated.is_none());
+                    // Partition bounds also store values, and are not rewritten.
+                    let is_plain = column.is_some_and(|column| {
+                        column.generated.is_none() && (renames || !is_in_partition_key(object, &column.name))
+                    });
                     if !retypes && is_plain && (adds || !fields_may_be_used(&dependencies, object, attnum)) {
+                        if !renames {
+                            self.check_not_in_row_type(ty, object)?;
+                        }
                         tables.insert(object.id);
                         continue;
                     }
@@ -203,6 +211,18 @@ impl Ddl<'_> {
     /// Fails if another table has a column of this table's row type. Its stored values would no
     /// longer match the row type.
     pub(crate) fn check_row_type_unused(&self, table: &TableDesc) -> Result<()> {
+        self.check_row_type_not_stored(table, "table", &table.name, "its row type")
+    }
+
+    /// Fails if another table stores values of `ty` inside the row type of `table`. Such values are
+    /// neither validated nor rewritten when the type changes.
+    pub(crate) fn check_not_in_row_type(&self, ty: &TypeDesc, table: &TableDesc) -> Result<()> {
+        self.check_row_type_not_stored(table, "type", &ty.name, "it")
+    }
+
+    /// Fails with 0A000 if a column stores the row type of `table`. The other arguments are the
+    /// parts of the message that describe the altered object.
+    fn check_row_type_not_stored(&self, table: &TableDesc, kind: &str, name: &str, used: &str) -> Result<()> {
         let catalog = self.catalog();
         let mut pending = vec![table.id];
         while let Some(ty) = pending.pop() {
@@ -216,8 +236,8 @@ impl Ddl<'_> {
                 let column = found.columns.iter().find(|column| has(column.ty.kind));
                 if let Some(column) = column.filter(|_| found.has_rows()) {
                     let message = format!(
-                        "cannot alter table \"{}\" because column \"{}.{}\" uses its row type",
-                        table.name, found.name, column.name
+                        "cannot alter {kind} \"{name}\" because column \"{}.{}\" uses {used}",
+                        found.name, column.name
                     );
                     return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
                 }

@@ -140,7 +140,12 @@ impl Ddl<'_> {
                     );
                     return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
                 }
-                Some(_) => drop(tables.insert(table.id)),
+                Some(_) => {
+                    if validates {
+                        self.check_not_in_row_type(domain, table)?;
+                    }
+                    tables.insert(table.id);
+                }
                 None => {}
             }
         }
