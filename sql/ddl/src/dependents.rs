@@ -24,6 +24,7 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::LockStrength;
 
 use crate::table::column::remove_column;
+use crate::table::inheritance::is_in_partition_key;
 use crate::table::rewrite::RewriteValues;
 use crate::{Ddl, TempRelations, wrong_object_type};
 
@@ -64,7 +65,8 @@ fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<DropTarget> 
             let depends_on = depends_on
                 .iter()
                 .filter(|(dependent, dep)| is_needed(dep.referenced) && !covers(object, *dependent));
-            found.extend(depends_on.map(|(dependent, dep)| (*dependent, dep.kind)));
+            found
+                .extend(depends_on.map(|(dependent, dep)| (droppable_object(catalog, *dependent), dep.kind)));
         }
         if let Some(extension) = catalog.get(object.object).and_then(Descriptor::as_extension) {
             found.extend(
@@ -124,6 +126,18 @@ fn find_drop_targets(catalog: &Catalog, roots: &[ObjectRef]) -> Vec<DropTarget> 
     }
     let mut all: Vec<Option<DropTarget>> = all.into_iter().map(Some).collect();
     order.into_iter().map(|index| all[index].take().expect("each target is visited once")).collect()
+}
+
+/// Returns `object`, or its table if it is a column of the partition key.
+fn droppable_object(catalog: &Catalog, object: ObjectRef) -> ObjectRef {
+    if let Part::Column(attnum) = object.part
+        && let Some(table) = catalog.table(object.object)
+        && let Some(position) = table.position_of(attnum)
+        && is_in_partition_key(table, &table.columns[position].name)
+    {
+        return ObjectRef::whole(table.id);
+    }
+    object
 }
 
 /// Returns whether `whole` is an entire object and `column` is one of its columns.

@@ -138,6 +138,12 @@ CREATE TABLE by_wrapper (w wrapper) PARTITION BY LIST (w);
 --! cairn: partition bounds are not rewritten
 ALTER TYPE wrapper ADD ATTRIBUTE c int;
 
+-- CASCADE drops a partitioned table instead of a column of its key.
+CREATE DOMAIN region AS int;
+CREATE TABLE by_region (r region, y text) PARTITION BY LIST (r);
+DROP DOMAIN region CASCADE;
+SELECT to_regclass('by_region') IS NULL AS dropped;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;
