@@ -261,6 +261,14 @@ impl Ddl<'_> {
                 self.remove_parts(object, parts).await?;
             }
         }
+        // This comes last because the same statement may drop the tables that store the row type.
+        for (id, parts) in &parts {
+            if parts.iter().any(|part| matches!(part, Part::Column(_)))
+                && let Some(table) = self.catalog().table(*id)
+            {
+                self.check_row_type_unused(table)?;
+            }
+        }
         self.update_parents(&parents).await
     }
 

@@ -144,6 +144,13 @@ CREATE TABLE by_region (r region, y text) PARTITION BY LIST (r);
 DROP DOMAIN region CASCADE;
 SELECT to_regclass('by_region') IS NULL AS dropped;
 
+-- CASCADE cannot remove a field from stored values of a row type.
+CREATE TABLE stored_rows (r inner_rows);
+SET client_min_messages = warning;
+--! cairn: values of a table's row type are not rewritten
+DROP DOMAIN amount CASCADE;
+RESET client_min_messages;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;
