@@ -151,6 +151,16 @@ SET client_min_messages = warning;
 DROP DOMAIN amount CASCADE;
 RESET client_min_messages;
 
+-- DROP OWNED also revokes the privileges that the role has passed on.
+CREATE ROLE delegate;
+GRANT SELECT ON secrets TO delegate WITH GRANT OPTION;
+SET ROLE delegate;
+GRANT SELECT ON secrets TO parent_owner;
+RESET ROLE;
+DROP OWNED BY delegate;
+SELECT has_table_privilege('parent_owner', 'secrets', 'SELECT');
+DROP ROLE delegate;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

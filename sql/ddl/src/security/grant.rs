@@ -375,7 +375,14 @@ impl Ddl<'_> {
             return Ok(());
         }
         let Some(mut changed) = self.lock_object(object.id).await? else { return Ok(()) };
-        changed.header_mut().grants.values_mut().for_each(|acl| acl.retain(|item| !is_removed(item)));
+        let owner = changed.owner;
+        for acl in changed.header_mut().grants.values_mut() {
+            let removed: Vec<AclItem> = acl.iter().copied().filter(is_removed).collect();
+            for item in removed {
+                // With CASCADE, this also revokes what the role has granted, and cannot fail.
+                let _ = revoke(acl, item, false, owner, true);
+            }
+        }
         if let Some(TableDesc { header, policies, .. }) = changed.as_table_mut() {
             // A policy that applied only to these roles is dropped.
             policies.retain_mut(|policy| {
