@@ -161,6 +161,13 @@ DROP OWNED BY delegate;
 SELECT has_table_privilege('parent_owner', 'secrets', 'SELECT');
 DROP ROLE delegate;
 
+-- Validation does not depend on the state of a foreign key's triggers.
+CREATE TABLE loaded (x bigint);
+INSERT INTO loaded VALUES (8);
+ALTER TABLE loaded ADD CONSTRAINT late FOREIGN KEY (x) REFERENCES keys NOT VALID;
+ALTER TABLE loaded DISABLE TRIGGER ALL;
+ALTER TABLE loaded VALIDATE CONSTRAINT late;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;

@@ -287,6 +287,10 @@ impl Ddl<'_> {
     /// Verifies that all rows of a table satisfy one of its foreign keys. Both tables must be
     /// locked.
     pub(crate) async fn check_references(&mut self, table: &Arc<TableDesc>, constraint: Oid) -> Result<()> {
+        // DISABLE TRIGGER applies to writes, but not to validation.
+        let mut enabled = (**table).clone();
+        enabled.fk_trigger_states.clear();
+        let table = &Arc::new(enabled);
         let changes = TableChanges { inserts: true, ..TableChanges::default() };
         let mut rules: WriteConstraints =
             self.bind(|binder| binder.bind_write_constraints([(table.clone(), changes)]))?;
