@@ -208,6 +208,10 @@ impl TableDesc {
         let kind = if self.is_partition() { DependencyType::Auto } else { DependencyType::Normal };
         let parents = self.parents.iter().map(|parent| ObjectRef::whole(*parent));
         deps.extend(parents.map(|on| Dependency { dependent: Part::Whole, referenced: on, kind }));
+        let key_parts = self.partition_key.iter().flat_map(|key| &key.columns);
+        for expression in key_parts.filter_map(|part| part.expression()) {
+            deps.extend(text_deps(&expression.text, Part::Whole));
+        }
         for column in &self.columns {
             let part = Part::Column(column.attnum);
             let ty = column.domain.map(domain_ref).or_else(|| type_ref(column.ty.kind));

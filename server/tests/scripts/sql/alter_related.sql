@@ -168,6 +168,11 @@ ALTER TABLE loaded ADD CONSTRAINT late FOREIGN KEY (x) REFERENCES keys NOT VALID
 ALTER TABLE loaded DISABLE TRIGGER ALL;
 ALTER TABLE loaded VALIDATE CONSTRAINT late;
 
+-- A table depends on the functions in its partition key.
+CREATE FUNCTION bucket(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1';
+CREATE TABLE by_bucket (x int) PARTITION BY LIST (bucket(x));
+DROP FUNCTION bucket;
+
 -- Roles outlive the script's schema.
 REASSIGN OWNED BY parent_owner TO postgres;
 DROP OWNED BY parent_owner;
