@@ -1,7 +1,7 @@
 //! DDL for table inheritance: INHERIT and NO INHERIT, and the propagation of ALTER TABLE to
 //! descendants. Most of it also applies to partitions.
 //!
-//! A statement locks only the table that it names, not that table's descendants. A change to a
+//! A query locks only the table that it names, not that table's descendants. A schema change to a
 //! table therefore locks all its ancestors ([`Ddl::lock`]) and writes new versions of them
 //! ([`Ddl::put`]), which invalidates their cached plans.
 

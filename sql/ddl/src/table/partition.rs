@@ -553,9 +553,9 @@ impl Ddl<'_> {
         names
     }
 
-    /// Checks that no foreign key references rows of a partition that is being detached. `catalog`
-    /// is the version in which it is still attached. The referencing tables are locked with
-    /// `strength`.
+    /// Checks that no validated foreign key references rows of a partition that is being detached.
+    /// `catalog` is the version in which it is still attached. The referencing tables are locked
+    /// with `strength`.
     async fn check_detached(
         &mut self,
         catalog: &Catalog,
@@ -587,7 +587,7 @@ impl Ddl<'_> {
                 let table = self.locked(table);
                 let is_target = |key: &&ForeignKeyDesc| {
                     copies.contains(&key.id)
-                        || key.parent.is_some_and(|parent_index| copies.contains(&parent_index))
+                        || key.parent.is_some_and(|parent_key| copies.contains(&parent_key))
                 };
                 let Some(own) = table.foreign_keys.iter().find(is_target) else { continue };
                 copies.push(own.id);
