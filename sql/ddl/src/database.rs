@@ -140,7 +140,7 @@ impl Ddl<'_> {
                 let name = setting.name.as_deref().map(Settings::canonical_name);
                 self.changes.role_settings.record(&database, role.id, name, &new);
                 self.changes.count += 1;
-                Ok(())
+                self.changes.role_settings.check_size(database.id, &new)
             }
             (None, Some(database)) => {
                 let change = DatabaseChange::Setting(setting.clone());

@@ -320,6 +320,31 @@ fn a_role_cannot_block_or_undo_its_revocation() {
 }
 
 #[test]
+fn a_role_cannot_fill_a_database_descriptor_with_settings() {
+    with_nodes(1, |_, [local, remote]| async move {
+        let (mut first, mut second) = (Client::new(&local, 1), Client::new(&remote, 2));
+        first.sql(SETUP).await;
+        first.sql("SET ROLE ann").await;
+        second.sql("SET ROLE ann").await;
+        let value = "x".repeat(40_000);
+        let [set_a, set_b] =
+            ["a", "b"].map(|name| format!("ALTER ROLE ann IN DATABASE postgres SET app.{name} = '{value}'"));
+        first.sql("BEGIN ISOLATION LEVEL READ COMMITTED").await;
+        first.sql(&set_a).await;
+        second.sql(&set_b).await;
+        let error = first.run("COMMIT").await.expect_err("the two values exceed the limit");
+        assert_eq!(error.state(), SqlState::PROGRAM_LIMIT);
+
+        second.sql("BEGIN").await;
+        let error = second.run(&set_a).await.expect_err("the statement also checks the limit");
+        assert_eq!(error.state(), SqlState::PROGRAM_LIMIT);
+        second.sql("ROLLBACK").await;
+        second.sql("ALTER ROLE ann IN DATABASE postgres RESET ALL").await;
+        second.sql(&set_a).await;
+    });
+}
+
+#[test]
 fn drop_role_sees_objects_of_concurrent_transactions() {
     with_nodes(1, |_, [local, remote]| async move {
         let (mut admin, mut ann) = (Client::new(&local, 1), Client::new(&remote, 2));

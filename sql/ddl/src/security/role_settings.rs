@@ -5,14 +5,18 @@
 //! transaction open. The transaction therefore sees the changes as an overlay on the catalog, and
 //! locks and writes the descriptor during its commit. For each parameter, the last commit wins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor};
-use cairn_sql_types::{Oid, Result};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::LockStrength;
 
 use crate::Ddl;
+
+/// Limit on the names and values of one role's settings in one database. Without it, any role could
+/// fill the descriptor, after which GRANT and ALTER DATABASE would fail.
+const MAX_SETTINGS_BYTES: usize = 64 << 10;
 
 /// A role, a parameter name and its new value. `None` resets the parameter.
 type Assignment = (Oid, String, Option<String>);
@@ -50,6 +54,23 @@ impl PendingRoleSettings {
         }
     }
 
+    /// Fails with 54000 if a role with a pending SET in `database` exceeds the size limit in
+    /// `settings`, which must include the pending changes.
+    pub(crate) fn check_size(&self, database: Oid, settings: &[(Oid, String, String)]) -> Result<()> {
+        let assignments = self.0.get(&database).into_iter().flatten();
+        let roles: BTreeSet<Oid> =
+            assignments.filter(|(_, _, value)| value.is_some()).map(|(role, ..)| *role).collect();
+        for role in roles {
+            let own = settings.iter().filter(|(of, ..)| *of == role);
+            let bytes: usize = own.map(|(_, name, value)| name.len() + value.len()).sum();
+            if bytes > MAX_SETTINGS_BYTES {
+                let message = format!("settings of a role in one database exceed {MAX_SETTINGS_BYTES} bytes");
+                return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
+            }
+        }
+        Ok(())
+    }
+
     /// Applies the changes to `catalog`. Idempotent; ignores dropped databases and roles.
     pub(crate) fn overlay(&self, catalog: &mut Catalog) {
         for (id, assignments) in &self.0 {
@@ -76,8 +97,10 @@ impl Ddl<'_> {
         let databases: Vec<Oid> = self.changes.role_settings.0.keys().copied().collect();
         for id in databases {
             // The result is the latest descriptor with the overlay applied.
-            if let Some(database) = self.lock_object(id).await? {
-                self.put_object(database).await?;
+            if let Some(database) = self.lock_as(id, Descriptor::as_database).await? {
+                // Concurrent transactions may have added settings since the statement's check.
+                self.changes.role_settings.check_size(id, &database.settings)?;
+                self.put_object(Descriptor::from(&database)).await?;
             }
         }
         self.changes.role_settings.0.clear();
