@@ -479,7 +479,7 @@ impl Binder<'_> {
             .at(default.position));
         }
         if column.identity.is_some() {
-            check_identity_type(ty)?;
+            check_identity_type(ty, domain)?;
         }
         let sequence = match &column.identity {
             Some(identity) => Some(identity.options.clone()),
@@ -758,10 +758,10 @@ pub(super) fn to_column_desc(column: &NewColumn, attnum: i16) -> ColumnDesc {
     ColumnDesc { name, ty: *ty, domain: *domain, attnum, generated, ..ColumnDesc::default() }
 }
 
-/// Fails unless the type is valid for an identity column.
-pub fn check_identity_type(ty: Type) -> Result<()> {
+/// Fails unless the type is valid for an identity column. No domain is.
+pub fn check_identity_type(ty: Type, domain: Option<Oid>) -> Result<()> {
     match ty.kind {
-        TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8 => Ok(()),
+        TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8 if domain.is_none() => Ok(()),
         _ => {
             let message = "identity column type must be smallint, integer, or bigint";
             Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message))

@@ -61,7 +61,7 @@ impl Binder<'_> {
             self.check_column_type(&column.name, ty)?;
             let ty = self.declare_collation(ty, change.collation).map_err(without_position)?;
             if column.identity.is_some() {
-                check_identity_type(ty)?;
+                check_identity_type(ty, domain)?;
             }
             let value = self.conversion_expr(old, change, ty)?;
             let is_same = match &value {
