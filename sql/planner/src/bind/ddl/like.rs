@@ -197,14 +197,20 @@ impl Binder<'_> {
     pub(crate) fn expand_of_type(&mut self, table: &CreateTable) -> Result<(Option<OfType>, Vec<ColumnDef>)> {
         let Some(name) = &table.of_type else { return Ok((None, table.columns.clone())) };
         let ty = self.resolve_type(name).map_err(without_position)?;
-        let fields = self.settings.text.fields(ty.kind).filter(|_| ty.kind.repr() == Repr::Record);
+        // The row type of a relation has the relation's OID.
+        let is_standalone = ty.kind.repr() == Repr::Record && self.catalog.relation(ty.kind.oid()).is_none();
+        let fields = self.settings.text.fields(ty.kind).filter(|_| is_standalone);
         let Some(fields) = fields.map(<[_]>::to_vec) else {
             let message = format!("type {} is not a composite type", self.format_type(ty));
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
         };
         let mut columns = Vec::with_capacity(fields.len());
         for field in &fields {
-            let written = table.columns.iter().find(|column| column.name.name == field.name);
+            let mut options = table.columns.iter().filter(|column| column.name.name == field.name);
+            let written = options.next();
+            if options.next().is_some() {
+                return Err(duplicate_column(&field.name));
+            }
             let name = Ident { name: field.name.clone(), position: name.position };
             let column = written.cloned().unwrap_or(ColumnDef {
                 name,
