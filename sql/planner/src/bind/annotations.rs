@@ -53,6 +53,8 @@ pub struct Annotations {
     pub stars: BTreeMap<usize, Vec<ColumnAnnotation>>,
     /// The fields that each `(x).*` expands to.
     pub fields: BTreeMap<usize, Vec<String>>,
+    /// The domains of the fields that each `(x).name` or `(x).*` selects from a composite value.
+    pub field_domains: BTreeMap<usize, Vec<Option<Oid>>>,
     /// The columns of USING and NATURAL, by the position of the join.
     pub using: BTreeMap<usize, Vec<String>>,
     /// Constants whose type was inferred from the context.

@@ -175,6 +175,7 @@ impl Binder<'_> {
             };
             return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(operand.position));
         };
+        self.annotate(|notes| notes.field_domains.insert(position, vec![fields[at].domain]));
         self.field_at(value, &fields, at, position)
     }
 
@@ -188,6 +189,9 @@ impl Binder<'_> {
         }
         let value = self.bind_expr(operand)?;
         let fields = self.fields_of(&value, "*", operand.position)?;
+        self.annotate(|notes| {
+            notes.field_domains.insert(position, fields.iter().map(|field| field.domain).collect())
+        });
         let mut all = Vec::with_capacity(fields.len());
         for (at, field) in fields.iter().enumerate() {
             all.push((field.name.clone(), self.field_at(value.clone(), &fields, at, position)?));

@@ -1,7 +1,7 @@
 //! Finds the domains of a query's output columns, for CREATE TABLE AS and views.
 //!
 //! Bound expressions carry only base types, so this pass walks the syntax tree with the binder's
-//! [`Annotations`]. A column keeps its domain if it is a column reference, a cast, a user
+//! [`Annotations`]. A column keeps its domain if it is a column reference, a field, a cast, a user
 //! function's result, or a choice among values of one domain (CASE, COALESCE, VALUES, set
 //! operations). Everything else has the base type.
 
@@ -95,7 +95,12 @@ impl<'a> Resolver<'a> {
                 self.notes.stars.get(position)?.iter().map(|column| self.column(column)).collect()
             }
             SelectItem::Expr { expr: Expr { kind: ExprKind::Fields(_), position }, .. } => {
-                vec![None; self.notes.fields.get(position)?.len()]
+                match self.notes.field_domains.get(position) {
+                    Some(domains) => domains.clone(),
+                    None => {
+                        self.notes.stars.get(position)?.iter().map(|column| self.column(column)).collect()
+                    }
+                }
             }
             SelectItem::Expr { expr, .. } => vec![self.expr(expr)],
         })
@@ -115,6 +120,11 @@ impl<'a> Resolver<'a> {
     fn expr(&mut self, expr: &'a Expr) -> Option<Oid> {
         match &expr.kind {
             ExprKind::Column(_) => self.column(self.notes.columns.get(&expr.position)?),
+            ExprKind::Field { .. } => match self.notes.field_domains.get(&expr.position) {
+                Some(domains) => *domains.first()?,
+                // A field of a whole-row reference is bound as a column.
+                None => self.column(self.notes.columns.get(&expr.position)?),
+            },
             ExprKind::Cast { ty, .. } => self.notes.types.get(&ty.position)?.1,
             ExprKind::Grouped(operand) | ExprKind::Collate { operand, .. } => self.expr(operand),
             ExprKind::Subquery(query) => *self.query(query).first()?,
