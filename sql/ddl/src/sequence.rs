@@ -106,7 +106,17 @@ impl Ddl<'_> {
         let options = match &alter.change {
             SequenceChange::Options(options) => &**options,
             SequenceChange::SetUnlogged(unlogged) => return self.set_unlogged(&table, *unlogged).await,
-            SequenceChange::OwnerTo(role) => return self.set_owner(&table, role).await,
+            SequenceChange::OwnerTo(role) => {
+                let owner = self.resolve_role(role)?.id;
+                let linked = sequence.owned_by.and_then(|(id, _)| self.catalog().table(id).cloned());
+                if let Some(linked) = linked.filter(|linked| owner != linked.owner && owner != table.owner) {
+                    let message = format!("cannot change owner of sequence \"{}\"", table.name);
+                    let detail =
+                        format!("Sequence \"{}\" is linked to table \"{}\".", table.name, linked.name);
+                    return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).detail(detail));
+                }
+                return self.set_owner(&table, role).await;
+            }
             SequenceChange::SetSchema(schema) => return self.set_schema(&table, schema).await,
             SequenceChange::RenameTo(to) => return self.rename_sequence(&table, &to.name).await,
         };
