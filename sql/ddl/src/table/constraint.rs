@@ -230,10 +230,23 @@ impl Ddl<'_> {
             if key.table != table.id {
                 self.lock(key.table).await?;
             }
-            self.check_references(table, key.id).await?;
-            let mut changed = (**table).clone();
-            changed.foreign_keys[position].validated = true;
-            self.put(changed).await?;
+            // The rows are in the partitions, so their clones are validated even with ONLY.
+            let mut pending = vec![(table.id, key.id)];
+            while let Some((member, id)) = pending.pop() {
+                let Some(member) = self.lock(member).await? else { continue };
+                let Some(at) = member.foreign_keys.iter().position(|key| key.id == id) else { continue };
+                if !member.foreign_keys[at].validated {
+                    self.check_references(&member, id).await?;
+                    let mut changed = (*member).clone();
+                    changed.foreign_keys[at].validated = true;
+                    self.put(changed).await?;
+                }
+                let catalog = self.catalog();
+                for child in catalog.children(member.id) {
+                    let clones = child.foreign_keys.iter().filter(|key| key.parent == Some(id));
+                    pending.extend(clones.map(|key| (child.id, key.id)));
+                }
+            }
             return Ok(());
         }
         let Some(position) = table.checks.iter().position(|check| check.name == name) else {
