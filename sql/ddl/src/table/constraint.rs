@@ -10,7 +10,7 @@ use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::large_value::{decode_inline, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_catalog::{CheckDesc, ObjectHeader, TableDesc};
+use cairn_sql_catalog::{Catalog, CheckDesc, ObjectHeader, TableDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
@@ -236,7 +236,7 @@ impl Ddl<'_> {
                 let Some(member) = self.lock(member).await? else { continue };
                 let Some(at) = member.foreign_keys.iter().position(|key| key.id == id) else { continue };
                 if !member.foreign_keys[at].validated {
-                    self.check_references(&member, id).await?;
+                    self.check_references(&member, id, None).await?;
                     let mut changed = (*member).clone();
                     changed.foreign_keys[at].validated = true;
                     self.put(changed).await?;
@@ -271,7 +271,19 @@ impl Ddl<'_> {
 
     /// Runs `bind` with a binder for this transaction's catalog.
     pub(crate) fn bind<T>(&self, bind: impl FnOnce(&mut Binder<'_>) -> Result<T>) -> Result<T> {
-        let view = self.catalog_view();
+        self.bind_in(None, bind)
+    }
+
+    /// Like [`Ddl::bind`], but uses the `earlier` version of the catalog if there is one.
+    pub(crate) fn bind_in<T>(
+        &self,
+        earlier: Option<&Arc<Catalog>>,
+        bind: impl FnOnce(&mut Binder<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let mut view = self.catalog_view();
+        if let Some(earlier) = earlier {
+            view.catalog = Arc::clone(earlier);
+        }
         let settings = PlanSettings { text: self.eval.text.clone(), ..PlanSettings::default() };
         let mut binder = Binder::new(&view, &settings, &[]);
         let bound = bind(&mut binder)?;

@@ -8,17 +8,21 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{DescriptorKind, ForeignKeyDesc, IndexDesc, TableDesc};
+use cairn_sql_catalog::{Catalog, DescriptorKind, ForeignKeyDesc, IndexDesc, TableDesc};
 use cairn_sql_exec::dml::foreign_key::TableKeyConstraints;
 use cairn_sql_parser::ast::{ForeignKey, Ident, ReferentialAction};
 use cairn_sql_planner::bind::TableChanges;
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
-use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, Type};
 
 use super::constraint::{LatestRowScan, undefined_constraint};
 use super::persistence::check_reference;
 use crate::Ddl;
+
+fn is_violation(checked: &Result<()>) -> bool {
+    checked.as_ref().is_err_and(|error| error.state() == SqlState::FOREIGN_KEY_VIOLATION)
+}
 
 fn sql_error(state: &[u8; 5], message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState(*state), message.into())
@@ -103,7 +107,7 @@ impl Ddl<'_> {
             self.put(parent).await?;
         }
         if key.validated && !is_new {
-            self.check_references(&changed, key.id).await?;
+            self.check_references(&changed, key.id, None).await?;
         }
         self.clone_to_partitions(table.id, key.id).await
     }
@@ -285,24 +289,67 @@ impl Ddl<'_> {
     }
 
     /// Verifies that all rows of a table satisfy one of its foreign keys. Both tables must be
-    /// locked.
-    pub(crate) async fn check_references(&mut self, table: &Arc<TableDesc>, constraint: Oid) -> Result<()> {
+    /// locked. Ignores the rows that also violate it under the `earlier` version of the catalog.
+    #[boxed]
+    pub(crate) async fn check_references(
+        &mut self,
+        table: &Arc<TableDesc>,
+        constraint: Oid,
+        earlier: Option<&Arc<Catalog>>,
+    ) -> Result<()> {
         // DISABLE TRIGGER applies to writes, but not to validation.
         let mut enabled = (**table).clone();
         enabled.fk_trigger_states.clear();
         let table = &Arc::new(enabled);
-        let changes = TableChanges { inserts: true, ..TableChanges::default() };
-        let mut rules: WriteConstraints =
-            self.bind(|binder| binder.bind_write_constraints([(table.clone(), changes)]))?;
-        let referencing = rules.tables.get_mut(&table.id).expect("the table has a foreign key");
-        referencing.outgoing_keys.retain(|reference| reference.key.id == constraint);
-        let relations = TableKeyConstraints::new(table, &rules)?.expect("the table has a foreign key");
+        let current = self.compile_reference(table, constraint, None)?;
+        let previous = match earlier {
+            Some(_) => Some(self.compile_reference(table, constraint, earlier)?),
+            None => None,
+        };
         let mut rows = LatestRowScan::new(table, self.txn).await?;
         while let Some(chunk) = rows.next(self.txn).await? {
             let before = self.txn.begin_latest_read(rows.read_ts, false);
-            let checked = relations.check_rows(table, self.txn, &chunk, self.eval).await;
+            let mut checked = current.check_rows(table, self.txn, &chunk, self.eval).await;
+            if let Some(previous) = &previous
+                && is_violation(&checked)
+            {
+                checked = self.check_new_violations(table, &chunk, previous, &current).await;
+            }
             self.txn.end_latest_read(before);
             checked?;
+        }
+        Ok(())
+    }
+
+    /// Compiles the check of one foreign key, under the `earlier` or else the current catalog.
+    fn compile_reference(
+        &self,
+        table: &Arc<TableDesc>,
+        constraint: Oid,
+        earlier: Option<&Arc<Catalog>>,
+    ) -> Result<TableKeyConstraints> {
+        let changes = TableChanges { inserts: true, ..TableChanges::default() };
+        let mut rules: WriteConstraints =
+            self.bind_in(earlier, |binder| binder.bind_write_constraints([(table.clone(), changes)]))?;
+        let referencing = rules.tables.get_mut(&table.id).expect("the table has a foreign key");
+        referencing.outgoing_keys.retain(|reference| reference.key.id == constraint);
+        Ok(TableKeyConstraints::new(table, &rules)?.expect("the table has a foreign key"))
+    }
+
+    /// Fails if one of `rows` satisfies `previous` but not `current`.
+    async fn check_new_violations(
+        &mut self,
+        table: &TableDesc,
+        rows: &[Vec<Datum>],
+        previous: &TableKeyConstraints,
+        current: &TableKeyConstraints,
+    ) -> Result<()> {
+        for row in rows.chunks(1) {
+            let checked = previous.check_rows(table, self.txn, row, self.eval).await;
+            if !is_violation(&checked) {
+                checked?;
+                current.check_rows(table, self.txn, row, self.eval).await?;
+            }
         }
         Ok(())
     }
@@ -315,7 +362,7 @@ impl Ddl<'_> {
         while let Some((table, id)) = pending.pop_front() {
             let Some(table) = self.lock(table).await? else { continue };
             if table.foreign_keys.iter().any(|key| key.id == id && key.validated) {
-                self.check_references(&table, id).await?;
+                self.check_references(&table, id, None).await?;
             }
             let catalog = self.catalog();
             for child in catalog.children(table.id) {

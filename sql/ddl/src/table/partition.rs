@@ -310,7 +310,7 @@ impl Ddl<'_> {
             changed.foreign_keys.push(new.clone());
             let changed = self.put(changed).await?;
             if validated {
-                self.check_references(&changed, id).await?;
+                self.check_references(&changed, id, None).await?;
             }
         }
         self.clone_to_partitions(partition, new.id).await
@@ -553,12 +553,12 @@ impl Ddl<'_> {
         names
     }
 
-    /// Checks that no validated foreign key references rows of a partition that is being detached.
+    /// Checks that no enforced foreign key references rows of a partition that is being detached.
     /// `catalog` is the version in which it is still attached. The referencing tables are locked
     /// with `strength`.
     async fn check_detached(
         &mut self,
-        catalog: &Catalog,
+        catalog: &Arc<Catalog>,
         parent: &TableDesc,
         partition: &TableDesc,
         strength: LockStrength,
@@ -569,7 +569,8 @@ impl Ddl<'_> {
             .flat_map(|ancestor| ancestor.referenced_by.iter().map(move |child| (ancestor, *child)))
             .filter_map(|(ancestor, child)| Some((ancestor, catalog.table(child)?)))
             .flat_map(|(ancestor, child)| {
-                let keys = child.foreign_keys.iter().filter(|key| key.table == ancestor.id && key.validated);
+                let keys =
+                    child.foreign_keys.iter().filter(|key| key.table == ancestor.id && !key.not_enforced);
                 keys.map(move |key| {
                     (child.id, key.id, ancestor.foreign_key_name(key, partition.id).to_owned())
                 })
@@ -591,7 +592,9 @@ impl Ddl<'_> {
                 };
                 let Some(own) = table.foreign_keys.iter().find(is_target) else { continue };
                 copies.push(own.id);
-                let Err(error) = self.check_references(&table, own.id).await else { continue };
+                // A NOT VALID key may have violations that the detach does not cause.
+                let earlier = (!own.validated).then_some(catalog);
+                let Err(error) = self.check_references(&table, own.id, earlier).await else { continue };
                 if error.state() != SqlState::FOREIGN_KEY_VIOLATION {
                     return Err(error);
                 }
