@@ -1,0 +1,11 @@
+-- VALIDATE CONSTRAINT checks a foreign key in all partitions, even with ONLY.
+CREATE TABLE keys (k int PRIMARY KEY);
+CREATE TABLE refs (k int) PARTITION BY LIST (k);
+CREATE TABLE middle PARTITION OF refs DEFAULT PARTITION BY LIST (k);
+CREATE TABLE leaf PARTITION OF middle DEFAULT;
+INSERT INTO refs VALUES (1);
+ALTER TABLE refs ADD CONSTRAINT late FOREIGN KEY (k) REFERENCES keys NOT VALID;
+ALTER TABLE ONLY refs VALIDATE CONSTRAINT late;
+INSERT INTO keys VALUES (1);
+ALTER TABLE ONLY refs VALIDATE CONSTRAINT late;
+SELECT conrelid::regclass, convalidated FROM pg_constraint WHERE conname = 'late' ORDER BY conrelid;
