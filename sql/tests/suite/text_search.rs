@@ -74,3 +74,22 @@ fn an_invalid_index_protects_only_its_own_configuration() {
         client.script(script).await;
     });
 }
+
+#[test]
+fn scans_skip_an_index_whose_configuration_was_replaced() {
+    with_nodes(1, |_, [node, other]| async move {
+        let script = "CREATE TEXT SEARCH CONFIGURATION a (COPY = english)
+            CREATE FUNCTION words(text) RETURNS tsvector LANGUAGE sql IMMUTABLE \
+                AS $$SELECT to_tsvector('public.a', $1)$$
+            CREATE TABLE t (body text)
+            CREATE INDEX i ON t USING gin (words(body))
+            INSERT INTO t VALUES ('cats')
+            ALTER TEXT SEARCH CONFIGURATION a RENAME TO b
+            CREATE TEXT SEARCH CONFIGURATION a (COPY = simple)";
+        Client::new(&node, 1).script(script).await;
+        other.refresh_catalog(&CancelToken::default()).await.expect("reload the catalog");
+        let script = "SET enable_seqscan = off
+            SELECT count(*) FROM t WHERE words(body) @@ 'cats'::tsquery => 1";
+        Client::new(&other, 2).script(script).await;
+    });
+}

@@ -286,6 +286,11 @@ pub fn usable_rows(
     if desc.is_incomplete || table.indexes_after_snapshot.contains(&desc.id) {
         return None;
     }
+    // An expression stays unbound if the names in a function's body no longer refer to the objects
+    // with which the entries were computed.
+    if desc.expressions().any(|expression| !expression.is_bound()) {
+        return None;
+    }
     let primary = &table.indexes[0];
     if desc.id != primary.id && (desc.has_stale_collation() || primary.has_stale_collation()) {
         return None;
