@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use cairn_sql_catalog::CatalogReader;
 use cairn_sql_parser::ast::{Expr, ExprKind, Query, QueryBody, SelectItem, Statement, TableRef};
-use cairn_sql_types::Oid;
 use cairn_sql_types::domain::{array_oid, split_oid};
+use cairn_sql_types::{Oid, TextContext};
 
 use crate::bind::{Annotations, Binder, ColumnAnnotation};
 
@@ -20,16 +20,18 @@ type Domains = Vec<Option<Oid>>;
 impl Binder<'_> {
     /// Returns the domains of the output columns of `query`, whose binding produced `notes`.
     pub(crate) fn output_domains(&self, query: &Query, notes: &Annotations) -> Domains {
-        Resolver { catalog: self.catalog, notes, ctes: Vec::new(), derived: BTreeMap::new() }.query(query)
+        let (catalog, text) = (self.catalog, &self.settings.text);
+        Resolver { catalog, text, notes, ctes: Vec::new(), derived: BTreeMap::new() }.query(query)
     }
 }
 
 struct Resolver<'a> {
     catalog: &'a dyn CatalogReader,
+    text: &'a TextContext,
     notes: &'a Annotations,
     /// Visible CTEs, innermost last.
     ctes: Vec<(&'a str, Domains)>,
-    /// Subqueries and CTE references in FROM, by position in the text.
+    /// Subqueries, functions and CTE references in FROM, by position in the text.
     derived: BTreeMap<usize, Domains>,
 }
 
@@ -83,8 +85,31 @@ impl<'a> Resolver<'a> {
                 self.table_ref(first);
                 joins.iter().for_each(|join| self.table_ref(&join.right));
             }
+            TableRef::Functions { calls, ordinality, .. } if calls.len() == 1 => {
+                let position = calls[0].name.position;
+                let domains = self.function(position, *ordinality).unwrap_or_default();
+                self.derived.insert(position, domains);
+            }
             TableRef::Functions { .. } | TableRef::Sampled { .. } | TableRef::AliasedJoin { .. } => {}
         }
+    }
+
+    /// Returns the domains that the user-defined function in FROM at `position` declares.
+    fn function(&self, position: usize, ordinality: bool) -> Option<Domains> {
+        let called = self.catalog.routine(*self.notes.routines.get(&position)?)?;
+        let routine = &called.definition;
+        let columns: Vec<_> = match self.text.fields(routine.result.ty.kind) {
+            Some(fields) => fields.iter().map(|field| (field.ty.kind, field.domain)).collect(),
+            None if routine.outputs().count() < 2 => return Some(vec![routine.result.domain]),
+            None => routine.outputs().map(|arg| (arg.ty.kind, arg.domain)).collect(),
+        };
+        // The binder expands a composite first column, which may be declared as polymorphic.
+        let width = self.notes.relations.get(&position)?.columns.len();
+        if self.text.fields(columns.first()?.0).is_some() || width != columns.len() + usize::from(ordinality)
+        {
+            return None;
+        }
+        Some(columns.into_iter().map(|(_, domain)| domain).collect())
     }
 
     /// Returns `None` if the number of columns that the item expands to is unknown.
