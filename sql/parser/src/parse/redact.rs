@@ -171,5 +171,7 @@ fn is_any(token: &str, words: &[&str]) -> bool {
 fn first_marker_end(text: &str) -> Option<usize> {
     let text = text.to_ascii_lowercase();
     let markers = STORAGE_MARKERS.into_iter().chain(OTHER_MARKERS);
-    markers.filter_map(|marker| Some(text.find(marker)? + marker.len())).min()
+    // `find` first preprocesses its pattern, which costs far more than searching a short statement.
+    let present = markers.filter(|marker| text.contains(*marker));
+    present.filter_map(|marker| Some(text.find(marker)? + marker.len())).min()
 }
