@@ -35,7 +35,7 @@ build: tools
 run: build ## start a durable single node on 127.0.0.1:26432
 	$(CARGO_TARGET_DIR)/quick/cairn start --store $(STORE)
 
-release: tools ## build the binary for benchmarks: up to 50% faster, but slower to compile
+release: tools ## build the binary for benchmarks: up to 70% faster, but slower to compile
 	.ci/cargo build --release -p cairn-server
 
 .PHONY: dist dist-test console-test drill drill-smoke
