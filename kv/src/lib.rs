@@ -24,7 +24,6 @@ pub mod env;
 pub mod error;
 pub mod gc;
 pub mod hlc;
-mod injected_bugs;
 pub mod local_keys;
 pub mod mvcc;
 mod proto;

@@ -18,6 +18,9 @@
 //! - [`debug`]: inspection of a stopped store.
 //! - [`trace`]: spans for distributed tracing.
 
+#[macro_use]
+mod injected_bugs;
+
 pub mod command;
 pub mod debug;
 mod descriptor;

@@ -34,7 +34,7 @@ fn package_name(directory: &str) -> String {
 }
 
 /// Returns the directories of all crates except `excluded`.
-fn crates_except(excluded: [&str; 2]) -> impl Iterator<Item = &'static str> {
+fn crates_except<const N: usize>(excluded: [&str; N]) -> impl Iterator<Item = &'static str> {
     LAYERS.into_iter().filter(move |name| !excluded.contains(name))
 }
 
@@ -56,7 +56,7 @@ fn dependencies_point_down() {
             for dependency in dependencies.keys().filter_map(|key| key.strip_prefix("cairn-")) {
                 let dependency_layer =
                     LAYERS.iter().position(|other| package_name(other) == dependency).expect("a known crate");
-                if dependency_layer <= layer {
+                if dependency_layer < layer {
                     violations.push(format!("{name} depends on {dependency} ({section})"));
                 }
             }
@@ -87,7 +87,7 @@ fn the_lower_sql_crates_do_not_depend_on_transactions_or_raft() {
 /// Tests always build with the `injected-bugs` feature, so the compiler does not check this.
 #[test]
 fn the_server_builds_without_injected_bugs() {
-    for name in crates_except(["jepsen", "kv"]) {
+    for name in crates_except(["jepsen"]) {
         let text = fs::read_to_string(workspace_root().join(name).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
         assert!(!manifest["dependencies"].to_string().contains("injected-bugs"), "{name}");

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::env::BoxFuture;
-use cairn_kv::{Timestamp, boxed, injected};
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{ShardId, SplitReason, Store};
+use cairn_raft::{ShardId, SplitReason, Store, injected};
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -117,7 +117,7 @@ pub struct DbConfig {
     pub faults: TestingKnobs,
 }
 
-cairn_kv::bug_switches! {
+cairn_raft::bug_switches! {
     /// Injected bugs. Each breaks one part of the protocol, so that a test can prove that its
     /// checker notices.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

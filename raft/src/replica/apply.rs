@@ -11,7 +11,7 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::stats::StatsDelta;
 use cairn_kv::thresholds::Thresholds;
-use cairn_kv::{Error, Result, Timestamp, injected};
+use cairn_kv::{Error, Result, Timestamp};
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
 

@@ -13,7 +13,7 @@ use cairn_kv::effects::{Applier, Effects};
 use cairn_kv::engine::Cf;
 use cairn_kv::env::NodeId;
 use cairn_kv::stats::RangeChanges;
-use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
+use cairn_kv::{Error, Result, Timestamp, local_keys};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 

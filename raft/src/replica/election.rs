@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use cairn_kv::env::NodeId;
-use cairn_kv::{Error, Result, injected};
+use cairn_kv::{Error, Result};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 

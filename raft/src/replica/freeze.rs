@@ -19,8 +19,8 @@
 //! Steps 2 and 3 depend only on replicated state, so whichever stores lead after a failure complete
 //! them. `txn/tests/models/shard_merge.rs` is a model of this protocol.
 
+use cairn_kv::Timestamp;
 use cairn_kv::env::NodeId;
-use cairn_kv::{Timestamp, injected};
 
 use super::Replica;
 use crate::command::{

@@ -7,7 +7,7 @@
 //! lease before it has applied its whole log.
 
 use cairn_kv::env::NodeId;
-use cairn_kv::{Error, Result, Timestamp, injected};
+use cairn_kv::{Error, Result, Timestamp};
 use raft::eraftpb::Entry;
 
 use super::{ApplyOutcome, Replica};

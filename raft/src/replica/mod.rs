@@ -35,7 +35,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::env::NodeId;
 use cairn_kv::stats::RangeChanges;
-use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
+use cairn_kv::{Error, Result, Timestamp, local_keys};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
 

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 
 use cairn_kv::effects::Effects;
-use cairn_kv::injected;
 use cairn_kv::version::in_span;
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use cairn_kv::effects::Applier;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::NodeId;
-use cairn_kv::{Error, Result, Timestamp, injected, local_keys};
+use cairn_kv::{Error, Result, Timestamp, local_keys};
 use prost::Message as _;
 use raft::StateRole;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine, SharedEngine, WriteBatch};
 use cairn_kv::env::{self, Runtime};
-use cairn_kv::{Error, Result, injected, local_keys, thresholds};
+use cairn_kv::{Error, Result, local_keys, thresholds};
 use prost::Message as _;
 use raft::eraftpb::HardState;
 

@@ -77,7 +77,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf, Engine, EngineSnapshot, WriteBatch};
 use cairn_kv::env::{Channel, NodeId};
-use cairn_kv::{Result, injected, local_keys};
+use cairn_kv::{Result, local_keys};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use prost::Message as _;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::env::{Channel, Clock, Disk, Env, NodeId};
 use cairn_kv::hlc::Hlc;
-use cairn_kv::{Result, Timestamp, boxed, injected};
+use cairn_kv::{Result, Timestamp, boxed};
 use futures_util::FutureExt;
 use parking_lot::RwLock;
 use prost::Message as _;

@@ -27,7 +27,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use cairn_kv::effects::Effects;
 use cairn_kv::env::{BoxFuture, NodeId};
-use cairn_kv::{Result, Timestamp, injected};
+use cairn_kv::{Result, Timestamp};
 use raft::eraftpb::{self, Entry, EntryType, HardState};
 
 use super::cluster::DISK_STALL_NANOS;

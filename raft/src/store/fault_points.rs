@@ -6,7 +6,6 @@
 //! of the shipped binary.
 
 use cairn_kv::env::BoxFuture;
-use cairn_kv::injected;
 use futures_util::future::OptionFuture;
 
 use super::{ShardId, Store, StoreInner};

@@ -23,7 +23,7 @@ use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::{Cf, Engine, SharedEngine};
 use cairn_kv::env::{self, Runtime};
 use cairn_kv::thresholds::{FilterThresholds, Thresholds};
-use cairn_kv::{Error, Result, boxed, injected, local_keys};
+use cairn_kv::{Error, Result, boxed, local_keys};
 use parking_lot::Mutex;
 
 use super::driver::WorkItem;

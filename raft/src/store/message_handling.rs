@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use cairn_kv::Result;
 use cairn_kv::env::{Channel, NodeId};
-use cairn_kv::{Result, injected};
 use prost::Message as _;
 use raft::eraftpb::{self, Entry, EntryType, MessageType};
 

@@ -32,7 +32,7 @@ use cairn_kv::env::{BoxFuture, Env, NodeId};
 use cairn_kv::hlc::Hlc;
 use cairn_kv::stats::StatsDelta;
 use cairn_kv::thresholds::{self, Thresholds};
-use cairn_kv::{Timestamp, boxed, injected, local_keys};
+use cairn_kv::{Timestamp, boxed, local_keys};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 
@@ -137,7 +137,7 @@ impl Default for BootstrapConfig {
     }
 }
 
-cairn_kv::bug_switches! {
+bug_switches! {
     /// Deliberate bugs, which tests enable to prove that the simulator finds them.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct StoreTestingKnobs {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_kv::engine::{Cf, Engine, SharedEngine, WriteBatch};
 use cairn_kv::env::{Env, NodeId, Rng};
 use cairn_kv::hlc::Hlc;
-use cairn_kv::{Error, Result, Timestamp, encoding, injected, local_keys};
+use cairn_kv::{Error, Result, Timestamp, encoding, local_keys};
 use prost::Message as _;
 use raft::eraftpb::EntryType;
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use cairn_kv::env::{Disk, Rng};
-use cairn_kv::{Error, Result, Timestamp, injected};
+use cairn_kv::{Error, Result, Timestamp};
 use parking_lot::RwLock;
 
 use self::record::{BLOCK, Item, Items, RecordHeader, RecordKind, RecordWriter, RedoMarker};

@@ -58,9 +58,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, boxed, injected};
-use cairn_raft::ShardId;
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{ShardId, injected};
 
 use super::deadlock::with_deadlock_detection;
 use super::participant::{Participant, RequestContext, TxnParts};

@@ -20,9 +20,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::{self, Row};
-use cairn_kv::{Timestamp, boxed, injected};
-use cairn_raft::ShardId;
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::MAX_COMMAND_BYTES;
+use cairn_raft::{ShardId, injected};
 use smallvec::smallvec;
 
 use super::deadlock::with_deadlock_detection;

@@ -44,8 +44,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, boxed, injected};
-use cairn_raft::{Ranges, ShardId, Store};
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::{Ranges, ShardId, Store, injected};
 use futures_util::future::join_all;
 
 use super::participant::{Participant, RequestContext};

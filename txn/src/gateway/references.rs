@@ -15,9 +15,9 @@
 //! savepoint.
 
 use bytes::Bytes;
-use cairn_kv::injected;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
+use cairn_raft::injected;
 use hashbrown::HashTable;
 
 use super::deadlock::with_deadlock_detection;

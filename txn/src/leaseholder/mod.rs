@@ -30,10 +30,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairn_kv::Timestamp;
 use cairn_kv::engine::Engine;
 use cairn_kv::mvcc::TombstoneCache;
-use cairn_kv::{Timestamp, injected};
-use cairn_raft::{Lease, ShardId, Store};
+use cairn_raft::{Lease, ShardId, Store, injected};
 use parking_lot::Mutex;
 
 use self::catalog_version::CatalogCommitCounter;

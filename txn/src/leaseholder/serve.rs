@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
-use cairn_kv::{Timestamp, injected, local_keys};
-use cairn_raft::FaultPoint;
+use cairn_kv::{Timestamp, local_keys};
+use cairn_raft::{FaultPoint, injected};
 use prost::Message;
 
 use super::catalog_version::CatalogVersion;

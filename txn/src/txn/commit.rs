@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use cairn_kv::mvcc::TxnId;
-use cairn_kv::{Timestamp, boxed, injected};
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::injected;
 use futures_util::future::join_all;
 
 use super::statement::Nesting;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::{Timestamp, boxed, injected};
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::injected;
 
 use super::{Isolation, Txn};
 use crate::gateway::deadlock::with_deadlock_detection;

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use cairn_kv::{Timestamp, boxed, injected};
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::injected;
 
 use super::{Isolation, ParticipantState, Txn};
 use crate::gateway::participant::TxnParts;

@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::{Timestamp, boxed, injected};
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::injected;
 
 use super::{Isolation, ParticipantState, Savepoint, Txn};
 use crate::TxnError;

@@ -47,7 +47,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_kv::{boxed, injected};
+use cairn_kv::boxed;
+use cairn_raft::injected;
 use cairn_sql_exec::copy::Format;
 use cairn_sql_parser::ast::Statement;
 use cairn_sql_types::Datum;

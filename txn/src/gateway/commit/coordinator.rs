@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, boxed, injected};
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{FaultPoint, ShardId};
+use cairn_raft::{FaultPoint, ShardId, injected};
 use futures_util::future::join_all;
 
 use crate::gateway::catalog::CatalogNotification;

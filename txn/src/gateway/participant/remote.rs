@@ -16,7 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::mvcc::block::Row as BlockRow;
 use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
-use cairn_kv::{Timestamp, boxed, injected};
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::injected;
 
 use self::batch::Prefetched;
 use super::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::mvcc::{self, SeqNum};
-use cairn_kv::{Timestamp, boxed, injected};
-use cairn_raft::FaultPoint;
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::{FaultPoint, injected};
 
 use super::read::{BlockReader, IntentView};
 use crate::leaseholder::Leaseholder;

@@ -9,11 +9,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::block::{self, Block, Row as BlockRow};
 use cairn_kv::mvcc::{self, LockValue, RowVisitor, Scanner, SeqNum, Strength, TombstoneCache, TxnId};
 use cairn_kv::version::{in_span, physical_end};
-use cairn_kv::{Timestamp, injected};
+use cairn_raft::injected;
 
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};

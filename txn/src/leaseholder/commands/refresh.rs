@@ -7,7 +7,8 @@
 //! ([`crate::leaseholder::concurrency::last_write`]). The validation of a commit's foreign key
 //! dependencies is also in this file.
 
-use cairn_kv::{Timestamp, injected, mvcc};
+use cairn_kv::{Timestamp, mvcc};
+use cairn_raft::injected;
 
 use crate::leaseholder::concurrency::admit::{ReadBlocker, next_key};
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};

@@ -15,7 +15,8 @@
 //!
 //! An error before step 3 leaves all locks unchanged.
 
-use cairn_kv::{Timestamp, injected, mvcc};
+use cairn_kv::{Timestamp, mvcc};
+use cairn_raft::injected;
 
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::{concurrent_update, leaseholder_changed};

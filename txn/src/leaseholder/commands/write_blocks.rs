@@ -25,7 +25,8 @@ use cairn_kv::effects::{BLOCKS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{AscendingReader, Cf, Engine};
 use cairn_kv::mvcc::block::{self, PackedBlock, Row};
 use cairn_kv::mvcc::{self, BLOCK_FORMAT, LockValue, SeqNum, Strength};
-use cairn_kv::{Timestamp, injected, version};
+use cairn_kv::{Timestamp, version};
+use cairn_raft::injected;
 use prost::Message;
 
 use super::lock::WaitPolicy;

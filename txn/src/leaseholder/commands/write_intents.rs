@@ -13,8 +13,8 @@ use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, SeqNum, Strength};
-use cairn_kv::{Timestamp, injected, version};
-use cairn_raft::FaultPoint;
+use cairn_kv::{Timestamp, version};
+use cairn_raft::{FaultPoint, injected};
 use prost::Message;
 
 use super::lock::WaitPolicy;

@@ -38,9 +38,9 @@ use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::{self, TxnId};
-use cairn_kv::{Timestamp, boxed, injected, local_keys};
-use cairn_raft::FaultPoint;
+use cairn_kv::{Timestamp, boxed, local_keys};
 use cairn_raft::store::FIRST_SHARD;
+use cairn_raft::{FaultPoint, injected};
 
 use super::commands::lock::{LockGuard, WaitPolicy};
 use super::concurrency::latch::{HashedKey, LatchGuard, LatchSet};

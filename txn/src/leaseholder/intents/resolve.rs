@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, ResolveSpan};
 use cairn_kv::mvcc::TxnId;
-use cairn_kv::{Timestamp, boxed, injected};
-use cairn_raft::FaultPoint;
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::{FaultPoint, injected};
 use parking_lot::Mutex;
 
 use super::holder::IntentHolder;

@@ -10,9 +10,8 @@
 
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
-use cairn_kv::injected;
 use cairn_kv::version::in_span;
-use cairn_raft::{Ranges, ShardId};
+use cairn_raft::{Ranges, ShardId, injected};
 
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;

@@ -22,9 +22,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_kv::{Timestamp, boxed, injected};
+use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{FaultPoint, Lease, LeaseChanges, ProposeError, ShardId, SplitReason};
+use cairn_raft::{FaultPoint, Lease, LeaseChanges, ProposeError, ShardId, SplitReason, injected};
 
 use super::{recovery, resume};
 use crate::closed_timestamp::run_closer;

@@ -31,7 +31,8 @@ use bytes::Bytes;
 use cairn_kv::engine::{Cf, EngineIter};
 use cairn_kv::mvcc::{self, Strength, TxnId, block};
 use cairn_kv::version::{in_span, physical_end};
-use cairn_kv::{Timestamp, injected, local_keys};
+use cairn_kv::{Timestamp, local_keys};
+use cairn_raft::injected;
 
 use crate::TxnError;
 use crate::leaseholder::Leaseholder;

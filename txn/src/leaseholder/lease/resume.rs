@@ -58,8 +58,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::mvcc::TxnId;
-use cairn_kv::{Timestamp, injected};
+use cairn_raft::injected;
 use prost::Message;
 use tokio::sync::mpsc;
 

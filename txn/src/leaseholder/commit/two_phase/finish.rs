@@ -15,10 +15,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::effects::{Effects, RawWrite};
 use cairn_kv::mvcc::TxnId;
-use cairn_kv::{Timestamp, injected};
-use cairn_raft::FaultPoint;
+use cairn_raft::{FaultPoint, injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::leaseholder::Leaseholder;

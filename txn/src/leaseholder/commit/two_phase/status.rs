@@ -25,8 +25,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::mvcc::{self, Strength, TxnId};
-use cairn_kv::{Timestamp, boxed, injected, local_keys};
-use cairn_raft::{FaultPoint, ShardId};
+use cairn_kv::{Timestamp, boxed, local_keys};
+use cairn_raft::{FaultPoint, ShardId, injected};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 

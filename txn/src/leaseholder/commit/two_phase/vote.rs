@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use cairn_kv::mvcc::SeqNum;
-use cairn_kv::{Timestamp, boxed, injected};
-use cairn_raft::{FaultPoint, ProposeError};
+use cairn_kv::{Timestamp, boxed};
+use cairn_raft::{FaultPoint, ProposeError, injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::leaseholder::commands::lock::WaitPolicy;

@@ -2,7 +2,8 @@
 //!
 //! The switches exist only with the Cargo feature `injected-bugs`, which tests and `cairn-jepsen`
 //! request. Without it the switch structs are empty and each check is the constant `false`, so the
-//! shipped binary contains neither the switches nor the faulty code.
+//! shipped binary contains neither the switches nor the faulty code. The feature belongs to the
+//! lowest crate that has a switch, so that the server and the tests share one build of the others.
 
 /// Declares a struct of `bool` switches. It has no fields without the `injected-bugs` feature.
 #[cfg(feature = "injected-bugs")]
