@@ -5,8 +5,6 @@
 //! serve at the same time. Several tests also enable an injected bug to show that they can detect a
 //! violation.
 
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +13,9 @@ use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ProposeError, StoreTestingKnobs};
 
-use support::nemesis::run_nemesis;
-use support::world::{MAX_CLOCK_SKEW_MICROS, World};
-use support::{content, put, read};
+use super::support::nemesis::run_nemesis;
+use super::support::world::{MAX_CLOCK_SKEW_MICROS, World};
+use super::support::{self, content, put, read};
 
 #[test]
 fn three_stores_elect_replicate_and_converge() {

@@ -1,5 +1,5 @@
 //! Benchmarks of commit and restart latency on a single store, with the real clock and runtime. Run
-//! them manually: `cargo test -p cairn-raft --test latency -- --ignored --nocapture`.
+//! them manually: `cargo test -p cairn-raft latency -- --ignored --nocapture`.
 //!
 //! `CAIRN_BENCH_DIR` selects the directory for the benchmarks that use real files.
 

@@ -1,8 +1,6 @@
 //! Simulation tests of replica changes: adding learners, changing voters, removing replicas, and
 //! the snapshots that new or lagging replicas need after log truncation.
 
-mod support;
-
 use std::sync::Arc;
 
 use cairn_kv::engine::{Cf, Engine};
@@ -13,9 +11,9 @@ use cairn_raft::debug::dump_log;
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ReplicaProgress, Store, StoreTestingKnobs};
 
-use support::nemesis::{RunStats, run_nemesis};
-use support::world::World;
-use support::{content, read};
+use super::support::nemesis::{RunStats, run_nemesis};
+use super::support::world::World;
+use super::support::{content, read};
 
 /// Configures snapshots with SST files of a few hundred bytes, and frequent log truncation.
 fn with_small_snapshots(mut world: World) -> World {

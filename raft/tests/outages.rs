@@ -2,8 +2,6 @@
 //! and one store at a time suffers a fault, and check that a cluster that is merely slow keeps its
 //! leader.
 
-mod support;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -13,8 +11,8 @@ use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, StoreTestingKnobs};
 
-use support::world::World;
-use support::{lease_for, put};
+use super::support::world::World;
+use super::support::{self, lease_for, put};
 
 const NODES: usize = 3;
 

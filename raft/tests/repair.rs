@@ -1,7 +1,5 @@
 //! Simulation tests of replica checksums, damaged stores, and the choice of surviving replicas.
 
-mod support;
-
 use std::sync::Arc;
 
 use cairn_kv::damage::DamageFlag;
@@ -14,8 +12,8 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ReplicaChecksum, StoreTestingKnobs};
 use futures_util::future::{join, try_join_all};
 
-use support::world::World;
-use support::{content, put, read, write};
+use super::support::world::World;
+use super::support::{content, put, read, write};
 
 /// Returns each node's checksum of the first shard. A write follows in the same batch.
 async fn checksums(world: &World, leader: usize, id: u64) -> Vec<ReplicaChecksum> {

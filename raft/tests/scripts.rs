@@ -3,8 +3,6 @@
 //!
 //! Timestamps, salts and the cluster ID are masked in the output.
 
-mod support;
-
 use std::error::Error;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -18,7 +16,7 @@ use cairn_raft::debug::{check_log, dump_log};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Store, StoreConfig, StoreTestingKnobs};
 
-use support::{Machine, OpenStore, put, read};
+use super::support::{self, Machine, OpenStore, put, read};
 
 struct Runner {
     machine: Machine,

@@ -2,8 +2,6 @@
 //! replica removal and closed timestamps. Many of them make a store miss some of these events and
 //! check that it catches up.
 
-mod support;
-
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -16,9 +14,9 @@ use cairn_kv::sim::{Link, SimRng};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ProposeError, Ranges, SplitReason, Store, StoreTestingKnobs};
 
-use support::nemesis::run_nemesis;
-use support::world::World;
-use support::{content, lease_for, read, seeds, write};
+use super::support::nemesis::run_nemesis;
+use super::support::world::World;
+use super::support::{self, content, lease_for, read, seeds, write};
 
 /// Split keys that produce six ranges.
 const SPLITS: [&str; 5] = ["b", "f", "k", "p", "t"];

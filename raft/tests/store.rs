@@ -1,8 +1,6 @@
 //! Tests of a single store on a simulated disk, clock and executor: durability across crashes,
 //! group commit, flushes, log truncation and the checks at startup.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,8 +15,8 @@ use cairn_raft::{ProposeError, Store, StoreConfig, StoreError, StoreTestingKnobs
 use futures_util::future::{join_all, join4};
 use prost::Message as _;
 
-use support::stall::Stalls;
-use support::{Machine, OpenStore, content, get, put, small_config, write};
+use super::support::stall::Stalls;
+use super::support::{self, Machine, OpenStore, content, get, put, small_config, write};
 
 #[test]
 fn acknowledged_writes_survive_a_crash() {

@@ -84,6 +84,19 @@ fn the_lower_sql_crates_do_not_depend_on_transactions_or_raft() {
     }
 }
 
+/// Cargo does not discover the test files of these crates, so an undeclared one would never run.
+#[test]
+fn all_test_files_are_declared() {
+    for name in ["kv", "raft", "txn"] {
+        let directory = workspace_root().join(name).join("tests");
+        let main = fs::read_to_string(directory.join("main.rs")).unwrap();
+        for (path, _) in sources(&directory).iter().filter(|(path, _)| path.parent() == Some(&directory)) {
+            let module = path.file_stem().unwrap().to_string_lossy();
+            assert!(module == "main" || main.contains(&format!("mod {module};")), "{}", path.display());
+        }
+    }
+}
+
 /// Tests always build with the `injected-bugs` feature, so the compiler does not check this.
 #[test]
 fn the_server_builds_without_injected_bugs() {

@@ -7,32 +7,17 @@
 //! Set `CAIRN_SEEDS=500` to search more seeds than the default, and `CAIRN_FIRST_SEED` to start at
 //! another seed.
 
-#[path = "cluster/auto_split_merge.rs"]
 mod auto_split_merge;
-#[path = "cluster/catalog.rs"]
 mod catalog;
-#[path = "cluster/change_feed.rs"]
 mod change_feed;
-#[path = "support/client.rs"]
-mod client;
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "cluster/costs.rs"]
 mod costs;
-#[path = "cluster/failover.rs"]
 mod failover;
-#[path = "support/history.rs"]
-mod history;
-#[path = "cluster/partial_replication.rs"]
+#[path = "support/cluster.rs"]
+mod nodes;
 mod partial_replication;
-#[path = "cluster/ranges.rs"]
 mod ranges;
-#[path = "cluster/shard_changes.rs"]
 mod shard_changes;
-#[path = "cluster/shards.rs"]
 mod shards;
-mod support;
-#[path = "cluster/votes.rs"]
 mod votes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,11 +28,12 @@ use bytes::Bytes;
 use cairn_kv::env::{Clock, Rng};
 use cairn_kv::sim::{Link, SimRng};
 use cairn_txn::{CancelToken, Db, DbConfig, TestingKnobs, TxnError, TxnOptions};
-use client::{Client, HistoryLog, WorkloadConfig, assert_nothing_is_left, check_history, seeds};
-use cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id, is_retryable};
-use history::Violation;
+use nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id, is_retryable};
 use parking_lot::Mutex;
-use support::SeededRng;
+
+use super::client::{self, Client, HistoryLog, WorkloadConfig, assert_nothing_is_left, check_history, seeds};
+use super::history::Violation;
+use super::support::SeededRng;
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())

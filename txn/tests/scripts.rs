@@ -4,9 +4,6 @@
 //! A command that blocks prints `waits`, and a later `await` prints its result. Set
 //! `UPDATE_GOLDENFILES=1` to rewrite the expected output.
 
-#[path = "support/mod.rs"]
-mod support;
-
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Write;
@@ -22,8 +19,9 @@ use cairn_txn::{
     CancelToken, Db, DbConfig, Isolation, LockStrength, Savepoint, Scan, Txn, TxnError, TxnOptions,
 };
 use goldenscript::{Command, Context, Runner};
-use support::{TestRuntime, World};
 use tokio::sync::mpsc;
+
+use super::support::{TestRuntime, World};
 
 /// A script operation for one transaction.
 enum TxnOp {

@@ -9,21 +9,16 @@
 //! Set `CAIRN_SEEDS=5000` to search more seeds than the default, and `CAIRN_FIRST_SEED` to start at
 //! another seed.
 
-#[path = "support/client.rs"]
-mod client;
-#[path = "support/history.rs"]
-mod history;
-mod support;
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_kv::env::{Rng, Runtime};
 use cairn_txn::{CancelToken, Db, DbConfig, TestingKnobs};
-use client::{Client, HistoryLog, WorkloadConfig, assert_nothing_is_left, check_history, seeds};
-use history::Violation;
-use support::{Executor, SeededRng, TestRuntime, World};
+
+use super::client::{self, Client, HistoryLog, WorkloadConfig, assert_nothing_is_left, check_history, seeds};
+use super::history::{self, Violation};
+use super::support::{Executor, SeededRng, TestRuntime, World};
 
 const CLIENTS: u64 = 5;
 

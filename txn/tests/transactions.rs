@@ -6,8 +6,6 @@
 
 #[path = "transactions/queue.rs"]
 mod queue;
-#[path = "support/mod.rs"]
-mod support;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +17,8 @@ use cairn_kv::mvcc;
 use cairn_txn::{
     CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, Txn, TxnError, TxnOptions,
 };
-use support::World;
+
+use super::support::{self, World};
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())

@@ -7,7 +7,7 @@ use cairn_raft::SplitReason;
 use cairn_txn::{CancelToken, Db, DbConfig, SplitPolicy, TxnOptions};
 
 use super::bytes;
-use super::cluster::Cluster;
+use super::nodes::Cluster;
 
 pub const CHECK_INTERVAL_MS: u64 = 50;
 

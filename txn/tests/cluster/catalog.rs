@@ -13,7 +13,7 @@ use cairn_txn::{
 };
 
 use super::bytes;
-use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id};
+use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id};
 use super::shards::on_fault_point;
 
 /// The lock keys of two tables. The catalog is at key `a`, and rows are at `m` and `t`.

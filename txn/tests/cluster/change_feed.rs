@@ -13,7 +13,7 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_txn::{CancelToken, Db, DbConfig, TxnError, TxnOptions};
 
 use super::client::seeds;
-use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id};
+use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id};
 
 const KEYS: u64 = 12;
 

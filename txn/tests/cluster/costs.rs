@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::bytes;
 use super::client::assert_nothing_is_left;
-use super::cluster::{Cluster, NODES};
+use super::nodes::{Cluster, NODES};
 
 const LEVELS: [Isolation; 2] = [Isolation::Serializable, Isolation::ReadCommitted];
 

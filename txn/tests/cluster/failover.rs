@@ -20,7 +20,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 
 use super::client::assert_nothing_is_left;
-use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, delayed, id};
+use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, delayed, id};
 use super::{bytes, get, put, put_with_retry};
 
 fn options(isolation: Isolation) -> TxnOptions {

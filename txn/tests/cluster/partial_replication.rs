@@ -11,7 +11,7 @@ use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_SHARD;
 use cairn_txn::{CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TxnError, TxnOptions};
 
-use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, id, is_retryable};
+use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, id, is_retryable};
 use super::{bytes, longest_commit_gap, open_loop, put, put_with_retry};
 
 /// One key in each shard, and the nodes that have its replicas. The first shard also holds the keys

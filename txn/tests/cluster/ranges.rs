@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 
 use super::bytes;
 use super::client::assert_nothing_is_left;
-use super::cluster::{Cluster, NODES};
+use super::nodes::{Cluster, NODES};
 
 /// Starts the nodes and splits at `m`. Returns the leaseholder and its database.
 async fn start_and_split(cluster: &Cluster) -> (usize, Arc<Db>) {

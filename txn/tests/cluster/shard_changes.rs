@@ -17,7 +17,7 @@ use cairn_txn::{CancelToken, Db, DbConfig, LockStrength, SplitPolicy, TestingKno
 
 use super::auto_split_merge::{CHECK_INTERVAL_MS, config, rows, write};
 use super::client::{key, seeds};
-use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id, is_retryable};
+use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id, is_retryable};
 use super::shards::on_fault_point;
 use super::{bytes, get, put_with_retry, run_nemesis_with};
 

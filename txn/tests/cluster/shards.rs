@@ -15,7 +15,7 @@ use cairn_txn::{
 use tokio::sync::Notify;
 
 use super::bytes;
-use super::cluster::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, delayed, id, is_retryable};
+use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, delayed, id, is_retryable};
 
 /// One key in each shard.
 const KEYS: [&str; 3] = ["a", "m", "t"];

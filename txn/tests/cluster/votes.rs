@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::bytes;
 use super::client::assert_nothing_is_left;
-use super::cluster::{Cluster, NODES, delayed, id};
+use super::nodes::{Cluster, NODES, delayed, id};
 use super::shards::{get_all_with_retry, setup_shards, within_a_second};
 
 /// Returns the leaseholders of `a`, `m` and `t`, and the database of the first.

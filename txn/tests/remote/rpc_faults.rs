@@ -1,9 +1,6 @@
 //! Tests of remote transactions when requests to the leaseholder are lost, delayed or duplicated,
 //! when the leaseholder restarts, and when the gateway dies.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +8,8 @@ use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::Runtime;
 use cairn_txn::{CancelToken, Db, DbConfig, Scan, Txn, TxnError, TxnOptions};
-use support::{RESEND_DELAY, RpcFault, TestRuntime, World};
+
+use super::support::{RESEND_DELAY, RpcFault, TestRuntime, World};
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())

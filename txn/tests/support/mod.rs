@@ -22,9 +22,9 @@ use cairn_txn::{Db, DbConfig};
 #[allow(unused_imports)]
 pub use fake_rpc::{FakeRpc, RESEND_DELAY, RpcFault};
 
-/// Whether [`World::open`] returns a gateway on a node without the lease. True in the `remote` test
-/// crate, which reruns the local tests that way.
-pub const IS_REMOTE: bool = matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"remote");
+/// Whether [`World::open`] returns a gateway on a node without the lease. True in the module
+/// `remote`, which reruns the local tests that way.
+pub const IS_REMOTE: bool = matches!(module_path!().as_bytes(), b"transactions::remote::support");
 
 /// A SplitMix64 random number generator.
 pub struct SeededRng(AtomicU64);
