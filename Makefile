@@ -18,7 +18,7 @@ GAP_MS ?= 1000
 # A workload whose clients catch errors. No seed selects it by default.
 CATCH := --workload catch,catch,catch,catch,catch,catch
 
-.PHONY: setup tools build release run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy doc deny
+.PHONY: setup tools postgresql build release measure run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy doc deny
 
 setup: ## install missing build and test dependencies
 	@.ci/setup
@@ -27,16 +27,25 @@ setup: ## install missing build and test dependencies
 tools:
 	@.ci/setup build
 
-# The library builds first because it does not link RocksDB, so both can compile in parallel.
+postgresql: ## install the pinned PostgreSQL releases from conda-forge; needs micromamba
+	@.ci/postgresql install 15 > /dev/null
+	@.ci/postgresql install 18 > /dev/null
+
+# The library builds first because it does not link RocksDB, so both can compile in parallel. The
+# binary is copied because the test suite replaces it with one that contains the injected bugs.
 build: tools
-	.ci/cargo build --profile quick -p cairn-server --lib
-	.ci/cargo build --profile quick -p cairn-server
+	.ci/cargo build -p cairn-server --lib
+	.ci/cargo build -p cairn-server
+	install -D $(BUILT)/cairn $(CARGO_TARGET_DIR)/bin/cairn
 
 run: build ## start a durable single node on 127.0.0.1:26432
-	$(CARGO_TARGET_DIR)/quick/cairn start --store $(STORE)
+	$(CARGO_TARGET_DIR)/bin/cairn start --store $(STORE)
 
 release: tools ## build the binary for benchmarks: up to 70% faster, but slower to compile
 	.ci/cargo build --release -p cairn-server
+
+measure: tools ## build an optimized binary that rebuilds quickly, to measure a change
+	.ci/cargo build --profile measure -p cairn-server
 
 .PHONY: dist dist-test console-test drill drill-smoke
 
@@ -48,7 +57,7 @@ dist-test: dist ## as root: install, run and remove the package in a chroot
 
 console-test: setup build ## test the web console in Chromium; writes screenshots to target/console
 	npm install --no-save --prefix target/console playwright-core@1
-	NODE_PATH=target/console/node_modules node server/tests/console/browser.cjs $(CARGO_TARGET_DIR)/quick/cairn target/console
+	NODE_PATH=target/console/node_modules node server/tests/console/browser.cjs $(CARGO_TARGET_DIR)/bin/cairn target/console
 
 drill: setup ## perform all runbooks, or those in RUNBOOKS, on real clusters under load
 	.ci/cargo build --release -p cairn-jepsen
@@ -70,9 +79,13 @@ doc: setup ## build the API documentation, and fail on broken links
 
 test: suite ## run the test suite; `make check` adds the long simulations and smoke tests
 
+# The pinned psql, pg_dump and pgbench take precedence over those of the distribution.
 suite: setup
-	.ci/cargo nextest run --workspace --no-fail-fast
+	pinned=$$(.ci/postgresql 15 2> /dev/null) && PATH=$$pinned:$$PATH; \
+		.ci/cargo nextest run --workspace --no-fail-fast
 	.ci/cargo test --doc --workspace
+	@{ .ci/postgresql 15 && .ci/postgresql 18; } > /dev/null || \
+		echo "Cairn was compared with the recordings. Tests that need that server were skipped."
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
 simulation: suite ## simulate 500 single-node seeds and 140 cluster seeds (43 with several shards)
@@ -120,24 +133,25 @@ drill-smoke: suite ## perform all runbooks under a light load
 		| xargs -n 1 -P 3 $(SMOKE_DRILL)
 	$(SMOKE_DRILL) full-disk
 
-bench: setup release ## compare with PostgreSQL 15; writes docs/benchmarks; for BENCH options see server/bench/bench.py --help
+bench: setup postgresql release ## compare with PostgreSQL 18; writes docs/benchmarks; for BENCH options see server/bench/bench.py --help
 	python3 server/bench/bench.py --cairn $(CARGO_TARGET_DIR)/release/cairn $(BENCH)
 	python3 server/bench/chart.py
 
 .PHONY: cliffs
-cliffs: setup $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see server/bench/cliffs.py --help
+cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see server/bench/cliffs.py --help
 	python3 server/bench/cliffs.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(CLIFFS)
 
-bench-smoke: suite
+bench-smoke: postgresql suite
 	python3 server/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --nodes 3
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke --limits
 
-clients: setup build ## run the client compatibility tests, or those in CLIENTS
-	python3 server/clients/run.py $(CARGO_TARGET_DIR)/quick/cairn $(CLIENTS)
+clients: setup postgresql build ## run the client compatibility tests, or those in CLIENTS
+	python3 server/clients/run.py $(CARGO_TARGET_DIR)/bin/cairn $(CLIENTS)
 
-check: fmt deny clippy doc test simulation bench-smoke jepsen-smoke drill-smoke ## everything that CI runs
+check: export CAIRN_POSTGRESQL = required
+check: postgresql fmt deny clippy doc test simulation bench-smoke jepsen-smoke drill-smoke ## everything that CI runs
 
 crash: setup ## run the process crash tests for 1,000 rounds
 	CAIRN_CRASH_ROUNDS=1000 .ci/cargo nextest run --workspace -E 'binary(crash)'

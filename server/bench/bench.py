@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares Cairn with PostgreSQL 15 on the same disk, over TCP. Run by `make bench`.
+"""Compares Cairn with PostgreSQL 18 on the same disk, over TCP. Run by `make bench`.
 
 Results are ratios. To reduce noise, runs alternate between the two databases and their medians are
 compared. Both use READ COMMITTED, their default, unless a row names another isolation level.
@@ -42,7 +42,7 @@ import oltp
 import replicated
 import scans
 import tpcc
-from peers import Cairn, Postgres, check_balances, progress, format_ratio
+from peers import PG_VERSION, Cairn, Postgres, check_balances, progress, format_ratio
 
 SCRIPTS = {"select-only": "-S", "simple-update": "-N", "tpcb-like": "-b tpcb-like"}
 
@@ -242,7 +242,7 @@ def comparison(args, results, rows):
     """Returns the lines of a report's heading and of its table of rows."""
     only = ", only pgbench rows with a target" if args.bounded else ""
     lines = [
-        f"# Cairn vs. PostgreSQL 15, {results['date']}",
+        f"# Cairn vs. PostgreSQL {PG_VERSION}, {results['date']}",
         "",
         f"`make bench` at {results['commit']}: {results['cores']} cores, {args.seconds} s per run, median of {args.runs}, interleaved{only}.",
         "Ratios above 1: Cairn is faster. pgbench, sysbench and TPC-C: transactions per second; everything else: seconds.",

@@ -77,7 +77,7 @@ def bar(y, label, ratio):
 
 
 def draw():
-    title = "Speed of Cairn relative to PostgreSQL 15, on 2 cores"
+    title = "Speed of Cairn relative to PostgreSQL 18, on 2 cores"
     body, y = [], TOP
     for section, bars in SECTIONS.items():
         y += ROW_HEIGHT + 6

@@ -18,6 +18,13 @@ START_TIME = time.monotonic()
 # Cairn is started with certificates, so clients would use TLS by default.
 os.environ["PGSSLMODE"] = "disable"
 
+# The programs of the peer: the pinned release, unless PG_BIN names another. Its psql and pgbench
+# drive both databases.
+INSTALL = [pathlib.Path(__file__).resolve().parents[2] / ".ci" / "postgresql", "install", "18"]
+PG_BIN = pathlib.Path(os.environ.get("PG_BIN") or subprocess.check_output(INSTALL, text=True).strip())
+PG_VERSION = subprocess.check_output([PG_BIN / "postgres", "--version"], text=True).split()[2]
+os.environ["PATH"] = f"{PG_BIN}{os.pathsep}{os.environ['PATH']}"
+
 
 def progress(line):
     print(f"{time.monotonic() - START_TIME:4.0f} s  {line}", file=sys.stderr, flush=True)
@@ -144,7 +151,7 @@ class Postgres(Peer):
 
     def __init__(self, root):
         self.data = pathlib.Path(root) / "postgres"
-        self.bin = pathlib.Path(os.environ.get("PG_BIN", "/usr/lib/postgresql/15/bin"))
+        self.bin = PG_BIN
         self.port = free_port()
         self.memory_mib = quarter_of_memory_mib()
 

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import time
 
-from peers import Cairn, Peer, Postgres, Run, bounded_result, check_balances, wait_for_pgbench, free_port, progress, quarter_of_memory_mib, format_ratio
+from peers import PG_VERSION, Cairn, Peer, Postgres, Run, bounded_result, check_balances, wait_for_pgbench, free_port, progress, quarter_of_memory_mib, format_ratio
 
 NODES = 3
 
@@ -344,7 +344,7 @@ def bounded_results_table(rows):
 
 def report(results):
     lines = [
-        f"# Three nodes vs. PostgreSQL 15 with two synchronous standbys, {results['date']}",
+        f"# Three nodes vs. PostgreSQL {PG_VERSION} with two synchronous standbys, {results['date']}",
         "",
         f"`make bench BENCH='--nodes 3'` at {results['commit']}: all six servers on {results['cores']} cores, scale "
         f"{results['scale']}, {results['seconds']} s per run, median of {results['runs']}, interleaved.",

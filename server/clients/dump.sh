@@ -34,13 +34,12 @@ REFRESH MATERIALIZED VIEW totals;
 SQL
 # Ignore the lines that intentionally differ between dumps.
 plain() { grep -v -E '^\\(un)?restrict |^-- Dumped'; }
-new="$CAIRN_CLIENTS/conda/bin"
+new=$PG18_BIN
 { for what in \\d \\d+ '\d+ person' '\d+ shop.letter' '\d+ happy' \\dt+ \\di+ \\ds \\dv+ \\dm+ \\df+ '\sf twice' '\sv happy' \\dT+ \\dD+ \\dn+ \\du+ \\dp \
   \\ddp \\l+ \\dx \\dy \\do \\dc \\dC+ \\db \\dA+ '\dAc btree' '\dAf btree' \\dFd \\dO \\drds \\dP \\dX \\dRp '\dconfig work_mem' \\conninfo; do
   echo "$what"; done; } > shown.sql
 "$new/psql" -X -v ON_ERROR_STOP=1 -f shown.sql > /dev/null
-for bin in "$new" "$(dirname "$(readlink -f "$(command -v pg_dump)")")"; do
-  [ -x "$bin/pg_dump" ] || bin=$(ls -d /usr/lib/postgresql/*/bin | tail -n 1)
+for bin in "$new" "$PG15_BIN"; do
   "$bin/pg_dump" | plain > whole.sql
   "$bin/pg_dumpall" --roles-only > roles.sql
   for form in "-Fc" "-Fd -j 3"; do

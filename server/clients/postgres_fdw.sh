@@ -1,6 +1,6 @@
 # postgres_fdw: a temporary PostgreSQL server reads, joins and modifies Cairn's tables.
 set -euo pipefail
-bin=$(ls -d /usr/lib/postgresql/*/bin | tail -n 1)
+bin=${PG_BIN:-$PG18_BIN}
 folder=$(mktemp -d /tmp/cairn-fdw-XXXXXX)
 as() { if [ "$(id -u)" = 0 ]; then runuser -u postgres -- "$@"; else "$@"; fi; }
 [ "$(id -u)" != 0 ] || chown postgres "$folder"

@@ -4,7 +4,8 @@
 Usage: run.py BINARY [CLIENT…]
 
 Each test is a file in this directory that takes the node's port. .ci/clients installs the packages
-from PyPI, npm and conda-forge. The others come from Debian, and a missing one fails its test:
+from PyPI and npm, and .ci/postgresql the servers. The others come from Debian, and a missing one
+fails its test:
 apt install gdal-bin golang-github-jackc-pgx-v4-dev golang-github-jinzhu-gorm-dev golang-go
 libdbd-pg-perl libhibernate3-java libjavassist-java libpostgresql-jdbc-java libpq-dev libslf4j-java
 odbc-postgresql pgbouncer php-cli php-doctrine-dbal php-pgsql postgresql ruby-activerecord ruby-pg
@@ -61,6 +62,11 @@ def run_client(binary, path, environment, clients):
             node.wait()
 
 
+def install(script, *arguments):
+    """Runs an installation script of .ci, and returns the directory that it prints."""
+    return subprocess.check_output([HERE.parents[1] / ".ci" / script, *arguments], text=True).strip()
+
+
 def main():
     binary, *names = sys.argv[1:]
     failed = 0
@@ -68,9 +74,11 @@ def main():
         if names and name not in names:
             continue
         packages = "vector" if name in VECTOR_CLIENTS else "all"
-        clients = subprocess.check_output([HERE.parents[1] / ".ci" / "clients", packages], text=True).strip()
+        clients = install("clients", packages)
         environment = os.environ | {
             "CAIRN_CLIENTS": clients,
+            "PG15_BIN": install("postgresql", "install", "15"),
+            "PG18_BIN": install("postgresql", "install", "18"),
             "NODE_PATH": f"{clients}/node/node_modules",
             "GO111MODULE": "off",
             "GOPATH": "/usr/share/gocode",

@@ -1,7 +1,7 @@
 # Logical replication to pg_recvlogical and to a temporary PostgreSQL server, which PG_BIN selects.
 set -euo pipefail
 port=$1
-bin=${PG_BIN:-$(ls -d /usr/lib/postgresql/*/bin | tail -n 1)}
+bin=${PG_BIN:-$PG15_BIN}
 folder=$(mktemp -d /tmp/cairn-subscriber-XXXXXX)
 as() { if [ "$(id -u)" = 0 ]; then runuser -u postgres -- "$@"; else "$@"; fi; }
 cairn() { psql -XqAt -v ON_ERROR_STOP=1 -h 127.0.0.1 -p "$port" -U postgres postgres "$@"; }

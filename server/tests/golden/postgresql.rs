@@ -1,4 +1,5 @@
-//! Starts a temporary PostgreSQL 15 server as the reference for golden tests.
+//! Starts a temporary PostgreSQL server as the reference for golden tests. Only the releases that
+//! `.ci/postgresql` pins are used, because minor releases differ in their responses.
 
 use std::io::{Read, Seek};
 use std::net::SocketAddr;
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::process::free_port;
 
-/// The major version that Cairn follows, and that CI installs.
+/// The major version that Cairn follows.
 const REFERENCE_VERSION: u32 = 15;
 
 /// A server in a temporary directory. It is stopped and removed on drop.
@@ -20,25 +21,22 @@ pub struct PostgreSql {
 
 impl PostgreSql {
     /// Starts a server, or returns `None` if PostgreSQL is not installed. With
-    /// `CAIRN_POSTGRESQL=required`, which CI sets so that no test is skipped, a missing
+    /// `CAIRN_POSTGRESQL=required`, which `make check` sets so that no test is skipped, a missing
     /// installation panics.
     pub fn start() -> Option<PostgreSql> {
         PostgreSql::start_version(REFERENCE_VERSION)
     }
 
-    /// Like [`PostgreSql::start`], for any major version. CI requires only the reference one.
+    /// Like [`PostgreSql::start`], for the major version 15 or 18.
     pub fn start_version(version: u32) -> Option<PostgreSql> {
-        let debian = PathBuf::from(format!("/usr/lib/postgresql/{version}/bin"));
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let Some(bin) =
-            std::env::split_paths(&path).chain([debian]).find(|folder| is_version(folder, version))
-        else {
-            let is_required = std::env::var("CAIRN_POSTGRESQL").is_ok_and(|value| value == "required");
-            assert!(!is_required || version != REFERENCE_VERSION, "PostgreSQL {version} is not installed");
-            eprintln!("SKIPPED: PostgreSQL {version} is not installed");
+        let found = Command::new("../.ci/postgresql").arg(version.to_string()).output().unwrap();
+        if !found.status.success() {
+            let reason = String::from_utf8_lossy(&found.stderr);
+            assert!(std::env::var("CAIRN_POSTGRESQL").as_deref() != Ok("required"), "{reason}");
+            eprintln!("SKIPPED: {reason}");
             return None;
-        };
-        Some(PostgreSql::start_from(&bin))
+        }
+        Some(PostgreSql::start_from(Path::new(String::from_utf8_lossy(&found.stdout).trim_end())))
     }
 
     /// Starts a server with the programs in `bin`.
@@ -104,11 +102,6 @@ impl Drop for PostgreSql {
         let _ = self.child.wait();
         let _ = std::fs::remove_dir_all(&self.directory);
     }
-}
-
-fn is_version(bin: &Path, version: u32) -> bool {
-    let Ok(output) = Command::new(bin.join("postgres")).arg("--version").output() else { return false };
-    String::from_utf8_lossy(&output.stdout).contains(&format!("(PostgreSQL) {version}."))
 }
 
 /// Builds a command that runs as the `postgres` user if the tests run as root, which PostgreSQL
