@@ -13,11 +13,12 @@ use crate::{Db, Txn};
 
 pub type ClusterVersion = u32;
 
-/// The version of stores that record none.
-pub const FIRST_VERSION: ClusterVersion = 1;
+/// The version of the first release. A store that records a lower one, or none, is converted to it
+/// when all nodes start with this binary. They refuse older binaries as peers.
+pub const FIRST_VERSION: ClusterVersion = 3;
 
 /// The versions that this binary can run at. A new cluster starts at the newest.
-pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 1, max: 2 };
+pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 3, max: 3 };
 
 /// A feature that older binaries lack. See `docs/contributing/adding-a-gate.md`.
 #[derive(Clone, Copy, Debug)]

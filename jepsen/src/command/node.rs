@@ -39,9 +39,9 @@ pub struct NodeArgs {
     /// Free disk space, in bytes, below which the cluster refuses writes.
     #[arg(long)]
     disk_reserve: Option<usize>,
-    /// Support only the previous cluster version.
+    /// Claim support for the next cluster version too.
     #[arg(long)]
-    previous_version: bool,
+    next_version: bool,
     /// Inject a bug into the node.
     #[arg(long = "fault", value_enum)]
     injected_bug: Option<RealInjectedBug>,
@@ -62,7 +62,7 @@ pub fn run(args: &NodeArgs) -> ExitCode {
 async fn serve(args: &NodeArgs) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())
         .map_err(|error| Error::new(format!("cannot wait for signals: {error}")))?;
-    let max = if args.previous_version { BINARY_VERSIONS.min } else { BINARY_VERSIONS.max };
+    let max = BINARY_VERSIONS.max + u32::from(args.next_version);
     let config = NodeConfig {
         supported_versions: VersionRange { max, ..BINARY_VERSIONS },
         store: args.store.clone(),

@@ -48,8 +48,8 @@ pub struct NodeLocation {
 pub enum NodeProgram {
     /// This program.
     Current,
-    /// This program, limited to the previous cluster version.
-    PreviousVersion,
+    /// This program, claiming the next cluster version too.
+    NextVersion,
     /// A `cairn` binary, which takes no control commands.
     Binary(PathBuf),
 }
@@ -196,7 +196,7 @@ impl ProcessCluster {
         };
         match self.program {
             NodeProgram::Current => command.arg("node"),
-            NodeProgram::PreviousVersion => command.args(["node", "--previous-version"]),
+            NodeProgram::NextVersion => command.args(["node", "--next-version"]),
             NodeProgram::Binary(_) => command.args(["start", "--http-addr", "none"]),
         };
         command.arg("--store").arg(&node.location.store);

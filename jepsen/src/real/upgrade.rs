@@ -12,8 +12,9 @@ const NODES: usize = 4;
 
 #[derive(clap::Args)]
 pub struct Releases {
-    /// For `upgrade`: a `cairn` binary of the previous cluster version. By default, this program
-    /// claims that version, which tests the procedure but not the compatibility of two builds.
+    /// For `upgrade`: a `cairn` binary of the previous cluster version. By default, the drill goes
+    /// from --new to this program, which claims the next version. That tests the procedure but not
+    /// the compatibility of two builds.
     #[arg(long, value_name = "FILE", requires = "new")]
     old: Option<PathBuf>,
     /// For `upgrade`: the `cairn` binary to upgrade to.
@@ -27,14 +28,19 @@ impl Releases {
         self.new.as_deref().ok_or("it needs --new")
     }
 
-    fn old_program(&self) -> NodeProgram {
-        self.old.clone().map_or(NodeProgram::PreviousVersion, NodeProgram::Binary)
+    /// Returns the programs to upgrade from and to.
+    fn programs(&self) -> Result<(NodeProgram, NodeProgram), &'static str> {
+        let new = NodeProgram::Binary(self.new_binary()?.into());
+        Ok(match &self.old {
+            Some(old) => (NodeProgram::Binary(old.clone()), new),
+            None => (new, NodeProgram::NextVersion),
+        })
     }
 }
 
 /// Starts a cluster of the old release.
 pub(super) async fn start(directory: &Path, releases: &Releases) -> Result<ProcessCluster, String> {
-    let cluster = ProcessCluster::bootstrap(NODES, directory, None, releases.old_program()).await?;
+    let cluster = ProcessCluster::bootstrap(NODES, directory, None, releases.programs()?.0).await?;
     wait_until_replicated(&cluster).await?;
     Ok(cluster)
 }
@@ -45,7 +51,7 @@ pub(super) async fn perform(
     bank: &WorkloadRun,
 ) -> Result<(), String> {
     let cli = releases.new_binary()?;
-    let (old, new) = (&releases.old_program(), &NodeProgram::Binary(cli.into()));
+    let (old, new) = &releases.programs()?;
     let host = cluster.locations()[0].rpc.to_string();
     let expect = |command: &str, expected: &str| {
         let output = tokio::task::block_in_place(|| {

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use cairn_kv::env::NodeId;
-use cairn_txn::cluster_version::VersionRange;
+use cairn_txn::cluster_version::{FIRST_VERSION, VersionRange};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,10 @@ impl NodeFile {
     }
 
     pub fn versions(&self) -> StoredVersions {
-        self.contents.lock().cluster_version
+        // The file keeps a lower version until the node has reached its cluster, so that the old
+        // binary can still use the store if the other nodes were not stopped.
+        let StoredVersions { active, accepted } = self.contents.lock().cluster_version;
+        StoredVersions { active: active.max(FIRST_VERSION), accepted: accepted.max(FIRST_VERSION) }
     }
 
     /// Durably records the cluster version. Once the node has an identity, the numbers only rise.

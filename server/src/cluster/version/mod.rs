@@ -186,8 +186,13 @@ fn decode(db: &Db, value: Option<Bytes>) -> Result<VersionRecord> {
             nodes: Vec::new(),
         });
     };
-    VersionRecord::decode(value)
-        .map_err(|_| SqlError::new(SqlState::DATA_CORRUPTED, "malformed cluster version"))
+    let record = VersionRecord::decode(value)
+        .map_err(|_| SqlError::new(SqlState::DATA_CORRUPTED, "malformed cluster version"))?;
+    Ok(VersionRecord {
+        active: record.active.max(FIRST_VERSION),
+        target: record.target.max(FIRST_VERSION),
+        ..record
+    })
 }
 
 fn key() -> Bytes {
