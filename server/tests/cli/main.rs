@@ -3,6 +3,7 @@
 
 mod backup;
 mod cairn;
+mod conversion;
 mod debug_open;
 mod docs;
 mod migrate;

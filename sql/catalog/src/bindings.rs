@@ -82,16 +82,8 @@ impl Catalog {
     /// lacks USAGE.
     pub fn owner_search_path(&self, object: &Descriptor) -> Arc<[String]> {
         let owner = self.roles.get(object.owner);
-        let database = self.database_by_id(self.database);
-        let in_database = |role: Oid| {
-            database
-                .into_iter()
-                .flat_map(|database| &database.settings)
-                .filter(move |setting| setting.0 == role)
-        };
-        let role_settings = owner.into_iter().flat_map(|owner| &owner.settings);
-        let defaults = in_database(0).chain(role_settings).chain(in_database(object.owner));
-        let defaults = defaults.map(|setting| (&setting.1, &setting.2));
+        let defaults = owner.into_iter().flat_map(|owner| self.session_defaults(self.database, owner));
+        let defaults = defaults.map(|(name, value, _)| (name, value));
         let routine_settings = object
             .as_routine()
             .into_iter()

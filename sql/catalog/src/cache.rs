@@ -18,6 +18,8 @@ use parking_lot::Mutex;
 
 use crate::descriptor::namespace;
 use crate::descriptor::operator::find_by_operands;
+use crate::descriptor::publication::PublicationDesc;
+use crate::descriptor::role_settings::RoleSettingsDesc;
 use crate::descriptor::routine::find_by_signature;
 use crate::inheritance_tree::InheritanceTree;
 use crate::read_set::{Lookup, record};
@@ -63,6 +65,10 @@ pub struct Catalog {
     operator_names: SharedMap<QualifiedName, Vec<Oid>>,
     /// User-defined casts, keyed by source and target type.
     casts: SharedMap<(Oid, Oid), Oid>,
+    /// The publications of each database, in OID order.
+    publications: SharedMap<Oid, Vec<Oid>>,
+    /// Keyed by database and role.
+    role_settings: SharedMap<(Oid, Oid), Oid>,
     /// User-defined types, keyed by both their own OID and their array type's OID. This map is
     /// small, which speeds up callers that look up a type for every value.
     types: SharedMap<Oid, Arc<TypeDesc>>,
@@ -125,6 +131,8 @@ impl Catalog {
             routine_names: SharedMap::default(),
             operator_names: SharedMap::default(),
             casts: SharedMap::default(),
+            publications: SharedMap::default(),
+            role_settings: SharedMap::default(),
             types: SharedMap::default(),
             children: SharedMap::default(),
             detach_pending: Vec::new(),
@@ -237,6 +245,19 @@ impl Catalog {
     pub fn cast(&self, from: TypeKind, to: TypeKind) -> Option<&Arc<CastDesc>> {
         record(|| Lookup::Casts);
         self.objects.get(self.casts.get(&(from.oid(), to.oid()))?)?.as_cast()
+    }
+
+    /// Returns the publications of the current database in OID order.
+    pub fn publications(&self) -> impl Iterator<Item = &Arc<PublicationDesc>> {
+        record(|| Lookup::Publications);
+        let ids = self.publications.get(&self.database).into_iter().flatten();
+        ids.filter_map(|id| self.objects.get(id)?.as_publication())
+    }
+
+    /// Finds the settings of a role in a database.
+    pub fn role_settings(&self, database: Oid, role: Oid) -> Option<&Arc<RoleSettingsDesc>> {
+        record(|| Lookup::RoleSettings(database, role));
+        self.objects.get(self.role_settings.get(&(database, role))?)?.as_role_settings()
     }
 
     /// Returns all user-defined types in OID order.
@@ -400,6 +421,12 @@ impl Catalog {
             Descriptor::Schema(_) | Descriptor::Database(_) => {
                 self.names.insert(name, id);
             }
+            Descriptor::Publication(_) => {
+                self.publications.update(object.schema, |ids| insert_sorted(ids, id))
+            }
+            Descriptor::RoleSettings(_) => {
+                self.role_settings.insert((object.schema, object.owner), id);
+            }
             // Extensions need no name index: there are few, and their names may equal those of
             // relations.
             Descriptor::Extension(_) => {}
@@ -452,7 +479,11 @@ impl Catalog {
                 self.casts.remove(&cast_key(cast));
             }
             Descriptor::Schema(_) | Descriptor::Database(_) => remove_name(&mut self.names, name),
-            Descriptor::Cast(_) | Descriptor::Extension(_) => {}
+            Descriptor::Publication(_) => self.publications.update(old.schema, remove_id),
+            Descriptor::RoleSettings(_) if self.role_settings.get(&(old.schema, old.owner)) == Some(&id) => {
+                self.role_settings.remove(&(old.schema, old.owner));
+            }
+            Descriptor::Cast(_) | Descriptor::Extension(_) | Descriptor::RoleSettings(_) => {}
         }
     }
 }
@@ -542,7 +573,10 @@ impl CatalogView {
     /// Returns the object's name for display, schema-qualified unless it is visible in the search
     /// path.
     pub fn display_name(&self, object: &ObjectHeader) -> String {
-        if matches!(object.kind, DescriptorKind::Extension | DescriptorKind::Cast) {
+        if matches!(
+            object.kind,
+            DescriptorKind::Extension | DescriptorKind::Cast | DescriptorKind::Publication
+        ) {
             return object.name.clone();
         }
         if object.kind == DescriptorKind::Operator {

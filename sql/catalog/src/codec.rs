@@ -10,6 +10,7 @@
 mod bindings;
 mod collation;
 mod define;
+mod embedded;
 mod partition;
 mod policy;
 mod publication;
@@ -30,6 +31,7 @@ use prost::Message;
 
 use self::partition::{decode_key, encode_bound, encode_key};
 use crate::dependency::Part;
+use crate::descriptor::role_settings::RoleSettingsDesc;
 use crate::descriptor::text_search::TextSearchDesc;
 use crate::privilege::{AclItem, DefaultPrivileges, Privileges};
 pub use crate::proto::StoredStats;
@@ -62,7 +64,8 @@ use crate::{
 /// - 8: exclusion operators other than `=` and `&&`, and arrays of domains
 /// - 9: statistics objects
 /// - 10: collations that use ICU
-pub const FORMAT: u32 = 10;
+/// - 11: publications and role settings in rows of their own
+pub const FORMAT: u32 = 11;
 
 /// Set for a deferrable unique constraint or an exclusion constraint.
 const FLAG_DEFERRED_KEY: u32 = 1;
@@ -132,7 +135,7 @@ impl From<StoredStats> for TableStats {
 pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
     // Only relations use `next_attnum`. Other objects store 1, or 0 if bootstrap created them.
     let common = StoredTable { format: required_format(object), next_attnum: 1, ..encode_header(object) };
-    let stored = match object {
+    let mut stored = match object {
         Descriptor::Relation(table) => encode_relation(table, common)?,
         Descriptor::Type(ty) => StoredTable { definition: Some(encode_definition(ty)), ..common },
         Descriptor::TextSearch(search) => {
@@ -154,7 +157,6 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
         },
         Descriptor::Database(database) => StoredTable {
             next_attnum: (database.id >= FIRST_USER_OID).into(),
-            publications: database.publications.iter().map(Into::into).collect(),
             subscriptions: database.subscriptions.clone(),
             database: Some(StoredDatabase::from(&**database)),
             locale: (database.locale != Locale::default()).then(|| (&database.locale).into()),
@@ -162,7 +164,16 @@ pub fn encode(object: &Descriptor) -> Result<Vec<u8>> {
             default_privileges: encode_default_privileges(&database.default_privileges),
             ..common
         },
+        Descriptor::Publication(publication) => {
+            StoredTable { publication: Some((&**publication).into()), ..common }
+        }
+        Descriptor::RoleSettings(of_role) => {
+            StoredTable { role_settings: encode_settings(&of_role.settings), ..common }
+        }
     };
+    if let Some(objects) = object.as_database().and_then(|database| database.embedded.as_ref()) {
+        embedded::add(objects, &mut stored);
+    }
     Ok(stored.encode_to_vec())
 }
 
@@ -200,6 +211,8 @@ fn encode_header(header: &ObjectHeader) -> StoredTable {
             DescriptorKind::Collation => 110,
             DescriptorKind::Operator => 9,
             DescriptorKind::Cast => 10,
+            DescriptorKind::Publication => 11,
+            DescriptorKind::RoleSettings => 12,
         },
         version: header.version,
         owner: header.owner,
@@ -348,19 +361,22 @@ impl From<StoredAclItem> for AclItem {
 
 impl From<&DatabaseDesc> for StoredDatabase {
     fn from(database: &DatabaseDesc) -> StoredDatabase {
-        let settings = database.settings.iter().map(|(role, name, value)| StoredSetting {
-            role: *role,
-            name: name.clone(),
-            value: value.clone(),
-        });
         StoredDatabase {
             is_template: database.is_template,
             refuses_connections: !database.allows_connections,
             connection_limit: (database.connection_limit >= 0).then_some(database.connection_limit),
             plpgsql_comment: database.plpgsql_comment.clone(),
-            settings: settings.collect(),
+            settings: encode_settings(&database.settings),
         }
     }
+}
+
+fn encode_settings(settings: &[(String, String)]) -> Vec<StoredSetting> {
+    settings.iter().cloned().map(|(name, value)| StoredSetting { role: 0, name, value }).collect()
+}
+
+fn decode_settings(stored: Vec<StoredSetting>) -> Vec<(String, String)> {
+    stored.into_iter().map(|setting| (setting.name, setting.value)).collect()
 }
 
 fn widen_attnums(numbers: &[i16]) -> Vec<i32> {
@@ -466,6 +482,7 @@ fn decode_inherited(stored: u32) -> Inherited {
 /// Returns the oldest format that can represent the descriptor.
 fn required_format(object: &Descriptor) -> u32 {
     match object {
+        Descriptor::Publication(_) | Descriptor::RoleSettings(_) => 11,
         Descriptor::Collation(_) => 10,
         Descriptor::Database(_) if object.needs_collation_support() => 10,
         Descriptor::Relation(table) if table.indexes.iter().any(|index| index.collation_version != 0) => 10,
@@ -907,6 +924,12 @@ pub fn decode_unregistered(bytes: &[u8]) -> Result<Descriptor> {
             SchemaDesc { header, default_privileges, is_initial: stored.next_attnum == 0 }.into()
         }
         DescriptorKind::Database => decode_database(header, stored)?.into(),
+        DescriptorKind::Publication => {
+            stored.publication.ok_or_else(missing)?.into_descriptor(header)?.into()
+        }
+        DescriptorKind::RoleSettings => {
+            RoleSettingsDesc { header, settings: decode_settings(stored.role_settings) }.into()
+        }
     })
 }
 
@@ -927,6 +950,8 @@ fn take_header(stored: &mut StoredTable) -> Result<ObjectHeader> {
         110 => DescriptorKind::Collation,
         9 => DescriptorKind::Operator,
         10 => DescriptorKind::Cast,
+        11 => DescriptorKind::Publication,
+        12 => DescriptorKind::RoleSettings,
         _ => return Err(corrupt("unknown kind of relation")),
     };
     let comment = |comment: StoredComment| Ok((decode_part(comment.part)?, comment.text));
@@ -950,19 +975,19 @@ fn decode_default_privileges(stored: Vec<StoredDefaultPrivileges>) -> Result<Vec
     stored.into_iter().map(DefaultPrivileges::try_from).collect()
 }
 
-fn decode_database(header: ObjectHeader, stored: StoredTable) -> Result<DatabaseDesc> {
+fn decode_database(mut header: ObjectHeader, mut stored: StoredTable) -> Result<DatabaseDesc> {
+    let embedded = embedded::take(&mut header, &mut stored)?;
     // A tombstone has no options.
     let options = stored.database.unwrap_or_default();
-    let settings = options.settings.into_iter().map(|setting| (setting.role, setting.name, setting.value));
     Ok(DatabaseDesc {
         header,
         locale: stored.locale.map(Locale::try_from).transpose()?.unwrap_or_default(),
         is_template: options.is_template,
         allows_connections: !options.refuses_connections,
         connection_limit: options.connection_limit.unwrap_or(-1),
-        publications: stored.publications.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        embedded,
         subscriptions: stored.subscriptions,
-        settings: settings.collect(),
+        settings: decode_settings(options.settings),
         plpgsql_comment: options.plpgsql_comment,
         event_triggers: stored.event_triggers.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
         default_privileges: decode_default_privileges(stored.default_privileges)?,

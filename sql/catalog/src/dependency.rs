@@ -105,13 +105,13 @@ impl Descriptor {
             Descriptor::Collation(_) => {}
             Descriptor::Operator(operator) => operator.add_deps(&mut deps),
             Descriptor::Cast(cast) => cast.add_deps(&mut deps),
+            Descriptor::Publication(publication) => publication.add_deps(&mut deps),
             Descriptor::Database(database) => {
-                database.publications.iter().for_each(|publication| publication.add_deps(&mut deps));
                 deps.extend(database.event_triggers.iter().map(|trigger| {
                     Dependency::normal(Part::Trigger(trigger.id), ObjectRef::whole(trigger.function))
                 }));
             }
-            Descriptor::Schema(_) | Descriptor::Extension(_) => {}
+            Descriptor::Schema(_) | Descriptor::Extension(_) | Descriptor::RoleSettings(_) => {}
         }
         let collations = self.declared_collations().into_iter();
         deps.extend(collations.map(|(part, oid)| Dependency::normal(part, ObjectRef::whole(oid))));

@@ -15,7 +15,11 @@ impl CatalogView {
         let name = self.display_name(found);
         match (found, object.part) {
             (_, Part::Array) => format!("type {name}[]"),
-            (_, Part::Publication(id)) => self.describe_publication(found, id).unwrap_or_default(),
+            (Descriptor::Publication(publication), Part::Publication(id)) => {
+                let member = publication.members.iter().find(|member| member.id == id);
+                let member = member.map(|member| self.describe(&ObjectRef::whole(member.object)));
+                format!("publication of {} in publication {name}", member.unwrap_or_default())
+            }
             (Descriptor::Relation(table), part) => self.describe_relation(table, &name, part),
             (Descriptor::Type(ty), Part::Column(position)) => {
                 let field = ty.fields().and_then(|fields| fields.get(position as usize - 1));
@@ -84,16 +88,6 @@ impl CatalogView {
                 format!("policy {} on {whole}", policy.map_or("", |policy| &policy.name))
             }
         }
-    }
-
-    fn describe_publication(&self, database: &Descriptor, id: Oid) -> Option<String> {
-        database.publications().iter().find_map(|publication| {
-            let whole = format!("publication {}", publication.name);
-            let Some(member) = publication.members.iter().find(|member| member.id == id) else {
-                return (publication.id == id).then_some(whole);
-            };
-            Some(format!("publication of {} in {whole}", self.describe(&ObjectRef::whole(member.object))))
-        })
     }
 
     /// Formats a list of types, for example `integer,text`.

@@ -15,6 +15,7 @@ pub mod activity;
 mod bindings;
 pub mod cache;
 pub mod codec;
+pub mod conversion;
 pub mod counter;
 pub mod dependency;
 pub mod describe;
@@ -241,6 +242,10 @@ pub enum DescriptorKind {
     Operator,
     /// A cast. The descriptor's `schema` field holds the OID of its database.
     Cast,
+    /// A publication. The descriptor's `schema` field holds the OID of its database.
+    Publication,
+    /// The settings of the descriptor's owner in the database that its `schema` field holds.
+    RoleSettings,
 }
 
 impl DescriptorKind {
@@ -260,6 +265,8 @@ impl DescriptorKind {
             DescriptorKind::Collation => "collation",
             DescriptorKind::Operator => "operator",
             DescriptorKind::Cast => "cast",
+            DescriptorKind::Publication => "publication",
+            DescriptorKind::RoleSettings => "settings of role",
         }
     }
 

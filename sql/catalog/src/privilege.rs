@@ -113,7 +113,9 @@ impl Privileges {
             }
             DescriptorKind::Sequence => Privileges::SELECT.union(Privileges::UPDATE).union(Privileges::USAGE),
             DescriptorKind::Type => Privileges::USAGE,
-            DescriptorKind::Collation => Privileges::NONE,
+            DescriptorKind::Collation | DescriptorKind::Publication | DescriptorKind::RoleSettings => {
+                Privileges::NONE
+            }
             DescriptorKind::Routine => Privileges::EXECUTE,
             DescriptorKind::Schema => Privileges::USAGE.union(Privileges::CREATE),
             DescriptorKind::Database => {
@@ -128,7 +130,9 @@ impl Privileges {
     fn public_default(kind: DescriptorKind) -> Privileges {
         match kind {
             DescriptorKind::Type => Privileges::USAGE,
-            DescriptorKind::Collation => Privileges::NONE,
+            DescriptorKind::Collation | DescriptorKind::Publication | DescriptorKind::RoleSettings => {
+                Privileges::NONE
+            }
             DescriptorKind::Routine => Privileges::EXECUTE,
             DescriptorKind::Database => Privileges::TEMPORARY.union(Privileges::CONNECT),
             DescriptorKind::Table

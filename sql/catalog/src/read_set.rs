@@ -35,6 +35,9 @@ pub(crate) enum Lookup {
     Descendants(Oid),
     Casts,
     Operators,
+    Publications,
+    /// The settings in this database of this role.
+    RoleSettings(Oid, Oid),
     /// An enumeration that any change may affect.
     Everything,
 }
@@ -119,6 +122,10 @@ impl Lookup {
             }
             Lookup::Casts => found.extend(catalog.casts().map(Descriptor::from)),
             Lookup::Operators => found.extend(catalog.operators().map(Descriptor::from)),
+            Lookup::Publications => found.extend(catalog.publications().map(Descriptor::from)),
+            Lookup::RoleSettings(database, role) => {
+                found.extend(catalog.role_settings(*database, *role).map(Descriptor::from))
+            }
             Lookup::Everything => {}
         }
         found

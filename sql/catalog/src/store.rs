@@ -36,10 +36,7 @@ pub async fn load(txn: &mut Txn) -> Result<Catalog> {
     let mut catalog = Catalog::default();
     for (_, value) in scan_all(txn, ids::DESCRIPTORS).await? {
         let object = codec::decode(&value)?;
-        match object.name.is_empty() {
-            true => catalog.remove(object.id),
-            false => catalog.put(object),
-        }
+        catalog.update_from_row(object.id, Some(&object).filter(|object| !object.name.is_empty()));
     }
     for (_, value) in scan_all(txn, ids::ROLES).await? {
         catalog.roles.put(Arc::new(Role::decode(&value)?));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::role::{Role, check_signal, permission_denied};
+use cairn_sql_catalog::role::{check_signal, permission_denied};
 use cairn_sql_catalog::rowenc::{large_object, object_lock};
 use cairn_sql_catalog::settings::{Settings, flatten};
 use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor};
@@ -18,10 +18,11 @@ use cairn_sql_parser::ast::{
     AlterDatabase, CreateDatabase, DatabaseChange, DatabaseOptions, DropDatabase, Ident, NamespaceChange,
     RoleName, SettingDefault,
 };
-use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+use cairn_sql_types::{Result, SqlError, SqlState};
 use cairn_txn::LockStrength;
 
 use crate::Ddl;
+use crate::security::role_settings::change_settings;
 
 /// The sessions of the cluster, for commands that require a database to be unused.
 pub trait SessionRegistry: Sync {
@@ -107,7 +108,7 @@ impl Ddl<'_> {
             }
             DatabaseChange::Setting(setting) => {
                 self.check_setting_privilege(setting)?;
-                change_settings(&mut changed.settings, 0, setting, &self.acting.current)?;
+                change_settings(&mut changed.settings, setting, &self.acting.current)?;
             }
         }
         self.put_object(changed).await
@@ -135,12 +136,7 @@ impl Ddl<'_> {
                 let found = self.catalog().database_named(&database.name).cloned();
                 let database = found.ok_or_else(|| undefined_database(&database.name))?;
                 self.check_setting_privilege(setting)?;
-                let mut new = database.settings.clone();
-                change_settings(&mut new, role.id, setting, &self.acting.current)?;
-                let name = setting.name.as_deref().map(Settings::canonical_name);
-                self.changes.role_settings.record(&database, role.id, name, &new);
-                self.changes.count += 1;
-                self.changes.role_settings.check_size(database.id, &new)
+                self.set_for_role_in(database.id, role.id, setting).await
             }
             (None, Some(database)) => {
                 let change = DatabaseChange::Setting(setting.clone());
@@ -149,7 +145,7 @@ impl Ddl<'_> {
             (Some(role), None) => {
                 self.check_setting_privilege(setting)?;
                 self.update_role(role.id, |ddl, role| {
-                    change_settings(&mut role.settings, 0, setting, &ddl.acting.current)
+                    change_settings(&mut role.settings, setting, &ddl.acting.current)
                 })
                 .await
             }
@@ -174,8 +170,8 @@ impl Ddl<'_> {
         }
         let value = change.value.as_ref().map(|values| flatten(name, values));
         Settings::check_cluster_setting(name, value.as_deref())?;
-        row.settings.retain(|(_, other, _)| other != name);
-        row.settings.extend(value.map(|value| (0, name.to_owned(), value)));
+        row.settings.retain(|(other, _)| other != name);
+        row.settings.extend(value.map(|value| (name.to_owned(), value)));
         self.put_role(row).await
     }
 
@@ -286,32 +282,6 @@ impl Ddl<'_> {
 /// Interval and number of the checks for whether all sessions have left a database.
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_SESSION_POLLS: u32 = 50;
-
-/// Applies SET or RESET to the settings of `role` in the list. `current_role` is the role that
-/// executes the command.
-fn change_settings(
-    settings: &mut Vec<(Oid, String, String)>,
-    role: Oid,
-    change: &SettingDefault,
-    current_role: &Role,
-) -> Result<()> {
-    let Some(name) = &change.name else {
-        // RESET ALL must not lift a limit that a superuser has set.
-        settings.retain(|(setting_role, name, _)| {
-            *setting_role != role || Settings::check_privilege(name, || current_role.is_superuser).is_err()
-        });
-        return Ok(());
-    };
-    let name = Settings::canonical_name(name).to_owned();
-    settings.retain(|(setting_role, other, _)| *setting_role != role || *other != name);
-    if let Some(values) = &change.value {
-        let value = flatten(&name, values);
-        // Validate the value, so that it cannot fail at login.
-        Settings::new("").set(&name, Some(&value), false)?;
-        settings.push((role, name, value));
-    }
-    Ok(())
-}
 
 fn undefined_database(name: &str) -> SqlError {
     SqlError::new(SqlState::INVALID_CATALOG_NAME, format!("database \"{name}\" does not exist"))

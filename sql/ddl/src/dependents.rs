@@ -445,7 +445,6 @@ pub(crate) fn roles_in(object: &Descriptor) -> BTreeSet<Oid> {
     let named = named.chain(object.subscriptions().iter().map(|subscription| subscription.owner));
     let policies = object.as_table().into_iter().flat_map(|table| &table.policies);
     let named = named.chain(policies.flat_map(|policy| policy.roles.iter().copied()));
-    let named = named.chain(object.publications().iter().map(|publication| publication.owner));
     let named = named.chain(object.event_triggers().iter().map(|trigger| trigger.owner));
     // Built-in roles cannot be dropped.
     named.chain([object.owner]).filter(|role| *role >= FIRST_USER_OID).collect()
@@ -460,10 +459,11 @@ fn without_parts(old: &Descriptor, parts: &[Part]) -> Descriptor {
     remove_comments_and_acls(new.header_mut(), parts);
     match &mut new {
         Descriptor::Type(ty) => remove_domain_checks(Arc::make_mut(ty), parts),
+        Descriptor::Publication(publication) => {
+            let members = &mut Arc::make_mut(publication).members;
+            members.retain(|member| !parts.contains(&Part::Publication(member.id)));
+        }
         Descriptor::Database(database) => {
-            for publication in &mut Arc::make_mut(database).publications {
-                publication.members.retain(|member| !parts.contains(&Part::Publication(member.id)));
-            }
             let triggers = &mut Arc::make_mut(database).event_triggers;
             triggers.retain(|trigger| !parts.contains(&Part::Trigger(trigger.id)));
         }

@@ -1,7 +1,4 @@
 //! CREATE, ALTER and DROP PUBLICATION.
-//!
-//! Publications are stored in the database's descriptor. A statement checks privileges before it
-//! locks that descriptor, so that an unauthorized role cannot block others.
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::Part;
@@ -10,7 +7,7 @@ use cairn_sql_catalog::descriptor::publication::{PublicationDesc, PublicationMem
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_catalog::version_gate::{self, Gate};
-use cairn_sql_catalog::{DatabaseDesc, Descriptor, DescriptorKind, TableDesc, oids};
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, TableDesc, oids};
 use cairn_sql_parser::ast::{Ident, PublicationChange, PublicationObject, PublicationStatement, RoleName};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::text::parse_bool;
@@ -47,9 +44,9 @@ impl Ddl<'_> {
         new_owner: Option<&RoleName>,
     ) -> Result<()> {
         let catalog = self.catalog();
-        for PublicationDesc { name, owner, .. } in catalog.publications() {
+        for publication in catalog.publications().filter(|publication| owners.contains(&publication.owner)) {
+            let name = &publication.name;
             match new_owner {
-                _ if !owners.contains(owner) => {}
                 Some(to) => self.alter_publication(name, &PublicationChange::OwnerTo(to.clone())).await?,
                 None => self.drop_publication(name).await?,
             }
@@ -71,26 +68,24 @@ impl Ddl<'_> {
         } else if names_schema(objects) {
             self.acting.require_superuser("must be superuser to create FOR TABLES IN SCHEMA publication")?;
         }
-        let mut database = self.lock_publications().await?;
-        self.check_publication_name(name)?;
+        self.claim_publication_name(name).await?;
+        let id = self.node.new_oid().await?;
         let mut publication = PublicationDesc {
-            id: self.node.new_oid().await?,
-            name: name.to_owned(),
-            owner: self.acting.current.id,
+            header: ObjectHeader::new(DescriptorKind::Publication, id, self.database, name),
             all_tables,
             actions: PublishedActions { insert: true, update: true, delete: true, truncate: true },
-            ..PublicationDesc::default()
+            via_root: false,
+            members: Vec::new(),
         };
         set_options(&mut publication, options)?;
         self.add_members(&mut publication, objects).await?;
-        database.publications.push(publication);
-        self.put_object(database).await
+        self.put_object(publication).await
     }
 
     async fn alter_publication(&mut self, name: &str, change: &PublicationChange) -> Result<()> {
         use PublicationChange::{Add, Comment, Drop, OwnerTo, RenameTo, Set, SetOptions};
-        let (mut database, position) = self.lock_owned_publication(name).await?;
-        let publication = &mut database.publications[position];
+        let mut changed = self.lock_owned_publication(name).await?;
+        let publication = &mut changed;
         match change {
             Add(objects) | Set(objects) | Drop(objects) if publication.all_tables => {
                 let kind = if names_schema(objects) { "Schemas" } else { "Tables" };
@@ -115,50 +110,35 @@ impl Ddl<'_> {
             }
             OwnerTo(role) => publication.owner = self.new_publication_owner(publication, role)?,
             RenameTo(to) => {
-                self.check_publication_name(&to.name)?;
+                self.claim_publication_name(&to.name).await?;
                 publication.name.clone_from(&to.name);
             }
             Comment(text) => {
-                let part = Part::Publication(publication.id);
-                database.comments.remove(&part);
-                database.comments.extend(text.clone().map(|text| (part, text)));
+                publication.comments = text.iter().map(|text| (Part::Whole, text.clone())).collect()
             }
         }
-        self.put_object(database).await
+        self.put_object(changed).await
     }
 
     async fn drop_publication(&mut self, name: &str) -> Result<()> {
-        let (mut database, position) = self.lock_owned_publication(name).await?;
-        let dropped = database.publications.remove(position);
-        database.comments.remove(&Part::Publication(dropped.id));
-        self.put_object(database).await
+        let publication = self.lock_owned_publication(name).await?;
+        self.remove(&publication).await
     }
 
-    /// Returns the locked database, and the position of a publication that the current role owns.
-    async fn lock_owned_publication(&mut self, name: &str) -> Result<(DatabaseDesc, usize)> {
-        self.check_publication_owner(name)?;
-        let database = self.lock_publications().await?;
-        self.check_publication_owner(name)?;
-        let position = database.publications.iter().position(|publication| publication.name == name);
-        Ok((database, position.expect("the publication was found under the lock")))
-    }
-
-    async fn lock_publications(&mut self) -> Result<DatabaseDesc> {
-        let database = self.lock_as(self.database, Descriptor::as_database).await?;
-        database.as_deref().cloned().ok_or_else(|| {
-            SqlError::new(SqlState::INVALID_CATALOG_NAME, "the database was dropped concurrently")
-        })
-    }
-
-    fn check_publication_owner(&self, name: &str) -> Result<()> {
-        let catalog = self.catalog();
-        match catalog.has_privs_of_role(self.acting.current.id, catalog.publication(name)?.owner) {
-            true => Ok(()),
-            false => Err(permission_denied(format!("must be owner of publication {name}"))),
+    async fn lock_owned_publication(&mut self, name: &str) -> Result<PublicationDesc> {
+        loop {
+            let id = self.catalog().publication(name)?.id;
+            // It may be dropped or renamed during the wait.
+            let locked = self.lock_owned_as(id, Descriptor::as_publication).await?;
+            if let Some(publication) = locked.filter(|publication| publication.name == name) {
+                return Ok(PublicationDesc::clone(&publication));
+            }
         }
     }
 
-    fn check_publication_name(&self, name: &str) -> Result<()> {
+    async fn claim_publication_name(&mut self, name: &str) -> Result<()> {
+        // The prefix keeps the lock apart from those on the names of schemas.
+        self.lock_name(self.database, &format!("\0publication {name}")).await?;
         match self.catalog().publication(name) {
             Ok(_) => Err(duplicate(format!("publication \"{name}\" already exists"))),
             Err(_) => Ok(()),

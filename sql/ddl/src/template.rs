@@ -78,8 +78,10 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState::INVALID_CATALOG_NAME, "template database does not exist"));
         };
         crate::collation::check_template_locale(&catalog, template, &database)?;
-        let is_within =
-            |object: &Descriptor| object.id != template && catalog.database_of(object) == template;
+        let is_within = |object: &Descriptor| {
+            !matches!(object.kind, DescriptorKind::Database | DescriptorKind::RoleSettings)
+                && catalog.database_of(object) == template
+        };
         let objects: Vec<Descriptor> = catalog.all().filter(|object| is_within(object)).cloned().collect();
         let mut old: BTreeSet<Oid> = Renumbering::own_oids(source).into_iter().collect();
         for object in &objects {
@@ -120,9 +122,7 @@ impl Ddl<'_> {
         let copy = renumbering.copy(source)?;
         let (event_triggers, default_privileges) =
             (copy.event_triggers().to_vec(), copy.default_privileges().to_vec());
-        let publications = copy.publications().to_vec();
-        self.put_object(DatabaseDesc { publications, event_triggers, default_privileges, ..database })
-            .await?;
+        self.put_object(DatabaseDesc { event_triggers, default_privileges, ..database }).await?;
         if !objects.iter().any(|object| object.kind == DescriptorKind::Schema) {
             let schema = self.node.new_oid().await?;
             self.put_object(public(schema, id)).await?;

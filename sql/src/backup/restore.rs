@@ -59,9 +59,11 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let payload: RestorePayload = job.spec.decode_payload(node)?;
     let repository = open_job_repository(node, &payload.repository).await?;
     let timestamp = Timestamp(payload.timestamp.max(payload.manifest.timestamp));
-    let point = RestorePoint::read(&repository, &payload.manifest, timestamp).await?;
+    let mut point = RestorePoint::read(&repository, &payload.manifest, timestamp).await?;
     node.refresh_catalog(&claim.stop).await?;
-    let source = decode_catalog(&point.contents.descriptors, &point.contents.roles, &node.catalog())?;
+    let contents = &mut point.contents;
+    let source =
+        decode_catalog(&contents.descriptors, &contents.roles, &mut contents.next_oid, &node.catalog())?;
     let mut restore = Restore {
         claim,
         repository,

@@ -107,18 +107,14 @@ pub(crate) fn apply_default_settings(
     settings: &mut Settings,
     login: &Role,
     database: &DatabaseDesc,
-    roles: &Roles,
+    catalog: &Catalog,
 ) {
     settings.set_internal("lc_collate", &database.locale.collate);
     settings.set_internal("lc_ctype", &database.locale.ctype);
-    let of_database = database.settings.iter();
-    let all = of_database.clone().filter(|(role, ..)| *role == 0).map(|entry| (entry, "database"));
-    let of_role = login.settings.iter().map(|entry| (entry, "user"));
-    let own = of_database.filter(|(role, ..)| *role == login.id).map(|entry| (entry, "database user"));
-    for ((_, name, value), source) in all.chain(of_role).chain(own) {
+    for (name, value, source) in catalog.session_defaults(database.id, login) {
         // A newer version may reject a value that an older one stored; that must not block the
         // login. A role also must not use its defaults to assume another identity.
-        let allowed = check_identity(settings, login, roles, name, Some(value));
+        let allowed = check_identity(settings, login, &catalog.roles, name, Some(value));
         if let Err(error) = allowed.and_then(|()| settings.set_at_login(name, value, source)) {
             tracing::warn!(setting = name, %error, "ignored an invalid default setting of a role or database");
         }
@@ -245,10 +241,10 @@ mod tests {
     #[test]
     fn role_defaults_cannot_change_identity() {
         let mut mallory = Role::new(100, "mallory");
-        mallory.settings.push((0, "session_authorization".into(), "postgres".into()));
-        mallory.settings.push((0, "work_mem".into(), "1MB".into()));
+        mallory.settings.push(("session_authorization".into(), "postgres".into()));
+        mallory.settings.push(("work_mem".into(), "1MB".into()));
         let mut settings = Settings::new("mallory");
-        apply_default_settings(&mut settings, &mallory, &DatabaseDesc::new(0, "", 0), &Roles::default());
+        apply_default_settings(&mut settings, &mallory, &DatabaseDesc::new(0, "", 0), &Catalog::default());
         assert_eq!((settings.text("session_authorization"), settings.text("work_mem")), ("mallory", "1MB"));
     }
 }

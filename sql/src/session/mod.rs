@@ -331,7 +331,7 @@ impl Session {
         {
             settings.set_internal("data_directory", directory);
         }
-        apply_default_settings(&mut settings, &login, &database, &catalog.roles);
+        apply_default_settings(&mut settings, &login, &database, &catalog);
         for (name, value) in &client.settings {
             check_identity(&settings, &login, &catalog.roles, name, Some(value))?;
             Settings::check_privilege(name, || login.is_superuser)?;

@@ -36,8 +36,8 @@ impl Renumbering {
             all.push(ty.array);
             all.extend(ty.labels().into_iter().flat_map(|labels| labels.iter()).map(|label| label.id));
         }
-        for publication in object.publications() {
-            all.extend(publication.members.iter().map(|member| member.id).chain([publication.id]));
+        if let Some(publication) = object.as_publication() {
+            all.extend(publication.members.iter().map(|member| member.id));
         }
         all.extend(object.event_triggers().iter().map(|trigger| trigger.id));
         all.extend(object.default_privileges().iter().map(|defaults| defaults.id));
@@ -141,7 +141,7 @@ impl Renumbering {
         stored.triggers.iter_mut().for_each(|trigger| trigger.renumber(self));
         stored.event_triggers.iter_mut().for_each(|trigger| trigger.renumber(self));
         stored.policies.iter_mut().for_each(|policy| policy.renumber(self));
-        stored.publications.iter_mut().for_each(|publication| publication.renumber(self));
+        stored.publication.iter_mut().for_each(|publication| publication.renumber(self));
         for object in &mut stored.statistics_objects {
             self.map_oid(&mut object.id);
             self.map_object_oid(&mut object.schema);

@@ -14,6 +14,7 @@ pub(crate) mod object;
 pub mod operator;
 pub mod policy;
 pub mod publication;
+pub mod role_settings;
 pub mod routine;
 pub mod row_expression;
 pub mod row_ttl;

@@ -37,12 +37,12 @@ pub struct DatabaseDesc {
     pub allows_connections: bool,
     /// Maximum number of sessions per node. Negative means unlimited.
     pub connection_limit: i32,
-    /// Publications, in creation order.
-    pub publications: Vec<super::publication::PublicationDesc>,
     /// Subscriptions, in OID order.
     pub subscriptions: Vec<super::subscription::SubscriptionDesc>,
-    /// Session defaults as (role, name, value). Role 0 means all roles.
-    pub settings: Vec<(Oid, String, String)>,
+    /// Session defaults for all roles, as names and values.
+    pub settings: Vec<(String, String)>,
+    /// Set if the stored row predates cluster version 3 and holds other objects.
+    pub embedded: Option<crate::conversion::EmbeddedObjects>,
     /// The comment on extension `plpgsql`, which has no descriptor. `None` means the default
     /// comment; an empty string means no comment.
     pub plpgsql_comment: Option<String>,
@@ -69,7 +69,7 @@ impl DatabaseDesc {
             is_template: false,
             allows_connections: true,
             connection_limit: -1,
-            publications: Vec::new(),
+            embedded: None,
             subscriptions: Vec::new(),
             settings: Vec::new(),
             plpgsql_comment: None,
@@ -181,14 +181,18 @@ impl Catalog {
     pub fn database_of(&self, object: &ObjectHeader) -> Oid {
         match object.kind {
             DescriptorKind::Database => object.id,
-            DescriptorKind::Schema | DescriptorKind::Cast => object.schema,
+            DescriptorKind::Schema
+            | DescriptorKind::Cast
+            | DescriptorKind::Publication
+            | DescriptorKind::RoleSettings => object.schema,
             _ => self.get(object.schema).map_or(0, |schema| schema.schema),
         }
     }
 
     /// Returns whether an object belongs to `database` or is shared by all databases.
     fn is_visible_in(&self, found: &ObjectHeader, database: Oid) -> bool {
-        found.kind == DescriptorKind::Database || self.database_of(found) == database
+        matches!(found.kind, DescriptorKind::Database | DescriptorKind::RoleSettings)
+            || self.database_of(found) == database
     }
 
     /// Returns whether an object can stay in the catalog of `database` without affecting it.

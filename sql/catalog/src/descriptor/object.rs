@@ -11,6 +11,8 @@ use cairn_kv::Timestamp;
 use cairn_sql_types::Oid;
 
 use crate::dependency::Part;
+use crate::descriptor::publication::PublicationDesc;
+use crate::descriptor::role_settings::RoleSettingsDesc;
 use crate::descriptor::text_search::TextSearchDesc;
 use crate::privilege::{AclItem, DefaultPrivileges};
 use crate::{
@@ -35,6 +37,8 @@ pub enum Descriptor {
     Extension(Arc<ExtensionDesc>),
     Schema(Arc<SchemaDesc>),
     Database(Arc<DatabaseDesc>),
+    Publication(Arc<PublicationDesc>),
+    RoleSettings(Arc<RoleSettingsDesc>),
 }
 
 /// The fields that objects of all kinds have. The struct of each kind dereferences to it.
@@ -42,8 +46,8 @@ pub enum Descriptor {
 pub struct ObjectHeader {
     /// The object's OID.
     pub id: Oid,
-    /// OID of the containing schema. For a schema or cast, the OID of its database. Zero for a
-    /// database.
+    /// OID of the containing schema. For an object outside of schemas, the OID of its database.
+    /// Zero for a database.
     pub schema: Oid,
     pub name: String,
     pub kind: DescriptorKind,
@@ -220,4 +224,6 @@ descriptor_kinds! {
     Extension(ExtensionDesc), as_extension, [DescriptorKind::Extension];
     Schema(SchemaDesc), as_schema, [DescriptorKind::Schema];
     Database(DatabaseDesc), as_database, [DescriptorKind::Database];
+    Publication(PublicationDesc), as_publication, [DescriptorKind::Publication];
+    RoleSettings(RoleSettingsDesc), as_role_settings, [DescriptorKind::RoleSettings];
 }

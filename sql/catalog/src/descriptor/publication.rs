@@ -1,23 +1,21 @@
 //! Publications: the sets of tables whose changes logical replication sends.
 //!
-//! They are part of their database's descriptor. A publication and each of its members is a
-//! [`Part::Publication`], so dropping a table or a schema removes its membership.
+//! Each member of a publication is a [`Part::Publication`], so dropping a table or a schema removes
+//! its membership.
 
 use std::sync::Arc;
 
 use cairn_sql_types::{Oid, SqlError, SqlState};
 
 use crate::dependency::{Dependency, ObjectRef, Part};
-use crate::{Catalog, Descriptor, DescriptorKind, IndexDesc, ReplicaIdentity, RowExpression, TableDesc};
+use crate::{Catalog, DescriptorKind, IndexDesc, ObjectHeader, ReplicaIdentity, RowExpression, TableDesc};
 
 pub use crate::proto::{PublishedActions, Truncations};
 
 /// A row of `pg_publication`, with its members.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct PublicationDesc {
-    pub id: Oid,
-    pub name: String,
-    pub owner: Oid,
+    pub header: ObjectHeader,
     /// FOR ALL TABLES. There are no members then.
     pub all_tables: bool,
     pub actions: PublishedActions,
@@ -89,22 +87,10 @@ impl PublicationDesc {
     }
 }
 
-impl Descriptor {
-    /// Returns the publications of a database. Other objects have none.
-    pub fn publications(&self) -> &[PublicationDesc] {
-        self.as_database().map_or(&[], |database| &database.publications)
-    }
-}
-
 impl Catalog {
-    /// Returns the publications of the current database, in creation order.
-    pub fn publications(&self) -> &[PublicationDesc] {
-        self.get(self.database).map_or(&[], Descriptor::publications)
-    }
-
     /// Finds a publication of the current database. Fails with 42704 if there is none.
-    pub fn publication(&self, name: &str) -> Result<&PublicationDesc, SqlError> {
-        self.publications().iter().find(|publication| publication.name == name).ok_or_else(|| {
+    pub fn publication(&self, name: &str) -> Result<&Arc<PublicationDesc>, SqlError> {
+        self.publications().find(|publication| publication.name == name).ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_OBJECT, format!("publication \"{name}\" does not exist"))
         })
     }

@@ -54,7 +54,7 @@ pub struct Role {
     pub member_of: BTreeMap<Oid, Membership>,
     /// Default settings of its sessions, in the form used by [`crate::DatabaseDesc`]. The
     /// OID is always 0.
-    pub settings: Vec<(Oid, String, String)>,
+    pub settings: Vec<(String, String)>,
     pub comment: Option<String>,
 }
 
@@ -128,11 +128,7 @@ impl Role {
             password: self.password.as_ref().map(Verifier::to_string),
             valid_until: self.valid_until,
             member_of: member_of.collect(),
-            settings: self
-                .settings
-                .iter()
-                .flat_map(|(_, name, value)| [name.clone(), value.clone()])
-                .collect(),
+            settings: self.settings.iter().flat_map(|(name, value)| [name.clone(), value.clone()]).collect(),
             comment: self.comment.clone(),
         };
         stored.encode_to_vec()
@@ -174,7 +170,7 @@ impl Role {
             settings: stored
                 .settings
                 .chunks_exact(2)
-                .map(|pair| (0, pair[0].clone(), pair[1].clone()))
+                .map(|pair| (pair[0].clone(), pair[1].clone()))
                 .collect(),
             comment: stored.comment,
         })
@@ -364,7 +360,7 @@ mod tests {
         role.password = Some(Verifier::new("secret", [7; SALT_BYTES]));
         role.valid_until = Some(0);
         role.member_of.insert(10, Membership { grantor: 10, is_admin: true });
-        role.settings.push((0, "search_path".into(), "app, public".into()));
+        role.settings.push(("search_path".into(), "app, public".into()));
         assert_eq!(Role::decode(&role.encode()).unwrap(), role);
         assert!(Role::decode(b"\xff").is_err());
     }

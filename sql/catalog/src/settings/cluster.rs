@@ -41,10 +41,10 @@ impl Settings {
     fn apply_cluster_settings(&mut self, roles: &Roles) {
         let new = &roles.cluster().settings;
         let old = std::mem::replace(&mut self.cluster, new[..].into());
-        for (_, name, _) in old.iter().chain(new) {
+        for (name, _) in old.iter().chain(new) {
             let Some(index) = find(name) else { continue };
             let mut value = DEFAULTS.builtin[index].clone();
-            if let Some((.., text)) = new.iter().rfind(|(_, other, _)| other == name) {
+            if let Some((.., text)) = new.iter().rfind(|(other, _)| other == name) {
                 match parse_with_previous(&DEFINITIONS[index], text, &value.text, false) {
                     Ok(parsed) => value = parsed,
                     // A value that another version accepted must not prevent logins.
@@ -103,10 +103,10 @@ async fn store_if_absent(txn: &mut Txn, initial: &[(String, String)]) -> Result<
     }
     let mut row = Role::new(CLUSTER_SETTINGS_ROW, "");
     if txn.get(&format_key()).await?.is_some() {
-        row.settings.push((0, "default_transaction_isolation".into(), "serializable".into()));
+        row.settings.push(("default_transaction_isolation".into(), "serializable".into()));
     } else {
         for (name, value) in initial {
-            row.settings.push((0, Settings::canonical_name(name).to_owned(), value.clone()));
+            row.settings.push((Settings::canonical_name(name).to_owned(), value.clone()));
         }
     }
     write_role(txn, &row).await?;

@@ -23,7 +23,7 @@ use cairn_sql_parser::ast::{Isolation, TransactionModes};
 use cairn_sql_types::context::{DateOrder, DateStyle, IntervalStyle, TextContext};
 use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+use cairn_sql_types::{Result, SqlError, SqlState};
 use hashbrown::HashMap;
 
 use crate::role::permission_denied;
@@ -124,7 +124,7 @@ pub struct Settings {
     /// The values at session start, which RESET restores.
     initial: Arc<SettingValues>,
     /// The cluster settings that were last applied.
-    cluster: Arc<[(Oid, String, String)]>,
+    cluster: Arc<[(String, String)]>,
     /// Incremented on every change, so that derived state can be cached.
     generation: u64,
     /// Custom settings that the session has ever set. They show as empty if they have no value.
@@ -415,7 +415,7 @@ impl Settings {
     /// Returns PostgreSQL's name for the origin of the session value at `index`.
     fn source(&self, index: usize) -> &'static str {
         let is_cluster_setting =
-            self.cluster.iter().any(|(_, name, _)| name.eq_ignore_ascii_case(DEFINITIONS[index].name));
+            self.cluster.iter().any(|(name, _)| name.eq_ignore_ascii_case(DEFINITIONS[index].name));
         let inherited = if is_cluster_setting { "configuration file" } else { "default" };
         self.session.overridden.get(&index).copied().unwrap_or(inherited)
     }

@@ -77,7 +77,14 @@ pub struct IndexRewriter {
 
 /// Decodes the catalog of a backup. Fails with 0A000 if one of its range types has the OID of a
 /// different one in `target`, because a process can register only one of them.
-pub fn decode_catalog(descriptors: &[Bytes], roles: &[Bytes], target: &Catalog) -> Result<Catalog> {
+///
+/// `next_oid` is the OID counter of the backup. The conversion of an old backup advances it.
+pub fn decode_catalog(
+    descriptors: &[Bytes],
+    roles: &[Bytes],
+    next_oid: &mut u64,
+    target: &Catalog,
+) -> Result<Catalog> {
     let mut catalog = Catalog::empty();
     for stored in descriptors {
         let object = codec::decode_unregistered(stored)?;
@@ -93,6 +100,11 @@ pub fn decode_catalog(descriptors: &[Bytes], roles: &[Bytes], target: &Catalog) 
     for stored in roles {
         catalog.roles.put(Arc::new(Role::decode(stored)?));
     }
+    let new_oid = || {
+        *next_oid = u64::from(FIRST_USER_OID).max(*next_oid) + 1;
+        (*next_oid - 1) as Oid
+    };
+    catalog.converted_rows(new_oid).into_iter().for_each(|row| catalog.put(row));
     Ok(catalog)
 }
 

@@ -168,13 +168,7 @@ impl RestorePlan {
             table.policies.iter_mut().flat_map(|policy| &mut policy.roles).for_each(map);
         }
         if let Descriptor::Database(database) = object {
-            let database = Arc::make_mut(database);
-            database.publications.iter_mut().for_each(|publication| map(&mut publication.owner));
-            database.event_triggers.iter_mut().for_each(|trigger| map(&mut trigger.owner));
-            // The OID of a dropped role could belong to another role in the target.
-            let roles = &self.selection.source.roles;
-            database.settings.retain(|(role, ..)| *role == 0 || roles.get(*role).is_some());
-            database.settings.iter_mut().for_each(|(role, ..)| map(role));
+            Arc::make_mut(database).event_triggers.iter_mut().for_each(|trigger| map(&mut trigger.owner));
         }
     }
 
@@ -199,10 +193,7 @@ impl RestorePlan {
             let changed = copies.filter(|role| target.roles.get(role.id).is_none_or(|old| **old != *role));
             return changed.chain([roles.cluster().clone()]).collect();
         }
-        for object in self.selection.objects.values() {
-            needed.extend(roles_in(object));
-            needed.extend(object.as_database().into_iter().flat_map(|d| &d.settings).map(|(role, ..)| *role));
-        }
+        needed.extend(self.selection.objects.values().flat_map(roles_in));
         let mut created = Vec::new();
         for role in needed.range(FIRST_USER_OID..).filter_map(|id| roles.get(*id)) {
             // Giving its objects to the superuser instead would escalate SECURITY DEFINER routines.

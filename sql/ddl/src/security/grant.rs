@@ -300,8 +300,10 @@ impl Ddl<'_> {
         self.change_owned_publications(&by, owned.new_owner.as_ref()).await?;
         let (catalog, database) = (self.catalog(), self.database);
         // The catalog may also contain the schemas of other databases.
-        let is_local = |object: &&Descriptor| {
-            object.kind == DescriptorKind::Database || catalog.database_of(object) == database
+        let is_local = |object: &&Descriptor| match object.kind {
+            DescriptorKind::Database => true,
+            DescriptorKind::RoleSettings => false,
+            _ => catalog.database_of(object) == database,
         };
         let is_owned = |object: &&Descriptor| by.contains(&object.owner) && is_local(object);
         let triggers = catalog.get(database).into_iter().flat_map(Descriptor::event_triggers);

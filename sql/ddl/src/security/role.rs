@@ -22,6 +22,9 @@ use cairn_txn::{LockStrength, TxnError};
 
 use crate::{Ddl, TempRelations};
 
+/// The limit of PostgreSQL 18. It keeps a role from filling its own row.
+const MAX_VERIFIER_BYTES: usize = 512;
+
 /// How long DROP ROLE waits for a disconnecting session to release its temporary objects.
 const SESSION_EXIT_WAIT: Duration = Duration::from_secs(1);
 
@@ -107,7 +110,8 @@ impl Ddl<'_> {
         let names = self.catalog_view();
         let mut per_database = BTreeMap::<Oid, usize>::new();
         // As in PostgreSQL, a column's sequence is reported before its table.
-        let mut all: Vec<&Descriptor> = cluster.all().collect();
+        let mut all: Vec<&Descriptor> =
+            cluster.all().filter(|object| object.kind != DescriptorKind::RoleSettings).collect();
         all.sort_by_key(|object| {
             let owner = object.as_table().and_then(|table| table.sequence.as_ref()?.owned_by);
             owner.map_or((object.id, 1), |(table, _)| (table, 0))
@@ -136,9 +140,7 @@ impl Ddl<'_> {
             let policies = policies.into_iter().map(|id| ("target of", Part::Policy(id)));
             let triggers = object.event_triggers().iter().filter(|trigger| trigger.owner == role.id);
             let triggers = triggers.map(|trigger| ("owner of", Part::Trigger(trigger.id)));
-            let publications = object.publications().iter().filter(|found| found.owner == role.id);
-            let publications = publications.map(|found| ("owner of", Part::Publication(found.id)));
-            for (relation, part) in owned.into_iter().chain(policies).chain(triggers).chain(publications) {
+            for (relation, part) in owned.into_iter().chain(policies).chain(triggers) {
                 let is_shared = object.kind == DescriptorKind::Database && part == Part::Whole;
                 if database != self.database && !is_shared {
                     *per_database.entry(database).or_default() += 1;
@@ -328,17 +330,8 @@ impl Ddl<'_> {
             }
             self.check_role_unused(&role, &objects)?;
             self.check_no_temporary_objects(&role).await?;
+            self.drop_role_settings(role.id).await?;
             let catalog = self.catalog();
-            for database in catalog.databases() {
-                let is_for_role = |(of, ..): &(Oid, String, String)| *of == role.id;
-                if database.settings.iter().any(is_for_role)
-                    && let Some(database) = self.lock_as(database.id, Descriptor::as_database).await?
-                {
-                    let mut changed = (*database).clone();
-                    changed.settings.retain(|setting| !is_for_role(setting));
-                    self.put_object(changed).await?;
-                }
-            }
             let members = catalog.roles.iter().filter(|r| r.member_of.contains_key(&role.id)).cloned();
             for member in members.collect::<Vec<_>>() {
                 let mut member = self.role_for_update(member.id).await?;
@@ -491,6 +484,11 @@ impl Ddl<'_> {
     /// kept as it is.
     fn verifier(&self, Password(password): &Password) -> Result<Verifier> {
         if let Ok(verifier) = password.parse() {
+            if password.len() > MAX_VERIFIER_BYTES {
+                return Err(SqlError::new(SqlState::PROGRAM_LIMIT, "encrypted password is too long").detail(
+                    format!("Encrypted passwords must be no longer than {MAX_VERIFIER_BYTES} bytes."),
+                ));
+            }
             return Ok(verifier);
         }
         // Reject MD5 hashes. Treating one as a plain password would lock out the user who knows the

@@ -34,7 +34,7 @@ impl Ddl<'_> {
         if table.unlogged == unlogged {
             return Ok(());
         }
-        if self.catalog().publications().iter().any(|publication| publication.member(table.id).is_some()) {
+        if self.catalog().publications().any(|publication| publication.member(table.id).is_some()) {
             let message =
                 format!("cannot change table \"{name}\" to unlogged because it is part of a publication");
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)

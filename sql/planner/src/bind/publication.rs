@@ -67,7 +67,7 @@ impl Binder<'_> {
                 pending.extend((!changes.updates.is_empty()).then_some((id, RowAction::Update)));
             }
         }
-        if pending.is_empty() || catalog.publications().is_empty() {
+        if pending.is_empty() || catalog.publications().next().is_none() {
             return Ok(());
         }
         let mut checked = BTreeSet::new();
@@ -97,7 +97,7 @@ fn check_replica_identity(catalog: &Catalog, table: &Arc<TableDesc>, action: Row
         RowAction::Delete => ("delete from", "deletes", "deleting from"),
     };
     let is_full = table.replica_identity == ReplicaIdentity::Full;
-    let publications = catalog.publications().iter().filter(|publication| match action {
+    let publications = catalog.publications().filter(|publication| match action {
         RowAction::Update => publication.actions.update,
         RowAction::Delete => publication.actions.delete,
     });

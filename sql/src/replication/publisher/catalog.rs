@@ -131,7 +131,12 @@ impl<'a> CatalogHistory<'a> {
     ) -> Result<()> {
         let (before, old_text) = (self.catalog.clone(), self.text_at(ts).clone());
         let mut catalog = Catalog::clone(&before);
-        writes.iter().for_each(|(id, object)| catalog.update(*id, object.as_ref()));
+        // The conversion of an old row also writes the publications that were embedded in it.
+        let (databases, others): (Vec<_>, Vec<_>) =
+            writes.iter().partition(|(id, _)| before.database_by_id(**id).is_some());
+        for (id, object) in databases.into_iter().chain(others) {
+            catalog.update_from_row(*id, object.as_ref());
+        }
         let catalog = Arc::new(catalog);
         let text = Arc::new((self.cx.text_context)(catalog.clone()));
         self.catalog = catalog.clone();
@@ -184,6 +189,7 @@ fn affected_tables(before: &Catalog, after: &Catalog, changed: impl Iterator<Ite
             before.get(id),
             Some(Descriptor::Database(_) | Descriptor::Schema(_) | Descriptor::Type(_))
         );
+        affects_all |= before.get(id).or(after.get(id)).and_then(Descriptor::as_publication).is_some();
         tables.insert(id);
         tables.extend(after.descendants(id));
     }

@@ -26,7 +26,7 @@ pub fn check_writes_stay_published(
     after: &SchemaChanges,
     locks: &[(Oid, LockStrength)],
 ) -> Result<()> {
-    if committed.publications().is_empty() {
+    if committed.publications().next().is_none() {
         return Ok(());
     }
     let (old, new) = (before.apply(committed), after.apply(committed));

@@ -33,7 +33,10 @@ struct EventObject {
 impl EventObject {
     fn new(object: &Descriptor, catalog: &Catalog) -> EventObject {
         let schema = match object.kind {
-            DescriptorKind::Schema | DescriptorKind::Extension | DescriptorKind::Cast => None,
+            DescriptorKind::Schema
+            | DescriptorKind::Extension
+            | DescriptorKind::Cast
+            | DescriptorKind::Publication => None,
             _ if object.is_temporary() && !object.uses_temp_objects => Some("pg_temp".to_owned()),
             _ => Some(catalog.schema_name(object.schema).to_owned()),
         };
@@ -46,6 +49,7 @@ impl EventObject {
             DescriptorKind::Collation => (3456, "collation"),
             DescriptorKind::Operator => (2617, "operator"),
             DescriptorKind::Cast => (2605, "cast"),
+            DescriptorKind::Publication => (6104, "publication"),
             kind => (1259, kind.noun()),
         };
         let types = object.as_routine().map(|routine| routine.definition.signature());

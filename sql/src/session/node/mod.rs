@@ -1,6 +1,7 @@
 //! What the sessions of a node share.
 
 pub(crate) mod cluster_sessions;
+mod conversion;
 mod disk_full;
 pub mod listeners;
 pub(crate) mod metrics;
@@ -133,6 +134,9 @@ impl SqlNode {
             data_directory: OnceLock::new(),
             is_disk_low: AtomicBool::new(false),
         });
+        if node.offline_notice.is_none() {
+            node.convert_catalog().await?;
+        }
         let collector = Arc::downgrade(&node.env);
         let runtime = node.db().store().env().runtime.clone();
         runtime.spawn(

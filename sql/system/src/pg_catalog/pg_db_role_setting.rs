@@ -10,11 +10,11 @@ view! {
 }
 
 /// Role, name and value, as in [`cairn_sql_catalog::DatabaseDesc`].
-type Setting = (u32, String, String);
+type Setting = (String, String);
 
 /// Converts settings to an array of `name=value`, or to NULL if there are none.
 pub(crate) fn config_array(settings: &[Setting]) -> Datum {
-    let settings = settings.iter().map(|(_, name, value)| text(&format!("{name}={value}")));
+    let settings = settings.iter().map(|(name, value)| text(&format!("{name}={value}")));
     let settings: Vec<Datum> = settings.collect();
     if settings.is_empty() { Datum::Null } else { Datum::array(Text, settings) }
 }
@@ -22,13 +22,17 @@ pub(crate) fn config_array(settings: &[Setting]) -> Datum {
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let mut all = BTreeMap::<(u32, u32), Vec<Setting>>::new();
     for database in source.databases() {
-        for setting in &database.settings {
-            all.entry((database.id, setting.0)).or_default().push(setting.clone());
-        }
+        all.insert((database.id, 0), database.settings.clone());
     }
-    for role in source.roles().iter().filter(|role| !role.settings.is_empty()) {
+    for role in source.roles().iter() {
         all.insert((0, role.id), role.settings.clone());
     }
+    if let Some(view) = source.reader() {
+        for row in view.catalog.all().filter_map(|object| object.as_role_settings()) {
+            all.insert((row.schema, row.owner), row.settings.clone());
+        }
+    }
+    all.retain(|_, settings| !settings.is_empty());
     let mut rows = Vec::with_capacity(all.len());
     for ((database, role), settings) in all {
         rows.push(VIEW.row(&[

@@ -43,6 +43,7 @@ pub(crate) fn objects(source: &dyn CatalogSource) -> Vec<Descriptor> {
         descriptors(source.casts()),
         descriptors(source.extensions()),
         descriptors(crate::schemas(source)),
+        source.reader().iter().flat_map(|view| view.catalog.publications()).map(Descriptor::from).collect(),
     ]
     .concat()
 }
@@ -58,6 +59,7 @@ pub(crate) fn class_of(kind: DescriptorKind) -> u32 {
         DescriptorKind::Collation => 3456,
         DescriptorKind::Operator => 2617,
         DescriptorKind::Cast => 2605,
+        DescriptorKind::Publication => 6104,
         DescriptorKind::Database => PG_DATABASE,
         _ => 1259,
     }
@@ -70,11 +72,6 @@ fn local_comments(source: &dyn CatalogSource) -> Vec<CommentEntry> {
     let plpgsql = database.as_ref().and_then(|database| database.plpgsql_comment.clone());
     let plpgsql = plpgsql.unwrap_or_else(|| BUILT_IN.comment.to_owned());
     let mut all = if plpgsql.is_empty() { Vec::new() } else { vec![(PLPGSQL, 3079, 0, plpgsql)] };
-    for (part, text) in database.iter().flat_map(|database| &database.comments) {
-        if let Part::Publication(id) = part {
-            all.push((*id, 6104, 0, text.clone()));
-        }
-    }
     for object in objects(source) {
         let (class, table) = (class_of(object.kind), object.as_table());
         for (part, text) in &object.comments {

@@ -26,10 +26,13 @@ pub(crate) fn row_filter(filter: Option<&RowExpression>) -> Datum {
 
 fn publications(source: &dyn CatalogSource) -> Vec<Row> {
     collect_rows(source, |_, publication, rows| {
-        let PublicationDesc { id, owner, all_tables, actions, via_root, .. } = *publication;
+        let PublicationDesc { all_tables, actions, via_root, .. } = *publication;
         let flags = [all_tables, actions.insert, actions.update, actions.delete, actions.truncate, via_root];
         rows.push(
-            [oid(id), name(&publication.name), oid(owner)].into_iter().chain(flags.map(flag)).collect(),
+            [oid(publication.id), name(&publication.name), oid(publication.owner)]
+                .into_iter()
+                .chain(flags.map(flag))
+                .collect(),
         );
     })
 }
@@ -76,7 +79,7 @@ fn collect_rows(
 ) -> Vec<Row> {
     let mut rows = Vec::new();
     if let Some(view) = source.reader() {
-        view.catalog.publications().iter().for_each(|publication| add(&view.catalog, publication, &mut rows));
+        view.catalog.publications().for_each(|publication| add(&view.catalog, publication, &mut rows));
     }
     rows
 }

@@ -15,7 +15,6 @@ view! {
 }
 
 const POLICIES: u32 = 3256;
-const PUBLICATIONS: u32 = 6104;
 
 fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     let (databases, current) = (source.databases(), source.database());
@@ -39,9 +38,6 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let others =
                 acl.iter().flat_map(|item| [item.grantee, item.grantor]).filter(|role| *role != object.owner);
             all.extend(others.map(|role| (database, class, object.id, column, role, b'a')));
-        }
-        for publication in object.publications() {
-            all.insert((object.id, PUBLICATIONS, publication.id, 0, publication.owner, b'o'));
         }
         for policy in object.as_table().into_iter().flat_map(|table| &table.policies) {
             all.extend(policy.roles.iter().map(|role| (database, POLICIES, policy.id, 0, *role, b'r')));
