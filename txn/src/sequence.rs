@@ -143,6 +143,20 @@ impl Sequence {
         count as u64
     }
 
+    /// Returns the position `gap` values after `position`, but leaves the sequence at least half of
+    /// its remaining values.
+    pub fn skip(&self, mut position: SequenceState, gap: u64) -> SequenceState {
+        let count = gap.min(self.remaining(position) / 2);
+        self.advance(&mut position, count);
+        position
+    }
+
+    /// Returns the number of steps from `position` to the end of the sequence.
+    pub fn remaining(&self, position: SequenceState) -> u64 {
+        let limit = if self.increment > 0 { self.max } else { self.min };
+        limit.abs_diff(position.value) / self.increment.unsigned_abs()
+    }
+
     /// Decodes the value of the sequence's key. Fails with [`TxnError::StaleCatalog`] if it is
     /// [`MOVED`].
     pub fn decode(&self, stored: Option<&[u8]>) -> Result<SequenceState, TxnError> {

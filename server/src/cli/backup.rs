@@ -87,6 +87,10 @@ pub enum BackupCommand {
         /// Name for the restored database or table.
         #[arg(long, value_name = "NAME", requires = "database")]
         new_name: Option<String>,
+        /// Number of values that each sequence skips, because applications may have seen later
+        /// ones. The default is 1000000, or 0 with --new-name.
+        #[arg(long, value_name = "N")]
+        sequence_gap: Option<u64>,
         #[command(flatten)]
         host: HostArgs,
     },
@@ -144,10 +148,20 @@ pub async fn run(command: BackupCommand, links: &NodeConnector) -> Result<()> {
             schema,
             as_of,
             new_name,
+            sequence_gap,
             host: HostArgs { host, .. },
         } => {
             let (passphrase, url) = (repository.passphrase()?, repository.url);
-            let request = StartRestoreRequest { url, passphrase, database, schema, table, as_of, new_name };
+            let request = StartRestoreRequest {
+                url,
+                passphrase,
+                database,
+                schema,
+                table,
+                as_of,
+                new_name,
+                sequence_gap,
+            };
             let job =
                 AdminClient::new(dial(links, &host).await.map_err(failed)?).start_restore(request).await;
             follow(links, &host, job.map_err(failed)?.into_inner(), "Restored").await

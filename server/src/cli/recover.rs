@@ -28,7 +28,7 @@ pub enum RecoverCommand {
         old_cluster_is_stopped: bool,
         /// Number of values that each sequence skips if commits may be lost, because applications
         /// may have seen those values.
-        #[arg(long, value_name = "N", default_value_t = 1_000_000)]
+        #[arg(long, value_name = "N", default_value_t = cairn_sql::backup::DEFAULT_SEQUENCE_GAP)]
         sequence_gap: u64,
     },
 }

@@ -22,10 +22,11 @@ pub(super) async fn start_backup(state: &NodeState, request: StartBackupRequest)
 }
 
 pub(super) async fn start_restore(state: &NodeState, request: StartRestoreRequest) -> Result<JobId, Status> {
-    let StartRestoreRequest { url, passphrase, database, schema, table, as_of, new_name } = request;
+    let StartRestoreRequest { url, passphrase, database, schema, table, as_of, new_name, sequence_gap } =
+        request;
     let into_database = database.clone().unwrap_or_default();
     let table = table.map(|name| RestoredTable { schemas: vec![schema], name, into_database });
-    let request = RestoreRequest { url, passphrase, database, table, as_of, new_name };
+    let request = RestoreRequest { url, passphrase, database, table, as_of, new_name, sequence_gap };
     let node = sql_node(state).ok_or_else(starting)?;
     Ok(JobId { id: backup::start_restore(&node, USER, request).await.map_err(to_status)? })
 }

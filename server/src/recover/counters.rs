@@ -12,7 +12,6 @@ use cairn_sql_catalog::counter::counters;
 use cairn_sql_catalog::rowenc::{DATA, ids, key};
 use cairn_sql_catalog::store::system_key;
 use cairn_sql_catalog::{FIRST_USER_OID, codec};
-use cairn_txn::sequence::{Sequence, SequenceState};
 
 use super::{failure, scan};
 use crate::error::Result;
@@ -49,21 +48,11 @@ pub(super) fn advance(recovered: &dyn Engine, survivor: &dyn Engine, sequence_ga
         let kept = sequence.decode(read(recovered, &sequence.key)?.as_deref()).map_err(failure)?;
         // A later ALTER SEQUENCE leaves no position under this key.
         let newest = sequence.decode(read(survivor, &sequence.key)?.as_deref()).unwrap_or(kept);
-        put(sequence.key.clone(), &skip_values(&sequence, [kept, newest], sequence_gap).encode());
+        let further = std::cmp::min_by_key(kept, newest, |state| (sequence.remaining(*state), !state.called));
+        put(sequence.key.clone(), &sequence.skip(further, sequence_gap).encode());
         Ok(())
     })?;
     recovered.write(&batch).map_err(failure)
-}
-
-/// Returns the position `gap` values after the further of two, but leaves the sequence at least
-/// half of its remaining values.
-fn skip_values(sequence: &Sequence, [a, b]: [SequenceState; 2], gap: u64) -> SequenceState {
-    let limit = if sequence.increment > 0 { sequence.max } else { sequence.min };
-    let remaining = |state: &SequenceState| limit.abs_diff(state.value) / sequence.increment.unsigned_abs();
-    let mut position = std::cmp::min_by_key(a, b, |state| (remaining(state), !state.called));
-    let count = gap.min(remaining(&position) / 2);
-    sequence.advance(&mut position, count);
-    position
 }
 
 /// Returns the highest id of an index that has entries, or zero.

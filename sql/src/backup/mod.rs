@@ -58,6 +58,10 @@ pub struct BackupRequest {
     pub retention_micros: Option<u64>,
 }
 
+/// The number of values that a sequence skips when commits may have been lost. Applications may
+/// have kept the values that those commits used.
+pub const DEFAULT_SEQUENCE_GAP: u64 = 1_000_000;
+
 /// The arguments of RESTORE.
 pub struct RestoreRequest {
     pub url: String,
@@ -70,6 +74,9 @@ pub struct RestoreRequest {
     /// backup at or before it is used.
     pub as_of: Option<u64>,
     pub new_name: Option<String>,
+    /// The number of values that each sequence skips. By default [`DEFAULT_SEQUENCE_GAP`], or none
+    /// for a copy under a new name.
+    pub sequence_gap: Option<u64>,
 }
 
 /// The table that RESTORE TABLE names.
@@ -137,7 +144,7 @@ fn backup_spec(node: &SqlNode, user: &str, repository: &Repository, payload: &Ba
 /// Chooses the backup, checks that the restore is possible, and returns its job.
 #[boxed]
 pub(crate) async fn prepare_restore(node: &SqlNode, user: &str, request: RestoreRequest) -> Result<JobSpec> {
-    let RestoreRequest { url, passphrase, database, table, as_of, new_name } = request;
+    let RestoreRequest { url, passphrase, database, table, as_of, new_name, sequence_gap } = request;
     let invalid = |message: &'static str| Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message));
     if database.is_none() && (new_name.is_some() || table.is_some()) {
         return invalid("the restore of a whole cluster takes no new name");
@@ -157,6 +164,7 @@ pub(crate) async fn prepare_restore(node: &SqlNode, user: &str, request: Restore
         repository: repository.access(&url),
         manifest,
         timestamp: timestamp.0,
+        sequence_gap: sequence_gap.unwrap_or(if new_name.is_some() { 0 } else { DEFAULT_SEQUENCE_GAP }),
         ..RestorePayload::default()
     };
     let mut subject = String::new();

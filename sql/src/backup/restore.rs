@@ -64,6 +64,13 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     let contents = &mut point.contents;
     let source =
         decode_catalog(&contents.descriptors, &contents.roles, &mut contents.next_oid, &node.catalog())?;
+    for position in &mut contents.sequences {
+        if let Some(sequence) = source.table(position.sequence).and_then(|found| found.sequence.as_ref()) {
+            let sequence = sequence.counter();
+            position.state =
+                sequence.skip(sequence.decode(Some(&position.state))?, payload.sequence_gap).encode();
+        }
+    }
     let mut restore = Restore {
         claim,
         repository,

@@ -279,6 +279,7 @@ fn restore_request(session: &mut Session, restore: &Restore, mut options: Option
         table,
         as_of: as_of.map(|ts| ts.micros()),
         new_name: options.take_value("new_name")?,
+        sequence_gap: options.take_count("sequence_gap")?,
     };
     options.finish().map(|()| request)
 }
@@ -287,6 +288,14 @@ fn restore_request(session: &mut Session, restore: &Restore, mut options: Option
 struct Options(Vec<JobOption>);
 
 impl Options {
+    fn take_count(&mut self, name: &str) -> Result<Option<u64>> {
+        let invalid = |_| {
+            let message = format!("option \"{name}\" requires a non-negative integer");
+            SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)
+        };
+        self.take_value(name)?.map(|value| value.parse().map_err(invalid)).transpose()
+    }
+
     fn take_flag(&mut self, name: &str) -> Result<bool> {
         match self.take(name)? {
             Some(option) if option.value.is_some() => Err(option_error(&option, "takes no value")),
