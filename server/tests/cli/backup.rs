@@ -75,39 +75,59 @@ fn a_continuous_backup_survives_a_kill_and_restores_to_a_time() {
     node.kill();
     let copy = root.path().join("copy");
     assert!(Command::new("cp").arg("-a").args([&store, &copy]).status().unwrap().success());
-    let (node, start) = (Node::start(&store, &["--rpc-addr", &host]), Instant::now());
-    let time = psql(&node, &["SELECT now()"]).lines().nth(2).unwrap().trim().to_owned();
-    let wait_until_archived_after = |time: &str| loop {
-        let jobs = psql(&node, &["SHOW JOBS"]);
-        let job = jobs.lines().find(|job| job.contains("continuous")).unwrap();
-        let archived_until = job.rsplit("| ").next().unwrap().trim();
-        if archived_until > time {
-            return archived_until.to_owned();
-        }
-        assert!(start.elapsed() < Duration::from_secs(120), "{jobs}");
-        std::thread::sleep(Duration::from_millis(100));
-    };
-    let first_record_end = wait_until_archived_after(&time);
+    let node = Node::start(&store, &["--rpc-addr", &host]);
+    let time = now(&node);
+    wait_until_archived(&node, &time);
     psql(&node, &["DROP TABLE t"]);
     let (_, stdout, stderr) =
         backup(&["restore", "--host", &host, "--database", "postgres", "--table", "t", "--as-of", &time]);
     assert!(stdout.contains(&format!("{time}: 990 rows")), "{stdout}{stderr}");
-    // One record beyond its checkpoint does not prove that a store is old: a crash can leave one.
-    wait_until_archived_after(&first_record_end);
     psql(
         &node,
         &[&format!("RESTORE DATABASE postgres FROM '{url}' AS OF SYSTEM TIME '-1ms' WITH (new_name = 'r')")],
     );
     node.kill();
-    let node = Node::start(&copy, &[]);
-    while !psql(&node, &["SHOW JOBS"]).contains("is ahead of this cluster") {
-        assert!(start.elapsed() < Duration::from_secs(120));
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_for_archive_job(&Node::start(&copy, &[]), |job| job.contains("is ahead of this cluster"));
     assert!(backup(&["verify"]).0);
     if let Some(directory) = url.strip_prefix("file://") {
         fs::remove_dir_all(format!("{directory}/changes")).unwrap();
         assert!(backup(&["verify"]).1.contains("is missing"));
+    }
+}
+
+#[test]
+fn a_store_copy_that_lacks_one_archive_record_is_detected() {
+    let root = tempfile::tempdir().unwrap();
+    let (store, copy) = (root.path().join("store"), root.path().join("copy"));
+    let node = Node::start(&store, &[]);
+    psql(&node, &[&format!("BACKUP INTO '{}' WITH (continuous)", repository_url(root.path()))]);
+    node.kill();
+    assert!(Command::new("cp").arg("-a").args([&store, &copy]).status().unwrap().success());
+    let node = Node::start(&store, &[]);
+    psql(&node, &["CREATE TABLE missing_from_the_copy ()"]);
+    wait_until_archived(&node, &now(&node));
+    node.kill();
+    wait_for_archive_job(&Node::start(&copy, &[]), |job| job.contains("is ahead of this cluster"));
+}
+
+fn now(node: &Node) -> String {
+    psql(node, &["SELECT now()"]).lines().nth(2).unwrap().trim().to_owned()
+}
+
+fn wait_until_archived(node: &Node, time: &str) {
+    wait_for_archive_job(node, |job| job.rsplit("| ").next().unwrap().trim() > time);
+}
+
+/// Waits until the row of the continuous backup in SHOW JOBS meets a condition.
+fn wait_for_archive_job(node: &Node, condition: impl Fn(&str) -> bool) {
+    let start = Instant::now();
+    loop {
+        let jobs = psql(node, &["SHOW JOBS"]);
+        if condition(jobs.lines().find(|job| job.contains("continuous")).unwrap()) {
+            return;
+        }
+        assert!(start.elapsed() < Duration::from_secs(120), "{jobs}");
+        std::thread::sleep(Duration::from_millis(100));
     }
 }
 

@@ -105,7 +105,7 @@ impl<'a> Archiver<'a> {
         if checkpoint.start == 0 {
             // The snapshot contains the job's pin, which therefore protects it.
             checkpoint.start = Snapshot::acquire_timestamp(node).await?;
-            checkpoint.archived = checkpoint.start;
+            (checkpoint.archived, checkpoint.announced) = (checkpoint.start, Some(checkpoint.start));
         }
         let repository = open_job_repository(node, &payload.repository).await?;
         // The node may have started from an old copy of its store, which lacks archived commits.
@@ -184,6 +184,10 @@ impl<'a> Archiver<'a> {
             if can_wait {
                 continue;
             }
+            // A store that has this commit also has those in the record. Without it, a copy of the
+            // store that lacks them would look like a crash before the checkpoint.
+            self.checkpoint.announced = self.checkpoint.announced.max(Some(record.upto));
+            self.claim.save(&self.checkpoint, self.progress).await?;
             self.exporter
                 .repository
                 .write_record(self.exporter.scope, self.checkpoint.start, &record)

@@ -118,13 +118,15 @@ impl Archive {
         self.records_of(database).map(|record| Timestamp(record.upto)).max()
     }
 
-    /// Fails with 55000 if the job has had a later checkpoint. Every record starts at one.
+    /// Fails with 55000 if the job has written a record that `checkpoint` does not announce.
     pub(super) fn check_not_ahead_of(&self, checkpoint: &ArchiveCheckpoint) -> Result<()> {
-        if self
-            .records
-            .iter()
-            .any(|record| record.start == checkpoint.start && record.after > checkpoint.archived)
-        {
+        let mut own = self.records.iter().filter(|record| record.start == checkpoint.start);
+        let is_ahead = match checkpoint.announced {
+            Some(announced) => own.any(|record| record.upto > announced),
+            // The checkpoint predates cluster version 3. Every record starts at a checkpoint.
+            None => own.any(|record| record.after > checkpoint.archived),
+        };
+        if is_ahead {
             let message =
                 format!("the archive in \"{}\" is ahead of this cluster", self.repository.location());
             return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
