@@ -431,7 +431,7 @@ impl PointRead {
 }
 
 /// Locks and reads the row. Returns it encoded, unless it does not exist or the filter rejects it.
-/// Appends a placeholder for the row key column, which the plan's row layout includes.
+/// Appends the row key, as a scan does: `ctid` tests it to recognize a NULL-extended row.
 async fn lock_row(
     cx: &mut Context<'_>,
     writer: &TableWriter,
@@ -449,7 +449,7 @@ async fn lock_row(
     counter.add(cx.node, 1, value.is_some().into());
     let Some(value) = value else { return Ok(None) };
     WriteTarget::table(writer).decode_old_row(cx.txn, (&key[..], &value[..]), row).await?;
-    row.push(Datum::Null);
+    row.push(Datum::Bytea(key[..].into()));
     match filter {
         Some(filter) => Ok(filter.is_true(cx.eval, row)?.then_some(value)),
         None => Ok(Some(value)),

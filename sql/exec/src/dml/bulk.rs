@@ -66,7 +66,7 @@ impl InsertBuffer {
     ) -> Result<()> {
         writer.check_row(row, eval)?;
         writer.check_views(row, eval)?;
-        writer.assert_row_id(row);
+        writer.assert_storable(row);
         writer.queue_bulk_checks(state, row, eval)?;
         self.rows += 1;
         self.entries.add(

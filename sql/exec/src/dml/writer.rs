@@ -567,7 +567,7 @@ impl TableWriter {
         eval: &EvalContext,
         key: &mut Vec<u8>,
     ) -> Result<()> {
-        self.assert_row_id(row);
+        self.assert_storable(row);
         self.layout.row_key(row, key)?;
         // A hidden row ID is always unique, so it needs no check.
         if self.row_id_column.is_none() && txn.is_duplicate_key(key).await? {
@@ -614,8 +614,10 @@ impl TableWriter {
         self.row_id_column.is_none() || self.layout.indexes.iter().skip(1).any(|index| index.unique)
     }
 
-    /// Asserts that the hidden row ID is set. Without it, the row would overwrite another.
-    pub(crate) fn assert_row_id(&self, row: &[Datum]) {
+    /// Asserts that scans will find a new row, and that it cannot overwrite another for lack of a
+    /// hidden row ID.
+    pub(crate) fn assert_storable(&self, row: &[Datum]) {
+        assert!(self.table.has_rows() && !self.table.is_partitioned(), "the table has no storage");
         if let Some(hidden) = self.row_id_column {
             assert!(matches!(row[hidden], Datum::Int8(_)), "the hidden row ID must be set before insertion");
         }

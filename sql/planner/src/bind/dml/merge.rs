@@ -84,6 +84,10 @@ impl Binder<'_> {
             ],
         )?;
         let table = merge_target.table;
+        // ONLY limits the rows that can match. New rows still go to their partitions.
+        if table.is_partitioned() {
+            self.use_inheritance_tree(&table)?;
+        }
         let plan = Plan { op: Op::Merge { table, input: Box::new(input), clauses }, schema: Vec::new() };
         Ok(attach_ctes(plan, ctes))
     }
