@@ -109,6 +109,11 @@ pub fn validate(target: OptionTarget, options: &[(String, String)]) -> Result<Ve
         if options[..n].iter().any(|(other, _)| other == name) {
             return Err(invalid_parameter(format!("parameter \"{name}\" specified more than once")));
         }
+        // PostgreSQL 15.20 keeps its own bookkeeping here, which the pg_dump of other releases
+        // writes out like any option.
+        if matches!(target, OptionTarget::Column) && name == "pg_attver" {
+            continue;
+        }
         let Some(values) = option_type(target, name) else {
             return Err(invalid_parameter(format!("unrecognized parameter \"{name}\"")));
         };
