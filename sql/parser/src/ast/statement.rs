@@ -87,6 +87,11 @@ pub enum Statement {
     Commit {
         chain: bool,
     },
+    PrepareTransaction,
+    /// COMMIT PREPARED or ROLLBACK PREPARED.
+    FinishPrepared {
+        commits: bool,
+    },
     Rollback {
         chain: bool,
     },

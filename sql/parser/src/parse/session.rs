@@ -26,8 +26,8 @@ impl Parser<'_> {
             return Ok(Statement::Begin(TransactionModes { start: true, ..self.transaction_modes()? }));
         }
         if self.eat_word("commit")? || self.eat_word("end")? {
-            if self.is_word("prepared") {
-                return Err(SqlError::unsupported("COMMIT PREPARED").at(self.token.start));
+            if self.eat_word("prepared")? {
+                return self.string().map(|_| Statement::FinishPrepared { commits: true });
             }
             self.eat_transaction_word()?;
             return Ok(Statement::Commit { chain: self.and_chain()? });
@@ -40,8 +40,8 @@ impl Parser<'_> {
             return Ok(Statement::Release(self.ident()?));
         }
         self.advance()?;
-        if self.is_word("prepared") {
-            return Err(SqlError::unsupported("ROLLBACK PREPARED").at(self.token.start));
+        if self.eat_word("prepared")? {
+            return self.string().map(|_| Statement::FinishPrepared { commits: false });
         }
         self.eat_transaction_word()?;
         if self.eat_word("to")? {
@@ -459,8 +459,9 @@ impl Parser<'_> {
 
     pub(super) fn prepare(&mut self) -> Result<Statement> {
         self.advance()?;
-        if self.is_word("transaction") {
-            return Err(SqlError::unsupported("PREPARE TRANSACTION").at(self.token.start));
+        if self.is_word("transaction") && !self.peek_is_word(1, "as")? && !self.peek_is(1, "(")? {
+            self.advance()?;
+            return self.string().map(|_| Statement::PrepareTransaction);
         }
         let name = self.ident()?;
         let types = if self.is("(") { self.parenthesized(Parser::type_name)? } else { Vec::new() };

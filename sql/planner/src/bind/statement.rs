@@ -169,6 +169,8 @@ impl Binder<'_> {
             Statement::RelocateLease(relocate) => Utility::RelocateLease(*relocate),
             Statement::Begin(modes) => Utility::Begin(modes.clone()),
             Statement::Commit { chain } => Utility::Commit { chain: *chain },
+            Statement::PrepareTransaction => Utility::PrepareTransaction,
+            Statement::FinishPrepared { commits } => Utility::FinishPrepared { commits: *commits },
             Statement::Rollback { chain } => Utility::Rollback { chain: *chain },
             Statement::Savepoint(name) => Utility::Savepoint(name.clone()),
             Statement::Release(name) => Utility::Release(name.clone()),

@@ -97,6 +97,11 @@ pub enum Utility {
     Commit {
         chain: bool,
     },
+    PrepareTransaction,
+    /// COMMIT PREPARED or ROLLBACK PREPARED.
+    FinishPrepared {
+        commits: bool,
+    },
     Rollback {
         chain: bool,
     },

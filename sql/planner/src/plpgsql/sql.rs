@@ -27,6 +27,7 @@ pub fn compile(text: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCo
             Statement::Begin(_)
             | Statement::Commit { .. }
             | Statement::Rollback { .. }
+            | Statement::PrepareTransaction
             | Statement::Savepoint(_) => Some("a transaction command"),
             _ => None,
         };

@@ -81,6 +81,8 @@ pub(super) async fn run_utility(
     let tag = match utility {
         Utility::Begin(modes) => transaction::begin(session, modes, sink).await?,
         Utility::Commit { chain } => transaction::commit(session, *chain, sink).await?,
+        Utility::PrepareTransaction => transaction::prepare(session, sink).await?,
+        Utility::FinishPrepared { commits } => transaction::finish_prepared(session, *commits)?,
         Utility::Rollback { chain } => transaction::rollback(session, *chain, sink).await?,
         Utility::Copy(_) => return copy::copy(session, compiled.clone(), &work, sink, last).await,
         _ => dispatch(session, utility, &compiled, work, sink).await?,
@@ -187,6 +189,7 @@ fn needs_catalog_refresh(utility: &Utility) -> bool {
         Utility::Begin(_)
         | Utility::Commit { .. }
         | Utility::Rollback { .. }
+        | Utility::PrepareTransaction
         | Utility::Savepoint(_)
         | Utility::Release(_)
         | Utility::RollbackTo(_)

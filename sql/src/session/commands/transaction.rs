@@ -33,6 +33,22 @@ pub(super) async fn rollback(
     Ok("ROLLBACK".into())
 }
 
+/// Executes PREPARE TRANSACTION, which is not supported. As in PostgreSQL, it ends the transaction
+/// even if it fails, so clients send no ROLLBACK. It succeeds if there is nothing to prepare.
+pub(super) async fn prepare(session: &mut Session, sink: &mut dyn ResultSink) -> Result<String> {
+    let has_work =
+        session.txn.as_ref().is_some_and(|txn| !txn.failed && (txn.explicit || !txn.is_untouched()));
+    end_transaction(session, sink, false, true).await?;
+    if has_work { Err(SqlError::unsupported("PREPARE TRANSACTION")) } else { Ok("ROLLBACK".into()) }
+}
+
+/// Refuses COMMIT PREPARED or ROLLBACK PREPARED.
+pub(super) fn finish_prepared(session: &mut Session, commits: bool) -> Result<String> {
+    let command = if commits { "COMMIT PREPARED" } else { "ROLLBACK PREPARED" };
+    session.check_not_in_block(command)?;
+    Err(SqlError::unsupported(command))
+}
+
 /// Executes SAVEPOINT.
 pub(super) fn savepoint(session: &mut Session, name: &Ident) -> Result<String> {
     session.explicit_transaction("SAVEPOINT")?;

@@ -151,9 +151,14 @@ impl Session {
                     None => StatementClass::All,
                 }
             }
-            Begin(_) | Commit { .. } | Rollback { .. } | Savepoint(_) | Release(_) | RollbackTo(_) => {
-                StatementClass::All
-            }
+            Begin(_)
+            | Commit { .. }
+            | Rollback { .. }
+            | Savepoint(_)
+            | Release(_)
+            | RollbackTo(_)
+            | PrepareTransaction
+            | FinishPrepared { .. } => StatementClass::All,
             Set(_)
             | SetTransaction(_)
             | SetSnapshot(_)

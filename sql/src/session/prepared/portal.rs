@@ -563,7 +563,10 @@ impl Session {
     pub(crate) fn check_not_failed(&self, statement: &Statement) -> Result<()> {
         let ends = matches!(
             statement,
-            Statement::Commit { .. } | Statement::Rollback { .. } | Statement::RollbackTo(_)
+            Statement::Commit { .. }
+                | Statement::Rollback { .. }
+                | Statement::RollbackTo(_)
+                | Statement::PrepareTransaction
         );
         if !ends && self.txn.as_ref().is_some_and(|t| t.failed) {
             return Err(SqlError::new(

@@ -338,6 +338,8 @@ impl Session {
         let forbidden = match utility {
             U::Begin(_)
             | U::Commit { .. }
+            | U::PrepareTransaction
+            | U::FinishPrepared { .. }
             | U::Rollback { .. }
             | U::Savepoint(_)
             | U::Release(_)
