@@ -30,7 +30,8 @@ use crate::role::permission_denied;
 use crate::system::SettingEntry;
 use crate::unsupported;
 use definition::{DEFINITIONS, LEVELS, SettingKind};
-use value::{ParsedSetting, parse, parse_with_previous, split_names, time_zone};
+pub use value::split_names;
+use value::{ParsedSetting, parse, parse_with_previous, time_zone};
 
 pub use cluster::bootstrap;
 pub use definition::SettingContext;

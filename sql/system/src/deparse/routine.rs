@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::routine::ArgDesc;
+use cairn_sql_catalog::settings::split_names;
 use cairn_sql_catalog::{RoutineDefinition, RoutineDesc, TriggerDesc};
 use cairn_sql_expr::func::{TSVECTOR_UPDATE_TRIGGER, Volatility, quote_literal};
 use cairn_sql_parser::ast::{ArgMode, TriggerTiming};
@@ -150,9 +151,10 @@ fn format_definition(source: &dyn CatalogSource, desc: &RoutineDesc) -> Option<S
     }
     for (name, value) in &routine.settings {
         let values: Vec<String> = match name.as_str() {
-            "search_path" => {
-                value.split(',').map(|one| quote_literal(one.trim().trim_matches('"'))).collect()
-            }
+            "search_path" => match split_names(value).filter(|names| !names.is_empty()) {
+                Some(names) => names.iter().map(|name| quote_literal(name)).collect(),
+                None => vec![quote_literal("")],
+            },
             _ => vec![quote_literal(value)],
         };
         writeln!(out, " SET {} TO {}", quote_identifier(name), values.join(", "))

@@ -26,7 +26,8 @@ impl Printer<'_> {
                 }
                 return;
             }
-            if !self.is_stored() && self.special_syntax(name, &call.args) {
+            let is_positional = call.names.is_empty() && !call.variadic;
+            if !self.is_stored() && is_positional && self.special_syntax(name, &call.args) {
                 return;
             }
         }
@@ -151,7 +152,7 @@ impl Printer<'_> {
     fn special_syntax(&mut self, name: &str, args: &[Expr]) -> bool {
         // The arguments in order, each with the keywords that precede it.
         let parts: Vec<(&str, &Expr)> = match (name, args) {
-            ("extract", [field, from]) if string_literal(field).is_some() => {
+            ("extract", [field, from]) if string_literal(field).is_some_and(is_identifier) => {
                 self.out +=
                     &format!("EXTRACT({} FROM ", quote_identifier(string_literal(field).unwrap_or_default()));
                 self.expr_uncast(from);
@@ -175,7 +176,7 @@ impl Printer<'_> {
                 self.push("))");
                 return true;
             }
-            ("normalize", [text, form @ ..]) if form.iter().all(|form| string_literal(form).is_some()) => {
+            ("normalize", [text, form @ ..]) if form.iter().all(is_normal_form) => {
                 self.push("NORMALIZE(");
                 self.expr_uncast(text);
                 for form in form.iter().filter_map(string_literal) {
@@ -184,9 +185,7 @@ impl Printer<'_> {
                 self.push(")");
                 return true;
             }
-            ("is_normalized", [text, form @ ..])
-                if form.iter().all(|form| string_literal(form).is_some()) =>
-            {
+            ("is_normalized", [text, form @ ..]) if form.iter().all(is_normal_form) => {
                 self.push("(");
                 self.syntax_operand(text);
                 self.push(" IS ");
@@ -244,4 +243,14 @@ impl Printer<'_> {
         self.push(")");
         true
     }
+}
+
+/// Returns whether an argument is a string that can be printed as the keyword of a normal form.
+fn is_normal_form(arg: &Expr) -> bool {
+    matches!(string_literal(arg), Some("NFC" | "NFD" | "NFKC" | "NFKD"))
+}
+
+/// Returns whether a string is read back unchanged if it is printed as an identifier.
+fn is_identifier(text: &str) -> bool {
+    (1..=63).contains(&text.len())
 }
