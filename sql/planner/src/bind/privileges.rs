@@ -1,6 +1,8 @@
 //! Records which privileges a statement requires, and of which role. See
 //! [`crate::plan::privileges`].
 
+use std::sync::Arc;
+
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_parser::ast::ObjectName;
@@ -9,7 +11,7 @@ use cairn_sql_types::error::Result;
 
 use super::Binder;
 use super::dml::target::ModifyTarget;
-use super::expr::coerce::with_position;
+use super::expr::coerce::{NO_POSITION, with_position};
 
 impl Binder<'_> {
     /// Returns the role whose privileges apply to the text being bound: the owner inside a view, or
@@ -37,12 +39,22 @@ impl Binder<'_> {
     /// Requires USAGE on the schema if `name` is schema-qualified, both now and whenever the plan
     /// runs. `schema` is the schema of the object that the name resolved to.
     pub(super) fn require_schema_usage(&mut self, name: &ObjectName, schema: Oid) -> Result<()> {
-        let qualifier = name.schema.as_ref().and_then(|qualifier| self.catalog.schema_oid(qualifier));
+        let qualifier = name.schema.as_ref().and_then(|qualifier| {
+            // A name can also be an OID in a pseudo-schema. Only stored text is then exempt.
+            self.catalog.schema_oid(qualifier).or((!self.ignores_search_path()).then_some(schema))
+        });
         if let Some(qualifier) = qualifier {
             let position = self.view_stack.is_empty().then_some(name.position);
             self.required_privileges.add_schema(self.privilege_role(), qualifier, position);
         }
         self.check_schema_usage(name.schema.as_deref(), schema, name.position)
+    }
+
+    /// Looks up a relation for a definition. Fails as [`Binder::check_schema_usage`] does.
+    pub(super) fn find_usable_table(&self, name: &ObjectName) -> Result<Option<Arc<TableDesc>>> {
+        let Some(table) = self.catalog.table(name.schema.as_deref(), &name.name) else { return Ok(None) };
+        self.check_schema_usage(name.schema.as_deref(), table.schema, NO_POSITION)?;
+        Ok(Some(table))
     }
 
     /// Fails if a name that is qualified (`qualifier`) by a schema or an OID resolved to a schema

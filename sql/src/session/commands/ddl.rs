@@ -416,7 +416,10 @@ async fn fire_truncate(session: &mut Session, truncate: &Truncate, timing: Trigg
     let Some(tables) = named.collect::<Option<Vec<_>>>() else { return Ok(()) };
     // A role that may not truncate the tables must not fire their triggers.
     let mut required = RequiredPrivileges::default();
-    tables.iter().for_each(|table| required.add(0, table.id, Privileges::TRUNCATE));
+    for table in &tables {
+        required.add(0, table.schema, Privileges::USAGE);
+        required.add(0, table.id, Privileges::TRUNCATE);
+    }
     session.check_privileges(&required)?;
     let is_replica = session.settings.is_replica();
     for table in tables {

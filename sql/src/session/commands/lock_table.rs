@@ -63,6 +63,7 @@ pub(crate) async fn lock_table(cx: &mut CommandContext<'_>, lock: &LockTable) ->
             let found = view.table(name.schema.as_deref(), &name.name).ok_or_else(|| {
                 SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
             })?;
+            cx.text().check_schema_by_oid(found.schema)?;
             // Resolve the name again after locking: it may have passed to another relation
             // during the wait.
             if locked == Some(found.id) {

@@ -267,6 +267,7 @@ fn maintenance_targets(
         let table = view.table(name.schema.as_deref(), &name.name).ok_or_else(|| {
             SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
         })?;
+        cx.text().check_schema_by_oid(table.schema)?;
         if !table.has_rows() {
             let (name, what) = (&table.name, opts.command);
             let message =

@@ -158,7 +158,7 @@ impl Binder<'_> {
 
     /// Looks up a parent and checks that the new table may inherit from it.
     fn resolve_parent(&self, table: &CreateTable, name: &ObjectName) -> Result<Arc<TableDesc>> {
-        let Some(parent) = self.catalog.table(name.schema.as_deref(), &name.name) else {
+        let Some(parent) = self.find_usable_table(name)? else {
             return Err(without_position(self.undefined_relation(name)));
         };
         let (name, is_partition) = (&parent.name, table.partition_of.is_some());

@@ -712,10 +712,7 @@ impl Binder<'_> {
 
     /// Resolves `table.column%TYPE`.
     pub fn column_type(&self, table: &ObjectName, column: &str) -> Result<(Type, Option<Oid>)> {
-        let found = self
-            .catalog
-            .table(table.schema.as_deref(), &table.name)
-            .ok_or_else(|| self.undefined_relation(table))?;
+        let found = self.find_usable_table(table)?.ok_or_else(|| self.undefined_relation(table))?;
         let column =
             found.columns.iter().find(|other| other.name == column && !other.hidden).ok_or_else(|| {
                 let message = format!("column \"{column}\" of relation \"{}\" does not exist", found.name);
@@ -726,7 +723,7 @@ impl Binder<'_> {
 
     /// Resolves `table%ROWTYPE`.
     pub fn row_type(&self, table: &ObjectName) -> Result<(Type, Arc<[Field]>)> {
-        if let Some(found) = self.catalog.table(table.schema.as_deref(), &table.name) {
+        if let Some(found) = self.find_usable_table(table)? {
             return Ok((Type::new(found.row_type()), found.row_fields().into()));
         }
         let kind = self.lookup_type(table.schema.as_deref(), &table.name);
