@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use cairn_sql_types::record::RecordTypes;
 use cairn_sql_types::{Datum, Field, Oid, Result, Type};
 
 use crate::func::Volatility;
@@ -43,6 +44,8 @@ pub struct ResolvedRoutine {
     pub desc: Arc<dyn RoutineDescriptor>,
     /// Types of the input arguments.
     pub args: Vec<Type>,
+    /// The record types of the calling statement, if an argument is an anonymous record.
+    pub record_types: Option<RecordTypes>,
     /// Result type. For a set-returning function, the type of each value.
     pub result: Type,
     /// Output columns when called in `FROM`. A scalar result is a single column.

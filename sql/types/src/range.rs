@@ -2,6 +2,7 @@
 //! PostgreSQL's `rangetypes.c` and `multirangetypes.c`.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use cairn_kv::encoding::Direction;
 use parking_lot::RwLock;
@@ -70,16 +71,14 @@ const BUILTIN_RANGE_TYPES: [[TypeKind; 3]; 6] = [
 
 /// The user-defined range types, in the same layout. They are registered here whenever a catalog is
 /// loaded, because values are also processed where no catalog is available. A process-wide registry
-/// works because a type never changes its OID.
-static USER_RANGE_TYPES: RwLock<Vec<[TypeKind; 3]>> = RwLock::new(Vec::new());
+/// works because a type never changes its OID. Each is listed under the OIDs of its range and
+/// multirange types.
+static USER_RANGE_TYPES: RwLock<BTreeMap<u32, [TypeKind; 3]>> = RwLock::new(BTreeMap::new());
 
 /// Registers a user-defined range type, given as `[subtype, range type, multirange type]`.
 pub fn register_user_type(types: [TypeKind; 3]) {
-    let mut user_types = USER_RANGE_TYPES.write();
-    // Reading the backup of another cluster can leave entries whose OIDs this cluster uses later.
-    let is_reused = |kind: &TypeKind| types[1..].iter().any(|new| new.oid() == kind.oid());
-    user_types.retain(|entry| !entry[1..].iter().any(is_reused));
-    user_types.push(types);
+    // This replaces any entries that reading the backup of another cluster has left for these OIDs.
+    USER_RANGE_TYPES.write().extend(types[1..].iter().map(|kind| (kind.oid(), types)));
 }
 
 /// Returns `[subtype, range type, multirange type]` for a range or multirange type.
@@ -92,7 +91,7 @@ pub fn related_types(kind: TypeKind) -> Option<[TypeKind; 3]> {
         .iter()
         .find(is_match)
         .copied()
-        .or_else(|| USER_RANGE_TYPES.read().iter().find(is_match).copied())
+        .or_else(|| USER_RANGE_TYPES.read().get(&kind.oid()).copied())
 }
 
 /// Returns the subtype of a range or multirange type. Panics for other types.

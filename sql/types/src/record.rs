@@ -1,10 +1,11 @@
-//! Composite values, their text form (`(1,"a b",)`), and the registry of anonymous record types.
+//! Composite values, their text form (`(1,"a b",)`), and anonymous record types.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::Mutex;
 
 use crate::context::TextContext;
 use crate::text::BLANKS;
@@ -106,59 +107,44 @@ impl Field {
     }
 }
 
-/// Process-wide registry of the field lists of anonymous record types. As in PostgreSQL, the typmod
-/// of a `record` type is an index into this registry.
-static RECORD_TYPES: RwLock<RecordTypeRegistry> =
-    RwLock::new(RecordTypeRegistry { by_typmod: Vec::new(), typmods: BTreeMap::new() });
+/// The field lists of anonymous record types. As in PostgreSQL, the typmod of a `record` type
+/// identifies one. It is a hash of the fields, so an expression has the same type in every table.
+///
+/// A client can make up any number of such types, so no table is shared between sessions. Each
+/// statement has its own, and the routines of a session have one. Clones refer to the same table.
+#[derive(Clone, Debug, Default)]
+pub struct RecordTypes(Arc<Mutex<BTreeMap<i32, Arc<[Field]>>>>);
 
-/// The fields and their collations, which the comparison of fields ignores.
-type RecordShape = (Arc<[Field]>, Vec<u32>);
-
-struct RecordTypeRegistry {
-    by_typmod: Vec<Arc<[Field]>>,
-    typmods: BTreeMap<RecordShape, i32>,
-}
-
-/// Limit on the record types that are registered for row expressions, so that a client cannot
-/// exhaust memory by sending new ones.
-const MAX_RECORD_TYPES: usize = 8192;
-
-impl Type {
-    /// Returns a `record` type for a function's output columns. No limit applies, because there is
-    /// at most one per function and combination of argument types.
-    pub fn record_of(fields: &[Field]) -> Type {
-        Type::register_record(fields, usize::MAX)
-    }
-
-    /// Returns a `record` type for a row expression. If the registry is full, returns plain
-    /// `record`, whose fields are unknown.
-    pub fn row_of(fields: &[Field]) -> Type {
-        Type::register_record(fields, MAX_RECORD_TYPES)
-    }
-
-    fn register_record(fields: &[Field], limit: usize) -> Type {
-        let shape: RecordShape =
-            (fields.into(), fields.iter().map(|field| field.ty.collation_oid()).collect());
-        let existing = RECORD_TYPES.read().typmods.get(&shape).copied();
-        let modifier = existing.unwrap_or_else(|| {
-            let mut registry = RECORD_TYPES.write();
-            let number = registry.by_typmod.len();
-            if number >= limit {
-                return -1;
+impl RecordTypes {
+    /// Returns the `record` type with these fields.
+    pub fn register(&self, fields: &[Field]) -> Type {
+        // The comparison of fields ignores their collations.
+        fn identity(field: &Field) -> impl Hash + Eq {
+            (&field.name, field.ty.oid(), field.ty.modifier, field.ty.collation_oid(), field.domain)
+        }
+        let mut hasher = DefaultHasher::new();
+        fields.iter().for_each(|field| identity(field).hash(&mut hasher));
+        loop {
+            let modifier = (hasher.finish() >> 33) as i32;
+            let known = self.0.lock().entry(modifier).or_insert_with(|| fields.into()).clone();
+            if known.iter().map(identity).eq(fields.iter().map(identity)) {
+                return Type::with_modifier(TypeKind::Record, modifier);
             }
-            // Another thread may have registered the same fields in the meantime. A duplicate entry
-            // is harmless.
-            registry.by_typmod.push(shape.0.clone());
-            registry.typmods.insert(shape, number as i32);
-            number as i32
-        });
-        Type::with_modifier(TypeKind::Record, modifier)
+            hasher.write_u8(0);
+        }
     }
 
-    /// Returns the fields of a registered anonymous record type.
-    pub fn record_fields(self) -> Option<Arc<[Field]>> {
-        let number = usize::try_from(self.modifier).ok().filter(|_| self.kind == TypeKind::Record)?;
-        RECORD_TYPES.read().by_typmod.get(number).cloned()
+    /// Returns the fields of a type from [`RecordTypes::register`], or `None` for any other type.
+    pub fn fields(&self, ty: Type) -> Option<Arc<[Field]>> {
+        if ty.kind == TypeKind::Record { self.0.lock().get(&ty.modifier).cloned() } else { None }
+    }
+
+    /// Adds the types of another table.
+    pub fn import(&self, other: &RecordTypes) {
+        if !Arc::ptr_eq(&self.0, &other.0) {
+            let types = other.0.lock().clone();
+            self.0.lock().extend(types);
+        }
     }
 }
 

@@ -69,7 +69,9 @@ impl SystemViewCache {
 
     /// Caches the contents of a view, unless they alone exceed the size limit.
     pub fn put(&self, view: Oid, environment: Option<Arc<str>>, rows: Batch) {
-        let (bytes, mut cache) = (rows.memory(), self.0.lock());
+        // A session can make up any number of environments, of any length.
+        let key_bytes = environment.as_ref().map_or(0, |environment| environment.len());
+        let (bytes, mut cache) = (rows.memory() + key_bytes, self.0.lock());
         if cache.bytes + bytes > MAX_BYTES {
             cache.views.clear();
             cache.bytes = 0;

@@ -30,6 +30,7 @@ use cairn_sql_catalog::settings::OptimizerRules;
 use cairn_sql_catalog::{CatalogReader, TableDesc};
 use cairn_sql_expr::{EvalContext, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_parser::ast::{Execute, Expr, Statement};
+use cairn_sql_types::record::RecordTypes;
 use cairn_sql_types::{Oid, Result, TextContext, Type, interrupt};
 
 use crate::bind::{Binder, BoundStatement, TableChanges};
@@ -80,6 +81,8 @@ pub struct PlanSettings {
     pub assumptions: Option<Arc<assumptions::AssumptionRecorder>>,
     /// For a statement in a routine: the variables in scope.
     pub variables: Option<Arc<Variables>>,
+    /// Receives the anonymous record types of the statement, and has those of the variables.
+    pub record_types: RecordTypes,
     /// The current role, for row-level security.
     pub role: Oid,
     /// How row-level security policies are applied.
@@ -133,6 +136,7 @@ impl Default for PlanSettings {
             values: None,
             assumptions: None,
             variables: None,
+            record_types: RecordTypes::default(),
             role: 0,
             row_security: RowSecurity::default(),
             is_replica: false,

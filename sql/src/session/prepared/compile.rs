@@ -155,6 +155,7 @@ impl Session {
             values: None,
             assumptions: None,
             variables: self.historical_variables(),
+            record_types: self.routines.record_types(),
             role: self.derived().view.acting.current.id,
             row_security: match self.settings.flag("row_security") {
                 true => RowSecurity::Enforced,

@@ -48,7 +48,8 @@ impl Session {
     /// Returns the compiled function of an event trigger.
     fn event_routine(&mut self, function: Oid) -> Result<Arc<CompiledRoutine>> {
         self.invalidate_stale_routines();
-        let key = RoutineKey { id: function, types: Vec::new(), collation: None, trigger: 0 };
+        let key =
+            RoutineKey { id: function, types: Vec::new(), typmods: Vec::new(), collation: None, trigger: 0 };
         if let Some(cached) = self.routines.compiled.get(&key) {
             return Ok(cached.clone());
         }
@@ -59,7 +60,7 @@ impl Session {
             SqlError::new(SqlState::UNDEFINED_FUNCTION, message)
         })?;
         let (args, columns, result) = (Vec::new(), Arc::new([]), Type::new(TypeKind::Void));
-        let called = ResolvedRoutine { desc, args, result, columns, body: None };
+        let called = ResolvedRoutine { desc, args, record_types: None, result, columns, body: None };
         let routine = self.compile_routine(&called, event_variables())?;
         self.routines.compiled.insert(key, routine.clone());
         Ok(routine)

@@ -27,6 +27,7 @@ use cairn_sql_catalog::{RoutineDesc, TableDesc};
 use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_expr::Program;
 use cairn_sql_planner::plpgsql::RoutineCode;
+use cairn_sql_types::record::RecordTypes;
 use cairn_sql_types::{Field, Oid, Type, TypeKind};
 use cairn_txn::{OuterStatement, Savepoint};
 
@@ -47,6 +48,8 @@ pub struct RoutineState {
     version: u64,
     environment: Option<Arc<str>>,
     compiled: BTreeMap<RoutineKey, Arc<CompiledRoutine>>,
+    /// Variables carry these types from one statement to the next.
+    record_types: RecordTypes,
     /// By source type, target type, domain, and the role whose privileges were checked.
     casts: BTreeMap<(TypeKey, TypeKey, Oid, Oid), Arc<Program>>,
     /// Nesting depth of the running statement; 0 at top level.
@@ -90,6 +93,8 @@ struct RoutineKey {
     id: Oid,
     /// Types that the call determines: those of polymorphic arguments and of result columns.
     types: Vec<TypeKind>,
+    /// The typmods of the arguments, if any of them is an anonymous record.
+    typmods: Vec<i32>,
     /// The collation of the call, unless it is that of the argument types.
     collation: Option<Oid>,
     /// The calling trigger, or 0. Each trigger may have different transition tables.

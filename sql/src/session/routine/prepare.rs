@@ -21,6 +21,7 @@ use cairn_sql_planner::plan::variables::{TransitionTableRef, Variable, Variables
 use cairn_sql_planner::plan::{self, with_limits};
 use cairn_sql_planner::plpgsql::sql::as_simple_expression;
 use cairn_sql_planner::plpgsql::{Slot, compile_called, compile_inline, trigger_variables};
+use cairn_sql_types::record::RecordTypes;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 use cairn_txn::Savepoint;
 use parking_lot::Mutex;
@@ -80,7 +81,8 @@ impl Session {
             types.extend(called.columns.iter().map(|column| column.ty.kind));
         }
         let collation = called.args.iter().find_map(|ty| ty.collation.declared());
-        let key = RoutineKey { id: called.desc.id(), types, collation, trigger: 0 };
+        let typmods = called.record_types.iter().flat_map(|_| &called.args).map(|ty| ty.modifier).collect();
+        let key = RoutineKey { id: called.desc.id(), types, typmods, collation, trigger: 0 };
         // A plan that is still running may reference an older definition.
         let is_same = |cached: &CompiledRoutine| {
             cached.desc.as_ref().map(|desc| desc.version) == Some(called.descriptor().version)
@@ -101,7 +103,13 @@ impl Session {
     ) -> Result<Arc<CompiledRoutine>> {
         self.invalidate_stale_routines();
         let function = trigger.function;
-        let key = RoutineKey { id: function, types: Vec::new(), collation: None, trigger: trigger.id };
+        let key = RoutineKey {
+            id: function,
+            types: Vec::new(),
+            typmods: Vec::new(),
+            collation: None,
+            trigger: trigger.id,
+        };
         if let Some(cached) = self.routines.compiled.get(&key) {
             return Ok(cached.clone());
         }
@@ -112,6 +120,7 @@ impl Session {
             SqlError::new(crate::SqlState::UNDEFINED_FUNCTION, message)
         })?;
         let called = ResolvedRoutine {
+            record_types: None,
             desc: desc.clone(),
             args: Vec::new(),
             result: Type::new(table.row_type()),
@@ -148,6 +157,7 @@ impl Session {
         others: Vec<Slot>,
     ) -> Result<Arc<CompiledRoutine>> {
         let (desc, described) = (called.shared_descriptor(), called.routine());
+        called.record_types.iter().for_each(|types| self.routines.record_types.import(types));
         let (view, settings) = self.declaration_context(called)?;
         let code = with_limits(|| compile_called(&Binder::new(&view, &settings, &[]), called, others));
         let code = code.map_err(|mut error| {
@@ -415,6 +425,11 @@ impl RoutineState {
     /// Returns whether the running statement is nested in another one.
     pub fn is_nested(&self) -> bool {
         self.depth > 0
+    }
+
+    /// Returns the table of anonymous record types for a statement that is planned now.
+    pub fn record_types(&self) -> RecordTypes {
+        if self.is_nested() { self.record_types.clone() } else { RecordTypes::default() }
     }
 
     /// Returns the environment for which the cached routines were compiled.

@@ -166,8 +166,7 @@ fn from_arrays(a: &[Datum]) -> Result<Datum> {
 fn from_record(context: &EvalContext, types: &[Type], a: &[Datum]) -> Result<Datum> {
     let Datum::Record(record) = &a[0] else {
         // A NULL row has the keys of its type, with NULL values.
-        let anonymous = types[0].record_fields();
-        let Some(fields) = context.text.fields(types[0].kind).or(anonymous.as_deref()) else {
+        let Some(fields) = context.text.fields(types[0].kind) else {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "record type has not been registered"));
         };
         return hstore_datum(fields.iter().map(|field| (field.name.clone(), None)).collect());

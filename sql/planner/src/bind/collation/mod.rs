@@ -182,7 +182,7 @@ impl Binder<'_> {
     fn field_types(&self, ty: Type, usage: CollationUse, to_collated: bool) -> Option<Datum> {
         let kind = Some(ty.kind.element().unwrap_or(ty.kind)).filter(|kind| kind.repr() == Repr::Record)?;
         interrupt::checkpoint();
-        let anonymous = Type { kind, ..ty }.record_fields();
+        let anonymous = self.settings.record_types.fields(Type { kind, ..ty });
         let (mut fields, mut is_needed) = (Vec::new(), false);
         let Some(known) = anonymous.as_deref().or_else(|| self.settings.text.fields(kind)) else {
             // The fields are known only at run time, so all strings get the default collation.

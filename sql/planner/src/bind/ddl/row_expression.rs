@@ -150,6 +150,7 @@ impl Binder<'_> {
     /// Returns the settings for binding stored text, which does not depend on the session.
     pub(crate) fn stored_settings(&self) -> PlanSettings {
         PlanSettings {
+            record_types: self.settings.record_types.clone(),
             text: Arc::new(self.settings.text.stored()),
             values: None,
             assumptions: None,

@@ -91,7 +91,7 @@ impl Binder<'_> {
     pub(crate) fn bind_row_constructor(&mut self, items: &[Expr], position: usize) -> Result<Scalar> {
         let (args, positions): (Vec<Scalar>, Vec<usize>) = self.bind_row_fields(items)?.into_iter().unzip();
         self.annotate(|notes| notes.row_fields.insert(position, positions));
-        let ty = Type::row_of(&fields_of_row(&args));
+        let ty = self.settings.record_types.register(&fields_of_row(&args));
         self.build_call(&ROW, args, ty, position)
     }
 
@@ -215,7 +215,7 @@ impl Binder<'_> {
         if let Some(fields) = of_variable {
             return Ok(fields.to_vec());
         }
-        if let Some(fields) = value.ty().record_fields() {
+        if let Some(fields) = self.settings.record_types.fields(value.ty()) {
             return Ok(fields.to_vec());
         }
         Err(match (value, kind.repr()) {
@@ -312,6 +312,6 @@ impl Binder<'_> {
         if let Some(fields) = self.settings.text.fields(ty.kind) {
             return Some(fields.iter().map(|field| field.ty).collect());
         }
-        ty.record_fields().map(|fields| fields.iter().map(|field| field.ty).collect())
+        self.settings.record_types.fields(ty).map(|fields| fields.iter().map(|field| field.ty).collect())
     }
 }

@@ -289,7 +289,7 @@ impl Binder<'_> {
         let outputs: Vec<&ArgDesc> = routine.outputs().collect();
         // The body sees all arguments with the collation of the call.
         let collation = self.common_collation(args.iter().map(|ty| (*ty, position)))?;
-        let args = args.into_iter().map(|ty| ty.with_collation(collation.referenced())).collect();
+        let args: Vec<Type> = args.into_iter().map(|ty| ty.with_collation(collation.referenced())).collect();
         let actual = |ty: Type| match is_polymorphic_arg(ty.kind) {
             true => result_type(ty.kind, element, position).map(|ty| ty.with_collation(collation)),
             false if ty.collation.declared().is_some() => Ok(ty),
@@ -312,7 +312,16 @@ impl Binder<'_> {
                 None => vec![Field::new(desc.name.clone(), result)],
             };
         }
-        Ok(ResolvedRoutine { desc: desc.clone(), args, result, columns: fields.into(), body: None })
+        let takes_records = args.iter().any(|ty| matches!(ty.kind, TypeKind::Record | TypeKind::RecordArray));
+        let record_types = takes_records.then(|| self.settings.record_types.clone());
+        Ok(ResolvedRoutine {
+            desc: desc.clone(),
+            args,
+            record_types,
+            result,
+            columns: fields.into(),
+            body: None,
+        })
     }
 
     /// Binds a routine call that appears in an expression.

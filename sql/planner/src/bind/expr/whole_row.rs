@@ -112,7 +112,7 @@ impl Binder<'_> {
         let is_outer = depth + 1 < self.levels.len();
         let marker = marker
             .map(|c| if is_outer { self.capture_outer(depth, c.value.clone()) } else { c.value.clone() });
-        let ty = row.map_or_else(|| Type::row_of(&fields), Type::new);
+        let ty = row.map_or_else(|| self.settings.record_types.register(&fields), Type::new);
         self.annotate(|notes| notes.rows.insert(position, (relation_position, ty)));
         let row = self.build_call(&NAMED_ROW, args, ty, position)?;
         Ok(Some(match table.or(marker) {

@@ -72,7 +72,11 @@ impl Binder<'_> {
             columns.remove(0)
         } else {
             let fields: Vec<Field> = columns.into_iter().map(|c| Field::new(c.name, c.ty)).collect();
-            OutputColumn { name: name.to_owned(), ty: Type::record_of(&fields), source: (0, 0) }
+            OutputColumn {
+                name: name.to_owned(),
+                ty: self.settings.record_types.register(&fields),
+                source: (0, 0),
+            }
         };
         self.add_srf_column(source, column.name, column.ty, position)
     }
@@ -180,7 +184,7 @@ impl Binder<'_> {
             // In an expression, a function's several columns form one record value.
             let has_several =
                 matches!(&source, RowSource::Call { function, .. } if function.columns.len() > 1);
-            match pending.column.ty.record_fields().filter(|_| has_several) {
+            match self.settings.record_types.fields(pending.column.ty).filter(|_| has_several) {
                 Some(fields) => {
                     let own = fields.iter().map(|f| OutputColumn {
                         name: f.name.clone(),
