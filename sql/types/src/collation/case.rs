@@ -5,6 +5,7 @@ use icu_casemap::options::TitlecaseOptions;
 use icu_locale_core::{LanguageIdentifier, langid};
 
 use super::collator::{Collator, FULL_CASE_MAPPING};
+use super::interruptible;
 use crate::interrupt::{self, Interruptible};
 
 impl Collator {
@@ -23,7 +24,7 @@ impl Collator {
             return text.to_ascii_lowercase();
         }
         interrupt::reserve(3 * text.len());
-        CaseMapper::new().lowercase_to_string(text, &self.language()).into_owned()
+        interruptible::to_string(CaseMapper::new().lowercase(text, &self.language()))
     }
 
     pub fn to_upper(self, text: &str) -> String {
@@ -31,7 +32,7 @@ impl Collator {
             return text.to_ascii_uppercase();
         }
         interrupt::reserve(3 * text.len());
-        CaseMapper::new().uppercase_to_string(text, &self.language()).into_owned()
+        interruptible::to_string(CaseMapper::new().uppercase(text, &self.language()))
     }
 
     /// Converts each word to title case.
@@ -40,9 +41,9 @@ impl Collator {
         let (mapper, language, options) = (CaseMapper::new(), self.language(), TitlecaseOptions::default());
         let title = |word: &str| match word.starts_with(char::is_numeric) {
             true => self.to_lower(word),
-            false => {
-                mapper.titlecase_segment_with_only_case_data_to_string(word, &language, options).into_owned()
-            }
+            false => interruptible::to_string(
+                mapper.titlecase_segment_with_only_case_data(word, &language, options),
+            ),
         };
         let (mut out, mut start, mut previous) = (String::with_capacity(text.len()), 0, ' ');
         for (at, c) in text.char_indices().interruptible() {

@@ -12,6 +12,7 @@ use icu_collator::options::{AlternateHandling, CaseLevel, CollatorOptions, MaxVa
 use icu_collator::preferences::{CollationCaseFirst, CollationNumericOrdering};
 use icu_collator::{CollatorBorrowed, CollatorPreferences};
 
+use super::interruptible;
 use super::locale::TAILORINGS;
 use crate::case_mapping::to_lower;
 use crate::order::trim_blank_bytes;
@@ -101,7 +102,7 @@ impl Collator {
         if a == b {
             return Ordering::Equal;
         }
-        let order = self.with_icu(|icu| icu.compare_utf8(&a, &b));
+        let order = self.with_icu(|icu| interruptible::compare(icu, &a, &b));
         if self.is_deterministic() { order.then_with(|| a.cmp(&b)) } else { order }
     }
 
@@ -110,8 +111,7 @@ impl Collator {
     pub fn key(self, text: &[u8]) -> Vec<u8> {
         let (text, capacity) = (self.significant(text), 3 * text.len() + 8);
         interrupt::reserve(capacity);
-        let mut key = Vec::with_capacity(capacity);
-        let Ok(()) = self.with_icu(|icu| icu.write_sort_key_utf8_to(&text, &mut key));
+        let mut key = self.with_icu(|icu| interruptible::sort_key(icu, &text, Vec::with_capacity(capacity)));
         if self.is_deterministic() {
             key.push(0);
             key.extend_from_slice(&text);

@@ -9,6 +9,7 @@
 mod case;
 mod collator;
 mod derivation;
+mod interruptible;
 mod locale;
 
 use std::collections::BTreeMap;
