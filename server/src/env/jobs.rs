@@ -7,8 +7,9 @@ use cairn_sql::backup::ObjectStorage;
 use cairn_sql::jobs::JobEnv;
 use cairn_sql::replication::subscriber::PublisherConnector;
 use cairn_sql::{Result, SqlError, SqlState};
+use cairn_sql_exec::background::interrupt_source;
 use cairn_sql_types::interrupt;
-use cairn_txn::{CancelToken, TxnError};
+use cairn_txn::CancelToken;
 use tokio::runtime::Handle;
 
 use super::object_storage;
@@ -43,9 +44,7 @@ impl JobEnv for SystemJobEnv {
         session: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, Result<()>> {
         let thread = self.threads.start(async move {
-            interrupt::set_source(Box::new(move || {
-                if cancel.is_canceled() { Err(TxnError::Canceled.into()) } else { Ok(()) }
-            }));
+            interrupt::set_source(interrupt_source(cancel));
             session.await;
         });
         Box::pin(async move {

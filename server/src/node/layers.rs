@@ -44,6 +44,7 @@ impl Layers {
         let store = Store::open(env, engine, store).await?;
         let db = Db::open(Arc::clone(&store), db).await?;
         let sql = open_sql(&db).await?;
+        start_maintenance(&sql);
         Ok(Layers { store, db, sql })
     }
 }
@@ -70,9 +71,13 @@ pub async fn open_sql(db: &Arc<Db>) -> Result<Arc<SqlNode>, SqlError> {
     // Other nodes are reachable by now. Run one round of range gossip so that the first statements
     // know the leaseholders of their keys.
     db.refresh_range_cache().await;
+    Ok(sql)
+}
+
+/// Starts the automatic maintenance of tables. It is supervised once the node runs jobs.
+pub fn start_maintenance(sql: &SqlNode) {
     cairn_sql_exec::statistics::worker::start(sql.env());
     cairn_sql_exec::vector_index::worker::start(sql.env());
-    Ok(sql)
 }
 
 const STARTUP_RETRY_INTERVAL: Duration = Duration::from_millis(50);

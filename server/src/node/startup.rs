@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::layers::{db_config, open_sql, retry_until_available};
+use super::layers::{db_config, open_sql, retry_until_available, start_maintenance};
 use crate::cluster::allocator::reconciler;
 use crate::cluster::message::Member;
 use crate::cluster::version;
@@ -205,6 +205,7 @@ impl NodeStartup {
             sql.on_reload(Box::new(move || keyring.reload()));
         }
         cairn_sql::jobs::start(&sql, crate::env::jobs::SystemJobEnv::current());
+        start_maintenance(&sql);
         let _ = state.job_node.set(Arc::downgrade(&sql));
         let clients = Arc::clone(&state.sessions);
         sql.on_cancel(Box::new(move |session, key| clients.cancel_local(session, key)));

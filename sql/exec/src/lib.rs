@@ -10,6 +10,7 @@
 //! row by key bypass the operators and use the fast path in [`point`].
 
 mod aggregate;
+pub mod background;
 mod compile;
 pub mod context;
 pub mod copy;

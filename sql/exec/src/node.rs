@@ -14,8 +14,8 @@
 //!   name, or that reads the catalog itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -108,6 +108,8 @@ pub struct ExecEnv {
     inspected: InspectedStore,
     /// Random secret known only to the cluster's nodes.
     secret: Bytes,
+    /// Set on a node that runs jobs.
+    pub supervisor: OnceLock<crate::background::Supervisor>,
 }
 
 impl ExecEnv {
@@ -157,6 +159,7 @@ impl ExecEnv {
             refresh_lock: tokio::sync::Mutex::new(()),
             publishing: AtomicU32::new(0),
             publication: Arc::default(),
+            supervisor: OnceLock::new(),
             oids: Counter::new(system_key(ids::COUNTERS, counters::OIDS), FIRST_USER_OID as u64, 64),
             row_ids: Counter::new(system_key(ids::COUNTERS, counters::ROW_IDS), 1, 1 << 20),
             sequences: Sequences::default(),

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cairn_kv::env::{Runtime, blocking};
-use cairn_txn::{TxnError, UnavailableCause};
+use cairn_kv::env::Runtime;
+use cairn_sql_exec::background::{self, catch_panic};
+use cairn_txn::{CancelToken, TxnError, UnavailableCause};
 use tokio::sync::oneshot;
 
 use crate::Result;
@@ -38,6 +39,7 @@ impl<T: Send + 'static> Pipeline<T> {
 
     pub fn start(&mut self, task: impl Future<Output = Result<T>> + Send + 'static) {
         let (sender, receiver) = oneshot::channel();
+        let task = catch_panic(Box::pin(task));
         self.runtime.spawn("backup segment", Box::pin(async move { drop(sender.send(task.await)) }));
         self.in_flight.push_back(receiver);
     }
@@ -61,5 +63,5 @@ pub async fn compute<T: Send + 'static>(
     runtime: &dyn Runtime,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    blocking(runtime, "backup encoding", move || Ok(work())).await.map_err(TxnError::Storage)?
+    background::compute(runtime, "backup encoding", CancelToken::default(), work).await
 }

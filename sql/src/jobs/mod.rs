@@ -8,6 +8,7 @@
 //! This file has the operations on jobs. `store` reads and writes their rows, `owner` runs one job,
 //! and `scheduler` adopts and creates jobs.
 
+mod maintenance;
 pub(crate) mod owner;
 pub(crate) mod pin_limits;
 mod row_ttl;
@@ -61,6 +62,7 @@ pub trait JobEnv: Send + Sync {
 /// Lets the node run jobs, and starts its scheduler, which ends with the node.
 pub fn start(node: &Arc<SqlNode>, job_env: Arc<dyn JobEnv>) {
     assert!(node.job_env.set(job_env).is_ok(), "a node starts its jobs once");
+    node.supervisor.get_or_init(|| maintenance::supervisor(node));
     let runtime = &env(node).runtime;
     runtime.spawn("job scheduler", scheduler::run(Arc::downgrade(node), runtime.clone()));
 }

@@ -10,6 +10,7 @@ use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_ddl::garbage::{self, GarbageReason};
+use cairn_sql_exec::background::catch_panic;
 use cairn_sql_types::Oid;
 use cairn_txn::{CancelToken, Txn, TxnError, unless_canceled};
 use prost::Message;
@@ -146,7 +147,7 @@ impl Claim {
                     if job.progress.fraction > furthest {
                         (retries, furthest) = (0, job.progress.fraction);
                     }
-                    handler.resume(&self, &job).await
+                    catch_panic(handler.resume(&self, &job)).await
                 }
                 Ok(Some(job)) => self.clean_up(handler, &job).await,
                 Err(error) => Err(error),
@@ -182,7 +183,7 @@ impl Claim {
     }
 
     async fn clean_up(&self, handler: &dyn JobHandler, job: &JobRecord) -> Result<()> {
-        let indexes = handler.clean_up(self, job).await?;
+        let indexes = catch_panic(handler.clean_up(self, job)).await?;
         let mut txn = store::begin(&self.node).await?;
         let mut job = self.lock_in_state(&mut txn, job.state()).await?;
         for index in indexes {

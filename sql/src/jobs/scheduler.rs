@@ -12,6 +12,7 @@ use cairn_kv::env::Runtime;
 use cairn_kv::{boxed, version};
 use cairn_sql_catalog::rowenc::ids;
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
+use cairn_sql_exec::background::catch_panic;
 use cairn_txn::{Txn, TxnError};
 
 use super::row_ttl::RowTtlScheduler;
@@ -40,7 +41,7 @@ const PIN_CHECK_TICKS: u64 = 10;
 pub(super) async fn run(node: Weak<SqlNode>, runtime: Arc<dyn Runtime>) {
     let (mut row_ttl, mut ticks) = (RowTtlScheduler::default(), 0_u64);
     while let Some(node) = node.upgrade() {
-        if let Err(error) = run_round(&node, &mut row_ttl, ticks).await {
+        if let Err(error) = catch_panic(run_round(&node, &mut row_ttl, ticks)).await {
             tracing::debug!(%error, "could not schedule jobs; will retry");
         }
         drop(node);

@@ -10,10 +10,13 @@ use crate::{Result, SqlError, SqlState};
 /// Session ids start here. No node assigns this range to its connections.
 const FIRST_SESSION_ID: u32 = 511 << 22;
 
+/// The upper half of that range is for maintenance tasks.
+pub(super) const FIRST_MAINTENANCE_ID: u32 = FIRST_SESSION_ID + (1 << 21);
+
 impl Claim {
     /// Returns the id for the job's session.
     pub fn session_id(&self) -> u32 {
-        FIRST_SESSION_ID + (self.job.wrapping_mul(16).wrapping_add(self.number % 16) % (1 << 22)) as u32
+        FIRST_SESSION_ID + (self.job.wrapping_mul(16).wrapping_add(self.number % 16) % (1 << 21)) as u32
     }
 
     /// Runs `task`, which uses and then closes the job's session. `cancel` is that session's token,

@@ -89,7 +89,8 @@ impl SqlNode {
             return Err(permission_denied(format!("permission denied for database \"{name}\""))
                 .detail("User does not have CONNECT privilege."));
         }
-        let session_count = || self.sessions().values().filter(|session| session.database == name).count();
+        let session_count =
+            || self.sessions().values().filter(|session| session.is_connected_to(name)).count();
         if let Ok(limit) = usize::try_from(database.connection_limit)
             && !login.is_superuser
             && session_count() >= limit

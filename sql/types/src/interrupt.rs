@@ -89,7 +89,12 @@ pub fn catch_on_worker<T>(source: Source, work: impl FnOnce() -> Result<T>) -> R
     let previous = SOURCE.replace(Some(source));
     let outcome = catch_unwind(AssertUnwindSafe(|| catch(work)));
     SOURCE.set(previous);
-    outcome.unwrap_or_else(|_| Err(SqlError::new(SqlState::INTERNAL, "internal error in a parallel worker")))
+    outcome.unwrap_or_else(|_| Err(worker_panicked()))
+}
+
+/// Returns the error for a panic outside the thread of a session. The log has its cause.
+pub fn worker_panicked() -> SqlError {
+    SqlError::new(SqlState::INTERNAL, "internal error in a background worker")
 }
 
 /// Fails if the statement must stop.

@@ -168,6 +168,7 @@ impl SimCluster {
         let db = Db::open(Arc::clone(&store), self.db.clone()).await.map_err(|error| error.to_string())?;
         db.set_peers((0..self.machines.len()).filter(|other| *other != node).map(|n| self.id(n)).collect());
         let sql = layers::open_sql(&db).await.map_err(|error| error.to_string())?;
+        layers::start_maintenance(&sql);
         if self.has_dynamic_membership() {
             let peer = Peer { node: self.id(node), ..Peer::default() };
             let member = Member { peer, token: vec![node as u8].into() };

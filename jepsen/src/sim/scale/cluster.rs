@@ -241,6 +241,7 @@ impl ScaleCluster {
         let db = Db::open(store.expect("the store opens"), config).await.expect("the database opens");
         self.spawn(node, Arc::clone(&self).run_reconciler(node, Arc::clone(&db)));
         let sql = layers::open_sql(&db).await.expect("the catalog loads");
+        layers::start_maintenance(&sql);
         self.running.lock().insert(node, sql);
     }
 

@@ -27,6 +27,7 @@ use super::ScanChunk;
 use super::decode::BatchDecoder;
 use super::filter::ScanFilter;
 use crate::ExecEnv;
+use crate::background::catch_panic;
 use crate::parallel::run_with_time_limit;
 
 /// Target number of rows per segment.
@@ -277,7 +278,8 @@ impl ParallelScanState {
         let mut batches = VecDeque::new();
         let (mut start, mut rows, mut bytes) = (span.start.clone(), 0, 0);
         let rest = loop {
-            let next = match self.read_chunk(&start, &span.end, &mut rows, &mut bytes, is_worker) {
+            let read = async { self.read_chunk(&start, &span.end, &mut rows, &mut bytes, is_worker) };
+            let next = match catch_panic(read).await {
                 Ok((next, batch)) => {
                     if !batch.is_empty() {
                         batches.push_back(Ok((batch, next.as_ref().unwrap_or(&span.end).clone())));

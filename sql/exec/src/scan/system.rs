@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use cairn_kv::env::{self, BoxFuture};
+use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::system::inspect::{ColumnFilters, StoreRows};
 use cairn_sql_catalog::system::{CatalogSource, Row, Rows, SystemView};
 use cairn_sql_expr::{Program, Scalar};
 use cairn_sql_types::batch::{Batch, Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt};
-use cairn_txn::TxnError;
 
+use crate::background::compute;
 use crate::large_object::LargeObjectScan;
 use crate::{Context, ExecState, Operator, Plan};
 
@@ -243,8 +243,7 @@ impl SystemScan {
             let has_more = reader.next_batch(&mut chunk)?;
             Ok((chunk, has_more.then_some(reader)))
         };
-        let read = env::blocking(&*runtime, "inspection", move || Ok(read())).await;
-        let (rows, reader) = read.map_err(TxnError::from)??;
+        let (rows, reader) = compute(&*runtime, "inspection", cx.txn.cancel_token().clone(), read).await?;
         self.state = reader.map_or(SystemScanState::Done, SystemScanState::Reading);
         Ok(rows_to_batch(self.plan.view, &self.plan.columns, &rows))
     }

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_kv::env::blocking;
 use cairn_sql_catalog::activity::{ActivityDeltas, TableKey};
 use cairn_sql_catalog::settings::{Settings, parse_bool};
 use cairn_sql_catalog::{TableDesc, TableStats};
 use cairn_sql_types::{Oid, Result, SqlState};
-use cairn_txn::{CancelToken, Isolation, Txn, TxnError, TxnOptions};
+use cairn_txn::{CancelToken, Isolation, Txn, TxnOptions};
 
 use super::sample::Sample;
 use super::store::{self, AutoStats};
 use crate::ExecEnv;
+use crate::background::{catch_panic, compute};
 
 /// Interval at which the worker checks whether `autovacuum_naptime` has passed.
 const TICK: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub fn start(node: &Arc<ExecEnv>) {
     let task = async move {
         let mut worker = Worker::default();
         if let Some(node) = node.upgrade()
-            && let Err(error) = reload(&node).await
+            && let Err(error) = catch_panic(reload(&node)).await
         {
             tracing::debug!(%error, "could not load table statistics; will retry");
         }
@@ -49,7 +49,7 @@ pub fn start(node: &Arc<ExecEnv>) {
             let Some(node) = node.upgrade() else { return };
             if seconds >= cluster_settings(&node).number("autovacuum_naptime") {
                 seconds = 0;
-                if let Err(error) = worker.run_round(&node).await {
+                if let Err(error) = catch_panic(worker.run_round(&node)).await {
                     tracing::debug!(%error, "could not update table statistics; will retry");
                 }
             }
@@ -99,7 +99,7 @@ impl Policy {
 }
 
 impl Worker {
-    async fn run_round(&mut self, node: &ExecEnv) -> Result<()> {
+    async fn run_round(&mut self, node: &Arc<ExecEnv>) -> Result<()> {
         self.flush(node).await?;
         reload(node).await?;
         node.statistics.databases.lock().retain(|database, _| node.catalog().get(*database).is_some());
@@ -126,9 +126,13 @@ impl Worker {
             // The scan will see the rows of pending deltas, which must not be added again.
             self.flush(node).await?;
             let started = nanos(node);
-            let outcome = analyze(node, &table, &policy).await;
+            let (env, analyzed) = (node.clone(), table.clone());
+            let work = |cancel| async move { analyze(&env, &analyzed, &policy, cancel).await };
+            let outcome = node.supervise("ANALYZE", &table, work).await;
             match &outcome {
-                Err(error) if error.fields().retryable => continue,
+                Err(error) if error.fields().retryable || node.catalog().table(table.id).is_none() => {
+                    continue;
+                }
                 Err(error) => tracing::warn!(table = table.name, %error, "automatic ANALYZE failed"),
                 Ok(()) => {}
             }
@@ -218,7 +222,7 @@ async fn write_deltas(node: &ExecEnv, deltas: &ActivityDeltas) -> Result<()> {
 /// Loads all counters, and the automatic statistics that have changed, into the node's cache.
 async fn reload(node: &ExecEnv) -> Result<()> {
     let cache = &node.statistics;
-    let mut txn = begin_read(node).await?;
+    let mut txn = begin_read(node, CancelToken::default()).await?;
     let all = store::read_all_activity(&mut txn).await?;
     for (table, activity) in &all {
         let cached = cache.automatic.read().get(table).map_or(0, |found| found.stats.collected_at);
@@ -250,12 +254,12 @@ async fn remove_dropped(node: &ExecEnv) -> Result<()> {
 
 /// Scans a table and stores its row count and statistics. A table that is below the threshold in
 /// both size and changes only has its row count corrected.
-async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy) -> Result<()> {
+async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy, cancel: CancelToken) -> Result<()> {
     let (env, storage) = (node.db().store().env(), TableKey::of(table).storage);
     let before = node.statistics.activity(table);
     let started = env.clock.wall_micros();
     let mut sample = Sample::new(policy.statistics_target);
-    let mut reader = begin_read(node).await?;
+    let mut reader = begin_read(node, cancel.clone()).await?;
     sample.scan(&mut reader, &*env.rng, table, table).await?;
     reader.rollback().await;
     let rows = sample.rows_seen() as i64;
@@ -263,9 +267,8 @@ async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy) -> Res
     if rows.max(before.modified) as f64 > policy.threshold {
         let analyzed = table.clone();
         // Sorting the sample would delay the other tasks of this thread.
-        let computed =
-            blocking(&*env.runtime, "automatic ANALYZE", move || Ok(sample.into_stats(&analyzed, started)));
-        let computed = computed.await.map_err(TxnError::Storage)?;
+        let work = move || Ok(sample.into_stats(&analyzed, started));
+        let computed = compute(&*env.runtime, "automatic ANALYZE", cancel, work).await?;
         stats = Some(AutoStats::new(table, TableStats { is_automatic: true, ..computed }));
     } else if rows == before.live {
         return Ok(());
@@ -301,9 +304,9 @@ async fn analyze(node: &ExecEnv, table: &Arc<TableDesc>, policy: &Policy) -> Res
     Ok(())
 }
 
-async fn begin_read(node: &ExecEnv) -> Result<Txn> {
+async fn begin_read(node: &ExecEnv, cancel: CancelToken) -> Result<Txn> {
     let options =
-        TxnOptions { isolation: Isolation::ReadCommitted, read_only: true, ..TxnOptions::default() };
+        TxnOptions { isolation: Isolation::ReadCommitted, read_only: true, cancel, ..TxnOptions::default() };
     let mut txn = node.db().begin(options);
     txn.begin_statement().await?;
     Ok(txn)

@@ -1,15 +1,16 @@
 //! Builds a segment in memory, for CREATE INDEX and for merges.
 
 use bytes::Bytes;
-use cairn_kv::env::{Env, blocking};
+use cairn_kv::env::Env;
 use cairn_sql_catalog::rowenc::vector::{VectorKey, fingerprint};
 use cairn_sql_catalog::{IndexDesc, TableDesc};
 use cairn_sql_types::{Datum, Oid, Result, memory};
-use cairn_txn::TxnError;
+use cairn_txn::CancelToken;
 use prost::Message;
 
 use super::space::Space;
 use super::{kmeans, quantize};
+use crate::background::compute;
 use crate::proto::{PostingBlock, SegmentDirectory, SegmentHeader};
 
 /// Memory for the points of one segment. It also keeps the directory below 3 MiB.
@@ -76,8 +77,9 @@ impl SegmentBuilder {
         }
         // Caches identify a segment by its ID, so not even an aborted transaction may share one.
         let segment = env.rng.next_u64();
-        let built = blocking(&*env.runtime, "vector index", move || Ok(rows.encode(space, index, segment)));
-        Ok(built.await.map_err(TxnError::Storage)?)
+        // The size of a segment bounds this work.
+        let encode = move || Ok(rows.encode(space, index, segment));
+        compute(&*env.runtime, "vector index", CancelToken::default(), encode).await
     }
 }
 

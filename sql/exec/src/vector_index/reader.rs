@@ -109,6 +109,7 @@ impl IndexReader {
     pub fn values_in(&self, batch: &Batch, columns: &[usize]) -> Result<Vec<Option<Datum>>> {
         let mut row = vec![Datum::Null; self.layout.row.width()];
         let value = |n: usize| {
+            cairn_sql_types::interrupt::check()?;
             for (column, values) in columns.iter().zip(&batch.columns) {
                 if self.columns.contains(column) {
                     row[*column] = values.get(batch.physical(n));

@@ -249,7 +249,7 @@ impl SessionRegistry for SqlNode {
             let signal = terminate_remote.then(|| SessionSignal::terminate_database(database));
             let remote = self.fetch_remote_sessions(signal).await;
             let all = self.sessions().into_values().chain(remote.into_values());
-            all.filter(|session| session.database == database).map(|session| session.user).collect()
+            all.filter(|session| session.is_connected_to(database)).map(|session| session.user).collect()
         })
     }
 

@@ -69,8 +69,9 @@ impl Deref for SqlNode {
 }
 
 /// A session in the registry.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct SessionEntry {
+    /// Empty for a maintenance task.
     pub user: String,
     pub database: String,
     pub application: String,
@@ -102,6 +103,26 @@ pub struct SessionEntry {
 }
 
 impl SessionEntry {
+    /// Creates the entry of a maintenance task that starts at `now`.
+    pub(crate) fn maintenance(database: &str, query: &str, cancel: CancelToken, now: u64) -> SessionEntry {
+        SessionEntry {
+            database: database.to_owned(),
+            query: query.into(),
+            state: "active",
+            cancel,
+            started: now,
+            xact_start: now,
+            query_start: now,
+            state_change: now,
+            ..SessionEntry::default()
+        }
+    }
+
+    /// Returns whether the entry counts as a connection to `database`. A maintenance task does not.
+    pub fn is_connected_to(&self, database: &str) -> bool {
+        self.database == database && !self.user.is_empty()
+    }
+
     /// Returns the start of the statement, without its secrets.
     pub fn visible_query(&self) -> String {
         let text = crate::redact::statement(&self.query);

@@ -29,12 +29,17 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let (address, port) = client.map_or((Datum::Null, Datum::Null), |(address, port)| {
                 (Datum::Inet(address), int4(port.into()))
             });
+            let backend_type = match s.is_replication {
+                true => "walsender",
+                false if s.user.is_empty() => "autovacuum worker",
+                false => "client backend",
+            };
             VIEW.row(&[
                 ("datid", oid(crate::database_oid(source, &s.database))),
                 ("datname", name(&s.database)),
                 ("pid", int4(s.pid)),
                 ("usesysid", role.map_or(Datum::Null, |r| oid(r.id))),
-                ("usename", name(&s.user)),
+                ("usename", if s.user.is_empty() { Datum::Null } else { name(&s.user) }),
                 ("application_name", text(&s.application)),
                 ("client_addr", if_visible(address)),
                 ("client_port", if_visible(port)),
@@ -46,10 +51,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                 ("wait_event", if_visible(event)),
                 ("state", if_visible(text(s.state))),
                 ("query", text(if s.is_hidden { "<insufficient privilege>" } else { &s.query })),
-                (
-                    "backend_type",
-                    if_visible(text(if s.is_replication { "walsender" } else { "client backend" })),
-                ),
+                ("backend_type", if_visible(text(backend_type))),
             ])
         })
         .collect()
