@@ -24,6 +24,7 @@ mod operator;
 mod publication;
 pub mod restore;
 mod routine;
+mod row_ttl;
 mod rule;
 mod schema;
 mod security;
@@ -363,10 +364,10 @@ impl Ddl<'_> {
             table.partition_fk_names = self.assign_partition_fk_names(table);
         }
         if let Some(table) = object.as_table_mut().filter(|table| !table.options.is_empty()) {
-            if let Some(old) = self.catalog().table(table.id) {
-                table.follow_ttl_column(old);
-            }
-            table.row_ttl()?;
+            self.check_row_ttl(table)?;
+        }
+        if let Some(old) = self.catalog().get(object.id).filter(|old| old.owner != object.owner) {
+            self.pause_row_ttl_that_uses(old, object.owner).await?;
         }
         self.check_cluster_version(&object)?;
         self.check_names_in_rules(&object)?;

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
@@ -18,7 +19,7 @@ use cairn_sql_types::{Datum, Oid};
 use cairn_txn::CancelToken;
 
 use super::owner::{CheckpointTimer, Claim, JobHandler};
-use super::{create, now, store};
+use super::{create, env, now, store};
 use crate::proto::{JobKind, JobProgress, JobRecord, JobSpec, JobState, RowTtlPayload};
 use crate::session::{ClientInfo, CollectingSink, Session, SqlNode};
 use crate::{Result, SqlError, SqlState};
@@ -29,6 +30,9 @@ const BATCH_ROWS: usize = 100;
 /// Maximum number of jobs that run at once for the tables of one role. The limit is per role so
 /// that a slow trigger cannot delay the tables of other roles.
 const MAX_JOBS_PER_ROLE: usize = 2;
+
+/// The interval at which a running job checks that it should still run.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Settings that override the defaults of the role and the database.
 const SETTINGS: [(&str, &str); 8] = [
@@ -105,7 +109,16 @@ impl RowTtlScheduler {
 /// Returns the microseconds between a table's jobs, or `None` if it gets none.
 fn job_interval(catalog: &Catalog, table: &TableDesc) -> Option<u64> {
     let ttl = table.row_ttl().ok()?.filter(|ttl| !ttl.is_paused)?;
+    catalog.roles.get(table.owner).filter(|owner| !owner.is_disabled)?;
     catalog.database_by_id(catalog.database_of(table))?.allows_connections.then_some(ttl.job_interval_micros)
+}
+
+/// Returns whether a table still has the same TTL and owner in the cached catalog, and gets jobs.
+fn is_unchanged(node: &SqlNode, table: &TableDesc) -> bool {
+    let catalog = node.catalog();
+    catalog.table(table.id).is_some_and(|now| {
+        now.options == table.options && now.owner == table.owner && job_interval(&catalog, now).is_some()
+    })
 }
 
 pub(super) struct RowTtlJob;
@@ -138,7 +151,20 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
             deleter.session.close().await;
             warnings.map(|warnings| (deleter.progress, warnings))
         };
-        (progress, warnings) = claim.run_session(cancel, task).await?;
+        (progress, warnings) = {
+            let mut running = std::pin::pin!(claim.run_session(cancel, task));
+            loop {
+                tokio::select! {
+                    biased;
+                    outcome = &mut running => break outcome?,
+                    () = env(node).runtime.sleep(CHECK_INTERVAL) => {}
+                }
+                // A trigger can run for any length of time.
+                if !is_unchanged(node, table) {
+                    claim.stop.cancel();
+                }
+            }
+        };
     }
     let mut txn = store::begin(node).await?;
     claim.succeed(&mut txn, progress, warnings).await?;
@@ -146,7 +172,7 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     Ok(())
 }
 
-/// Opens a session of the table's owner, who need not be allowed to log in.
+/// Opens a session of the table's owner, which can be a role without LOGIN.
 fn open_session(node: &Arc<SqlNode>, id: u32, catalog: &Catalog, table: &TableDesc) -> Result<Session> {
     let found = catalog.roles.get(table.owner).zip(catalog.database_by_id(catalog.database_of(table)));
     let (owner, database) =
@@ -181,7 +207,7 @@ impl Deleter {
         };
         self.query(&format!("DECLARE expired CURSOR WITH HOLD FOR {select}")).await?;
         let (mut timer, mut skipped, mut cause) = (CheckpointTimer::start(&self.claim.node), 0_u64, None);
-        while self.is_table_unchanged() {
+        while is_unchanged(&self.claim.node, &self.table) {
             let keys = self.query(&format!("FETCH {BATCH_ROWS} FROM expired")).await?;
             if keys.is_empty() {
                 break;
@@ -229,14 +255,6 @@ impl Deleter {
         Ok(((!outputs.is_empty()).then(|| format!("SELECT {} {rows}", outputs.join(", "))), delete))
     }
 
-    /// Returns whether the table still has the same TTL and owner, as of the last statement.
-    fn is_table_unchanged(&self) -> bool {
-        let catalog = self.claim.node.catalog();
-        catalog
-            .table(self.table.id)
-            .is_some_and(|now| now.options == self.table.options && now.owner == self.table.owner)
-    }
-
     async fn query(&mut self, sql: &str) -> Result<Vec<Vec<Datum>>> {
         self.claim.check()?;
         let mut sink = CollectingSink::default();
@@ -248,7 +266,7 @@ impl Deleter {
     async fn delete(&mut self, keys: &[Vec<Datum>]) -> Result<Option<SqlState>> {
         let mut sink = CollectingSink::default();
         let executed = self.execute_deletes(keys, &mut sink).await;
-        let is_rolled_back = executed.is_err() || !self.is_table_unchanged();
+        let is_rolled_back = executed.is_err() || !is_unchanged(&self.claim.node, &self.table);
         let committed = self.session.sync(is_rolled_back, &mut sink).await;
         match executed.and_then(|count| committed.map(|()| count)) {
             Ok(_) if is_rolled_back => Ok(None),

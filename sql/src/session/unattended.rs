@@ -4,20 +4,49 @@
 //! privileges. No role makes that choice for a job. An unattended session therefore runs stored
 //! code only if every role that can write it has the privileges of the current role anyway. The
 //! binder checks the code that it puts into a plan, and a routine is checked when it starts.
+//!
+//! A job also outlives the password and the sessions of its role, so it must not be a way to regain
+//! access. It may change only those parts of the catalog that confer no privilege.
 
 use cairn_sql_catalog::Catalog;
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
+use cairn_sql_parser::ast::AlterAction;
+use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::{Oid, StoredCode};
 
 use super::Session;
+use super::commands::ddl::ddl_command_tag;
 use crate::Result;
 
 impl Session {
     /// Makes the session refuse the code of other roles.
     pub(crate) fn set_unattended(&mut self) {
         (self.is_unattended, self.derived) = (true, None);
+    }
+
+    /// Fails with 42501 if this is the session of a job, unless the schema change only manages
+    /// tables, partitions and indexes. A routine, view or rule could lend out the role's privileges.
+    pub(crate) fn check_unattended_ddl(&self, utility: &Utility) -> Result<()> {
+        let is_allowed = match utility {
+            _ if !self.is_unattended => true,
+            Utility::CreateTable(_)
+            | Utility::DropTable(_)
+            | Utility::Truncate(_)
+            | Utility::RefreshView(_)
+            | Utility::CreateIndex(_)
+            | Utility::DropIndex(_)
+            | Utility::Reindex(_) => true,
+            Utility::AlterTable(alter) => alter.actions.iter().all(|action| {
+                matches!(action, AlterAction::AttachPartition { .. } | AlterAction::DetachPartition { .. })
+            }),
+            _ => false,
+        };
+        match is_allowed {
+            true => Ok(()),
+            false => Err(permission_denied(format!("a job cannot execute {}", ddl_command_tag(utility)))),
+        }
     }
 }
 

@@ -57,6 +57,11 @@ impl TableDesc {
         }))
     }
 
+    /// Returns whether the table has a valid TTL without `ttl_paused`.
+    pub fn has_active_row_ttl(&self) -> bool {
+        matches!(self.row_ttl(), Ok(Some(ttl)) if !ttl.is_paused)
+    }
+
     /// Sets `ttl_paused` if the table has a TTL. Returns whether it has one.
     pub fn pause_row_ttl(&mut self) -> bool {
         let has_ttl = self.option("ttl_column").is_some();

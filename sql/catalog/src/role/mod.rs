@@ -41,6 +41,9 @@ pub struct Role {
     pub creates_databases: bool,
     /// LOGIN.
     pub can_login: bool,
+    /// The role had LOGIN and has lost it, so no job runs in its name. This sets it apart from a
+    /// role that only owns objects for its members.
+    pub is_disabled: bool,
     /// REPLICATION.
     pub replicates: bool,
     /// BYPASSRLS: exempt from row-level security.
@@ -52,8 +55,7 @@ pub struct Role {
     pub valid_until: Option<i64>,
     /// The roles that it is a member of, by OID.
     pub member_of: BTreeMap<Oid, Membership>,
-    /// Default settings of its sessions, in the form used by [`crate::DatabaseDesc`]. The
-    /// OID is always 0.
+    /// Default settings of its sessions, as names and values.
     pub settings: Vec<(String, String)>,
     pub comment: Option<String>,
 }
@@ -77,6 +79,7 @@ impl Role {
             creates_roles: false,
             creates_databases: false,
             can_login: false,
+            is_disabled: false,
             replicates: false,
             bypasses_rls: false,
             connection_limit: -1,
@@ -122,6 +125,7 @@ impl Role {
             creates_roles: self.creates_roles,
             creates_databases: self.creates_databases,
             can_login: self.can_login,
+            is_disabled: self.is_disabled,
             replicates: self.replicates,
             bypasses_rls: self.bypasses_rls,
             connection_limit: (self.connection_limit >= 0).then_some(self.connection_limit),
@@ -160,6 +164,7 @@ impl Role {
             creates_roles: stored.creates_roles,
             creates_databases: stored.creates_databases,
             can_login: stored.can_login,
+            is_disabled: stored.is_disabled,
             replicates: stored.replicates,
             bypasses_rls: stored.bypasses_rls,
             connection_limit: stored.connection_limit.unwrap_or(-1),

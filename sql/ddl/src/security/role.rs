@@ -263,7 +263,16 @@ impl Ddl<'_> {
             return Err(SqlError::unsupported("removing SUPERUSER from the bootstrap superuser")
                 .hint("Use NOLOGIN to disable the role."));
         }
-        self.update_role(role.id, |ddl, role| ddl.set_options(role, options, text)).await
+        let change = |ddl: &mut Self, role: &mut Role| {
+            let could_log_in = role.can_login;
+            ddl.set_options(role, options, text)?;
+            role.is_disabled = !role.can_login && (could_log_in || role.is_disabled);
+            if could_log_in && role.is_disabled {
+                ddl.warn_of_disabled_owner(role);
+            }
+            Ok(())
+        };
+        self.update_role(role.id, change).await
     }
 
     async fn rename_role(&mut self, from: &Ident, to: &Ident) -> Result<()> {

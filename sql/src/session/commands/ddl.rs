@@ -197,6 +197,7 @@ pub(crate) async fn run_blocking_ddl(
     inputs: &QueryInputs,
     sink: &mut dyn ResultSink,
 ) -> Result<String> {
+    session.check_unattended_ddl(utility)?;
     session.ensure_transaction();
     if session.txn.as_ref().is_some_and(|t| t.options.read_only) {
         return Err(read_only_error(ddl_command_tag(utility)));

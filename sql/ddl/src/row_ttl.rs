@@ -1,0 +1,104 @@
+//! Pauses row TTL when a schema change would let it do what nobody has asked for.
+
+use std::collections::BTreeSet;
+
+use cairn_kv::boxed;
+use cairn_sql_catalog::role::Role;
+use cairn_sql_catalog::{Catalog, Descriptor, ReferentialAction, TableDesc};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
+
+use crate::Ddl;
+
+impl Ddl<'_> {
+    /// Validates the TTL parameters of a table that is about to be stored, and adapts them to the
+    /// change.
+    pub(crate) fn check_row_ttl(&mut self, table: &mut TableDesc) -> Result<()> {
+        match self.catalog().table(table.id) {
+            Some(old) => {
+                table.follow_ttl_column(old);
+                if old.owner != table.owner {
+                    self.pause_row_ttl(table, "Its triggers would run with the privileges of the new owner.");
+                }
+            }
+            // pg_dump and pg_restore turn this off because objects arrive before those that they
+            // need. The foreign keys and triggers that protect rows come last.
+            None if self.eval.session.setting("check_function_bodies").as_deref() == Some("off") => {
+                self.pause_row_ttl(table, "A dump is being restored: check_function_bodies is off.");
+            }
+            None => {}
+        }
+        table.row_ttl().map(drop)
+    }
+
+    /// Pauses the TTL of other tables whose jobs would start to trust the code of `object` because
+    /// it passes to `new_owner`.
+    #[boxed]
+    pub(crate) async fn pause_row_ttl_that_uses(
+        &mut self,
+        object: &Descriptor,
+        new_owner: Oid,
+    ) -> Result<()> {
+        let catalog = self.catalog();
+        for id in users_of(&catalog, object.id) {
+            let gains_trust = catalog.table(id).is_some_and(|table| {
+                table.has_active_row_ttl()
+                    && catalog.has_privs_of_role(new_owner, table.owner)
+                    && !catalog.has_privs_of_role(object.owner, table.owner)
+            });
+            if gains_trust && let Some(table) = self.lock(id).await? {
+                let mut table = TableDesc::clone(&table);
+                let reason = format!(
+                    "It can run code of {} \"{}\", whose owner changes.",
+                    object.kind_noun(),
+                    object.name
+                );
+                self.pause_row_ttl(&mut table, &reason);
+                self.put(table).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Warns if a role that loses LOGIN has tables whose rows now stop expiring.
+    pub(crate) fn warn_of_disabled_owner(&mut self, role: &Role) {
+        if self.cluster_catalog().tables().any(|table| table.owner == role.id && table.has_active_row_ttl()) {
+            let message =
+                format!("row TTL of the tables of role \"{}\" is paused until it can log in", role.name);
+            self.notice(SqlState::WARNING, message);
+        }
+    }
+
+    fn pause_row_ttl(&mut self, table: &mut TableDesc, reason: &str) {
+        if table.has_active_row_ttl() && table.pause_row_ttl() {
+            let message = format!("row TTL of table \"{}\" is paused", table.name);
+            let warning = SqlError::new(SqlState::WARNING, message).detail(reason);
+            self.notices.push(warning.hint("To resume it, use ALTER TABLE ... RESET (ttl_paused)."));
+        }
+    }
+}
+
+/// Returns the other objects through which a DELETE can reach `object`: by their definitions, their
+/// partitions, or the actions of foreign keys.
+fn users_of(catalog: &Catalog, object: Oid) -> BTreeSet<Oid> {
+    let (mut found, mut pending) = (BTreeSet::new(), vec![object]);
+    while let Some(id) = pending.pop() {
+        if !found.insert(id) {
+            continue;
+        }
+        let Some(table) = catalog.table(id).filter(|table| table.has_rows()) else {
+            pending.extend(catalog.possible_dependents(id));
+            continue;
+        };
+        let changes_rows =
+            |action| !matches!(action, ReferentialAction::NoAction | ReferentialAction::Restrict);
+        for key in
+            table.foreign_keys.iter().filter(|key| changes_rows(key.on_delete) || changes_rows(key.on_update))
+        {
+            pending.push(key.table);
+            pending.extend(catalog.descendants(key.table));
+        }
+        pending.extend(table.partition_of());
+    }
+    found.remove(&object);
+    found
+}
