@@ -243,7 +243,8 @@ impl Session {
 
     /// Begins an explicit transaction, or makes the open one explicit.
     pub(super) async fn begin(&mut self, modes: &TransactionModes, sink: &mut dyn ResultSink) -> Result<()> {
-        if self.txn.as_ref().is_some_and(|t| t.explicit) {
+        let is_in_block = self.txn.as_ref().is_some_and(|t| t.explicit);
+        if is_in_block {
             let warning =
                 SqlError::new(SqlState::ACTIVE_TRANSACTION, "there is already a transaction in progress");
             self.send_notice(Severity::Warning, &warning, sink);
@@ -252,7 +253,14 @@ impl Session {
             Some(txn) => (txn.explicit, txn.shared) = (true, true),
             None => self.open_transaction(true),
         }
-        self.set_modes(modes).await
+        let outcome = self.set_modes(modes).await;
+        // As in PostgreSQL, a BEGIN that fails starts no block.
+        if outcome.is_err()
+            && let Some(txn) = &mut self.txn
+        {
+            txn.explicit = is_in_block;
+        }
+        outcome
     }
 
     /// Returns whether the current statement shares its transaction with others: after BEGIN, in a
