@@ -110,6 +110,32 @@ fn a_store_copy_that_lacks_one_archive_record_is_detected() {
     wait_for_archive_job(&Node::start(&copy, &[]), |job| job.contains("is ahead of this cluster"));
 }
 
+#[test]
+fn a_restored_sequence_does_not_repeat_values_issued_after_the_backup() {
+    let root = tempfile::tempdir().unwrap();
+    let url = repository_url(root.path());
+    let node = Node::start(&root.path().join("lost"), &[]);
+    let sequences =
+        "CREATE SEQUENCE up; CREATE SEQUENCE down INCREMENT -2; CREATE SEQUENCE short MAXVALUE 101";
+    let next = "SELECT ARRAY[nextval('up'), nextval('down'), nextval('short')]";
+    let values = psql(&node, &[sequences, &format!("BACKUP INTO '{url}'"), next]);
+    assert!(values.contains("{1,-1,1}"), "{values}");
+    node.kill();
+    let node = Node::start(&root.path().join("new"), &[]);
+    for (restore, database, expected) in [
+        (format!("RESTORE FROM '{url}'"), "postgres", "{1000001,-2000001,51}"),
+        (format!("RESTORE DATABASE postgres FROM '{url}' WITH (new_name = 'a')"), "a", "{1,-1,1}"),
+        (
+            format!("RESTORE DATABASE postgres FROM '{url}' WITH (new_name = 'b', sequence_gap = 10)"),
+            "b",
+            "{11,-21,11}",
+        ),
+    ] {
+        let values = psql(&node, &[&restore, &format!("\\c {database}"), next]);
+        assert!(values.contains(expected), "{restore}: {values}");
+    }
+}
+
 fn now(node: &Node) -> String {
     psql(node, &["SELECT now()"]).lines().nth(2).unwrap().trim().to_owned()
 }
