@@ -75,3 +75,19 @@ pub async fn compute<T: Send + 'static>(
 pub fn interrupt_source(cancel: CancelToken) -> interrupt::Source {
     Box::new(move || if cancel.is_canceled() { Err(TxnError::Canceled.into()) } else { Ok(()) })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use cairn_sql_types::SqlState;
+
+    use super::*;
+
+    #[test]
+    fn a_panic_becomes_an_error() {
+        let work = pin!(catch_panic::<()>(async { panic!("on purpose") }));
+        let outcome = work.poll(&mut Context::from_waker(Waker::noop()));
+        assert!(matches!(outcome, Poll::Ready(Err(error)) if error.state() == SqlState::INTERNAL));
+    }
+}
