@@ -431,7 +431,7 @@ impl PointRead {
 }
 
 /// Locks and reads the row. Returns it encoded, unless it does not exist or the filter rejects it.
-/// Appends the row key, as a scan does: `ctid` tests it to recognize a NULL-extended row.
+/// Appends the row key, as a scan does, because the plan's expressions can refer to it.
 async fn lock_row(
     cx: &mut Context<'_>,
     writer: &TableWriter,

@@ -19,7 +19,7 @@ use cairn_sql_types::{Datum, Oid, TypeKind};
 use super::undefined_column;
 use crate::bind::Binder;
 use crate::bind::expr::coerce::NO_POSITION;
-use crate::bind::expr::system_column::TABLE_OID;
+use crate::bind::expr::system_column::{TABLE_OID, ctid_column};
 use crate::bind::query::from::{ResolvedRelation, apply_alias, table_scan};
 use crate::bind::query::{TargetEntry, cte};
 use crate::bind::scope::{Clause, PendingColumn, PendingSource, QueryLevel, Relation, Scope, ScopeColumn};
@@ -347,6 +347,13 @@ impl Binder<'_> {
         let is_oid = |column: &&mut ScopeColumn| column.is_system && column.name == TABLE_OID;
         for column in relation.columns.iter_mut().filter(is_oid).filter(|_| tree.is_none()) {
             column.value = Scalar::constant(Datum::Oid(target.table.id), TypeKind::Oid);
+        }
+        // Likewise `ctid` need not test the row key, which the rows of RETURNING lack.
+        if let Some(ctid) =
+            ctid_column(&Scalar::constant(Datum::Bool(true), TypeKind::Bool), &target.table, 0)
+            && let Some(column) = relation.columns.iter_mut().find(|column| column.source == ctid.source)
+        {
+            *column = ctid;
         }
         plan = self.apply_row_security(
             plan,
