@@ -104,10 +104,16 @@ impl AdminParser<'_, '_> {
         let options = self.parse_comma_separated(|admin| {
             let name = admin.parse_with_main(Parser::label)?;
             let has_value = admin.parser.consume_token(&Token::Eq);
-            Ok(JobOption { name, value: has_value.then(|| admin.parse_secret()).transpose()? })
+            Ok(JobOption { name, value: has_value.then(|| admin.parse_option_value()).transpose()? })
         })?;
         self.parser.expect_token(&Token::RParen)?;
         Ok(options)
+    }
+
+    fn parse_option_value(&mut self) -> AdminResult<Secret> {
+        let Token::Number(digits, _) = self.parser.peek_token().token else { return self.parse_secret() };
+        self.parser.advance_token();
+        Ok(Secret(digits))
     }
 
     fn parse_secret(&mut self) -> AdminResult<Secret> {
