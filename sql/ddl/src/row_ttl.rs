@@ -30,8 +30,8 @@ impl Ddl<'_> {
         table.row_ttl().map(drop)
     }
 
-    /// Pauses the TTL of other tables whose jobs would start to trust the code of `object` because
-    /// it passes to `new_owner`.
+    /// Pauses the TTL of other tables whose jobs would run the code of `object` with more
+    /// privileges once it has passed to `new_owner`.
     #[boxed]
     pub(crate) async fn pause_row_ttl_that_uses(
         &mut self,
@@ -39,13 +39,21 @@ impl Ddl<'_> {
         new_owner: Oid,
     ) -> Result<()> {
         let catalog = self.catalog();
-        for id in users_of(&catalog, object.id) {
-            let gains_trust = catalog.table(id).is_some_and(|table| {
-                table.has_active_row_ttl()
-                    && catalog.has_privs_of_role(new_owner, table.owner)
-                    && !catalog.has_privs_of_role(object.owner, table.owner)
-            });
-            if gains_trust && let Some(table) = self.lock(id).await? {
+        if catalog.has_privs_of_role(object.owner, new_owner) {
+            return Ok(());
+        }
+        let mut tables = users_of(&catalog, object.id);
+        // The old owner may have named the object in the body of any trigger that it could write.
+        if object.as_routine().is_some() || object.as_table().is_some_and(|table| table.is_view()) {
+            let is_writable = |table: &TableDesc| catalog.has_privs_of_role(object.owner, table.owner);
+            for table in catalog.tables().filter(|table| !table.triggers.is_empty() && is_writable(table)) {
+                tables.append(&mut users_of(&catalog, table.id));
+            }
+        }
+        for id in tables.into_iter().filter(|id| *id != object.id) {
+            if catalog.table(id).is_some_and(|table| table.has_active_row_ttl())
+                && let Some(table) = self.lock(id).await?
+            {
                 let mut table = TableDesc::clone(&table);
                 let reason = format!(
                     "It can run code of {} \"{}\", whose owner changes.",
@@ -77,7 +85,7 @@ impl Ddl<'_> {
     }
 }
 
-/// Returns the other objects through which a DELETE can reach `object`: by their definitions, their
+/// Returns `object` and those through which a DELETE can reach it: by their definitions, their
 /// partitions, or the actions of foreign keys.
 fn users_of(catalog: &Catalog, object: Oid) -> BTreeSet<Oid> {
     let (mut found, mut pending) = (BTreeSet::new(), vec![object]);
@@ -99,6 +107,5 @@ fn users_of(catalog: &Catalog, object: Oid) -> BTreeSet<Oid> {
         }
         pending.extend(table.partition_of());
     }
-    found.remove(&object);
     found
 }
