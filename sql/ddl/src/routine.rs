@@ -256,6 +256,7 @@ impl Ddl<'_> {
                     .setting(name)
                     .ok_or_else(|| cairn_sql_catalog::settings::unknown_setting(name))?,
             };
+            Settings::check_for_routine(name, &value)?;
             routine.settings.push((name.clone(), value));
         }
         Ok(())

@@ -279,6 +279,25 @@ impl Settings {
         }
     }
 
+    /// Fails unless the SET clause of a routine names a parameter, in a form that pg_dump can
+    /// print. The value may depend on objects that do not exist yet, so it is checked on use.
+    pub fn check_for_routine(name: &str, value: &str) -> Result<()> {
+        if find(name).is_none() {
+            return if name.contains('.') { check_custom_name(name) } else { Err(unknown_setting(name)) };
+        }
+        // pg_dump splits these values into names.
+        let name = Settings::canonical_name(name);
+        let is_list = name.ends_with("_preload_libraries")
+            || matches!(name, "temp_tablespaces" | "unix_socket_directories");
+        if is_list && split_names(value).is_none_or(|names| names.is_empty()) {
+            let message = format!("invalid value for parameter \"{name}\": \"{value}\"");
+            return Err(
+                SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message).detail("List syntax is invalid.")
+            );
+        }
+        Ok(())
+    }
+
     /// Sets a parameter before the session starts. `pg_settings` shows `source` as its origin.
     pub fn set_at_login(&mut self, name: &str, value: &str, source: &'static str) -> Result<()> {
         self.set(name, Some(value), false)?;
