@@ -12,6 +12,7 @@ use cairn_sql_catalog::privilege::{
     sort,
 };
 use cairn_sql_catalog::role::permission_denied;
+use cairn_sql_catalog::rowenc::MAX_VALUE_BYTES;
 use cairn_sql_catalog::rowenc::large_object::LargeObjects;
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, PolicyDesc, RoutineDesc, TableDesc, oids};
 use cairn_sql_parser::ast::{
@@ -467,6 +468,13 @@ impl Ddl<'_> {
         }
         let ObjectRef { object, part } = self.comment_target(&comment.target)?;
         let Some(mut changed) = self.lock_owned_object(object).await? else { return Ok(()) };
+        // The owner must not be able to fill the row that holds the database's privileges.
+        if changed.kind == DescriptorKind::Database
+            && comment.text.as_ref().is_some_and(|text| text.len() > MAX_VALUE_BYTES)
+        {
+            let message = format!("comment on a database exceeds {MAX_VALUE_BYTES} bytes");
+            return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
+        }
         let comments = &mut changed.header_mut().comments;
         match &comment.text {
             Some(text) => comments.insert(part, text.clone()),
