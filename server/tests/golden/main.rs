@@ -214,7 +214,17 @@ fn postgresql_matches_recording() {
         assert!(!record, "recording needs PostgreSQL 15");
         return;
     };
-    let mut report = check_or_record(&server, scripts(), record);
+    let mut paths = scripts();
+    // conda-forge builds this release without ICU. Cairn is still compared with these recordings.
+    if Session::connect(server.address(), "postgres")
+        .query("SELECT '' COLLATE \"und-x-icu\"")
+        .contains("ERROR")
+    {
+        for path in paths.extract_if(.., |path| path.to_string_lossy().contains("/collation")) {
+            eprintln!("SKIPPED: {} needs a server with ICU", path.display());
+        }
+    }
+    let mut report = check_or_record(&server, paths, record);
     reset_database(server.address());
     fixture::check_postgresql(server.address(), record, &mut report);
     assert!(report.is_empty(), "{report}");
