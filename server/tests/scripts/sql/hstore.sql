@@ -57,6 +57,5 @@ DROP DOMAIN small;
 -- A NULL row has the keys of its type.
 CREATE TYPE two_keys AS (a int, b text);
 SELECT hstore(NULL::two_keys)::text;
---! differs: Cairn knows the fields of an anonymous NULL row
 SELECT hstore(s)::text FROM (VALUES (1)) v LEFT JOIN (SELECT 1 AS a) s ON false;
 DROP EXTENSION hstore;

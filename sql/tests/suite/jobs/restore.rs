@@ -51,7 +51,7 @@ fn a_new_cluster_gets_databases_roles_and_settings() {
     with_cluster(2, &back_up_shop(), async |node, mut admin, _| {
         admin.script(
             "RESTORE FROM 'one' => 42704
-             RESTORE FROM 'all'
+             RESTORE FROM 'all' WITH (sequence_gap = 0)
              SELECT r::text FROM app.names => app.names
              SELECT count(*) FROM pg_namespace WHERE nspname = 'public' => 0
              SELECT rolpassword IS NOT NULL, pg_has_role(oid, 'staff', 'member') FROM pg_authid WHERE rolname = 'ann' => t|t
@@ -105,7 +105,7 @@ fn a_table_uses_the_existing_types_and_loses_external_foreign_keys() {
              CREATE ROLE eve; ALTER FUNCTION twice(int) OWNER TO eve
              RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop') => 42704
              ALTER FUNCTION twice(int) OWNER TO postgres
-             RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop')
+             RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop', sequence_gap = 0)
              RESTORE TABLE orders FROM 'all' WITH (from_database = 'shop') => 42P07
              RESTORE TABLE public.orders FROM 'all' WITH (from_database = 'shop', new_name = 'o')
              INSERT INTO o (customer) VALUES (99) RETURNING id => 3
