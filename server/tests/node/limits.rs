@@ -99,6 +99,38 @@ async fn timeout_cancel_and_terminate_interrupt_functions() {
     node.stop();
 }
 
+/// A string is refused only where its collation can be interrupted, so this needs no timing.
+#[tokio::test]
+async fn operators_and_keys_can_stop_within_a_collated_string() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), &[]);
+    let client = connect(&node).await;
+    let setup = "CREATE COLLATION c (provider = icu, locale = 'und-u-kn', deterministic = false);
+        CREATE TABLE t AS SELECT (repeat('7', 9000000) || g) COLLATE c AS v FROM generate_series(1, 2) g;
+        CREATE TABLE keyed (a text COLLATE c PRIMARY KEY, b text COLLATE c UNIQUE);
+        CREATE TABLE child (a text COLLATE c REFERENCES keyed);
+        CREATE TABLE parted (a text COLLATE c) PARTITION BY RANGE (a); SET enable_seqscan = off";
+    client.batch_execute(setup).await.unwrap();
+    for sql in [
+        "SELECT FROM t WHERE v < 'a'",
+        "SELECT FROM t ORDER BY v",
+        "SELECT FROM t GROUP BY v",
+        "SELECT count(DISTINCT v) FROM t",
+        "TABLE t INTERSECT TABLE t",
+        "SELECT FROM t JOIN t u USING (v)",
+        "SELECT 'a' NOT IN (TABLE t)",
+        "SELECT FROM keyed WHERE a = repeat('7', 9000000)",
+        "SELECT FROM keyed WHERE b > repeat('7', 9000000)",
+        "INSERT INTO keyed SELECT v FROM t",
+        "INSERT INTO keyed SELECT right(v, 1), v FROM t",
+        "INSERT INTO child TABLE t",
+        "INSERT INTO parted TABLE t",
+    ] {
+        let error = client.batch_execute(sql).await.expect_err(sql);
+        assert_eq!(error.as_db_error().unwrap().message(), "string cannot be collated", "{sql}");
+    }
+}
+
 #[test]
 fn the_lowest_cgroup_limit_applies() {
     let mount = tempfile::tempdir().unwrap();

@@ -16,7 +16,7 @@ use cairn_sql_types::partition_hash::partition_hash;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TypeKind, text_for_message};
 
 use crate::key_text::format_key_column;
-use crate::rowenc::key::{put_datum, take_datum};
+use crate::rowenc::key::{put_datum, take_datum, try_put_datum};
 use crate::rowenc::row::KeyColumn;
 use crate::{
     BoundValue, IndexColumn, IndexDesc, PartitionBound, PartitionStrategy, RangeBoundDatum, TableDesc,
@@ -260,7 +260,7 @@ impl Partitions {
         }
         let mut bytes = Vec::with_capacity(24);
         for (value, column) in key.iter().zip(&self.encoded) {
-            put_datum(&mut bytes, value, column.kind, column.descending, column.nulls_first);
+            try_put_datum(&mut bytes, value, column.kind, column.descending, column.nulls_first)?;
         }
         let after = self.spans.partition_point(|(start, ..)| *start <= bytes);
         let found = after.checked_sub(1).map(|at| &self.spans[at]).filter(|(_, end, _)| bytes < *end);

@@ -36,7 +36,7 @@ impl RowHashTable {
 
     /// Returns the number of the stored row that equals row `i` of `columns`, whose hash is `hash`.
     #[inline]
-    pub fn find(&self, columns: &[&Column], i: usize, hash: u64) -> Option<usize> {
+    fn find(&self, columns: &[&Column], i: usize, hash: u64) -> Option<usize> {
         let equal = |row: &u32| {
             self.columns.iter().zip(columns).all(|(stored, other)| stored.rows_equal(*row as usize, other, i))
         };
@@ -61,12 +61,34 @@ impl RowHashTable {
     /// Finds or inserts all rows of another table. Returns their numbers in this one.
     pub fn add_all(&mut self, other: &RowHashTable) -> Result<Vec<usize>> {
         let columns: Vec<&Column> = other.columns.iter().collect();
-        self.check_records(&columns, &other.hashes)?;
-        Ok(other.hashes.iter().enumerate().map(|(i, hash)| self.find_or_add(&columns, i, *hash).0).collect())
+        Ok(self.number_rows(&columns, &other.hashes)?.into_iter().map(|row| row as usize).collect())
+    }
+
+    /// Finds or inserts rows, and returns their numbers. Like the other operations on many rows,
+    /// it fails if the statement is canceled or if [`check_record_keys`] does.
+    pub fn number_rows(&mut self, columns: &[&Column], hashes: &[u64]) -> Result<Vec<u32>> {
+        let numbers = hashes.iter().enumerate().map(|(i, hash)| self.find_or_add(columns, i, *hash).0 as u32);
+        let numbers = interrupt::catch(|| Ok(numbers.collect()))?;
+        self.check_records(columns, hashes).map(|()| numbers)
+    }
+
+    /// Inserts rows, and returns the positions of those that were new.
+    pub fn add_rows(&mut self, columns: &[&Column], hashes: &[u64]) -> Result<Vec<u32>> {
+        let new = (0..hashes.len()).filter(|i| self.find_or_add(columns, *i, hashes[*i]).1);
+        let new = interrupt::catch(|| Ok(new.map(|i| i as u32).collect()))?;
+        self.check_records(columns, hashes).map(|()| new)
+    }
+
+    /// Returns the number of each row, or `None` if the table lacks it.
+    pub fn find_rows(&self, columns: &[&Column], hashes: &[u64]) -> Result<Vec<Option<usize>>> {
+        self.check_records(columns, hashes)?;
+        interrupt::catch(|| {
+            Ok(hashes.iter().enumerate().map(|(i, hash)| self.find(columns, i, *hash)).collect())
+        })
     }
 
     /// Applies [`check_record_keys`] to rows that are looked up in this table.
-    pub fn check_records(&self, columns: &[&Column], hashes: &[u64]) -> Result<()> {
+    fn check_records(&self, columns: &[&Column], hashes: &[u64]) -> Result<()> {
         check_record_keys(&self.table, &|n| &self.columns[n], columns, hashes)
     }
 
@@ -90,8 +112,8 @@ pub fn has_anonymous_records(kind: TypeKind) -> bool {
 /// Fails with 42804 if `keys` hold anonymous records that are not comparable with those of a hash
 /// table. `stored` returns the table's key column with a given number.
 ///
-/// Lookups cannot fail, so this repeats their comparisons inside [`interrupt::catch`]. Values of
-/// different types rarely share a hash, so it also compares each key with the table's first row.
+/// A lookup fails too, but values of different types rarely share a hash. This therefore compares
+/// each key with the table's first row.
 pub fn check_record_keys<'a>(
     table: &HashTable<u32>,
     stored: &dyn Fn(usize) -> &'a Column,
@@ -102,23 +124,23 @@ pub fn check_record_keys<'a>(
         return Ok(());
     }
     interrupt::catch(|| {
-        for (i, hash) in hashes.iter().enumerate() {
-            for row in std::iter::once(0).chain(table.iter_hash(*hash).map(|row| *row as usize)) {
-                // Only a failure matters, not the result.
-                let _ = keys.iter().enumerate().all(|(n, key)| stored(n).rows_equal(row, key, i));
-            }
+        for i in 0..hashes.len() {
+            // Only a failure matters, not the result.
+            let _ = keys.iter().enumerate().all(|(n, key)| stored(n).rows_equal(0, key, i));
         }
         Ok(())
     })
 }
 
-/// Returns the hash of each row of dense columns.
-pub fn hash_rows(columns: &[&Column], rows: usize) -> Vec<u64> {
-    let mut hashes = vec![0; rows];
-    for column in columns {
-        column.hash_rows(&mut hashes);
-    }
-    hashes
+/// Returns the hash of each row of dense columns. Fails if the statement is canceled.
+pub fn hash_rows(columns: &[&Column], rows: usize) -> Result<Vec<u64>> {
+    interrupt::catch(|| {
+        let mut hashes = vec![0; rows];
+        for column in columns {
+            column.hash_rows(&mut hashes);
+        }
+        Ok(hashes)
+    })
 }
 
 /// Rows held in memory as dense columns.

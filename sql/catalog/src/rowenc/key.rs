@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use cairn_kv::encoding::{self, Decimal, Direction, Element};
 use cairn_sql_types::key::put_key;
-use cairn_sql_types::{Datum, Oid, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TypeKind, interrupt};
 
 use super::DATA;
 
@@ -40,6 +40,27 @@ pub use cairn_sql_types::key::{key_is_exact as is_exact, take_key as take_datum}
 pub fn put_datum(out: &mut Vec<u8>, datum: &Datum, kind: TypeKind, descending: bool, nulls_first: bool) {
     let direction = if descending { Direction::Desc } else { Direction::Asc };
     put_key(out, datum, kind, direction, nulls_first);
+}
+
+/// Like [`put_datum`], for a value of any size. Fails if the statement is canceled while the sort
+/// key of a collated string is computed.
+#[inline]
+pub fn try_put_datum(
+    out: &mut Vec<u8>,
+    datum: &Datum,
+    kind: TypeKind,
+    descending: bool,
+    nulls_first: bool,
+) -> Result<()> {
+    let mut put = || {
+        put_datum(out, datum, kind, descending, nulls_first);
+        Ok(())
+    };
+    if matches!(datum, Datum::Text(_) | Datum::Array(_) | Datum::Record(_)) {
+        interrupt::catch(put)
+    } else {
+        put()
+    }
 }
 
 /// Converts a key decoding failure into a data corruption error.

@@ -229,7 +229,7 @@ impl IndexLayout {
             };
             has_null |= matches!(datum, Datum::Null);
             let start = out.len();
-            key::put_datum(out, datum, c.kind, c.descending, c.nulls_first);
+            key::try_put_datum(out, datum, c.kind, c.descending, c.nulls_first)?;
             cairn_sql_types::memory::check_copy(out.len() - start)?;
         }
         Ok(has_null)

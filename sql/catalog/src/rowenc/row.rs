@@ -281,7 +281,7 @@ impl RowLayout {
     pub fn encode_key(&self, row: &[Datum], out: &mut Vec<u8>) -> Result<()> {
         for k in &self.key {
             let start = out.len();
-            key::put_datum(out, &row[k.position()], k.kind, k.descending, k.nulls_first);
+            key::try_put_datum(out, &row[k.position()], k.kind, k.descending, k.nulls_first)?;
             cairn_sql_types::memory::check_copy(out.len() - start)?;
         }
         Ok(())

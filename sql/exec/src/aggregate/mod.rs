@@ -17,7 +17,7 @@ use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::func::aggregate::SortDirection;
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::batch::{BATCH_ROWS, Batch, Column, ColumnValues};
-use cairn_sql_types::{Datum, Result, Type, TypeKind};
+use cairn_sql_types::{Datum, Result, Type, TypeKind, interrupt};
 
 use self::state::{AggregateImpl, GroupStates};
 use crate::context::MIN_UNSPILLABLE_BYTES;
@@ -288,20 +288,15 @@ impl DistinctArgs {
         let group_column = group_number_column(&group_ids, rows);
         let columns: Vec<&Column> =
             std::iter::once(&group_column).chain(args.iter().map(Arc::as_ref)).collect();
-        let hashes = hash_rows(&columns, rows);
-        let all = 0..rows as u32;
+        let hashes = hash_rows(&columns, rows)?;
         let new: Vec<u32> = match &mut self.spill {
-            None => {
-                let new = all.filter(|i| self.rows.find_or_add(&columns, *i as usize, hashes[*i as usize]).1);
-                new.collect()
-            }
+            None => self.rows.add_rows(&columns, &hashes)?,
             Some(split) => {
-                let unknown = |i: &u32| self.rows.find(&columns, *i as usize, hashes[*i as usize]).is_none();
-                split.add(&columns, &hashes, all.filter(unknown))?;
+                let found = self.rows.find_rows(&columns, &hashes)?;
+                split.add(&columns, &hashes, (0..rows as u32).filter(|i| found[*i as usize].is_none()))?;
                 Vec::new()
             }
         };
-        self.rows.check_records(&columns, &hashes)?;
         if self.spill.is_none() && self.rows.memory() > cx.memory.limit() {
             self.spill = Some(SpillPartitions::new(&self.kinds, 0, cx)?);
         }
@@ -326,7 +321,9 @@ impl Aggregation {
             let row: Vec<Column> =
                 kinds.iter().enumerate().map(|(i, kind)| Column::repeat(*kind, &key(i), 1)).collect();
             let row: Vec<&Column> = row.iter().collect();
-            groups.find_or_add(&row, 0, hash_rows(&row, 1)[0]);
+            let mut hash = [0];
+            row.iter().for_each(|column| column.hash_rows(&mut hash));
+            groups.find_or_add(&row, 0, hash[0]);
         }
         Aggregation {
             input,
@@ -352,17 +349,13 @@ impl Aggregation {
     fn assign_groups(&mut self, batch: Batch, cx: &Context<'_>) -> Result<(Batch, Vec<u32>)> {
         let keys = self.plan.keys.iter().map(|p| p.eval(cx.eval, &batch)).collect::<Result<Vec<_>>>()?;
         let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
-        let hashes = hash_rows(&keys, batch.rows);
+        let hashes = hash_rows(&keys, batch.rows)?;
         let Some(split) = &mut self.spill else {
-            let groups = (0..batch.rows).map(|i| self.groups.find_or_add(&keys, i, hashes[i]).0 as u32);
-            let groups = groups.collect();
-            self.groups.check_records(&keys, &hashes)?;
-            return Ok((batch, groups));
+            return Ok((batch, self.groups.number_rows(&keys, &hashes)?));
         };
-        self.groups.check_records(&keys, &hashes)?;
         let (mut groups, mut in_memory, mut spilled) = (Vec::new(), Vec::new(), Vec::new());
-        for (i, hash) in hashes.iter().enumerate() {
-            match self.groups.find(&keys, i, *hash) {
+        for (i, found) in self.groups.find_rows(&keys, &hashes)?.into_iter().enumerate() {
+            match found {
                 Some(group) => {
                     groups.push(group as u32);
                     in_memory.push(i as u32);
@@ -440,10 +433,11 @@ impl Aggregation {
             let keys = Program::eval_all(&self.plan.keys, cx.eval, &batch)?;
             let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
             let differs = |row: &usize| keys.iter().any(|key| key.compare_rows(*row, key, last).is_ne());
-            let last_start = (0..last).rfind(differs).map_or(0, |row| row + 1);
-            let continues =
-                || self.rows == 0 || self.groups.find(&keys, 0, hash_rows(&keys, batch.rows)[0]).is_some();
-            if last_start == 0 && continues() {
+            let last_start = interrupt::catch(|| Ok((0..last).rfind(differs)))?.map_or(0, |row| row + 1);
+            if last_start == 0
+                && (self.rows == 0
+                    || self.groups.find_rows(&keys, &hash_rows(&keys, batch.rows)?[..1])?[0].is_some())
+            {
                 self.consume(batch, cx).await?;
                 continue;
             }

@@ -124,9 +124,8 @@ fn aggregate_morsel(
     for (batch, group_of) in batches.iter().zip(&mut groups_of).filter(|_| !kinds.is_empty()) {
         let columns = Program::eval_all(&plan.keys, eval, batch)?;
         let columns: Vec<&Column> = columns.iter().map(Arc::as_ref).collect();
-        let hashes = hash_rows(&columns, batch.rows);
-        group_of.extend((0..batch.rows).map(|i| keys.find_or_add(&columns, i, hashes[i]).0 as u32));
-        keys.check_records(&columns, &hashes)?;
+        let hashes = hash_rows(&columns, batch.rows)?;
+        *group_of = keys.number_rows(&columns, &hashes)?;
         if keys.memory() > max_bytes {
             return Ok(None);
         }

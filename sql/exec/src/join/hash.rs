@@ -110,7 +110,7 @@ fn partition_batch(
     let keys = keys.iter().map(|p| p.eval(cx.eval, batch)).collect::<Result<Vec<_>>>()?;
     let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
     let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-    partitions.add(&columns, &hash_rows(&keys, batch.rows), 0..batch.rows as u32)
+    partitions.add(&columns, &hash_rows(&keys, batch.rows)?, 0..batch.rows as u32)
 }
 
 /// Offers `input` a runtime filter that keeps the rows whose `keys` have one of the given hashes.
@@ -221,7 +221,7 @@ impl HashJoin {
             };
             let batch = batch.compact();
             let keys = Program::eval_all(&self.plan.left_keys, cx.eval, &batch)?;
-            hashes.extend(hash_rows(&keys.iter().map(Arc::as_ref).collect::<Vec<_>>(), batch.rows));
+            hashes.extend(hash_rows(&keys.iter().map(Arc::as_ref).collect::<Vec<_>>(), batch.rows)?);
             bytes += batch.memory() + batch.rows * size_of::<u64>();
             self.steps.push_back(ProbeStep::Unprobed(batch));
         }

@@ -56,22 +56,25 @@ impl JoinHashTable {
         let batch = Batch::new(columns, rows.rows);
         let keys = plan.right_keys.iter().map(|p| p.eval(cx.eval, &batch)).collect::<Result<Vec<_>>>()?;
         let key_columns: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
-        let hashes = hash_rows(&key_columns, rows.rows);
+        let hashes = hash_rows(&key_columns, rows.rows)?;
         let mut table: HashTable<u32> = HashTable::with_capacity(rows.rows);
         let mut next = vec![NO_ROW; rows.rows];
         // Insert in reverse, so that each chain is in input order.
-        for row in (0..rows.rows).rev() {
-            if key_columns.iter().any(|k| k.is_null(row)) {
-                continue;
-            }
-            let equal = |other: &u32| key_columns.iter().all(|k| k.rows_equal(row, k, *other as usize));
-            match table.find_mut(hashes[row], equal) {
-                Some(head) => next[row] = std::mem::replace(head, row as u32),
-                None => {
-                    table.insert_unique(hashes[row], row as u32, |r| hashes[*r as usize]);
+        interrupt::catch(|| {
+            for row in (0..rows.rows).rev() {
+                if key_columns.iter().any(|k| k.is_null(row)) {
+                    continue;
+                }
+                let equal = |other: &u32| key_columns.iter().all(|k| k.rows_equal(row, k, *other as usize));
+                match table.find_mut(hashes[row], equal) {
+                    Some(head) => next[row] = std::mem::replace(head, row as u32),
+                    None => {
+                        table.insert_unique(hashes[row], row as u32, |r| hashes[*r as usize]);
+                    }
                 }
             }
-        }
+            Ok(())
+        })?;
         check_record_keys(&table, &|n| key_columns[n], &key_columns, &hashes)?;
         let matched = match plan.kind {
             JoinKind::Right | JoinKind::Full => (0..rows.rows).map(|_| AtomicBool::new(false)).collect(),
@@ -130,23 +133,26 @@ impl JoinHashTable {
     ) -> Result<MatchedPairs> {
         let keys = plan.left_keys.iter().map(|p| p.eval(eval, &batch)).collect::<Result<Vec<_>>>()?;
         let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
-        let hashes = hash_rows(&keys, batch.rows);
+        let hashes = hash_rows(&keys, batch.rows)?;
         check_record_keys(&self.table, &|n| &*self.keys[n], &keys, &hashes)?;
         let (mut left, mut right) = (Vec::new(), Vec::new());
         let mut probed = batch.rows;
-        for (i, hash) in hashes.into_iter().enumerate() {
-            if left.len() >= MAX_PENDING_PAIRS {
-                probed = i;
-                break;
+        interrupt::catch(|| {
+            for (i, hash) in hashes.into_iter().enumerate() {
+                if left.len() >= MAX_PENDING_PAIRS {
+                    probed = i;
+                    break;
+                }
+                let mut row = self.find(&keys, i, hash);
+                let stop_at_first = plan.residual.is_none() && plan.is_semi_or_anti();
+                while row != NO_ROW {
+                    left.push(i as u32);
+                    right.push(row);
+                    row = if stop_at_first { NO_ROW } else { self.next[row as usize] };
+                }
             }
-            let mut row = self.find(&keys, i, hash);
-            let stop_at_first = plan.residual.is_none() && plan.is_semi_or_anti();
-            while row != NO_ROW {
-                left.push(i as u32);
-                right.push(row);
-                row = if stop_at_first { NO_ROW } else { self.next[row as usize] };
-            }
-        }
+            Ok(())
+        })?;
         if let Some(residual) = &plan.residual {
             let mut passed = (Vec::new(), Vec::new());
             let mut from = 0;

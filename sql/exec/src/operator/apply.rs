@@ -98,7 +98,7 @@ impl Subquery {
             return self.combine(&result, left, cx);
         }
         if cached.is_none() {
-            *cached = Some(self.index_result(self.run(exec_state, cx).await?));
+            *cached = Some(self.index_result(self.run(exec_state, cx).await?)?);
         }
         self.combine(cached.as_ref().expect("the result was cached above"), left, cx)
     }
@@ -131,7 +131,7 @@ impl Subquery {
     }
 
     /// Wraps the values for repeated use, and builds a hash index if the operator allows it.
-    fn index_result(&self, values: Vec<Datum>) -> SubqueryResult {
+    fn index_result(&self, values: Vec<Datum>) -> Result<SubqueryResult> {
         let equality = |operator: &Builtin, all: bool| {
             let [left, right] = operator.args else { return None };
             let required = if all { Comparison::Ne } else { Comparison::Eq };
@@ -143,7 +143,7 @@ impl Subquery {
             SubplanKind::Quantified { operator, all } => equality(operator, *all),
             _ => None,
         };
-        let hash_index = kind.map(|kind| {
+        let build = |kind| {
             let hash_at = |position: &usize| hash(&values[*position], kind);
             let mut table = HashTable::with_capacity(values.len());
             for (position, value) in values.iter().enumerate().filter(|(_, v)| !v.is_null()) {
@@ -151,8 +151,9 @@ impl Subquery {
                 entry.or_insert(position);
             }
             ValueHashIndex { kind, table, has_null: values.iter().any(Datum::is_null) }
-        });
-        SubqueryResult { values, hash_index }
+        };
+        let hash_index = interrupt::catch(|| Ok(kind.map(build)))?;
+        Ok(SubqueryResult { values, hash_index })
     }
 
     fn combine(&self, found: &SubqueryResult, left: Option<Datum>, cx: &Context<'_>) -> Result<Datum> {
@@ -164,12 +165,11 @@ impl Subquery {
             SubplanKind::Quantified { operator, all } => {
                 let left = left.expect("IN, ANY and ALL have a left operand");
                 if let Some(hash_index) = &found.hash_index {
-                    if !has_anonymous_records(self.subplan.kinds()[0]) {
-                        return Ok(hash_index.search(values, &left, *all));
-                    }
-                    // Detect dissimilar records in the same way as `check_record_keys`.
                     return interrupt::catch(|| {
-                        if let Some(first) = values.first() {
+                        // Detect dissimilar records in the same way as `check_record_keys`.
+                        if has_anonymous_records(self.subplan.kinds()[0])
+                            && let Some(first) = values.first()
+                        {
                             is_equal(&left, first, hash_index.kind);
                         }
                         Ok(hash_index.search(values, &left, *all))

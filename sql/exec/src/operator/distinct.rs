@@ -12,7 +12,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::Program;
 use cairn_sql_types::batch::{Batch, Column};
-use cairn_sql_types::{Result, TypeKind};
+use cairn_sql_types::{Result, TypeKind, interrupt};
 
 use crate::row_hash::{RowHashTable, hash_rows};
 use crate::spill::{MAX_SPILL_DEPTH, RunScan, SpillPartitions, SpillRun};
@@ -59,19 +59,16 @@ impl Distinct {
     /// unseen rows to the spill files instead and returns none.
     fn deduplicate(&mut self, batch: &Batch, cx: &Context<'_>) -> Result<Vec<u32>> {
         let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-        let hashes = hash_rows(&columns, batch.rows);
-        let rows = 0..batch.rows as u32;
+        let hashes = hash_rows(&columns, batch.rows)?;
         let Some(split) = &mut self.spill else {
-            let new = rows.filter(|i| self.seen.find_or_add(&columns, *i as usize, hashes[*i as usize]).1);
-            let new = new.collect();
-            self.seen.check_records(&columns, &hashes)?;
+            let new = self.seen.add_rows(&columns, &hashes)?;
             if self.seen.memory() > cx.memory.limit() && self.level < MAX_SPILL_DEPTH {
                 self.spill = Some(SpillPartitions::new(&self.kinds, self.level, cx)?);
             }
             return Ok(new);
         };
-        self.seen.check_records(&columns, &hashes)?;
-        let unknown = rows.filter(|i| self.seen.find(&columns, *i as usize, hashes[*i as usize]).is_none());
+        let found = self.seen.find_rows(&columns, &hashes)?;
+        let unknown = (0..batch.rows as u32).filter(|i| found[*i as usize].is_none());
         split.add(&columns, &hashes, unknown)?;
         Ok(Vec::new())
     }
@@ -142,7 +139,7 @@ impl Operator for DistinctOn {
                     0 => self.previous_keys.is_none() || !same(0, previous, end),
                     i => !same(i, &keys, i - 1),
                 };
-                let new: Vec<u32> = (0..batch.rows as u32).filter(first).collect();
+                let new: Vec<u32> = interrupt::catch(|| Ok((0..batch.rows as u32).filter(first).collect()))?;
                 self.previous_keys = Some(keys);
                 if !new.is_empty() {
                     batch.selection = Some(new);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_expr::Program;
 use cairn_sql_types::batch::{Batch, Column};
-use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, interrupt};
 
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
@@ -91,7 +91,7 @@ impl Limit {
         let keys = Program::eval_all(&self.ties, cx.eval, &batch)?;
         let is_tied =
             |i: &usize| keys.iter().zip(last).all(|(key, last)| key.compare_rows(*i, last, 0).is_eq());
-        let tied = (0..batch.rows).take_while(is_tied).count();
+        let tied = interrupt::catch(|| Ok((0..batch.rows).take_while(is_tied).count()))?;
         if tied < batch.rows {
             self.last_keys = None;
         }

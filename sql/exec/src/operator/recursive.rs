@@ -54,11 +54,8 @@ impl RecursiveUnion {
         let mut batch = batch.compact();
         if let Some(seen) = &mut self.seen {
             let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-            let hashes = hash_rows(&columns, batch.rows);
-            let rows = 0..batch.rows as u32;
-            let new = rows.filter(|i| seen.find_or_add(&columns, *i as usize, hashes[*i as usize]).1);
-            batch.selection = Some(new.collect());
-            seen.check_records(&columns, &hashes)?;
+            let hashes = hash_rows(&columns, batch.rows)?;
+            batch.selection = Some(seen.add_rows(&columns, &hashes)?);
         }
         Ok(batch.compact())
     }

@@ -96,16 +96,11 @@ impl SetOp {
                 continue;
             }
             let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-            let hashes = hash_rows(&columns, batch.rows);
-            for (i, hash) in hashes.iter().enumerate() {
-                let (row, new) = self.rows.find_or_add(&columns, i, *hash);
-                if new {
-                    self.counts.push(0);
-                    self.returned.push(false);
-                }
-                self.counts[row] += 1;
-            }
-            self.rows.check_records(&columns, &hashes)?;
+            let hashes = hash_rows(&columns, batch.rows)?;
+            let numbers = self.rows.number_rows(&columns, &hashes)?;
+            self.counts.resize(self.rows.len(), 0);
+            self.returned.resize(self.rows.len(), false);
+            numbers.into_iter().for_each(|row| self.counts[row as usize] += 1);
             let counted = self.counts.len() * size_of::<(u64, bool)>();
             if self.rows.memory() + counted > cx.memory.limit() && self.level < MAX_SPILL_DEPTH {
                 let partitions = right.insert(SpillPartitions::new(&self.kinds, self.level, cx)?);
@@ -128,7 +123,7 @@ impl SetOp {
     fn spill_table(&mut self, partitions: &mut SpillPartitions) -> Result<()> {
         let table = std::mem::replace(&mut self.rows, RowHashTable::new(&self.kinds));
         let columns: Vec<&Column> = table.columns.iter().collect();
-        let hashes = hash_rows(&columns, table.len());
+        let hashes = hash_rows(&columns, table.len())?;
         let counts = std::mem::take(&mut self.counts);
         self.returned.clear();
         let times = |row: &u64| if self.all { *row as usize } else { 1 };
@@ -152,7 +147,7 @@ impl SetOp {
 /// Adds the rows of a dense batch to the partitions.
 fn partition_batch(batch: &Batch, partitions: &mut SpillPartitions) -> Result<()> {
     let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-    partitions.add(&columns, &hash_rows(&columns, batch.rows), 0..batch.rows as u32)
+    partitions.add(&columns, &hash_rows(&columns, batch.rows)?, 0..batch.rows as u32)
 }
 
 impl Operator for SetOp {
@@ -178,10 +173,8 @@ impl Operator for SetOp {
                 let mut batch = batch.compact();
                 let mut selected = Vec::new();
                 let columns: Vec<&Column> = batch.columns.iter().map(Arc::as_ref).collect();
-                let hashes = hash_rows(&columns, batch.rows);
-                self.rows.check_records(&columns, &hashes)?;
-                for (i, hash) in hashes.into_iter().enumerate() {
-                    let row = self.rows.find(&columns, i, hash);
+                let hashes = hash_rows(&columns, batch.rows)?;
+                for (i, row) in self.rows.find_rows(&columns, &hashes)?.into_iter().enumerate() {
                     if self.should_emit(row) {
                         selected.push(i as u32);
                     }

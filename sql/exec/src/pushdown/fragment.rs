@@ -180,9 +180,7 @@ impl Evaluator {
         let (mut groups, mut group_of) = (RowHashTable::new(key_kinds), vec![0; rows.rows]);
         if !outputs.is_empty() {
             let keys: Vec<&Column> = outputs.iter().map(Arc::as_ref).collect();
-            for (row, hash) in hash_rows(&keys, rows.rows).into_iter().enumerate() {
-                group_of[row] = groups.find_or_add(&keys, row, hash).0 as u32;
-            }
+            group_of = groups.number_rows(&keys, &hash_rows(&keys, rows.rows)?)?;
         }
         let count = groups.len().max(1);
         let mut columns: Vec<Arc<Column>> = groups.columns.into_iter().map(Arc::new).collect();

@@ -168,7 +168,8 @@ impl RuntimeFilter {
             return;
         }
         let columns: Vec<&Column> = self.columns.iter().map(|column| &*batch.columns[*column]).collect();
-        let hashes = hash_rows(&columns, batch.rows);
+        // The filter is optional. The join hashes the same keys, and then reports the error.
+        let Ok(hashes) = hash_rows(&columns, batch.rows) else { return };
         // NULL matches no key. The prefilter rejects it too, and both must keep the same keys.
         let may_match = |row: &u32| {
             keys.may_contain(hashes[*row as usize])
@@ -234,8 +235,8 @@ mod tests {
     #[test]
     fn keeps_matches_and_rejects_most_other_rows() {
         let build_keys = column((0..1000).map(|i| i * 7));
-        let keys =
-            KeyBloomFilter::new(&hash_rows(&[&build_keys], 1000)).expect("the key count is below the limit");
+        let keys = KeyBloomFilter::new(&hash_rows(&[&build_keys], 1000).unwrap())
+            .expect("the key count is below the limit");
         let filter = RuntimeFilter { kind: RuntimeFilterKind::JoinKeys(Arc::new(keys)), columns: vec![1] };
         let rows = 7000;
         let columns = [column(0..rows), column(0..rows)].map(Arc::new).to_vec();
@@ -255,7 +256,8 @@ mod tests {
     fn unselective_filter_is_disabled() {
         let build_keys = column(0..1000);
         let keys = Arc::new(
-            KeyBloomFilter::new(&hash_rows(&[&build_keys], 1000)).expect("the key count is below the limit"),
+            KeyBloomFilter::new(&hash_rows(&[&build_keys], 1000).unwrap())
+                .expect("the key count is below the limit"),
         );
         let filter = RuntimeFilter { kind: RuntimeFilterKind::JoinKeys(keys), columns: vec![0] };
         while !filter.is_ineffective() {

@@ -8,7 +8,6 @@ use cairn_sql_types::batch::Column;
 use cairn_sql_types::{Datum, TextContext, interrupt, text_of};
 
 use super::sample::estimate_distinct;
-use crate::row_hash::hash_rows;
 
 /// Limit on the common combinations of a table, which are stored in one row with its other
 /// statistics.
@@ -84,7 +83,9 @@ fn count_combinations(columns: &[Column], subset: usize, rows: usize) -> Vec<(us
     interrupt::checkpoint();
     let chosen: Vec<&Column> =
         (0..columns.len()).filter(|i| subset & (1 << i) != 0).map(|i| &columns[i]).collect();
-    let mut hashed: Vec<(u64, usize)> = hash_rows(&chosen, rows).into_iter().zip(0..).collect();
+    let mut hashes = vec![0; rows];
+    chosen.iter().for_each(|column| column.hash_rows(&mut hashes));
+    let mut hashed: Vec<(u64, usize)> = hashes.into_iter().zip(0..).collect();
     hashed.sort_unstable();
     hashed.chunk_by(|a, b| a.0 == b.0).map(|run| (run[0].1, run.len())).collect()
 }

@@ -103,33 +103,36 @@ impl WindowAgg {
         }
         let plan = &self.plan;
         let mut flags = Column::new(TypeKind::Int2, batch.rows);
-        for i in 0..batch.rows {
-            let (other, j) = match (&self.last_row, i) {
-                (None, 0) => {
-                    flags.push_i16(NEW_PARTITION | NEW_PEERS);
-                    continue;
+        interrupt::catch(|| {
+            for i in 0..batch.rows {
+                let (other, j) = match (&self.last_row, i) {
+                    (None, 0) => {
+                        flags.push_i16(NEW_PARTITION | NEW_PEERS);
+                        continue;
+                    }
+                    (Some((last, j)), 0) => (last, *j),
+                    _ => (&batch, i - 1),
+                };
+                let differs =
+                    |column: usize| batch.columns[column].compare_rows(i, &other.columns[column], j).is_ne();
+                let flag = if plan.partition.iter().any(|column| differs(*column)) {
+                    NEW_PARTITION | NEW_PEERS
+                } else if plan.order.iter().any(|key| differs(key.index)) {
+                    NEW_PEERS
+                } else {
+                    0
+                };
+                if flag != 0 {
+                    let row = self.store.end() + i as u64;
+                    self.last_boundaries[1] = row;
+                    if flag & NEW_PARTITION != 0 {
+                        self.last_boundaries[0] = row;
+                    }
                 }
-                (Some((last, j)), 0) => (last, *j),
-                _ => (&batch, i - 1),
-            };
-            let differs =
-                |column: usize| batch.columns[column].compare_rows(i, &other.columns[column], j).is_ne();
-            let flag = if plan.partition.iter().any(|column| differs(*column)) {
-                NEW_PARTITION | NEW_PEERS
-            } else if plan.order.iter().any(|key| differs(key.index)) {
-                NEW_PEERS
-            } else {
-                0
-            };
-            if flag != 0 {
-                let row = self.store.end() + i as u64;
-                self.last_boundaries[1] = row;
-                if flag & NEW_PARTITION != 0 {
-                    self.last_boundaries[0] = row;
-                }
+                flags.push_i16(flag);
             }
-            flags.push_i16(flag);
-        }
+            Ok(())
+        })?;
         self.last_row = Some((batch.clone(), batch.rows - 1));
         batch.columns.push(Arc::new(flags));
         self.store.push(batch, cx)

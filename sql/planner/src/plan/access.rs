@@ -153,7 +153,7 @@ impl AccessPlan {
             }
             if is_key_compatible(&value, c.kind) {
                 let kind = comparison_type(c.kind, program.ty().kind);
-                key::put_datum(out, &value, kind, c.descending, c.nulls_first);
+                key::try_put_datum(out, &value, kind, c.descending, c.nulls_first)?;
                 continue;
             }
             // The value must be exactly representable: 5.5 matches no integer, and 3000000000
@@ -200,7 +200,7 @@ impl AccessPlan {
             return Ok(vec![(base, end)]);
         }
         let conditions =
-            self.conditions.iter().map(|c| c.evaluate(columns, eval, row)).collect::<Result<Vec<_>>>()?;
+            interrupt::catch(|| self.conditions.iter().map(|c| c.evaluate(columns, eval, row)).collect())?;
         let mut out = KeyRanges::new();
         let max = if self.may_widen { MAX_SPANS } else { usize::MAX };
         spans::build_spans(&RangeCondition::all(conditions), self.prefix.len(), &base, max, &mut out);
