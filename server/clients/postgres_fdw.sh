@@ -22,8 +22,13 @@ INSERT INTO far VALUES (2000, 'near', 1);
 UPDATE far SET amount = 0 WHERE id = 1;
 DELETE FROM far WHERE id = 2;
 SELECT count(*), sum(amount) FROM far;
+-- These cannot be sent whole, so each row is changed by its ctid.
+UPDATE far SET amount = 0 FROM generate_series(3, 4) i WHERE id = i;
+DELETE FROM far WHERE id = 5 AND random() >= 0;
+SELECT count(*), sum(amount) FROM far;
 SQL
 )
 [ "$found" = "500|375250
 far 1,far 2,far 3
-1000|500498" ] || { echo "$found"; exit 1; }
+1000|500498
+999|500486" ] || { echo "$found"; exit 1; }

@@ -1,9 +1,13 @@
 //! End-to-end tests of a single node, running tokio-postgres, psql, pgbench and sysbench against
 //! the real binary.
 
+mod background;
+mod definitions;
+mod dml_conditions;
 mod function_sweep;
 mod fuzz_targets;
 mod limits;
+mod other_roles;
 mod process;
 mod recursion;
 mod size_limits;
@@ -17,7 +21,7 @@ use futures_util::{SinkExt, StreamExt, TryStreamExt, pin_mut};
 use process::{Node, output_of, psql};
 use tokio_postgres::error::ErrorPosition;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 /// Returns the path of the `cairn` binary.
 fn cairn() -> &'static str {
@@ -29,6 +33,23 @@ async fn connect(node: &Node) -> Client {
     let (client, connection) = tokio_postgres::connect(&config, NoTls).await.unwrap();
     tokio::spawn(connection);
     client
+}
+
+/// Runs statements, and returns their rows as lines with `|` between the values, or the SQLSTATE.
+async fn response(client: &Client, sql: &str) -> String {
+    let line = |message: &SimpleQueryMessage| {
+        let SimpleQueryMessage::Row(row) = message else { return None };
+        Some((0..row.len()).map(|n| row.get(n).unwrap_or("NULL")).collect::<Vec<_>>().join("|"))
+    };
+    match client.simple_query(sql).await {
+        Ok(messages) => messages.iter().filter_map(line).collect::<Vec<_>>().join("\n"),
+        Err(error) => format!("ERROR {}", error.code().expect("the connection is open").code()),
+    }
+}
+
+/// Runs statements that must succeed.
+async fn execute(client: &Client, sql: &str) {
+    client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql:.2000}: {error:?}"));
 }
 
 #[tokio::test]

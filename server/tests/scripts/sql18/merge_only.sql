@@ -1,0 +1,15 @@
+-- ONLY limits the rows that match. New rows still go to their partitions.
+CREATE TABLE p (id int, note text) PARTITION BY RANGE (id);
+CREATE TABLE low PARTITION OF p FOR VALUES FROM (0) TO (10);
+CREATE TABLE high PARTITION OF p FOR VALUES FROM (10) TO (20) PARTITION BY LIST (note);
+CREATE TABLE high_new PARTITION OF high (CHECK (id <> 13)) FOR VALUES IN ('new');
+INSERT INTO p VALUES (1, 'old');
+MERGE INTO ONLY p USING (VALUES (1), (11)) s (id) ON p.id = s.id WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (s.id, 'new');
+MERGE INTO ONLY high USING (VALUES (12)) s (id) ON false WHEN NOT MATCHED THEN INSERT VALUES (s.id, 'new');
+MERGE INTO ONLY p USING (VALUES (13)) s (id) ON false WHEN NOT MATCHED THEN INSERT VALUES (s.id, 'new');
+MERGE INTO ONLY p USING (VALUES (20)) s (id) ON false WHEN NOT MATCHED THEN INSERT VALUES (s.id, 'new');
+CREATE VIEW only_p AS SELECT * FROM ONLY p;
+INSERT INTO only_p VALUES (2, 'view');
+UPDATE ONLY p SET id = 3;
+SELECT tableoid::regclass, * FROM p ORDER BY id, note;
+SELECT * FROM ONLY p;
