@@ -1,9 +1,14 @@
 # Sourced by the other scripts in this directory. Changes to a temporary directory, starts
-# PostgreSQL there and sets the PG* variables. Both are removed when the script exits. The server
-# is release conda_version from conda-forge, by default 15.18.
+# PostgreSQL 15 there and sets the PG* variables. Both are removed when the script exits.
+# If conda_version is set, that version is installed from conda-forge instead.
 dir=$(mktemp -d)
-bin=$dir/conda/bin
-micromamba create -q -y -p "$dir/conda" -c conda-forge "postgresql=${conda_version:-15.18}" >&2
+if [ -n "${conda_version:-}" ]; then
+  bin=$dir/conda/bin
+  micromamba create -q -y -p "$dir/conda" -c conda-forge "postgresql=$conda_version" >&2
+else
+  bin=/usr/lib/postgresql/15/bin
+  [ -x $bin/initdb ] || { apt-get update && apt-get install -y postgresql-15; } >&2
+fi
 as=()
 if [ "$(id -u)" = 0 ]; then as=(runuser -u postgres --) && chown postgres "$dir"; fi
 trap '"${as[@]}" $bin/pg_ctl -D "$dir/data" -m immediate stop >"$dir/stop" || :; rm -rf "$dir"' EXIT
