@@ -26,8 +26,8 @@ pub struct MaintenanceTask {
     pub work: BoxFuture<'static, ()>,
 }
 
-/// Runs a task on its own thread, lists it in `pg_stat_activity`, and cancels it if the table or one
-/// of its indexes is dropped. Fails if the task cannot start.
+/// Runs a task on its own thread, lists it in `pg_stat_activity`, and cancels it if the table or
+/// one of its indexes is dropped. Fails if the task cannot start.
 pub type Supervisor = Box<dyn Fn(MaintenanceTask) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 impl ExecEnv {

@@ -27,7 +27,8 @@ impl Session {
     }
 
     /// Fails with 42501 if this is the session of a job, unless the schema change only manages
-    /// tables, partitions and indexes. A routine, view or rule could lend out the role's privileges.
+    /// tables, partitions and indexes. A routine, view or rule could lend out the role's
+    /// privileges.
     pub(crate) fn check_unattended_ddl(&self, utility: &Utility) -> Result<()> {
         let is_allowed = match utility {
             _ if !self.is_unattended => true,

@@ -9,7 +9,7 @@ view! {
     PG_CATALOG "pg_db_role_setting" 2964 { "setdatabase" Oid, "setrole" Oid, "setconfig" TextArray }
 }
 
-/// Role, name and value, as in [`cairn_sql_catalog::DatabaseDesc`].
+/// Name and value, as in [`cairn_sql_catalog::DatabaseDesc`].
 type Setting = (String, String);
 
 /// Converts settings to an array of `name=value`, or to NULL if there are none.
