@@ -4,12 +4,13 @@
 //! Until the operator finalizes the upgrade, a new binary sends and stores only what the previous
 //! one understands (invariant `gated-writes`). The server agrees on the version with the other
 //! nodes and reports it here. Nodes learn of it at different times, so only senders and writers
-//! check it: a receiver always accepts everything that its binary supports.
+//! check it: a receiver always accepts everything that its binary supports. See
+//! `docs/contributing/adding-a-gate.md`.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use crate::{Db, Txn};
+use crate::Db;
 
 pub type ClusterVersion = u32;
 
@@ -19,29 +20,6 @@ pub const FIRST_VERSION: ClusterVersion = 3;
 
 /// The versions that this binary can run at. A new cluster starts at the newest.
 pub const BINARY_VERSIONS: VersionRange = VersionRange { min: 3, max: 3 };
-
-/// A feature that older binaries lack. See `docs/contributing/adding-a-gate.md`.
-#[derive(Clone, Copy, Debug)]
-pub enum Gate {
-    /// The request of [`crate::fragment`].
-    ScanFragments,
-    /// Column values that are stored outside their row.
-    LargeValues,
-    /// Publications, replication slots and subscriptions.
-    LogicalReplication,
-    /// Definitions that use ICU collations, text search configurations, virtual generated columns,
-    /// or the types `xml` and `vector`.
-    ExtendedSchemas,
-}
-
-impl Gate {
-    /// Returns the first version at which the feature may be used.
-    pub const fn version(self) -> ClusterVersion {
-        match self {
-            Gate::ScanFragments | Gate::LargeValues | Gate::LogicalReplication | Gate::ExtendedSchemas => 2,
-        }
-    }
-}
 
 /// An inclusive range of cluster versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,11 +49,6 @@ impl fmt::Display for VersionRange {
 }
 
 impl Db {
-    /// Returns whether all nodes understand the feature behind `gate`, and always will.
-    pub fn is_active(&self, gate: Gate) -> bool {
-        self.cluster_version() >= gate.version()
-    }
-
     /// Returns the newest version that this node knows to be active. It never decreases.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version.load(Ordering::Relaxed)
@@ -84,13 +57,5 @@ impl Db {
     /// Records that all nodes have durably accepted `version`.
     pub fn activate_cluster_version(&self, version: ClusterVersion) {
         self.cluster_version.fetch_max(version, Ordering::Relaxed);
-    }
-}
-
-impl Txn {
-    /// See [`Db::is_active`].
-    #[inline]
-    pub fn is_active(&self, gate: Gate) -> bool {
-        self.db.is_active(gate)
     }
 }

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use tokio::sync::Semaphore;
 
-use crate::cluster_version::Gate;
 use crate::gateway::participant::TxnParts;
 use crate::leaseholder::commands::read::RowCallback;
 use crate::leaseholder::serve::MAX_RESPONSE_BYTES;
@@ -65,7 +64,6 @@ impl Txn {
     /// Returns whether [`Txn::scan_fragment`] may apply to some part of `[start, end)`.
     pub fn may_send_fragments(&self, start: &[u8], end: &[u8]) -> bool {
         (self.db.is_multi_shard() || self.participants.current().participant.is_remote())
-            && self.db.is_active(Gate::ScanFragments)
             && !self.statement.validates_scans
             && !self.statement.reads_speculatively
             && !self.is_skip_locked_scan()

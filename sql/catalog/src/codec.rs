@@ -484,7 +484,7 @@ fn required_format(object: &Descriptor) -> u32 {
     match object {
         Descriptor::Publication(_) | Descriptor::RoleSettings(_) => 11,
         Descriptor::Collation(_) => 10,
-        Descriptor::Database(_) if object.needs_collation_support() => 10,
+        Descriptor::Database(database) if database.locale.collator != Default::default() => 10,
         Descriptor::Relation(table) if table.indexes.iter().any(|index| index.collation_version != 0) => 10,
         _ if !object.declared_collations().is_empty() => 10,
         Descriptor::Relation(table) => required_relation_format(table),

@@ -38,7 +38,6 @@ pub mod statistics;
 pub mod store;
 pub mod system;
 pub mod unsupported;
-pub mod version_gate;
 
 use std::collections::BTreeMap;
 

@@ -5,7 +5,6 @@ use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::collation::{display_collation, undefined_collation};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::version_gate::{self, Gate};
 use cairn_sql_catalog::{
     Catalog, CatalogReader, CollationDesc, DatabaseDesc, Descriptor, DescriptorKind, FIRST_USER_OID,
     ObjectHeader,
@@ -29,12 +28,6 @@ impl Ddl<'_> {
                 self.drop_collations(names, *if_exists, *cascade).await
             }
         }
-    }
-
-    /// Fails with 0A000 if an object uses collations that some nodes may lack.
-    pub(crate) fn check_collation_gate(&self, object: &Descriptor) -> Result<()> {
-        let gate = version_gate::require(self.node.db(), Gate::ExtendedSchemas, "this collation");
-        gate.or_else(|error| if object.needs_collation_support() { Err(error) } else { Ok(()) })
     }
 
     /// Resolves the name of a user-defined collation that a statement changes.

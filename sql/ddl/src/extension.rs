@@ -9,7 +9,6 @@ use cairn_sql_catalog::descriptor::extension::{BUILT_IN, Extension};
 use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::version_gate::{self, Gate};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ExtensionDesc, ObjectHeader};
 use cairn_sql_parser::ast::{AlterExtension, CreateExtension, DropExtension, ExtensionChange, ObjectName};
 use cairn_sql_types::{Result, SqlError, SqlState};
@@ -121,17 +120,6 @@ impl Ddl<'_> {
         let mut changed = (*database).clone();
         changed.plpgsql_comment = Some(text.unwrap_or_default());
         self.put_object(changed).await
-    }
-
-    /// Fails if an object is or uses the `vector` extension, and some node may not know it yet.
-    pub(crate) fn check_vector_gate(&self, object: &Descriptor) -> Result<()> {
-        version_gate::require(self.node.db(), Gate::ExtendedSchemas, "extension \"vector\"").or_else(
-            |error| {
-                let vector = Extension::named("vector").expect("the extension is built in");
-                let is_extension = object.kind == DescriptorKind::Extension && object.name == vector.name;
-                if is_extension || !vector.parts_using(object).is_empty() { Err(error) } else { Ok(()) }
-            },
-        )
     }
 
     pub(crate) fn find_extension(&self, name: &str) -> Option<Arc<ExtensionDesc>> {

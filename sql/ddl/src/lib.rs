@@ -37,7 +37,6 @@ mod text_search;
 mod trigger;
 mod unsupported;
 mod user_type;
-mod version_gate;
 mod view;
 
 pub use security::default_privileges::PendingDefaultPrivileges;
@@ -369,11 +368,8 @@ impl Ddl<'_> {
         if let Some(old) = self.catalog().get(object.id).filter(|old| old.owner != object.owner) {
             self.pause_row_ttl_that_uses(old, object.owner).await?;
         }
-        self.check_cluster_version(&object)?;
         self.check_names_in_rules(&object)?;
-        self.check_collation_gate(&object)?;
         self.check_named_members(&object)?;
-        self.check_vector_gate(&object)?;
         self.check_type_usage(&object)?;
         self.lock_new_references(&object).await?;
         object.as_table().map_or(Ok(()), |table| self.check_search_configurations(table))?;

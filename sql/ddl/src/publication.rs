@@ -6,7 +6,6 @@ use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::publication::{PublicationDesc, PublicationMember, PublishedActions};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::version_gate::{self, Gate};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, TableDesc, oids};
 use cairn_sql_parser::ast::{Ident, PublicationChange, PublicationObject, PublicationStatement, RoleName};
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
@@ -61,7 +60,6 @@ impl Ddl<'_> {
         objects: &[PublicationObject],
         options: &[(String, String)],
     ) -> Result<()> {
-        version_gate::require(self.node.db(), Gate::LogicalReplication, "CREATE PUBLICATION")?;
         self.check_privilege(self.database, Privileges::CREATE)?;
         if all_tables {
             self.acting.require_superuser("must be superuser to create FOR ALL TABLES publication")?;

@@ -6,7 +6,6 @@
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part, objects_in_text};
 use cairn_sql_catalog::descriptor::text_search::{SearchDefinition, TextSearchDesc};
-use cairn_sql_catalog::version_gate::{self, Gate};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, RowExpression, TableDesc, oids};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::search_token_type;
@@ -27,7 +26,6 @@ impl Ddl<'_> {
         let kind = statement.kind;
         match &statement.action {
             TextSearchAction::Create(name, options) => {
-                version_gate::require(self.node.db(), Gate::ExtendedSchemas, statement.tag())?;
                 let schema = self.creation_schema(name).map_err(|mut error| {
                     error.fields_mut().position = None;
                     error

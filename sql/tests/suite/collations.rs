@@ -1,18 +1,14 @@
-//! Sort keys, collation versions and the version gate. Golden scripts cover the SQL behavior.
+//! Sort keys and collation versions. Golden scripts cover the SQL behavior.
 
 use std::hash::Hasher;
-use std::sync::Arc;
 
 use cairn_sql::SqlState;
-use cairn_sql::session::SqlNode;
 use cairn_sql_types::collation::{self, Collator, Locale};
 use cairn_sql_types::order::StableHasher;
-use cairn_txn::cluster_version::Gate;
-use cairn_txn::{CancelToken, DbConfig};
+use cairn_txn::CancelToken;
 
-use crate::nodes::{Client, config, with_nodes};
+use crate::nodes::{Client, with_nodes};
 use crate::unbound_bodies::rewrite;
-use crate::world::World;
 
 /// Returns a collator for each predefined tailoring, and for each option.
 fn collators() -> Vec<Collator> {
@@ -99,26 +95,6 @@ fn stale_indexes_are_not_used_until_rebuilt() {
                 assert_eq!(state, is_stale.then_some(SqlState::OBJECT_NOT_IN_STATE), "{write}");
             }
             client.sql("REINDEX TABLE t").await;
-        }
-    });
-}
-
-#[test]
-fn definitions_need_a_finalized_upgrade() {
-    let world = World::new(1);
-    let db = world.open(DbConfig { cluster_version: Gate::ExtendedSchemas.version() - 1, ..config() });
-    Arc::clone(&world.executor).run(async move {
-        let mut client = Client::new(&SqlNode::open(db).await.unwrap(), 1);
-        client.sql(r#"CREATE TABLE t (k text COLLATE "C" PRIMARY KEY)"#).await;
-        for sql in [
-            "CREATE DATABASE d LOCALE 'en_US.UTF-8'",
-            "CREATE COLLATION c FROM unicode",
-            "ALTER TABLE t ADD v text COLLATE unicode",
-            "CREATE INDEX ON t (k COLLATE unicode)",
-            "CREATE VIEW v AS SELECT 1 FROM t ORDER BY k COLLATE unicode",
-        ] {
-            let state = client.run(sql).await.err().map(|error| error.state());
-            assert_eq!(state, Some(SqlState::FEATURE_NOT_SUPPORTED), "{sql}");
         }
     });
 }

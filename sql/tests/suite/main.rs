@@ -51,7 +51,6 @@ mod unbound_bodies;
 mod unsupported_syntax;
 mod values;
 mod vector_index;
-mod version_gate;
 
 #[allow(dead_code)]
 #[path = "../../../txn/tests/support/cluster.rs"]

@@ -3,7 +3,6 @@
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
 use cairn_txn::DbConfig;
-use cairn_txn::cluster_version::Gate;
 use cairn_txn::fragment::FragmentRunner;
 
 use crate::cluster::{Cluster, NODES, delayed, id};
@@ -12,7 +11,6 @@ use crate::nodes::{Client, config};
 /// The node without replicas.
 const GATEWAY: usize = 2;
 
-const VERSION: u32 = Gate::ScanFragments.version();
 
 /// `t` has about 600 kB in 2 shards.
 const SCHEMA: &str = "
@@ -34,9 +32,9 @@ struct Fixture<'a> {
     remote: Client,
 }
 
-fn with_fixture(cluster_version: u32, test: impl AsyncFnOnce(Fixture<'_>)) {
+fn with_fixture(test: impl AsyncFnOnce(Fixture<'_>)) {
     let voters = vec![vec![id(0), id(1)], vec![id(0), id(1)], Vec::new()];
-    let config = DbConfig { cluster_version, max_buffer_bytes: 256 << 10, ..config() };
+    let config = DbConfig { max_buffer_bytes: 256 << 10, ..config() };
     let cluster = Cluster::with_initial_voters(0, config, voters);
     cluster.run(async {
         let first = cluster.start_all().await;
@@ -68,7 +66,7 @@ impl Fixture<'_> {
 
 #[test]
 fn only_results_cross_the_network() {
-    with_fixture(VERSION, async |mut fixture| {
+    with_fixture(async |mut fixture| {
         fixture
             .compare("SET TimeZone = 'Asia/Tokyo'; SET default_transaction_isolation = 'read committed'")
             .await;
@@ -101,18 +99,8 @@ fn only_results_cross_the_network() {
 }
 
 #[test]
-fn fragments_wait_for_the_cluster_version() {
-    with_fixture(VERSION - 1, async |mut fixture| {
-        assert!(fixture.compare("SELECT sum(n) FROM t").await.1 > 550);
-        // The leaseholders need not know of the activation yet.
-        fixture.cluster.db(GATEWAY).unwrap().activate_cluster_version(VERSION);
-        assert!(fixture.compare("SELECT sum(n) FROM t").await.1 < 3);
-    });
-}
-
-#[test]
 fn errors_own_writes_and_privileges_are_those_of_a_local_scan() {
-    with_fixture(VERSION, async |mut fixture| {
+    with_fixture(async |mut fixture| {
         for sql in [
             "SELECT sum(1 / (id - 350)) FROM t -- fails",
             "SELECT id FROM t WHERE 1 / (id - 500) > 0 -- fails",
@@ -136,7 +124,7 @@ fn errors_own_writes_and_privileges_are_those_of_a_local_scan() {
 
 #[test]
 fn fragments_read_the_snapshot_and_conflict_on_discarded_rows() {
-    with_fixture(VERSION, async |Fixture { mut local, mut remote, .. }| {
+    with_fixture(async |Fixture { mut local, mut remote, .. }| {
         for (row, query) in
             [(10, "SELECT count(*) FROM t WHERE n < 0"), (590, "SELECT id FROM t WHERE n < 0")]
         {
@@ -152,7 +140,7 @@ fn fragments_read_the_snapshot_and_conflict_on_discarded_rows() {
 
 #[test]
 fn a_statement_that_waits_for_a_fragment_can_be_canceled() {
-    with_fixture(VERSION, async |Fixture { cluster, mut remote, .. }| {
+    with_fixture(async |Fixture { cluster, mut remote, .. }| {
         remote.sql("BEGIN; SELECT count(*) FROM t").await;
         (0..GATEWAY).for_each(|node| cluster.network.set_link(id(GATEWAY), id(node), delayed(100)));
         let token = remote.0.cancel_token();

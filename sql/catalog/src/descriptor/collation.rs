@@ -111,16 +111,6 @@ impl Descriptor {
         let by_oid = |oid: &Oid| collation::stored_name(*oid).is_none();
         all.into_iter().filter_map(|(part, oid)| Some((part, oid.filter(by_oid)?))).collect()
     }
-
-    /// Returns true if a binary without ICU would misread the object.
-    pub fn needs_collation_support(&self) -> bool {
-        let is_predefined = |oid: Oid| oid < FIRST_USER_OID && collation::by_oid(oid).is_some();
-        match self {
-            Descriptor::Collation(_) => true,
-            Descriptor::Database(database) => database.locale.collator != Collator::default(),
-            _ => self.dependencies().iter().any(|needed| is_predefined(needed.referenced.object)),
-        }
-    }
 }
 
 impl IndexColumn {

@@ -59,14 +59,14 @@ impl EntryBatch {
     }
 
     /// Adds a row's entries for the indexes at `positions`. `xid` is passed to
-    /// [`TableLayout::row_value`]. With `allows_chunks`, large values are stored out of line, and
-    /// their chunks count as entries of the primary index.
+    /// [`TableLayout::row_value`]. Large values are stored out of line, and their chunks count as
+    /// entries of the primary index.
     pub fn add(
         &mut self,
         layout: &TableLayout,
         positions: impl IntoIterator<Item = usize>,
         row: &[Datum],
-        (xid, allows_chunks): (u32, bool),
+        xid: u32,
         tag: u64,
     ) -> Result<()> {
         let mut primary_key = None;
@@ -79,9 +79,7 @@ impl EntryBatch {
                 self.arena.extend_from_slice(&self.key);
                 let value_start = self.arena.len();
                 primary_key = Some(start + PREFIX_LEN..value_start);
-                if !allows_chunks {
-                    layout.row_value(row, xid, &mut self.arena)?;
-                } else if !layout.small_row_value(row, xid, &mut self.arena)? {
+                if !layout.small_row_value(row, xid, &mut self.arena)? {
                     let values = layout.large_row_value(row, &[], xid, &mut self.arena)?;
                     self.push([start, value_start], index, tag)?;
                     values.iter().try_for_each(|value| self.add_chunks(value, tag))?;
@@ -389,7 +387,7 @@ mod tests {
         let (layout, mut entries) = (TableLayout::new(&table), EntryBatch::default());
         for (a, b) in rows {
             let row = [Datum::Int8(a), Datum::Int8(b)];
-            entries.add(&layout, [1], &row, (0, false), b as u64).expect("encodes");
+            entries.add(&layout, [1], &row, 0, b as u64).expect("encodes");
         }
         entries.sort()
     }

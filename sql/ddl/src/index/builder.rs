@@ -15,7 +15,6 @@ use cairn_kv::effects::BulkLoad;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_catalog::version_gate::Gate;
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_exec::dml::bulk::BULK_THRESHOLD_ROWS;
 use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
@@ -97,8 +96,6 @@ struct EntryEncoder {
     columns: Vec<usize>,
     /// The transaction id to store in the rows.
     xid: u32,
-    /// The state of [`Gate::LargeValues`].
-    allows_chunks: bool,
 }
 
 /// Sorted index entries, with their source rows if those are kept.
@@ -168,12 +165,11 @@ impl<'a> IndexBuilder<'a> {
         let is_inverted = positions.iter().any(|position| table.indexes[*position].is_inverted());
         let part_bytes = PART_BYTES.min(memory / 4) / if is_inverted { INVERTED_EXPANSION } else { 1 };
         let rows = (unique && !positions.contains(&0)).then(Vec::new);
-        let allows_chunks = node.db().is_active(Gate::LargeValues);
         let (layout, columns) = (TableLayout::new(table), columns.to_vec());
         IndexBuilder {
             node,
             table,
-            encoder: Arc::new(EntryEncoder { layout, positions, columns, xid: eval.xid(), allows_chunks }),
+            encoder: Arc::new(EntryEncoder { layout, positions, columns, xid: eval.xid() }),
             destination,
             memory,
             unique,
@@ -439,7 +435,7 @@ impl EntryEncoder {
                     &self.layout,
                     self.positions.iter().copied(),
                     &row,
-                    (self.xid, self.allows_chunks),
+                    self.xid,
                     tag,
                 )?;
                 tag += 1;

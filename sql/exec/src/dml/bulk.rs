@@ -13,7 +13,6 @@ use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch};
 use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::{has_chunks, is_eligible};
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout};
-use cairn_sql_catalog::version_gate::Gate;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::batch::{Column, ColumnValues};
 use cairn_sql_types::{Datum, Result, SqlError, TextContext};
@@ -55,13 +54,13 @@ impl InsertBuffer {
     }
 
     /// Checks and buffers a row. Its hidden row ID, if any, must already be set. `tag` identifies
-    /// the row in errors. `allows_chunks` is the state of [`Gate::LargeValues`].
+    /// the row in errors.
     pub fn add(
         &mut self,
         writer: &TableWriter,
         state: &mut WriteState,
         row: &[Datum],
-        (eval, allows_chunks): (&EvalContext, bool),
+        eval: &EvalContext,
         tag: u64,
     ) -> Result<()> {
         writer.check_row(row, eval)?;
@@ -73,7 +72,7 @@ impl InsertBuffer {
             &writer.layout,
             0..writer.layout.indexes.len(),
             row,
-            (eval.xid(), allows_chunks),
+            eval.xid(),
             tag,
         )
     }
@@ -169,7 +168,7 @@ impl InsertBuffers {
             None => &mut self.root,
             Some(member) => self.partitions.entry(member).or_default(),
         };
-        buffer.add(target.writer, state, row, (cx.eval, cx.txn.is_active(Gate::LargeValues)), tag)
+        buffer.add(target.writer, state, row, cx.eval, tag)
     }
 
     pub fn is_empty(&self) -> bool {

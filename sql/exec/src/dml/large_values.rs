@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::rowenc::large_value::{self, Reference, StoredRow, has_references};
-use cairn_sql_catalog::version_gate::Gate;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_types::{Datum, Result};
 use cairn_txn::{Txn, TxnError};
@@ -91,11 +90,6 @@ impl TableWriter {
         xid: u32,
     ) -> Result<Vec<u8>> {
         let mut encoded = Vec::with_capacity(128);
-        // A stored reference proves that the gate is open, even if this node does not know yet.
-        if !txn.is_active(Gate::LargeValues) && !has_references(locked.stored) {
-            self.layout.row_value(new, xid, &mut encoded)?;
-            return Ok(encoded);
-        }
         assert!(kept.is_empty() || key == locked.key, "an update of the primary key loads all values");
         let values = self.layout.large_row_value(new, kept, xid, &mut encoded)?;
         let (before, after) = (StoredRow::new(locked.stored)?, StoredRow::new(&encoded)?);

@@ -15,7 +15,6 @@ use cairn_sql_catalog::replication_slot::{
 };
 use cairn_sql_catalog::rowenc::ids::{HISTORY_PINS, REPLICATION_SLOTS};
 use cairn_sql_catalog::store::system_key;
-use cairn_sql_catalog::version_gate::{self, Gate};
 use cairn_sql_types::Oid;
 use cairn_txn::{CancelToken, history_pin, unless_canceled};
 
@@ -60,7 +59,6 @@ pub async fn create(
     plugin: &str,
     is_temporary: bool,
 ) -> Result<u64> {
-    version_gate::require(node.db(), Gate::LogicalReplication, "creating a replication slot")?;
     check_name(name)?;
     if plugin != "pgoutput" {
         return Err(SqlError::unsupported(format!("output plugin \"{plugin}\"")).hint("Use pgoutput."));

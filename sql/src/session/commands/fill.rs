@@ -5,7 +5,6 @@ use std::sync::Arc;
 use cairn_kv::boxed;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::cache::CatalogView;
-use cairn_sql_catalog::version_gate::Gate;
 use cairn_sql_ddl::index::builder::begin_filling;
 use cairn_sql_exec::ExecState;
 use cairn_sql_exec::dml::bulk::InsertBuffer;
@@ -66,7 +65,6 @@ pub(crate) async fn fill_table(
         bulk.set_loader(begin_filling(session.node.env(), &mut txn.txn, &mut txn.changes, table).await?);
     }
     let mut operator = executable.root.open(&inputs.meters);
-    let allows_chunks = session.node.db().is_active(Gate::LargeValues);
     let mut count = 0;
     while let Some(batch) = session.next_batch(&executable, &mut *operator, &mut eval, &memory).await? {
         let mut row_id = session.node.new_row_ids(batch.len() as u64).await?;
@@ -75,7 +73,7 @@ pub(crate) async fn fill_table(
             row.extend(writer.row_id_column.map(|_| Datum::Int8(row_id as i64)));
             row_id += 1;
             count += 1;
-            bulk.add(&writer, &mut state, &row, (&eval, allows_chunks), count)?;
+            bulk.add(&writer, &mut state, &row, &eval, count)?;
         }
         if bulk.is_full() {
             let txn = session.txn.as_deref_mut().expect("the caller opened one");

@@ -7,7 +7,6 @@
 use cairn_kv::boxed;
 use cairn_sql_catalog::Descriptor;
 use cairn_sql_catalog::role::permission_denied;
-use cairn_sql_catalog::version_gate::{self, Gate};
 use cairn_sql_parser::ast::{SubscriptionAction, SubscriptionStatement};
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::Oid;
@@ -108,7 +107,6 @@ fn check(
             return Err(permission_denied("must be superuser to create subscriptions"));
         }
         SubscriptionAction::Create { .. } => {
-            version_gate::require(session.node.db(), Gate::LogicalReplication, statement.tag())?;
         }
         _ if exists && !is_superuser => {
             return Err(permission_denied(format!("must be owner of subscription {name}")));

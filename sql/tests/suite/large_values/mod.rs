@@ -7,11 +7,10 @@ use bytes::Bytes;
 use cairn_sql::session::SqlNode;
 use cairn_sql_catalog::rowenc::key::{index_end, rows_end};
 use cairn_sql_planner::check::check_tables;
-use cairn_txn::{DbConfig, Scan, TxnOptions};
+use cairn_txn::{Scan, TxnOptions};
 
-use crate::nodes::{Client, config, with_node};
+use crate::nodes::{Client, with_node};
 use crate::sink::TextSink;
-use crate::world::World;
 
 /// Returns the keys of the committed chunks of all tables.
 async fn chunk_keys(node: &SqlNode) -> Vec<Bytes> {
@@ -190,26 +189,5 @@ fn a_vector_index_scan_loads_large_values() {
             ))
             .await;
         assert!(client.sql(&format!("EXPLAIN {nearest}")).await.concat().contains("using nearest"));
-    });
-}
-
-#[test]
-fn values_stay_inline_until_the_upgrade_is_finalized() {
-    let world = World::new(1);
-    let db = world.open(DbConfig { cluster_version: 1, ..config() });
-    world.executor.run(async move {
-        let node = SqlNode::open(db).await.unwrap();
-        let mut client = Client::new(&node, 1);
-        client
-            .script(
-                "CREATE TABLE t AS SELECT 1 AS id, 0 AS n, repeat('x', 70000) AS a
-             ALTER TABLE t ADD PRIMARY KEY (id); INSERT INTO t SELECT 2, n, a FROM t; UPDATE t SET n = 1
-             UPDATE t SET a = repeat(a, 50) => 54000",
-            )
-            .await;
-        assert!(chunk_keys(&node).await.is_empty());
-        node.db().activate_cluster_version(2);
-        client.script("UPDATE t SET n = 2; SELECT length(a) FROM t => 70000,70000").await;
-        assert_eq!(chunk_keys(&node).await.len(), 2);
     });
 }

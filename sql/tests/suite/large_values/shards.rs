@@ -1,7 +1,6 @@
 //! Large values whose chunks are in another shard than their row, read at a node without replicas.
 
 use cairn_sql::session::SqlNode;
-use cairn_txn::DbConfig;
 
 use super::chunk_keys;
 use crate::cluster::{Cluster, delayed, id};
@@ -10,7 +9,7 @@ use crate::nodes::{Client, config};
 #[test]
 fn readers_see_the_chunks_of_their_row_version() {
     let voters = vec![vec![id(0), id(1)], vec![id(0), id(1)], Vec::new()];
-    let cluster = Cluster::with_initial_voters(0, DbConfig { cluster_version: 2, ..config() }, voters);
+    let cluster = Cluster::with_initial_voters(0, config(), voters);
     cluster.run(async {
         let first = cluster.start_all().await;
         let node = SqlNode::open(cluster.db(first).unwrap()).await.unwrap();

@@ -47,7 +47,7 @@ impl TableLayout {
     /// Appends a row's encoded value, and returns the values whose chunks the caller must store
     /// with it. The columns in `kept` retain their references, whatever `row` has for them.
     ///
-    /// Requires `Gate::LargeValues`. Fails with 54000 if a value or the row is too large.
+    /// Fails with 54000 if a value or the row is too large.
     pub fn large_row_value<'a>(
         &self,
         row: &'a [Datum],
