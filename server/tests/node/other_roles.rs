@@ -103,6 +103,40 @@ async fn a_name_by_oid_needs_usage_on_the_schema() {
 }
 
 #[tokio::test]
+async fn a_type_collation_or_function_by_oid_needs_usage_on_the_schema() {
+    let (_node, admin, dev) = start().await;
+    let schema =
+        "CREATE SCHEMA s; CREATE TYPE s.e AS ENUM ('x'); CREATE DOMAIN s.d AS int; CREATE TABLE s.t ();
+        CREATE COLLATION s.c FROM unicode; CREATE FUNCTION s.f() RETURNS int RETURN 1;
+        CREATE TABLE model (e s.e DEFAULT 'x' CHECK (e = 'x'), d s.d, c text); ALTER TABLE model OWNER TO dev;
+        CREATE INDEX ON model (c COLLATE s.c); CREATE TYPE fields AS (e s.e)";
+    execute(&admin, schema).await;
+    let collation = "oid FROM pg_collation WHERE collname = 'c'";
+    let types =
+        ["s.e", "s.e[]", "s.d", "s.d[]", "s.t", "s.t[]"].map(|name| format!("'{name}'::regtype::oid"));
+    let mut cases = Vec::from_iter(types.iter().map(|oid| (oid.as_str(), "SELECT NULL::pg_type.@")));
+    cases.extend([
+        (&*types[0], "CREATE TABLE u (a pg_type.@)"),
+        (collation, "SELECT 'a' COLLATE pg_collation.@"),
+        (collation, "CREATE INDEX ON model (c COLLATE pg_collation.@)"),
+        (collation, "CREATE COLLATION copy FROM pg_collation.@"),
+        ("'s.f'::regproc::oid", "SELECT pg_proc.@()"),
+    ]);
+    for (oid, statement) in cases {
+        let name = format!("\"{}\"", response(&admin, &format!("SELECT {oid}")).await);
+        assert_eq!(
+            response(&dev, &statement.replace('@', &name)).await,
+            "ERROR 42501",
+            "{statement} of {oid}"
+        );
+    }
+    // Existing definitions keep working.
+    execute(&dev, "CREATE TABLE typed OF fields; CREATE TABLE copy (LIKE model INCLUDING ALL)").await;
+    execute(&dev, "CREATE TABLE child () INHERITS (model); CREATE TABLE filled AS TABLE model").await;
+    execute(&dev, "INSERT INTO model DEFAULT VALUES; ALTER TABLE model ALTER c TYPE varchar(9)").await;
+}
+
+#[tokio::test]
 async fn the_row_types_of_one_session_do_not_affect_another() {
     let (_node, admin, dev) = start().await;
     for first in (0..8400).step_by(100) {

@@ -43,9 +43,11 @@ impl Ddl<'_> {
 
     fn resolve_collation(&self, name: &ObjectName) -> Result<Oid> {
         self.check_schema_usage(name.schema.as_deref())?;
-        self.catalog_view()
-            .collation(name.schema.as_deref(), &name.name)
-            .ok_or_else(|| undefined_collation(name))
+        let found = self.catalog_view().collation(name.schema.as_deref(), &name.name);
+        let oid = found.ok_or_else(|| undefined_collation(name))?;
+        // The name may be an OID.
+        self.catalog().get(oid).map_or(Ok(()), |found| self.eval.text.check_schema_by_oid(found.schema))?;
+        Ok(oid)
     }
 
     async fn create_collation(

@@ -534,6 +534,12 @@ impl ObjectNames for SessionCatalogSource {
         required.check(&self.privileges_catalog(), self.0.acting.current.id)
     }
 
+    fn schema_of(&self, oid: u32) -> Option<u32> {
+        let element = self.type_of(oid).and_then(|kind| kind.element()).map(|element| element.oid());
+        let mut candidates = [oid, TypeKind::row_type_table(oid)].into_iter().chain(element);
+        candidates.find_map(|oid| Some(self.0.catalog.get(oid)?.schema))
+    }
+
     fn check_code(&self, code: StoredCode) -> Result<()> {
         if !self.0.is_unattended {
             return Ok(());

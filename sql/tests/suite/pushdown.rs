@@ -11,7 +11,6 @@ use crate::nodes::{Client, config};
 /// The node without replicas.
 const GATEWAY: usize = 2;
 
-
 /// `t` has about 600 kB in 2 shards.
 const SCHEMA: &str = "
     CREATE TYPE mood AS ENUM ('sad', 'ok');

@@ -108,6 +108,10 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         Ok(())
     }
+    /// Returns the schema of a user-defined type, array type or collation.
+    fn schema_of(&self, _oid: u32) -> Option<u32> {
+        None
+    }
     /// Fails with 42501 if the session must not run `code` as the current role.
     fn check_code(&self, code: StoredCode) -> Result<()> {
         let _ = code;

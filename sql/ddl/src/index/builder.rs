@@ -431,13 +431,7 @@ impl EntryEncoder {
         for batch in batches {
             for number in 0..batch.rows {
                 self.read(batch, number, &mut row);
-                entries.add(
-                    &self.layout,
-                    self.positions.iter().copied(),
-                    &row,
-                    self.xid,
-                    tag,
-                )?;
+                entries.add(&self.layout, self.positions.iter().copied(), &row, self.xid, tag)?;
                 tag += 1;
             }
         }

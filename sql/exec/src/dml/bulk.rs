@@ -68,13 +68,7 @@ impl InsertBuffer {
         writer.assert_storable(row);
         writer.queue_bulk_checks(state, row, eval)?;
         self.rows += 1;
-        self.entries.add(
-            &writer.layout,
-            0..writer.layout.indexes.len(),
-            row,
-            eval.xid(),
-            tag,
-        )
+        self.entries.add(&writer.layout, 0..writer.layout.indexes.len(), row, eval.xid(), tag)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -305,9 +305,7 @@ impl<'a> Binder<'a> {
     }
 
     fn check_schema_of_type(&self, name: &TypeName) -> Result<()> {
-        let schema_name = name.schema.as_deref();
-        let schema = schema_name.and_then(|schema_name| self.catalog.schema_oid(schema_name));
-        schema.map_or(Ok(()), |schema| self.check_schema_usage(schema_name, schema, name.position))
+        self.check_qualifier(name.schema.as_deref(), &name.name, name.position)
     }
 
     fn lookup_domain(&self, name: &TypeName) -> Option<Oid> {

@@ -7,7 +7,9 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_parser::ast::ObjectName;
 use cairn_sql_types::Oid;
+use cairn_sql_types::collation::COLLATIONS_BY_OID;
 use cairn_sql_types::error::Result;
+use cairn_sql_types::name::TYPES_BY_OID;
 
 use super::Binder;
 use super::dml::target::ModifyTarget;
@@ -70,6 +72,19 @@ impl Binder<'_> {
             return Ok(());
         }
         self.settings.text.check_schema_by_oid(schema).map_err(|error| with_position(error, position))
+    }
+
+    /// Like [`Binder::check_schema_usage`], for the name of a type or collation. A name at
+    /// [`NO_POSITION`] was copied from an existing definition, and needs no privilege.
+    pub(super) fn check_qualifier(&self, qualifier: Option<&str>, name: &str, position: usize) -> Result<()> {
+        let schema = qualifier.and_then(|qualifier| match qualifier {
+            TYPES_BY_OID | COLLATIONS_BY_OID if position == NO_POSITION => None,
+            TYPES_BY_OID | COLLATIONS_BY_OID => {
+                self.settings.text.names.as_ref()?.schema_of(name.parse().ok()?)
+            }
+            _ => self.catalog.schema_oid(qualifier),
+        });
+        schema.map_or(Ok(()), |schema| self.check_schema_usage(qualifier, schema, position))
     }
 
     /// Requires privileges for an operation on a target's rows or `columns`. The statement's role

@@ -106,8 +106,7 @@ fn check(
         SubscriptionAction::Create { .. } if !is_superuser => {
             return Err(permission_denied("must be superuser to create subscriptions"));
         }
-        SubscriptionAction::Create { .. } => {
-        }
+        SubscriptionAction::Create { .. } => {}
         _ if exists && !is_superuser => {
             return Err(permission_denied(format!("must be owner of subscription {name}")));
         }

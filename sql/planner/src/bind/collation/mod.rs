@@ -89,9 +89,10 @@ impl Binder<'_> {
     /// Finds a collation by name. Errors point at `position`.
     pub(crate) fn resolve_collation(&self, name: &ObjectName, position: usize) -> Result<Oid> {
         let schema = name.schema.as_deref();
-        if let Some(oid) = schema.and_then(|schema| self.catalog.schema_oid(schema)) {
-            self.check_schema_usage(schema, oid, position)?;
-        }
+        self.check_qualifier(schema, &name.name, name.position).map_err(|mut error| {
+            error.fields_mut().position = None;
+            with_position(error, position)
+        })?;
         // Stored text must not depend on the search path, and names only predefined collations.
         let predefined =
             (self.is_stored && schema.is_none()).then(|| collation::by_name(&name.name)).flatten();

@@ -243,7 +243,7 @@ impl Binder<'_> {
 /// Sets the type of a column definition, by OID and without modifiers.
 pub(crate) fn with_type(mut column: ColumnDef, kind: TypeKind, domain: Option<Oid>) -> ColumnDef {
     let element = kind.element().unwrap_or(kind).oid();
-    column.ty.schema = Some(TYPES_BY_OID.to_owned());
+    (column.ty.schema, column.ty.position) = (Some(TYPES_BY_OID.to_owned()), NO_POSITION);
     let (named, is_array) = domain.map_or((element, kind.is_array()), cairn_sql_types::domain::split_oid);
     (column.ty.name, column.ty.array) = (named.to_string(), is_array);
     column.ty.modifiers = Vec::new();
@@ -301,7 +301,7 @@ pub(crate) fn copy_index(
             collation: part.collation.map(|oid| ObjectName {
                 schema: Some(COLLATIONS_BY_OID.to_owned()),
                 name: oid.to_string(),
-                position,
+                position: NO_POSITION,
                 only: false,
             }),
             class: part.opclass.as_deref().map(ident),
