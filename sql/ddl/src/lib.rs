@@ -24,7 +24,6 @@ mod operator;
 mod publication;
 pub mod restore;
 mod routine;
-mod row_ttl;
 mod rule;
 mod schema;
 mod security;
@@ -35,6 +34,7 @@ mod table;
 mod template;
 mod text_search;
 mod trigger;
+mod unattended;
 mod unsupported;
 mod user_type;
 mod view;
@@ -366,7 +366,7 @@ impl Ddl<'_> {
             self.check_row_ttl(table)?;
         }
         if let Some(old) = self.catalog().get(object.id).filter(|old| old.owner != object.owner) {
-            self.pause_row_ttl_that_uses(old, object.owner).await?;
+            self.pause_jobs_that_use(old, object.owner).await?;
         }
         self.check_names_in_rules(&object)?;
         self.check_named_members(&object)?;

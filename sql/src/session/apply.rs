@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::role::Role;
-use cairn_sql_catalog::{Catalog, DatabaseDesc, TableDesc};
+use cairn_sql_catalog::role::{Role, permission_denied};
+use cairn_sql_catalog::{Catalog, DatabaseDesc};
 use cairn_sql_exec::dml::triggers::TriggerCall;
 use cairn_sql_parser::ast::Statement;
 use cairn_sql_parser::parse;
@@ -22,7 +22,7 @@ use super::prepared::portal::Prepared;
 use super::run::FetchOptions;
 use super::unattended::check_authors;
 use super::{ClientInfo, CollectingSink, Session, SqlNode, StatementToRun};
-use crate::Result;
+use crate::{Result, SqlState};
 
 /// Settings that override the defaults of the role and the database.
 const SETTINGS: [(&str, &str); 12] = [
@@ -42,11 +42,20 @@ const SETTINGS: [(&str, &str); 12] = [
 ];
 
 /// A session without a client. After an error, the caller must roll back.
-pub(crate) struct ApplySession(Box<Session>);
+pub(crate) struct ApplySession {
+    session: Box<Session>,
+    subscription: Oid,
+}
 
 impl ApplySession {
     /// Opens a session of `owner`, who must be a superuser.
-    pub fn open(node: &Arc<SqlNode>, id: u32, owner: Arc<Role>, database: Arc<DatabaseDesc>) -> Result<Self> {
+    pub fn open(
+        node: &Arc<SqlNode>,
+        id: u32,
+        owner: Arc<Role>,
+        database: Arc<DatabaseDesc>,
+        subscription: Oid,
+    ) -> Result<Self> {
         let settings = SETTINGS.map(|(name, value)| (name.into(), value.into())).into();
         let client = ClientInfo { user: owner.name.clone(), settings, ..ClientInfo::default() };
         let mut session = Box::new(Session::with_login(node, id, client, owner, database)?);
@@ -56,26 +65,26 @@ impl ApplySession {
         let mut effects = session.effects.lock();
         (effects.is_restricted, effects.isolates_triggers) = (true, true);
         drop(effects);
-        Ok(ApplySession(session))
+        Ok(ApplySession { session, subscription })
     }
 
     pub fn cancel_token(&self) -> cairn_txn::CancelToken {
-        self.0.cancel_token()
+        self.session.cancel_token()
     }
 
     /// Returns the node's cached catalog of the session's database, with the session's changes.
     pub fn catalog(&self) -> Arc<Catalog> {
-        self.0.current_catalog()
+        self.session.current_catalog()
     }
 
     /// Returns the context in which to parse values.
     pub fn text(&mut self) -> &TextContext {
-        &self.0.derived().text
+        &self.session.derived().text
     }
 
     /// Returns the open transaction, after beginning one if necessary.
     pub fn txn(&mut self) -> &mut Txn {
-        let session = &mut *self.0;
+        let session = &mut *self.session;
         if session.txn.is_none() {
             session.ensure_transaction();
             // After a conflict the publisher sends the changes again, so nothing is recorded here.
@@ -93,31 +102,44 @@ impl ApplySession {
     }
 
     /// Locks a table for writing, so that its columns and owner in [`Self::catalog`] are current.
-    /// Fails with 42501 if the owner of a partition could run code as the owner of the table.
+    /// Fails with 42501 if the subscription is paused, if code would run as a disabled role, or if
+    /// the owner of a partition could run code as the owner of the table.
     pub async fn lock_table(&mut self, table: Oid) -> Result<()> {
         self.txn();
-        let txn = self.0.txn.as_deref_mut().expect("just opened");
+        let txn = self.session.txn.as_deref_mut().expect("just opened");
         txn.lock_relation(table, LockStrength::RowExclusive).await?;
-        self.0.node.refresh_catalog_for(&txn.txn).await?;
+        self.session.node.refresh_catalog_for(&txn.txn).await?;
         let catalog = self.catalog();
+        let all = catalog.get(self.session.database.id).map_or(&[][..], |database| database.subscriptions());
+        let own = all.iter().find(|desc| desc.id == self.subscription);
+        own.and_then(|desc| desc.paused_error(SqlState::INSUFFICIENT_PRIVILEGE)).map_or(Ok(()), Err)?;
+        if let Some(table) = catalog.table(table)
+            && catalog.roles.get(table.owner).is_some_and(|owner| owner.is_disabled)
+            && table.has_replica_code()
+        {
+            return Err(permission_denied(format!("the owner of table \"{}\" is disabled", table.name))
+                .hint("Let the role log in again, or give the table to another role."));
+        }
         let Some(root) = catalog.table(table).filter(|root| root.is_partitioned()) else { return Ok(()) };
         let partitions = catalog.descendants(table).into_iter().filter_map(|id| catalog.table(id));
-        partitions.filter(|partition| partition.owner != root.owner && has_code(partition)).try_for_each(
-            |partition| check_authors(&catalog, StoredCode::Definition(partition.id), root.owner),
-        )
+        partitions
+            .filter(|partition| partition.owner != root.owner && partition.has_code_as_partition())
+            .try_for_each(|partition| {
+                check_authors(&catalog, StoredCode::Definition(partition.id), root.owner)
+            })
     }
 
     /// Makes the following statements run with the privileges of `role`.
     pub fn act_as(&mut self, role: Oid) {
         self.txn();
-        if self.0.definer != Some(role) {
-            self.0.switch_role(role);
+        if self.session.definer != Some(role) {
+            self.session.switch_role(role);
         }
     }
 
     /// Prepares a query whose parameters have the given types.
     pub async fn prepare(&mut self, sql: &str, types: Vec<Option<Type>>) -> Result<Arc<Prepared>> {
-        self.0.make_prepared(Some(parse_statement(sql)?), sql.into(), types, None).await
+        self.session.make_prepared(Some(parse_statement(sql)?), sql.into(), types, None).await
     }
 
     /// Runs a prepared query, and returns the number of rows that it found or changed.
@@ -127,10 +149,12 @@ impl ApplySession {
         params: Arc<[Datum]>,
     ) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
-            let compiled = self.0.compile_prepared(prepared).await?.expect("the statement is not empty");
+            let compiled =
+                self.session.compile_prepared(prepared).await?.expect("the statement is not empty");
             let sink = &mut CollectingSink::default();
-            let (tag, _) = self.0.run_query(&compiled, prepared, params, FetchOptions::PLAIN, sink).await?;
-            self.0.restore_apply_settings();
+            let (tag, _) =
+                self.session.run_query(&compiled, prepared, params, FetchOptions::PLAIN, sink).await?;
+            self.session.restore_apply_settings();
             Ok(tag
                 .and_then(|tag| tag.rsplit(' ').next()?.parse().ok())
                 .expect("a query's tag ends with a count"))
@@ -147,48 +171,48 @@ impl ApplySession {
             params: Arc::default(),
             formats: Arc::default(),
         };
-        run_utility(&mut self.0, work, &mut CollectingSink::default(), false).await.map(drop)
+        run_utility(&mut self.session, work, &mut CollectingSink::default(), false).await.map(drop)
     }
 
     pub async fn copy_data(&mut self, data: &[u8]) -> Result<()> {
-        self.0.copy_data(data).await
+        self.session.copy_data(data).await
     }
 
     /// Ends COPY FROM STDIN and returns the number of rows.
     pub async fn copy_done(&mut self) -> Result<u64> {
         let mut sink = CollectingSink::default();
-        self.0.copy_done(&mut sink).await?;
-        self.0.restore_apply_settings();
+        self.session.copy_done(&mut sink).await?;
+        self.session.restore_apply_settings();
         Ok(sink.tag.strip_prefix("COPY ").and_then(|rows| rows.parse().ok()).unwrap_or(0))
     }
 
     /// Checks the deferred constraints and fires the deferred triggers.
     pub async fn run_deferred(&mut self) -> Result<()> {
-        if self.0.txn.as_ref().is_some_and(|txn| txn.txn.deferred_items().next().is_some()) {
-            let checks: BoxFuture<'_, _> = check_all_deferred(&mut self.0);
+        if self.session.txn.as_ref().is_some_and(|txn| txn.txn.deferred_items().next().is_some()) {
+            let checks: BoxFuture<'_, _> = check_all_deferred(&mut self.session);
             checks.await?;
-            self.0.effects.lock().timing = ConstraintTiming::all_deferred();
+            self.session.effects.lock().timing = ConstraintTiming::all_deferred();
         }
         Ok(())
     }
 
     pub fn commit(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let outcome = self.0.commit().await;
-            self.0.report_idle();
+            let outcome = self.session.commit().await;
+            self.session.report_idle();
             outcome
         })
     }
 
     pub async fn rollback(&mut self) {
-        self.0.copy = None;
-        self.0.discard_effects().await;
-        Box::pin(self.0.rollback()).await;
-        self.0.report_idle();
+        self.session.copy = None;
+        self.session.discard_effects().await;
+        Box::pin(self.session.rollback()).await;
+        self.session.report_idle();
     }
 
     pub async fn close(&mut self) {
-        self.0.close().await;
+        self.session.close().await;
     }
 }
 
@@ -225,15 +249,6 @@ impl Session {
             self.sync_txn_settings();
         }
     }
-}
-
-/// Returns whether writing a row evaluates anything that the table's owner has chosen.
-fn has_code(table: &TableDesc) -> bool {
-    table.is_partitioned()
-        || !table.checks.is_empty()
-        || table.triggers.iter().any(|trigger| trigger.enabled.fires(true))
-        || table.indexes.iter().any(|index| index.expressions().next().is_some())
-        || table.columns.iter().any(|column| column.generated.is_some())
 }
 
 fn parse_statement(sql: &str) -> Result<Arc<Statement>> {

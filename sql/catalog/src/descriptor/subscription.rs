@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use cairn_sql_types::Oid;
+use cairn_sql_types::keyword::quote_identifier;
+use cairn_sql_types::{Oid, SqlError, SqlState};
 
-use crate::Descriptor;
 pub use crate::proto::{SubscribedTable, SubscriptionDesc, SubscriptionError, SubscriptionState};
+use crate::{Descriptor, TableDesc};
 
 /// A subscription with its progress, for the system views.
 #[derive(Clone, Debug)]
@@ -29,5 +30,35 @@ impl Descriptor {
     /// Returns the subscriptions of a database. Other objects have none.
     pub fn subscriptions(&self) -> &[SubscriptionDesc] {
         self.as_database().map_or(&[], |database| &database.subscriptions)
+    }
+}
+
+impl SubscriptionDesc {
+    /// Explains why the subscription is paused, if it is.
+    pub fn paused_error(&self, state: SqlState) -> Option<SqlError> {
+        let reason = self.pause_reason.as_deref()?;
+        let hint = format!("To resume it, use ALTER SUBSCRIPTION {} ENABLE.", quote_identifier(&self.name));
+        Some(
+            SqlError::new(state, format!("subscription \"{}\" is paused", self.name))
+                .detail(reason)
+                .hint(hint),
+        )
+    }
+}
+
+impl TableDesc {
+    /// Returns whether applying a change can evaluate anything that the table's owner has chosen.
+    pub fn has_replica_code(&self) -> bool {
+        self.has_code_as_partition() || self.columns.iter().any(|column| column.default.is_some())
+    }
+
+    /// Like [`TableDesc::has_replica_code`], for a change that is routed from a partitioned table
+    /// and so has that table's defaults.
+    pub fn has_code_as_partition(&self) -> bool {
+        self.is_partitioned()
+            || !self.checks.is_empty()
+            || self.triggers.iter().any(|trigger| trigger.enabled.fires(true))
+            || self.indexes.iter().any(|index| index.expressions().next().is_some())
+            || self.columns.iter().any(|column| column.generated.is_some())
     }
 }

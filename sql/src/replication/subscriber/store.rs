@@ -46,6 +46,9 @@ pub async fn execute(
         Action::OwnerTo(role) => desc.owner = ddl.subscription_owner(&desc.name, role)?,
         _ => {}
     }
+    if change.enabled == Some(true) {
+        desc.pause_reason = None;
+    }
     let id = desc.id;
     all.retain(|other| other.id != id);
     let mut state = lock_state(ddl.txn, id).await?;

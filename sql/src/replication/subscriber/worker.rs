@@ -77,7 +77,7 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
     node.refresh_catalog(&claim.stop).await?;
     let catalog = node.catalog();
     let (database, desc, owner) = find_subscription(&catalog, payload)?;
-    let session = ApplySession::open(node, claim.session_id(), owner.clone(), database.clone())?;
+    let session = ApplySession::open(node, claim.session_id(), owner.clone(), database.clone(), desc.id)?;
     let cancel = session.cancel_token();
     let mut worker = Box::new(Worker {
         claim: claim.clone(),

@@ -1,9 +1,12 @@
-//! Pauses row TTL when a schema change would let it do what nobody has asked for.
+//! Pauses row TTL and subscriptions when a schema change would let them do what nobody has asked
+//! for.
 
 use std::collections::BTreeSet;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::role::Role;
+use cairn_sql_catalog::rowenc::ids;
+use cairn_sql_catalog::store::scan_all;
 use cairn_sql_catalog::{Catalog, Descriptor, ReferentialAction, TableDesc};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
@@ -30,14 +33,10 @@ impl Ddl<'_> {
         table.row_ttl().map(drop)
     }
 
-    /// Pauses the TTL of other tables whose jobs would run the code of `object` with more
-    /// privileges once it has passed to `new_owner`.
+    /// Pauses the subscriptions, and the TTL of other tables, that would run the code of `object`
+    /// with more privileges once it has passed to `new_owner`.
     #[boxed]
-    pub(crate) async fn pause_row_ttl_that_uses(
-        &mut self,
-        object: &Descriptor,
-        new_owner: Oid,
-    ) -> Result<()> {
+    pub(crate) async fn pause_jobs_that_use(&mut self, object: &Descriptor, new_owner: Oid) -> Result<()> {
         let catalog = self.catalog();
         if catalog.has_privs_of_role(object.owner, new_owner) {
             return Ok(());
@@ -50,21 +49,45 @@ impl Ddl<'_> {
                 tables.append(&mut users_of(&catalog, table.id));
             }
         }
+        let reason =
+            format!("It can run code of {} \"{}\", whose owner changes.", object.kind_noun(), object.name);
+        if object.as_table().is_none_or(|table| table.is_view() || table.has_replica_code()) {
+            self.pause_subscriptions(&tables, &reason).await?;
+        }
         for id in tables.into_iter().filter(|id| *id != object.id) {
             if catalog.table(id).is_some_and(|table| table.has_active_row_ttl())
                 && let Some(table) = self.lock(id).await?
             {
                 let mut table = TableDesc::clone(&table);
-                let reason = format!(
-                    "It can run code of {} \"{}\", whose owner changes.",
-                    object.kind_noun(),
-                    object.name
-                );
                 self.pause_row_ttl(&mut table, &reason);
                 self.put(table).await?;
             }
         }
         Ok(())
+    }
+
+    /// Makes the subscriptions to any of `tables` wait until a superuser enables them again.
+    async fn pause_subscriptions(&mut self, tables: &BTreeSet<Oid>, reason: &str) -> Result<()> {
+        if self.catalog().get(self.database).is_none_or(|database| database.subscriptions().is_empty()) {
+            return Ok(());
+        }
+        let mut affected = BTreeSet::new();
+        for (row, _) in scan_all(self.txn, ids::SUBSCRIBED_TABLES).await? {
+            let (subscription, table) = ((row >> 32) as Oid, row as Oid);
+            // A worker checks for the pause when it locks the table.
+            if tables.contains(&table) && self.lock(table).await?.is_some() {
+                affected.insert(subscription);
+            }
+        }
+        if affected.is_empty() {
+            return Ok(());
+        }
+        let mut all = self.lock_subscriptions().await?;
+        for desc in all.iter_mut().filter(|desc| affected.contains(&desc.id) && desc.pause_reason.is_none()) {
+            desc.pause_reason = Some(reason.to_owned());
+            self.notices.extend(desc.paused_error(SqlState::WARNING));
+        }
+        self.put_subscriptions(all).await
     }
 
     /// Warns if a role that loses LOGIN has tables whose rows now stop expiring.
@@ -85,7 +108,7 @@ impl Ddl<'_> {
     }
 }
 
-/// Returns `object` and those through which a DELETE can reach it: by their definitions, their
+/// Returns `object` and those through which a write can reach it: by their definitions, their
 /// partitions, or the actions of foreign keys.
 fn users_of(catalog: &Catalog, object: Oid) -> BTreeSet<Oid> {
     let (mut found, mut pending) = (BTreeSet::new(), vec![object]);
