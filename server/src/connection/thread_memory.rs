@@ -8,7 +8,6 @@
 //! - The stack pages and heap pages that a statement has touched stay with the thread. We return
 //!   them to the system when the thread has been idle for a while.
 
-use std::mem::MaybeUninit;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -19,9 +18,6 @@ const MAX_THREADS_WITH_HUGE_PAGES: usize = 32;
 
 /// A thread releases its memory after it has slept for one to two of these periods.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
-
-/// Stack kept below a local variable, for the rest of its frame and the call of `madvise`.
-const STACK_MARGIN_BYTES: usize = 4 << 10;
 
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
@@ -42,7 +38,10 @@ impl ThreadMemory {
         if THREADS.fetch_add(1, Ordering::Relaxed) == MAX_THREADS_WITH_HUGE_PAGES {
             // This is permanent, or the kernel would later fill the gaps that the threads have left.
             // SAFETY: sets a flag of the process and accesses no memory.
-            unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1usize, 0usize, 0usize, 0usize) };
+            #[cfg(target_os = "linux")]
+            unsafe {
+                libc::prctl(libc::PR_SET_THP_DISABLE, 1usize, 0usize, 0usize, 0usize)
+            };
         }
         ThreadMemory { wakeups: AtomicU64::new(0), became_idle: Notify::new() }
     }
@@ -71,6 +70,7 @@ impl ThreadMemory {
         loop {
             self.became_idle.notified().await;
             mi_collect(true);
+            #[cfg(target_os = "linux")]
             release_unused_stack();
         }
     }
@@ -83,9 +83,12 @@ impl Drop for ThreadMemory {
 }
 
 /// Discards the pages of the calling thread's stack that lie below the current frame.
+#[cfg(target_os = "linux")]
 #[inline(never)]
 fn release_unused_stack() {
-    let (mut attributes, mut bottom, mut size) = (MaybeUninit::uninit(), std::ptr::null_mut(), 0);
+    /// Stack kept below a local variable, for the rest of its frame and the call of `madvise`.
+    const STACK_MARGIN_BYTES: usize = 4 << 10;
+    let (mut attributes, mut bottom, mut size) = (std::mem::MaybeUninit::uninit(), std::ptr::null_mut(), 0);
     // SAFETY: the attributes are used only after they have been initialized. The stack grows down,
     // so no live frame is in the discarded range, which is checked to be within this thread's stack.
     unsafe {

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::statvfs;
 
 /// The unit of `st_blocks` in stat(2).
 const STAT_BLOCK_BYTES: u64 = 512;
@@ -36,9 +36,15 @@ impl Ballast {
     /// Makes the file hold at least `bytes`, which must not be 0. Nothing is written, and the
     /// file's length stays 0, so it does not enlarge copies of the store. Fails if the file system
     /// has no room or does not support fallocate(2).
+    #[cfg(target_os = "linux")]
     pub fn allocate(&self, bytes: u64) -> io::Result<()> {
         let file = File::options().create(true).append(true).open(&self.path)?;
-        fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes).map_err(io::Error::from)
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes).map_err(io::Error::from)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub fn allocate(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Deletes the file if it holds more space than the file system has free.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use cairn_kv::env::{BoxFuture, Disk, DiskFile};
 use cairn_kv::{Error, Result};
 use parking_lot::Mutex;
+#[cfg(target_os = "linux")]
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::ballast::Ballast;
@@ -189,7 +190,7 @@ impl DiskFile for RealFile {
                 return Err(io_error("write", &self.path, &io::ErrorKind::StorageFull.into()));
             }
         }
-        let write = || match self.try_write_direct(offset, data, ReadWriteFlags::empty()) {
+        let write = || match self.try_write_direct(offset, data, false) {
             Some(written) => written,
             None => self.file.write_all_at(data, offset),
         };
@@ -214,11 +215,7 @@ impl DiskFile for RealFile {
     fn write_synced<'a>(&'a self, offset: u64, data: &'a [u8]) -> BoxFuture<'a, Result<()>> {
         // `RWF_DSYNC` takes one system call, and one device request if the device supports
         // write-through (FUA).
-        let written = if self.reserved_bytes == 0 {
-            self.try_write_direct(offset, data, ReadWriteFlags::DSYNC)
-        } else {
-            None
-        };
+        let written = if self.reserved_bytes == 0 { self.try_write_direct(offset, data, true) } else { None };
         match written {
             Some(written) => {
                 let written = written.map_err(|error| io_error("write", &self.path, &error));
@@ -239,9 +236,9 @@ impl DiskFile for RealFile {
 impl RealFile {
     /// Writes with direct I/O. Returns `None` if the file does not support it or the write is not
     /// block-aligned; the caller must then use a buffered write.
-    fn try_write_direct(&self, offset: u64, data: &[u8], flags: ReadWriteFlags) -> Option<io::Result<()>> {
+    fn try_write_direct(&self, offset: u64, data: &[u8], syncs: bool) -> Option<io::Result<()>> {
         let direct = self.direct.as_ref().filter(|_| is_block_aligned(offset, data))?;
-        match direct.write_all_at(data, offset, flags) {
+        match direct.write_all_at(data, offset, syncs) {
             // The file system needs a larger alignment, or does not support the flags.
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) =>
@@ -273,6 +270,18 @@ struct DirectFile {
     buffer: Mutex<Vec<u8>>,
 }
 
+#[cfg(not(target_os = "linux"))]
+impl DirectFile {
+    fn open(_: &Path) -> Option<DirectFile> {
+        None
+    }
+
+    fn write_all_at(&self, _: &[u8], _: u64, _: bool) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[cfg(target_os = "linux")]
 impl DirectFile {
     /// Returns `None` if the file system does not support direct I/O.
     fn open(path: &Path) -> Option<DirectFile> {
@@ -281,7 +290,8 @@ impl DirectFile {
         Some(DirectFile { file, buffer: Mutex::default() })
     }
 
-    fn write_all_at(&self, data: &[u8], mut offset: u64, flags: ReadWriteFlags) -> io::Result<()> {
+    fn write_all_at(&self, data: &[u8], mut offset: u64, syncs: bool) -> io::Result<()> {
+        let flags = if syncs { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
         let mut buffer = self.buffer.lock();
         for chunk in data.chunks(MAX_WRITE_BYTES) {
             if buffer.len() < chunk.len() + DIRECT_IO_ALIGNMENT {

@@ -163,6 +163,7 @@ impl Drop for StoppedRuntime {
 /// The thread gets a larger CPU share if `RLIMIT_NICE` allows it. If not, it only gets a shorter
 /// time slice, which makes Linux 6.12 and later run it sooner after a wakeup. Child threads inherit
 /// neither. See sched_setattr(2).
+#[cfg(target_os = "linux")]
 fn raise_thread_priority() {
     /// Gives about 9 times the default CPU share.
     const NICE_DELTA: i32 = -10;
@@ -192,6 +193,9 @@ fn raise_thread_priority() {
         }
     }
 }
+
+#[cfg(not(target_os = "linux"))]
+fn raise_thread_priority() {}
 
 impl Runtime for TokioRuntime {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
@@ -257,6 +261,7 @@ mod tests {
 
     use super::*;
 
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn dedicated_thread_priority_is_raised_but_not_inherited() {
         let nice = || getpriority_process(None).expect("a thread can read its own priority");
