@@ -1,5 +1,5 @@
 //! A store and a continuous backup of cluster version 2, written by `fixture/version-2.sql`, must
-//! keep their publications and role settings.
+//! keep their publications, role settings and collated indexes.
 
 use std::process::Command;
 
@@ -31,6 +31,9 @@ fn check_shop(node: &Node, name: &str) {
     );
     assert_eq!(query(node, "ann", name, "SHOW app.level"), "ann in shop\n");
     assert_eq!(query(node, "postgres", name, "SHOW app.level"), "database\n");
+    let lookup = r"SELECT count(*) FROM other.words WHERE word = 'e' || repeat(U&'\0301', 1001) || U&'\0323'";
+    let found = query(node, "ann", name, &format!("SET enable_seqscan = off; {lookup}; EXPLAIN {lookup}"));
+    assert!(found.starts_with("1\n") && found.contains("words_word_idx"), "{found}");
 }
 
 #[test]

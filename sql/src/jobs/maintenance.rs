@@ -25,15 +25,19 @@ const IDS_PER_NODE: u32 = 4096;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) fn supervisor(node: &Arc<SqlNode>) -> Supervisor {
-    let first_id = FIRST_MAINTENANCE_ID + (node.db().node() % ID_RANGES) as u32 * IDS_PER_NODE;
     let (node, count) = (Arc::downgrade(node), AtomicU32::new(0));
     Box::new(move |task| {
         let Some(node) = node.upgrade() else { return Box::pin(async { Err(TxnError::Canceled.into()) }) };
-        let mut ids =
-            std::iter::repeat_with(|| first_id + count.fetch_add(1, Ordering::Relaxed) % IDS_PER_NODE);
-        let id = ids.find(|id| node.session(*id).is_none()).expect("only a few tasks run at once");
+        let id = unused_id(&node, count.fetch_add(1, Ordering::Relaxed) % IDS_PER_NODE);
         Box::pin(async move { run(&node, id, task).await })
     })
+}
+
+/// Returns a process id for a task, searching this node's range from the offset `from`.
+pub(crate) fn unused_id(node: &SqlNode, from: u32) -> u32 {
+    let first_id = FIRST_MAINTENANCE_ID + (node.db().node() % ID_RANGES) as u32 * IDS_PER_NODE;
+    let mut ids = (from..from + IDS_PER_NODE).map(|offset| first_id + offset % IDS_PER_NODE);
+    ids.find(|id| node.session(*id).is_none()).expect("only a few tasks run at once")
 }
 
 #[boxed]

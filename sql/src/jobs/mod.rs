@@ -8,7 +8,7 @@
 //! This file has the operations on jobs. `store` reads and writes their rows, `owner` runs one job,
 //! and `scheduler` adopts and creates jobs.
 
-mod maintenance;
+pub(crate) mod maintenance;
 pub(crate) mod owner;
 pub(crate) mod pin_limits;
 mod row_ttl;

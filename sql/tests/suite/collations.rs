@@ -56,7 +56,7 @@ fn keys_match_the_collation_version() {
     hasher.write((root.to_lower(&characters) + &root.to_upper(&characters)).as_bytes());
     assert_eq!(
         (collation::VERSION, hasher.finish()),
-        (1, 14_767_581_827_016_934_815),
+        (2, 14_767_581_827_016_934_815),
         "changed keys need a new version"
     );
 }

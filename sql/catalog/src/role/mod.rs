@@ -125,7 +125,7 @@ impl Role {
             creates_roles: self.creates_roles,
             creates_databases: self.creates_databases,
             can_login: self.can_login,
-            is_disabled: self.is_disabled,
+            is_disabled: Some(self.is_disabled),
             replicates: self.replicates,
             bypasses_rls: self.bypasses_rls,
             connection_limit: (self.connection_limit >= 0).then_some(self.connection_limit),
@@ -151,6 +151,8 @@ impl Role {
             );
             return Err(SqlError::new(SqlState::DATA_CORRUPTED, message));
         }
+        // An old row does not say whether the role has lost LOGIN, but a password implies that.
+        let is_disabled = stored.is_disabled.unwrap_or(!stored.can_login && stored.password.is_some());
         let password = stored.password.map(|text| text.parse()).transpose();
         let member_of = stored
             .member_of
@@ -164,7 +166,7 @@ impl Role {
             creates_roles: stored.creates_roles,
             creates_databases: stored.creates_databases,
             can_login: stored.can_login,
-            is_disabled: stored.is_disabled,
+            is_disabled,
             replicates: stored.replicates,
             bypasses_rls: stored.bypasses_rls,
             connection_limit: stored.connection_limit.unwrap_or(-1),

@@ -2,14 +2,23 @@
 //!
 //! One transaction rewrites all old rows, so a crash leaves either form. Every node does this
 //! before it serves clients; those that lose the race find nothing left to convert.
+//!
+//! The indexes with old sort keys are then rebuilt, in one transaction per table. Until then they
+//! are neither searched nor changed (invariant `collation-version`).
 
-use cairn_sql_catalog::store;
+use std::sync::Arc;
+
+use cairn_kv::boxed;
+use cairn_sql_catalog::{TableDesc, oids, store};
 use cairn_sql_ddl::SchemaChanges;
+use cairn_sql_types::keyword::quote_identifier;
 use cairn_txn::CancelToken;
 
 use super::SqlNode;
 use crate::Result;
+use crate::jobs::maintenance::unused_id;
 use crate::jobs::store::{begin, retry_conflicts};
+use crate::session::{ClientInfo, CollectingSink, Session};
 
 impl SqlNode {
     pub(super) async fn convert_catalog(&self) -> Result<()> {
@@ -18,6 +27,44 @@ impl SqlNode {
         }
         retry_conflicts(self, || self.rewrite_old_rows()).await?;
         self.refresh_catalog(&CancelToken::default()).await.map(drop)
+    }
+
+    /// Rebuilds the indexes of an old store or backup that have outdated sort keys. A failure is
+    /// logged, and leaves the table to the next start or to a manual REINDEX.
+    #[boxed]
+    pub(crate) async fn convert_indexes(self: &Arc<SqlNode>) {
+        let tables: Vec<_> = self.catalog().tables().filter(|table| has_old_keys(table)).cloned().collect();
+        for table in tables {
+            if let Err(error) = retry_conflicts(self, || self.reindex(&table)).await {
+                tracing::warn!(table = table.name, %error, "could not rebuild the collated indexes of a table");
+            }
+        }
+    }
+
+    #[boxed]
+    async fn reindex(self: &Arc<SqlNode>, table: &TableDesc) -> Result<()> {
+        // Another node, or the statement for a parent, may have done it.
+        self.refresh_catalog(&CancelToken::default()).await?;
+        let catalog = self.catalog();
+        let table = catalog.table(table.id).filter(|table| has_old_keys(table));
+        let (Some(table), Some(role)) = (table, catalog.roles.get(oids::POSTGRES_ROLE)) else {
+            return Ok(());
+        };
+        let Some(database) = catalog.database_by_id(catalog.database_of(table)) else { return Ok(()) };
+        // The owner of the database chooses its default settings.
+        let settings =
+            [("search_path", "pg_catalog"), ("default_transaction_read_only", "off"), ("lock_timeout", "0")];
+        let settings = settings.map(|(name, value)| (name.into(), value.into())).into();
+        let client = ClientInfo { user: role.name.clone(), settings, ..ClientInfo::default() };
+        let mut session =
+            Session::with_login(self, unused_id(self, 0), client, role.clone(), database.clone())?;
+        let [schema, name] = [catalog.schema_name(table.schema), &table.name].map(quote_identifier);
+        tracing::info!(table = table.name, "began to rebuild the collated indexes of a table");
+        let outcome = session
+            .simple_query(&format!("REINDEX TABLE {schema}.{name}"), &mut CollectingSink::default())
+            .await;
+        session.close().await;
+        outcome.map(drop)
     }
 
     async fn rewrite_old_rows(&self) -> Result<()> {
@@ -37,4 +84,8 @@ impl SqlNode {
         }
         Ok(())
     }
+}
+
+fn has_old_keys(table: &TableDesc) -> bool {
+    table.indexes.iter().any(|index| index.collation_version == 1)
 }

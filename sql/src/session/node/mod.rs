@@ -171,6 +171,9 @@ impl SqlNode {
         node.db().set_broadcast_handler(Box::new(move |request| {
             weak_node.upgrade().map_or_else(Bytes::new, |node| node.handle_sessions_request(request))
         }));
+        if node.offline_notice.is_none() {
+            node.convert_indexes().await;
+        }
         Ok(node)
     }
 

@@ -21,7 +21,7 @@ use crate::{Repr, TypeKind, citext, interrupt};
 
 /// Identifies the sort keys and case mappings that this binary computes. Each index records it.
 /// Increment it if an update of ICU4X or of its data can change them. Version 1 is CLDR 49.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 /// The behavior of a collation, as 24 bits. The bits are stored, so their meaning must not change.
 /// The default value compares bytes and maps case one character at a time.
