@@ -90,7 +90,7 @@ impl Txn {
         {
             return Ok(None);
         }
-        let at = self.next_read_ts().await?;
+        let at = self.read_ts_for(&part.start, Some(&part.end)).await?;
         let TxnParts { participant, ctx, .. } = self.parts();
         let Some(remote) = participant.as_remote() else { return Ok(None) };
         let Some(mut response) = remote.scan_fragment(&ctx, &part, at, fragment).await? else {

@@ -192,7 +192,7 @@ fn read_view_keeps_the_snapshot_of_its_statement() {
                     db.collect_all_garbage(&CancelToken::default()).await.expect("collect");
                 }
                 for _ in 0..2 {
-                    let left = txn.enter_view(view);
+                    let left = txn.enter_view(&view);
                     assert_eq!(scan(&mut txn, "a", "d", false, 1).await, "a=1 b=0 c=0 ");
                     assert_eq!(scan(&mut txn, "a", "d", true, 2).await, "c=0 b=0 a=1 ");
                     assert_eq!(get(&mut txn, "b").await.as_deref(), Some("0"));
@@ -610,7 +610,7 @@ fn historical_cursor_with_nested_statements_unpins_its_snapshot() {
         set(&db, &[("a", "2")]).await;
         let mut txn = db.begin(TxnOptions { as_of: Some(past), ..options(Isolation::ReadCommitted, 1) });
         let view = txn.view().await.expect("view");
-        let left = txn.enter_view(view);
+        let left = txn.enter_view(&view);
         assert_eq!(scan(&mut txn, "a", "z", false, 10).await, "a=1 ");
         let outer = txn.enter_statement(false);
         txn.leave_statement(outer);
@@ -747,7 +747,7 @@ fn snapshot_advanced_in_a_nested_statement_does_not_move_back() {
         let outer = txn.enter_statement(false);
         txn.begin_statement().await.expect("begin");
         let view = txn.view().await.expect("a view");
-        let left = txn.enter_view(view);
+        let left = txn.enter_view(&view);
         assert_eq!(txn.get_for_update(b"a").await.expect("free").as_deref(), Some(&b"1"[..]));
         txn.leave_view(left);
         assert_eq!(get(&mut txn, "b").await.as_deref(), Some("1"), "b was committed together with a");

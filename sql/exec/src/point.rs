@@ -333,19 +333,6 @@ impl PointPlan {
         })))
     }
 
-    /// Returns true if the statement accesses no other row: it has no foreign keys or row security
-    /// policies to check.
-    fn accesses_one_row(&self) -> bool {
-        match self {
-            PointPlan::Read(_) => true,
-            PointPlan::Update(PointUpdate { writer, foreign_keys, .. })
-            | PointPlan::Delete(PointDelete { writer, foreign_keys, .. })
-            | PointPlan::Insert(PointInsert { writer, foreign_keys, .. }) => {
-                foreign_keys.is_none() && !writer.has_policies()
-            }
-        }
-    }
-
     /// Runs the plan, passes each result row to `output`, and returns the number of rows found or
     /// changed. `txn_continues` is true if the transaction continues after this statement, so that
     /// the client may update the row it has read.
@@ -356,9 +343,6 @@ impl PointPlan {
         buffers: &mut PointBuffers,
         output: &mut (dyn FnMut(&[Datum]) + Send),
     ) -> Result<u64> {
-        if self.accesses_one_row() {
-            cx.txn.mark_single_row();
-        }
         let outcome = match self {
             PointPlan::Read(plan) => plan.run(cx, txn_continues, buffers, output).await,
             // Box the write futures, so that they do not enlarge the future of the more common

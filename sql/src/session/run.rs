@@ -17,13 +17,14 @@ use cairn_sql_parser::parse;
 use cairn_sql_planner::plan::{PlannedStatement, QueryKind, QueryPlan};
 use cairn_sql_types::batch::Batch;
 use cairn_sql_types::{Datum, TextContext, Type, TypeKind, interrupt, parse_text};
-use cairn_txn::{Savepoint, TxnError, TxnOptions};
+use cairn_txn::{Isolation, Savepoint, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
 use super::commands::context::CommandContext;
 use super::commands::current_of::bind_current_of;
 use super::commands::set::change_setting;
 use super::monitoring::StatementClass;
+use super::prepared::footprint::Footprint;
 use super::prepared::plan_cache::{Compiled, Executable, PlanKey};
 use super::prepared::portal::{PortalState, Prepared, RunningQuery};
 use super::retry::{RecordedQuery, RetryAction};
@@ -63,6 +64,14 @@ impl FetchOptions<'_> {
         open_only: false,
         is_last: false,
     };
+}
+
+/// The state of one attempt of a query.
+struct Attempt {
+    /// It may assume that its rows are in one shard, and be restarted if they are not.
+    may_restart: bool,
+    /// The statement has started in the transaction.
+    has_begun: bool,
 }
 
 /// Returns the command name of a query, for error messages.
@@ -306,6 +315,9 @@ impl Session {
         fetch: FetchOptions<'_>,
         sink: &mut dyn ResultSink,
     ) -> Result<(Option<String>, PortalState)> {
+        // A custom plan is built for one execution, so the generic one keeps the history.
+        let predictor = &compiled.query.as_ref().expect("a query").shard_predictor;
+        let mut attempt = Attempt { may_restart: predictor.expects_one_shard(), has_begun: false };
         let mut compiled = self.choose_plan(compiled, prepared, &params)?;
         self.begin_outermost().await;
         let mark = sink.mark();
@@ -323,8 +335,14 @@ impl Session {
             if fetch.open_only || tries > 0 {
                 self.fix_first_snapshot(compiled.query.as_ref().expect("a query"));
             }
-            let mut has_begun = false;
-            let outcome = self.try_query(&mut compiled, prepared, &params, fetch, sink, &mut has_begun).await;
+            attempt.has_begun = false;
+            let outcome = self.try_query(&mut compiled, prepared, &params, fetch, sink, &mut attempt).await;
+            if let Some(txn) = self.txn.as_deref_mut().filter(|_| !self.routines.is_nested())
+                && txn.txn.end_statement()
+            {
+                predictor.record_restart();
+                attempt.may_restart = false;
+            }
             let error = match outcome {
                 Ok(done) => {
                     prepared.inferred.confirm();
@@ -361,7 +379,7 @@ impl Session {
                 self.restart_transaction().await;
             } else {
                 let txn = self.txn.as_deref_mut().expect("the statement ran in a transaction");
-                if !has_begun {
+                if !attempt.has_begun {
                     // Otherwise the restart would undo the reads and writes of the previous
                     // statement.
                     txn.txn.begin_statement().await?;
@@ -396,8 +414,7 @@ impl Session {
         self.reserve_missing_sequences(tries).await
     }
 
-    /// Runs one attempt of a query. The tables are locked first; `has_begun` is set once the
-    /// statement has started in the transaction.
+    /// Runs one attempt of a query. The tables are locked first.
     async fn try_query(
         &mut self,
         compiled: &mut Arc<Compiled>,
@@ -405,7 +422,7 @@ impl Session {
         params: &Arc<[Datum]>,
         fetch: FetchOptions<'_>,
         sink: &mut dyn ResultSink,
-        has_begun: &mut bool,
+        attempt: &mut Attempt,
     ) -> Result<(Option<String>, PortalState)> {
         if self.txn.as_ref().is_some_and(|txn| txn.needs_safe_snapshot()) {
             self.wait_for_writers().await?;
@@ -418,7 +435,8 @@ impl Session {
             let ts = self.as_of_timestamp(&value)?;
             self.begin_historical_read(ts).await?;
         }
-        if self.txn.as_ref().is_some_and(|t| t.historical_catalog.is_some()) {
+        let mut locked;
+        let footprint = if self.txn.as_ref().is_some_and(|t| t.historical_catalog.is_some()) {
             if compiled.version != self.derived().version {
                 let statement = prepared.statement.as_ref().expect("historical reads are not fingerprinted");
                 let mut replanned = self.compile_statement(statement, &prepared.declared_types, None).await?;
@@ -432,34 +450,39 @@ impl Session {
             }
             let executable = compiled.query.as_ref().expect("a query");
             self.lock_tables(executable, compiled.version, false).await?;
+            None
         } else {
             // After two replans, accept the plan as long as its own tables are unchanged. Otherwise
             // constant DDL on other tables could starve the statement.
             let mut plans = 0;
             loop {
-                let executable = compiled.query.as_ref().expect("a query");
+                locked = compiled.clone();
+                let executable = locked.query.as_ref().expect("a query");
+                let footprint = self.route_statement(executable, params)?;
                 if self.try_lock_free_read(executable, compiled.version, fetch.open_only)
                     || self.try_defer_table_locks(executable, compiled.version)
                 {
-                    break;
+                    break footprint;
                 }
                 if self.lock_tables(executable, compiled.version, plans > 1).await? {
                     self.schedule_revalidation(executable);
-                    break;
+                    break footprint;
                 }
                 *compiled = self.replan_stale(prepared, params).await?;
                 plans += 1;
             }
-        }
+        };
         let compiled = compiled.clone();
         let executable = compiled.query.as_ref().expect("a query");
         if fetch.describe && executable.plan.returns_rows {
             sink.row_description(&executable.plan.columns, &[]);
         }
-        *has_begun = true;
+        attempt.has_begun = true;
         let before_rows = sink.mark();
-        let mut outcome =
-            self.execute_query((&compiled, &*prepared.text), executable, params, fetch, sink).await;
+        // A query that is fetched in parts reads on after its first rows were sent.
+        let runs_to_end = fetch.max_rows == 0 || executable.plan.changes_rows || executable.direct.is_some();
+        let scope = (footprint, attempt.may_restart && runs_to_end && !fetch.open_only);
+        let mut outcome = self.execute_query((&compiled, &*prepared.text), scope, params, fetch, sink).await;
         if self.txn.as_ref().is_some_and(|txn| txn.txn.defers_unique_checks()) {
             outcome = Box::pin(self.finish_autocommit_insert(executable, outcome, (sink, before_rows))).await;
             if self.txn.is_none() {
@@ -535,11 +558,12 @@ impl Session {
     async fn execute_query(
         &mut self,
         (compiled, text): (&Arc<Compiled>, &str),
-        executable: &Executable,
+        (footprint, may_restart): (Option<Footprint<'_>>, bool),
         params: &Arc<[Datum]>,
         fetch: FetchOptions<'_>,
         sink: &mut dyn ResultSink,
     ) -> Result<(Option<String>, PortalState)> {
+        let executable = compiled.query.as_deref().expect("a query");
         let (plan, started) = (executable.plan.clone(), self.monotonic_nanos());
         let mut eval = self.eval_context(params.clone(), plan.slots);
         bind_current_of(&self.cursors, &plan, &mut eval)?;
@@ -547,7 +571,13 @@ impl Session {
         self.prune_read_points(fetch.read_point);
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.txn.begin_statement().await?;
-        txn.txn.limit_reads(|| super::commands::ranges::read_spans(executable));
+        match footprint {
+            _ if may_restart && executable.direct.is_some() && txn.txn.expect_one_shard() => {}
+            Some(footprint) => {
+                footprint.declare_scope(&mut txn.txn, &self.node.db().store().cached_ranges(), may_restart);
+            }
+            None => {}
+        }
         if txn.explicit && txn.txn.has_strict_snapshot() {
             // As in PostgreSQL, take the snapshot before waiting for any row, even if no row is
             // read.
@@ -712,7 +742,7 @@ impl Session {
         max_rows: u32,
         sink: &mut dyn ResultSink,
     ) -> Result<bool> {
-        let (Some(txn), Some(view)) = (self.txn.as_deref_mut(), running.view) else {
+        let (Some(txn), Some(view)) = (self.txn.as_deref_mut(), &running.view) else {
             return Err(super::prepared::portal::no_portal(""));
         };
         // The command tag counts the rows of one Execute.
@@ -752,6 +782,9 @@ impl Session {
                     running.returned += 1;
                     left -= 1;
                     if sink.is_full() {
+                        if !running.done {
+                            self.forgo_restart()?;
+                        }
                         self.fix_snapshot_before_send(&running.compiled).await?;
                         sink.flush().await?;
                     }
@@ -775,6 +808,12 @@ impl Session {
         }
     }
 
+    /// Must precede an effect that rules out a retry of the outermost statement. Fails with a
+    /// retryable error if the statement needs another attempt with a wider snapshot first.
+    pub(super) fn forgo_restart(&mut self) -> Result<()> {
+        Ok(self.txn.as_deref_mut().map_or(Ok(()), |txn| txn.txn.forgo_restart())?)
+    }
+
     /// If a read-only plan is about to acquire the transaction's snapshot, fixes it so that it does
     /// not move at further shards. A single-row plan touches only one shard and does not need this.
     pub(super) fn fix_first_snapshot(&mut self, executable: &Executable) {
@@ -790,6 +829,7 @@ impl Session {
     async fn fix_snapshot_before_send(&mut self, compiled: &Compiled) -> Result<()> {
         let executable = compiled.query.as_ref().expect("a query");
         if let Some(txn) = self.txn.as_deref_mut()
+            && txn.options.isolation == Isolation::Serializable
             && txn.is_untouched()
             && !txn.options.is_strict
             && !executable.writes

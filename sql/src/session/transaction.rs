@@ -22,8 +22,8 @@ use cairn_sql_exec::point::PointPlan;
 use cairn_sql_exec::{Context, MemoryAccount};
 use cairn_sql_expr::EvalContext;
 use cairn_sql_parser::ast::{self, TransactionModes};
-use cairn_sql_types::Oid;
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
+use cairn_sql_types::{Datum, Oid};
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{CancelToken, Isolation, LockStrength, Savepoint, Txn, TxnError, TxnOptions};
 
@@ -32,6 +32,7 @@ use super::commands::constraints::{ConstraintTiming, check_all_deferred};
 use super::commands::cursor::hold_cursors;
 use super::commands::ddl::DdlEnvironment;
 use super::context::SessionContext;
+use super::prepared::footprint::Footprint;
 use super::prepared::plan_cache::Executable;
 use super::prepared::portal::PortalState;
 use super::{ResultSink, Session, Severity, SqlNode};
@@ -680,7 +681,7 @@ impl Session {
         let Some(txn) = self.txn.as_deref_mut().filter(|txn| txn.txn.has_many_marks()) else { return };
         let of_portals = self.portals.values().flat_map(|portal| {
             let view = match &portal.state {
-                PortalState::Running(running) => running.view.map(|view| view.point()),
+                PortalState::Running(running) => running.view.as_ref().map(|view| view.point()),
                 _ => None,
             };
             portal.bound_at.into_iter().chain(view)
@@ -746,6 +747,23 @@ impl Session {
         Ok(())
     }
 
+    /// Directs a statement's table locks to a shard that it uses anyway, and returns its footprint.
+    /// Returns `None` if the cluster has one shard.
+    pub(super) fn route_statement<'a>(
+        &mut self,
+        executable: &'a Executable,
+        params: &Arc<[Datum]>,
+    ) -> Result<Option<Footprint<'a>>> {
+        if !self.node.db().is_multi_shard() {
+            return Ok(None);
+        }
+        let footprint = executable.footprint().evaluate(&self.eval_context(params.clone(), 0));
+        if let Some(key) = footprint.routing_key(&self.node.db().store().cached_ranges()) {
+            self.txn.as_deref_mut().expect("statements run in transactions").txn.prefer_shard_of(&key)?;
+        }
+        Ok(Some(footprint))
+    }
+
     /// Locks a plan's tables against schema changes. Returns false if the plan is stale and must be
     /// rebuilt. With `ignore_unrelated`, a newer catalog is accepted as long as the plan's own
     /// tables and privileges are unchanged.
@@ -773,7 +791,6 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         txn.prepare_read(executable);
         txn.txn.take_deferred_locks(false).await?;
-        txn.txn.prefer_shard_of(|| executable.last_key())?;
         if executable.locks(txn.shared).nth(1).is_some() && txn.txn.should_prefetch() {
             let objects = txn.missing_locks(executable);
             txn.txn.prefetch_object_locks(objects).await?;
@@ -848,9 +865,6 @@ impl Session {
         // Read the watch first, as in [`Session::try_lock_free_read`].
         let watch = self.node.watch();
         if requested.is_empty() || self.node.is_publishing() || self.node.catalog_version() != version {
-            return false;
-        }
-        if txn.txn.prefer_shard_of(|| executable.last_key()).is_err() {
             return false;
         }
         txn.txn.defer_locks(requested.iter().map(|(id, strength)| (object_lock(*id), *strength)), watch);

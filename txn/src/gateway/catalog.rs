@@ -158,15 +158,17 @@ impl Db {
 }
 
 impl Txn {
-    /// Hints that the next operations use keys near `key`, so that weak locks are taken at that
-    /// key's shard. Ignored if the transaction already has state at its current participant.
-    #[inline]
-    pub fn prefer_shard_of(&mut self, key: impl FnOnce() -> Option<Bytes>) -> Result<(), TxnError> {
-        let current = self.participants.current();
-        if !self.db.is_multi_shard() || current.has_locks() || current.participant.has_begun() {
+    /// Hints that the next statement accesses `key`, so that its weak locks add no participant to
+    /// the commit. They are taken at that key's shard, unless the transaction has locks only
+    /// elsewhere.
+    pub fn prefer_shard_of(&mut self, key: &[u8]) -> Result<(), TxnError> {
+        if !self.db.is_multi_shard() {
             return Ok(());
         }
-        key().map_or(Ok(()), |key| self.route_to_key(&key))
+        let preferred = self.db.shard_id_of(key);
+        let holders = self.participants.iter().filter(|state| state.has_locks() || state.participant.has_begun());
+        let holder = holders.map(|state| state.shard_id).min_by_key(|shard_id| (*shard_id != preferred, *shard_id));
+        self.route_to_shard(holder.unwrap_or(preferred))
     }
 
     /// Returns whether the caller should use [`Txn::defer_locks`].

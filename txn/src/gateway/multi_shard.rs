@@ -16,9 +16,8 @@
 //!   only taken locks so far, the timestamp comes with the next lock. It can also request a global
 //!   snapshot ([`Txn::fix_snapshot`]).
 //! - The other levels cannot move a snapshot once it has been used. They acquire a *global*
-//!   snapshot, which is above the clocks of all leaseholders. Under READ COMMITTED, a single-row
-//!   statement is exempt, and one that declares its spans asks only their leaseholders
-//!   ([`Txn::limit_reads`]).
+//!   snapshot, which is above the clocks of all leaseholders. A READ COMMITTED statement can declare
+//!   a narrower scope instead ([`Txn::expect_one_shard`], [`Txn::limit_reads`]).
 //! - For a statement planned without table locks, each leaseholder that issues a timestamp also
 //!   checks its catalog version ([`super::catalog`]).
 //!
@@ -52,7 +51,7 @@ use super::participant::{Participant, RequestContext};
 use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::rpc::NodeRequest;
 use crate::state::read_set::ReadSet;
-use crate::txn::ParticipantState;
+use crate::txn::{ParticipantState, ScopeKind};
 use crate::{Isolation, Scan, Txn, TxnError};
 
 impl Txn {
@@ -63,9 +62,26 @@ impl Txn {
     }
 
     /// Returns whether the snapshot must be above the clocks of all leaseholders.
+    #[inline]
     pub(crate) fn needs_global_snapshot(&self) -> bool {
-        (self.options.isolation != Isolation::Serializable || self.snapshot.is_fixed)
-            && !self.statement.is_single_row
+        match self.options.isolation {
+            Isolation::ReadCommitted => !matches!(self.snapshot.scope.kind, ScopeKind::FirstRead),
+            Isolation::RepeatableRead => true,
+            Isolation::Serializable => self.snapshot.is_fixed,
+        }
+    }
+
+    /// Returns whether the acquired snapshot contains every commit that a shard had acknowledged
+    /// before.
+    #[inline]
+    pub(crate) fn is_snapshot_valid_at(&self, shard_id: ShardId) -> bool {
+        self.snapshot.scope.shards.contains(&shard_id) || self.is_snapshot_global() || self.options.as_of.is_some()
+    }
+
+    /// Returns whether the acquired snapshot must advance before it is used at a shard.
+    #[inline]
+    pub(crate) fn must_move_for(&self, shard_id: ShardId) -> bool {
+        self.options.isolation == Isolation::Serializable && !self.is_snapshot_valid_at(shard_id)
     }
 
     /// Returns whether the snapshot can be used unchanged at every shard.
@@ -89,7 +105,7 @@ impl Txn {
             let (known, read_ts) = (self.db.store().cached_ranges(), self.snapshot.read_ts);
             // Moving the snapshot can fail, so do it only if this particular shard has gained keys.
             if known.of_shard(shard_id).any(|range| read_ts.0 <= range.reassigned_at) {
-                self.participants.current_mut().is_snapshot_valid = false;
+                self.snapshot.scope.shards.retain(|valid| *valid != shard_id);
             }
         }
         Ok(())
@@ -101,10 +117,8 @@ impl Txn {
             return Ok(());
         }
         if !self.participants.switch_to_shard(shard_id) {
-            // A global snapshot is valid even at a shard that was split off after it was acquired.
-            let is_snapshot_valid = self.is_snapshot_global() || self.options.as_of.is_some();
             let participant = Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options);
-            self.participants.switch_to_new(ParticipantState::new(shard_id, participant, is_snapshot_valid));
+            self.participants.switch_to_new(ParticipantState::new(shard_id, participant));
         }
         if self.participants.current().pin.is_none() && !self.snapshot.is_pending && !self.options.is_unpinned
         {
@@ -154,47 +168,49 @@ impl Txn {
     #[boxed]
     pub(crate) async fn acquire_multi_shard_snapshot(&mut self) -> Result<Timestamp, TxnError> {
         self.ensure_pinned().await?;
-        let ts = match self.needs_global_snapshot() {
-            true => self.get_fixed_timestamp(self.statement.read_spans.as_deref()).await?,
-            false => self.get_shard_timestamp(false).await?,
+        let ts = match &self.snapshot.scope.kind {
+            ScopeKind::Spans(spans) => self.get_fixed_timestamp(Some(spans)).await?,
+            _ => self.get_shard_timestamp(self.needs_global_snapshot()).await?,
         };
-        if self.snapshot.is_pending {
-            self.adopt_snapshot(ts)?;
-        } else {
-            self.refresh_all_participants(ts).await?;
-        }
-        self.participants.current_mut().is_snapshot_valid = true;
+        self.move_snapshot_to(ts).await?;
+        self.snapshot.set_valid_at(self.current_shard());
         Ok(ts)
     }
 
-    /// Advances the snapshot, in one step, until it is valid at the participants for `shard_ids`.
+    /// Acquires or advances the snapshot, in one step, for reads at all of `shard_ids`.
     pub(crate) async fn validate_snapshot_at(&mut self, shard_ids: &[ShardId]) -> Result<(), TxnError> {
-        let mut sources: Vec<TimestampSource> = Vec::new();
-        for state in self.participants.iter() {
-            if !state.is_snapshot_valid && shard_ids.contains(&state.shard_id) {
-                sources.push((state.shard_id, Vec::new()));
-            }
+        if self.snapshot.is_pending && (self.needs_global_snapshot() || self.options.as_of.is_some()) {
+            return self.snapshot().await.map(drop);
         }
+        let missing = shard_ids.iter().filter(|shard_id| self.snapshot.is_pending || self.must_move_for(**shard_id));
+        let sources: Vec<TimestampSource> = missing.map(|shard_id| (*shard_id, Vec::new())).collect();
         if !sources.is_empty() {
             let ts = self.get_max_timestamp(|_| Some(sources.clone())).await?;
-            self.refresh_all_participants(ts).await?;
-            for state in self.participants.iter_mut() {
-                state.is_snapshot_valid |= shard_ids.contains(&state.shard_id);
-            }
+            self.move_snapshot_to(ts).await?;
+            shard_ids.iter().for_each(|shard_id| self.snapshot.set_valid_at(*shard_id));
         }
         Ok(())
+    }
+
+    /// Makes `ts`, which the current participant has issued or seen, the snapshot.
+    async fn move_snapshot_to(&mut self, ts: Timestamp) -> Result<(), TxnError> {
+        if self.snapshot.is_pending { self.adopt_snapshot(ts) } else { self.refresh_all_participants(ts).await }
     }
 
     /// Makes the snapshot global, so that it never has to move for another shard. Used if the
     /// snapshot is exported or the transaction must not fail. An existing snapshot is first
     /// advanced above the clocks of all leaseholders.
+    ///
+    /// Under READ COMMITTED, fails with [`TxnError::Retry`] if the statement has declared a scope.
     pub async fn fix_snapshot(&mut self) -> Result<(), TxnError> {
+        if !matches!(self.snapshot.scope.kind, ScopeKind::Global) {
+            self.leave_scope().await?;
+        }
         let may_move =
             !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
         if may_move && self.db.is_multi_shard() {
             let ts = self.get_shard_timestamp(true).await?;
             self.refresh_all_participants(ts).await?;
-            self.participants.iter_mut().for_each(|state| state.is_snapshot_valid = true);
         }
         self.snapshot.is_fixed = true;
         Ok(())

@@ -275,9 +275,9 @@ impl Txn {
             return Ok(None);
         }
         let part = self.route_scan(scan)?;
-        let at = self.next_read_ts().await?;
-        let TxnParts { participant, ctx, buffer, .. } = self.parts();
         let shard_scan = part.as_ref().unwrap_or(scan);
+        let at = self.read_ts_for(&shard_scan.start, Some(&shard_scan.end)).await?;
+        let TxnParts { participant, ctx, buffer, .. } = self.parts();
         let ScanResult { rows, mut resume, read_ts } =
             participant.scan(&ctx, shard_scan, at, buffer, row).await?;
         if at.is_zero() {
@@ -318,7 +318,7 @@ impl Txn {
         if batch.len() > 1 && self.needs_fetch(key, self.current_snapshot()) {
             Box::pin(self.prefetch_points(batch, None)).await?;
         }
-        let (hash, at) = (KeyHash::of(key), self.next_read_ts().await?);
+        let (hash, at) = (KeyHash::of(key), self.read_ts_for(key, None).await?);
         let TxnParts { participant, ctx, scratch, .. } = self.parts();
         let found = participant.read(&ctx, (key, hash), at, scratch).await?;
         if at.is_zero() {

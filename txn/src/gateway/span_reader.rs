@@ -86,7 +86,7 @@ impl Txn {
                 return Ok(None);
             }
             let leaseholder = Arc::clone(&local.leaseholder);
-            let read_ts = self.snapshot().await?;
+            let read_ts = self.snapshot_for(&scan.start, &scan.end).await?;
             let TxnParts { participant, ctx, .. } = self.parts();
             if let Participant::Local(local) = participant {
                 local.admit_scan(&ctx, scan, read_ts).await?;
@@ -96,7 +96,7 @@ impl Txn {
         if let Some(leaseholder) = self.direct_leaseholder().map(Cow::into_owned)
             && !self.has_intents_at(self.current_shard())
         {
-            let read_ts = self.snapshot().await?;
+            let read_ts = self.snapshot_for(&scan.start, &scan.end).await?;
             // The keys may have belonged to another shard at the snapshot, or may now. Leave that
             // to a normal request.
             if read_ts <= leaseholder.keys_gained_at
@@ -116,7 +116,7 @@ impl Txn {
         if self.intents.is_some() || self.snapshot.is_pending || self.options.as_of.is_some() {
             return Ok(None);
         }
-        let read_ts = self.snapshot.read_ts;
+        let read_ts = self.snapshot_for(&scan.start, &scan.end).await?;
         let Some(remote) = self.participants.current_mut().participant.as_remote() else { return Ok(None) };
         let local_scan = remote.take_local_scan(scan, read_ts)?;
         Ok(local_scan.map(|local_scan| ReadSource::LocalReplicas(Arc::clone(remote.client()), local_scan)))

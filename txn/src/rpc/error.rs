@@ -93,7 +93,7 @@ impl From<RetryReason> for WireRetryReason {
         match reason {
             RetryReason::ConcurrentUpdate => WireRetryReason::ConcurrentUpdate,
             RetryReason::ReadWriteConflict => WireRetryReason::ReadWriteConflict,
-            RetryReason::LeaseholderChanged => WireRetryReason::LeaseholderChanged,
+            RetryReason::LeaseholderChanged | RetryReason::SnapshotTooNarrow => WireRetryReason::LeaseholderChanged,
         }
     }
 }

@@ -208,7 +208,7 @@ pub(crate) fn split_by_shard(
 impl Db {
     /// Returns whether this node has known of more than one shard since it started.
     #[inline]
-    pub(crate) fn is_multi_shard(&self) -> bool {
+    pub fn is_multi_shard(&self) -> bool {
         self.is_multi_shard.load(Ordering::SeqCst)
     }
 

@@ -105,12 +105,11 @@ impl Txn {
         self.statement.nesting = Nesting::TopLevel;
         self.statement.validates_scans = false;
         self.statement.is_skip_locked_scan = false;
-        self.statement.is_single_row = false;
-        self.statement.read_spans = None;
+        self.statement.may_restart = false;
         self.statement.has_read = false;
         self.snapshot.has_view = false;
         self.snapshot.expected_catalog = None;
-        self.snapshot.is_pending = true;
+        self.renew_snapshot();
         self.deferred_locks = None;
         self.lock_prefetch = None;
         self.statement.defers_unique_checks = false;

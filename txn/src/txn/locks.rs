@@ -248,9 +248,11 @@ impl Txn {
         locks.record_lock(key, hash, strength, since);
         match at {
             Some(_) if self.snapshot.is_pending => return self.adopt_snapshot(ts),
-            Some(_) => {
+            Some(LockingRead { at, .. }) => {
                 self.snapshot.read_ts = ts.max(self.snapshot.read_ts);
-                self.participants.current_mut().is_snapshot_valid = true;
+                if at.is_zero() {
+                    self.snapshot.set_valid_at(self.current_shard());
+                }
             }
             None => {}
         }
@@ -267,7 +269,7 @@ impl Txn {
             && !self.snapshot.is_pending
             && self.snapshot.expected_catalog.is_none()
             && !self.has_read();
-        let at = if may_move && !self.participants.current().is_snapshot_valid {
+        let at = if may_move && self.must_move_for(self.current_shard()) {
             Timestamp::ZERO
         } else {
             self.next_read_ts().await?

@@ -9,6 +9,7 @@
 //! - `participants`: the transaction's state at each shard that it uses
 //! - `statement`: statement boundaries, nested statements and views
 //! - `snapshot`: acquiring, pinning and advancing the read timestamp
+//! - `scope`: the shards at which a READ COMMITTED snapshot is valid
 //! - `locks`: object locks and row locks
 //! - `write`: buffered writes
 //! - `savepoint`: savepoints, and deferred work that rolls back with them
@@ -22,6 +23,7 @@ mod locks;
 mod options;
 mod participants;
 mod savepoint;
+mod scope;
 mod snapshot;
 mod statement;
 mod write;
@@ -52,6 +54,8 @@ pub use options::{CancelToken, Isolation, TxnOptions};
 pub(crate) use participants::{ParticipantState, Participants};
 pub use savepoint::Savepoint;
 use savepoint::{DeferredItem, PRUNE_MARKS_THRESHOLD};
+pub(crate) use scope::ScopeKind;
+pub use scope::SnapshotScope;
 use snapshot::Snapshot;
 use statement::StatementState;
 pub use statement::{OuterStatement, ReadView, SavedReadState};
@@ -125,7 +129,7 @@ pub struct Txn {
 
 impl Txn {
     pub(crate) fn new(db: Arc<Db>, options: TxnOptions) -> Txn {
-        let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options), true);
+        let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options));
         Txn {
             db,
             participants: Participants::new(first),

@@ -28,8 +28,6 @@ pub(crate) struct ParticipantState {
     pub(crate) shard_id: ShardId,
     /// Executes requests at the shard's leaseholder.
     pub(crate) participant: Participant,
-    /// Whether the transaction's snapshot may be used at this shard.
-    pub(crate) is_snapshot_valid: bool,
     /// Protects the snapshot, and versions observed under locks at earlier snapshots, from garbage
     /// collection.
     pub(crate) pin: Option<SnapshotPin>,
@@ -167,12 +165,10 @@ impl ParticipantState {
     pub(crate) fn new(
         shard_id: ShardId,
         participant: Participant,
-        is_snapshot_valid: bool,
     ) -> ParticipantState {
         ParticipantState {
             shard_id,
             participant,
-            is_snapshot_valid,
             pin: None,
             locks: HeldLocks::default(),
             earlier_reads: ReadSet::default(),

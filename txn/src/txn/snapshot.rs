@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::injected;
+use cairn_raft::{ShardId, injected};
 
-use super::{Isolation, ParticipantState, Txn};
+use super::{Isolation, ParticipantState, SnapshotScope, Txn};
 use crate::gateway::participant::TxnParts;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::concurrent_update;
@@ -28,6 +28,7 @@ pub(crate) struct Snapshot {
     pub(super) max_nested_read_ts: Timestamp,
     /// Whether the next read acquires a new snapshot.
     pub(crate) is_pending: bool,
+    pub(crate) scope: SnapshotScope,
     /// SERIALIZABLE: the snapshot is valid at all shards and never has to move for one
     /// ([`Txn::fix_snapshot`]).
     pub(crate) is_fixed: bool,
@@ -46,19 +47,29 @@ impl Snapshot {
             start_ts: Timestamp::ZERO,
             max_nested_read_ts: Timestamp::ZERO,
             is_pending: true,
+            scope: SnapshotScope::default(),
             is_fixed: false,
             has_view: false,
             expected_catalog: None,
         }
     }
 
-    /// Sets the read timestamp to `ts`, which must be pinned.
-    fn set(&mut self, ts: Timestamp) {
+    /// Sets the read timestamp to `ts`, which must be pinned and valid at `shard_id`.
+    fn set(&mut self, ts: Timestamp, shard_id: ShardId) {
         self.read_ts = ts;
+        self.scope.shards.clear();
+        self.scope.shards.push(shard_id);
         if self.start_ts.is_zero() {
             self.start_ts = ts;
         }
         self.is_pending = false;
+    }
+
+    /// Records that the snapshot has moved above the clock of a shard's leaseholder.
+    pub(crate) fn set_valid_at(&mut self, shard_id: ShardId) {
+        if !self.scope.shards.contains(&shard_id) {
+            self.scope.shards.push(shard_id);
+        }
     }
 
     /// Returns the highest timestamp that any read used. The locks must have been held up to it.
@@ -101,11 +112,11 @@ impl Txn {
         }
     }
 
-    /// Returns a read timestamp that is valid at the current participant, acquiring or moving it if
-    /// necessary.
+    /// Returns the read timestamp, acquiring it if necessary. Under SERIALIZABLE, it is moved until
+    /// it is valid at the current participant.
     #[inline]
     pub(crate) async fn snapshot(&mut self) -> Result<Timestamp, TxnError> {
-        if !self.snapshot.is_pending && self.participants.current().is_snapshot_valid {
+        if !self.snapshot.is_pending && !self.must_move_for(self.current_shard()) {
             return Ok(self.snapshot.read_ts);
         }
         self.acquire_snapshot().await
@@ -128,7 +139,7 @@ impl Txn {
                 let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: as_of, threshold })?;
                 self.participants.current_mut().pin = Some(pin);
             }
-            self.snapshot.set(as_of);
+            self.snapshot.set(as_of, self.current_shard());
         } else if self.uses_remote_snapshot() {
             self.ensure_pinned().await?;
             let parts = self.parts();
@@ -146,7 +157,7 @@ impl Txn {
                 }
                 local.leaseholder.check_catalog_version(self.db.node, self.snapshot.expected_catalog)?;
             }
-            self.snapshot.set(ts);
+            self.snapshot.set(ts, self.current_shard());
         }
         Ok(self.snapshot.read_ts)
     }
@@ -165,7 +176,7 @@ impl Txn {
     /// snapshot as part of that read; the caller must then call [`Txn::adopt_snapshot`].
     #[inline]
     pub(crate) async fn next_read_ts(&mut self) -> Result<Timestamp, TxnError> {
-        if !self.snapshot.is_pending && self.participants.current().is_snapshot_valid {
+        if !self.snapshot.is_pending && !self.must_move_for(self.current_shard()) {
             return Ok(self.snapshot.read_ts);
         }
         if !self.uses_remote_snapshot() {
@@ -185,10 +196,7 @@ impl Txn {
         {
             return Err(malformed());
         }
-        self.snapshot.set(ts);
-        let everywhere = self.is_snapshot_global();
-        self.participants.iter_mut().for_each(|state| state.is_snapshot_valid = everywhere);
-        self.participants.current_mut().is_snapshot_valid = true;
+        self.snapshot.set(ts, self.current_shard());
         Ok(())
     }
 

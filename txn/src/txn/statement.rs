@@ -4,24 +4,23 @@
 //! does not see its own writes (invariant `write-sequence-numbers`). Nested statements, views and
 //! latest reads change the read position temporarily and then restore it.
 
-use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
-use super::{Isolation, ParticipantState, Savepoint, Txn};
+use super::{Isolation, ParticipantState, Savepoint, SnapshotScope, Txn};
 use crate::TxnError;
 use crate::gateway::participant::Participant;
 use crate::leaseholder::commit::{concurrent_update, leaseholder_changed};
 
 /// The read position of a statement that continues after later statements have run, such as a
 /// portal that is fetched in batches (invariant `write-sequence-numbers`).
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ReadView {
     seq: SeqNum,
     /// The statement's own snapshot under READ COMMITTED. `None` at the other levels, which use the
     /// transaction's current snapshot.
-    snapshot: Option<Timestamp>,
+    snapshot: Option<(Timestamp, SnapshotScope)>,
 }
 
 impl ReadView {
@@ -36,6 +35,7 @@ impl ReadView {
 pub struct SavedReadState {
     read_seq: SeqNum,
     read_ts: Timestamp,
+    scope: SnapshotScope,
     is_snapshot_pending: bool,
     statement_has_read: bool,
 }
@@ -59,10 +59,10 @@ pub(crate) struct StatementState {
     pub(super) start_seq: SeqNum,
     /// Whether the statement has read anything at its snapshot.
     pub(crate) has_read: bool,
-    /// READ COMMITTED: the statement's snapshot may move ([`Txn::mark_single_row`]).
-    pub(crate) is_single_row: bool,
-    /// See [`Txn::limit_reads`].
-    pub(crate) read_spans: Option<Vec<(Bytes, Bytes)>>,
+    /// The outermost statement has called [`Txn::expect_one_shard`].
+    pub(super) may_restart: bool,
+    /// See [`Txn::end_statement`].
+    pub(super) has_exceeded_scope: bool,
     pub(super) nesting: Nesting,
     /// The read sequence numbers of the enclosing statements.
     pub(super) outer_read_seqs: Vec<SeqNum>,
@@ -113,47 +113,14 @@ impl Txn {
         self.advance_command();
         self.statement.start_seq = self.statement.read_seq;
         self.read_points.0.clear();
-        (self.statement.has_read, self.statement.is_single_row) = (false, false);
-        self.statement.read_spans = None;
+        (self.statement.has_read, self.statement.may_restart) = (false, false);
         if self.options.isolation == Isolation::ReadCommitted
             && self.options.as_of.is_none()
             && (self.snapshot.read_ts.is_zero() || !injected!(self.db.config.faults, one_snapshot))
         {
-            self.snapshot.is_pending = true;
+            self.renew_snapshot();
         }
         Ok(())
-    }
-
-    /// Declares that the new statement reads one row by key, and otherwise only rows that it has
-    /// locked. A move of its snapshot is then unobservable, so READ COMMITTED need not acquire one
-    /// that is valid at all shards.
-    #[inline]
-    pub fn mark_single_row(&mut self) {
-        let is_own_snapshot = self.snapshot.is_pending
-            && !self.snapshot.has_view
-            && self.statement.nesting == Nesting::TopLevel;
-        self.statement.is_single_row = self.options.isolation == Isolation::ReadCommitted && is_own_snapshot;
-    }
-
-    /// Revokes [`Txn::mark_single_row`], because the statement is about to read other keys that
-    /// must match the version of the row that it has read. The snapshot contains the commits that
-    /// wrote them, so it is used unchanged at every shard.
-    pub fn hold_snapshot(&mut self) {
-        if std::mem::take(&mut self.statement.is_single_row) && !self.snapshot.is_pending {
-            self.participants.iter_mut().for_each(|state| state.is_snapshot_valid = true);
-        }
-    }
-
-    /// Declares the bounded spans within which the new statement reads at its snapshot, if `spans`
-    /// knows them. Under READ COMMITTED, only their leaseholders are then asked for the snapshot.
-    #[inline]
-    pub fn limit_reads(&mut self, spans: impl FnOnce() -> Option<Vec<(Bytes, Bytes)>>) {
-        if self.db.is_multi_shard()
-            && self.options.isolation == Isolation::ReadCommitted
-            && self.statement.nesting == Nesting::TopLevel
-        {
-            self.statement.read_spans = spans();
-        }
     }
 
     /// Begins a part of the running statement that behaves like a statement of its own: it sees the
@@ -165,9 +132,8 @@ impl Txn {
         }
         self.advance_command();
         if self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
-            self.snapshot.is_pending = true;
-            (self.statement.has_read, self.statement.is_single_row) = (false, false);
-            self.statement.read_spans = None;
+            self.renew_snapshot();
+            self.statement.has_read = false;
         }
     }
 
@@ -179,7 +145,6 @@ impl Txn {
     /// statement sees.
     pub fn enter_statement(&mut self, frozen: bool) -> OuterStatement {
         let read_state = self.save_read_state();
-        self.statement.read_spans = None;
         // The outer statement will use its snapshot again. At the other levels there is only the
         // transaction's snapshot.
         self.snapshot.has_view |=
@@ -204,6 +169,7 @@ impl Txn {
         if !was_frozen && self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
             self.snapshot.max_nested_read_ts = self.snapshot.highest_read_ts();
             self.snapshot.read_ts = outer.read_state.read_ts;
+            self.snapshot.scope = outer.read_state.scope;
             self.snapshot.is_pending = outer.read_state.is_snapshot_pending;
             self.statement.has_read = outer.read_state.statement_has_read;
         }
@@ -229,7 +195,7 @@ impl Txn {
     pub async fn view(&mut self) -> Result<ReadView, TxnError> {
         let mut snapshot = None;
         if self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
-            snapshot = Some(self.snapshot().await?);
+            snapshot = Some((self.snapshot().await?, self.snapshot.scope.clone()));
             self.snapshot.has_view = true;
         }
         self.mark(self.statement.read_seq);
@@ -237,11 +203,11 @@ impl Txn {
     }
 
     /// Reads at `view` until [`Txn::leave_view`].
-    pub fn enter_view(&mut self, view: ReadView) -> SavedReadState {
+    pub fn enter_view(&mut self, view: &ReadView) -> SavedReadState {
         let saved = self.save_read_state();
         self.statement.read_seq = view.seq;
-        if let Some(ts) = view.snapshot {
-            self.snapshot.read_ts = ts;
+        if let Some((ts, scope)) = &view.snapshot {
+            (self.snapshot.read_ts, self.snapshot.scope) = (*ts, scope.clone());
             self.snapshot.is_pending = false;
             // The snapshot has been used, so it must not move.
             self.statement.has_read = true;
@@ -255,7 +221,7 @@ impl Txn {
         self.statement.read_seq = saved.read_seq;
         self.read_points.0.clear();
         if self.snapshot.has_view {
-            self.snapshot.read_ts = saved.read_ts;
+            (self.snapshot.read_ts, self.snapshot.scope) = (saved.read_ts, saved.scope);
             self.snapshot.is_pending = saved.is_snapshot_pending;
             self.statement.has_read = saved.statement_has_read;
         }
@@ -278,7 +244,7 @@ impl Txn {
     pub fn begin_latest_read(&mut self, ts: Timestamp, validate: bool) -> SavedReadState {
         self.statement.validates_scans = validate;
         let saved = SavedReadState { statement_has_read: true, ..self.save_read_state() };
-        self.override_read_ts(ts);
+        self.override_read_ts(ts, SnapshotScope::default());
         self.snapshot.is_pending = false;
         saved
     }
@@ -286,15 +252,15 @@ impl Txn {
     /// Sets the read timestamp at the start or end of a latest read. Does nothing under
     /// SERIALIZABLE: its snapshot is already there, may have advanced further on reaching another
     /// shard ([`crate::gateway::multi_shard`]), and must never move back.
-    fn override_read_ts(&mut self, ts: Timestamp) {
+    fn override_read_ts(&mut self, ts: Timestamp, scope: SnapshotScope) {
         if self.options.isolation != Isolation::Serializable {
-            self.snapshot.read_ts = ts;
+            (self.snapshot.read_ts, self.snapshot.scope) = (ts, scope);
         }
     }
 
     /// Ends [`Txn::begin_latest_read`].
     pub fn end_latest_read(&mut self, saved: SavedReadState) {
-        self.override_read_ts(saved.read_ts);
+        self.override_read_ts(saved.read_ts, saved.scope);
         self.snapshot.is_pending = saved.is_snapshot_pending;
         self.statement.has_read = saved.statement_has_read;
         self.statement.validates_scans = false;
@@ -331,7 +297,7 @@ impl Txn {
             // A historical read keeps its timestamp, and the data there cannot change.
             _ if self.options.as_of.is_some() => Ok(()),
             Isolation::ReadCommitted => {
-                self.snapshot.is_pending = true;
+                self.renew_snapshot();
                 Ok(())
             }
             Isolation::RepeatableRead if self.snapshot.read_ts.is_zero() => Ok(()),
@@ -349,6 +315,7 @@ impl Txn {
         SavedReadState {
             read_seq: self.statement.read_seq,
             read_ts: self.snapshot.read_ts,
+            scope: self.snapshot.scope.clone(),
             is_snapshot_pending: self.snapshot.is_pending,
             statement_has_read: self.statement.has_read,
         }

@@ -42,7 +42,7 @@ fn begin(db: &Arc<Db>, session: u64) -> Txn {
 
 /// Locks `table` at the shard that contains `row`.
 async fn lock_at(txn: &mut Txn, row: &str, table: &str, strength: LockStrength) -> Result<(), TxnError> {
-    txn.prefer_shard_of(|| Some(bytes(row)))?;
+    txn.prefer_shard_of(row.as_bytes())?;
     txn.lock(table.as_bytes(), strength).await
 }
 
@@ -62,7 +62,7 @@ async fn select(db: &Arc<Db>, isolation: Isolation, plan_version: CatalogVersion
     let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
     txn.expect_catalog_version(plan_version);
     txn.begin_statement().await?;
-    txn.mark_single_row();
+    txn.expect_one_shard();
     txn.get(b"m").await?;
     txn.commit().await.map(|_| ())
 }
@@ -72,7 +72,7 @@ async fn update(db: &Arc<Db>, isolation: Isolation, plan_version: CatalogVersion
     let mut txn = db.begin(TxnOptions { isolation, ..TxnOptions::default() });
     txn.defer_locks([(bytes(TABLE), RowExclusive)], plan_version);
     txn.begin_statement().await?;
-    txn.mark_single_row();
+    txn.expect_one_shard();
     txn.get_for_update(b"m").await?;
     txn.put(bytes("m"), bytes("1")).await?;
     txn.take_deferred_locks(true).await?;
@@ -222,7 +222,7 @@ fn table_locks_conflict_across_shards() {
         {
             let (mut holder, mut other) = (begin(&dbs[0], 1), begin(&dbs[1], 2));
             lock_at(&mut holder, "t", TABLE, held).await.expect("free");
-            other.prefer_shard_of(|| Some(bytes("m"))).expect("known");
+            other.prefer_shard_of(b"m").expect("known");
             let is_granted = other.try_lock(TABLE.as_bytes(), requested).await.expect("request succeeds");
             assert_eq!(is_granted, !held.conflicts().contains(requested), "{held:?} {requested:?}");
             // A denied request holds no lock on any shard. A lock held on all shards is listed
@@ -407,7 +407,7 @@ fn strong_lock_applies_to_a_shard_that_is_created_under_it() {
                 }
                 let other = cluster.db(first).expect("node is running");
                 let (plan_version, mut writer) = (current_version(&other).await, begin(&other, 2));
-                writer.prefer_shard_of(|| Some(bytes("m"))).expect("known");
+                writer.prefer_shard_of(b"m").expect("known");
                 let is_granted = writer.try_lock(TABLE.as_bytes(), RowExclusive).await.expect("available");
                 assert_eq!(is_granted, strength.is_none());
                 match txn.commit().await {
@@ -598,7 +598,7 @@ fn table_lock_is_validated_if_only_a_nested_statement_has_read() {
         txn.begin_statement().await.expect("begins");
         assert!(cluster.transfer_lease_of(b"a", (first + 2) % NODES).await);
         cluster.sleep_ms(200).await;
-        txn.mark_single_row();
+        txn.expect_one_shard();
         assert_eq!(txn.get(b"m").await.expect("get"), None);
         txn.leave_statement(outer);
         let committed = txn.commit().await;

@@ -73,6 +73,10 @@ pub enum RetryReason {
     /// The leaseholder does not know the transaction, or does not own its keys.
     #[error("could not serialize access due to a change of the leaseholder")]
     LeaseholderChanged,
+    /// A READ COMMITTED statement needs a snapshot that is valid at more shards. Only a gateway
+    /// raises this.
+    #[error("could not serialize access because the snapshot does not cover all shards that are read")]
+    SnapshotTooNarrow,
 }
 
 /// The lock requests that form a deadlock, starting with the victim's. Each waits for the session

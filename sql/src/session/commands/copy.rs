@@ -123,6 +123,7 @@ async fn try_copy(
             let executable = Executable::new(plan)?;
             // COPY TO is never retried, so fix the snapshot up front.
             session.fix_first_snapshot(&executable);
+            session.route_statement(&executable, &Arc::default())?;
             if !session.lock_tables(&executable, compiled.version, true).await? {
                 return Ok(None);
             }

@@ -158,7 +158,7 @@ impl Cursors {
     /// Returns the read points of the running cursors.
     pub fn read_points(&self) -> impl Iterator<Item = cairn_txn::Savepoint> {
         let running = self.open.values().filter_map(|cursor| cursor.running.as_ref());
-        running.filter_map(|running| running.view.map(|view| view.point()))
+        running.filter_map(|running| running.view.as_ref().map(|view| view.point()))
     }
 
     /// Returns a cursor's query and the primary keys of its current row, if it is on a row.
@@ -478,7 +478,7 @@ async fn read_cursor_batch(session: &mut Session, cursor: &mut Cursor) -> Result
             "cannot read from a cursor whose transaction has ended",
         ));
     };
-    let remaining = txn.txn.enter_view(running.view.expect("a cursor has a read view"));
+    let remaining = txn.txn.enter_view(running.view.as_ref().expect("a cursor has a read view"));
     let batch = session.next_checked_batch(running).await;
     let txn = session.txn.as_deref_mut().expect("a fetch does not end the transaction");
     txn.txn.leave_view(remaining);

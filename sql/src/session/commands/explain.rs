@@ -141,6 +141,7 @@ async fn explain_lines(
     let meters = ExecState::instrumented(count_nodes(&plan.root));
     let executable = Executable::new(plan)?;
     session.ensure_transaction();
+    session.route_statement(&executable, &params)?;
     if !session.lock_tables(&executable, version, true).await? {
         return Ok(None);
     }

@@ -67,21 +67,6 @@ pub(crate) fn can_bulk_load(db: &Db, table: &TableDesc, has_keys: bool) -> bool 
     })
 }
 
-/// Returns the spans of all indexes that the plan may read, unless it may read other keys too.
-pub(crate) fn read_spans(executable: &Executable) -> Option<Vec<(Bytes, Bytes)>> {
-    let plan = &executable.plan;
-    if executable.may_leak()
-        || executable.reads_catalog
-        || executable.reads_other_keys
-        || !plan.inheritance_trees.is_empty()
-    {
-        return None;
-    }
-    let span =
-        |id| (Bytes::copy_from_slice(&key::index_prefix(id)), Bytes::copy_from_slice(&key::index_end(id)));
-    Some(executable.tables.iter().flat_map(|table| &table.indexes).map(|index| span(index.id)).collect())
-}
-
 /// Returns whether the plan may read from more than one shard.
 pub(crate) fn may_span_shards(db: &Db, executable: &Executable) -> bool {
     let range_cache = db.store().cached_ranges();

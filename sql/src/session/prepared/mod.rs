@@ -3,6 +3,7 @@
 
 pub(crate) mod compile;
 pub(crate) mod describe;
+pub(crate) mod footprint;
 pub(crate) mod inferred_types;
 pub(crate) mod plan_cache;
 pub(crate) mod plan_choice;

@@ -6,9 +6,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use cairn_sql_catalog::read_set::CatalogReadSet;
-use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::system::Rows;
 use cairn_sql_catalog::{Catalog, TableDesc};
 use cairn_sql_exec::dml::bulk::BULK_THRESHOLD_ROWS;
@@ -22,6 +20,7 @@ use cairn_txn::LockStrength;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::footprint::{FootprintPlan, ShardPredictor};
 use super::plan_choice::{PlanChoice, PlannedSizes};
 use crate::Result;
 use crate::session::node::statement_stats::StatementStatsEntry;
@@ -81,6 +80,8 @@ pub struct Executable {
     pub needs_catalog_check: bool,
     /// Whether it calls user-defined routines.
     pub calls_routines: bool,
+    footprint: OnceLock<FootprintPlan>,
+    pub shard_predictor: ShardPredictor,
 }
 
 impl Executable {
@@ -129,6 +130,8 @@ impl Executable {
             needs_catalog_check,
             writes: plan.changes_rows || plan.locks_rows,
             plan: plan.clone(),
+            footprint: OnceLock::new(),
+            shard_predictor: ShardPredictor::default(),
         })
     }
 
@@ -159,11 +162,10 @@ impl Executable {
         }
     }
 
-    /// Returns a key at the end of the first table that stores rows. If any part of the table has
-    /// its own shard, the end does. Rows without a primary key are also inserted there.
-    pub fn last_key(&self) -> Option<Bytes> {
-        let primary = self.tables.iter().find_map(|table| table.indexes.first())?;
-        Some([&index_prefix(primary.id)[..], &[u8::MAX]].concat().into())
+    /// Returns the plan for computing the statement's keys. Only clusters with several shards need
+    /// it, so it is built on first use.
+    pub fn footprint(&self) -> &FootprintPlan {
+        self.footprint.get_or_init(|| FootprintPlan::new(self))
     }
 
     /// Returns whether the tables, and the roles if the plan depends on them, are unchanged in

@@ -106,13 +106,15 @@ impl Session {
         }));
     }
 
-    /// Records that a routine did something that cannot be undone. This disables both statement and
-    /// transaction retries.
-    pub(super) fn mark_unrepeatable(&mut self) {
+    /// Records that a routine is about to do something that cannot be undone. This disables both
+    /// statement and transaction retries.
+    pub(super) fn mark_unrepeatable(&mut self) -> Result<()> {
+        self.forgo_restart()?;
         if let Some(start_state) = &mut self.routines.statement_start {
             start_state.is_unrepeatable = true;
         }
         self.effects.lock().volatile_log.mark_unrepeatable();
+        Ok(())
     }
 
     /// Undoes the changes that routines made to the schema, settings and cursors, for a retry of

@@ -114,11 +114,12 @@ impl Session {
 
     /// Records that a routine moves or closes a cursor. If the cursor is older than the outermost
     /// statement, this cannot be undone and disables retries.
-    pub(super) fn record_cursor_change(&mut self, name: &str) {
+    pub(super) fn record_cursor_change(&mut self, name: &str) -> Result<()> {
         let (number, start_state) = (self.cursors.number_of(name), self.routines.statement_start.as_ref());
         if number.zip(start_state).is_none_or(|(number, start_state)| number <= start_state.last_portal) {
-            self.mark_unrepeatable();
+            self.mark_unrepeatable()?;
         }
+        Ok(())
     }
 
     /// Executes FETCH or MOVE.
@@ -152,7 +153,7 @@ impl Session {
             FetchDirection::BackwardAll => M::BackwardAll,
         };
         let cursor = Ident { name: self.cursor_name(frame, slot)?, position: 0 };
-        self.record_cursor_change(&cursor.name);
+        self.record_cursor_change(&cursor.name)?;
         let fetch = ast::Fetch { cursor, direction, is_move: into.is_none() };
         let mut sink = super::statement::CollectingSink::default();
         let moved = fetch_rows(self, &fetch, &[], true, &mut sink).await?;
@@ -169,7 +170,7 @@ impl Session {
     /// Executes CLOSE.
     pub(super) fn close_variable(&mut self, frame: &Frame, slot: usize) -> Result<()> {
         let name = self.cursor_name(frame, slot)?;
-        self.record_cursor_change(&name);
+        self.record_cursor_change(&name)?;
         self.cursors.close(Some(&name))
     }
 }

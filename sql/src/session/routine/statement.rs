@@ -98,16 +98,21 @@ impl Session {
                 outcome.count,
             ));
         }
-        loop {
-            let executable = compiled.query.as_ref().expect("a query");
-            if self.lock_tables(executable, compiled.version, true).await? {
-                break;
+        if is_cursor {
+            // A cursor can outlive the outermost statement.
+            self.forgo_restart()?;
+        }
+        let mut locked;
+        let (executable, footprint) = loop {
+            locked = compiled.query.clone().expect("a query");
+            let footprint = self.route_statement(&locked, &params)?;
+            if self.lock_tables(&locked, compiled.version, true).await? {
+                break (&*locked, footprint);
             }
             compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
             let planned = compiled.planned.query();
             planned.map_or(Ok(()), |query| self.check_privileges(&query.required_privileges))?;
-        }
-        let executable = compiled.query.as_ref().expect("a query");
+        };
         let plan = executable.plan.clone();
         if plan.changes_rows || plan.locks_rows {
             let verb = crate::session::run::query_command_name(&plan);
@@ -127,6 +132,9 @@ impl Session {
         eval.statement_time = frame.eval.statement_time;
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
         txn.txn.begin_statement().await?;
+        if let Some(footprint) = footprint {
+            footprint.declare_scope(&mut txn.txn, &self.node.db().store().cached_ranges(), true);
+        }
         let columns = fields(&plan.columns);
         if let Some(direct) = executable.direct.as_ref().filter(|_| !is_cursor) {
             let (memory, mut found) = (MemoryAccount::new(usize::MAX), VecDeque::new());
@@ -153,8 +161,8 @@ impl Session {
             self.prune_read_points(None);
             let txn = self.txn.as_deref_mut().expect("routines run in transactions");
             let view = txn.txn.view().await?;
-            running.view = Some(view);
             let _point = Some(self.routines.register_read_point(view.point()));
+            running.view = Some(view);
             return Ok((NestedRows { columns, running: Some(running), _point, ..NestedRows::empty() }, 0));
         }
         // A data-modifying statement runs to completion.
@@ -244,7 +252,7 @@ impl Session {
                 continue;
             }
             let Some(running) = &mut rows.running else { return Ok(None) };
-            let view = running.view.expect("an open query has a read view");
+            let view = running.view.as_ref().expect("an open query has a read view");
             let saved = self.txn.as_deref_mut().expect("routines run in transactions").txn.enter_view(view);
             let batch = self.next_checked_batch(running).await;
             self.txn.as_deref_mut().expect("a read does not end the transaction").txn.leave_view(saved);
@@ -361,9 +369,9 @@ impl Session {
             return Err(SqlError::new(SqlState::ACTIVE_TRANSACTION, message));
         }
         match utility {
-            U::Fetch(fetch) => self.record_cursor_change(&fetch.cursor.name),
-            U::Close(Some(cursor)) => self.record_cursor_change(&cursor.name),
-            U::Close(None) | U::Prepare { .. } | U::Deallocate(_) => self.mark_unrepeatable(),
+            U::Fetch(fetch) => self.record_cursor_change(&fetch.cursor.name)?,
+            U::Close(Some(cursor)) => self.record_cursor_change(&cursor.name)?,
+            U::Close(None) | U::Prepare { .. } | U::Deallocate(_) => self.mark_unrepeatable()?,
             _ => {}
         }
         let work = StatementToRun {

@@ -95,9 +95,6 @@ impl Txn {
         if shard_ids.len() == 1 {
             return self.next_read_ts().await;
         }
-        if self.snapshot.is_pending {
-            self.snapshot().await?;
-        }
         self.open_participants(shard_ids).await?;
         self.validate_snapshot_at(shard_ids).await?;
         Ok(self.snapshot.read_ts)

@@ -88,12 +88,13 @@ pub async fn load(txn: &mut Txn, values: &[(&[u8], Reference)]) -> Result<Vec<Ve
         return Ok(Vec::new());
     }
     memory::check_copy(2 * values.iter().map(|(_, reference)| reference.bytes()).sum::<usize>())?;
-    txn.hold_snapshot();
+    let scope = txn.begin_dependent_reads();
     // SKIP LOCKED may omit a row, but not a part of one.
     let skips_locked = txn.is_skip_locked_scan();
     txn.set_skip_locked_scan(false);
     let loaded = read_chunks(txn, values).await;
     txn.set_skip_locked_scan(skips_locked);
+    txn.end_dependent_reads(scope);
     loaded
 }
 

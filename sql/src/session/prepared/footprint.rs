@@ -1,0 +1,250 @@
+//! The footprint of a statement: the keys that it can access, as far as its plan and parameters
+//! tell.
+//!
+//! In a cluster with several shards, the footprint determines where the statement takes its table
+//! locks, and which leaseholders READ COMMITTED asks for the snapshot. A transaction whose rows are
+//! in one shard thus involves no other. The transaction layer checks every read against the
+//! snapshot's scope, so an inaccurate footprint costs only a restart.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use bytes::Bytes;
+use cairn_raft::{Ranges, ShardId};
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::key;
+use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_expr::func::Volatility;
+use cairn_sql_expr::{EvalContext, Scalar};
+use cairn_sql_planner::plan::access::AccessPlan;
+use cairn_sql_planner::plan::physical::{AccessPath, KeyCondition, Node, Op, children};
+use cairn_txn::Txn;
+
+use super::plan_cache::Executable;
+
+type Span = (Bytes, Bytes);
+
+/// A plan of at most this estimated cost is cheap enough to be restarted. It corresponds to about
+/// 1,500 row fetches. For larger plans, a request for the snapshot is negligible.
+const MAX_RESTART_COST: f64 = 500.0;
+
+/// Bounds the work per execution for plans over many partitions.
+const MAX_KEYED_ACCESSES: usize = 32;
+
+/// After a restart, a statement assumes for this many executions that it needs several shards.
+const RESTART_BACKOFF: u32 = 64;
+
+/// The part of a footprint that depends only on the plan.
+pub struct FootprintPlan {
+    /// The accesses whose keys follow from the parameters, each with the span of its whole index.
+    keyed: Vec<(TableLayout, AccessPlan, Span)>,
+    /// The indexes in which it looks up keys that it finds in rows.
+    probed: Vec<Span>,
+    /// The primary index into which it inserts unknown keys, which usually ascend.
+    appended: Option<Span>,
+    /// Other spans that it may read at its snapshot, such as the indexes of the tables that it
+    /// writes. `None` if it may read anything.
+    others: Option<Vec<Span>>,
+    is_restartable: bool,
+}
+
+/// The footprint of one execution.
+pub struct Footprint<'a> {
+    plan: &'a FootprintPlan,
+    /// One span for each of [`FootprintPlan::keyed`] that can match a row.
+    spans: Vec<Span>,
+}
+
+/// Predicts whether the next execution of a statement stays within one shard.
+#[derive(Default)]
+pub struct ShardPredictor {
+    /// The executions left until it is tried again.
+    backoff: AtomicU32,
+}
+
+impl FootprintPlan {
+    pub fn new(executable: &Executable) -> FootprintPlan {
+        let plan = &executable.plan;
+        let reads_anything = executable.reads_catalog || executable.reads_other_keys;
+        let mut footprint = FootprintPlan {
+            keyed: Vec::new(),
+            probed: Vec::new(),
+            appended: None,
+            others: (!reads_anything && !executable.may_leak()).then(Vec::new),
+            is_restartable: !reads_anything
+                && !plan.reads_with_side_effects
+                && plan.root.cost <= MAX_RESTART_COST,
+        };
+        footprint.add_node(&plan.root);
+        if executable.writes {
+            // Rows can be routed to partitions that the plan does not list.
+            footprint.others.take_if(|_| !plan.inheritance_trees.is_empty());
+            executable.tables.iter().for_each(|table| footprint.add_other_indexes(table));
+        }
+        footprint
+    }
+
+    fn add_node(&mut self, node: &Node) {
+        children(node).into_iter().for_each(|child| self.add_node(child));
+        match &node.op {
+            Op::TableScan { table, access, .. } | Op::LookupJoin { table, access, .. } => {
+                if access.nearest_to().is_some() {
+                    // The search of a vector index can read all rows that are not in it yet.
+                    self.is_restartable = false;
+                    self.add_other_indexes(table);
+                }
+                let is_keyed = self.add_keyed(table, access);
+                if !is_keyed {
+                    self.probed.push(index_span(table, access.index));
+                }
+                if access.index != 0 {
+                    self.probed.push(index_span(table, 0));
+                }
+            }
+            Op::Insert { table, input, values, .. } if !table.indexes.is_empty() => {
+                let first_row = match &input.op {
+                    Op::Values { rows } => rows.first(),
+                    _ => None,
+                };
+                let value_of = |position: usize| {
+                    let mut value = values.get(position)?.clone();
+                    substitute(&mut value, first_row?);
+                    Some(value)
+                };
+                let columns = table.indexes[0].columns.iter();
+                let prefix: Vec<_> = columns.map_while(|column| value_of(column.column()?)).collect();
+                if prefix.is_empty() || !self.add_keyed(table, &prefix_access(0, prefix)) {
+                    self.appended = Some(index_span(table, 0));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds an access, or the part of it that the parameters determine. Returns false if there is
+    /// no such part.
+    fn add_keyed(&mut self, table: &TableDesc, access: &AccessPath) -> bool {
+        let prefix: Vec<Scalar> = access.prefix.iter().take_while(|value| is_known(value)).cloned().collect();
+        let is_complete = prefix.len() == access.prefix.len() && access.conditions.iter().all(has_known_operands);
+        if prefix.is_empty() && !is_complete
+            || table.indexes[access.index].is_inverted()
+            || self.keyed.len() == MAX_KEYED_ACCESSES
+        {
+            return false;
+        }
+        let known = if is_complete { access.clone() } else { prefix_access(access.index, prefix) };
+        let Ok(known) = AccessPlan::new(&known) else { return false };
+        self.keyed.push((TableLayout::new(table), known, index_span(table, access.index)));
+        true
+    }
+
+    fn add_other_indexes(&mut self, table: &TableDesc) {
+        if let Some(others) = &mut self.others {
+            others.extend((0..table.indexes.len()).map(|position| index_span(table, position)));
+        }
+    }
+
+    /// Computes the keys for the parameters in `eval`.
+    pub fn evaluate(&self, eval: &EvalContext) -> Footprint<'_> {
+        let bounds = self.keyed.iter().filter_map(|(layout, access, whole)| match access.spans(layout, eval, &[]) {
+            Ok(spans) => Some((spans.first()?.start.clone(), spans.last()?.end.clone())),
+            // The executor reports the error if it gets there.
+            Err(_) => Some(whole.clone()),
+        });
+        Footprint { plan: self, spans: bounds.collect() }
+    }
+}
+
+impl Footprint<'_> {
+    /// Returns a key that the statement is likely to access. It is in the narrowest span, which
+    /// says most about where the transaction's other rows are.
+    pub fn routing_key(&self, ranges: &Ranges) -> Option<Bytes> {
+        let common_len = |(start, end): &&Span| start.iter().zip(end).take_while(|(a, b)| a == b).count();
+        // Of equally narrow spans, take the first.
+        let narrowest = self.spans.iter().rev().max_by_key(common_len);
+        let key = narrowest.or(self.plan.probed.first()).map(|(start, _)| start);
+        let Some(target) = &self.plan.appended else { return key.cloned() };
+        let is_near_target = |key: &&Bytes| ranges.find(key).is_some_and(|range| has_part(ranges, range.shard, target));
+        Some(key.filter(is_near_target).cloned().unwrap_or_else(|| [&target.0[..], &[key::ROWS_END]].concat().into()))
+    }
+
+    /// Declares the scope of the new statement's snapshot. `may_restart` indicates that the session
+    /// can run the statement again.
+    pub fn declare_scope(self, txn: &mut Txn, ranges: &Ranges, may_restart: bool) {
+        if may_restart && self.plan.is_restartable && self.may_be_in_one_shard(ranges) && txn.expect_one_shard() {
+            return;
+        }
+        if let Some(others) = &self.plan.others {
+            txn.limit_reads([&self.spans[..], &self.plan.probed, others].concat());
+        }
+    }
+
+    /// Returns whether the known keys are in one shard, which also has a part of each probed index.
+    fn may_be_in_one_shard(&self, ranges: &Ranges) -> bool {
+        let mut home: Option<ShardId> = None;
+        for (start, end) in &self.spans {
+            let mut covering = ranges.covering(start, end).into_iter().flatten();
+            if !covering.all(|range| *home.get_or_insert(range.shard) == range.shard) {
+                return false;
+            }
+        }
+        home.is_none_or(|home| self.plan.probed.iter().all(|index| has_part(ranges, home, index)))
+    }
+}
+
+impl ShardPredictor {
+    /// Counts an execution, and returns whether it should assume that it stays within one shard.
+    pub fn expects_one_shard(&self) -> bool {
+        self.backoff.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_err()
+    }
+
+    /// Records that the assumption has caused a restart.
+    pub fn record_restart(&self) {
+        self.backoff.store(RESTART_BACKOFF, Ordering::Relaxed);
+    }
+}
+
+fn has_part(ranges: &Ranges, shard: ShardId, (start, end): &Span) -> bool {
+    ranges.of_shard(shard).any(|range| range.start < end && (range.end.is_empty() || range.end > start))
+}
+
+fn index_span(table: &TableDesc, position: usize) -> Span {
+    let id = table.indexes[position].id;
+    (Bytes::copy_from_slice(&key::index_prefix(id)), Bytes::copy_from_slice(&key::index_end(id)))
+}
+
+fn prefix_access(index: usize, prefix: Vec<Scalar>) -> AccessPath {
+    AccessPath { index, prefix, conditions: Vec::new(), may_widen: true, reverse: false, unique: false }
+}
+
+/// Replaces the columns in a chain of casts with their values in `row`.
+fn substitute(value: &mut Scalar, row: &[Scalar]) {
+    match value {
+        Scalar::Column { index, .. } => *value = row[*index].clone(),
+        Scalar::Call { args, .. } => args.iter_mut().for_each(|arg| substitute(arg, row)),
+        _ => {}
+    }
+}
+
+/// Returns whether a value depends only on the parameters, and can be computed ahead of the
+/// statement without any effect.
+fn is_known(value: &Scalar) -> bool {
+    match value {
+        Scalar::Const { .. } | Scalar::Param { .. } => true,
+        Scalar::Call { function, args, .. } => {
+            function.volatility == Volatility::Immutable && args.iter().all(is_known)
+        }
+        Scalar::Array { items, .. } => items.iter().all(is_known),
+        _ => false,
+    }
+}
+
+fn has_known_operands(condition: &KeyCondition) -> bool {
+    match condition {
+        KeyCondition::Compare { value, .. } | KeyCondition::Matches { value, .. } => is_known(value),
+        KeyCondition::OneOf { values, .. } => values.iter().all(is_known),
+        KeyCondition::OneOfArray { array, .. } => is_known(array),
+        KeyCondition::Null { .. } => true,
+        KeyCondition::Terms { .. } | KeyCondition::Nearest { .. } => false,
+        KeyCondition::All(items) | KeyCondition::Any(items) => items.iter().all(has_known_operands),
+    }
+}
