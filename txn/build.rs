@@ -11,6 +11,7 @@ fn main() {
         .boxed(".cairn.txn.Failure.cause")
         .boxed(".cairn.txn.PrepareRequest.vote")
         .message_attribute(".cairn.txn.GatewayId", "#[derive(PartialOrd, Ord)]")
+        .message_attribute(".cairn.txn.TxnKey", "#[derive(PartialOrd, Ord)]")
         .extern_path(".cairn.kv.BulkLoad", "::cairn_kv::effects::BulkLoad")
         .extern_path(".cairn.kv.ProvisionalValue", "::cairn_kv::mvcc::ProvisionalValue")
         .extern_path(".cairn.kv.VersionWrite", "::cairn_kv::effects::VersionWrite")

@@ -22,8 +22,8 @@ use crate::ShardId;
 pub(crate) use crate::proto::ReplicaTombstone;
 use crate::proto::StoredIdentity;
 pub use crate::proto::{
-    AbsorbedShard, BoundaryChange, ChecksumPoint, DescriptorUpdate, Freeze, LeaseGrant, Merge, Range,
-    RangeDescriptor, ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardState, Split, SplitReason,
+    AbsorbedShard, BoundaryChange, ChecksumPoint, DescriptorUpdate, Freeze, LeaseGrant, Merge, Predecessor,
+    Range, RangeDescriptor, ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardState, Split, SplitReason,
 };
 use crate::wal::record::le64;
 use crate::wal::segment::Identity;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use crate::fragment::FragmentRunner;
 use crate::gateway::catalog::CoveredVersions;
 use crate::gateway::contention_queue::ContentionQueues;
 use crate::gateway::disk_full::DiskFullState;
+use crate::gateway::moves::OpenTxnIds;
 use crate::gateway::participant::client::{
     LeaseholderClient, LeaseholderHint, RemoteTxnHandle, not_leaseholder_response,
 };
@@ -44,6 +45,7 @@ use crate::rpc::{
     ClearSpanRequest, CollectGarbageRequest, EmptyRequest, GatewayId, NodeId, Request, RequestBody, Response,
     ResponseBody, RpcClient, Span, SplitAt, WIRE_VERSION, WaitQueues,
 };
+use crate::shards::TaskSlot;
 use crate::shards::remote_sizes::RemoteSizes;
 use crate::shards::{Shard, split_by_shard};
 use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions, UnavailableCause};
@@ -204,6 +206,8 @@ cairn_raft::bug_switches! {
         pub local_unowned_keys: bool,
         /// Does not validate that the duplicate key reported by a bulk insert still exists.
         pub forget_bulk_duplicate: bool,
+        /// Hands transactions over without reserving their locks.
+        pub handover_without_locks: bool,
         /// Does not validate the keys that must exist if the transaction has no writes.
         pub unchecked_read_only_references: bool,
         /// Ends a reader without confirming its table locks at a remote leaseholder.
@@ -257,6 +261,18 @@ pub struct Db {
     pub(crate) config: DbConfig,
     store: Arc<Store>,
     pub(crate) node: NodeId,
+    /// Distinguishes the transactions of this run of the node from those of earlier runs.
+    pub(crate) epoch: u64,
+    /// The next transaction id or lock owner. Leaseholders share the counter, so that a local
+    /// transaction can use its id as its lock owner at all of them.
+    pub(crate) next_id: Arc<AtomicU64>,
+    pub(crate) open_txns: OpenTxnIds,
+    /// This node's leaseholders, including those whose lease has ended.
+    pub(crate) recent_leaseholders: Mutex<Vec<Weak<Leaseholder>>>,
+    /// Keeps former leaseholders until their successors have had time to ask for them.
+    pub(crate) retired_leaseholders: Mutex<Vec<Arc<Leaseholder>>>,
+    /// Claimed by the task that reports long snapshots.
+    pub(crate) snapshot_reporter: TaskSlot,
     /// The shard that contains the first range. Often it is the only one.
     pub(crate) first_shard: Arc<Shard>,
     /// The remaining shards, by id.
@@ -360,6 +376,12 @@ impl Db {
             config,
             store,
             node,
+            epoch: client.gateway().incarnation,
+            next_id: Arc::new(AtomicU64::new(1)),
+            open_txns: OpenTxnIds::default(),
+            recent_leaseholders: Mutex::default(),
+            retired_leaseholders: Mutex::default(),
+            snapshot_reporter: TaskSlot::default(),
             first_shard: Shard::new(client),
             other_shards: RwLock::default(),
             other_leaseholders: RwLock::default(),
@@ -480,6 +502,10 @@ impl Db {
             Some(Request { gateway, body: Some(RequestBody::Gossip(digest)), .. }) => {
                 return response(Some(ResponseBody::Gossip(self.gossip_response(gateway.node, *digest))));
             }
+            Some(Request { body: Some(RequestBody::FilterOpenTxns(asked)), .. }) => {
+                let txns = self.retain_open(asked.txns.clone());
+                return response(Some(ResponseBody::StillOpen(crate::rpc::TxnKeys { txns })));
+            }
             Some(Request { body: Some(RequestBody::BufferChanges(_)), .. }) => {
                 self.buffer_local_changes();
                 return response(None);
@@ -504,6 +530,7 @@ impl Db {
                 gateway.node,
                 list.lease,
                 injected!(self.config.faults, resume_with_lost_locks),
+                self.handover_of(shard_id, list.lease.saturating_sub(1)),
             );
         }
         let leaseholder = match shard.leaseholder() {
@@ -517,12 +544,12 @@ impl Db {
     }
 
     /// Collects from all gateways the transactions that the shard's new `leaseholder` should
-    /// resume.
+    /// resume, and the handover if another node held the previous lease.
     pub(crate) async fn collect_open_txns(
         &self,
         shard: &Shard,
         leaseholder: &Leaseholder,
-    ) -> Vec<ReportedTxn> {
+    ) -> (Vec<ReportedTxn>, Vec<crate::rpc::HandedTxn>) {
         let others = shard.client.peers().into_iter();
         leaseholder.collect_open_txns(&shard.client, others.chain([self.node]).collect()).await
     }
@@ -799,7 +826,7 @@ impl Db {
                         spans: spans.collect(),
                         retention_micros,
                     });
-                    RemoteTxnHandle::new(Arc::clone(client), 0, None).send_final(body, cancel).await?;
+                    RemoteTxnHandle::standalone(Arc::clone(client)).send_final(body, cancel).await?;
                 }
             }
         }

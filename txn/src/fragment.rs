@@ -16,6 +16,7 @@ use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use tokio::sync::Semaphore;
 
+use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
 use crate::leaseholder::commands::read::RowCallback;
 use crate::leaseholder::serve::MAX_RESPONSE_BYTES;
@@ -75,6 +76,14 @@ impl Txn {
     /// Returns `None` if the caller must read the next rows with [`Txn::scan`]: this node has a
     /// replica of them or has already fetched them, or the transaction may have written some.
     pub async fn scan_fragment(
+        &mut self,
+        scan: &Scan,
+        fragment: &Bytes,
+    ) -> Result<Option<ScanFragmentResponse>, TxnError> {
+        following_moves!(self, self.scan_fragment_once(scan, fragment).await)
+    }
+
+    async fn scan_fragment_once(
         &mut self,
         scan: &Scan,
         fragment: &Bytes,

@@ -12,10 +12,12 @@ mod catalog;
 mod change_feed;
 mod costs;
 mod failover;
+mod moves;
 #[path = "support/cluster.rs"]
 mod nodes;
 mod partial_replication;
 mod ranges;
+mod scope;
 mod shard_changes;
 mod shards;
 mod votes;

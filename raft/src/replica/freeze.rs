@@ -24,7 +24,8 @@ use cairn_kv::env::NodeId;
 
 use super::Replica;
 use crate::command::{
-    DescriptorUpdate, Freeze, Merge, ShardDescriptor, encode_descriptor_update, encode_freeze, encode_merge,
+    DescriptorUpdate, Freeze, Merge, Predecessor, ShardDescriptor, encode_descriptor_update, encode_freeze,
+    encode_merge,
 };
 use crate::store::driver::RaftLoop;
 use crate::store::waiter::Reply;
@@ -170,8 +171,10 @@ impl RaftLoop {
         let payload = if frozen.is_leader() && frozen.store_lacking(index).is_none() {
             let first_lease_after_merge = absorbing.state.lease_sequence + 1;
             let merged = absorbing.descriptor.merge(&frozen.descriptor);
+            let lease = frozen.state.lease_sequence;
+            let predecessor = Some(Predecessor { shard: source, lease, successor: first_lease_after_merge });
             let reassigned_at = self.end_lease(inner, target).0.max(served);
-            let merged = ShardDescriptor { reassigned_at, first_lease_after_merge, ..merged };
+            let merged = ShardDescriptor { reassigned_at, first_lease_after_merge, predecessor, ..merged };
             encode_merge(&Merge { merged, source, index, term, target_generation })
         } else if is_overdue || !frozen.is_leader() {
             tracing::info!(source, into = target, "aborted a shard merge");

@@ -37,7 +37,9 @@ use raft::StateRole;
 
 use super::{ApplyOutcome, Replica};
 use crate::ShardId;
-use crate::command::{BoundaryChange, ShardDescriptor, ShardState, Split, SplitReason, encode_split};
+use crate::command::{
+    BoundaryChange, Predecessor, ShardDescriptor, ShardState, Split, SplitReason, encode_split,
+};
 use crate::lease::fortification::Fortification;
 use crate::liveness::{ClockReading, StoreLiveness};
 use crate::store::driver::RaftLoop;
@@ -169,6 +171,8 @@ impl RaftLoop {
         };
         let keeps_lease = injected!(inner.config.faults, keep_lease_at_shard_split);
         child.reassigned_at = if keeps_lease { now } else { self.end_lease(inner, shard) }.0;
+        // The new shard is created with lease 1, under which nothing is served.
+        child.predecessor = Some(Predecessor { shard, lease: lease.sequence, successor: 2 });
         let replica = self.touch(shard).expect("the leaseholder has a replica");
         let split = Split { parent, child, leader: replica.id };
         replica.propose_descriptor_change(encode_split(&split), reply);

@@ -64,6 +64,7 @@ use cairn_raft::{ShardId, injected};
 
 use super::deadlock::with_deadlock_detection;
 use super::participant::{Participant, RequestContext, TxnParts};
+use crate::gateway::moves::following_moves;
 use crate::leaseholder::catalog_version::{CatalogVersion, overlaps_span};
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::concurrency::slot::KeyHash;
@@ -165,9 +166,11 @@ impl Txn {
         if !self.db.is_multi_shard() {
             return Ok(());
         }
-        let preferred = self.db.shard_id_of(key);
-        let holders = self.participants.iter().filter(|state| state.has_locks() || state.participant.has_begun());
-        let holder = holders.map(|state| state.shard_id).min_by_key(|shard_id| (*shard_id != preferred, *shard_id));
+        let preferred = self.shard_of(key);
+        let holders =
+            self.participants.iter().filter(|state| state.has_locks() || state.participant.has_begun());
+        let holder =
+            holders.map(|state| state.shard_id).min_by_key(|shard_id| (*shard_id != preferred, *shard_id));
         self.route_to_shard(holder.unwrap_or(preferred))
     }
 
@@ -212,7 +215,11 @@ impl Txn {
     pub async fn take_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
         let is_due = self.deferred_locks.is_some()
             || self.participants.iter().any(|state| state.participant.has_deferred_locks());
-        if is_due { self.take_all_deferred_locks(check_version).await } else { Ok(()) }
+        if is_due {
+            following_moves!(self, self.take_all_deferred_locks(check_version).await)
+        } else {
+            Ok(())
+        }
     }
 
     #[boxed]
@@ -269,6 +276,7 @@ impl Txn {
         strength: LockStrength,
     ) -> Result<(), TxnError> {
         self.check_may_lock(strength, 0)?;
+        self.follow_known_moves().await?;
         self.release_unused_locks().await?;
         let (hash, current) = (KeyHash::of(key), self.current_shard());
         let mut taken = Vec::new();
@@ -321,15 +329,12 @@ impl Txn {
                 self.db.ask_all_nodes(&announcement, None, &self.options.cancel).await?;
             conflicting.retain(|shard_id| taken.iter().all(|(locked, _)| locked != shard_id));
             // The holders at all shards finish concurrently, so most need no request of their own.
-            if let Some(&shard_id) = conflicting.first() {
-                if self.db.find_shard(shard_id).is_none() {
-                    self.db.refresh_range_cache().await;
-                }
-                taken.push((shard_id, self.lock_at_shard(shard_id, (key, hash), strength).await?));
+            // Ask again even after the last, because a weak lock may have moved to another shard.
+            let Some(&shard_id) = conflicting.first() else { return Ok(()) };
+            if self.db.find_shard(shard_id).is_none() {
+                self.db.refresh_range_cache().await;
             }
-            if conflicting.len() <= 1 {
-                return Ok(());
-            }
+            taken.push((shard_id, self.lock_at_shard(shard_id, (key, hash), strength).await?));
         }
     }
 

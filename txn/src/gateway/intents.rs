@@ -22,14 +22,17 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::{self, Row};
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::MAX_COMMAND_BYTES;
-use cairn_raft::{ShardId, injected};
+use cairn_raft::{Ranges, ShardId, injected};
 use smallvec::smallvec;
 
 use super::deadlock::with_deadlock_detection;
+use super::moves::divide_span;
 use super::participant::{IntentConditions, TxnParts};
+use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::refresh::read_write_conflict;
 use crate::leaseholder::commands::write_intents::intent_bytes;
 use crate::leaseholder::commit::TxnIdentity;
+use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::state::buffer::{BufferEntry, BufferedValue, Values};
 use crate::state::held_locks::{HeldLock, LockRelease};
@@ -57,8 +60,40 @@ pub struct Intents {
     pub ignored: Vec<(SeqNum, SeqNum)>,
     /// The shard that owns the anchor key.
     pub(crate) anchor_shard: ShardId,
-    /// For each shard, the first and last key that may have an intent.
-    pub(crate) bounds: BTreeMap<ShardId, (Bytes, Bytes)>,
+    pub(crate) spans: BTreeMap<ShardId, IntentSpans>,
+    /// Whether a participant has been asked to vote. A failure then aborts the intents.
+    pub(crate) has_voted: bool,
+}
+
+/// The keys of one shard that may have intents.
+#[derive(Default)]
+pub(crate) struct IntentSpans {
+    /// Bounded, ascending, and each within the shard.
+    pub(crate) spans: Vec<(Bytes, Bytes)>,
+    /// Whether the participant has acknowledged any intents.
+    pub(crate) is_written: bool,
+}
+
+impl IntentSpans {
+    /// Returns the span from the first key to the last.
+    pub(crate) fn bounds(&self) -> (&Bytes, &Bytes) {
+        (&self.spans[0].0, &self.spans[self.spans.len() - 1].1)
+    }
+
+    /// Adds `other`, which belongs to the same shard in `ranges`. Keeps one span for each run of
+    /// the shard's keys.
+    pub(crate) fn absorb(&mut self, other: IntentSpans, ranges: &Ranges) {
+        self.is_written |= other.is_written;
+        self.spans.extend(other.spans);
+        self.spans.sort_unstable();
+        self.spans.dedup_by(|(_, end), (start, earlier_end)| {
+            let is_same_run = divide_span(ranges, start, end).len() == 1;
+            if is_same_run && end > earlier_end {
+                std::mem::swap(end, earlier_end);
+            }
+            is_same_run
+        });
+    }
 }
 
 impl Intents {
@@ -83,10 +118,15 @@ impl Txn {
         if self.buffer.is_empty() {
             return Ok(());
         }
+        self.follow_known_moves().await?;
         self.update_read_points();
         if is_last {
             self.read_points.0.clear();
         }
+        following_moves!(self, self.flush_buffer_once().await)
+    }
+
+    async fn flush_buffer_once(&mut self) -> Result<(), TxnError> {
         let current = self.current_shard();
         let entries: Vec<(Bytes, BufferEntry)> = self.buffer.take().into_iter().collect();
         if let Err((done, error)) = self.flush_all(&entries).await {
@@ -118,13 +158,13 @@ impl Txn {
         let first = &entries[0].0;
         self.route_to_key(first)?;
         let others = if self.db.is_multi_shard() {
-            entries.iter().position(|(key, _)| self.db.shard_id_of(key) != self.current_shard())
+            entries.iter().position(|(key, _)| self.shard_of(key) != self.current_shard())
         } else {
             None
         };
         let part = &entries[..others.unwrap_or(entries.len())];
         self.snapshot().await?;
-        self.register_intents(first, &part[part.len() - 1].0);
+        self.register_intents(first, &part[part.len() - 1].0)?;
         Ok(part)
     }
 
@@ -242,12 +282,17 @@ impl Txn {
         self.update_read_points();
         let mut rest = rows;
         while !rest.is_empty() {
-            let part = self.route_next_batch(rest).await?;
-            self.statement.has_read = true;
-            self.write_bulk_at_participant(part, condition).await?;
-            rest = &rest[part.len()..];
+            self.follow_known_moves().await?;
+            rest = &rest[following_moves!(self, self.write_next_rows(rest, condition).await)?..];
         }
         Ok(())
+    }
+
+    /// Writes the leading rows that belong to one shard, and returns their number.
+    async fn write_next_rows(&mut self, rows: &[Row], condition: Precondition) -> Result<usize, TxnError> {
+        let part = self.route_next_batch(rows).await?;
+        self.statement.has_read = true;
+        self.write_bulk_at_participant(part, condition).await.map(|()| part.len())
     }
 
     /// Writes rows that belong to the current participant.
@@ -277,32 +322,52 @@ impl Txn {
     async fn write_blocks(&mut self, part: &[Row], condition: Precondition) -> Result<bool, TxnError> {
         let conditions = self.intent_conditions(condition);
         let TxnParts { participant, ctx, locks, .. } = self.parts();
-        Box::pin(participant.write_blocks(&ctx, locks, part, conditions)).await
+        let is_written = Box::pin(participant.write_blocks(&ctx, locks, part, conditions)).await?;
+        self.current_intents().is_written |= is_written;
+        Ok(is_written)
     }
 
     /// Registers that the current participant is about to get intents from `first` to `last`.
-    fn register_intents(&mut self, first: &Bytes, last: &Bytes) {
+    fn register_intents(&mut self, first: &Bytes, last: &Bytes) -> Result<(), TxnError> {
+        let (shard_id, coverage) = (self.current_shard(), self.routed_coverage());
         if self.intents.is_none() {
-            let (identity, anchor_shard) = (self.new_identity(first.clone()), self.current_shard());
-            let (ignored, bounds) = (Vec::new(), BTreeMap::new());
-            self.intents = Some(Box::new(Intents { identity, ignored, anchor_shard, bounds }));
+            let (identity, ignored, spans) = (self.new_identity(first.clone()), Vec::new(), BTreeMap::new());
+            self.intents = Some(Box::new(Intents {
+                identity,
+                ignored,
+                anchor_shard: shard_id,
+                spans,
+                has_voted: false,
+            }));
         }
         let intents = self.intents.as_deref_mut().expect("initialized above");
-        let current = self.participants.current_mut();
-        current.participant.register_intents(&intents.identity);
-        let (low, high) =
-            intents.bounds.entry(current.shard_id).or_insert_with(|| (first.clone(), last.clone()));
-        if first < low {
-            low.clone_from(first);
+        self.participants.current_mut().participant.register_intents(&intents.identity, coverage)?;
+        // Copy the keys, which may share their buffer with a large value.
+        let (start, end) = (Bytes::copy_from_slice(first), Bytes::from(next_key(last)));
+        let parts = divide_span(&self.moves.ranges, &start, &end).into_iter();
+        let mut spans: Vec<_> =
+            parts.filter(|part| part.0 == shard_id).map(|(_, start, end)| (start, end)).collect();
+        if spans.is_empty() {
+            // The gateway has not begun to route by key, and the leaseholder will refuse these.
+            spans.push((start, end));
         }
-        if last > high {
-            high.clone_from(last);
-        }
+        intents
+            .spans
+            .entry(shard_id)
+            .or_default()
+            .absorb(IntentSpans { spans, is_written: false }, &self.moves.ranges);
+        Ok(())
+    }
+
+    fn current_intents(&mut self) -> &mut IntentSpans {
+        let shard_id = self.current_shard();
+        let intents = self.intents.as_mut().and_then(|intents| intents.spans.get_mut(&shard_id));
+        intents.expect("a shard is registered before it gets intents")
     }
 
     /// Returns whether the transaction may have intents in the given shard.
     pub(crate) fn has_intents_at(&self, shard_id: ShardId) -> bool {
-        self.intents.as_ref().is_some_and(|intents| intents.bounds.contains_key(&shard_id))
+        self.intents.as_ref().is_some_and(|intents| intents.spans.contains_key(&shard_id))
     }
 
     /// Returns how many leading `entries` fit in `max_bytes` (at least one), and their size.
@@ -341,7 +406,9 @@ impl Txn {
         let TxnParts { participant, ctx, locks, read_points, .. } = self.parts();
         // The write may wait for keys that the transaction has not locked.
         let written = participant.write_intents(&ctx, locks, part, read_points, conditions);
-        Box::pin(with_deadlock_detection(ctx.db, ctx.options, written)).await
+        Box::pin(with_deadlock_detection(ctx.db, ctx.options, written)).await?;
+        self.current_intents().is_written = true;
+        Ok(())
     }
 
     /// Commits a transaction that has intents.
@@ -349,8 +416,8 @@ impl Txn {
         self.flush_buffer(true).await?;
         let anchor_shard = self.intents.as_ref().map_or(self.current_shard(), |intents| intents.anchor_shard);
         self.route_to_shard(anchor_shard)?;
-        let bounds = self.intents.iter().flat_map(|intents| intents.bounds.values());
-        let notification = self.catalog_notification(bounds.map(|(first, last)| (first, last)))?;
+        let bounds = self.intents.iter().flat_map(|intents| intents.spans.values());
+        let notification = self.catalog_notification(bounds.map(IntentSpans::bounds))?;
         if !notification.is_empty()
             || self
                 .participants

@@ -10,6 +10,7 @@
 //! - [`commit`]: two-phase commit, early conflict detection and work after the acknowledgement
 //! - [`participant`]: the interface to one leaseholder, on this node or on another
 //! - [`multi_shard`], [`deadlock`]: routing and deadlock detection across shards
+//! - [`moves`]: following keys through lease transfers, splits and merges
 //! - [`catalog`]: catalog locks and catalog versions across shards
 //! - [`snapshots`]: protects long-lived snapshots from garbage collection in all shards
 //! - [`contention_queue`]: contention queues for read-modify-write transactions
@@ -26,6 +27,7 @@ pub(crate) mod deadlock;
 pub mod disk_full;
 pub mod follower;
 pub mod intents;
+pub(crate) mod moves;
 pub(crate) mod multi_shard;
 pub(crate) mod participant;
 pub mod read;

@@ -44,12 +44,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
+use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Ranges, ShardId, Store, injected};
 use futures_util::future::join_all;
 
+use super::all_nodes::coverage_of;
+use super::moves::following_moves;
 use super::participant::{Participant, RequestContext};
 use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::rpc::NodeRequest;
+use crate::shards::first_scan_part;
 use crate::state::read_set::ReadSet;
 use crate::txn::{ParticipantState, ScopeKind};
 use crate::{Isolation, Scan, Txn, TxnError};
@@ -75,7 +79,9 @@ impl Txn {
     /// before.
     #[inline]
     pub(crate) fn is_snapshot_valid_at(&self, shard_id: ShardId) -> bool {
-        self.snapshot.scope.shards.contains(&shard_id) || self.is_snapshot_global() || self.options.as_of.is_some()
+        self.snapshot.scope.shards.contains(&shard_id)
+            || self.is_snapshot_global()
+            || self.options.as_of.is_some()
     }
 
     /// Returns whether the acquired snapshot must advance before it is used at a shard.
@@ -89,10 +95,22 @@ impl Txn {
         self.needs_global_snapshot() || injected!(self.db.faults(), ignore_clock_skew)
     }
 
+    /// Returns the shard that owns `key`, as far as the transaction knows.
+    #[inline]
+    pub(crate) fn shard_of(&self, key: &[u8]) -> ShardId {
+        if self.db.is_multi_shard() { self.db.shard_in(&self.moves.ranges, key) } else { FIRST_SHARD }
+    }
+
+    /// Returns the coverage checksum of the current participant's keys, as far as the transaction
+    /// knows them.
+    pub(crate) fn routed_coverage(&self) -> u64 {
+        coverage_of(&self.moves.ranges.shard_spans(self.current_shard()))
+    }
+
     /// Makes the shard that owns `key` the current participant.
     #[inline]
     pub(crate) fn route_to_key(&mut self, key: &[u8]) -> Result<(), TxnError> {
-        if self.db.is_multi_shard() { self.route_for_access(self.db.shard_id_of(key)) } else { Ok(()) }
+        if self.db.is_multi_shard() { self.route_for_access(self.shard_of(key)) } else { Ok(()) }
     }
 
     /// Like [`Txn::route_to_shard`], but also invalidates the snapshot if the shard has since
@@ -117,7 +135,8 @@ impl Txn {
             return Ok(());
         }
         if !self.participants.switch_to_shard(shard_id) {
-            let participant = Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options);
+            let participant =
+                Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options, self.id);
             self.participants.switch_to_new(ParticipantState::new(shard_id, participant));
         }
         if self.participants.current().pin.is_none() && !self.snapshot.is_pending && !self.options.is_unpinned
@@ -150,7 +169,7 @@ impl Txn {
         if !self.db.is_multi_shard() {
             return Ok(None);
         }
-        let (shard_id, part) = self.db.first_scan_part(scan);
+        let (shard_id, part) = first_scan_part(&self.moves.ranges, scan);
         self.route_for_access(shard_id)?;
         Ok(Some(part))
     }
@@ -160,7 +179,7 @@ impl Txn {
         if !self.db.is_multi_shard() {
             return keys;
         }
-        let others = keys.iter().position(|key| self.db.shard_id_of(key) != shard_id);
+        let others = keys.iter().position(|key| self.shard_of(key) != shard_id);
         &keys[..others.unwrap_or(keys.len())]
     }
 
@@ -182,7 +201,8 @@ impl Txn {
         if self.snapshot.is_pending && (self.needs_global_snapshot() || self.options.as_of.is_some()) {
             return self.snapshot().await.map(drop);
         }
-        let missing = shard_ids.iter().filter(|shard_id| self.snapshot.is_pending || self.must_move_for(**shard_id));
+        let missing =
+            shard_ids.iter().filter(|shard_id| self.snapshot.is_pending || self.must_move_for(**shard_id));
         let sources: Vec<TimestampSource> = missing.map(|shard_id| (*shard_id, Vec::new())).collect();
         if !sources.is_empty() {
             let ts = self.get_max_timestamp(|_| Some(sources.clone())).await?;
@@ -194,7 +214,11 @@ impl Txn {
 
     /// Makes `ts`, which the current participant has issued or seen, the snapshot.
     async fn move_snapshot_to(&mut self, ts: Timestamp) -> Result<(), TxnError> {
-        if self.snapshot.is_pending { self.adopt_snapshot(ts) } else { self.refresh_all_participants(ts).await }
+        if self.snapshot.is_pending {
+            self.adopt_snapshot(ts)
+        } else {
+            self.refresh_all_participants(ts).await
+        }
     }
 
     /// Makes the snapshot global, so that it never has to move for another shard. Used if the
@@ -209,11 +233,15 @@ impl Txn {
         let may_move =
             !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
         if may_move && self.db.is_multi_shard() {
-            let ts = self.get_shard_timestamp(true).await?;
-            self.refresh_all_participants(ts).await?;
+            following_moves!(self, self.advance_to_global().await)?;
         }
         self.snapshot.is_fixed = true;
         Ok(())
+    }
+
+    async fn advance_to_global(&mut self) -> Result<(), TxnError> {
+        let ts = self.get_shard_timestamp(true).await?;
+        self.refresh_all_participants(ts).await
     }
 
     /// Like [`Txn::fix_snapshot`], but does nothing if a snapshot exists already, and so cannot

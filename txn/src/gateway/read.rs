@@ -8,6 +8,7 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
 
 use super::participant::{ScanResult, TxnParts};
+use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback};
 use crate::leaseholder::commit::{as_concurrent_update, concurrent_update_by};
 use crate::leaseholder::concurrency::slot::KeyHash;
@@ -189,6 +190,14 @@ impl Txn {
         key: &[u8],
         strength: LockStrength,
     ) -> Result<Option<Value>, TxnError> {
+        following_moves!(self, self.get_locked_once(key, strength).await)
+    }
+
+    async fn get_locked_once(
+        &mut self,
+        key: &[u8],
+        strength: LockStrength,
+    ) -> Result<Option<Value>, TxnError> {
         self.check_writable()?;
         let hash = KeyHash::of(key);
         if strength > LockStrength::Share {
@@ -269,6 +278,19 @@ impl Txn {
     /// at the end of the span. Only the part that was scanned is recorded as read.
     #[boxed]
     pub async fn scan(&mut self, scan: &Scan, row: &mut RowCallback<'_>) -> Result<Option<Bytes>, TxnError> {
+        following_moves!(
+            self,
+            self.scan_once(scan, row).await,
+            !self
+                .participants
+                .current()
+                .participant
+                .as_local()
+                .is_some_and(|local| local.has_unconfirmed_rows)
+        )
+    }
+
+    async fn scan_once(&mut self, scan: &Scan, row: &mut RowCallback<'_>) -> Result<Option<Bytes>, TxnError> {
         self.check_running()?;
         self.maybe_yield(0).await;
         if !scan.end.is_empty() && scan.start >= scan.end {
@@ -314,6 +336,10 @@ impl Txn {
     /// Reads an unbuffered key into the scratch buffer, and returns whether it exists. `batch` is
     /// empty, or has this key and those that are likely to be read next.
     async fn read_point(&mut self, key: &[u8], batch: &[Bytes]) -> Result<bool, TxnError> {
+        following_moves!(self, self.read_point_once(key, batch).await)
+    }
+
+    async fn read_point_once(&mut self, key: &[u8], batch: &[Bytes]) -> Result<bool, TxnError> {
         self.route_to_key(key)?;
         if batch.len() > 1 && self.needs_fetch(key, self.current_snapshot()) {
             Box::pin(self.prefetch_points(batch, None)).await?;

@@ -22,6 +22,7 @@ use hashbrown::HashTable;
 
 use super::deadlock::with_deadlock_detection;
 use super::participant::TxnParts;
+use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::refresh::read_write_conflict;
 use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::{LockStrength, Txn, TxnError};
@@ -123,6 +124,14 @@ impl Txn {
         to_check: &[Bytes],
         locks: Vec<(Bytes, LockStrength)>,
     ) -> Result<Vec<bool>, TxnError> {
+        following_moves!(self, self.read_references_once(to_check, locks.clone()).await)
+    }
+
+    async fn read_references_once(
+        &mut self,
+        to_check: &[Bytes],
+        locks: Vec<(Bytes, LockStrength)>,
+    ) -> Result<Vec<bool>, TxnError> {
         let mut found = vec![false; to_check.len()];
         let are_locked = locks.len() == to_check.len();
         let now = if self.db.is_multi_shard() {
@@ -187,7 +196,7 @@ impl Txn {
     ) -> Result<Timestamp, TxnError> {
         self.route_to_key(&keys[0])?;
         let current = self.participants.current();
-        let is_here = |key: &Bytes| self.db.shard_id_of(key) == current.shard_id;
+        let is_here = |key: &Bytes| self.shard_of(key) == current.shard_id;
         let is_new = |(key, _): &(Bytes, LockStrength)| {
             is_here(key) && current.locks.find(key, KeyHash::of(key)).is_none()
         };
@@ -197,11 +206,11 @@ impl Txn {
             return with_deadlock_detection(ctx.db, ctx.options, lock).await;
         }
         self.prefetch_existence_locks(&locks).await?;
-        locks.sort_by_cached_key(|(key, _)| self.db.shard_id_of(key));
+        locks.sort_by_cached_key(|(key, _)| self.shard_of(key));
         while let Some((first, _)) = locks.first() {
             self.route_to_key(first)?;
             let is_other_shard =
-                |(key, _): &(Bytes, LockStrength)| self.db.shard_id_of(key) != self.current_shard();
+                |(key, _): &(Bytes, LockStrength)| self.shard_of(key) != self.current_shard();
             let others = locks.iter().position(is_other_shard).unwrap_or(locks.len());
             let rest = locks.split_off(others);
             let TxnParts { participant, ctx, locks: held, .. } = self.parts();

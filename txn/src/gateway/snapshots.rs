@@ -20,16 +20,20 @@ const LONG_SNAPSHOT_AGE: Duration = Duration::from_millis(250);
 /// [`LONG_SNAPSHOT_AGE`], plus a margin for clock offset and a resent heartbeat.
 pub const MAX_REPORT_DELAY: Duration = Duration::from_secs(1);
 
-/// Background task of a node in a multi-shard cluster. Ends when the [`Db`] is dropped.
+/// Background task of a node that has seen several shards or has lost a lease.
+/// Ends when the [`Db`] is dropped.
 #[boxed]
 pub async fn report_long_snapshots(db: Weak<Db>) {
     loop {
         let Some(runtime) = db.upgrade().map(|db| db.store().env().runtime.clone()) else { return };
         runtime.sleep(LONG_SNAPSHOT_AGE).await;
         let Some(db) = db.upgrade() else { return };
-        let (shards, leaseholders) = (db.shards(), db.local_leaseholders());
+        let (shards, leaseholders) = (db.shards(), db.recent_leaseholders());
         let remote = shards.iter().map(|shard| &shard.client.snapshots);
-        let local = leaseholders.iter().map(|leaseholder| &leaseholder.snapshots);
+        // With one shard, only the pins at former leaseholders are unknown to the current one.
+        let local =
+            leaseholders.iter().filter(|leaseholder| db.is_multi_shard() || leaseholder.has_lost_lease());
+        let local = local.map(|leaseholder| &leaseholder.snapshots);
         // Check local registries first: a pin moves from local to remote when its transaction
         // becomes resumable, so this order cannot miss it.
         let oldest = local.chain(remote).filter_map(|live| live.oldest_own()).min();

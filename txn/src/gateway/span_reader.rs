@@ -17,6 +17,7 @@ use cairn_kv::version::in_span;
 use super::follower::LocalScan;
 use super::participant::client::LeaseholderClient;
 use super::participant::{Participant, TxnParts};
+use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::leaseholder::{Leaseholder, OwnWrites};
@@ -60,6 +61,10 @@ impl Txn {
     /// itself: its own writes must be merged in, the span crosses shards, local replicas cannot
     /// serve it, or a foreign key check depends on the result.
     pub async fn span_reader(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
+        following_moves!(self, self.span_reader_once(scan).await)
+    }
+
+    async fn span_reader_once(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
         self.check_running()?;
         let has_written = self.buffer.range(&scan.start, &scan.end, self.statement.read_seq).next().is_some();
         if has_written || self.statement.validates_scans {

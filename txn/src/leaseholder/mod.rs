@@ -26,7 +26,7 @@ pub mod serve;
 pub mod snapshot_registry;
 pub(crate) mod strong_locks;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -58,6 +58,8 @@ use concurrency::timestamp_cache::TimestampCache;
 use intents::async_resolve::ResolveQueue;
 use intents::cleanup_batch::CleanupBatch;
 use intents::holder::{IntentHolder, IntentHolders};
+use lease::gate::Gate;
+use lease::handover::Reservations;
 use lease::keys::ShardKeys;
 
 /// The in-memory state of one shard under one lease.
@@ -104,9 +106,12 @@ pub struct Leaseholder {
     pub(crate) keys_gained_at: Timestamp,
     /// The transactions that are prepared here for a multi-shard commit.
     pub prepared: PreparedTxns,
-    /// Prevents transactions from writing their first intents, because a range is about to leave
-    /// the shard.
-    blocks_new_intents: AtomicBool,
+    /// Admits large transactions until their commit timestamp is fixed.
+    large_commits: Gate,
+    /// Admits the chunks of local scans.
+    pub(crate) local_scans: Gate,
+    /// The transactions of earlier leases that have been handed over.
+    reservations: Reservations,
     /// Serializes operations that move ranges out of the shard.
     range_move_lock: tokio::sync::Mutex<()>,
     /// A shard on other nodes that this one is to be merged into, and the monotonic time of the
@@ -129,7 +134,7 @@ pub struct Leaseholder {
     /// Remote gateways and their transactions.
     pub gateways: GatewayRegistry,
     sequences: Sequences,
-    next_owner: AtomicU64,
+    next_owner: Arc<AtomicU64>,
 }
 
 /// The requesting transaction's own latches and intents, which must not block it.
@@ -183,7 +188,9 @@ impl Leaseholder {
             coverage: coverage_of(&ranges.shard_spans(shard_id)),
             keys_gained_at: Timestamp(since.unwrap_or(0)),
             prepared: PreparedTxns::default(),
-            blocks_new_intents: AtomicBool::new(false),
+            large_commits: Gate::default(),
+            local_scans: Gate::default(),
+            reservations: Reservations::default(),
             range_move_lock: tokio::sync::Mutex::default(),
             merge_target: Mutex::default(),
             db: Arc::downgrade(db),
@@ -200,7 +207,7 @@ impl Leaseholder {
             compactions: Mutex::default(),
             gateways: GatewayRegistry::default(),
             sequences: Sequences::new(store.env().clock.monotonic_nanos()),
-            next_owner: AtomicU64::new(1),
+            next_owner: Arc::clone(&db.next_id),
             slots,
             store,
         }

@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::commit::two_phase::PreparedTxn;
-use super::concurrency::lock_table::{LockOwner, Requester};
+use super::concurrency::lock_table::Requester;
 use super::intents::holder::IntentHolder;
 use super::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::CancelToken;
-use crate::rpc::{GatewayId, Request, ResponseBody, TxnRef};
+use crate::rpc::{GatewayId, Request, ResponseBody, TxnKey, TxnRef};
 use crate::state::held_locks::HeldLocks;
 use crate::state::read_set::ReadSet;
 
@@ -183,12 +183,10 @@ impl GatewayRegistry {
         busy.map(|(node, known)| GatewayId { node: *node, incarnation: known.incarnation }).collect()
     }
 
-    /// Returns the lock owners of the remote transactions of `node`, except those that began as
-    /// local transactions under this lease.
-    pub fn owners(&self, node: u64) -> Vec<LockOwner> {
+    /// Returns the open transactions of all gateways, each with its number.
+    pub fn all_txns(&self) -> Vec<(u64, Arc<RemoteTxn>)> {
         let known = self.by_node.lock();
-        let txns = known.get(&node).into_iter().flat_map(|known| known.txns.values());
-        txns.filter(|remote_txn| !remote_txn.was_local).map(|remote_txn| remote_txn.requester.owner).collect()
+        known.values().flat_map(|known| &known.txns).map(|(number, txn)| (*number, Arc::clone(txn))).collect()
     }
 
     /// Like [`GatewayRegistry::remove`], for a gateway that may still be alive. Its snapshot stays
@@ -255,7 +253,7 @@ impl GatewayRegistry {
         }
         match begin {
             Some(begin) if txn.request_seq == 1 && !has_ended => {
-                let remote_txn = Arc::new(RemoteTxn::new(begin()));
+                let remote_txn = Arc::new(RemoteTxn::new(txn.key(gateway.node), begin()));
                 entry.txns.insert(txn.number, Arc::clone(&remote_txn));
                 TxnLookup::Found(remote_txn)
             }
@@ -345,12 +343,11 @@ impl GatewayState {
 
 /// The leaseholder's state of a transaction whose gateway uses RPCs.
 pub struct RemoteTxn {
+    pub txn: TxnKey,
     /// The transaction's identity in the lock table.
     pub requester: Requester,
     /// Set once the transaction has intents.
     holder: Mutex<Option<Arc<IntentHolder>>>,
-    /// Whether it began as a local transaction under this lease.
-    was_local: bool,
     sequencer: Mutex<RequestSequencer>,
     changed: Notify,
 }
@@ -401,19 +398,21 @@ pub enum RequestAdmission {
 }
 
 impl RemoteTxn {
-    fn new(requester: Requester) -> RemoteTxn {
-        RemoteTxn::with_state(requester, 0, RemoteTxnState::default(), None)
+    fn new(txn: TxnKey, requester: Requester) -> RemoteTxn {
+        RemoteTxn::with_state(txn, requester, 0, RemoteTxnState::default(), None)
     }
 
     /// Creates a transaction that began under an earlier lease, and had `locks` and intents after
     /// the request `request_seq`.
     pub fn resumed(
+        txn: TxnKey,
         requester: Requester,
         request_seq: u64,
         locks: HeldLocks,
         holder: Option<Arc<IntentHolder>>,
     ) -> RemoteTxn {
         RemoteTxn::with_state(
+            txn,
             requester,
             request_seq,
             RemoteTxnState { locks, is_resumed: true, ..RemoteTxnState::default() },
@@ -425,23 +424,23 @@ impl RemoteTxn {
     /// ([`crate::Txn::make_resumable`]), as if the request `request_seq` had taken its `locks` and
     /// written its intents.
     pub fn from_local(
+        txn: TxnKey,
         requester: Requester,
         request_seq: u64,
         locks: HeldLocks,
         holder: Option<Arc<IntentHolder>>,
     ) -> RemoteTxn {
-        RemoteTxn {
-            was_local: true,
-            ..RemoteTxn::with_state(
-                requester,
-                request_seq,
-                RemoteTxnState { locks, ..RemoteTxnState::default() },
-                holder,
-            )
-        }
+        RemoteTxn::with_state(
+            txn,
+            requester,
+            request_seq,
+            RemoteTxnState { locks, ..RemoteTxnState::default() },
+            holder,
+        )
     }
 
     fn with_state(
+        txn: TxnKey,
         requester: Requester,
         request_seq: u64,
         state: RemoteTxnState,
@@ -457,9 +456,9 @@ impl RemoteTxn {
             has_ended: false,
         };
         RemoteTxn {
+            txn,
             requester,
             holder: Mutex::new(holder),
-            was_local: false,
             sequencer: Mutex::new(sequencer),
             changed: Notify::new(),
         }
@@ -513,6 +512,20 @@ impl RemoteTxn {
                 }
             }
             changed.await;
+        }
+    }
+
+    /// Returns the sequence number of the newest request.
+    pub fn request_seq(&self) -> u64 {
+        self.sequencer.lock().request_seq
+    }
+
+    /// Records that a request was rejected because its keys have moved, so that it does not count
+    /// as a gap before the next.
+    pub fn skip_request(&self, request_seq: u64) {
+        let mut sequencer = self.sequencer.lock();
+        if sequencer.is_just_resumed && request_seq == sequencer.request_seq + 1 {
+            sequencer.request_seq = request_seq;
         }
     }
 

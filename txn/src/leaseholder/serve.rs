@@ -26,7 +26,6 @@ use super::commit::two_phase::Outcome;
 use super::commit::two_phase::vote::{PrepareArgs, PrepareMode};
 use super::commit::with_intents::CommitIntentsArgs;
 use super::commit::{CommitArgs, TxnIdentity, leaseholder_changed};
-use super::concurrency::lock_table::Requester;
 use super::concurrency::slot::KeyHash;
 use super::intents::holder::{IntentHolder, WaitCondition};
 use super::remote_txn::{RemoteTxn, RemoteTxnState, RequestAdmission, TxnLookup};
@@ -211,6 +210,12 @@ impl Leaseholder {
             && !injected!(self.faults, serve_unowned_keys)
         {
             // A range has moved to another shard, and the gateway does not know yet.
+            if let Some(txn) = txn.filter(|txn| txn.request_seq > 0)
+                && let TxnLookup::Found(remote_txn) =
+                    self.gateways.lookup(gateway, TxnRef { request_seq: 0, ..txn }, None)
+            {
+                remote_txn.skip_request(txn.request_seq);
+            }
             return Ok(self.wrong_shard());
         }
         self.record_remote_reads(gateway.node, &body);
@@ -526,7 +531,7 @@ impl Leaseholder {
             RequestBody::CommitIntents(_) | RequestBody::End(_) => false,
             _ => true,
         };
-        let begin = || Requester { owner: self.new_owner(), session: txn.session, node: gateway.node };
+        let begin = || self.attach(txn.key(gateway.node), txn.session, txn.number);
         let remote_txn = match self.gateways.lookup(gateway, txn, if begins { Some(&begin) } else { None }) {
             TxnLookup::Found(remote_txn) => remote_txn,
             TxnLookup::Cached(response) => return Ok(response),
@@ -557,6 +562,14 @@ impl Leaseholder {
             }
         }
         let is_commit = matches!(body, RequestBody::Commit(_));
+        let takes_locks = !is_last && !objects.locks.is_empty()
+            || matches!(
+                body,
+                RequestBody::Lock(_)
+                    | RequestBody::LockBatch(_)
+                    | RequestBody::LockSkipLocked(_)
+                    | RequestBody::Claim(_)
+            );
         let wait_policy =
             WaitPolicy { cancel: &cancel, timeout: txn.lock_timeout.map(Duration::from_micros) };
         let mut ctx = SequencedContext {
@@ -576,6 +589,9 @@ impl Leaseholder {
             }
             RequestBody::LockSkipLocked(some) => self.handle_lock_skip_locked(ctx, some).await,
             RequestBody::Release(release) => self.handle_release(ctx, release).await,
+            RequestBody::Claim(claim) => {
+                self.claim(ctx.txn, &mut ctx.state.locks, &claim).map(ResponseBody::Claimed)
+            }
             RequestBody::AddReads(stage) => {
                 self.add_reads(&mut ctx.state.reads, &stage.reads);
                 Ok(DONE)
@@ -599,11 +615,14 @@ impl Leaseholder {
             }
             _ => Err(malformed()),
         };
-        if taken.is_err() && self.has_lost_lease() {
-            // The transaction's state is void. The next leaseholder will report its outcome.
-            self.clean_up_remote_txn(&remote_txn, state).await;
+        if (taken.is_err() || takes_locks) && self.has_lost_lease() {
+            // The next leaseholder will report the outcome. The locks and intents stay for the
+            // handover, which may lack those of this request.
+            if let Some(prepared) = &state.prepared {
+                self.end_prepared(prepared, Outcome::Unknown);
+            }
             remote_txn.finish_final_request(None);
-            return taken;
+            return taken.and(Err(leaseholder_changed()));
         }
         let leaves_session = taken.is_err() && survives_failure(txn, is_commit);
         let response = taken.unwrap_or_else(|error| ResponseBody::Failed(error.into()));
@@ -875,7 +894,7 @@ impl Leaseholder {
     }
 
     /// Returns whether a large transaction has intents or a record in this shard.
-    fn has_intents_or_record(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
+    pub(crate) fn has_intents_or_record(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
         Ok(self.intent_holders.find(&identity.txn_id).is_some()
             || self.prepared.find(&identity.txn_id).is_some()
                 && !injected!(self.faults, rewrite_recovered_intents)
@@ -1043,6 +1062,7 @@ impl Leaseholder {
         }
         let locks = state.locks.iter().map(|lock| (&lock.key, lock.hash));
         self.locks.release_all(remote_txn.requester.owner, locks);
+        self.detach(remote_txn.txn, remote_txn.requester);
     }
 
     /// Releases the exclusive locks on the keys that were flushed as intents, except those that

@@ -93,7 +93,9 @@ impl From<RetryReason> for WireRetryReason {
         match reason {
             RetryReason::ConcurrentUpdate => WireRetryReason::ConcurrentUpdate,
             RetryReason::ReadWriteConflict => WireRetryReason::ReadWriteConflict,
-            RetryReason::LeaseholderChanged | RetryReason::SnapshotTooNarrow => WireRetryReason::LeaseholderChanged,
+            RetryReason::LeaseholderChanged | RetryReason::SnapshotTooNarrow => {
+                WireRetryReason::LeaseholderChanged
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The protobuf messages of the gateway-leaseholder protocol ([`crate::rpc`]).
 //! They are defined in `proto/rpc.proto`.
 
+use crate::LockStrength;
 pub use crate::proto::request::Body as RequestBody;
 pub use crate::proto::response::Body as ResponseBody;
 pub use crate::proto::{
@@ -16,8 +17,10 @@ pub use crate::proto::{
     WireIsolation, WirePointRead, WireRetryReason, WireTxnIdentity, Write, WriteIntentsRequest,
 };
 pub use crate::proto::{
-    BatchedLock, LockBatchRequest, LockBatchResponse, ScanBatchRequest, ScanBatchResponse,
+    BatchedLock, ClaimRequest, HandedTxn, LockBatchRequest, LockBatchResponse, Origin, ScanBatchRequest,
+    ScanBatchResponse, TxnKey, TxnKeys,
 };
+use crate::state::held_locks::HeldLock;
 
 impl RequestBody {
     /// Returns whether this request ends its remote transaction.
@@ -30,6 +33,26 @@ impl RequestBody {
                 | RequestBody::CollectGarbage(_)
                 | RequestBody::Load(_)
         )
+    }
+}
+
+impl TxnRef {
+    /// Returns the key of the transaction, whose gateway is on `node`.
+    pub(crate) fn key(&self, node: u64) -> TxnKey {
+        TxnKey { node, epoch: self.epoch, id: self.id }
+    }
+}
+
+impl OpenLock {
+    /// Returns one entry for each strength of a lock.
+    pub(crate) fn of(lock: &HeldLock) -> impl Iterator<Item = OpenLock> {
+        let observed_ts = lock.observed.as_ref().map(|observed| observed.ts.0);
+        let entry = move |strength: LockStrength| OpenLock {
+            key: lock.key.clone(),
+            strength: strength.to_wire(),
+            observed_ts,
+        };
+        lock.strengths().iter().map(entry)
     }
 }
 

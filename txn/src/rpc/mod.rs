@@ -130,7 +130,7 @@ pub use message::*;
 
 /// The protocol version that this binary sends and accepts. Changing it prevents a rolling upgrade;
 /// extend the protocol behind a gate instead ([`crate::cluster_version`]).
-pub const WIRE_VERSION: u32 = 17;
+pub const WIRE_VERSION: u32 = 18;
 
 /// Maximum size of an encoded request or response.
 pub const MAX_MESSAGE_BYTES: usize = (4 << 20) + (1 << 20);

@@ -12,27 +12,26 @@
 //! commit. Its timestamps are above every read that was served for those keys. In addition:
 //!
 //! - **No transaction is resumed** under a lease that has gained keys. A commit that was rejected
-//!   because its keys had moved must stay rejected when they return.
+//!   because its keys had moved must stay rejected when they return. Open transactions claim their
+//!   state instead ([`crate::leaseholder::lease::handover`]).
 //! - A snapshot that was valid at this shard may be below commits that the other shard had
 //!   acknowledged, so the gateway acquires it again ([`crate::gateway::multi_shard`]).
 //! - A request for a shard that no longer exists fails at the gateway, with the same error as a
 //!   request for keys that have moved. The outcome of a commit is then queried at the shard that
 //!   now owns its anchor key.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_kv::version::in_span;
-use cairn_raft::ShardId;
+use cairn_raft::{ProposeError, ShardId};
 
 use crate::db::Target;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
-use crate::leaseholder::lease::keys::routing_key;
+use crate::leaseholder::lease::gate::Move;
 use crate::rpc::{NodeId, RequestBody, SplitAt};
 use crate::{CancelToken, Db, LockEntry, TxnError, UnavailableCause};
 
@@ -42,10 +41,6 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for a range change to reach this node's range cache.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A transaction that has held locks for this long postpones optional lease transfers, which could
-/// abort it.
-const LONG_LOCK_DURATION: Duration = Duration::from_millis(100);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -214,14 +209,23 @@ impl Db {
         self.retry_transient(cancel, relocate).await
     }
 
-    /// Returns whether an optional transfer of this node's lease should be postponed. Takes 100 ms.
-    ///
-    /// A transfer can abort transactions of this node's gateway, even resumable ones if they are
-    /// scanning or hold many locks. It therefore waits for local transactions that hold locks for
-    /// long, and for any transaction with intents.
-    pub async fn should_keep_lease(&self, shard_id: ShardId) -> bool {
-        let Some(leaseholder) = self.shard(shard_id).leaseholder() else { return false };
-        leaseholder.has_long_held_locks(LONG_LOCK_DURATION, &[]).await
+    /// Transfers a shard's Raft leadership, and so its lease, from this node to node `to`.
+    #[boxed]
+    pub async fn transfer_lease(&self, shard_id: ShardId, to: NodeId) -> Result<(), ProposeError> {
+        match self.find_shard(shard_id).and_then(|shard| shard.leaseholder()) {
+            Some(leaseholder) => leaseholder.transfer_leadership(to).await,
+            None => self.store().transfer_leadership(shard_id, to).await,
+        }
+    }
+
+    /// Returns whether a transaction of this node holds a strong table lock. It may be bulk loading
+    /// keys that only a local leaseholder can check ([`Db::load`]), so optional transfers of this
+    /// node's leases should wait.
+    pub async fn is_changing_schema(&self) -> bool {
+        let is_own = |lock: &LockEntry| {
+            lock.requester.node == self.node && self.is_strong_lock(&lock.key, lock.strength)
+        };
+        self.first_shard.leaseholder().is_some_and(|first| first.locks.list().iter().any(is_own))
             || self.strong_locks.holder_nodes(self).await.contains(&self.node)
     }
 
@@ -252,8 +256,8 @@ impl Db {
         let env = self.store().env();
         let deadline = env.clock.monotonic_nanos() + RETRY_TIMEOUT.as_nanos() as u64;
         loop {
-            // Do not cancel an attempt midway: a leaseholder that is about to split blocks large
-            // transactions.
+            // Do not cancel an attempt midway: a leaseholder that is about to split holds back large
+            // commits.
             match attempt().await {
                 Err(TxnError::Retry { .. } | TxnError::Unavailable(_))
                     if env.clock.monotonic_nanos() < deadline && !self.store().is_closed() => {}
@@ -293,6 +297,10 @@ impl Leaseholder {
         if node != self.store.identity().store {
             return self.transfer_lease(node).await;
         }
+        // The merge ends the target's lease too.
+        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
+        let absorbing = db.shard(target).leaseholder().ok_or_else(leaseholder_changed)?;
+        let _gates = absorbing.prepare_move(Move::Transfer).await?;
         self.move_keys_out(self.store.merge_shards(self.shard_id, lease, target)).await
     }
 
@@ -326,25 +334,6 @@ impl Leaseholder {
         }
     }
 
-    /// Returns whether any transaction has intents, or holds locks both now and after `interval`
-    /// that the next lease would not restore. Those are the locks of local transactions that are
-    /// not resumable, and row locks in the spans that are `moving` to another shard.
-    pub(crate) async fn has_long_held_locks(&self, interval: Duration, moving: &[(Bytes, Bytes)]) -> bool {
-        let node = self.store.identity().store;
-        let prefix = self.db.upgrade().and_then(|db| db.config.existence_lock_prefix);
-        let owners = || -> BTreeSet<_> {
-            let resumable = self.gateways.owners(node);
-            let is_lost = |LockEntry { key, requester, .. }: &LockEntry| {
-                requester.node == node && !resumable.contains(&requester.owner)
-                    || moving.iter().any(|(start, end)| in_span(routing_key(key, prefix), start, end))
-            };
-            self.locks.list().into_iter().filter(is_lost).map(|lock| lock.requester.owner).collect()
-        };
-        let before = owners();
-        self.store.env().runtime.sleep(interval).await;
-        !before.is_disjoint(&owners()) || !self.intent_holders.is_empty()
-    }
-
     /// Transfers this shard's lease to node `to`.
     pub(crate) async fn transfer_lease(&self, to: NodeId) -> Result<(), TxnError> {
         if to == self.store.identity().store {
@@ -357,6 +346,11 @@ impl Leaseholder {
                 shard: self.shard_id,
             }));
         }
-        self.store.transfer_leadership(self.shard_id, to).await.map_err(store_unavailable)
+        self.transfer_leadership(to).await.map_err(store_unavailable)
+    }
+
+    async fn transfer_leadership(&self, to: NodeId) -> Result<(), ProposeError> {
+        let _gates = self.prepare_move(Move::Transfer).await;
+        self.store.transfer_leadership(self.shard_id, to).await
     }
 }

@@ -10,8 +10,8 @@
 //!
 //! A node maps keys to shards using its own replicas and range gossip
 //! ([`crate::shards::range_gossip`]). This information can be stale. A leaseholder knows its own
-//! keys exactly ([`crate::leaseholder::lease::keys`]), so it rejects a misrouted request and the
-//! transaction is retried.
+//! keys exactly ([`crate::leaseholder::lease::keys`]), so it rejects a misrouted request, and
+//! the transaction follows the keys ([`crate::gateway::moves`]).
 
 pub(crate) mod admin;
 pub(crate) mod merge;
@@ -20,7 +20,7 @@ pub(crate) mod remote_sizes;
 pub(crate) mod sizing;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -57,6 +57,8 @@ pub(crate) struct Shard {
     pub(crate) client: Arc<LeaseholderClient>,
     /// Held by the task that tracks the shard's lease ([`crate::leaseholder::lease::lifecycle`]).
     pub(crate) lease_task: TaskSlot,
+    /// The newest lease for which this node has tried to start a leaseholder.
+    pub(crate) attempted_lease: AtomicU64,
 }
 
 /// Ensures that exactly one task does a per-shard job. The task exits when the job ends, as
@@ -85,7 +87,14 @@ impl Shard {
     pub(crate) fn new(client: Arc<LeaseholderClient>) -> Arc<Shard> {
         let target = RwLock::new(Target::Remote(Arc::clone(&client)));
         let (target_changed, lease_task) = (Notify::new(), TaskSlot::default());
-        Arc::new(Shard { id: client.shard_id(), target, target_changed, client, lease_task })
+        Arc::new(Shard {
+            id: client.shard_id(),
+            target,
+            target_changed,
+            client,
+            lease_task,
+            attempted_lease: AtomicU64::new(0),
+        })
     }
 
     /// Returns where requests are currently routed.
@@ -205,6 +214,16 @@ pub(crate) fn split_by_shard(
     Some(parts)
 }
 
+/// Returns the shard in which `scan` starts, and the leading part of the scan within that shard.
+pub(crate) fn first_scan_part(ranges: &Ranges, scan: &Scan) -> (ShardId, Scan) {
+    let Some(mut parts) = split_by_shard(ranges, &scan.start, &scan.end) else {
+        return (FIRST_SHARD, scan.clone());
+    };
+    let (shard_id, start, end) =
+        if scan.reverse { parts.pop().expect("a span has at least one part") } else { parts.swap_remove(0) };
+    (shard_id, Scan { start, end, reverse: scan.reverse })
+}
+
 impl Db {
     /// Returns whether this node has known of more than one shard since it started.
     #[inline]
@@ -212,28 +231,25 @@ impl Db {
         self.is_multi_shard.load(Ordering::SeqCst)
     }
 
-    /// Returns the id of the shard that owns `key`.
+    /// Returns the id of the shard that owns `key`, according to the range cache.
     pub(crate) fn shard_id_of(&self, key: &[u8]) -> ShardId {
-        let objects = &self.config.object_keys_start;
-        if !objects.is_empty() && key >= &objects[..] {
-            return FIRST_SHARD;
-        }
-        let key = routing_key(key, self.config.existence_lock_prefix);
-        self.store().cached_ranges().find(key).map_or(FIRST_SHARD, |range| range.shard)
+        self.shard_in(&self.store().cached_ranges(), key)
     }
 
-    /// Returns the shard in which `scan` starts, and the leading part of the scan within that
-    /// shard.
-    pub(crate) fn first_scan_part(&self, scan: &Scan) -> (ShardId, Scan) {
-        let Some(mut parts) = split_by_shard(&self.store().cached_ranges(), &scan.start, &scan.end) else {
-            return (FIRST_SHARD, scan.clone());
-        };
-        let (shard_id, start, end) = if scan.reverse {
-            parts.pop().expect("a span has at least one part")
-        } else {
-            parts.swap_remove(0)
-        };
-        (shard_id, Scan { start, end, reverse: scan.reverse })
+    /// Returns the id of the shard that owns `key`, according to `ranges`.
+    pub(crate) fn shard_in(&self, ranges: &Ranges, key: &[u8]) -> ShardId {
+        if self.is_object_key(key) {
+            return FIRST_SHARD;
+        }
+        ranges
+            .find(routing_key(key, self.config.existence_lock_prefix))
+            .map_or(FIRST_SHARD, |range| range.shard)
+    }
+
+    /// Returns whether `key` identifies a lockable object, which belongs to no range.
+    pub(crate) fn is_object_key(&self, key: &[u8]) -> bool {
+        let objects = &self.config.object_keys_start;
+        !objects.is_empty() && key >= &objects[..]
     }
 
     /// Returns the shard with the given id, creating its routing state on first use.

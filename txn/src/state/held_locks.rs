@@ -237,6 +237,21 @@ impl HeldLocks {
         }
     }
 
+    /// Adds a lock that another participant of the transaction held.
+    pub fn absorb(&mut self, lock: HeldLock) {
+        let Some(own) = self.find_mut(&lock.key, lock.hash) else {
+            let observed = lock.observed.map(|observed| ObservedVersion { version: None, ..observed });
+            return self.add(HeldLock { observed, ..lock });
+        };
+        own.taken.extend(lock.taken);
+        own.taken.sort_by_key(|(_, seq)| *seq);
+        own.observed = own
+            .observed
+            .take()
+            .or(lock.observed.map(|observed| ObservedVersion { version: None, ..observed }));
+        self.object_count = self.count_objects();
+    }
+
     /// Removes the locks for which `keep` returns false.
     pub fn retain(&mut self, keep: impl FnMut(&mut HeldLock) -> bool) {
         self.locks.retain_mut(keep);
@@ -280,7 +295,7 @@ impl HeldLocks {
     /// Removes and returns all locks.
     pub fn take(&mut self) -> Vec<HeldLock> {
         self.index.clear();
-        self.object_count = 0;
+        (self.object_count, self.cached_bytes) = (0, 0);
         std::mem::take(&mut self.locks)
     }
 

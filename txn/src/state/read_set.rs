@@ -10,6 +10,8 @@
 //! level. They are referenced keys, which only have to keep existing, and spans that were found to
 //! contain no reference to a deleted key.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
@@ -159,6 +161,31 @@ impl ReadSet {
             self.add_span(start, end);
         }
         other.clear();
+    }
+
+    /// Divides the reads among shards. `shard_of` routes a key, and `divide` a span. Slot versions
+    /// mean nothing to another leaseholder, so they are discarded.
+    pub fn partition<S: Ord>(
+        self,
+        shard_of: impl Fn(&[u8]) -> S,
+        divide: impl Fn(&Bytes, &Bytes) -> Vec<(S, Bytes, Bytes)>,
+    ) -> BTreeMap<S, ReadSet> {
+        let mut parts: BTreeMap<S, ReadSet> = BTreeMap::new();
+        for PointRead { key, hash, .. } in (0..self.point_count()).map(|index| self.point(index)) {
+            parts.entry(shard_of(key)).or_default().add_point(key, hash, SlotVersion::UNKNOWN);
+        }
+        for PointRead { key, hash, .. } in self.referenced() {
+            parts.entry(shard_of(key)).or_default().add_referenced(key, hash, SlotVersion::UNKNOWN);
+        }
+        for (shard, start, end) in self.spans.iter().flat_map(|(start, end)| divide(start, end)) {
+            parts.entry(shard).or_default().add_span(&start, &end);
+        }
+        for checked in &self.checked_spans {
+            for (shard, start, end) in divide(&checked.start, &checked.end) {
+                parts.entry(shard).or_default().add_checked_span(CheckedSpan { start, end, ..*checked });
+            }
+        }
+        parts
     }
 
     pub fn clear(&mut self) {

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use super::statement::Nesting;
 use super::{Isolation, Savepoint, Txn};
 use crate::gateway::commit::post_commit::PostCommit;
+use crate::gateway::moves::{following_moves, is_move};
 use crate::gateway::participant::{CommitWrites, Participant, TxnParts};
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
 use crate::state::buffer::BufferEntry;
@@ -49,13 +50,12 @@ impl Txn {
     #[boxed]
     pub async fn try_commit(&mut self) -> Result<Timestamp, TxnError> {
         let is_read_only = !self.has_writes();
-        let result = match self.check_running() {
-            Ok(()) if self.statement.defers_unique_checks && self.snapshot.read_ts.is_zero() => {
-                self.commit_without_snapshot().await
-            }
-            Ok(()) => self.commit_writes().await,
-            Err(canceled) => Err(canceled),
-        };
+        let may_move = !self.db.store().is_alone();
+        let result = following_moves!(
+            self,
+            self.attempt_commit(may_move).await,
+            may_move && self.intents.as_ref().is_none_or(|intents| !intents.has_voted)
+        );
         match &result {
             Ok(ts) => {
                 self.serial_position = Some(SerialPosition { ts: *ts, is_read_only });
@@ -68,6 +68,23 @@ impl Txn {
         }
         self.intents = None;
         self.finish();
+        result
+    }
+
+    async fn attempt_commit(&mut self, may_move: bool) -> Result<Timestamp, TxnError> {
+        self.check_running()?;
+        if self.statement.defers_unique_checks && self.snapshot.read_ts.is_zero() {
+            return self.commit_without_snapshot().await;
+        }
+        // A commit consumes the buffer. One that fails because of a move has had no effect.
+        let may_repeat = may_move && self.intents.is_none();
+        let copy =
+            may_repeat.then(|| self.buffer.iter().map(|(key, entry)| (key.clone(), entry.clone())).collect());
+        let result = self.commit_writes().await;
+        if let Some(entries) = copy.filter(|_| result.as_ref().is_err_and(is_move)) {
+            self.buffer.take();
+            self.buffer.put_back(entries);
+        }
         result
     }
 
@@ -89,7 +106,11 @@ impl Txn {
     /// Returns false if the locks are lost or the transaction has written intents. The caller then
     /// needs a new transaction.
     pub fn restart(&mut self) -> bool {
-        if self.finished || self.intents.is_some() || !self.participants.current_mut().participant.restart() {
+        if self.finished
+            || self.intents.is_some()
+            || !self.moves.is_settled()
+            || !self.participants.current_mut().participant.restart()
+        {
             return false;
         }
         for rank in 1..self.participants.count() {
@@ -242,6 +263,7 @@ impl Txn {
     /// Releases all in-memory state.
     pub(super) fn finish(&mut self) {
         self.finished = true;
+        self.db.open_txns.stripe(self.id).lock().remove(&self.id);
         self.strong_lock_activity = None;
         let current = self.participants.current_mut();
         self.post_commit = current.participant.close(&current.locks);

@@ -12,6 +12,7 @@ use cairn_raft::injected;
 
 use super::{Isolation, Txn};
 use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::moves::following_moves;
 use crate::gateway::participant::{LockingRead, Participant, TxnParts};
 use crate::leaseholder::commands::lock::SkipLockedParams;
 use crate::leaseholder::commit::leaseholder_changed;
@@ -27,6 +28,10 @@ impl Txn {
     /// Unlike a row lock, it survives [`Txn::rollback_to`], because plans and reads made under it
     /// may still be in use.
     pub async fn lock(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
+        following_moves!(self, self.lock_once(key, strength).await)
+    }
+
+    async fn lock_once(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
         self.check_running()?;
         let locked = if self.db.is_strong_lock(key, strength)
             || self.db.is_multi_shard() && self.db.is_catalog_lock(key)
@@ -48,6 +53,10 @@ impl Txn {
 
     /// Locks a row key, whether or not the row exists. Waits for conflicting holders.
     pub async fn lock_row(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
+        following_moves!(self, self.lock_row_once(key, strength).await)
+    }
+
+    async fn lock_row_once(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
         self.check_running()?;
         self.lock_hashed(key, KeyHash::of(key), strength, self.write_seq, false).await
     }
@@ -68,6 +77,15 @@ impl Txn {
     /// running statement must have read them. Never waits: skips rows that other transactions have
     /// locked or have changed since (SKIP LOCKED).
     pub async fn lock_skip_locked(
+        &mut self,
+        keys: &[Bytes],
+        strength: LockStrength,
+        limit: usize,
+    ) -> Result<Vec<usize>, TxnError> {
+        following_moves!(self, self.lock_skip_locked_once(keys, strength, limit).await)
+    }
+
+    async fn lock_skip_locked_once(
         &mut self,
         keys: &[Bytes],
         strength: LockStrength,
@@ -120,6 +138,10 @@ impl Txn {
 
     /// Releases an object lock before the transaction ends, or downgrades it to `retained`.
     pub async fn unlock(&mut self, key: &[u8], retained: Option<LockStrength>) -> Result<(), TxnError> {
+        following_moves!(self, self.unlock_once(key, retained).await)
+    }
+
+    async fn unlock_once(&mut self, key: &[u8], retained: Option<LockStrength>) -> Result<(), TxnError> {
         self.route_to_key(key)?;
         let (key, hash) = (Bytes::copy_from_slice(key), KeyHash::of(key));
         let retained = retained.map_or(StrengthSet::NONE, StrengthSet::of);
@@ -134,7 +156,7 @@ impl Txn {
     /// Returns whether a leaseholder has lost this transaction's locks, for example through a lease
     /// change.
     pub fn has_lost_locks(&self) -> bool {
-        self.participants.iter().any(|state| state.participant.is_lost())
+        !self.moves.is_settled() || self.participants.iter().any(|state| state.participant.is_lost())
     }
 
     /// Fails if the transaction has lost its locks, or if this node or the leaseholder is
@@ -156,6 +178,10 @@ impl Txn {
     }
 
     async fn check_locks(&mut self, is_forced: bool) -> Result<(), TxnError> {
+        following_moves!(self, self.check_locks_once(is_forced).await)
+    }
+
+    async fn check_locks_once(&mut self, is_forced: bool) -> Result<(), TxnError> {
         if self.has_lost_locks() {
             return Err(leaseholder_changed());
         }

@@ -29,7 +29,7 @@ mod statement;
 mod write;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,9 +43,11 @@ use crate::gateway::commit::post_commit::PostCommit;
 use crate::gateway::contention_queue::WriteCandidates;
 use crate::gateway::counters::Increment;
 use crate::gateway::intents::Intents;
+use crate::gateway::moves::Moves;
 use crate::gateway::participant::Participant;
 use crate::gateway::references::VerifiedKeys;
 use crate::leaseholder::catalog_version::CatalogVersion;
+use crate::leaseholder::commit::leaseholder_changed;
 use crate::state::buffer::{ReadPoints, WriteBuffer};
 use crate::{Db, LockStrength, TxnError};
 pub use commit::SerialPosition;
@@ -78,6 +80,9 @@ pub struct Scan {
 /// transaction rolls it back.
 pub struct Txn {
     pub(crate) db: Arc<Db>,
+    /// Unique among this node's transactions and lock owners.
+    pub(crate) id: u64,
+    pub(crate) moves: Moves,
     /// The transaction's locks and reads at each shard that it uses.
     pub(crate) participants: Participants,
     pub(crate) options: TxnOptions,
@@ -129,8 +134,12 @@ pub struct Txn {
 
 impl Txn {
     pub(crate) fn new(db: Arc<Db>, options: TxnOptions) -> Txn {
-        let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options));
+        let id = db.next_id.fetch_add(1, Ordering::Relaxed);
+        db.open_txns.stripe(id).lock().insert(id);
+        let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options, id));
         Txn {
+            id,
+            moves: Moves::new(db.store().cached_ranges()),
             db,
             participants: Participants::new(first),
             options,
@@ -204,7 +213,7 @@ impl Txn {
         if has_moved && !self.has_begun() {
             let current = self.participants.current_mut();
             current.shard_id = FIRST_SHARD;
-            current.participant = Participant::new(&self.db, &self.options);
+            current.participant = Participant::new(&self.db, &self.options, self.id);
         }
     }
 
@@ -213,6 +222,7 @@ impl Txn {
         let current = self.participants.current();
         current.pin.is_some()
             || self.has_writes()
+            || !self.moves.is_settled()
             || current.has_locks()
             || self.participants.has_others()
             || current.participant.has_begun()
@@ -249,7 +259,10 @@ impl Txn {
     pub(crate) fn check_running(&self) -> Result<(), TxnError> {
         assert!(!self.finished, "transaction used after it finished");
         self.set_active(true);
-        if self.options.cancel.is_canceled() { Err(TxnError::Canceled) } else { Ok(()) }
+        if self.options.cancel.is_canceled() {
+            return Err(TxnError::Canceled);
+        }
+        if self.moves.is_settled() { Ok(()) } else { Err(leaseholder_changed()) }
     }
 
     /// Returns whether reads are recorded, to be refreshed when the timestamp moves.

@@ -56,7 +56,7 @@ impl Participants {
         &mut self.states[self.current]
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.states.len()
     }
 
@@ -93,7 +93,7 @@ impl Participants {
     }
 
     /// Returns the participant at position `rank` in request order.
-    pub(super) fn at_rank_mut(&mut self, rank: usize) -> &mut ParticipantState {
+    pub(crate) fn at_rank_mut(&mut self, rank: usize) -> &mut ParticipantState {
         let index = self.index_of_rank(rank);
         &mut self.states[index]
     }
@@ -162,10 +162,7 @@ impl Participants {
 
 impl ParticipantState {
     #[inline]
-    pub(crate) fn new(
-        shard_id: ShardId,
-        participant: Participant,
-    ) -> ParticipantState {
+    pub(crate) fn new(shard_id: ShardId, participant: Participant) -> ParticipantState {
         ParticipantState {
             shard_id,
             participant,
@@ -201,7 +198,7 @@ impl ParticipantState {
     }
 
     /// Releases the pin, if there is one.
-    pub(super) fn unpin(&mut self) {
+    pub(crate) fn unpin(&mut self) {
         if let Some(pin) = self.pin.take() {
             self.participant.snapshot_registry().unpin(pin);
         }

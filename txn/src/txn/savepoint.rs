@@ -12,6 +12,7 @@ use cairn_kv::mvcc::SeqNum;
 use super::Txn;
 use super::statement::Nesting;
 use crate::TxnError;
+use crate::gateway::moves::following_moves;
 
 /// Number of savepoints and views at which the caller is first asked to prune unused ones.
 pub(super) const PRUNE_MARKS_THRESHOLD: usize = 16;
@@ -108,6 +109,13 @@ impl Txn {
     pub async fn rollback_to(&mut self, savepoint: Savepoint) -> Result<(), TxnError> {
         self.undo_writes(savepoint);
         self.finish_expected_locks().await?;
+        following_moves!(self, self.release_locks_since(savepoint).await)
+    }
+
+    async fn release_locks_since(&mut self, savepoint: Savepoint) -> Result<(), TxnError> {
+        if !self.moves.is_settled() {
+            return Err(crate::leaseholder::commit::leaseholder_changed());
+        }
         for rank in 0..self.participants.count() {
             // A switch exchanges only this rank with rank zero, so each participant is visited
             // once.

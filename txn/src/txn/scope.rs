@@ -122,7 +122,11 @@ impl Txn {
     /// A locking read needs no such check, because it compares the newest version with the
     /// snapshot.
     #[inline]
-    pub(crate) async fn read_ts_for(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<Timestamp, TxnError> {
+    pub(crate) async fn read_ts_for(
+        &mut self,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> Result<Timestamp, TxnError> {
         let at = self.next_read_ts().await?;
         if at.is_zero() || self.is_in_scope(start, end) { Ok(at) } else { self.leave_scope().await }
     }

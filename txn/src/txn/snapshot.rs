@@ -9,6 +9,7 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{ShardId, injected};
 
 use super::{Isolation, ParticipantState, SnapshotScope, Txn};
+use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::concurrent_update;
@@ -82,7 +83,7 @@ impl Txn {
     /// Returns the read timestamp of the transaction (under READ COMMITTED, of the statement),
     /// acquiring it if necessary.
     pub async fn read_ts(&mut self) -> Result<Timestamp, TxnError> {
-        self.snapshot().await
+        following_moves!(self, self.snapshot().await)
     }
 
     /// Like [`Txn::read_ts`], but returns `None` if the snapshot has not been acquired yet.
@@ -95,6 +96,10 @@ impl Txn {
     /// or if the isolation level does not allow the snapshot to move.
     #[boxed]
     pub async fn refresh_to(&mut self, ts: Timestamp) -> Result<(), TxnError> {
+        following_moves!(self, self.refresh_to_once(ts).await)
+    }
+
+    async fn refresh_to_once(&mut self, ts: Timestamp) -> Result<(), TxnError> {
         if self.snapshot().await? >= ts {
             return Ok(());
         }

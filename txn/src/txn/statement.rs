@@ -10,6 +10,7 @@ use cairn_raft::injected;
 
 use super::{Isolation, ParticipantState, Savepoint, SnapshotScope, Txn};
 use crate::TxnError;
+use crate::gateway::moves::following_moves;
 use crate::gateway::participant::Participant;
 use crate::leaseholder::commit::{concurrent_update, leaseholder_changed};
 
@@ -93,6 +94,7 @@ impl Txn {
     /// the Halloween problem. Under READ COMMITTED it gets a new snapshot.
     /// [`Txn::restart_statement`] returns to this point.
     pub async fn begin_statement(&mut self) -> Result<(), TxnError> {
+        self.follow_known_moves().await?;
         self.check_running()?;
         // The other levels commit at the current time, and a snapshot that is still to be
         // acquired will be later than this moment.
@@ -195,7 +197,7 @@ impl Txn {
     pub async fn view(&mut self) -> Result<ReadView, TxnError> {
         let mut snapshot = None;
         if self.options.isolation == Isolation::ReadCommitted && self.options.as_of.is_none() {
-            snapshot = Some((self.snapshot().await?, self.snapshot.scope.clone()));
+            snapshot = Some((self.read_ts().await?, self.snapshot.scope.clone()));
             self.snapshot.has_view = true;
         }
         self.mark(self.statement.read_seq);
@@ -230,6 +232,10 @@ impl Txn {
     /// Returns a current timestamp for [`Txn::begin_latest_read`]. Under SERIALIZABLE this advances
     /// the snapshot to it, because the transaction must not read anything newer than its snapshot.
     pub async fn latest_timestamp(&mut self) -> Result<Timestamp, TxnError> {
+        following_moves!(self, self.latest_timestamp_once().await)
+    }
+
+    async fn latest_timestamp_once(&mut self) -> Result<Timestamp, TxnError> {
         if self.options.isolation == Isolation::Serializable {
             self.advance_snapshot(None).await?;
             return Ok(self.snapshot.read_ts);
@@ -273,6 +279,7 @@ impl Txn {
     /// After an error, only a retry of the whole transaction can succeed.
     #[boxed]
     pub async fn restart_statement(&mut self) -> Result<(), TxnError> {
+        self.follow_moves().await?;
         self.check_running()?;
         if self.statement.nesting != Nesting::TopLevel {
             // Only the outermost statement can restart.
@@ -302,7 +309,7 @@ impl Txn {
             }
             Isolation::RepeatableRead if self.snapshot.read_ts.is_zero() => Ok(()),
             Isolation::RepeatableRead => Err(concurrent_update(b"")),
-            Isolation::Serializable => self.advance_snapshot(None).await,
+            Isolation::Serializable => following_moves!(self, self.advance_snapshot(None).await),
         }
     }
 

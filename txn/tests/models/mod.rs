@@ -5,6 +5,7 @@
 //! variants, each of which drops one rule, show that the rules are needed and that the check works.
 
 mod cross_shard_commit;
+mod handover;
 mod replica_copy;
 mod resolved_timestamp;
 mod shard_merge;

@@ -269,14 +269,14 @@ impl ReplicaReconciler {
         join_all(transfers).await.into_iter().collect()
     }
 
-    /// Starts a lease transfer, unless it would abort a long transaction or the target lags.
+    /// Starts a lease transfer, unless it could abort a schema change or the target lags.
     async fn try_transfer(
         &self,
         shard_id: ShardId,
         to: NodeId,
         nodes: &ClusterView<'_>,
     ) -> Result<(), ProposeError> {
-        if self.db.should_keep_lease(shard_id).await {
+        if self.db.is_changing_schema().await {
             return Ok(());
         }
         let progress = self.store.progress(shard_id).await.unwrap_or_default();
@@ -284,7 +284,7 @@ impl ReplicaReconciler {
             return Ok(());
         }
         tracing::info!(shard = shard_id, node = to, "started a lease transfer for rebalancing");
-        self.store.transfer_leadership(shard_id, to).await
+        self.db.transfer_lease(shard_id, to).await
     }
 
     async fn reconcile_shard(
@@ -506,7 +506,7 @@ pub async fn transfer_leases(state: &NodeState) -> bool {
     let accepting = nodes_accepting_leases(&fetch_peer_statuses(state).await);
     let mut all_transferred = true;
     for shard_id in shard_ids {
-        all_transferred &= transfer_shard_lease(state, &storage.store, shard_id, &accepting).await;
+        all_transferred &= transfer_shard_lease(state, &storage.db, shard_id, &accepting).await;
     }
     all_transferred
 }
@@ -534,18 +534,14 @@ fn is_acquiring_lease(store: &Store) -> bool {
     !store.is_closed() && ranges.shard_ids().iter().any(is_due)
 }
 
-async fn transfer_shard_lease(
-    state: &NodeState,
-    store: &Store,
-    shard_id: ShardId,
-    accepting: &[NodeId],
-) -> bool {
+async fn transfer_shard_lease(state: &NodeState, db: &Db, shard_id: ShardId, accepting: &[NodeId]) -> bool {
+    let store = db.store();
     for _ in 0..TRANSFER_ATTEMPTS {
         let Some(to) = choose_transfer_target(store, shard_id, &connected_nodes(state), accepting).await
         else {
             return false;
         };
-        match store.transfer_leadership(shard_id, to).await {
+        match db.transfer_lease(shard_id, to).await {
             Ok(()) => {
                 tracing::info!(node = to, shard = shard_id, "transferred a lease");
                 return wait_for_leaseholder(state, to, shard_id).await;

@@ -124,7 +124,8 @@ impl FootprintPlan {
     /// no such part.
     fn add_keyed(&mut self, table: &TableDesc, access: &AccessPath) -> bool {
         let prefix: Vec<Scalar> = access.prefix.iter().take_while(|value| is_known(value)).cloned().collect();
-        let is_complete = prefix.len() == access.prefix.len() && access.conditions.iter().all(has_known_operands);
+        let is_complete =
+            prefix.len() == access.prefix.len() && access.conditions.iter().all(has_known_operands);
         if prefix.is_empty() && !is_complete
             || table.indexes[access.index].is_inverted()
             || self.keyed.len() == MAX_KEYED_ACCESSES
@@ -145,11 +146,12 @@ impl FootprintPlan {
 
     /// Computes the keys for the parameters in `eval`.
     pub fn evaluate(&self, eval: &EvalContext) -> Footprint<'_> {
-        let bounds = self.keyed.iter().filter_map(|(layout, access, whole)| match access.spans(layout, eval, &[]) {
-            Ok(spans) => Some((spans.first()?.start.clone(), spans.last()?.end.clone())),
-            // The executor reports the error if it gets there.
-            Err(_) => Some(whole.clone()),
-        });
+        let bounds =
+            self.keyed.iter().filter_map(|(layout, access, whole)| match access.spans(layout, eval, &[]) {
+                Ok(spans) => Some((spans.first()?.start.clone(), spans.last()?.end.clone())),
+                // The executor reports the error if it gets there.
+                Err(_) => Some(whole.clone()),
+            });
         Footprint { plan: self, spans: bounds.collect() }
     }
 }
@@ -163,14 +165,23 @@ impl Footprint<'_> {
         let narrowest = self.spans.iter().rev().max_by_key(common_len);
         let key = narrowest.or(self.plan.probed.first()).map(|(start, _)| start);
         let Some(target) = &self.plan.appended else { return key.cloned() };
-        let is_near_target = |key: &&Bytes| ranges.find(key).is_some_and(|range| has_part(ranges, range.shard, target));
-        Some(key.filter(is_near_target).cloned().unwrap_or_else(|| [&target.0[..], &[key::ROWS_END]].concat().into()))
+        let is_near_target =
+            |key: &&Bytes| ranges.find(key).is_some_and(|range| has_part(ranges, range.shard, target));
+        Some(
+            key.filter(is_near_target)
+                .cloned()
+                .unwrap_or_else(|| [&target.0[..], &[key::ROWS_END]].concat().into()),
+        )
     }
 
     /// Declares the scope of the new statement's snapshot. `may_restart` indicates that the session
     /// can run the statement again.
     pub fn declare_scope(self, txn: &mut Txn, ranges: &Ranges, may_restart: bool) {
-        if may_restart && self.plan.is_restartable && self.may_be_in_one_shard(ranges) && txn.expect_one_shard() {
+        if may_restart
+            && self.plan.is_restartable
+            && self.may_be_in_one_shard(ranges)
+            && txn.expect_one_shard()
+        {
             return;
         }
         if let Some(others) = &self.plan.others {

@@ -21,6 +21,7 @@ use hashbrown::HashMap;
 
 use super::{MAX_BATCH_ITEMS, ShardBatches};
 use crate::gateway::deadlock::with_deadlock_detection;
+use crate::gateway::moves::following_moves;
 use crate::gateway::participant::{Participant, RequestContext, TxnParts};
 use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::state::held_locks::LockRelease;
@@ -135,7 +136,7 @@ impl Txn {
         match self.lock_prefetch.as_mut().filter(|prefetch| !prefetch.unused.is_empty()) {
             Some(prefetch) => {
                 let unused = std::mem::take(&mut prefetch.unused);
-                self.release_at_all_shards(unused).await
+                following_moves!(self, self.release_at_all_shards(&unused).await)
             }
             None => Ok(()),
         }
@@ -145,6 +146,13 @@ impl Txn {
     /// caller must then request all of them with [`Txn::lock`], in the same order.
     #[boxed]
     pub async fn prefetch_object_locks(
+        &mut self,
+        objects: Vec<(Bytes, LockStrength)>,
+    ) -> Result<(), TxnError> {
+        following_moves!(self, self.prefetch_object_locks_once(objects.clone()).await)
+    }
+
+    async fn prefetch_object_locks_once(
         &mut self,
         objects: Vec<(Bytes, LockStrength)>,
     ) -> Result<(), TxnError> {
@@ -313,7 +321,7 @@ impl Txn {
     }
 
     #[boxed]
-    async fn release_at_all_shards(&mut self, unused: BTreeMap<Bytes, UnusedLock>) -> Result<(), TxnError> {
+    async fn release_at_all_shards(&mut self, unused: &BTreeMap<Bytes, UnusedLock>) -> Result<(), TxnError> {
         let existing: Vec<Bytes> = unused
             .iter()
             .filter(|(_, reason)| **reason == UnusedLock::RowExists)
@@ -327,7 +335,7 @@ impl Txn {
         let (ctx, participants) = self.all_participants();
         let mut requests = Vec::new();
         for state in participants {
-            requests.push(release_batch(state, &ctx, &unused));
+            requests.push(release_batch(state, &ctx, unused));
         }
         join_all(requests).await.into_iter().collect()
     }

@@ -22,7 +22,6 @@ use std::collections::BTreeMap;
 
 use cairn_kv::Timestamp;
 use cairn_raft::ShardId;
-use cairn_raft::store::FIRST_SHARD;
 
 use super::participant::RequestContext;
 use crate::db::Target;
@@ -79,10 +78,6 @@ impl Txn {
 
     fn participant_at(&self, shard_id: ShardId) -> Option<&ParticipantState> {
         self.participants.iter().find(|state| state.shard_id == shard_id)
-    }
-
-    fn shard_of(&self, key: &[u8]) -> ShardId {
-        if self.db.is_multi_shard() { self.db.shard_id_of(key) } else { FIRST_SHARD }
     }
 
     /// Gives each of the shards a participant, and returns a snapshot that is valid at all of them.

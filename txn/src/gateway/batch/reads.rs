@@ -5,6 +5,7 @@ use cairn_kv::Timestamp;
 use futures_util::future::join_all;
 
 use super::ShardBatches;
+use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
 use crate::{Scan, Txn, TxnError};
 
@@ -16,6 +17,10 @@ impl Txn {
     /// Returns the number of leading scans that were handled, at least 1 unless there are none. The
     /// caller should prefetch the others when it reaches them.
     pub async fn prefetch_scans(&mut self, scans: &[(Scan, u32)], max_rows: u32) -> Result<usize, TxnError> {
+        following_moves!(self, self.prefetch_scans_once(scans, max_rows).await)
+    }
+
+    async fn prefetch_scans_once(&mut self, scans: &[(Scan, u32)], max_rows: u32) -> Result<usize, TxnError> {
         self.check_running()?;
         let (mut batches, mut handled) = (ShardBatches::new(), scans.len());
         for (position, (scan, rows)) in scans.iter().enumerate() {
@@ -23,7 +28,7 @@ impl Txn {
                 continue;
             }
             let (shard_id, part) = if self.db.is_multi_shard() {
-                self.db.first_scan_part(scan)
+                crate::shards::first_scan_part(&self.moves.ranges, scan)
             } else {
                 (self.current_shard(), scan.clone())
             };

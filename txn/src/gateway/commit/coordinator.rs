@@ -47,6 +47,8 @@ struct CommitCoordinator<'a> {
     /// [`VoteRequest::participants`].
     spans: Vec<RecordSpan>,
     notification: CatalogNotification,
+    /// Whether votes were requested for a negotiated timestamp.
+    has_voted: bool,
 }
 
 /// One participant of a multi-shard commit.
@@ -64,7 +66,7 @@ impl Txn {
     pub(crate) async fn commit_multi_shard(&mut self) -> Result<Timestamp, TxnError> {
         let mut entries: BTreeMap<ShardId, Vec<(Bytes, BufferEntry)>> = BTreeMap::new();
         for (key, entry) in self.buffer.take() {
-            entries.entry(self.db.shard_id_of(&key)).or_default().push((key, entry));
+            entries.entry(self.shard_of(&key)).or_default().push((key, entry));
         }
         if entries.is_empty() {
             return self.end_read_only().await;
@@ -94,7 +96,15 @@ impl Txn {
             let has_seen = state.locks.iter().any(matters);
             let confirm_at = if has_seen { highest } else { Timestamp::ZERO };
             let is_remote = state.participant.is_remote() && state.participant.has_begun();
-            let end = state.participant.end(&ctx, &state.locks, confirm_at);
+            let ctx = &ctx;
+            let end = async move {
+                state.participant.end(ctx, &state.locks, confirm_at).await?;
+                if is_remote {
+                    // If another participant has moved, this one must not be claimed again.
+                    state.locks.take();
+                }
+                Ok(())
+            };
             if is_remote {
                 remote_ends.push(end);
             } else {
@@ -130,7 +140,7 @@ impl Txn {
         for shard_id in writes.keys().rev() {
             self.route_to_shard(*shard_id)?;
         }
-        let bounds = |keys: &[KeyWrite]| (keys[0].key.clone(), keys[keys.len() - 1].key.clone());
+        let bounds = |keys: &[KeyWrite]| (keys[0].key.clone(), next_key(&keys[keys.len() - 1].key).into());
         let bounds = writes.iter().map(|(shard_id, keys)| (*shard_id, bounds(keys))).collect();
         self.run_two_phase_commit(
             (self.new_identity(identity_key), anchor_shard),
@@ -148,12 +158,15 @@ impl Txn {
         notification: CatalogNotification,
     ) -> Result<Timestamp, TxnError> {
         let intents = self.intents.as_deref().expect("it has intents");
-        let (anchor, bounds) = ((intents.identity.clone(), intents.anchor_shard), intents.bounds.clone());
+        let anchor = (intents.identity.clone(), intents.anchor_shard);
+        let bounds = intents.spans.iter().map(|(shard_id, spans)| (*shard_id, spans.bounds()));
+        let bounds =
+            bounds.map(|(shard_id, (start, end))| (shard_id, (start.clone(), end.clone()))).collect();
         self.run_two_phase_commit(anchor, bounds, WritesByShard::new(), notification).await
     }
 
-    /// Commits at every shard that has writes, reads or locks. `bounds` has the first and last
-    /// written key of each shard.
+    /// Commits at every shard that has writes, reads or locks. `bounds` has the span of the written
+    /// keys of each shard.
     async fn run_two_phase_commit(
         &mut self,
         (identity, anchor_shard): (TxnIdentity, ShardId),
@@ -168,18 +181,18 @@ impl Txn {
         let (mut parts, mut spans) = (Vec::new(), Vec::new());
         for state in participants {
             state.end_statement();
-            let (first, last) = match bounds.remove(&state.shard_id) {
+            let (first, end) = match bounds.remove(&state.shard_id) {
                 Some(written) => written,
                 None if !state.has_locks() && state.earlier_reads.is_empty() => continue,
                 // Any key of the shard can hold the record.
                 None => {
                     let ranges = ctx.db.store().cached_ranges();
                     let start = &ranges.get(state.shard_id).ok_or_else(leaseholder_changed)?.start;
-                    (start.clone(), start.clone())
+                    (start.clone(), next_key(start).into())
                 }
             };
             let record_key = if state.shard_id == anchor_shard { &identity.anchor } else { &first }.clone();
-            spans.push(RecordSpan { start: first, end: next_key(&last).into() });
+            spans.push(RecordSpan { start: first, end });
             parts.push(CommitPart {
                 writes: writes.remove(&state.shard_id).unwrap_or_default(),
                 state,
@@ -193,7 +206,12 @@ impl Txn {
         }
         // Start local participants last, because they would delay sending the remote requests.
         parts.sort_by_key(|part| !part.state.participant.is_remote());
-        CommitCoordinator { ctx, identity, read_ts, floor, spans, notification }.commit(&mut parts).await
+        let mut coordinator =
+            CommitCoordinator { ctx, identity, read_ts, floor, spans, notification, has_voted: false };
+        let outcome = coordinator.commit(&mut parts).await;
+        let has_voted = coordinator.has_voted;
+        self.intents.iter_mut().for_each(|intents| intents.has_voted = has_voted);
+        outcome
     }
 }
 
@@ -217,6 +235,7 @@ impl CommitCoordinator<'_> {
             self.end_prepared(parts, Outcome::Aborted).await;
         }
         let commit_ts = negotiated?;
+        self.has_voted = true;
         self.commit_at(parts, commit_ts, false).await.map(|()| commit_ts)
     }
 

@@ -24,13 +24,14 @@ use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::propose::{CANCEL_GRACE_PERIOD, commit_abandoned, store_unavailable};
 use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
 use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::lease::handover::{MAX_HANDOVER_BYTES, truncate};
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::rpc::inline_tasks::InlineSpawner;
 use crate::rpc::{
-    CallError, CancelRequest, EmptyRequest, EndRequest, GatewayId, HeartbeatRequest, ListOpenTxnsRequest,
-    LoadRequest, MAX_MESSAGE_BYTES, NodeId, NotLeaseholder, ObjectLocks, OpenTxnsResponse,
-    QueryCommitRequest, Request, RequestBody, Response, ResponseBody, RpcClient, ScanRequest, ScanResponse,
-    Span, TxnRef, WIRE_VERSION, WireCatalogVersion, WireTxnIdentity,
+    CallError, CancelRequest, EmptyRequest, EndRequest, GatewayId, HandedTxn, HeartbeatRequest,
+    ListOpenTxnsRequest, LoadRequest, MAX_MESSAGE_BYTES, NodeId, NotLeaseholder, ObjectLocks,
+    OpenTxnsResponse, Origin, QueryCommitRequest, Request, RequestBody, Response, ResponseBody, RpcClient,
+    ScanRequest, ScanResponse, Span, TxnKey, TxnRef, WIRE_VERSION, WireCatalogVersion, WireTxnIdentity,
 };
 use crate::shards::TaskSlot;
 use crate::state::held_locks::HeldLocks;
@@ -280,7 +281,7 @@ impl LeaseholderClient {
     /// transactions. Returns `None` if it does not respond.
     pub async fn request_open_txns(&self, node: NodeId, lease: u64) -> Option<Bytes> {
         if node == self.node {
-            return Some(self.report_open_txns(node, lease, false));
+            return Some(self.report_open_txns(node, lease, false, Vec::new()));
         }
         let (local, is_multi_shard) = (self.store.ranges(), self.store.cached_ranges().shard_ids().len() > 1);
         let shard = local.of_shard(self.shard_id).filter(|_| is_multi_shard);
@@ -326,8 +327,14 @@ impl LeaseholderClient {
     }
 
     /// Builds the response that reports this gateway's open transactions to the new leaseholder on
-    /// `node`.
-    pub fn report_open_txns(&self, node: NodeId, lease: u64, include_uncertain: bool) -> Bytes {
+    /// `node`, together with the `handover` of its predecessor.
+    pub fn report_open_txns(
+        &self,
+        node: NodeId,
+        lease: u64,
+        include_uncertain: bool,
+        mut handover: Vec<HandedTxn>,
+    ) -> Bytes {
         let nanos = self.store.env().clock.monotonic_nanos();
         let (gateway, txns, oldest_txn) = {
             let mut open = self.open_txns.lock();
@@ -346,7 +353,9 @@ impl LeaseholderClient {
         let heartbeat_seq = 1 + self.heartbeat_seq.fetch_add(1, Ordering::SeqCst);
         let oldest_read = self.snapshots.oldest().0;
         *self.last_heartbeat.lock() = (oldest_read, oldest_txn);
-        let redirect = OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns };
+        let reported_bytes = txns.iter().map(Message::encoded_len).sum();
+        truncate(&mut handover, MAX_HANDOVER_BYTES.saturating_sub(reported_bytes));
+        let redirect = OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns, handover };
         let response = Response {
             version: WIRE_VERSION,
             now: self.store.hlc().last().0,
@@ -559,7 +568,7 @@ impl LeaseholderClient {
             let lease = self.newest_lease();
             let body =
                 RequestBody::Load(LoadRequest { load: load.clone(), others_upto: others_upto.0, lease });
-            let mut session = RemoteTxnHandle::new(Arc::clone(self), 0, None);
+            let mut session = RemoteTxnHandle::standalone(Arc::clone(self));
             match session.send_final(body, &CancelToken::default()).await {
                 // The response revealed a newer lease.
                 Err(_) if self.newest_lease() > lease => {}
@@ -913,6 +922,8 @@ pub struct RemoteTxnHandle {
     /// The gateway incarnation at the time of the first request.
     gateway: GatewayId,
     txn: TxnRef,
+    /// The sequence number of the last request that was executed.
+    answered_seq: u64,
     is_ended: bool,
     /// Whether the leaseholder no longer knows the transaction.
     is_lost: bool,
@@ -927,16 +938,18 @@ impl RemoteTxnHandle {
     /// request.
     pub fn new(
         client: Arc<LeaseholderClient>,
+        TxnKey { epoch, id, .. }: TxnKey,
         session: u64,
         lock_timeout: Option<Duration>,
     ) -> RemoteTxnHandle {
-        let txn = TxnRef { number: 0, request_seq: 0, session, lock_timeout: None, lease: 0 };
+        let txn = TxnRef { session, epoch, id, ..TxnRef::default() };
         let gateway = GatewayId::default();
         let committed = Timestamp::ZERO;
         let mut session = RemoteTxnHandle {
             client,
             gateway,
             txn,
+            answered_seq: 0,
             is_ended: false,
             is_lost: false,
             has_unanswered_commit: false,
@@ -944,6 +957,21 @@ impl RemoteTxnHandle {
         };
         session.set_lock_timeout(lock_timeout);
         session
+    }
+
+    /// Creates a handle for a sequenced request that belongs to no transaction.
+    pub fn standalone(client: Arc<LeaseholderClient>) -> RemoteTxnHandle {
+        RemoteTxnHandle::new(client, TxnKey::default(), 0, None)
+    }
+
+    /// Returns how a handover names this participant, and the last request that it must reflect.
+    pub(crate) fn origin(&self) -> (Origin, u64) {
+        (Origin { shard: self.client.shard_id, lease: 0, number: self.txn.number }, self.answered_seq)
+    }
+
+    /// Sets [`TxnRef::intent_coverage`] for subsequent requests.
+    pub(crate) fn set_intent_coverage(&mut self, coverage: u64) {
+        self.txn.intent_coverage = coverage;
     }
 
     /// Registers existing locks and intents without sending a request ([`OpenTxns::adopt`]).
@@ -989,9 +1017,18 @@ impl RemoteTxnHandle {
         self.is_ended || self.is_lost
     }
 
-    /// Returns the reference for idempotent requests that must see the transaction's intents.
-    pub fn reference(&self) -> TxnRef {
-        TxnRef { request_seq: 0, ..self.txn }
+    /// Sends an idempotent request that must see the transaction's intents.
+    pub async fn send_idempotent(
+        &mut self,
+        body: RequestBody,
+        expected: Option<CatalogVersion>,
+        cancel: &CancelToken,
+    ) -> Result<Reply, TxnError> {
+        let request = new_request(Some(TxnRef { request_seq: 0, ..self.txn }), body);
+        let request = Request { expected_catalog: expected.map(WireCatalogVersion::from), ..request };
+        let reply = Box::pin(unless_canceled(cancel, self.client.call(None, request))).await?;
+        self.is_lost |= matches!(reply, Err(RequestError::UnknownTxn));
+        Ok(reply?)
     }
 
     /// Sends a sequenced request. The leaseholder takes the locks on `objects` before it executes
@@ -1006,6 +1043,9 @@ impl RemoteTxnHandle {
     ) -> Result<Reply, TxnError> {
         let has_objects = is_catalog_lock || objects.is_some();
         let taken = self.send_next(body, objects, expected, cancel).await;
+        if taken.is_ok() {
+            self.answered_seq = self.txn.request_seq;
+        }
         self.is_lost |= match &taken {
             Err(RequestError::UnknownTxn) => true,
             // These locks are not routed by key, so each restart of the statement would request

@@ -31,7 +31,7 @@ use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::{Leaseholder, OwnWrites};
-use crate::rpc::{NodeId, VoteRequest};
+use crate::rpc::{TxnKey, VoteRequest};
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::read_set::ReadSet;
@@ -50,6 +50,8 @@ pub(crate) struct LocalParticipant {
     admitted: Option<(Bytes, Bytes, Timestamp)>,
     /// The prepared state of a multi-shard commit in progress.
     prepared: Option<Arc<PreparedTxn>>,
+    /// Whether the last scan has failed after passing on rows, and so cannot be repeated.
+    pub(crate) has_unconfirmed_rows: bool,
     /// Whether the commit may return before it is applied.
     pub(crate) early_ack: bool,
     /// The work that such a commit left over. Accessed only through `&mut`; the mutex merely makes
@@ -58,14 +60,16 @@ pub(crate) struct LocalParticipant {
 }
 
 impl LocalParticipant {
-    pub(crate) fn new(leaseholder: Arc<Leaseholder>, node: NodeId, options: &TxnOptions) -> LocalParticipant {
-        let requester = Requester { owner: leaseholder.new_owner(), session: options.session, node };
+    pub(crate) fn new(leaseholder: Arc<Leaseholder>, txn: TxnKey, options: &TxnOptions) -> LocalParticipant {
+        leaseholder.attach_local(txn);
+        let requester = Requester { owner: txn.id, session: options.session, node: txn.node };
         LocalParticipant {
             leaseholder,
             requester,
             holder: None,
             admitted: None,
             prepared: None,
+            has_unconfirmed_rows: false,
             early_ack: false,
             post_commit: Mutex::default(),
         }
@@ -166,19 +170,25 @@ impl LocalParticipant {
     ) -> Result<ScanResult, TxnError> {
         let cancel = &ctx.options.cancel;
         self.leaseholder.record_read(self.requester.node, &scan.start);
-        let ScanChunk { rows, resume } = if ctx.is_skip_locked_scan {
+        let skipped = if ctx.is_skip_locked_scan {
             self.leaseholder.check_span(&scan.start, &scan.end)?;
             let (span, own) = ((&scan.start[..], &scan.end[..]), self.holder.as_ref());
-            let skipped =
-                Box::pin(self.leaseholder.admit_skip_locked_scan(span, read_ts, own, cancel)).await?;
-            let mut row = |key: &[u8], value: &[u8]| skipped.contains(key) || row(key, value);
-            self.scan_admitted(ctx, scan, read_ts, buffer, &mut row)?
+            Some(Box::pin(self.leaseholder.admit_skip_locked_scan(span, read_ts, own, cancel)).await?)
         } else {
             self.admit_scan(ctx, scan, read_ts).await?;
-            self.scan_admitted(ctx, scan, read_ts, buffer, row)?
+            None
         };
-        self.leaseholder.confirm_read(read_ts, cancel).await?;
-        Ok(ScanResult { rows, resume, read_ts })
+        let _admitted = self.leaseholder.enter(&self.leaseholder.local_scans, cancel).await?;
+        let ScanChunk { rows, resume } = match skipped {
+            Some(skipped) => {
+                let mut row = |key: &[u8], value: &[u8]| skipped.contains(key) || row(key, value);
+                self.scan_admitted(ctx, scan, read_ts, buffer, &mut row)?
+            }
+            None => self.scan_admitted(ctx, scan, read_ts, buffer, row)?,
+        };
+        let confirmed = self.leaseholder.confirm_read(read_ts, cancel).await;
+        self.has_unconfirmed_rows = confirmed.is_err() && rows > 0;
+        confirmed.map(|()| ScanResult { rows, resume, read_ts })
     }
 
     /// Passes rows of an admitted span to `row`.
@@ -213,7 +223,8 @@ impl LocalParticipant {
         {
             taken.keep();
         }
-        Ok(())
+        // A lock that is granted after the end of the lease may miss the handover.
+        self.leaseholder.check_lease()
     }
 
     /// Locks a key if that needs no waiting. Returns false instead of an error, which
@@ -227,7 +238,9 @@ impl LocalParticipant {
     ) -> bool {
         let no_wait = WaitPolicy { timeout: Some(Duration::ZERO), ..ctx.wait_policy() };
         let lock = self.leaseholder.lock(self.requester, self.holder.as_ref(), key, hash, strength, no_wait);
-        self.leaseholder.owns_key(key) && lock.await.map(|taken| taken.map(LockGuard::keep)).is_ok()
+        self.leaseholder.owns_key(key)
+            && lock.await.map(|taken| taken.map(LockGuard::keep)).is_ok()
+            && self.leaseholder.check_lease().is_ok()
     }
 
     pub(crate) async fn lock_skip_locked(
@@ -241,6 +254,7 @@ impl LocalParticipant {
         let (own, cancel) = (self.own_intents(ctx, ctx.seq), &ctx.options.cancel);
         let locked =
             self.leaseholder.lock_skip_locked(self.requester, own, locks, keys, request, cancel).await?;
+        self.leaseholder.check_lease()?;
         Ok(locked.into_iter().map(|(position, _)| position).collect())
     }
 
@@ -309,9 +323,16 @@ impl LocalParticipant {
         self.leaseholder.check_catalog_version(self.requester.node, ctx.expected_catalog)
     }
 
-    pub(crate) fn register_intents(&mut self, identity: &TxnIdentity) {
-        let enter = || self.leaseholder.intent_holders.register(identity.clone(), self.requester);
-        self.holder.get_or_insert_with(enter);
+    /// Fails if a merge has brought intents of the transaction here, which it must claim first.
+    pub(crate) fn register_intents(&mut self, identity: &TxnIdentity) -> Result<(), TxnError> {
+        if self.holder.is_none() {
+            let holders = &self.leaseholder.intent_holders;
+            if holders.find(&identity.txn_id).is_some() {
+                return Err(leaseholder_changed());
+            }
+            self.holder = Some(holders.register(identity.clone(), self.requester));
+        }
+        Ok(())
     }
 
     fn intent_holder(&self) -> &Arc<IntentHolder> {
@@ -350,7 +371,7 @@ impl LocalParticipant {
             absent: conditions.absent.then_some(own),
             wait_policy: ctx.wait_policy(),
         };
-        self.leaseholder.write_intents(request).await?;
+        self.leaseholder.write_intents(request).await.map_err(|error| self.as_repeatable(error))?;
         self.leaseholder.release_flushed(self.requester.owner, locks, |key| is_in_batch(part, key));
         Ok(())
     }
@@ -370,7 +391,16 @@ impl LocalParticipant {
             absent: conditions.absent,
             wait_policy: ctx.wait_policy(),
         };
-        self.leaseholder.write_blocks(request).await
+        self.leaseholder.write_blocks(request).await.map_err(|error| self.as_repeatable(error))
+    }
+
+    /// Intents can be written twice, so it does not matter whether an ended lease has applied them.
+    fn as_repeatable(&self, error: TxnError) -> TxnError {
+        if matches!(error, TxnError::Ambiguous(_)) {
+            self.leaseholder.check_lease().err().unwrap_or(error)
+        } else {
+            error
+        }
     }
 
     pub(crate) async fn commit(

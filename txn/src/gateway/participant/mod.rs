@@ -29,7 +29,7 @@ use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
-use crate::rpc::VoteRequest;
+use crate::rpc::{Origin, VoteRequest};
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::read_set::ReadSet;
@@ -203,21 +203,24 @@ pub(crate) struct PrepareInput {
 impl Participant {
     /// Creates a participant for the first shard.
     #[inline]
-    pub(crate) fn new(db: &Db, options: &TxnOptions) -> Participant {
-        Participant::at(db.target(), db, options)
+    pub(crate) fn new(db: &Db, options: &TxnOptions, txn_id: u64) -> Participant {
+        Participant::at(db.target(), db, options, txn_id)
     }
 
     /// Creates a participant for the leaseholder at `target`.
-    pub(crate) fn at(target: Target, db: &Db, options: &TxnOptions) -> Participant {
+    pub(crate) fn at(target: Target, db: &Db, options: &TxnOptions, txn_id: u64) -> Participant {
+        let txn = db.txn_key(txn_id);
         match target {
             Target::Local(leaseholder) if options.is_resumable && !db.store().is_alone() => {
                 let client = Arc::clone(&db.shard(leaseholder.shard_id).client);
-                Participant::Remote(Box::new(RemoteParticipant::new(client, options)))
+                Participant::Remote(Box::new(RemoteParticipant::new(client, options, txn)))
             }
             Target::Local(leaseholder) => {
-                Participant::Local(LocalParticipant::new(leaseholder, db.node, options))
+                Participant::Local(LocalParticipant::new(leaseholder, txn, options))
             }
-            Target::Remote(client) => Participant::Remote(Box::new(RemoteParticipant::new(client, options))),
+            Target::Remote(client) => {
+                Participant::Remote(Box::new(RemoteParticipant::new(client, options, txn)))
+            }
         }
     }
 
@@ -260,6 +263,24 @@ impl Participant {
         match self {
             Participant::Local(local) => local.leaseholder.check_lease().is_err(),
             Participant::Remote(remote) => remote.is_lost(),
+        }
+    }
+
+    /// Returns whether the participant accepts no further requests.
+    pub(crate) fn has_ended(&self) -> bool {
+        match self {
+            Participant::Local(local) => local.leaseholder.check_lease().is_err(),
+            Participant::Remote(remote) => remote.handle.has_ended(),
+        }
+    }
+
+    /// Returns how a handover names this participant, and the last request that it must reflect.
+    pub(crate) fn origin(&self) -> (Origin, u64) {
+        match self {
+            Participant::Local(LocalParticipant { leaseholder, .. }) => {
+                (Origin { shard: leaseholder.shard_id, lease: leaseholder.lease.sequence, number: 0 }, 0)
+            }
+            Participant::Remote(remote) => remote.handle.origin(),
         }
     }
 
@@ -450,11 +471,13 @@ impl Participant {
         }
     }
 
-    /// Registers the transaction as having intents.
-    pub(crate) fn register_intents(&mut self, identity: &TxnIdentity) {
-        if let Participant::Local(local) = self {
-            local.register_intents(identity);
+    /// Registers the transaction as having intents. `coverage` is that of the shard's keys.
+    pub(crate) fn register_intents(&mut self, identity: &TxnIdentity, coverage: u64) -> Result<(), TxnError> {
+        match self {
+            Participant::Local(local) => return local.register_intents(identity),
+            Participant::Remote(remote) => remote.handle.set_intent_coverage(coverage),
         }
+        Ok(())
     }
 
     /// Writes a batch of intents, ascending by key, and releases the in-memory locks that they make

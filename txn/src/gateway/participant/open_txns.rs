@@ -87,9 +87,11 @@ pub struct SentRequest {
     strength: u32,
     /// The locks of a batch request.
     batch: Vec<BatchedLock>,
+    /// The locks that it claims.
+    claimed: Vec<OpenLock>,
     /// The locks that it releases, each with the strengths retained.
     released: Vec<(Bytes, StrengthSet)>,
-    /// The transaction's identity, if the request writes intents.
+    /// The transaction's identity, if the request writes or claims intents.
     pub intent_identity: Option<WireTxnIdentity>,
     /// Whether the request ties the transaction to the current lease, by leaving state that is not
     /// tracked here or by discarding state.
@@ -122,6 +124,10 @@ impl SentRequest {
                 Some(RequestBody::LockBatch(batch)) => batch.locks.clone(),
                 _ => Vec::new(),
             },
+            claimed: match &request.body {
+                Some(RequestBody::Claim(claim)) => claim.locks.clone(),
+                _ => Vec::new(),
+            },
             released: match &request.body {
                 Some(RequestBody::Release(release)) => {
                     let retained =
@@ -136,6 +142,7 @@ impl SentRequest {
             ),
             intent_identity: match &request.body {
                 Some(RequestBody::WriteIntents(write)) => Some(write.identity.clone()),
+                Some(RequestBody::Claim(claim)) => claim.intent_identity.clone(),
                 _ => None,
             },
             binds_to_lease: match &request.body {
@@ -159,6 +166,7 @@ impl SentRequest {
         let lock =
             |key: &Bytes, observed_ts| OpenLock { key: key.clone(), strength: self.strength, observed_ts };
         match response {
+            ResponseBody::Claimed(true) => self.claimed.clone(),
             ResponseBody::LockedKeys(some) => {
                 let keys =
                     some.locked.iter().map(|one| (self.keys.get(one.position as usize), one.observed_ts));
@@ -234,14 +242,8 @@ impl OpenTxns {
         held: &HeldLocks,
         intent_identity: Option<WireTxnIdentity>,
     ) -> Option<TxnRef> {
-        let (mut locks, mut bytes) = (Vec::new(), 0);
-        for lock in held.iter() {
-            let observed_ts = lock.observed.as_ref().map(|observed_ts| observed_ts.ts.0);
-            for strength in lock.strengths().iter() {
-                bytes += lock.key.len() + OVERHEAD;
-                locks.push(OpenLock { key: lock.key.clone(), strength: strength.to_wire(), observed_ts });
-            }
-        }
+        let locks: Vec<OpenLock> = held.iter().flat_map(OpenLock::of).collect();
+        let bytes = locks.iter().map(|lock| lock.key.len() + OVERHEAD).sum();
         if lease < self.fence {
             return None;
         }
@@ -284,7 +286,7 @@ impl OpenTxns {
     /// Records that the next request of `txn` is about to be sent, and returns [`Self::lease`].
     pub fn start_request(&mut self, txn: TxnRef) -> u64 {
         let Some(open) = self.open.get_mut(&txn.number) else { return 0 };
-        open.last_sent = txn.request_seq;
+        (open.last_sent, open.txn.intent_coverage) = (txn.request_seq, txn.intent_coverage);
         open.lease
     }
 

@@ -36,11 +36,11 @@ use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::rpc::convert::{encode_reads, encode_seq_ranges, malformed};
 use crate::rpc::{
-    AddReadsRequest, CommitIntentsRequest, CommitRequest, EmptyRequest, GetRequest, GetResult, LockRequest,
-    LockResponse, LockSkipLockedRequest, LockSkipLockedResponse, LockedKey, ObjectLock, ObjectLocks,
-    OwnIntentView, PrepareRequest, ReadLocked, Reads, RefreshRequest, ReleaseRequest, ReleasedLock,
-    RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span, VoteRequest,
-    WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
+    AddReadsRequest, ClaimRequest, CommitIntentsRequest, CommitRequest, EmptyRequest, GetRequest, GetResult,
+    LockRequest, LockResponse, LockSkipLockedRequest, LockSkipLockedResponse, LockedKey, ObjectLock,
+    ObjectLocks, OwnIntentView, PrepareRequest, ReadLocked, Reads, RefreshRequest, ReleaseRequest,
+    ReleasedLock, RequestBody, ResponseBody, ScanRequest, ScanResponse, SlotVersions, Span, TxnKey,
+    VoteRequest, WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
 };
 use crate::state::buffer::{BufferEntry, ReadPoints as SeenPoints, WriteBuffer};
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
@@ -61,7 +61,7 @@ const RELEASED_OVERHEAD: usize = 16;
 
 /// A transaction's state at a leaseholder that is reached by RPC.
 pub(crate) struct RemoteParticipant {
-    handle: RemoteTxnHandle,
+    pub(super) handle: RemoteTxnHandle,
     /// The lease under which the slot versions in the read set were taken. Zero if there are none;
     /// `None` if they come from several leases.
     slot_version_lease: Option<u64>,
@@ -137,8 +137,17 @@ struct Visibility {
 }
 
 impl RemoteParticipant {
-    pub(crate) fn new(client: Arc<LeaseholderClient>, options: &TxnOptions) -> RemoteParticipant {
-        RemoteParticipant::with_handle(RemoteTxnHandle::new(client, options.session, options.lock_timeout))
+    pub(crate) fn new(
+        client: Arc<LeaseholderClient>,
+        options: &TxnOptions,
+        txn: TxnKey,
+    ) -> RemoteParticipant {
+        RemoteParticipant::with_handle(RemoteTxnHandle::new(
+            client,
+            txn,
+            options.session,
+            options.lock_timeout,
+        ))
     }
 
     /// Creates the participant for a local transaction that becomes resumable
@@ -318,9 +327,11 @@ impl RemoteParticipant {
                 body: outcome,
             });
         }
-        let txn = (self.flushes > 0).then(|| self.handle.reference());
         let expected = ctx.expected_catalog.filter(|_| moves_snapshot);
-        let response = self.client().send_idempotent(txn, body, expected, &ctx.options.cancel).await?;
+        let response = match self.has_intents() {
+            true => self.handle.send_idempotent(body, expected, &ctx.options.cancel).await?,
+            false => self.client().send_idempotent(None, body, expected, &ctx.options.cancel).await?,
+        };
         (self.catalog_version, self.is_catalog_version_fresh) = (Some(response.catalog_version), true);
         Ok(response)
     }
@@ -637,6 +648,34 @@ impl RemoteParticipant {
             }
         }
         Ok(locked.into_iter().map(|locked| locked.position).collect())
+    }
+
+    /// Takes over locks and intents that the leaseholder has reserved. Returns false if they were
+    /// lost. `coverage` is that of the shard's keys.
+    pub(crate) async fn claim(
+        &mut self,
+        ctx: &RequestContext<'_>,
+        claim: ClaimRequest,
+        coverage: u64,
+    ) -> Result<bool, TxnError> {
+        let has_intents = claim.intent_identity.is_some();
+        if has_intents {
+            self.handle.set_intent_coverage(coverage);
+        }
+        let body = RequestBody::Claim(claim);
+        let response = self.handle.send_sequenced(body, false, None, None, &ctx.options.cancel).await?;
+        let ResponseBody::Claimed(is_claimed) = response.body else { return Err(malformed()) };
+        self.catalog_version = Some(response.catalog_version);
+        if has_intents {
+            (self.flushes, self.max_intent_seq) = (self.flushes + 1, SeqNum::MAX);
+        }
+        Ok(is_claimed)
+    }
+
+    /// Removes and returns the object locks that have not been requested yet.
+    pub(crate) fn take_unsent_locks(&mut self) -> Vec<(Bytes, LockStrength)> {
+        let locks = self.deferred.take().into_iter().flat_map(|deferred| deferred.locks);
+        locks.filter_map(|lock| Some((lock.key.clone(), lock.strength().ok()?))).collect()
     }
 
     /// Queues object locks for the next sequenced request, which was planned under the catalog
@@ -966,7 +1005,7 @@ impl RemoteParticipant {
         PrepareInput { writes, is_anchor, waits, vote }: PrepareInput,
     ) -> Result<Option<Timestamp>, TxnError> {
         let reads = self.send_excess_reads(ctx, locks, reads).await?;
-        let intents = ctx.intents.filter(|intents| intents.bounds.contains_key(&self.client().shard_id()));
+        let intents = ctx.intents.filter(|intents| intents.spans.contains_key(&self.client().shard_id()));
         let prepare = PrepareRequest {
             commit: commit_request(ctx, &writes, reads),
             waits,

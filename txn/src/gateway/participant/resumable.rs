@@ -1,5 +1,5 @@
-//! Makes a local transaction resumable, so that it survives a lease change like a transaction of
-//! another node (invariant `survive-lease-transfer`).
+//! Makes a local transaction resumable, so that it survives a lease change without a handover, like
+//! a transaction of another node (invariant `survive-lease-transfer`).
 //!
 //! A transaction on the leaseholder's node starts with direct function calls
 //! ([`super::local`]). That is fastest, but leaves no state from which the next leaseholder
@@ -36,6 +36,7 @@ use super::client::RemoteTxnHandle;
 use super::local::LocalParticipant;
 use super::open_txns::can_track_locks;
 use super::remote::RemoteParticipant;
+use crate::gateway::all_nodes::coverage_of;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
@@ -62,23 +63,32 @@ impl Txn {
         }
         self.set_active(false);
         self.options.is_resumable = true;
-        let identity = self.intents.as_ref().map(|intents| WireTxnIdentity::from(&intents.identity));
         let mut is_done = true;
-        for ParticipantState { participant, pin, locks, .. } in self.participants.in_request_order() {
-            let Some(local) = participant.as_local().filter(|local| !local.leaseholder.has_lost_lease())
-            else {
-                continue;
-            };
-            if !can_track_locks(locks) {
-                continue;
-            }
-            let intent_identity = identity.clone().filter(|_| local.holder().is_some());
-            match convert_to_remote(&self.db, &self.options, local, pin, locks, intent_identity).await {
-                Some(remote) => *participant = Participant::Remote(Box::new(remote)),
-                None => is_done = false,
-            }
+        for rank in 0..self.participants.count() {
+            is_done &= self.convert_participant(rank).await;
         }
         is_done
+    }
+
+    /// Converts the participant at position `rank`, if it is local and can be converted. Returns
+    /// false if a later attempt may succeed.
+    pub(crate) async fn convert_participant(&mut self, rank: usize) -> bool {
+        let ParticipantState { shard_id, participant, pin, locks, .. } = self.participants.at_rank_mut(rank);
+        let Some(local) = participant.as_local().filter(|local| !local.leaseholder.has_lost_lease()) else {
+            return true;
+        };
+        if !can_track_locks(locks) {
+            return true;
+        }
+        let intents = self.intents.as_ref().filter(|_| local.holder().is_some()).map(|intents| {
+            (WireTxnIdentity::from(&intents.identity), coverage_of(&self.moves.ranges.shard_spans(*shard_id)))
+        });
+        let Some(remote) = convert_to_remote(&self.db, &self.options, local, pin, locks, intents).await
+        else {
+            return false;
+        };
+        *participant = Participant::Remote(Box::new(remote));
+        true
     }
 
     /// Returns the current participant's leaseholder if it can be called directly: the transaction
@@ -108,14 +118,15 @@ fn has_valid_lease(leaseholder: &Leaseholder) -> bool {
 }
 
 /// Builds the remote participant that replaces `local`. On success, `pin` has moved to the RPC
-/// client's registry. `intent_identity` is set if the transaction has intents at this leaseholder.
+/// client's registry. `intents` is set if the transaction has any at this leaseholder, and has the
+/// coverage checksum of its keys.
 async fn convert_to_remote(
     db: &Db,
     options: &TxnOptions,
     local: &LocalParticipant,
     pin: &mut Option<SnapshotPin>,
     locks: &HeldLocks,
-    intent_identity: Option<WireTxnIdentity>,
+    intents: Option<(WireTxnIdentity, u64)>,
 ) -> Option<RemoteParticipant> {
     let (store, leaseholder) = (db.store(), &local.leaseholder);
     if !has_valid_lease(leaseholder) {
@@ -131,8 +142,11 @@ async fn convert_to_remote(
     if response.lease != leaseholder.lease.sequence {
         return None;
     }
-    let has_intents = intent_identity.is_some();
-    let mut remote_txn = RemoteTxnHandle::new(Arc::clone(&client), options.session, options.lock_timeout);
+    let (has_intents, key) = (intents.is_some(), db.txn_key(local.requester().owner));
+    let (intent_identity, coverage) = intents.unzip();
+    let mut remote_txn =
+        RemoteTxnHandle::new(Arc::clone(&client), key, options.session, options.lock_timeout);
+    remote_txn.set_intent_coverage(coverage.unwrap_or(0));
     let begun = if has_intents || locks.iter().next().is_some() {
         Some(remote_txn.adopt(response.lease, locks, intent_identity)?)
     } else {
@@ -146,6 +160,7 @@ async fn convert_to_remote(
     let is_accepted = leaseholder.process_heartbeat(&client.heartbeat_request())
         && begun.is_none_or(|(gateway, txn)| {
             let remote_txn = RemoteTxn::from_local(
+                key,
                 local.requester(),
                 txn.request_seq,
                 locks.to_remote_txn_locks(),

@@ -62,7 +62,6 @@ impl Leaseholder {
         self: &Arc<Leaseholder>,
         request: WriteBlocksArgs<'_>,
     ) -> Result<bool, TxnError> {
-        self.check_intents_allowed(request.holder)?;
         let WriteBlocksArgs { holder, isolation, read_ts, rows, seq, absent, wait_policy } = request;
         let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else { return Ok(true) };
         if holder.has_written(first, last) || !self.owns_span(first, &next_key(last)) {

@@ -76,7 +76,6 @@ impl Leaseholder {
         self: &Arc<Leaseholder>,
         request: WriteIntentsArgs<'_>,
     ) -> Result<(), TxnError> {
-        self.check_intents_allowed(request.holder)?;
         let (holder, cancel) = (request.holder, request.wait_policy.cancel);
         let is_first = holder.will_write(&request.writes);
         let result = self.propose_intents(request, is_first).await;

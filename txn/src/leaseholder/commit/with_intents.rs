@@ -73,7 +73,7 @@ impl Leaseholder {
         // The first intents may have been rejected because they belong to another shard, and then
         // so does the record.
         self.check_key(&holder.identity.anchor)?;
-        let (commit_ts, guards) = self.fix_commit_timestamp(holder, node).await?;
+        let (commit_ts, guards) = self.fix_commit_timestamp(holder, node, wait_policy.cancel).await?;
         let own = OwnWrites { holder: Some(holder), ..OwnWrites::default() };
         self.validate_locks(locks, commit_ts, wait_policy.cancel).await?;
         if isolation == Isolation::Serializable {
@@ -103,7 +103,9 @@ impl Leaseholder {
         &self,
         holder: &Arc<IntentHolder>,
         node: NodeId,
+        cancel: &crate::CancelToken,
     ) -> Result<(Timestamp, CommitCountGuards), TxnError> {
+        let _admitted = self.enter(&self.large_commits, cancel).await?;
         let bounds = holder.written_bounds();
         let subscription = bounds.as_ref().and_then(|(low, high)| self.subscription.begin(low, high));
         let catalog = bounds.and_then(|(low, high)| self.catalog_commits.begin(node, &low, &high));

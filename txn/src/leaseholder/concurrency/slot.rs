@@ -52,6 +52,9 @@ impl KeyHash {
 pub struct SlotVersion(pub u32);
 
 impl SlotVersion {
+    /// A version that no slot reaches within a lease.
+    pub const UNKNOWN: SlotVersion = SlotVersion(u32::MAX);
+
     /// Returns the slot version for a read that skipped a version above its timestamp. That write
     /// is already counted, but must appear to have happened after the read.
     pub fn before_last_write(self) -> SlotVersion {

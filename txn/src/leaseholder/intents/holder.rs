@@ -97,8 +97,6 @@ pub struct IntentHolder {
     ignored: OnceLock<Vec<(SeqNum, SeqNum)>>,
     /// The keys that it has written, or has proposed to write.
     written: Mutex<WrittenKeys>,
-    /// Whether its first intents were refused because of a pending shard split, so it has none.
-    pub(crate) is_refused: AtomicBool,
     /// Whether a task has claimed the right to commit or abort it.
     ending: AtomicBool,
     /// Whether its commit was proposed with an outcome that stays unknown until the node restarts.
@@ -131,6 +129,13 @@ struct WrittenKeys {
 }
 
 impl IntentHolder {
+    /// Returns whether the transaction has begun neither to commit nor to abort.
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(*self.status.lock(), HolderStatus::Pending(_))
+            && !self.is_ending()
+            && !self.is_outcome_unknown()
+    }
+
     /// Pushes the transaction's commit timestamp above `ts` if it is not fixed yet. Otherwise
     /// returns what a reader of `[start, end)` at `ts` must wait for, if anything. The reader
     /// treats intents committed at or below `known` as versions.
@@ -523,7 +528,6 @@ impl IntentHolders {
             blocks: RwLock::default(),
             ignored: OnceLock::new(),
             written: Mutex::default(),
-            is_refused: AtomicBool::new(false),
             ending: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             unresolved: Mutex::default(),
@@ -616,9 +620,8 @@ impl IntentHolders {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Returns whether every registered transaction has had its first intents refused.
-    pub(crate) fn are_all_refused(&self) -> bool {
-        self.holders.read().iter().all(|holder| holder.is_refused.load(Ordering::SeqCst))
+    pub(crate) fn list(&self) -> Vec<Arc<IntentHolder>> {
+        self.holders.read().clone()
     }
 
     /// Returns whether no transaction has intents.

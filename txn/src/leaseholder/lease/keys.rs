@@ -110,6 +110,10 @@ impl ShardKeys {
             RequestBody::GetTimestampForSpans(over) => over.spans.iter().all(span),
             RequestBody::CollectGarbage(collect) => collect.spans.iter().all(span),
             RequestBody::ReadChanges(read) => self.contains_span(&read.start, &read.end),
+            RequestBody::Claim(claim) => {
+                let mut keys = claim.locks.iter().map(|lock| &lock.key).chain(&claim.home);
+                keys.all(|key| self.contains(key)) && claim.intent_spans.iter().all(span)
+            }
             RequestBody::Load(entries) => self.contains_load(&entries.load),
             _ => true,
         }

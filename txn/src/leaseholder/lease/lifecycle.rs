@@ -3,10 +3,10 @@
 //!
 //! A leaseholder's in-memory state is valid only under its lease. One task per shard tracks the
 //! store's leases. When the store gains a lease and a quorum supports it, the task creates a
-//! leaseholder, collects the gateways' open transactions ([`super::resume`]), recovers unfinished
-//! ones, and routes the node's requests to it. When the lease is lost, all that state is void, and
-//! the gateway routes to the next leaseholder. Waiting requests fail with 40001 or, if they came
-//! from other nodes, are redirected.
+//! leaseholder, collects the open transactions ([`super::handover`], [`super::resume`]), recovers
+//! unfinished ones, and routes the node's requests to it. When the lease is lost, all that state is void, and
+//! the gateway routes to the next leaseholder. Waiting requests fail or are redirected, and their
+//! gateways repeat them.
 //!
 //! - Nothing is *read* under an expired lease. A result is returned only if, after the engine was
 //!   read, the store still serves the read's timestamp ([`Leaseholder::confirm_read`]). The read
@@ -17,16 +17,21 @@
 //! - The next leaseholder's clock is above every commit under this lease, because a replica's clock
 //!   passes what it applies. Its snapshots therefore include them all.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_kv::mvcc::TxnId;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{FaultPoint, Lease, LeaseChanges, ProposeError, ShardId, SplitReason, injected};
 
-use super::{recovery, resume};
+use super::gate::Move;
+use super::handover::RETENTION;
+use super::recovery;
+use super::resume::ReportedTxn;
 use crate::closed_timestamp::run_closer;
 use crate::db::Target;
 use crate::gateway::snapshots::report_long_snapshots;
@@ -35,18 +40,17 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::admit::unless_canceled;
-use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::strong_locks::forget_released_locks;
+use crate::rpc::HandedTxn;
 use crate::shards::Shard;
 use crate::shards::range_gossip::run_range_gossip;
 use crate::shards::sizing::{min_split_key, run_split_merge};
 use crate::{CancelToken, Db, TxnError, UnavailableCause};
 
-/// How long a request waits for a lease that is not lost to regain liveness support, or for large
-/// transactions to finish before a range moves.
+/// How long a request waits for a lease that is not lost to regain liveness support.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Delay between attempts to start a leaseholder, or to move a range.
+/// Delay between attempts to start a leaseholder.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval between checks for unresponsive gateways.
@@ -101,47 +105,15 @@ impl Leaseholder {
     /// Runs a `change` that moves keys out of the shard.
     ///
     /// Both resulting shards recover unfinished multi-shard commits like any left by a previous
-    /// leaseholder. A running large transaction would
-    /// be split between the shards, each seeing only a part, so there must be none, and none may
-    /// start meanwhile.
+    /// leaseholder.
     pub(crate) async fn move_keys_out(
         &self,
         change: impl Future<Output = Result<(), ProposeError>>,
     ) -> Result<(), TxnError> {
-        // Serialize, so that a failed attempt does not re-enable intents while another is waiting.
         let _one_at_a_time = self.range_move_lock.lock().await;
-        self.blocks_new_intents.store(true, Ordering::SeqCst);
-        let mut timeout = self.store.env().runtime.sleep(WAIT_TIMEOUT);
-        let outcome = loop {
-            if self.intent_holders.are_all_refused() {
-                self.store.fault_point(FaultPoint::SplitAllowed, self.shard_id).await;
-                break change.await.map_err(store_unavailable);
-            }
-            tokio::select! {
-                biased;
-                () = &mut timeout => {
-                    break Err(TxnError::Unavailable(UnavailableCause::LargeTransaction {
-                        shard: self.shard_id,
-                        timeout_ms: WAIT_TIMEOUT.as_millis() as u64,
-                    }));
-                }
-                () = self.store.env().runtime.sleep(RETRY_INTERVAL) => {}
-            }
-        };
-        self.blocks_new_intents.store(false, Ordering::SeqCst);
-        outcome
-    }
-
-    /// Refuses a transaction's first intents while a split is pending. Later ones are allowed,
-    /// because the split waits for that transaction to end.
-    pub(crate) fn check_intents_allowed(&self, holder: &IntentHolder) -> Result<(), TxnError> {
-        // Clear the flag first. A split that does not see this has already blocked new intents.
-        holder.is_refused.store(false, Ordering::SeqCst);
-        if self.blocks_new_intents.load(Ordering::SeqCst) && holder.written_bounds().is_none() {
-            holder.is_refused.store(true, Ordering::SeqCst);
-            return Err(leaseholder_changed());
-        }
-        Ok(())
+        let _gates = self.prepare_move(Move::Keys).await?;
+        self.store.fault_point(FaultPoint::SplitAllowed, self.shard_id).await;
+        change.await.map_err(store_unavailable)
     }
 
     /// Returns whether the store has lost the lease.
@@ -228,17 +200,16 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
     let store = db.store();
     let leaseholder = Arc::new(Leaseholder::new(db, shard.id, lease));
     // Collect them before recovery, which must leave their intents in place.
-    let mut reported =
-        if store.is_alone() { Vec::new() } else { db.collect_open_txns(shard, &leaseholder).await };
-    if store.descriptor(shard.id).is_some_and(|shard| shard.first_lease_after_merge == lease.sequence) {
-        // The shard has gained keys that the reported locks did not cover, so the leaseholder
-        // resumes no transaction ([`crate::shards::admin`]).
-        reported.clear();
-    }
+    let (reported, handed_over) =
+        if store.is_alone() { Default::default() } else { collect_txns(db, shard, &leaseholder).await };
     store.fault_point(FaultPoint::OpenTxnsCollected, shard.id).await;
-    let unfinished = recovery::recover(&leaseholder, &resume::with_intents(&reported)).await?;
+    let identities = reported.iter().map(|(_, open)| &open.intent_identity);
+    let identities = identities.chain(handed_over.iter().map(|entry| &entry.intent_identity)).flatten();
+    let to_keep = identities.filter_map(|identity| TxnId::try_from(&identity.txn_id[..]).ok()).collect();
+    let mut unfinished = recovery::recover(&leaseholder, &to_keep).await?;
     store.fault_point(FaultPoint::TxnsRecovered, shard.id).await;
     let gc_threshold = store.thresholds().gc.max(Timestamp(1));
+    leaseholder.reserve(db, handed_over, &mut unfinished)?;
     db.add_resumed_txns(leaseholder.resume_txns(reported, unfinished)?);
     let grace_pin =
         if store.is_alone() { None } else { leaseholder.snapshots.pin_reported(None, gc_threshold) };
@@ -267,8 +238,58 @@ pub(crate) async fn start_leaseholder(db: &Arc<Db>, shard: &Shard, lease: Lease)
     if shard.id != FIRST_SHARD {
         db.other_leaseholders.write().insert(shard.id, Arc::clone(&leaseholder));
     }
+    db.recent_leaseholders.lock().push(Arc::downgrade(&leaseholder));
     shard.set_target(Target::Local(leaseholder));
     Ok(())
+}
+
+/// Returns the transactions that a new leaseholder resumes from their gateways' reports, and those
+/// that it takes over from its predecessors.
+async fn collect_txns(
+    db: &Db,
+    shard: &Shard,
+    leaseholder: &Leaseholder,
+) -> (Vec<ReportedTxn>, Vec<HandedTxn>) {
+    let sequence = leaseholder.lease.sequence;
+    let (mut reported, mut handed_over) = db.collect_open_txns(shard, leaseholder).await;
+    handed_over.extend(db.handover_of(shard.id, sequence - 1));
+    let descriptor = db.store().descriptor(shard.id).unwrap_or_default();
+    if let Some(other) = descriptor.predecessor.filter(|other| other.successor == sequence) {
+        handed_over.extend(db.handover_of(other.shard, other.lease));
+    }
+    if shard.attempted_lease.fetch_max(sequence, Ordering::SeqCst) >= sequence {
+        // The earlier attempt may have missed the handover, and aborted its intents.
+        handed_over.clear();
+    }
+    // After a merge, a commit that was rejected because its keys had moved must stay rejected
+    // ([`crate::shards::admin`]).
+    reported
+        .retain(|(_, open)| descriptor.first_lease_after_merge != sequence && leaseholder.can_resume(open));
+    let resumed: BTreeSet<_> = reported
+        .iter()
+        .map(|(gateway, open)| (open.txn.key(gateway.node), shard.id, open.txn.number))
+        .collect();
+    handed_over.retain(|entry| !resumed.contains(&(entry.txn, entry.origin.shard, entry.origin.number)));
+    (reported, leaseholder.own_part_of(db, handed_over))
+}
+
+/// Keeps a leaseholder whose lease has ended for its successors, and protects the snapshots that
+/// are pinned at it.
+fn retain_for_handover(db: &Arc<Db>, leaseholder: Arc<Leaseholder>) {
+    let (runtime, weak_db) = (&db.store().env().runtime, Arc::downgrade(db));
+    db.retired_leaseholders.lock().push(leaseholder);
+    if db.snapshot_reporter.try_claim() {
+        runtime.spawn("long snapshot reports", report_long_snapshots(Weak::clone(&weak_db)));
+    }
+    let retention = runtime.sleep(RETENTION);
+    let forget = async move {
+        retention.await;
+        if let Some(db) = weak_db.upgrade() {
+            drop(db.retired_leaseholders.lock().remove(0));
+            db.recent_leaseholders();
+        }
+    };
+    runtime.spawn("handover retention", Box::pin(forget));
 }
 
 /// Background task that ends the transactions of unresponsive gateways, to release their locks.
@@ -324,7 +345,9 @@ pub(crate) async fn track_shards(db: Weak<Db>, mut changes: LeaseChanges) {
         if !is_reporting && known_shards.len() > 1 {
             is_reporting = true;
             store.env().runtime.spawn("strong locks", forget_released_locks(Weak::clone(&db)));
-            store.env().runtime.spawn("long snapshot reports", report_long_snapshots(Weak::clone(&db)));
+            if strong_db.snapshot_reporter.try_claim() {
+                store.env().runtime.spawn("long snapshot reports", report_long_snapshots(Weak::clone(&db)));
+            }
         }
         for shard in store.leased_shards().into_iter().map(|shard_id| strong_db.shard(shard_id)) {
             if shard.lease_task.try_claim() {
@@ -375,6 +398,7 @@ async fn reconcile_leaseholder(db: &Arc<Db>, shard: &Shard) -> Result<(), TxnErr
         }
         shard.retire_leaseholder(&leaseholder);
         db.other_leaseholders.write().remove(&shard.id);
+        retain_for_handover(db, leaseholder);
     }
     let Some(lease) = held else { return Ok(()) };
     if !db.store().wait_for_support(shard.id, lease).await {

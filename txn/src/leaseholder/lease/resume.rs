@@ -7,10 +7,9 @@
 //! so no other transaction can take their locks in between. Requests that were in flight are resent
 //! like any unanswered request, and find their transaction.
 //!
-//! A gateway that does not respond in time is skipped, and its transactions fail with 40001. So do
-//! local transactions of the old leaseholder, unless they are resumable
-//! ([`crate::TxnOptions::is_resumable`], [`crate::Txn::make_resumable`]); those use RPCs even on
-//! their own node.
+//! This is the only way for a transaction to survive the crash of its leaseholder. If that node is
+//! alive, it hands over the transactions that are not resumed ([`super::handover`]): local ones,
+//! those of gateways that do not respond in time, and those whose keys have moved.
 //!
 //! # Safety
 //!
@@ -68,17 +67,21 @@ use super::recovery::UnfinishedTxn;
 use crate::gateway::participant::client::LeaseholderClient;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::TxnIdentity;
-use crate::leaseholder::concurrency::lock_table::{LockAttempt, Requester};
+use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::remote_txn::{RemoteTxn, ResumeRejected};
 use crate::rpc::{
-    GatewayId, NodeId, OpenTxn, OpenTxnsResponse, Request, Response, ResponseBody, WIRE_VERSION,
+    GatewayId, HandedTxn, NodeId, OpenLock, OpenTxn, OpenTxnsResponse, Request, Response, ResponseBody,
+    WIRE_VERSION,
 };
 use crate::state::held_locks::{HeldLocks, ObservedVersion};
 use crate::{LockStrength, TxnError};
 
 /// How long a new leaseholder waits for a gateway's report, in addition to 1.5 round trips.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The timeout for a node with a replica, which may have a handover with many locks.
+const REPLICA_REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The timeout for a gateway whose store is unresponsive. Usually it is dead, and waiting prolongs
 /// the outage. But it may be the previous leaseholder, briefly paused or waiting for its disk.
@@ -87,12 +90,6 @@ const UNRESPONSIVE_REPORT_TIMEOUT: Duration = Duration::from_millis(10);
 /// An open transaction and the gateway that reported it.
 pub type ReportedTxn = (GatewayId, OpenTxn);
 
-/// Returns the ids of the reported transactions that have intents.
-pub fn with_intents(reported: &[ReportedTxn]) -> BTreeSet<TxnId> {
-    let intent_identity = reported.iter().filter_map(|(_, open)| open.intent_identity.as_ref());
-    intent_identity.filter_map(|identity| TxnId::try_from(&identity.txn_id[..]).ok()).collect()
-}
-
 impl Leaseholder {
     /// Asks the gateways of `nodes` for their open transactions. Must run before any request is
     /// served.
@@ -100,13 +97,17 @@ impl Leaseholder {
         &self,
         client: &Arc<LeaseholderClient>,
         nodes: BTreeSet<NodeId>,
-    ) -> Vec<ReportedTxn> {
+    ) -> (Vec<ReportedTxn>, Vec<HandedTxn>) {
+        let voters = self.store.descriptor(self.shard_id).map(|shard| shard.members()).unwrap_or_default();
         let runtime = &self.store.env().runtime;
         let (sender, mut responses) = mpsc::unbounded_channel();
         for node in nodes {
             let (client, sender, lease) = (Arc::clone(client), sender.clone(), self.lease.sequence);
             let timeout = runtime.sleep(match self.store.is_unresponsive(node) {
                 true => UNRESPONSIVE_REPORT_TIMEOUT,
+                false if voters.contains_key(&node) => {
+                    REPLICA_REPORT_TIMEOUT + self.store.round_trip(node) * 3 / 2
+                }
                 false => REPORT_TIMEOUT + self.store.round_trip(node) * 3 / 2,
             });
             let request = async move {
@@ -124,14 +125,16 @@ impl Leaseholder {
             runtime.spawn("collect open transactions", Box::pin(request));
         }
         drop(sender);
-        let mut reported = Vec::new();
+        let (mut reported, mut handed_over) = (Vec::new(), Vec::new());
         while let Some(response) = responses.recv().await {
-            reported.extend(response.into_iter().flat_map(|response| self.accept_report(response)));
+            reported.extend(
+                response.into_iter().flat_map(|response| self.accept_report(response, &mut handed_over)),
+            );
         }
-        reported
+        (reported, handed_over)
     }
 
-    fn accept_report(&self, response: Bytes) -> Vec<ReportedTxn> {
+    fn accept_report(&self, response: Bytes, handed_over: &mut Vec<HandedTxn>) -> Vec<ReportedTxn> {
         let response = Response::decode(response).ok().filter(|response| response.version == WIRE_VERSION);
         let Some(Response { now, body: Some(ResponseBody::OpenTxns(reported)), .. }) = response else {
             return Vec::new();
@@ -139,7 +142,8 @@ impl Leaseholder {
         if !self.store.observe(Timestamp(now)) {
             return Vec::new();
         }
-        let OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns } = reported;
+        let OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns, handover } = reported;
+        handed_over.extend(handover);
         let heartbeat = Request { gateway, heartbeat_seq, oldest_read, oldest_txn, ..Request::default() };
         let nanos = self.store.env().clock.monotonic_nanos();
         self.gateways.heartbeat(&heartbeat, &self.snapshots, nanos);
@@ -151,6 +155,12 @@ impl Leaseholder {
             return Vec::new();
         }
         txns.into_iter().map(|open| (gateway, open)).collect()
+    }
+
+    /// Returns whether all locks and intents of a reported transaction are in this shard.
+    pub(super) fn can_resume(&self, open: &OpenTxn) -> bool {
+        open.locks.iter().all(|lock| self.owns_key(&lock.key))
+            && (open.intent_identity.is_none() || open.txn.intent_coverage == self.coverage)
     }
 
     /// Resumes the reported transactions, with the intents that they left. Returns how many were
@@ -176,30 +186,25 @@ impl Leaseholder {
         open: OpenTxn,
         unfinished: &mut BTreeMap<TxnId, UnfinishedTxn>,
     ) -> Result<bool, TxnError> {
-        let requester = Requester { owner: self.new_owner(), session: open.txn.session, node: gateway.node };
+        let txn = open.txn.key(gateway.node);
+        let requester = self.attach(txn, open.txn.session, open.txn.number);
         let identity = open
             .intent_identity
             .as_ref()
             .and_then(|intent_identity| TxnIdentity::try_from(intent_identity).ok());
-        let holder = identity.map(|identity| {
-            // Its first intents may not have been written.
-            let recovered = unfinished.remove(&identity.txn_id);
-            let (spans, samples, blocks) = recovered
-                .map(|recovered| (recovered.spans, recovered.samples, recovered.blocks))
-                .unwrap_or_default();
-            self.intent_holders.recover_pending(identity, requester, (&spans, samples), blocks)
-        });
+        let holder = identity.map(|identity| self.pending_holder(identity, requester, unfinished));
         let mut locks = HeldLocks::default();
-        let relocked = self.relock(requester, &open, &mut locks);
+        let relocked = self.relock(requester, &open.locks, &mut locks);
         if matches!(relocked, Ok(true)) {
             let remote_txn =
-                Arc::new(RemoteTxn::resumed(requester, open.txn.request_seq, locks, holder.clone()));
+                Arc::new(RemoteTxn::resumed(txn, requester, open.txn.request_seq, locks, holder.clone()));
             match self.gateways.resume(gateway, open.txn, remote_txn) {
                 Ok(()) => return Ok(true),
                 Err(ResumeRejected(returned)) => locks = returned,
             }
         }
         self.locks.release_all(requester.owner, locks.iter().map(|lock| (&lock.key, lock.hash)));
+        self.detach(txn, requester);
         if let Some(holder) = holder {
             // Requests that meet the intents wait for the abort.
             drop(self.abort_intents(&holder));
@@ -209,24 +214,28 @@ impl Leaseholder {
 
     /// Reacquires a transaction's locks and rereads the versions observed under them. Returns false
     /// if a lock is unavailable or a version has changed.
-    fn relock(&self, requester: Requester, open: &OpenTxn, locks: &mut HeldLocks) -> Result<bool, TxnError> {
+    pub(super) fn relock(
+        &self,
+        requester: Requester,
+        held: &[OpenLock],
+        locks: &mut HeldLocks,
+    ) -> Result<bool, TxnError> {
         let mut value = Vec::new();
-        for lock in &open.locks {
+        for lock in held {
             let hash = KeyHash::of(&lock.key);
             let Some(strength) = LockStrength::from_wire(lock.strength) else { return Ok(false) };
             if !self.owns_key(&lock.key) {
                 return Ok(false);
             }
             if !locks.covers(&lock.key, hash, strength) {
-                match self.locks.lock(requester, &lock.key, hash, strength) {
-                    LockAttempt::Granted { .. } | LockAttempt::AlreadyHeld => {}
-                    LockAttempt::Waiting(_) | LockAttempt::Deadlock(_) => return Ok(false),
+                if self.locks.try_lock(requester, &lock.key, hash, strength).is_err() {
+                    return Ok(false);
                 }
                 locks.record_lock(lock.key.clone(), hash, strength, 0);
             }
             if let Some(ts) = lock.observed_ts {
-                // No write is in flight, because nothing has been served yet. An intent here
-                // belongs to a resumed transaction: this one, or one whose lock is compatible.
+                // No write is in flight: the lock has been held since before anything was served.
+                // An intent here belongs to this transaction, or to one whose lock is compatible.
                 // Nothing was committed on top of either.
                 let upto = self.store.hlc().last();
                 let found = self.read_locked(&lock.key, hash, Timestamp::MAX, &mut value)?;

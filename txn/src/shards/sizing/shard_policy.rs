@@ -20,11 +20,8 @@
 //! size limit, while a merge requires an empty shard or at most 1/8. A split for load leaves 1/4
 //! of the load, while a merge requires 1/16.
 //!
-//! **Transactions** keep their advisory locks, weak table locks and the row locks on keys that
-//! stay, as in a lease transfer. One with a row lock on a moving key must retry. A split therefore
-//! waits for such locks if they are held for long, but only for [`MAX_POSTPONED_CHECKS`]. It waits
-//! much longer for active schema changes, and always for large transactions. Shards are not merged
-//! during a schema change, or while any lock is held in either.
+//! **Transactions** survive both operations ([`crate::leaseholder::lease::handover`]). Only a bulk
+//! load can fail, so they wait for active schema changes.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +40,7 @@ use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::commit::propose::store_unavailable;
 use crate::rpc::Span;
-use crate::{CancelToken, Db, TxnError};
+use crate::{Db, TxnError};
 
 /// Consecutive checks in which a shard must be busy before it is split. Also the number of checks
 /// under one lease before a shard can count as small.
@@ -57,8 +54,8 @@ const COLD_CHECKS: u32 = 20 * BUSY_CHECKS;
 /// to replace another is spare only briefly.
 const SPARE_CHECKS: u32 = 30;
 
-/// Checks for which a split waits for transactions that it would abort.
-const MAX_POSTPONED_CHECKS: u32 = 60;
+/// Checks for which a split or merge waits for strong table locks whose holders are idle.
+const MAX_IDLE_LOCK_CHECKS: u32 = 60;
 
 /// Checks for which a split waits for strong table locks, whose holder may be building an index.
 const MAX_SCHEMA_CHANGE_CHECKS: u32 = 3_600;
@@ -72,7 +69,7 @@ pub(super) struct ShardPolicy {
     cold: u32,
     /// Consecutive checks in which the cluster had spare nodes.
     spare: u32,
-    /// Consecutive checks in which a split has waited for transactions.
+    /// Consecutive checks in which a split has waited for a schema change.
     postponed: u32,
     /// Consecutive checks that found strong table locks whose holders were all idle.
     idle_locks: u32,
@@ -141,24 +138,17 @@ impl ShardPolicy {
             _ => merge_target(leaseholder, is_small, self.cold >= COLD_CHECKS)?,
         };
         if let Some(shard_id) = target {
-            let (destination, no_cancel) = (db.shard(shard_id), CancelToken::default());
-            // Check for locks before transferring the lease there. While it waited, lease
-            // rebalancing would keep moving it away.
-            let is_unlocked = db.lock_table(&destination, &no_cancel).await?.is_empty()
-                && !self.is_schema_changing(&db, leaseholder).await;
-            let is_free = |at: &Leaseholder| at.intent_holders.is_empty() && at.locks.list().is_empty();
-            if is_unlocked && is_free(leaseholder) && destination.leaseholder().is_none_or(|at| is_free(&at))
-            {
+            if !self.is_schema_changing(&db, leaseholder).await {
                 leaseholder.merge_into(shard_id).await?;
             } else {
                 // Pin the replicas. Otherwise rebalancing would move them away, and they would be
-                // copied back at the next moment without locks.
+                // copied back after the schema change.
                 leaseholder.request_colocation(shard_id).await?;
             }
             return Ok(true);
         }
         match self.plan_split(policy, &db, leaseholder, planner, lowest)? {
-            Some(split) => self.split(policy, &db, leaseholder, split).await.map(|()| true),
+            Some(split) => self.split(&db, leaseholder, split).await.map(|()| true),
             None => {
                 self.postponed = 0;
                 Ok(false)
@@ -207,26 +197,16 @@ impl ShardPolicy {
         planned(spans, SplitReason::Load)
     }
 
-    /// Executes a split, unless it should wait for transactions.
+    /// Executes a split, unless it should wait for a schema change.
     async fn split(
         &mut self,
-        policy: &SplitPolicy,
         db: &Db,
         leaseholder: &Leaseholder,
         PlannedSplit(spans, reason): PlannedSplit,
     ) -> Result<(), TxnError> {
         let store = &leaseholder.store;
-        // Object locks sort after all rows, and do not move.
-        let mut rows = spans.clone();
-        if let Some((_, end)) = rows.last_mut().filter(|(_, end)| end.is_empty()) {
-            end.clone_from(&db.config.object_keys_start);
-        }
         self.postponed = self.postponed.saturating_add(1);
-        if self.postponed <= MAX_SCHEMA_CHANGE_CHECKS && self.is_schema_changing(db, leaseholder).await
-            || self.postponed <= MAX_POSTPONED_CHECKS
-                && leaseholder.has_long_held_locks(policy.check_interval / 10, &rows).await
-            || !leaseholder.intent_holders.is_empty()
-        {
+        if self.postponed <= MAX_SCHEMA_CHANGE_CHECKS && self.is_schema_changing(db, leaseholder).await {
             return Ok(());
         }
         for (start, end) in &spans {
@@ -242,7 +222,7 @@ impl ShardPolicy {
     }
 
     /// Returns whether any table has a strong lock, unless all holders have been idle for
-    /// [`MAX_POSTPONED_CHECKS`]. A migration may pause briefly between its statements.
+    /// [`MAX_IDLE_LOCK_CHECKS`]. A migration may pause briefly between its statements.
     async fn is_schema_changing(&mut self, db: &Db, leaseholder: &Leaseholder) -> bool {
         let mut nodes = BTreeSet::from_iter(db.strong_locks.holder_nodes(db).await);
         // With only one shard, no lock is announced.
@@ -255,7 +235,7 @@ impl ShardPolicy {
                 are_idle && db.fetch_gossip(node).await.is_some_and(|state| !state.has_active_strong_lock);
         }
         self.idle_locks = if are_idle { self.idle_locks.saturating_add(1) } else { 0 };
-        !nodes.is_empty() && self.idle_locks <= MAX_POSTPONED_CHECKS
+        !nodes.is_empty() && self.idle_locks <= MAX_IDLE_LOCK_CHECKS
     }
 }
 

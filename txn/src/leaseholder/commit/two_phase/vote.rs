@@ -99,7 +99,7 @@ impl Leaseholder {
         }
         let mut guards = PreparedGuards::default();
         if let Some(holder) = &holder {
-            guards.counted = self.fix_commit_timestamp(holder, requester.node).await?.1;
+            guards.counted = self.fix_commit_timestamp(holder, requester.node, wait_policy.cancel).await?.1;
         } else if !writes.is_empty() {
             let mut latch;
             if mode == PrepareMode::Wait {

@@ -1,0 +1,149 @@
+//! Holds back the few operations that a planned end of the lease must not interrupt.
+//!
+//! Most requests can be repeated at the next leaseholder ([`super::handover`]). Two cannot: a local
+//! scan that has passed rows to its caller, and the commit of a large transaction, whose failure
+//! removes its intents. A transfer, split or merge therefore lets those in progress finish, and
+//! makes new ones wait until the lease has ended or the move is abandoned.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use cairn_kv::boxed;
+use tokio::sync::Notify;
+
+use crate::leaseholder::Leaseholder;
+use crate::leaseholder::intents::holder::IntentHolder;
+use crate::{CancelToken, TxnError, UnavailableCause};
+
+/// How long a split or merge waits for large commits to be resolved.
+const RESOLUTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a move waits for operations that it would only abort.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Admits one kind of operation unless a move has closed it.
+///
+/// An operation counts itself and then checks for moves, and a move does the reverse, so at least
+/// one of them sees the other.
+#[derive(Default)]
+pub(crate) struct Gate {
+    operations: AtomicU32,
+    moves: AtomicU32,
+    opened: Notify,
+}
+
+/// Counts an operation until it is dropped.
+pub(crate) struct Admitted<'a>(&'a Gate);
+
+/// Keeps a gate closed until it is dropped.
+pub(crate) struct Closed<'a>(&'a Gate);
+
+/// The kind of a planned end of a lease.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Move {
+    Transfer,
+    /// A split or a merge.
+    Keys,
+}
+
+impl Gate {
+    #[inline]
+    fn try_enter(&self) -> Option<Admitted<'_>> {
+        self.operations.fetch_add(1, Ordering::SeqCst);
+        let admitted = Admitted(self);
+        (self.moves.load(Ordering::SeqCst) == 0).then_some(admitted)
+    }
+
+    fn close(&self) -> Closed<'_> {
+        self.moves.fetch_add(1, Ordering::SeqCst);
+        Closed(self)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.operations.load(Ordering::SeqCst) == 0
+    }
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        self.0.operations.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Drop for Closed<'_> {
+    fn drop(&mut self) {
+        self.0.moves.fetch_sub(1, Ordering::SeqCst);
+        self.0.opened.notify_waiters();
+    }
+}
+
+impl Leaseholder {
+    /// Waits until `gate` is open. Fails, before the operation has had any effect, if the lease has
+    /// ended.
+    #[inline]
+    pub(crate) async fn enter<'a>(
+        &self,
+        gate: &'a Gate,
+        cancel: &CancelToken,
+    ) -> Result<Option<Admitted<'a>>, TxnError> {
+        if self.store.is_alone() {
+            return Ok(None);
+        }
+        let admitted = match gate.try_enter() {
+            Some(admitted) => admitted,
+            None => Box::pin(self.wait_at(gate, cancel)).await?,
+        };
+        self.lease().map(|_| Some(admitted))
+    }
+
+    async fn wait_at<'a>(&self, gate: &'a Gate, cancel: &CancelToken) -> Result<Admitted<'a>, TxnError> {
+        loop {
+            let opened = gate.opened.notified();
+            if let Some(admitted) = gate.try_enter() {
+                return Ok(admitted);
+            }
+            self.while_leased(cancel, opened).await?;
+        }
+    }
+
+    /// Prepares for the end of the lease. The caller must keep the result until the move has ended
+    /// the lease or has failed.
+    ///
+    /// The record of a large transaction that has committed in one shard does not list its keys, so
+    /// keys cannot move until its intents are resolved. Fails if that takes too long.
+    #[boxed]
+    pub(crate) async fn prepare_move<'a>(&'a self, kind: Move) -> Result<[Closed<'a>; 2], TxnError> {
+        let commits = self.large_commits.close();
+        let is_settled =
+            |holder: &IntentHolder| holder.is_pending() || kind == Move::Transfer && holder.is_committed();
+        let timeout = if kind == Move::Keys { RESOLUTION_TIMEOUT } else { DRAIN_TIMEOUT };
+        let is_drained = || {
+            self.large_commits.is_empty()
+                && self.intent_holders.list().iter().all(|holder| is_settled(holder))
+        };
+        if !self.poll_until(timeout, is_drained).await && kind == Move::Keys {
+            return Err(TxnError::Unavailable(UnavailableCause::LargeTransaction {
+                shard: self.shard_id,
+                timeout_ms: timeout.as_millis() as u64,
+            }));
+        }
+        let scans = self.local_scans.close();
+        self.poll_until(DRAIN_TIMEOUT, || self.local_scans.is_empty()).await;
+        Ok([commits, scans])
+    }
+
+    /// Returns whether `condition` has become true within `timeout`.
+    async fn poll_until(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
+        let env = self.store.env();
+        let deadline = env.clock.monotonic_nanos() + timeout.as_nanos() as u64;
+        while !condition() {
+            if env.clock.monotonic_nanos() >= deadline || self.has_lost_lease() {
+                return false;
+            }
+            env.runtime.sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+}

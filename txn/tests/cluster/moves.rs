@@ -1,0 +1,238 @@
+//! Transactions survive lease transfers, splits and merges, and keep their locks meanwhile.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_txn::{CancelToken, Db, DbConfig, Isolation, Scan, TestingKnobs, Txn, TxnError, TxnOptions};
+use futures_util::future::{join, join_all};
+
+use super::bytes;
+use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id};
+
+#[derive(Clone, Copy, Debug)]
+enum Move {
+    Transfer,
+    Split,
+    Merge,
+}
+
+/// The boundary that the moves add and remove.
+const MIDDLE: &str = "m";
+
+/// Performs a move of the shard that owns [`MIDDLE`].
+async fn perform(cluster: &Cluster, db: &Db, kind: Move) {
+    let (at, cancel) = (bytes(MIDDLE), CancelToken::default());
+    let outcome = match kind {
+        Move::Transfer => {
+            let from = cluster.wait_for_leaseholder(&at, 5_000).await;
+            let shard = db.store().cached_ranges().find(&at).expect("a range").shard;
+            db.relocate_lease(shard, id((from + 1) % NODES), &cancel).await
+        }
+        Move::Split => db.create_shard(&at, &bytes("w"), &cancel).await,
+        Move::Merge => db.merge(&at).await,
+    };
+    outcome.unwrap_or_else(|error| panic!("{kind:?}: {error}"));
+}
+
+fn begin(db: &Arc<Db>, isolation: Isolation) -> Txn {
+    db.begin(TxnOptions { isolation, ..TxnOptions::default() })
+}
+
+/// Adds 1 to each of `keys`, in one statement per key.
+async fn increment(txn: &mut Txn, keys: &[Bytes]) -> Result<(), TxnError> {
+    for key in keys {
+        loop {
+            txn.begin_statement().await?;
+            match txn.get_for_update(key).await {
+                Ok(value) => {
+                    let next = value.as_deref().map_or(0, number) + 1;
+                    break txn.put(key.clone(), next.to_be_bytes().to_vec().into()).await?;
+                }
+                // A session restarts a statement in this way.
+                Err(TxnError::Retry { .. }) => txn.restart_statement().await?,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
+}
+
+fn number(value: &[u8]) -> u64 {
+    u64::from_be_bytes(value.try_into().expect("a counter"))
+}
+
+/// Returns the sum of the counters before [`MIDDLE`], and that of the others.
+async fn sums(txn: &mut Txn) -> Result<[u64; 2], TxnError> {
+    let (mut sums, mut next) = ([0; 2], Some(bytes("b")));
+    txn.begin_statement().await?;
+    while let Some(start) = next {
+        let mut add = |key: &[u8], value: &[u8]| {
+            sums[usize::from(key >= MIDDLE.as_bytes())] += number(value);
+            false
+        };
+        next = txn.scan(&Scan { start, end: bytes("w"), reverse: false }, &mut add).await?;
+    }
+    Ok(sums)
+}
+
+/// Returns `count` keys on each side of [`MIDDLE`].
+fn keys(name: &str, count: usize) -> Vec<Bytes> {
+    let side = |side| (0..count).map(move |n| bytes(&format!("{side}{name}{n:05}")));
+    side("c").chain(side("p")).collect()
+}
+
+async fn is_locked(db: &Arc<Db>, key: &[u8]) -> bool {
+    let mut other = db.begin(TxnOptions { lock_timeout: Some(Duration::ZERO), ..TxnOptions::default() });
+    match other.get_for_update(key).await {
+        Err(TxnError::LockTimeout) => true,
+        outcome => outcome.map(|_| false).expect("the key is readable"),
+    }
+}
+
+/// Updates `count` keys on each side, with the gateway `offset` nodes after the leaseholder, and
+/// performs `moves` before the commit. Returns whether the keys stayed locked.
+fn update_across(config: DbConfig, offset: usize, count: usize, moves: &[Move]) -> bool {
+    let cluster = Cluster::new(offset as u64, config);
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        let (db, other) =
+            (cluster.db((first + offset) % NODES).unwrap(), cluster.db((first + 2) % NODES).unwrap());
+        if matches!(moves[0], Move::Merge) {
+            perform(&cluster, &other, Move::Split).await;
+        }
+        let (keys, mut txn) = (keys("", count), begin(&db, Isolation::Serializable));
+        assert_eq!(txn.get(b"q").await.unwrap(), None);
+        increment(&mut txn, &keys).await.unwrap();
+        for kind in moves {
+            perform(&cluster, &other, *kind).await;
+            cluster.sleep_ms(300).await;
+            if !is_locked(&other, &keys[0]).await || !is_locked(&other, &keys[keys.len() - 1]).await {
+                return false;
+            }
+        }
+        let case = format!("{moves:?}, {count} keys, gateway {offset}");
+        increment(&mut txn, &keys).await.expect(&case);
+        txn.commit().await.expect(&case);
+        assert_eq!(
+            sums(&mut begin(&other, Isolation::Serializable)).await.unwrap(),
+            [2 * count as u64; 2],
+            "{case}"
+        );
+        true
+    })
+}
+
+const SEQUENCES: [&[Move]; 4] = [
+    &[Move::Transfer],
+    &[Move::Split],
+    &[Move::Merge],
+    &[Move::Split, Move::Transfer, Move::Merge, Move::Transfer, Move::Split],
+];
+
+#[test]
+fn locks_follow_their_keys() {
+    for (moves, offset) in SEQUENCES.into_iter().flat_map(|moves| [(moves, 0), (moves, 1)]) {
+        assert!(update_across(DbConfig::default(), offset, 2, moves), "{moves:?}, gateway {offset}");
+    }
+}
+
+#[test]
+fn intents_follow_their_keys() {
+    for (moves, offset) in SEQUENCES.into_iter().flat_map(|moves| [(moves, 0), (moves, 1)]) {
+        let config = DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() };
+        assert!(update_across(config, offset, 40, moves), "{moves:?}, gateway {offset}");
+    }
+}
+
+#[test]
+fn more_locks_than_a_gateway_tracks_survive_a_transfer() {
+    assert!(update_across(DbConfig::default(), 1, 2_500, &[Move::Transfer]));
+}
+
+#[test]
+fn a_handover_without_locks_is_noticed() {
+    let faults = TestingKnobs { handover_without_locks: true, ..TestingKnobs::default() };
+    assert!(!update_across(DbConfig { faults, ..DbConfig::default() }, 0, 2, &[Move::Split]));
+}
+
+#[test]
+fn a_rollback_or_a_dead_gateway_releases_what_was_handed_over() {
+    for crashes in [false, true] {
+        let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+        cluster.run(async {
+            let first = cluster.start_all().await;
+            let (db, other) = (cluster.db((first + 1) % NODES).unwrap(), cluster.db(first).unwrap());
+            let (keys, mut txn) = (keys("", 40), begin(&db, Isolation::ReadCommitted));
+            increment(&mut txn, &keys).await.unwrap();
+            perform(&cluster, &other, Move::Split).await;
+            if crashes {
+                cluster.crash((first + 1) % NODES);
+            } else {
+                txn.rollback().await;
+            }
+            let (start, mut next) = (cluster.now_ms(), begin(&other, Isolation::ReadCommitted));
+            increment(&mut next, &keys).await.unwrap();
+            next.commit().await.unwrap();
+            assert!(cluster.now_ms() - start < 1_500, "{} ms", cluster.now_ms() - start);
+            assert_eq!(sums(&mut begin(&other, Isolation::Serializable)).await.unwrap(), [40, 40]);
+        });
+    }
+}
+
+#[test]
+fn a_read_that_has_moved_is_still_validated() {
+    let cluster = Cluster::new(2, DbConfig::default());
+    cluster.run(async {
+        let db = cluster.db(cluster.start_all().await).unwrap();
+        let (mut reader, mut writer) =
+            (begin(&db, Isolation::Serializable), begin(&db, Isolation::Serializable));
+        assert_eq!(reader.get(b"p").await.unwrap(), None);
+        perform(&cluster, &db, Move::Split).await;
+        assert_eq!(writer.get(b"c").await.unwrap(), None);
+        writer.put(bytes("p"), bytes("1")).await.unwrap();
+        writer.commit().await.unwrap();
+        reader.put(bytes("c"), bytes("1")).await.unwrap();
+        assert!(matches!(reader.commit().await, Err(TxnError::Retry { .. })), "write skew");
+    });
+}
+
+/// Each node runs contended small transactions, large ones and long scans. None may fail.
+#[test]
+fn moves_under_load_abort_nothing() {
+    for seed in 0..3 {
+        let cluster = Cluster::new(seed, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+        cluster.run(async {
+            cluster.start_all().await;
+            cluster.set_clock_offset(seed as usize, MAX_CLOCK_SKEW_MICROS / 2);
+            let (is_done, written) = (&Cell::new(false), &Cell::new(0));
+            let client = async |number: usize| {
+                let db = cluster.db(number % NODES).unwrap();
+                let keys = if number < NODES { keys("small", 2) } else { keys("large", 25) };
+                while !is_done.get() {
+                    let mut txn = begin(&db, Isolation::ReadCommitted);
+                    if number % 4 != 3 {
+                        increment(&mut txn, &keys).await.expect("a statement succeeds");
+                        written.set(written.get() + keys.len() as u64 / 2);
+                    }
+                    let [before, after] = sums(&mut txn).await.expect("a scan succeeds");
+                    assert_eq!(before, after, "seed {seed}");
+                    txn.commit().await.expect("a commit succeeds");
+                    cluster.sleep_ms(5).await;
+                }
+            };
+            let mover = async {
+                let cycle = [Move::Split, Move::Transfer, Move::Merge, Move::Transfer];
+                for (round, kind) in cycle.into_iter().cycle().take(40).enumerate() {
+                    perform(&cluster, &cluster.db(round % NODES).unwrap(), kind).await;
+                    cluster.sleep_ms(7 * (round as u64 % 5)).await;
+                }
+                is_done.set(true);
+            };
+            join(join_all((0..2 * NODES).map(client)), mover).await;
+            let mut last = begin(&cluster.db(0).unwrap(), Isolation::Serializable);
+            assert_eq!(sums(&mut last).await.unwrap(), [written.get(); 2], "seed {seed}");
+        });
+    }
+}
