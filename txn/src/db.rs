@@ -28,6 +28,7 @@ use crate::gateway::moves::OpenTxnIds;
 use crate::gateway::participant::client::{
     LeaseholderClient, LeaseholderHint, RemoteTxnHandle, not_leaseholder_response,
 };
+use crate::gateway::read_leases::ReadLeases;
 use crate::gateway::strong_lock_holders::StrongLockHolders;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
@@ -208,6 +209,8 @@ cairn_raft::bug_switches! {
         pub forget_bulk_duplicate: bool,
         /// Hands transactions over without reserving their locks.
         pub handover_without_locks: bool,
+        /// Writes a span without recalling its read leases.
+        pub no_read_lease_recall: bool,
         /// Does not validate the keys that must exist if the transaction has no writes.
         pub unchecked_read_only_references: bool,
         /// Ends a reader without confirming its table locks at a remote leaseholder.
@@ -267,6 +270,7 @@ pub struct Db {
     /// transaction can use its id as its lock owner at all of them.
     pub(crate) next_id: Arc<AtomicU64>,
     pub(crate) open_txns: OpenTxnIds,
+    pub(crate) read_leases: ReadLeases,
     /// This node's leaseholders, including those whose lease has ended.
     pub(crate) recent_leaseholders: Mutex<Vec<Weak<Leaseholder>>>,
     /// Keeps former leaseholders until their successors have had time to ask for them.
@@ -379,6 +383,7 @@ impl Db {
             epoch: client.gateway().incarnation,
             next_id: Arc::new(AtomicU64::new(1)),
             open_txns: OpenTxnIds::default(),
+            read_leases: ReadLeases::default(),
             recent_leaseholders: Mutex::default(),
             retired_leaseholders: Mutex::default(),
             snapshot_reporter: TaskSlot::default(),
@@ -505,6 +510,9 @@ impl Db {
             Some(Request { body: Some(RequestBody::FilterOpenTxns(asked)), .. }) => {
                 let txns = self.retain_open(asked.txns.clone());
                 return response(Some(ResponseBody::StillOpen(crate::rpc::TxnKeys { txns })));
+            }
+            Some(Request { body: Some(RequestBody::RecallReadLease(start)), .. }) => {
+                return response(Some(ResponseBody::ReadLeaseReturned(self.return_read_lease(start).await)));
             }
             Some(Request { body: Some(RequestBody::BufferChanges(_)), .. }) => {
                 self.buffer_local_changes();

@@ -68,6 +68,7 @@ impl Txn {
             && !self.statement.validates_scans
             && !self.statement.reads_speculatively
             && !self.is_skip_locked_scan()
+            && self.read_lease_for(start).is_none()
             && self.db.store().ranges().covering(start, end).is_none()
     }
 
@@ -90,7 +91,7 @@ impl Txn {
     ) -> Result<Option<ScanFragmentResponse>, TxnError> {
         assert!(!scan.reverse && fragment.len() <= MAX_FRAGMENT_BYTES);
         self.check_running()?;
-        if !scan.end.is_empty() && scan.start >= scan.end {
+        if !scan.end.is_empty() && scan.start >= scan.end || self.read_lease_for(&scan.start).is_some() {
             return Ok(None);
         }
         let part = self.route_scan(scan)?.unwrap_or_else(|| scan.clone());

@@ -17,6 +17,7 @@ mod moves;
 mod nodes;
 mod partial_replication;
 mod ranges;
+mod read_leases;
 mod scope;
 mod shard_changes;
 mod shards;

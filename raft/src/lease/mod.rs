@@ -6,3 +6,4 @@ pub(crate) mod changes;
 pub(crate) mod closed_file;
 pub(crate) mod closed_timestamp;
 pub(crate) mod fortification;
+pub(crate) mod promise;

@@ -65,6 +65,10 @@ impl RaftLoop {
         if let Err(refusal) = self.check_can_merge(inner, (source, lease), target, now) {
             return reply.send(Err(refusal));
         }
+        let _promises = match inner.exclude_promises(source) {
+            Ok(guard) => guard,
+            Err(reason) => return reply.send(Err(ProposeError::Unavailable(reason))),
+        };
         let target_generation = self.replicas[&target].descriptor.generation;
         let freeze = Freeze { target, target_generation, served: self.end_lease(inner, source).0 };
         let replica = self.touch(source).expect("the leaseholder has a replica");
@@ -168,7 +172,10 @@ impl RaftLoop {
         let Some(absorbing) = self.replicas.get(&target).filter(can_decide) else { return false };
         let frozen = &self.replicas[&source];
         let (index, term) = (frozen.state.index, frozen.state.term);
-        let payload = if frozen.is_leader() && frozen.store_lacking(index).is_none() {
+        let payload = if frozen.is_leader()
+            && frozen.store_lacking(index).is_none()
+            && let Ok(_promises) = inner.exclude_promises(target)
+        {
             let first_lease_after_merge = absorbing.state.lease_sequence + 1;
             let merged = absorbing.descriptor.merge(&frozen.descriptor);
             let lease = frozen.state.lease_sequence;

@@ -169,6 +169,10 @@ impl RaftLoop {
             Ok(descriptors) => descriptors,
             Err(refusal) => return reply.send(Err(refusal)),
         };
+        let _promises = match inner.exclude_promises(shard) {
+            Ok(guard) => guard,
+            Err(reason) => return reply.send(Err(ProposeError::Unavailable(reason))),
+        };
         let keeps_lease = injected!(inner.config.faults, keep_lease_at_shard_split);
         child.reassigned_at = if keeps_lease { now } else { self.end_lease(inner, shard) }.0;
         // The new shard is created with lease 1, under which nothing is served.

@@ -731,6 +731,7 @@ impl RaftLoop {
         self.ranking.prefer(to);
         self.batched_appends.entry(to).or_default().expedite();
         let replica = self.touch(shard).ok_or_else(|| format!("no shard {shard} in this store"))?;
+        let _promises = inner.exclude_promises(shard)?;
         replica.transfer_leadership(to, inner.read_clocks())?;
         self.leadership_changed(inner, shard);
         Ok(())

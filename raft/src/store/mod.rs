@@ -292,7 +292,7 @@ pub type OpenFuture = BoxFuture<'static, Result<Arc<Store>, StoreError>>;
 
 /// One node's Raft log, shard replicas and storage engine.
 pub struct Store {
-    inner: Arc<StoreInner>,
+    pub(crate) inner: Arc<StoreInner>,
 }
 
 impl Store {
@@ -495,7 +495,7 @@ impl Store {
         read_ts < until && (!is_ahead || read_ts < self.serves_until(shard, lease))
     }
 
-    fn serves_until(&self, shard: ShardId, lease: Lease) -> Timestamp {
+    pub(crate) fn serves_until(&self, shard: ShardId, lease: Lease) -> Timestamp {
         match self.inner.leases.read().get(&shard) {
             Some((held, _))
                 if *held == lease && injected!(self.inner.config.faults, serve_beyond_support) =>
@@ -785,6 +785,8 @@ pub(crate) struct StoreInner {
     pub(crate) change_buffer: ChangeBuffer,
     pub(crate) queue: Mutex<WorkQueue>,
     pub(crate) leases: RwLock<BTreeMap<ShardId, (Lease, Arc<Fortification>)>>,
+    /// Locked before `leases`.
+    pub(crate) promises: Mutex<crate::lease::promise::Promises>,
     /// The store that leads each shard, as far as the local replica knows.
     leaders: RwLock<BTreeMap<ShardId, NodeId>>,
     lease_notifier: LeaseNotifier,
@@ -827,6 +829,7 @@ impl StoreInner {
             change_buffer: ChangeBuffer::default(),
             queue: Mutex::default(),
             leases: RwLock::default(),
+            promises: Mutex::default(),
             leaders: RwLock::default(),
             lease_notifier: LeaseNotifier::default(),
             cluster: Cluster::new(liveness),

@@ -574,7 +574,7 @@ impl Session {
         match footprint {
             _ if may_restart && executable.direct.is_some() && txn.txn.expect_one_shard() => {}
             Some(footprint) => {
-                footprint.declare_scope(&mut txn.txn, &self.node.db().store().cached_ranges(), may_restart);
+                footprint.declare_scope(&mut txn.txn, self.node.db(), may_restart);
             }
             None => {}
         }

@@ -758,7 +758,7 @@ impl Session {
             return Ok(None);
         }
         let footprint = executable.footprint().evaluate(&self.eval_context(params.clone(), 0));
-        if let Some(key) = footprint.routing_key(&self.node.db().store().cached_ranges()) {
+        if let Some(key) = footprint.routing_key(self.node.db()) {
             self.txn.as_deref_mut().expect("statements run in transactions").txn.prefer_shard_of(&key)?;
         }
         Ok(Some(footprint))

@@ -414,6 +414,7 @@ impl Txn {
     /// Commits a transaction that has intents.
     pub(crate) async fn commit_intents(&mut self) -> Result<Timestamp, TxnError> {
         self.flush_buffer(true).await?;
+        self.surrender_leases(|_| true).await?;
         let anchor_shard = self.intents.as_ref().map_or(self.current_shard(), |intents| intents.anchor_shard);
         self.route_to_shard(anchor_shard)?;
         let bounds = self.intents.iter().flat_map(|intents| intents.spans.values());

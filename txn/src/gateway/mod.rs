@@ -5,6 +5,7 @@
 //! - [`batch`]: one request per shard for the reads and locks of many rows
 //! - [`span_reader`]: parallel scans of large spans
 //! - [`references`]: existence checks for foreign keys
+//! - [`read_leases`]: copies of lookup tables
 //! - [`follower`]: reads from a replica without the lease
 //! - [`intents`]: transactions too large for one Raft command
 //! - [`commit`]: two-phase commit, early conflict detection and work after the acknowledgement
@@ -31,6 +32,7 @@ pub(crate) mod moves;
 pub(crate) mod multi_shard;
 pub(crate) mod participant;
 pub mod read;
+pub(crate) mod read_leases;
 pub(crate) mod references;
 pub(crate) mod snapshots;
 pub mod span_reader;

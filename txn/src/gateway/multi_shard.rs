@@ -322,6 +322,7 @@ impl Txn {
     /// Advances the snapshot to `upto`, provided that no read at any shard has changed up to there.
     #[boxed]
     pub(crate) async fn refresh_all_participants(&mut self, upto: Timestamp) -> Result<(), TxnError> {
+        self.surrender_leases(|lease| !lease.is_valid_at(upto)).await?;
         let after = self.snapshot.read_ts;
         let (ctx, participants) = self.all_participants();
         let reads: Vec<_> = participants

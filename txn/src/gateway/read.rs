@@ -296,6 +296,14 @@ impl Txn {
         if !scan.end.is_empty() && scan.start >= scan.end {
             return Ok(None);
         }
+        match self.read_lease_for(&scan.start) {
+            Some(lease) => {
+                if let Some(resume) = self.scan_copy(lease, scan, row).await? {
+                    return Ok(resume);
+                }
+            }
+            None => self.note_unleased_read(&scan.start),
+        }
         let part = self.route_scan(scan)?;
         let shard_scan = part.as_ref().unwrap_or(scan);
         let at = self.read_ts_for(&shard_scan.start, Some(&shard_scan.end)).await?;
@@ -314,11 +322,7 @@ impl Txn {
             return Ok(resume);
         }
         self.statement.has_read = true;
-        let (start, end) = match &resume {
-            Some(at) if scan.reverse => (at, &scan.end),
-            Some(at) => (&scan.start, at),
-            None => (&scan.start, &scan.end),
-        };
+        let (start, end) = scan.part_before(resume.as_ref());
         if self.tracks_reads() {
             self.participants.current_mut().reads.add_span(start, end);
         } else if self.statement.validates_scans {
@@ -340,6 +344,14 @@ impl Txn {
     }
 
     async fn read_point_once(&mut self, key: &[u8], batch: &[Bytes]) -> Result<bool, TxnError> {
+        match self.read_lease_for(key) {
+            Some(lease) => {
+                if let Some(exists) = self.read_copy(lease, key).await? {
+                    return Ok(exists);
+                }
+            }
+            None => self.note_unleased_read(key),
+        }
         self.route_to_key(key)?;
         if batch.len() > 1 && self.needs_fetch(key, self.current_snapshot()) {
             Box::pin(self.prefetch_points(batch, None)).await?;

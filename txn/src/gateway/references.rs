@@ -96,7 +96,20 @@ impl Txn {
             return Ok(found);
         }
         let mut found: Vec<bool> = keys.iter().map(|key| self.is_verified(key)).collect();
-        let unverified: Vec<usize> = (0..keys.len()).filter(|position| !found[*position]).collect();
+        let mut unverified: Vec<usize> = (0..keys.len()).filter(|position| !found[*position]).collect();
+        unverified.retain(|&position| {
+            let key = &keys[position];
+            let Some(exists) = locks.get(position).and_then(|lock| self.check_reference_in_copy(key, lock))
+            else {
+                self.note_unleased_read(key);
+                return true;
+            };
+            if exists {
+                self.verified_keys.add(key.clone(), KeyHash::of(key), self.statement.read_seq);
+            }
+            found[position] = exists;
+            false
+        });
         if unverified.is_empty() {
             return Ok(found);
         }
@@ -171,6 +184,7 @@ impl Txn {
     /// they were found at a later time for writes that have since been undone.
     #[boxed]
     pub(crate) async fn validate_references_at_snapshot(&mut self) -> Result<(), TxnError> {
+        self.surrender_leases(|_| true).await?;
         let mut keys: Vec<Bytes> = Vec::new();
         for state in self.all_participants().1 {
             for read in state.earlier_reads.referenced().chain(state.reads.referenced()) {
@@ -191,7 +205,7 @@ impl Txn {
     #[boxed]
     async fn lock_to_read_by_shard(
         &mut self,
-        mut locks: Vec<(Bytes, LockStrength)>,
+        locks: Vec<(Bytes, LockStrength)>,
         keys: &[Bytes],
     ) -> Result<Timestamp, TxnError> {
         self.route_to_key(&keys[0])?;
@@ -205,6 +219,15 @@ impl Txn {
             let lock = participant.lock_to_read(&ctx, held, locks, keys);
             return with_deadlock_detection(ctx.db, ctx.options, lock).await;
         }
+        self.lock_by_shard(locks).await?;
+        self.get_timestamp_for_keys(keys).await
+    }
+
+    /// Takes existence locks at the shards that own them.
+    pub(crate) async fn lock_by_shard(
+        &mut self,
+        mut locks: Vec<(Bytes, LockStrength)>,
+    ) -> Result<(), TxnError> {
         self.prefetch_existence_locks(&locks).await?;
         locks.sort_by_cached_key(|(key, _)| self.shard_of(key));
         while let Some((first, _)) = locks.first() {
@@ -217,7 +240,7 @@ impl Txn {
             let lock = participant.lock_objects(&ctx, held, std::mem::replace(&mut locks, rest));
             with_deadlock_detection(ctx.db, ctx.options, lock).await?;
         }
-        self.get_timestamp_for_keys(keys).await
+        Ok(())
     }
 
     /// Returns whether `key` is certain to exist when this transaction commits.

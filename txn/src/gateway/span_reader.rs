@@ -67,7 +67,7 @@ impl Txn {
     async fn span_reader_once(&mut self, scan: &Scan) -> Result<Option<SpanReader>, TxnError> {
         self.check_running()?;
         let has_written = self.buffer.range(&scan.start, &scan.end, self.statement.read_seq).next().is_some();
-        if has_written || self.statement.validates_scans {
+        if has_written || self.statement.validates_scans || self.read_lease_for(&scan.start).is_some() {
             return Ok(None);
         }
         if self.route_scan(scan)?.is_some_and(|part| part != *scan) {

@@ -8,6 +8,7 @@
 //! - [`intents`]: transactions with intents, how readers push them, and intent resolution
 //! - [`lease`]: the lease lifecycle, and recovery under a new lease
 //! - [`snapshot_registry`]: the snapshots that garbage collection must preserve
+//! - [`read_leases`]: promises to other nodes that a lookup table will not change
 //! - [`catalog_version`]: the counter of catalog changes
 //! - [`serve`], [`remote_txn`]: requests from other nodes' gateways
 //!
@@ -21,6 +22,7 @@ pub mod commit;
 pub mod concurrency;
 pub mod intents;
 pub mod lease;
+pub(crate) mod read_leases;
 pub mod remote_txn;
 pub mod serve;
 pub mod snapshot_registry;
@@ -61,6 +63,7 @@ use intents::holder::{IntentHolder, IntentHolders};
 use lease::gate::Gate;
 use lease::handover::Reservations;
 use lease::keys::ShardKeys;
+use read_leases::GrantedLeases;
 
 /// The in-memory state of one shard under one lease.
 pub struct Leaseholder {
@@ -112,6 +115,9 @@ pub struct Leaseholder {
     pub(crate) local_scans: Gate,
     /// The transactions of earlier leases that have been handed over.
     reservations: Reservations,
+    read_leases: GrantedLeases,
+    /// See [`crate::DbConfig::existence_lock_prefix`].
+    existence_lock_prefix: Option<u8>,
     /// Serializes operations that move ranges out of the shard.
     range_move_lock: tokio::sync::Mutex<()>,
     /// A shard on other nodes that this one is to be merged into, and the monotonic time of the
@@ -191,6 +197,8 @@ impl Leaseholder {
             large_commits: Gate::default(),
             local_scans: Gate::default(),
             reservations: Reservations::default(),
+            read_leases: GrantedLeases::default(),
+            existence_lock_prefix: config.existence_lock_prefix,
             range_move_lock: tokio::sync::Mutex::default(),
             merge_target: Mutex::default(),
             db: Arc::downgrade(db),

@@ -270,6 +270,15 @@ impl Leaseholder {
             RequestBody::ReadChanges(request) => {
                 return Box::pin(self.read_changes(request)).await.map(ResponseBody::Changes);
             }
+            RequestBody::GrantReadLease(span) => {
+                return Ok(self
+                    .grant_read_lease(gateway.node, span)
+                    .await?
+                    .map_or(DONE, ResponseBody::ReadLease));
+            }
+            RequestBody::RenewReadLeases(asked) => {
+                return Ok(ResponseBody::ReadLeasesRenewed(self.renew_read_leases(gateway.node, asked)));
+            }
             RequestBody::ListLocks(_) => return Ok(ResponseBody::Locks(self.locks.list().into())),
             RequestBody::Merge(merge) => return self.merge(&merge.key).await.map(|()| DONE),
             RequestBody::QueryCommit(find) if find.lease >= self.lease.sequence => {
@@ -579,6 +588,9 @@ impl Leaseholder {
             node: gateway.node,
             expected_catalog,
         };
+        if takes_locks {
+            self.attach_existing(&remote_txn);
+        }
         let prepared = self.lock_objects(&mut ctx, objects).await;
         let taken = match body {
             _ if prepared.is_err() => prepared.map(|()| DONE),
@@ -926,6 +938,7 @@ impl Leaseholder {
             isolation,
             read_ts,
             floor: Timestamp(commit.floor),
+            deadline: Timestamp(commit.deadline),
             writes: decode_writes(commit.writes, locks, false)?,
             locks: locks.iter(),
             reads: &mut *reads,

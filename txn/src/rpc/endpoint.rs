@@ -413,6 +413,7 @@ fn is_cheap(request: &Request) -> bool {
             RequestBody::AbortPrepared(_)
             | RequestBody::End(_)
             | RequestBody::Heartbeat(_)
+            | RequestBody::RenewReadLeases(_)
             | RequestBody::Sequences(_),
         ) => true,
         Some(RequestBody::Resolve(_) | RequestBody::QueryOutcome(_) | RequestBody::ListOpenTxns(_)) => true,

@@ -17,8 +17,8 @@ pub use crate::proto::{
     WireIsolation, WirePointRead, WireRetryReason, WireTxnIdentity, Write, WriteIntentsRequest,
 };
 pub use crate::proto::{
-    BatchedLock, ClaimRequest, HandedTxn, LockBatchRequest, LockBatchResponse, Origin, ScanBatchRequest,
-    ScanBatchResponse, TxnKey, TxnKeys,
+    BatchedLock, ClaimRequest, HandedTxn, LockBatchRequest, LockBatchResponse, Origin, ReadLeaseGrant,
+    ReadLeaseIds, ReadLeaseReturn, ScanBatchRequest, ScanBatchResponse, TxnKey, TxnKeys,
 };
 use crate::state::held_locks::HeldLock;
 

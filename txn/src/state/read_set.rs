@@ -166,7 +166,7 @@ impl ReadSet {
     /// Divides the reads among shards. `shard_of` routes a key, and `divide` a span. Slot versions
     /// mean nothing to another leaseholder, so they are discarded.
     pub fn partition<S: Ord>(
-        self,
+        &self,
         shard_of: impl Fn(&[u8]) -> S,
         divide: impl Fn(&Bytes, &Bytes) -> Vec<(S, Bytes, Bytes)>,
     ) -> BTreeMap<S, ReadSet> {

@@ -84,6 +84,11 @@ impl Txn {
         if let Some(entries) = copy.filter(|_| result.as_ref().is_err_and(is_move)) {
             self.buffer.take();
             self.buffer.put_back(entries);
+            if !self.leased.is_empty() {
+                // The commit may have missed its deadline.
+                self.moves.count += 1;
+                self.surrender_leases(|_| true).await?;
+            }
         }
         result
     }
@@ -121,6 +126,7 @@ impl Txn {
             state.clear_reads();
         }
         self.participants.current_mut().clear_reads();
+        self.leased.clear();
         self.statement.outer_read_seqs.clear();
         self.undo_writes(Savepoint::START);
         self.statement.nesting = Nesting::TopLevel;
@@ -199,9 +205,13 @@ impl Txn {
         }
         let read_ts = self.snapshot().await?;
         let (identity, floor) = (self.new_identity(keys[0].key.clone()), self.commit_floor());
+        let mut leased = self.begin_leased_commit()?;
+        let writes = CommitWrites { identity, read_ts, floor, deadline: leased.deadline, keys };
         self.participants.current_mut().end_statement();
         let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts();
-        participant.commit(&ctx, locks, earlier_reads, CommitWrites { identity, read_ts, floor, keys }).await
+        let outcome = participant.commit(&ctx, locks, earlier_reads, writes).await;
+        leased.is_decided = !matches!(outcome, Err(TxnError::Ambiguous(_)));
+        outcome
     }
 
     /// Avoids a snapshot request at commit if the last READ COMMITTED statement read nothing.
@@ -274,6 +284,7 @@ impl Txn {
         let current = self.participants.current_mut();
         current.locks.take();
         self.write_candidates.clear();
+        self.leased.clear();
         self.buffer.take();
         current.clear_reads();
         current.unpin();

@@ -45,6 +45,7 @@ use crate::gateway::counters::Increment;
 use crate::gateway::intents::Intents;
 use crate::gateway::moves::Moves;
 use crate::gateway::participant::Participant;
+use crate::gateway::read_leases::LeasedReads;
 use crate::gateway::references::VerifiedKeys;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::leaseholder_changed;
@@ -76,6 +77,17 @@ pub struct Scan {
     pub reverse: bool,
 }
 
+impl Scan {
+    /// Returns the part that has been read if the scan continues at `resume`.
+    pub(crate) fn part_before<'a>(&'a self, resume: Option<&'a Bytes>) -> (&'a Bytes, &'a Bytes) {
+        match resume {
+            Some(at) if self.reverse => (at, &self.end),
+            Some(at) => (&self.start, at),
+            None => (&self.start, &self.end),
+        }
+    }
+}
+
 /// A transaction: its snapshot, buffered writes, locks and read set. Dropping an unfinished
 /// transaction rolls it back.
 pub struct Txn {
@@ -83,6 +95,8 @@ pub struct Txn {
     /// Unique among this node's transactions and lock owners.
     pub(crate) id: u64,
     pub(crate) moves: Moves,
+    /// The reads from copies of lookup tables that the commit depends on.
+    pub(crate) leased: Vec<LeasedReads>,
     /// The transaction's locks and reads at each shard that it uses.
     pub(crate) participants: Participants,
     pub(crate) options: TxnOptions,
@@ -139,6 +153,7 @@ impl Txn {
         let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options, id));
         Txn {
             id,
+            leased: Vec::new(),
             moves: Moves::new(db.store().cached_ranges()),
             db,
             participants: Participants::new(first),

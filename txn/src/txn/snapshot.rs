@@ -287,7 +287,7 @@ impl Txn {
 
     /// Returns whether any read must be refreshed when the snapshot moves.
     pub(super) fn has_read(&self) -> bool {
-        self.participants.iter().any(ParticipantState::has_reads)
+        self.participants.iter().any(ParticipantState::has_reads) || !self.leased.is_empty()
     }
 
     /// Returns the current participant's registry of pinned snapshots.

@@ -17,7 +17,7 @@ use cairn_sql_expr::func::Volatility;
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_planner::plan::access::AccessPlan;
 use cairn_sql_planner::plan::physical::{AccessPath, KeyCondition, Node, Op, children};
-use cairn_txn::Txn;
+use cairn_txn::{Db, Txn};
 
 use super::plan_cache::Executable;
 
@@ -159,10 +159,12 @@ impl FootprintPlan {
 impl Footprint<'_> {
     /// Returns a key that the statement is likely to access. It is in the narrowest span, which
     /// says most about where the transaction's other rows are.
-    pub fn routing_key(&self, ranges: &Ranges) -> Option<Bytes> {
-        let common_len = |(start, end): &&Span| start.iter().zip(end).take_while(|(a, b)| a == b).count();
+    pub fn routing_key(&self, db: &Db) -> Option<Bytes> {
+        let ranges = &db.store().cached_ranges();
+        let common_len = |(start, end): &Span| start.iter().zip(end).take_while(|(a, b)| a == b).count();
         // Of equally narrow spans, take the first.
-        let narrowest = self.spans.iter().rev().max_by_key(common_len);
+        let narrowest =
+            self.spans.iter().rev().max_by_key(|span| (!db.has_read_lease(&span.0), common_len(span)));
         let key = narrowest.or(self.plan.probed.first()).map(|(start, _)| start);
         let Some(target) = &self.plan.appended else { return key.cloned() };
         let is_near_target =
@@ -176,12 +178,8 @@ impl Footprint<'_> {
 
     /// Declares the scope of the new statement's snapshot. `may_restart` indicates that the session
     /// can run the statement again.
-    pub fn declare_scope(self, txn: &mut Txn, ranges: &Ranges, may_restart: bool) {
-        if may_restart
-            && self.plan.is_restartable
-            && self.may_be_in_one_shard(ranges)
-            && txn.expect_one_shard()
-        {
+    pub fn declare_scope(self, txn: &mut Txn, db: &Db, may_restart: bool) {
+        if may_restart && self.plan.is_restartable && self.may_be_in_one_shard(db) && txn.expect_one_shard() {
             return;
         }
         if let Some(others) = &self.plan.others {
@@ -190,15 +188,19 @@ impl Footprint<'_> {
     }
 
     /// Returns whether the known keys are in one shard, which also has a part of each probed index.
-    fn may_be_in_one_shard(&self, ranges: &Ranges) -> bool {
+    /// Tables of which this node has a copy do not count.
+    fn may_be_in_one_shard(&self, db: &Db) -> bool {
+        let (ranges, needs_shard) = (&db.store().cached_ranges(), |span: &&Span| !db.has_read_lease(&span.0));
         let mut home: Option<ShardId> = None;
-        for (start, end) in &self.spans {
+        for (start, end) in self.spans.iter().filter(needs_shard) {
             let mut covering = ranges.covering(start, end).into_iter().flatten();
             if !covering.all(|range| *home.get_or_insert(range.shard) == range.shard) {
                 return false;
             }
         }
-        home.is_none_or(|home| self.plan.probed.iter().all(|index| has_part(ranges, home, index)))
+        home.is_none_or(|home| {
+            self.plan.probed.iter().filter(needs_shard).all(|index| has_part(ranges, home, index))
+        })
     }
 }
 

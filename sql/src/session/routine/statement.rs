@@ -133,7 +133,7 @@ impl Session {
         let txn = self.txn.as_deref_mut().expect("routines run in transactions");
         txn.txn.begin_statement().await?;
         if let Some(footprint) = footprint {
-            footprint.declare_scope(&mut txn.txn, &self.node.db().store().cached_ranges(), true);
+            footprint.declare_scope(&mut txn.txn, self.node.db(), true);
         }
         let columns = fields(&plan.columns);
         if let Some(direct) = executable.direct.as_ref().filter(|_| !is_cursor) {

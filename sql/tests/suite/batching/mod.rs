@@ -4,6 +4,7 @@
 mod autocommit_insert;
 mod locks;
 mod request_counts;
+mod single_shard;
 
 use std::sync::Arc;
 

@@ -24,7 +24,7 @@ impl Txn {
         self.check_running()?;
         let (mut batches, mut handled) = (ShardBatches::new(), scans.len());
         for (position, (scan, rows)) in scans.iter().enumerate() {
-            if !scan.end.is_empty() && scan.start >= scan.end {
+            if !scan.end.is_empty() && scan.start >= scan.end || self.read_lease_for(&scan.start).is_some() {
                 continue;
             }
             let (shard_id, part) = if self.db.is_multi_shard() {
@@ -65,7 +65,7 @@ impl Txn {
     /// Hints that the caller is about to read up to `rows` rows of `scan`. Without a hint, the
     /// first request to a remote leaseholder asks for only a few.
     pub fn expect_scan_rows(&mut self, scan: &Scan, rows: u32) -> Result<(), TxnError> {
-        if scan.end.is_empty() || scan.start < scan.end {
+        if (scan.end.is_empty() || scan.start < scan.end) && self.read_lease_for(&scan.start).is_none() {
             self.route_scan(scan)?;
             if let Some(remote) = self.participants.current_mut().participant.as_remote() {
                 remote.expect_scan_rows(scan, rows, self.db.config.remote_scan_rows);

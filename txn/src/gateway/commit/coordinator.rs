@@ -124,6 +124,7 @@ impl Txn {
         self.route_to_shard(anchor_shard)?;
         let notification =
             self.catalog_notification(writes.values().map(|keys| (&keys[0].key, &keys[keys.len() - 1].key)))?;
+        self.keep_leases_for(anchor_shard).await?;
         if writes.len() == 1
             && notification.is_empty()
             && self.participants.others().all(ParticipantState::has_no_dependencies)
@@ -131,6 +132,7 @@ impl Txn {
             let (_, keys) = writes.pop_first().expect("there are writes");
             return self.commit_single_shard(keys).await;
         }
+        self.surrender_leases(|_| true).await?;
         self.use_local_snapshot_if_unused().await?;
         if self.snapshot.is_pending {
             self.acquire_multi_shard_snapshot().await?;
@@ -368,7 +370,13 @@ impl CommitCoordinator<'_> {
     ) -> Result<Option<Timestamp>, TxnError> {
         let ParticipantState { participant, locks, earlier_reads, .. } = &mut *part.state;
         let (identity, keys) = (self.identity.clone(), part.writes.clone());
-        let writes = CommitWrites { identity, read_ts: self.read_ts, floor: self.floor, keys };
+        let writes = CommitWrites {
+            identity,
+            read_ts: self.read_ts,
+            floor: self.floor,
+            deadline: Timestamp::ZERO,
+            keys,
+        };
         let input = PrepareInput { writes, is_anchor: part.record_key == self.identity.anchor, waits, vote };
         participant.prepare(&self.ctx, locks, earlier_reads, input).await
     }

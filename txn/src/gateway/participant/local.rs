@@ -410,8 +410,9 @@ impl LocalParticipant {
         reads: &mut ReadSet,
         writes: CommitWrites,
     ) -> Result<Timestamp, TxnError> {
-        let CommitWrites { identity, read_ts, floor, keys } = writes;
+        let CommitWrites { identity, read_ts, floor, deadline, keys } = writes;
         let request = CommitArgs {
+            deadline,
             requester: self.requester,
             node: self.requester.node,
             identity: identity.clone(),
@@ -461,7 +462,7 @@ impl LocalParticipant {
         reads: &mut ReadSet,
         PrepareInput { writes, is_anchor, waits, vote }: PrepareInput,
     ) -> Result<Option<Timestamp>, TxnError> {
-        let CommitWrites { identity, read_ts, floor, keys } = writes;
+        let CommitWrites { identity, read_ts, floor, keys, .. } = writes;
         let request = PrepareArgs {
             requester: self.requester,
             identity,

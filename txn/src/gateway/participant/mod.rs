@@ -186,6 +186,8 @@ pub(crate) struct CommitWrites {
     pub(crate) read_ts: Timestamp,
     /// The commit timestamp must exceed this; zero if there is no such bound.
     pub(crate) floor: Timestamp,
+    /// The commit timestamp must be below this; zero if there is no such bound.
+    pub(crate) deadline: Timestamp,
     /// Ascending by key. Empty only for a participant of a multi-shard commit.
     pub(crate) keys: Vec<KeyWrite>,
 }

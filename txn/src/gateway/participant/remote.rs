@@ -1102,6 +1102,7 @@ fn commit_request(ctx: &RequestContext<'_>, writes: &CommitWrites, reads: Reads)
         level: WireIsolation::from(ctx.options.isolation).into(),
         read_ts: writes.read_ts.0,
         floor: writes.floor.0,
+        deadline: writes.deadline.0,
         writes: writes.keys.iter().map(|write| Write::new(&write.key, &write.values, true)).collect(),
         reads,
         lease: 0,

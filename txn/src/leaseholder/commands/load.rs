@@ -93,6 +93,12 @@ impl Leaseholder {
         self.propose(lease, effects, None, &CancelToken::default()).await?;
         self.record_commit(ts);
         drop(prepared);
+        // A copy from before the load must be gone by the time that the keys are in use.
+        let is_loaded =
+            |start: &[u8], end: &[u8]| firsts.iter().any(|first| version::in_span(first, start, end));
+        while let Some(start) = self.read_leases.find(is_loaded) {
+            self.recall_read_lease(start, &CancelToken::default()).await?;
+        }
         Ok(())
     }
 }

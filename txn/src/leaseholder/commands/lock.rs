@@ -112,6 +112,32 @@ impl Leaseholder {
         strength: LockStrength,
         wait_policy: WaitPolicy<'_>,
     ) -> Result<Option<LockGuard>, TxnError> {
+        let Some(deleted) = self.existence_of(key, strength) else {
+            return self.lock_in_table(requester, own, key, hash, strength, wait_policy).await;
+        };
+        // Under a read lease, other nodes grant shared existence locks.
+        let leased = || self.read_leases.find(|start, end| start <= deleted && deleted < end);
+        loop {
+            if let Some(start) = leased() {
+                self.recall_read_lease(start, wait_policy.cancel).await?;
+            }
+            let taken =
+                Box::pin(self.lock_in_table(requester, own, key, hash, strength, wait_policy)).await?;
+            if leased().is_none() {
+                return Ok(taken);
+            }
+        }
+    }
+
+    async fn lock_in_table(
+        &self,
+        requester: Requester,
+        own: Option<&Arc<IntentHolder>>,
+        key: &Bytes,
+        hash: KeyHash,
+        strength: LockStrength,
+        wait_policy: WaitPolicy<'_>,
+    ) -> Result<Option<LockGuard>, TxnError> {
         let attempt = match wait_policy.waits() {
             true => self.locks.lock(requester, key, hash, strength),
             false => self

@@ -70,6 +70,10 @@ impl Leaseholder {
         unless_canceled(wait_policy.cancel, self.wait_for_write_capacity()).await??;
         let blocks = block::pack(rows, seq);
         let Some(latch) = self.latch_span(first, last, wait_policy).await? else { return Ok(false) };
+        if self.read_leases.find(|start, end| *first < end && *last >= start).is_some() {
+            // Writing individual intents recalls the lease.
+            return Ok(false);
+        }
         // Other transactions' intents in the span are acceptable only if they committed at or below
         // this.
         let known = if absent { Timestamp::ZERO } else { read_ts };

@@ -95,6 +95,8 @@ pub struct CommitArgs<'a> {
     pub read_ts: Timestamp,
     /// The commit timestamp must exceed this; zero if there is no such bound.
     pub floor: Timestamp,
+    /// Unless zero, the commit timestamp must be below this, because it relies on read leases.
+    pub deadline: Timestamp,
     /// Ascending by key.
     pub writes: Vec<KeyWrite>,
     /// The transaction's locks. Versions observed under them are validated even if the key is not
@@ -127,13 +129,16 @@ impl Leaseholder {
     #[boxed]
     pub async fn commit(self: &Arc<Leaseholder>, request: CommitArgs<'_>) -> Result<CommitResult, TxnError> {
         let CommitArgs { requester, node, identity, isolation, read_ts, floor, mut writes, .. } = request;
-        let CommitArgs { locks, reads, wait_policy, early_ack, .. } = request;
+        let CommitArgs { deadline, locks, reads, wait_policy, early_ack, .. } = request;
         let lease = self.lease()?;
         // Any locks taken here must be released after the latches.
         let (mut latch, taken) = self.latch_for_write(requester, None, &mut writes, wait_policy).await?;
         latch.mark_unacknowledged();
         let context = CommitContext { node, isolation, read_ts, reads };
         let commit_ts = self.validate_and_choose(&mut latch, &mut writes, context, floor).await?;
+        if !deadline.is_zero() && commit_ts >= deadline {
+            return Err(leaseholder_changed());
+        }
         let own = OwnWrites { latch: Some(latch.set()), ..OwnWrites::default() };
         let refresh_from = (isolation == Isolation::Serializable).then_some(read_ts);
         self.record_commit_load(node, &writes, locks.as_slice(), reads);
@@ -283,6 +288,12 @@ impl Leaseholder {
                     continue;
                 }
             };
+            if let Some(start) = self.read_leases.find_written(writes) {
+                keys = latch.keys().to_vec();
+                drop(latch);
+                self.recall_read_lease(start, wait_policy.cancel).await?;
+                continue;
+            }
             let Some(index) = self.held_by_other(requester, own, writes)? else { return Ok((latch, taken)) };
             keys = latch.keys().to_vec();
             drop(latch);
@@ -299,7 +310,8 @@ impl Leaseholder {
     ) -> Result<Option<LatchGuard>, TxnError> {
         let keys = writes.iter().map(|write| (write.key.clone(), write.hash)).collect();
         let Ok(latch) = self.latches.try_acquire(keys) else { return Ok(None) };
-        Ok(self.held_by_other(requester, None, writes)?.is_none().then_some(latch))
+        let is_free = self.held_by_other(requester, None, writes)?.is_none();
+        Ok((is_free && self.read_leases.find_written(writes).is_none()).then_some(latch))
     }
 
     /// Returns the index of the first latched write whose key this transaction has not locked and

@@ -3,7 +3,8 @@
 //! Most requests can be repeated at the next leaseholder ([`super::handover`]). Two cannot: a local
 //! scan that has passed rows to its caller, and the commit of a large transaction, whose failure
 //! removes its intents. A transfer, split or merge therefore lets those in progress finish, and
-//! makes new ones wait until the lease has ended or the move is abandoned.
+//! makes new ones wait until the lease has ended or the move is abandoned. It also recalls the
+//! shard's read leases.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub(crate) enum Move {
 
 impl Gate {
     #[inline]
-    fn try_enter(&self) -> Option<Admitted<'_>> {
+    pub(crate) fn try_enter(&self) -> Option<Admitted<'_>> {
         self.operations.fetch_add(1, Ordering::SeqCst);
         let admitted = Admitted(self);
         (self.moves.load(Ordering::SeqCst) == 0).then_some(admitted)
@@ -128,6 +129,9 @@ impl Leaseholder {
                 shard: self.shard_id,
                 timeout_ms: timeout.as_millis() as u64,
             }));
+        }
+        while let Some(start) = self.read_leases.find(|_, _| true) {
+            self.recall_read_lease(start, &CancelToken::default()).await?;
         }
         let scans = self.local_scans.close();
         self.poll_until(DRAIN_TIMEOUT, || self.local_scans.is_empty()).await;

@@ -88,6 +88,13 @@ struct Reservation {
     has_local: bool,
 }
 
+impl Reservation {
+    fn new(requester: Requester) -> Reservation {
+        let (entries, locks) = (Vec::new(), HeldLocks::default());
+        Reservation { requester, entries, locks, holder: None, is_attached: false, has_local: false }
+    }
+}
+
 impl Db {
     /// Returns the open transactions of this node's former leaseholder for the given shard and
     /// lease, if it has them and that lease has ended.
@@ -189,26 +196,11 @@ impl Leaseholder {
     ) -> Result<(), TxnError> {
         let mut all = self.reservations.by_txn.lock();
         for mut entry in entries {
-            let reservation = all.entry(entry.txn).or_insert_with(|| Reservation {
-                requester: self.new_requester(db, entry.txn, entry.session),
-                entries: Vec::new(),
-                locks: HeldLocks::default(),
-                holder: None,
-                is_attached: false,
-                has_local: false,
-            });
-            let (requester, mut is_complete) = (reservation.requester, true);
-            for OpenLock { key, strength, .. } in std::mem::take(&mut entry.locks) {
-                let (hash, strength) =
-                    (KeyHash::of(&key), LockStrength::from_wire(strength).ok_or_else(malformed)?);
-                if injected!(self.faults, handover_without_locks) {
-                    continue;
-                }
-                // After a merge, a weak lock can meet a strong lock whose holder is about to wait
-                // for it.
-                is_complete &= self.locks.try_lock(requester, &key, hash, strength).is_ok();
-                reservation.locks.record_lock(key, hash, strength, 0);
-            }
+            let new = || Reservation::new(self.new_requester(db, entry.txn, entry.session));
+            let reservation = all.entry(entry.txn).or_insert_with(new);
+            // After a merge, a weak lock can meet a strong lock whose holder is about to wait for it.
+            let is_complete = self.reserve_locks(reservation, std::mem::take(&mut entry.locks))?;
+            let requester = reservation.requester;
             if let Some(identity) = &entry.intent_identity {
                 let identity = TxnIdentity::try_from(identity)?;
                 if unfinished.contains_key(&identity.txn_id) || self.owns_key(&identity.anchor) {
@@ -229,6 +221,54 @@ impl Leaseholder {
             self.store.env().runtime.spawn("reservations", watch_reservations(Arc::downgrade(self)));
         }
         Ok(())
+    }
+
+    /// Reserves the locks that a node has granted under a read lease. Their transactions request
+    /// them again instead of claiming them.
+    pub(crate) fn reserve_shared_locks(
+        self: &Arc<Leaseholder>,
+        db: &Db,
+        entries: Vec<HandedTxn>,
+    ) -> Result<(), TxnError> {
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let remote_txns = self.gateways.all_txns();
+        let mut all = self.reservations.by_txn.lock();
+        self.reservations.is_used.store(true, Ordering::SeqCst);
+        for HandedTxn { txn, session, locks, .. } in entries {
+            let existing = remote_txns.iter().find(|(_, remote_txn)| remote_txn.txn == txn);
+            let requester =
+                existing.map_or_else(|| self.new_requester(db, txn, session), |(_, found)| found.requester);
+            let new = || Reservation { has_local: existing.is_none(), ..Reservation::new(requester) };
+            self.reserve_locks(all.entry(txn).or_insert_with(new), locks)?;
+        }
+        self.store.env().runtime.spawn("reservations", watch_reservations(Arc::downgrade(self)));
+        Ok(())
+    }
+
+    /// Adds locks to a reservation, and returns whether all were free.
+    fn reserve_locks(&self, reservation: &mut Reservation, locks: Vec<OpenLock>) -> Result<bool, TxnError> {
+        let mut are_free = true;
+        for OpenLock { key, strength, .. } in
+            locks.into_iter().filter(|_| !injected!(self.faults, handover_without_locks))
+        {
+            let (hash, strength) =
+                (KeyHash::of(&key), LockStrength::from_wire(strength).ok_or_else(malformed)?);
+            are_free &= self.locks.try_lock(reservation.requester, &key, hash, strength).is_ok();
+            reservation.locks.record_lock(key, hash, strength, 0);
+        }
+        Ok(are_free)
+    }
+
+    /// Ties a reservation that was made after `remote_txn` began to that transaction, which is about
+    /// to take locks.
+    pub(crate) fn attach_existing(&self, remote_txn: &RemoteTxn) {
+        if self.reservations.is_used.load(Ordering::SeqCst)
+            && let Some(reservation) = self.reservations.by_txn.lock().get_mut(&remote_txn.txn)
+        {
+            reservation.is_attached |= reservation.requester == remote_txn.requester;
+        }
     }
 
     /// Returns the holder of a pending transaction of an earlier lease, registering it if necessary.

@@ -83,6 +83,7 @@ impl ShardKeys {
         match body {
             RequestBody::Get(points) => points.keys.iter().all(|key| self.contains(key)),
             RequestBody::Scan(chunk) => span(&chunk.span),
+            RequestBody::GrantReadLease(leased) => span(leased),
             RequestBody::ScanFragment(scan) => span(&scan.span),
             RequestBody::Refresh(refresh) => self.contains_reads(&refresh.reads),
             RequestBody::Lock(lock) => self.contains(&lock.key),
