@@ -207,6 +207,8 @@ cairn_raft::bug_switches! {
         pub local_unowned_keys: bool,
         /// Does not validate that the duplicate key reported by a bulk insert still exists.
         pub forget_bulk_duplicate: bool,
+        /// Loses every handover, as the failure of a leaseholder does. This is no bug.
+        pub lose_handovers: bool,
         /// Hands transactions over without reserving their locks.
         pub handover_without_locks: bool,
         /// Writes a span without recalling its read leases.

@@ -42,6 +42,11 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
+/// Makes a lease transfer lose the lock table, as a failure does, but without its delay.
+fn without_handovers(config: DbConfig) -> DbConfig {
+    DbConfig { faults: TestingKnobs { lose_handovers: true, ..config.faults }, ..config }
+}
+
 async fn get(db: &Arc<Db>, key: &str) -> Result<Option<Bytes>, TxnError> {
     db.begin(TxnOptions::default()).get(key.as_bytes()).await
 }

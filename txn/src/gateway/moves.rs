@@ -207,13 +207,15 @@ impl Txn {
             if !is_outdated {
                 continue;
             }
-            // The first shard's client protects the snapshot until the new participants have pinned it.
+            // The first shard's client protects the snapshot until the new participants have pinned
+            // it.
             let pin = pinned.and_then(|ts| db.first_shard.client.snapshots.pin_at(ts).ok());
             pins.push((home.clone(), pinned, pin));
             state.unpin();
             let client = Arc::clone(&db.shard(shard_id).client);
             let fresh = RemoteParticipant::new(client, &self.options, db.txn_key(self.id));
-            // The former participant is not closed, because its lock table may still be handed over.
+            // The former participant is not closed, because its lock table may still be handed
+            // over.
             let mut former = std::mem::replace(&mut state.participant, Participant::Remote(Box::new(fresh)));
             deferred.extend(former.as_remote().into_iter().flat_map(RemoteParticipant::take_unsent_locks));
             let intents = self.intents.as_mut().and_then(|intents| intents.spans.remove(&shard_id));

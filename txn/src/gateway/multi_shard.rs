@@ -16,8 +16,8 @@
 //!   only taken locks so far, the timestamp comes with the next lock. It can also request a global
 //!   snapshot ([`Txn::fix_snapshot`]).
 //! - The other levels cannot move a snapshot once it has been used. They acquire a *global*
-//!   snapshot, which is above the clocks of all leaseholders. A READ COMMITTED statement can declare
-//!   a narrower scope instead ([`Txn::expect_one_shard`], [`Txn::limit_reads`]).
+//!   snapshot, which is above the clocks of all leaseholders. A READ COMMITTED statement can
+//!   declare a narrower scope instead ([`Txn::expect_one_shard`], [`Txn::limit_reads`]).
 //! - For a statement planned without table locks, each leaseholder that issues a timestamp also
 //!   checks its catalog version ([`super::catalog`]).
 //!

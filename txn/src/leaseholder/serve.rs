@@ -858,7 +858,10 @@ impl Leaseholder {
         let identity = TxnIdentity::try_from(&request.identity)?;
         let (isolation, read_ts) = (request.level().into(), Timestamp(request.read_ts));
         let requester = ctx.txn.requester;
-        if ctx.txn.holder().is_none() && self.has_intents_or_record(&identity)? {
+        if ctx.txn.holder().is_none()
+            && !self.continue_intents(ctx.txn)
+            && self.has_intents_or_record(&identity)?
+        {
             // There are two possible causes. This may be a late duplicate of the first request of a
             // transaction that committed under an earlier lease and is still being resolved, here
             // or at other shards; ending the duplicate would abort the remaining intents. Or the

@@ -256,8 +256,8 @@ impl Db {
         let env = self.store().env();
         let deadline = env.clock.monotonic_nanos() + RETRY_TIMEOUT.as_nanos() as u64;
         loop {
-            // Do not cancel an attempt midway: a leaseholder that is about to split holds back large
-            // commits.
+            // Do not cancel an attempt midway: a leaseholder that is about to split holds back
+            // large commits.
             match attempt().await {
                 Err(TxnError::Retry { .. } | TxnError::Unavailable(_))
                     if env.clock.monotonic_nanos() < deadline && !self.store().is_closed() => {}

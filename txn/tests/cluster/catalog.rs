@@ -194,7 +194,7 @@ fn lease_transfer_costs_a_version_check_but_fails_no_running_read() {
 }
 
 #[test]
-fn table_lock_at_a_dissolved_shard_does_not_cause_endless_restarts() {
+fn table_lock_at_a_dissolved_shard_stays_held() {
     let cluster = Cluster::new(1, config(TestingKnobs::default()));
     cluster.run(async {
         let (nodes, dbs) = setup_shards(&cluster).await;
@@ -205,9 +205,9 @@ fn table_lock_at_a_dissolved_shard_does_not_cause_endless_restarts() {
         let merged = cluster.run_on(nodes[0], async move { db.merge(&bytes("t")).await }).await;
         merged.expect("node is running").expect("merged");
         cluster.sleep_ms(100).await;
-        let locked = lock_at(&mut txn, "t", OTHER, RowExclusive).await;
-        assert!(matches!(locked, Err(TxnError::Retry { .. })), "{locked:?}");
-        assert!(txn.restart_statement().await.is_err());
+        lock_at(&mut txn, "t", OTHER, RowExclusive).await.expect("lock is free");
+        assert!(!begin(&dbs[1], 2).try_lock(TABLE.as_bytes(), SchemaChange).await.expect("answered"));
+        txn.commit().await.expect("commits");
     });
 }
 
@@ -493,18 +493,20 @@ fn wait_behind_unresponsive(
             let mut other = db.begin(TxnOptions { session: 3, lock_timeout, ..TxnOptions::default() });
             other.lock(TABLE.as_bytes(), requested).await.expect("granted");
             other.rollback().await;
+            before.rollback().await;
             cluster.network.heal();
             cluster.now_ms() - start_ms
         };
         let (locked, waited) = futures_util::join!(txn.lock(TABLE.as_bytes(), held), waits);
-        assert_eq!(locked.is_err(), is_queued, "{locked:?}");
+        // A request that has lost its place in the queue is repeated.
+        locked.expect("granted");
         let continue_txn = async {
-            locked?;
             txn.put(bytes("m"), bytes("1")).await?;
             txn.commit().await
         };
         let outcome = continue_txn.await;
-        assert!(matches!(outcome, Err(TxnError::Retry { .. })), "the table lock was lost: {outcome:?}");
+        let was_lost = matches!(outcome, Err(TxnError::Retry { .. }));
+        assert!(if is_queued { outcome.is_ok() } else { was_lost }, "{outcome:?}");
         waited
     })
 }
@@ -596,7 +598,10 @@ fn table_lock_is_validated_if_only_a_nested_statement_has_read() {
         let outer = txn.enter_statement(false);
         txn.lock(TABLE.as_bytes(), AccessShare).await.expect("free");
         txn.begin_statement().await.expect("begins");
-        assert!(cluster.transfer_lease_of(b"a", (first + 2) % NODES).await);
+        // The next leaseholder gets no handover.
+        cluster.isolate(first);
+        cluster.sleep_ms(1_500).await;
+        cluster.network.heal();
         cluster.sleep_ms(200).await;
         txn.expect_one_shard();
         assert_eq!(txn.get(b"m").await.expect("get"), None);

@@ -46,10 +46,10 @@ async fn move_lease(cluster: &Cluster, leader: usize) -> usize {
 }
 
 #[test]
-fn transaction_is_bound_to_a_lease_from_its_first_operation() {
+fn only_locks_bind_a_transaction_to_a_lease() {
     for seed in 0..5 {
         for isolation in [Isolation::ReadCommitted, Isolation::Serializable] {
-            let cluster = Cluster::new(seed, DbConfig::default());
+            let cluster = Cluster::new(seed, super::without_handovers(DbConfig::default()));
             cluster.run(async {
                 let leader = cluster.start_all().await;
                 let db = cluster.db(leader).expect("node is running");
@@ -69,21 +69,20 @@ fn transaction_is_bound_to_a_lease_from_its_first_operation() {
                     txn.put(bytes("c"), bytes("1")).await.expect("put");
                     txn.commit().await.expect("commit");
                 }
-                for txn in [&mut reads, &mut locks] {
-                    let found = txn.get(b"a").await;
-                    assert!(matches!(found, Err(TxnError::Retry { .. })), "{found:?}");
-                    assert!(
-                        txn.restart_statement().await.is_err(),
-                        "only the whole transaction can be retried"
-                    );
-                    txn.rollback().await;
+                let found = locks.get(b"a").await;
+                assert!(matches!(found, Err(TxnError::Retry { .. })), "{found:?}");
+                assert!(
+                    locks.restart_statement().await.is_err(),
+                    "only the whole transaction can be retried"
+                );
+                locks.rollback().await;
+                // These have only a snapshot, so the next leaseholder can serve them.
+                for txn in [&mut reads, &mut elsewhere] {
+                    txn.begin_statement().await.expect("begins");
+                    let expected = (isolation == Isolation::ReadCommitted).then(|| bytes("1"));
+                    assert_eq!(txn.get(b"a").await.expect("get"), expected, "seed {seed}");
+                    txn.commit().await.expect("commit");
                 }
-                // This transaction has only a snapshot and no state on the leaseholder, so the next
-                // leaseholder can serve it.
-                elsewhere.begin_statement().await.expect("begins");
-                let expected = (isolation == Isolation::ReadCommitted).then(|| bytes("1"));
-                assert_eq!(elsewhere.get(b"a").await.expect("get"), expected, "seed {seed}");
-                elsewhere.commit().await.expect("commit");
             });
         }
     }
@@ -371,7 +370,7 @@ fn transaction_with_too_many_locks_is_not_made_resumable() {
 #[test]
 fn transaction_is_not_made_resumable_after_its_lease_ended() {
     for is_cut_off in [false, true] {
-        let cluster = Cluster::new(1, DbConfig::default());
+        let cluster = Cluster::new(1, super::without_handovers(DbConfig::default()));
         cluster.run(async {
             let leader = cluster.start_all().await;
             let mut txn =
@@ -398,7 +397,7 @@ fn transaction_is_not_made_resumable_after_its_lease_ended() {
 /// under its lease.
 #[test]
 fn transaction_not_resumed_by_one_leaseholder_is_not_resumed_by_the_next() {
-    let cluster = Cluster::new(1, DbConfig::default());
+    let cluster = Cluster::new(1, super::without_handovers(DbConfig::default()));
     cluster.run(async {
         let leader = cluster.start_all().await;
         let (next, remote_node) = ((leader + 1) % NODES, (leader + 2) % NODES);
@@ -643,7 +642,8 @@ fn a_new_leaseholder_serves_while_it_aborts_a_large_transaction() {
     cluster.run(async {
         let leader = cluster.start_all().await;
         let _lost = write_many_blocks(&cluster.db(leader).expect("node is running")).await;
-        let next = move_lease(&cluster, leader).await;
+        cluster.crash(leader);
+        let next = cluster.wait_for_leader(2_000).await;
         let db = cluster.db(next).expect("node is running");
         assert_eq!(db.intent_holder_count(), 1);
         assert_eq!(get(&db, "table4919").await.expect("get"), None);
@@ -988,12 +988,11 @@ fn transaction_that_lost_its_locks_is_not_resumed() {
     }
 }
 
-/// When the lease ends, a local waiter gets a retry error and a remote waiter continues at the next
-/// leaseholder.
+/// When the lease ends, local and remote waiters continue at the next leaseholder.
 #[test]
 fn lock_waits_do_not_continue_under_an_ended_lease() {
     for seed in 0..5 {
-        let cluster = Cluster::new(seed, DbConfig::default());
+        let cluster = Cluster::new(seed, super::without_handovers(DbConfig::default()));
         cluster.run(async {
             let leader = cluster.start_all().await;
             let db = cluster.db(leader).expect("node is running");
@@ -1013,7 +1012,7 @@ fn lock_waits_do_not_continue_under_an_ended_lease() {
             };
             let start_ms = cluster.now_ms();
             let (local_result, remote_result, ()) = futures_util::join!(waits(&db), waits(&other), moves);
-            assert!(matches!(local_result, Err(TxnError::Retry { .. })), "{local_result:?}");
+            assert_eq!(local_result.expect("it is free there"), None);
             assert_eq!(remote_result.expect("it is free there"), None);
             assert!(cluster.now_ms() - start_ms < 500, "seed {seed}");
             assert!(holder.commit().await.is_err(), "its lock is gone");

@@ -347,7 +347,7 @@ fn deferred_locks_at_a_dissolved_shard_do_not_cause_endless_restarts() {
             cluster.network.heal();
         };
         let (locked, ()) = futures_util::join!(txn.get_for_update(b"t"), ends);
-        assert!(is_retryable(&locked), "{locked:?}");
+        assert!(matches!(locked, Err(TxnError::StaleCatalog)), "the statement is planned again: {locked:?}");
         let mut restart_is_futile =
             async || txn.restart_statement().await.is_ok() && txn.take_deferred_locks(false).await.is_err();
         // One futile restart is allowed, because the locks may not have been requested yet.

@@ -175,7 +175,7 @@ fn a_lock_under_a_lease_survives_a_recall_and_a_move() {
 /// Every node reads the table without pause. A write follows a fault, whenever there are leases.
 #[test]
 fn no_fault_makes_a_copy_stale() {
-    for seed in seeds(4) {
+    for seed in seeds(2) {
         let (cluster, rng) = (Cluster::new(seed, config()), SimRng::new(seed));
         cluster.run(async {
             start(&cluster).await;

@@ -229,25 +229,6 @@ fn new_shard_has_its_own_thresholds() {
     });
 }
 
-#[test]
-fn shard_split_lets_large_transactions_finish_and_ignores_refused_ones() {
-    let cluster = Cluster::new(1, DbConfig::default());
-    cluster.run(async {
-        let db = cluster.db(cluster.start_all().await).expect("node is running");
-        let [mut running, mut refused] = [(); 2].map(|()| db.begin(TxnOptions::default()));
-        let row = |key| vec![(bytes(key), bytes("1"))];
-        running.insert_new(row("a")).await.expect("free");
-        let writes = async {
-            cluster.sleep_ms(50).await;
-            assert!(matches!(refused.insert_new(row("u")).await, Err(TxnError::Retry { .. })));
-            running.insert_new(row("t")).await.expect("it has begun before the split");
-            running.commit().await.expect("no conflict");
-        };
-        let at = bytes("m");
-        futures_util::join!(db.split_with_new_shard(&at), writes).0.expect("no intents are left");
-    });
-}
-
 /// A range boundary may lie within an intent block, but a shard boundary must not.
 #[test]
 fn shard_split_divides_intent_blocks() {
@@ -318,9 +299,9 @@ fn shard_that_gains_the_anchor_before_preparing_keeps_no_latch() {
         let first = cluster.start_all().await;
         let (other, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
         cluster.split_new_shard(&bytes("m"), first).await;
-cluster.split_new_shard(&bytes("f"), other).await;
-cluster.sleep_ms(100).await;
-assert_eq!(shard_bounds(&cluster, gateway), ["f", "m"]);
+        cluster.split_new_shard(&bytes("f"), other).await;
+        cluster.sleep_ms(100).await;
+        assert_eq!(shard_bounds(&cluster, gateway), ["f", "m"]);
         // The first shard prepares the anchor, `n`. The other shard is not reachable yet.
         let cut = cairn_kv::sim::Link { cut: true, ..Default::default() };
         cluster.network.set_link(id(gateway), id(other), cut);
@@ -332,11 +313,11 @@ assert_eq!(shard_bounds(&cluster, gateway), ["f", "m"]);
         }
         cluster.network.heal();
         merge(&cluster, other, "m").await;
-assert_eq!(shard_bounds(&cluster, other), ["f"]);
-        commits.await.expect_err("the anchor has moved");
+        assert_eq!(shard_bounds(&cluster, other), ["f"]);
+        commits.await.expect("it is repeated where the anchor has moved");
         tokio::select! {
             biased;
-            found = run_ok(&cluster, other, |db| async move { get(&db, "g").await }) => assert_eq!(found, None),
+            found = run_ok(&cluster, other, |db| async move { get(&db, "g").await }) => assert!(found.is_some()),
             () = cluster.sleep_ms(3_000) => panic!("timed out"),
         }
     });
@@ -344,13 +325,13 @@ assert_eq!(shard_bounds(&cluster, other), ["f"]);
 
 /// A shard that was created and dissolved in the meantime did not know about the lock.
 #[test]
-fn locks_are_lost_when_a_shard_gains_keys() {
+fn reported_locks_are_not_resumed_when_a_shard_gains_keys() {
     let config = DbConfig {
         object_keys_start: bytes("z"),
         catalog_locks: Some((bytes("z"), bytes("zz"))),
         ..DbConfig::default()
     };
-    let cluster = Cluster::new(1, config);
+    let cluster = Cluster::new(1, super::without_handovers(config));
     cluster.run(async {
         let gateway = (cluster.start_all().await + 1) % NODES;
         let mut txn = cluster.db(gateway).expect("node is running").begin(TxnOptions::default());
@@ -367,7 +348,7 @@ fn locks_are_lost_when_a_shard_gains_keys() {
 }
 
 #[test]
-fn shard_of_a_dropped_table_is_dissolved_once_no_locks_are_held() {
+fn shard_of_a_dropped_table_is_dissolved_while_locks_are_held() {
     let cluster = Cluster::new(1, config(SplitPolicy::default()));
     cluster.run(async {
         let first = cluster.start_all().await;
@@ -390,21 +371,14 @@ fn shard_of_a_dropped_table_is_dissolved_once_no_locks_are_held() {
             db.clear_spans(&[(bytes("m"), bytes("n"))]).await
         };
         run_ok(&cluster, first, drop_table).await;
-        let empty = db.store().ranges().find(b"m0").expect("range exists").range;
-        for _ in 0..5 {
-            cluster.sleep_ms(50 * CHECK_INTERVAL_MS).await;
-            assert_eq!(shard_bounds(&cluster, first), ["m0", "n", "p0", "q"]);
-            let joins = cluster.db(other).expect("node is running").pending_merge_target(empty);
-            assert_eq!(joins, Some(FIRST_SHARD), "the shard keeps the same merge target while it waits");
-        }
+        cluster.sleep_ms(50 * CHECK_INTERVAL_MS).await;
         txn.put(bytes("a"), bytes("1")).await.expect("it has the lock");
-        txn.commit().await.expect("it was waited for");
-        cluster.sleep_ms(20 * CHECK_INTERVAL_MS).await;
         assert_eq!(
             shard_bounds(&cluster, first),
             ["p0", "q"],
             "a manually created shard stays even if empty"
         );
+        txn.commit().await.expect("it was handed over");
         cluster.sleep_ms(20 * CHECK_INTERVAL_MS).await;
         assert_eq!(db.store().ranges().start_keys(), ["", "p0", "q"].map(bytes));
     });

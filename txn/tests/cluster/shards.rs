@@ -142,12 +142,12 @@ fn multi_shard_commit_is_atomic_whichever_node_crashes() {
 }
 
 /// Commits blind writes to `keys`.
-async fn put_blindly(db: Arc<Db>, keys: &[&'static str]) -> Result<(), TxnError> {
+async fn put_blindly(db: Arc<Db>, keys: &[&'static str]) -> Result<cairn_kv::Timestamp, TxnError> {
     let mut txn = db.begin(TxnOptions::default());
     for key in keys {
         txn.put(bytes(key), bytes("new")).await?;
     }
-    txn.commit().await.map(|_| ())
+    txn.commit().await
 }
 
 /// Returns the number of network round trips that a commit of all three keys takes, from the
@@ -274,7 +274,16 @@ fn is_reported_outcome_correct([slow, moved]: [&[u8]; 2], moves_after_ms: u64, f
         assert!(outcome.is_ok() || is_retryable(&outcome), "after {moves_after_ms} ms: {outcome:?}");
         cluster.network.heal();
         let found = get_all_with_retry(&cluster.db(gateway).expect("node is running")).await;
-        found[1..].iter().all(|value| value.is_some() == outcome.is_ok())
+        // The gateway repeats an attempt that it believes to have aborted.
+        let mut was_repeated = false;
+        if let Ok(commit_ts) = outcome {
+            let options = TxnOptions { as_of: Some(commit_ts.prev()), ..TxnOptions::default() };
+            let mut before = cluster.db(gateway).expect("node is running").begin(options);
+            for key in &KEYS[1..] {
+                was_repeated |= before.get(key.as_bytes()).await.expect("readable").is_some();
+            }
+        }
+        found[1..].iter().all(|value| value.is_some() == outcome.is_ok()) && !was_repeated
     })
 }
 
@@ -776,7 +785,8 @@ fn rejected_proposal_does_not_deadlock_on_its_anchor_latch() {
 /// transaction's intents. Later requests must not continue in that state.
 #[test]
 fn transaction_with_lost_state_cannot_commit_after_a_savepoint_rollback() {
-    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
+    let cluster =
+        Cluster::new(1, super::without_handovers(DbConfig { max_buffer_bytes: 1, ..DbConfig::default() }));
     cluster.run(async {
         let first = cluster.start_all().await;
         let (other, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
@@ -924,8 +934,8 @@ fn late_duplicate_of_the_first_request_is_not_committed_again() {
     });
 }
 
-/// The response to a first request is lost. Once the anchor responds, the next leaseholder removes
-/// that request's intents by span. That must not remove later intents in the same span.
+/// The response to a first request is lost. Its intents must neither make the repeated request
+/// fail, nor be removed together with later intents in the same span.
 #[test]
 fn cleanup_of_a_lost_first_request_spares_later_intents() {
     let cluster = Cluster::new(1, DbConfig::default());
@@ -968,20 +978,13 @@ fn cleanup_of_a_lost_first_request_spares_later_intents() {
                 cancel.cancel();
             };
             let (outcome, ()) = futures_util::join!(first, is_canceled);
-            assert!(outcome.is_err(), "its keys are latched");
+            outcome.expect("it continues the intents that were handed over");
         }
         cancel.reset();
         txn.rollback_to(savepoint).await.expect("nothing was locked");
-        let savepoint = txn.savepoint();
-        let between = txn.insert_new(vec![row("v")]).await;
+        txn.insert_new(vec![row("v")]).await.expect("free");
         cluster.network.heal();
         cluster.sleep_ms(1_500).await;
-        if is_retryable(&between) {
-            txn.rollback_to(savepoint).await.expect("nothing was locked");
-            txn.insert_new(vec![row("v")]).await.expect("the anchor has responded");
-        } else {
-            between.expect("free");
-        }
         txn.commit().await.expect("no conflict");
         cluster.sleep_ms(1_000).await;
         let mut reader = db.begin(TxnOptions::default());
@@ -1046,32 +1049,6 @@ fn commit_is_above_a_referenced_key_on_a_shard_it_does_not_write() {
             assert!(child.commit().await.expect("no conflict") > parent_ts, "gateway {gateway}");
         });
     }
-}
-
-/// Otherwise the transaction would not be cleaned up until all older transactions of its gateway
-/// end, and those may be waiting for it.
-#[test]
-fn commit_rejected_for_keys_of_another_shard_leaves_no_intents() {
-    let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1, ..DbConfig::default() });
-    cluster.run(async {
-        let first = cluster.start_all().await;
-        let (other, gateway) = ((first + 1) % NODES, (first + 2) % NODES);
-        let db = cluster.db(gateway).expect("node is running");
-        let mut txn = db.begin(TxnOptions { isolation: Isolation::Serializable, ..TxnOptions::default() });
-        txn.get(b"t").await.expect("readable");
-        cluster.split_new_shard(&bytes("m"), other).await;
-        cluster.sleep_ms(100).await;
-        // `older` creates its state on the leaseholder before `txn` does.
-        let lock_timeout = Some(Duration::from_secs(5));
-        let mut older = db.begin(TxnOptions { lock_timeout, ..TxnOptions::default() });
-        older.get_for_update(b"c").await.expect("free");
-        txn.put(bytes("a"), bytes("new")).await.expect("buffered");
-        txn.put(bytes("b"), bytes("new")).await.expect("first intent is written");
-        let outcome = txn.commit().await;
-        assert!(is_retryable(&outcome), "its reads now belong to another shard: {outcome:?}");
-        assert_eq!(older.get_for_update(b"a").await.expect("free"), None);
-        older.rollback().await;
-    });
 }
 
 /// Returns a transaction that has locked and written the keys outside the first shard.

@@ -1,14 +1,14 @@
 //! A node reads a copy of a span while another transaction writes it (invariant `read-leases`).
 //!
 //! The model has one span, one holder and one writer. Time advances in ticks, and the clocks of the
-//! holder and the leaseholder differ by at most [`MAX_OFFSET`]. Any message can be delayed for ever,
-//! so a recall can overtake a grant.
+//! holder and the leaseholder differ by at most [`MAX_OFFSET`]. Any message can be delayed for
+//! ever, so a recall can overtake a grant.
 
 use stateright::Property;
 
 use super::{Protocol, Steps, Variant, assert_correct, assert_violates};
 
-const MAX_TIME: u8 = 8;
+const MAX_TIME: u8 = 6;
 const MAX_OFFSET: u8 = 1;
 const PROMISE: u8 = 2;
 

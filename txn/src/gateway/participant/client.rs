@@ -281,7 +281,7 @@ impl LeaseholderClient {
     /// transactions. Returns `None` if it does not respond.
     pub async fn request_open_txns(&self, node: NodeId, lease: u64) -> Option<Bytes> {
         if node == self.node {
-            return Some(self.report_open_txns(node, lease, false, Vec::new()));
+            return Some(self.report_open_txns(node, lease, false, None));
         }
         let (local, is_multi_shard) = (self.store.ranges(), self.store.cached_ranges().shard_ids().len() > 1);
         let shard = local.of_shard(self.shard_id).filter(|_| is_multi_shard);
@@ -333,8 +333,9 @@ impl LeaseholderClient {
         node: NodeId,
         lease: u64,
         include_uncertain: bool,
-        mut handover: Vec<HandedTxn>,
+        handover: Option<Vec<HandedTxn>>,
     ) -> Bytes {
+        let (is_predecessor, mut handover) = (handover.is_some(), handover.unwrap_or_default());
         let nanos = self.store.env().clock.monotonic_nanos();
         let (gateway, txns, oldest_txn) = {
             let mut open = self.open_txns.lock();
@@ -355,7 +356,15 @@ impl LeaseholderClient {
         *self.last_heartbeat.lock() = (oldest_read, oldest_txn);
         let reported_bytes = txns.iter().map(Message::encoded_len).sum();
         truncate(&mut handover, MAX_HANDOVER_BYTES.saturating_sub(reported_bytes));
-        let redirect = OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns, handover };
+        let redirect = OpenTxnsResponse {
+            gateway,
+            heartbeat_seq,
+            oldest_read,
+            oldest_txn,
+            txns,
+            handover,
+            is_predecessor,
+        };
         let response = Response {
             version: WIRE_VERSION,
             now: self.store.hlc().last().0,

@@ -21,9 +21,9 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::FaultPoint;
 use tokio::sync::oneshot;
 
-use super::commit_marker;
 use super::propose::store_unavailable;
 use super::record::{RecordSpan, TxnRecord};
+use super::{commit_marker, leaseholder_changed};
 use crate::leaseholder::catalog_version::CatalogCommit;
 use crate::leaseholder::commands::lock::WaitPolicy;
 use crate::leaseholder::commands::subscription::SubscribedCommit;
@@ -106,6 +106,10 @@ impl Leaseholder {
         cancel: &crate::CancelToken,
     ) -> Result<(Timestamp, CommitCountGuards), TxnError> {
         let _admitted = self.enter(&self.large_commits, cancel).await?;
+        if !holder.is_pending() {
+            // The gateway repeats a commit that has failed here.
+            return Err(leaseholder_changed());
+        }
         let bounds = holder.written_bounds();
         let subscription = bounds.as_ref().and_then(|(low, high)| self.subscription.begin(low, high));
         let catalog = bounds.and_then(|(low, high)| self.catalog_commits.begin(node, &low, &high));

@@ -205,6 +205,18 @@ impl IntentHolder {
         Some(commit_ts)
     }
 
+    /// Undoes [`IntentHolder::fix_commit_ts`] and [`IntentHolder::claim_ending`] of a commit that
+    /// has logged nothing.
+    pub(crate) fn reopen(&self) {
+        let mut status = self.status.lock();
+        let HolderStatus::Committing(commit_ts) = *status else { panic!("only a commit can be undone") };
+        // Reads below the fixed timestamp have not pushed the transaction.
+        *status = HolderStatus::Pending(commit_ts);
+        self.ending.store(false, Ordering::SeqCst);
+        drop(status);
+        self.changed.notify_waiters();
+    }
+
     /// Raises the commit timestamp to `ts`, and wakes the readers that no longer have to wait.
     pub fn raise(&self, ts: Timestamp) {
         if let HolderStatus::Committing(commit_ts) = &mut *self.status.lock() {
@@ -470,7 +482,7 @@ impl IntentHolder {
             let changed = self.changed.notified();
             let is_reached = match *self.status.lock() {
                 HolderStatus::Finished => true,
-                HolderStatus::Pending(_) => false,
+                HolderStatus::Pending(_) => !at.is_zero(),
                 HolderStatus::Committing(commit_ts) => !at.is_zero() && commit_ts != at,
                 HolderStatus::Committed(_) => match &condition {
                     WaitCondition::Decided => true,

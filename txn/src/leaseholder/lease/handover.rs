@@ -98,12 +98,12 @@ impl Reservation {
 impl Db {
     /// Returns the open transactions of this node's former leaseholder for the given shard and
     /// lease, if it has them and that lease has ended.
-    pub(crate) fn handover_of(&self, shard_id: ShardId, lease: u64) -> Vec<HandedTxn> {
+    pub(crate) fn handover_of(&self, shard_id: ShardId, lease: u64) -> Option<Vec<HandedTxn>> {
         let is_predecessor = |other: &Arc<Leaseholder>| {
             (other.shard_id, other.lease.sequence) == (shard_id, lease) && other.has_lost_lease()
         };
         let found = self.recent_leaseholders().into_iter().find(is_predecessor);
-        found.map_or_else(Vec::new, |predecessor| predecessor.hand_over(self))
+        found.map(|predecessor| predecessor.hand_over(self))
     }
 
     /// Returns the leaseholders of this node that serve, or that something still refers to.
@@ -125,7 +125,8 @@ impl Leaseholder {
         for Reservation { requester, entries: reserved, has_local, .. } in
             self.reservations.by_txn.lock().values()
         {
-            // A claim is repeated if its response is lost, so a claimed entry serves one more lease.
+            // A claim is repeated if its response is lost, so a claimed entry serves one more
+            // lease.
             let unspent = reserved.iter().filter(|entry| !entry.is_spent);
             entries.extend(unspent.map(|entry| (requester.owner, entry.clone())));
             others.extend((!has_local).then_some(requester.owner));
@@ -142,12 +143,7 @@ impl Leaseholder {
                 by_owner.entry(holder.requester.owner).or_insert((holder.requester, Vec::new(), None));
             state.2 = Some(holder);
         }
-        let spans = self.own_parts(&Bytes::new(), &Bytes::new());
-        let own = HandedTxn {
-            home: spans[0].0.clone(),
-            spans: spans.into_iter().map(|(start, end)| Span { start, end }).collect(),
-            ..HandedTxn::default()
-        };
+        let own = self.whole_shard_entry();
         let origin = Origin { shard: self.shard_id, lease: 0, number: 0 };
         for (number, remote_txn) in &remote_txns {
             let (txn, request_seq) = (remote_txn.txn, remote_txn.request_seq());
@@ -170,6 +166,16 @@ impl Leaseholder {
             Some(HandedTxn { session: requester.session, locks: locks.clone(), intent_identity, ..entry })
         });
         complete.collect()
+    }
+
+    /// Returns an entry without an origin that accounts for all keys of this shard.
+    fn whole_shard_entry(&self) -> HandedTxn {
+        let spans = self.own_parts(&Bytes::new(), &Bytes::new());
+        HandedTxn {
+            home: spans[0].0.clone(),
+            spans: spans.into_iter().map(|(start, end)| Span { start, end }).collect(),
+            ..HandedTxn::default()
+        }
     }
 
     /// Restricts a predecessor's entries to this shard's keys. Object locks follow the start key of
@@ -198,7 +204,8 @@ impl Leaseholder {
         for mut entry in entries {
             let new = || Reservation::new(self.new_requester(db, entry.txn, entry.session));
             let reservation = all.entry(entry.txn).or_insert_with(new);
-            // After a merge, a weak lock can meet a strong lock whose holder is about to wait for it.
+            // After a merge, a weak lock can meet a strong lock whose holder is about to wait for
+            // it.
             let is_complete = self.reserve_locks(reservation, std::mem::take(&mut entry.locks))?;
             let requester = reservation.requester;
             if let Some(identity) = &entry.intent_identity {
@@ -241,7 +248,10 @@ impl Leaseholder {
             let requester =
                 existing.map_or_else(|| self.new_requester(db, txn, session), |(_, found)| found.requester);
             let new = || Reservation { has_local: existing.is_none(), ..Reservation::new(requester) };
-            self.reserve_locks(all.entry(txn).or_insert_with(new), locks)?;
+            let reservation = all.entry(txn).or_insert_with(new);
+            self.reserve_locks(reservation, locks)?;
+            // No claim names this entry. It only makes the next handover include the locks.
+            reservation.entries.push(HandedTxn { txn, ..self.whole_shard_entry() });
         }
         self.store.env().runtime.spawn("reservations", watch_reservations(Arc::downgrade(self)));
         Ok(())
@@ -261,8 +271,8 @@ impl Leaseholder {
         Ok(are_free)
     }
 
-    /// Ties a reservation that was made after `remote_txn` began to that transaction, which is about
-    /// to take locks.
+    /// Ties a reservation that was made after `remote_txn` began to that transaction, which is
+    /// about to take locks.
     pub(crate) fn attach_existing(&self, remote_txn: &RemoteTxn) {
         if self.reservations.is_used.load(Ordering::SeqCst)
             && let Some(reservation) = self.reservations.by_txn.lock().get_mut(&remote_txn.txn)
@@ -271,7 +281,8 @@ impl Leaseholder {
         }
     }
 
-    /// Returns the holder of a pending transaction of an earlier lease, registering it if necessary.
+    /// Returns the holder of a pending transaction of an earlier lease, registering it if
+    /// necessary.
     pub(super) fn pending_holder(
         &self,
         identity: TxnIdentity,
@@ -315,6 +326,17 @@ impl Leaseholder {
         let own = Origin { shard: self.shard_id, lease: 0, number };
         reservation.entries.retain(|entry| entry.origin != own);
         reservation.requester
+    }
+
+    /// Gives `remote_txn` the reserved intents of a request that it repeats, which the previous
+    /// leaseholder has executed. Returns false if there are none. If the request is a late
+    /// duplicate, the transaction's own claim fails.
+    pub(crate) fn continue_intents(&self, remote_txn: &RemoteTxn) -> bool {
+        let mut all = self.reservations.by_txn.lock();
+        let reservation =
+            all.get_mut(&remote_txn.txn).filter(|found| found.requester == remote_txn.requester);
+        let reserved = reservation.and_then(|found| found.holder.take());
+        reserved.map(|holder| remote_txn.holder_or_register(|| holder)).is_some()
     }
 
     /// Gives reserved locks and intents to `remote_txn`, which holds `locks`. Returns false unless

@@ -4,9 +4,9 @@
 //! A leaseholder's in-memory state is valid only under its lease. One task per shard tracks the
 //! store's leases. When the store gains a lease and a quorum supports it, the task creates a
 //! leaseholder, collects the open transactions ([`super::handover`], [`super::resume`]), recovers
-//! unfinished ones, and routes the node's requests to it. When the lease is lost, all that state is void, and
-//! the gateway routes to the next leaseholder. Waiting requests fail or are redirected, and their
-//! gateways repeat them.
+//! unfinished ones, and routes the node's requests to it. When the lease is lost, all that state is
+//! void, and the gateway routes to the next leaseholder. Waiting requests fail or are redirected,
+//! and their gateways repeat them.
 //!
 //! - Nothing is *read* under an expired lease. A result is returned only if, after the engine was
 //!   read, the store still serves the read's timestamp ([`Leaseholder::confirm_read`]). The read
@@ -258,12 +258,14 @@ async fn collect_txns(
 ) -> (Vec<ReportedTxn>, Vec<HandedTxn>) {
     let sequence = leaseholder.lease.sequence;
     let (mut reported, mut handed_over) = db.collect_open_txns(shard, leaseholder).await;
-    handed_over.extend(db.handover_of(shard.id, sequence - 1));
+    handed_over.extend(db.handover_of(shard.id, sequence - 1).unwrap_or_default());
     let descriptor = db.store().descriptor(shard.id).unwrap_or_default();
     if let Some(other) = descriptor.predecessor.filter(|other| other.successor == sequence) {
-        handed_over.extend(db.handover_of(other.shard, other.lease));
+        handed_over.extend(db.handover_of(other.shard, other.lease).unwrap_or_default());
     }
-    if shard.attempted_lease.fetch_max(sequence, Ordering::SeqCst) >= sequence {
+    if shard.attempted_lease.fetch_max(sequence, Ordering::SeqCst) >= sequence
+        || injected!(db.faults(), lose_handovers)
+    {
         // The earlier attempt may have missed the handover, and aborted its intents.
         handed_over.clear();
     }

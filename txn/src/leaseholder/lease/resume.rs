@@ -54,6 +54,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -80,8 +81,9 @@ use crate::{LockStrength, TxnError};
 /// How long a new leaseholder waits for a gateway's report, in addition to 1.5 round trips.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The timeout for a node with a replica, which may have a handover with many locks.
-const REPLICA_REPORT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Added for nodes with a replica until the previous leaseholder has responded, because its
+/// handover may have many locks.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The timeout for a gateway whose store is unresponsive. Usually it is dead, and waiting prolongs
 /// the outage. But it may be the previous leaseholder, briefly paused or waiting for its disk.
@@ -98,18 +100,26 @@ impl Leaseholder {
         client: &Arc<LeaseholderClient>,
         nodes: BTreeSet<NodeId>,
     ) -> (Vec<ReportedTxn>, Vec<HandedTxn>) {
-        let voters = self.store.descriptor(self.shard_id).map(|shard| shard.members()).unwrap_or_default();
+        let descriptor = self.store.descriptor(self.shard_id).unwrap_or_default();
+        // After a split or merge, the previous leaseholder is on this node.
+        let is_local = descriptor.predecessor.is_some_and(|other| other.successor == self.lease.sequence);
+        let (replicas, has_handover) = (descriptor.members(), Arc::new(AtomicBool::new(is_local)));
         let runtime = &self.store.env().runtime;
         let (sender, mut responses) = mpsc::unbounded_channel();
         for node in nodes {
             let (client, sender, lease) = (Arc::clone(client), sender.clone(), self.lease.sequence);
             let timeout = runtime.sleep(match self.store.is_unresponsive(node) {
                 true => UNRESPONSIVE_REPORT_TIMEOUT,
-                false if voters.contains_key(&node) => {
-                    REPLICA_REPORT_TIMEOUT + self.store.round_trip(node) * 3 / 2
-                }
                 false => REPORT_TIMEOUT + self.store.round_trip(node) * 3 / 2,
             });
+            let may_hand_over = replicas.contains_key(&node) && !self.store.is_unresponsive(node);
+            let (has_handover, timers) = (Arc::clone(&has_handover), Arc::clone(runtime));
+            let timeout = async move {
+                timeout.await;
+                if may_hand_over && !has_handover.load(Ordering::Relaxed) {
+                    timers.sleep(HANDOVER_TIMEOUT).await;
+                }
+            };
             let request = async move {
                 let response = tokio::select! {
                     biased;
@@ -125,16 +135,17 @@ impl Leaseholder {
             runtime.spawn("collect open transactions", Box::pin(request));
         }
         drop(sender);
-        let (mut reported, mut handed_over) = (Vec::new(), Vec::new());
+        let (mut reported, mut handed_over) = (Vec::new(), None);
         while let Some(response) = responses.recv().await {
             reported.extend(
                 response.into_iter().flat_map(|response| self.accept_report(response, &mut handed_over)),
             );
+            has_handover.fetch_or(handed_over.is_some(), Ordering::Relaxed);
         }
-        (reported, handed_over)
+        (reported, handed_over.unwrap_or_default())
     }
 
-    fn accept_report(&self, response: Bytes, handed_over: &mut Vec<HandedTxn>) -> Vec<ReportedTxn> {
+    fn accept_report(&self, response: Bytes, handed_over: &mut Option<Vec<HandedTxn>>) -> Vec<ReportedTxn> {
         let response = Response::decode(response).ok().filter(|response| response.version == WIRE_VERSION);
         let Some(Response { now, body: Some(ResponseBody::OpenTxns(reported)), .. }) = response else {
             return Vec::new();
@@ -142,8 +153,10 @@ impl Leaseholder {
         if !self.store.observe(Timestamp(now)) {
             return Vec::new();
         }
-        let OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns, handover } = reported;
-        handed_over.extend(handover);
+        let OpenTxnsResponse { gateway, heartbeat_seq, oldest_read, oldest_txn, txns, .. } = reported;
+        if reported.is_predecessor {
+            *handed_over = Some(reported.handover);
+        }
         let heartbeat = Request { gateway, heartbeat_seq, oldest_read, oldest_txn, ..Request::default() };
         let nanos = self.store.env().clock.monotonic_nanos();
         self.gateways.heartbeat(&heartbeat, &self.snapshots, nanos);

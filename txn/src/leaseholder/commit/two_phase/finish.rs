@@ -62,9 +62,11 @@ impl Leaseholder {
             return;
         }
         let PreparedWrites { holder, values, .. } = &prepared.writes;
-        if before == Stage::Prepared && holder.is_none() {
+        if before == Stage::Prepared && (holder.is_none() || outcome == Outcome::Aborted) {
             drop(prepared.take_guards());
-            return self.prepared.unregister(prepared);
+            self.prepared.unregister(prepared);
+            // Nothing is logged, so the gateway may repeat the commit after a move, or roll back.
+            return holder.iter().for_each(|holder| holder.reopen());
         }
         if prepared.writes_catalog
             && outcome == Outcome::Unknown
