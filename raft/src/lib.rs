@@ -21,6 +21,8 @@
 #[macro_use]
 mod injected_bugs;
 
+#[cfg(feature = "injected-bugs")]
+pub mod bug_counts;
 pub mod command;
 pub mod debug;
 mod descriptor;

@@ -22,7 +22,7 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::mvcc::block::{self, Row};
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::MAX_COMMAND_BYTES;
-use cairn_raft::{Ranges, ShardId, injected};
+use cairn_raft::{Ranges, ShardId, unless_injected};
 use smallvec::smallvec;
 
 use super::deadlock::with_deadlock_detection;
@@ -232,7 +232,7 @@ impl Txn {
             // The caller may catch the error and act on it, so the key must still exist at commit.
             // This statement may have written it itself.
             Err(TxnError::Exists { key })
-                if self.tracks_reads() && !injected!(self.db.faults(), forget_bulk_duplicate) =>
+                if unless_injected!(self.db.faults(), forget_bulk_duplicate, self.tracks_reads()) =>
             {
                 let read_seq = std::mem::replace(&mut self.statement.read_seq, self.write_seq);
                 let exists = self.exists_now(&key).await;

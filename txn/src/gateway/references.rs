@@ -191,6 +191,9 @@ impl Txn {
                 keys.push(Bytes::copy_from_slice(read.key));
             }
         }
+        if injected!(self.db.faults(), unchecked_read_only_references, !keys.is_empty()) {
+            return Ok(());
+        }
         let mut gone = None;
         let mut visit = |position: usize, value: Option<&[u8]>| {
             gone = value.is_none().then_some(position);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, local_keys};
-use cairn_raft::{FaultPoint, injected};
+use cairn_raft::{FaultPoint, injected, unless_injected};
 use prost::Message;
 
 use super::catalog_version::CatalogVersion;
@@ -173,6 +173,8 @@ impl Leaseholder {
         }
         self.store.fault_point(FaultPoint::RequestAccepted, self.shard_id).await;
         self.advance_clock(Timestamp(request.now), Some(request.gateway.node)).await?;
+        let is_early_first_request =
+            request.txn.is_some_and(|txn| txn.request_seq == 1) && Timestamp(request.now) < self.lease.start;
         let creates_state = match &request.body {
             Some(RequestBody::WriteIntents(_) | RequestBody::Load(_)) => true,
             // A commit names the lease under which it may begin.
@@ -182,13 +184,10 @@ impl Leaseholder {
             _ => {
                 self.lease.sequence > 1
                     && !self.store.is_alone()
-                    && !injected!(self.faults, late_first_request)
+                    && !injected!(self.faults, late_first_request, is_early_first_request)
             }
         };
-        if creates_state
-            && request.txn.is_some_and(|txn| txn.request_seq == 1)
-            && Timestamp(request.now) < self.lease.start
-        {
+        if creates_state && is_early_first_request {
             // This may be a late duplicate from a transaction that has ended and left nothing here.
             // Nothing would end it again, and the next leaseholder would commit its intents a
             // second time. A gateway that is still waiting advances its clock from the response and
@@ -911,8 +910,11 @@ impl Leaseholder {
     /// Returns whether a large transaction has intents or a record in this shard.
     pub(crate) fn has_intents_or_record(&self, identity: &TxnIdentity) -> Result<bool, TxnError> {
         Ok(self.intent_holders.find(&identity.txn_id).is_some()
-            || self.prepared.find(&identity.txn_id).is_some()
-                && !injected!(self.faults, rewrite_recovered_intents)
+            || unless_injected!(
+                self.faults,
+                rewrite_recovered_intents,
+                self.prepared.find(&identity.txn_id).is_some()
+            )
             || self.owns_key(&identity.anchor) && self.read_record(identity)?.is_some())
     }
 

@@ -167,11 +167,7 @@ impl Txn {
         // seen newer keys.
         let must_recheck_references = self.snapshot.read_ts != self.snapshot.start_ts
             || self.has_undone_writes && !self.options.is_strict;
-        if self.buffer.is_empty()
-            && must_recheck_references
-            && self.tracks_reads()
-            && !injected!(self.db.faults(), unchecked_read_only_references)
-        {
+        if self.buffer.is_empty() && must_recheck_references && self.tracks_reads() {
             self.validate_references_at_snapshot().await?;
         }
         if self.db.is_multi_shard() && !self.commits_with_locks() {
@@ -180,9 +176,9 @@ impl Txn {
         if self.buffer.is_empty() {
             // A remote leaseholder serves reads even if it has lost the transaction's table locks,
             // so confirm those.
-            let has_tables = !injected!(self.db.faults(), unconfirmed_table_locks)
-                && self.participants.current().participant.is_remote()
-                && self.participants.current().locks.iter().any(|lock| self.db.is_catalog_lock(&lock.key));
+            let has_tables = self.participants.current().participant.is_remote()
+                && self.participants.current().locks.iter().any(|lock| self.db.is_catalog_lock(&lock.key))
+                && !injected!(self.db.faults(), unconfirmed_table_locks, !self.has_locked_reads());
             let confirm_at = if has_tables || self.has_locked_reads() {
                 self.snapshot.highest_read_ts()
             } else {

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::store::FIRST_SHARD;
-use cairn_raft::{FaultPoint, ShardId, injected};
+use cairn_raft::{FaultPoint, ShardId, unless_injected};
 use futures_util::future::join_all;
 
 use crate::gateway::catalog::CatalogNotification;
@@ -89,7 +89,7 @@ impl Txn {
             // Reads at other shards may depend on a table lock held here. Also, a remote
             // leaseholder serves reads even if it has lost the transaction.
             let needs_table_locks = has_others
-                || state.participant.is_remote() && !injected!(ctx.db.faults(), unconfirmed_table_locks);
+                || unless_injected!(ctx.db.faults(), unconfirmed_table_locks, state.participant.is_remote());
             let matters = |lock: &HeldLock| {
                 lock.observed.is_some() || needs_table_locks && ctx.db.is_catalog_lock(&lock.key)
             };
@@ -432,10 +432,8 @@ impl CommitCoordinator<'_> {
     /// Returns whether the transaction has foreign key dependencies. Those keys may be newer than
     /// the snapshot, so the commit must take the current time.
     fn has_references(&self, parts: &[CommitPart<'_>]) -> bool {
-        parts.iter().any(|part| {
-            let is_ignored =
-                injected!(self.ctx.db.faults(), commit_below_reference) && part.writes.is_empty();
-            !is_ignored && !part.state.earlier_reads.has_no_references()
-        })
+        let mut referenced = parts.iter().filter(|part| !part.state.earlier_reads.has_no_references());
+        referenced.clone().any(|part| !part.writes.is_empty())
+            || unless_injected!(self.ctx.db.faults(), commit_below_reference, referenced.next().is_some())
     }
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use cairn_kv::mvcc::block::Row as BlockRow;
 use cairn_kv::mvcc::{ProvisionalValue, RowVisitor, SeqNum};
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::injected;
+use cairn_raft::{injected, unless_injected};
 
 use self::batch::Prefetched;
 use super::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
@@ -1073,16 +1073,14 @@ impl RemoteParticipant {
 /// that the gateway does not know of ([`crate::gateway::multi_shard`]). `at` is the read timestamp,
 /// or zero if this request acquired the snapshot.
 fn check_snapshot(ctx: &RequestContext<'_>, at: Timestamp, response: &Reply) -> Result<(), TxnError> {
-    if injected!(ctx.db.faults(), snapshot_misses_shard) {
-        return Ok(());
-    }
     if !ctx.needs_global_snapshot {
         // The keys may have belonged to another shard when the snapshot was acquired. The statement
         // is retried with a later one.
         let may_miss = !at.is_zero() && at <= response.keys_gained_at && ctx.options.as_of.is_none();
+        let may_miss = unless_injected!(ctx.db.faults(), snapshot_misses_shard, may_miss);
         return if may_miss { Err(leaseholder_changed()) } else { Ok(()) };
     }
-    if at.is_zero() && response.is_multi_shard {
+    if unless_injected!(ctx.db.faults(), snapshot_misses_shard, at.is_zero() && response.is_multi_shard) {
         // The gateway assumed that this was the only shard. The next snapshot will be a global one.
         ctx.db.is_multi_shard.store(true, Ordering::SeqCst);
         return Err(leaseholder_changed());

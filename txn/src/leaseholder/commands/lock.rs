@@ -248,7 +248,11 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<(), TxnError> {
         if BlockReader::new(own).find(self.engine(), key)?.is_none()
-            || injected!(self.faults, ignore_intents_below_block)
+            || injected!(
+                self.faults,
+                ignore_intents_below_block,
+                self.intent_of_other(key, Some(own))?.is_some()
+            )
         {
             return Ok(());
         }

@@ -14,7 +14,7 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::mvcc::block::{self, Block, Row as BlockRow};
 use cairn_kv::mvcc::{self, LockValue, RowVisitor, Scanner, SeqNum, Strength, TombstoneCache, TxnId};
 use cairn_kv::version::{in_span, physical_end};
-use cairn_raft::injected;
+use cairn_raft::{injected, unless_injected};
 
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
@@ -335,9 +335,9 @@ impl Leaseholder {
         }
         // Resolution invalidates the tombstone span cache only after writing, so bypass the cache
         // while intents are unresolved.
-        let tombstone_spans = (unresolved.is_empty()
-            || injected!(self.faults, tombstone_cache_while_resolving))
-        .then_some(&*self.tombstone_spans);
+        let bypasses_cache =
+            unless_injected!(self.faults, tombstone_cache_while_resolving, !unresolved.is_empty());
+        let tombstone_spans = (!bypasses_cache).then_some(&*self.tombstone_spans);
         let mut views: Vec<IntentView<'_>> = unresolved.iter().map(|holder| holder.as_versions()).collect();
         views.extend(own.filter(|own| own.holder.may_overlap(start, end)));
         if views.is_empty() {

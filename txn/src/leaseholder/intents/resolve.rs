@@ -186,7 +186,9 @@ impl Leaseholder {
         loop {
             let lease = self.lease()?;
             match self.propose(lease, effects.clone(), None, &CancelToken::default()).await {
-                Err(error @ TxnError::Retry { .. }) if injected!(self.faults, abandon_rejected_cleanup) => {
+                Err(error @ TxnError::Retry { .. })
+                    if injected!(self.faults, abandon_rejected_cleanup, !self.has_lost_lease()) =>
+                {
                     return Err(error);
                 }
                 // A rejection for lack of liveness support is a `Retry`, even though the lease may

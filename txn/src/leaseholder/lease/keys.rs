@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use cairn_kv::effects::BulkLoad;
 use cairn_kv::version::in_span;
-use cairn_raft::{Ranges, ShardId, injected};
+use cairn_raft::{Ranges, ShardId, unless_injected};
 
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
@@ -136,20 +136,14 @@ impl Leaseholder {
     /// Fails with a retryable error unless the shard owns `key`.
     #[inline]
     pub fn check_key(&self, key: &[u8]) -> Result<(), TxnError> {
-        if self.owns_key(key) || injected!(self.faults, local_unowned_keys) {
-            Ok(())
-        } else {
-            Err(leaseholder_changed())
-        }
+        let is_unowned = unless_injected!(self.faults, local_unowned_keys, !self.owns_key(key));
+        if is_unowned { Err(leaseholder_changed()) } else { Ok(()) }
     }
 
     /// Like [`Leaseholder::check_key`], for `[start, end)`.
     pub fn check_span(&self, start: &[u8], end: &[u8]) -> Result<(), TxnError> {
-        if self.owns_span(start, end) || injected!(self.faults, local_unowned_keys) {
-            Ok(())
-        } else {
-            Err(leaseholder_changed())
-        }
+        let is_unowned = unless_injected!(self.faults, local_unowned_keys, !self.owns_span(start, end));
+        if is_unowned { Err(leaseholder_changed()) } else { Ok(()) }
     }
 
     /// Like [`Leaseholder::check_key`], for all keys of a bulk load.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::effects::{Effects, RawWrite};
 use cairn_kv::mvcc::TxnId;
-use cairn_raft::{FaultPoint, injected};
+use cairn_raft::{FaultPoint, injected, unless_injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::leaseholder::Leaseholder;
@@ -69,8 +69,7 @@ impl Leaseholder {
             return holder.iter().for_each(|holder| holder.reopen());
         }
         if prepared.writes_catalog
-            && outcome == Outcome::Unknown
-            && !injected!(self.faults, unannounced_abandoned_ddl)
+            && unless_injected!(self.faults, unannounced_abandoned_ddl, outcome == Outcome::Unknown)
         {
             // Its locks may be released before the outcome is known.
             self.catalog_commits.invalidate();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
-use cairn_raft::{FaultPoint, ProposeError, injected};
+use cairn_raft::{FaultPoint, ProposeError, injected, unless_injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::leaseholder::commands::lock::WaitPolicy;
@@ -85,7 +85,7 @@ impl Leaseholder {
         self.lease()?;
         if is_anchor {
             self.check_key(&identity.anchor)?;
-        } else if self.owns_key(&identity.anchor) && !injected!(self.faults, vote_beside_anchor) {
+        } else if unless_injected!(self.faults, vote_beside_anchor, self.owns_key(&identity.anchor)) {
             // The anchor has moved here. This shard would ask itself for the outcome and wait
             // forever.
             return Err(leaseholder_changed());
