@@ -96,6 +96,9 @@ pub struct DbConfig {
     /// Number of rows that a scan fetches from a remote leaseholder first (default 64). The
     /// remainder is read from local replicas once they have caught up.
     pub remote_scan_rows: u32,
+    /// Number of rows that a statement writes individually before it switches to bulk writes
+    /// (default 1,000, at least 2). Tests lower it to reach those with small tables.
+    pub bulk_threshold_rows: u64,
     /// Delay before the intents of a committed transaction are resolved, in microseconds (default
     /// 0). Tests use it to make readers encounter such intents.
     pub resolve_lag_micros: u64,
@@ -247,6 +250,7 @@ impl Default for DbConfig {
             history_pin_span: None,
             change_buffer_bytes: 64 << 20,
             remote_scan_rows: 64,
+            bulk_threshold_rows: 1_000,
             resolve_lag_micros: 0,
             tombstone_span_min_keys: 64,
             tombstone_span_lag_micros: 50_000,

@@ -848,7 +848,7 @@ impl Session {
     /// local ones.
     pub(super) fn try_defer_table_locks(&mut self, executable: &Executable, version: u64) -> bool {
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
-        let can_defer = executable.locks_first() && txn.txn.should_defer_locks();
+        let can_defer = executable.locks_first(txn.txn.bulk_threshold_rows()) && txn.txn.should_defer_locks();
         if !can_defer || txn.historical_catalog.is_some() || !txn.changes.is_empty() {
             return false;
         }

@@ -217,6 +217,13 @@ impl Txn {
         Ok(())
     }
 
+    /// Returns the number of rows from which a statement should use [`Txn::insert_new`] and
+    /// [`Txn::update_unchanged`].
+    #[inline]
+    pub fn bulk_threshold_rows(&self) -> u64 {
+        self.db.config.bulk_threshold_rows
+    }
+
     /// Bulk-inserts keys, ascending and distinct, directly as intents, after flushing the buffer.
     /// Takes no in-memory locks. Fails with [`TxnError::Exists`] if one of the keys exists.
     ///

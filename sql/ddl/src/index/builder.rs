@@ -16,7 +16,6 @@ use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::rowenc::entry_batch::{BatchEntry, EntryBatch, EntryMerge, SortedEntries};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_exec::ExecEnv;
-use cairn_sql_exec::dml::bulk::BULK_THRESHOLD_ROWS;
 use cairn_sql_exec::dml::load::{BulkLoader, CHUNK_BYTES, LoadReceiver, MAX_IN_FLIGHT, spawn_load};
 use cairn_sql_exec::dml::writer::describe_key;
 use cairn_sql_exec::node::IndexBuildGuard;
@@ -138,7 +137,7 @@ async fn insert(txn: &mut Txn, entries: Bytes, may_exist: bool) -> std::result::
         writes.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         Ok(())
     })?;
-    if may_exist || writes.len() >= BULK_THRESHOLD_ROWS as usize {
+    if may_exist || writes.len() as u64 >= txn.bulk_threshold_rows() {
         return txn.insert_new(writes).await;
     }
     for (key, value) in writes {

@@ -332,7 +332,7 @@ impl CopyIn {
             let written = self.insert_or_buffer(node, txn).await;
             written.map_err(|error| error.context(self.error_context()))?;
             self.rows += 1;
-            if self.rows == bulk::BULK_THRESHOLD_ROWS || self.queued_bytes >= bulk::BULK_THRESHOLD_BYTES {
+            if self.rows == txn.bulk_threshold_rows() || self.queued_bytes >= bulk::BULK_THRESHOLD_BYTES {
                 Box::pin(self.write_queued(node, txn)).await?;
             }
             if self.bulk.is_full() {
@@ -351,7 +351,7 @@ impl CopyIn {
         let CopyIn { writer, row, row_id, rows, state, bulk, eval, memory, isolation, cancel, .. } = self;
         let mut cx = Context { txn, node, eval, memory, isolation: *isolation, cancel, session: None };
         let target = prepare_insert(&mut cx, writer, row, *row_id).await?.expect("only triggers skip rows");
-        if *rows >= bulk::BULK_THRESHOLD_ROWS || (target.position.is_none() && bulk.is_loading()) {
+        if *rows >= cx.txn.bulk_threshold_rows() || (target.position.is_none() && bulk.is_loading()) {
             bulk.add(target, state, row, &cx, line)?;
         } else {
             self.queued_bytes += row.iter().map(Datum::heap_size).sum::<usize>();

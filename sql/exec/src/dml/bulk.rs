@@ -25,9 +25,6 @@ use super::writer::{TableWriter, WriteState};
 use crate::Context;
 use crate::partitions::WriteTarget;
 
-/// Number of rows that a statement writes individually before it switches to bulk writes.
-pub const BULK_THRESHOLD_ROWS: u64 = 1000;
-
 /// Limits on the entries and bytes in one batch. A batch takes one command per table and index, and
 /// one log sync.
 const MAX_ENTRIES: usize = 32_768;
@@ -236,7 +233,7 @@ impl PendingChanges {
         } else {
             self.enqueue(change);
         }
-        if (self.queued.len() as u64) < BULK_THRESHOLD_ROWS && self.bytes < BULK_THRESHOLD_BYTES {
+        if (self.queued.len() as u64) < cx.txn.bulk_threshold_rows() && self.bytes < BULK_THRESHOLD_BYTES {
             return Ok(());
         }
         if !self.is_bulk && !self.has_chunks {

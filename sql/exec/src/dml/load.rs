@@ -9,7 +9,6 @@ use cairn_sql_catalog::rowenc::entry_batch::{EntryMerge, SortedEntries};
 use cairn_txn::{Txn, TxnError, UnavailableCause};
 use tokio::sync::oneshot;
 
-use super::bulk::BULK_THRESHOLD_ROWS;
 use crate::ExecEnv;
 use crate::node::IndexBuildGuard;
 
@@ -49,7 +48,7 @@ impl BulkLoader {
         entries: &SortedEntries,
         may_exist: bool,
     ) -> std::result::Result<(), TxnError> {
-        if !self.has_loaded && entries.entries().len() < BULK_THRESHOLD_ROWS as usize {
+        if !self.has_loaded && (entries.entries().len() as u64) < txn.bulk_threshold_rows() {
             // A few entries are cheaper as ordinary writes, which are sent with the commit.
             for (key, value) in entries.writes() {
                 if may_exist && txn.get_newest(&key).await?.is_some() {

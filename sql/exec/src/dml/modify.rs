@@ -15,7 +15,7 @@ use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::LockStrength;
 
-use super::bulk::{self, InsertBuffers, PendingChanges};
+use super::bulk::{InsertBuffers, PendingChanges};
 use super::expected_locks::{expect_changes, expect_inserts, expect_merges};
 use super::foreign_key::ForeignKeyChecks;
 use super::pipeline::{OldRow, RowLock, delete_row, finish_insert, insert_row, prepare_insert, update_row};
@@ -402,7 +402,7 @@ async fn insert(
     let mut output = ReturningBuffer::new(plan.returning.as_ref().map(|_| kinds()));
     let may_buffer = plan.returning.is_none() && !has_observers(&plan.writer, state, cx);
     let locked_rows = if may_buffer && plan.on_conflict.is_none() {
-        batch.rows.min(bulk::BULK_THRESHOLD_ROWS.saturating_sub(insert_state.rows + 1) as usize)
+        batch.rows.min(cx.txn.bulk_threshold_rows().saturating_sub(insert_state.rows + 1) as usize)
     } else {
         batch.rows
     };
@@ -438,7 +438,7 @@ async fn insert(
             output.push(
                 target.root_row(&row).iter().chain([&Datum::Oid(target.writer.table.id), &xmax]).chain(old),
             );
-        } else if may_buffer && insert_state.rows >= bulk::BULK_THRESHOLD_ROWS {
+        } else if may_buffer && insert_state.rows >= cx.txn.bulk_threshold_rows() {
             let Some(target) = prepare_insert(cx, &plan.writer, &mut row, row_id).await? else { continue };
             insert_state.bulk.add(target, state, &row, cx, insert_state.rows)?;
             output.push([]);

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use cairn_sql_catalog::read_set::CatalogReadSet;
 use cairn_sql_catalog::system::Rows;
 use cairn_sql_catalog::{Catalog, TableDesc};
-use cairn_sql_exec::dml::bulk::BULK_THRESHOLD_ROWS;
 use cairn_sql_exec::point::PointPlan;
 use cairn_sql_exec::{PlanRef, compile};
 use cairn_sql_expr::Scalar;
@@ -149,11 +148,11 @@ impl Executable {
     }
 
     /// Returns whether its first access to a table, if any, is a row lock.
-    pub fn locks_first(&self) -> bool {
+    pub fn locks_first(&self, bulk_threshold_rows: u64) -> bool {
         match (&self.direct, &self.plan.root.op) {
             (Some(direct), _) => !matches!(direct, PointPlan::Read(_)),
             (None, Op::Insert { input, on_conflict, .. }) => {
-                matches!(&input.op, Op::Values { rows } if (rows.len() as u64) < BULK_THRESHOLD_ROWS)
+                matches!(&input.op, Op::Values { rows } if (rows.len() as u64) < bulk_threshold_rows)
                     && on_conflict.as_ref().is_none_or(|conflict| conflict.subqueries.is_empty())
                     && self.plan.constraints.policies.is_empty()
                     && !(self.may_leak() || self.reads_catalog || self.plan.needs_fresh_privileges)
