@@ -7,16 +7,20 @@ STORE ?= cairn-data
 BUILT := $(CARGO_TARGET_DIR)/debug
 
 # Parameters of `make jepsen`: the simulation seeds, the number of faults injected into real
-# processes, and the longest unavailability allowed after a fault. With these counts it takes 20
-# minutes on 2 cores, after a release build that takes about as long.
+# processes, and the longest unavailability allowed after a fault. With these counts it takes over
+# 20 minutes on 2 cores, after a release build that takes about as long.
 SEED ?= 1000
 SEEDS ?= 200
 CLUSTER_SEEDS ?= 40
+# Enough seeds to reach every fault point; the run fails if they do not.
+COVERAGE_SEEDS ?= 100
 FAULTS ?= 25
 GAP_MS ?= 1000
 
-# A workload whose clients catch errors. No seed selects it by default.
+# Workloads that no seed selects by default: clients that catch errors, and statements that read at
+# several shards.
 CATCH := --workload catch,catch,catch,catch,catch,catch
+STATEMENTS := --workload statements,statements,statements,statements,statements,statements
 
 .PHONY: setup tools postgresql build release measure run test suite simulation jepsen jepsen-smoke bench bench-smoke clients crash fuzz check fmt clippy doc deny
 
@@ -88,7 +92,7 @@ suite: setup
 		echo "Cairn was compared with the recordings. Tests that need that server were skipped."
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
-simulation: suite ## simulate 500 single-node seeds and 140 cluster seeds (43 with several shards)
+simulation: suite ## simulate 500 single-node seeds and 148 cluster seeds
 	$(BUILT)/cairn-jepsen sim --seed 1 --seeds 500 --twice 50 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 40 --twice 4 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 13 --nodes 5 --twice 1 --quiet
@@ -99,17 +103,18 @@ simulation: suite ## simulate 500 single-node seeds and 140 cluster seeds (43 wi
 	$(BUILT)/cairn-jepsen cluster --multi-shard --seed 31 --seeds 10 --spares 2 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster $(CATCH) --seed 1 --seeds 4 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster $(CATCH) --multi-shard --seed 1 --seeds 6 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster $(STATEMENTS) --multi-shard --seed 1 --seeds 2 --seconds 3 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster --mixed --seed 21 --seeds 6 --twice 2 --quiet
 
 jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS, GAP_MS); writes jepsen-out
 	.ci/cargo build --release -p cairn-jepsen
-	CAIRN_FIRST_SEED=$(SEED) CAIRN_SEEDS=$(CLUSTER_SEEDS) .ci/cargo test --workspace --test suite random_sql_matches
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen sim --seed $(SEED) --seeds $(SEEDS) --twice $(SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --nodes 5 --quiet
-	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --spares 2 --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --seed $(SEED) --seeds $(COVERAGE_SEEDS) --spares 2 --check-coverage --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --resize --nodes 5 --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --resize --multi-shard --spares 2 --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --stragglers --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
@@ -117,6 +122,10 @@ jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS,
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --swarm --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(CATCH) --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(STATEMENTS) --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --random-sql --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --random-sql --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --mixed --seed $(SEED) --seeds $(SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --single-shard --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/single-shard
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/multi-shard
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/five

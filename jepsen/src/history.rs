@@ -147,6 +147,8 @@ pub struct Histories {
     pub groups: BTreeMap<Table, Vec<GroupHistory>>,
     /// Monotonic workload.
     pub counters: CounterHistory,
+    /// Statements workload: the highest acknowledged value of each counter.
+    pub tallies: [i64; crate::workload::statements::COUNTERS],
     /// Catch workload.
     pub facts: FactHistory,
     /// Full reads of the accounts table with their times, to be repeated as historical reads.

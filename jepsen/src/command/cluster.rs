@@ -16,10 +16,6 @@ use parking_lot::Mutex;
 
 use super::{for_each_seed, verdict};
 
-/// A multi-shard run with at least this many virtual seconds of faults in total must have injected
-/// every kind of targeted fault after every commit step, and reached every fault point.
-const FULL_COVERAGE_SECONDS: u64 = 800;
-
 #[derive(clap::Args)]
 pub struct ClusterArgs {
     /// First seed.
@@ -44,18 +40,32 @@ pub struct ClusterArgs {
     /// Delay some frames by seconds, so that they arrive under later leases.
     #[arg(long)]
     stragglers: bool,
-    /// Draw the enabled kinds of fault and the limits of transactions from the seed.
+    /// Draw the rate of each kind of fault and the limits of transactions from the seed.
     #[arg(long)]
     swarm: bool,
+    /// Run random SQL and check it by serial replay, instead of the workloads chosen by the seed.
+    /// Implies --swarm.
+    #[arg(long)]
+    random_sql: bool,
+    /// Draw all options and workloads from the seed, as `past-bugs` does.
+    #[arg(long, conflicts_with_all = [
+        "nodes", "spares", "multi_shard", "resize", "stragglers", "swarm", "random_sql", "workloads",
+    ])]
+    mixed: bool,
+    /// Fail unless the seeds together reach every fault point, and inject every targeted fault
+    /// after every commit step.
+    #[arg(long, requires = "multi_shard", conflicts_with = "injected_bug")]
+    check_coverage: bool,
     /// Workloads to run, one client each, instead of those chosen by the seed.
     #[arg(long = "workload", value_enum, value_delimiter = ',')]
     workloads: Vec<Workload>,
     /// Maximum number of runs spent on shrinking a failure.
     #[arg(long, default_value_t = 60)]
     shrink: usize,
-    /// Virtual seconds of fault injection per seed.
-    #[arg(long, default_value_t = 8)]
-    seconds: u64,
+    /// Virtual seconds of fault injection per seed [default: 8, or from 2 with --random-sql and
+    /// --mixed].
+    #[arg(long)]
+    seconds: Option<u64>,
     /// Inject a bug, which at least one seed must detect.
     #[arg(long = "fault", value_enum)]
     injected_bug: Option<ClusterInjectedBug>,
@@ -82,6 +92,7 @@ struct ClusterTotals {
     seeds: AtomicU64,
     commits: AtomicU64,
     unknown: AtomicU64,
+    replayed: AtomicU64,
     crashes: AtomicU64,
     leases: AtomicU64,
     follower_reads: AtomicU64,
@@ -104,6 +115,7 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
         seeds,
         commits,
         unknown,
+        replayed,
         crashes,
         leases,
         follower_reads,
@@ -126,6 +138,9 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
         leases.into_inner(),
         follower_reads.into_inner(),
     );
+    if args.random_sql || args.mixed {
+        println!("{} transactions matched their serial replay", replayed.into_inner());
+    }
     if args.multi_shard && args.injected_bug.is_none() {
         let (cross_shard, max_cleanup_ms) = (cross_shard.into_inner(), max_cleanup_ms.into_inner());
         println!(
@@ -136,15 +151,14 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
             let commits = commits_while_sparse.into_inner();
             println!("{commits} commits while a node lacked the replicas of a shard");
         }
-        let is_long = seeds * args.seconds >= FULL_COVERAGE_SECONDS && args.workloads.is_empty();
         let fault_points = fault_points.into_inner();
         println!("{fault_points}");
         let unreached = fault_points.unreached(moves_replicas);
-        if is_long && !unreached.is_empty() {
+        if args.check_coverage && !unreached.is_empty() {
             println!("FAILED: the fault points {unreached:?} were never reached");
             return ExitCode::FAILURE;
         }
-        if let Some(missing) = cross_shard.missing().filter(|_| is_long) {
+        if let Some(missing) = cross_shard.missing().filter(|_| args.check_coverage) {
             println!("FAILED: {missing:?} was never exercised");
             return ExitCode::FAILURE;
         }
@@ -152,21 +166,61 @@ pub fn run(args: &ClusterArgs) -> ExitCode {
     verdict(args.injected_bug, failed, seeds)
 }
 
-fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
-    let base_plan = if args.multi_shard { ClusterConfig::multi_shard } else { ClusterConfig::new };
-    let mut plan = ClusterConfig {
-        fault_ms: args.seconds * 1_000,
-        injected_bug: args.injected_bug,
-        spares: args.spares as usize,
-        resizes: args.resize,
-        stragglers: args.stragglers,
-        swarm: args.swarm,
-        timeline: args.trace.then_some(Timeline::Print),
-        ..base_plan(seed, args.nodes as usize)
-    };
-    if !args.workloads.is_empty() {
-        plan.clients.clone_from(&args.workloads);
+impl ClusterArgs {
+    /// Returns the configuration of one seed.
+    fn config(&self, seed: u64) -> ClusterConfig {
+        let mut config = if self.mixed {
+            ClusterConfig::mixed(seed)
+        } else {
+            let base = match (self.random_sql, self.multi_shard) {
+                (true, _) => ClusterConfig::random_sql(seed, self.nodes as usize),
+                (false, true) => ClusterConfig::multi_shard(seed, self.nodes as usize),
+                (false, false) => ClusterConfig::new(seed, self.nodes as usize),
+            };
+            ClusterConfig {
+                spares: self.spares as usize,
+                multi_shard: self.multi_shard,
+                resizes: self.resize,
+                stragglers: self.stragglers,
+                swarm: self.swarm || base.swarm,
+                ..base
+            }
+        };
+        if !self.workloads.is_empty() {
+            config.clients.clone_from(&self.workloads);
+        }
+        ClusterConfig {
+            fault_ms: self.seconds.map_or(config.fault_ms, |seconds| seconds * 1_000),
+            injected_bug: self.injected_bug,
+            timeline: self.trace.then_some(Timeline::Print),
+            ..config
+        }
     }
+
+    /// Returns the options that, with a seed, determine a run without an injected bug.
+    fn options(&self) -> String {
+        let mut options = Vec::new();
+        if !self.mixed {
+            options.push(format!("--nodes {} --spares {}", self.nodes, self.spares));
+        }
+        options.extend(self.seconds.map(|seconds| format!("--seconds {seconds}")));
+        let flags = [
+            (self.multi_shard, "--multi-shard"),
+            (self.resize, "--resize"),
+            (self.stragglers, "--stragglers"),
+            (self.swarm, "--swarm"),
+            (self.random_sql, "--random-sql"),
+            (self.mixed, "--mixed"),
+        ];
+        options.extend(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned()));
+        let workloads = self.workloads.iter().filter_map(Workload::to_possible_value);
+        options.extend(workloads.map(|workload| format!("--workload {}", workload.get_name())));
+        options.join(" ")
+    }
+}
+
+fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
+    let plan = args.config(seed);
     let mut report = cluster::run(&plan);
     if seed - args.seed < args.twice && report.failure.is_none() {
         let rerun = cluster::run(&ClusterConfig { timeline: None, ..plan.clone() });
@@ -178,6 +232,7 @@ fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
         (&totals.seeds, 1),
         (&totals.commits, report.commits),
         (&totals.unknown, report.unknown),
+        (&totals.replayed, report.replayed),
         (&totals.crashes, report.crashes),
         (&totals.leases, report.leases),
         (&totals.follower_reads, report.follower_reads),
@@ -209,6 +264,9 @@ fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
     );
     if let Some(failure) = &report.failure {
         text += &format!("seed {seed} FAILED: {failure}\n");
+        if let Some(scenario) = &plan.random_sql {
+            text += &format!("{scenario:?}\n");
+        }
         if args.injected_bug.is_none() && !args.trace && args.shrink > 0 {
             let events = cluster::shrink(&plan, &report.events, args.shrink);
             text += &format!("minimal subset of the {} faults:\n", report.events.len());
@@ -218,18 +276,7 @@ fn run_seed(args: &ClusterArgs, seed: u64, totals: &ClusterTotals) {
             text += &format!("result: {}\n", rerun.failure.unwrap_or_default());
             rerun.tail.iter().rev().take(60).rev().for_each(|line| text += &format!("    {line}\n"));
         }
-        let named = args.workloads.iter().filter_map(Workload::to_possible_value);
-        let workloads: String = named.map(|name| format!(" --workload {}", name.get_name())).collect();
-        text += &format!(
-            "reproduce: cairn-jepsen cluster --seed {seed} --nodes {} --spares {} --seconds {}{}{}{}{}{workloads} --trace\n",
-            args.nodes,
-            args.spares,
-            args.seconds,
-            if args.multi_shard { " --multi-shard" } else { "" },
-            if args.resize { " --resize" } else { "" },
-            if args.stragglers { " --stragglers" } else { "" },
-            if args.swarm { " --swarm" } else { "" },
-        );
+        text += &format!("reproduce: cairn-jepsen cluster --seed {seed} {} --trace\n", args.options());
     }
     print!("{text}");
 }

@@ -9,12 +9,17 @@ use cairn_sql::session::{ClientInfo, Outcome, ResultSink, Session, Severity, Sql
 use cairn_sql_exec::copy::Format;
 use cairn_sql_planner::plan::OutputColumn;
 use cairn_sql_types::{Datum, TextContext, Type, text_of};
+use cairn_txn::txn::SerialPosition;
 
 use crate::client::{Client, Op, OpError, OpResult};
 use crate::sql_text;
 
 /// After every this many queries, the session is told that its client is idle.
 const IDLE_EVERY_QUERIES: u32 = 7;
+
+/// The sorted rows of a query string, with `|` between columns, and its last command tag; or its
+/// error.
+pub type TextResponse = Result<(Vec<String>, String), SqlError>;
 
 pub struct SqlClient {
     session: Session,
@@ -64,6 +69,31 @@ impl SqlClient {
     /// Runs a query string, and classifies any error for the workloads.
     pub async fn run(&mut self, sql: &str) -> Result<Vec<OutputMessage>, OpError> {
         self.query(sql).await.map_err(|error| self.classify_error(&error, sql))
+    }
+
+    /// Runs a query string, or a COPY FROM STDIN whose data follows on the next lines.
+    pub async fn query_text(&mut self, sql: &str) -> TextResponse {
+        let messages = match sql.split_once('\n').filter(|_| sql.starts_with("COPY")) {
+            Some((copy, data)) => self.copy(copy, data).await?,
+            None => self.query(sql).await?,
+        };
+        self.session.run_post_commit().await;
+        let text = |row: &[Option<String>]| {
+            row.iter().map(|value| value.as_deref().unwrap_or("NULL")).collect::<Vec<_>>().join("|")
+        };
+        let mut rows: Vec<String> = rows(&messages).into_iter().map(text).collect();
+        rows.sort();
+        Ok((rows, tag(&messages).to_owned()))
+    }
+
+    /// Returns the place of the session's last committed transaction in the serial order.
+    pub fn last_commit(&self) -> Option<SerialPosition> {
+        self.session.last_commit()
+    }
+
+    /// Ends the session, as the server does when its client disconnects.
+    pub async fn close(&mut self) {
+        self.session.close().await;
     }
 
     /// Runs COPY FROM STDIN, sending `data` in chunks that ignore line boundaries.

@@ -13,6 +13,7 @@ pub mod queue;
 pub mod read_committed;
 pub mod register;
 pub mod set;
+pub mod statements;
 pub mod unique;
 
 use std::collections::BTreeSet;
@@ -59,6 +60,8 @@ pub enum Workload {
     /// Transactions that also observe data through caught errors and conflicts; they must be
     /// serializable.
     Catch,
+    /// Single statements that read several tables; each must see one current snapshot.
+    Statements,
 }
 
 /// A key at which a table or an index can be split.
@@ -74,14 +77,20 @@ impl SplitPoint {
     /// Returns the statement that splits here. If `new_shard` is set, the right side becomes a new
     /// shard.
     pub fn to_split_sql(self, new_shard: bool) -> String {
+        self.to_sql("SPLIT") + if new_shard { " WITH NEW SHARD" } else { "" }
+    }
+
+    /// Returns the statement that removes a split here.
+    pub fn to_merge_sql(self) -> String {
+        self.to_sql("MERGE")
+    }
+
+    fn to_sql(self, action: &str) -> String {
         let (kind, name, at) = match self {
             SplitPoint::Rows(table, at) => ("TABLE", table, at),
             SplitPoint::Index(index, at) => ("INDEX", index, at),
         };
-        format!(
-            "ALTER {kind} {name} SPLIT AT VALUES ({at}){}",
-            if new_shard { " WITH NEW SHARD" } else { "" }
-        )
+        format!("ALTER {kind} {name} {action} AT VALUES ({at})")
     }
 }
 
@@ -130,6 +139,9 @@ impl Workload {
                 Rows("ties", PARTITION_SIZE),
                 Rows("posts", 0),
             ],
+            Workload::Statements => {
+                &[Rows("tallies", 3), Rows("mirrors", 0), Index("mirrors_v", 0), Rows("probes", 0)]
+            }
         }
     }
 }
@@ -203,6 +215,7 @@ pub async fn set_up<C: Client>(
             Workload::Monotonic => monotonic::set_up(client).await?,
             Workload::Unique => unique::set_up(client).await?,
             Workload::Catch => catch::set_up(client).await?,
+            Workload::Statements => statements::set_up(client).await?,
             standard => unreachable!("{standard:?} uses the standard tables"),
         }
     }
@@ -273,6 +286,7 @@ pub async fn step<C: Client>(
         Workload::Monotonic => monotonic::step(client, context).await,
         Workload::Unique => unique::step(client, context).await,
         Workload::Catch => catch::step(client, context).await,
+        Workload::Statements => statements::step(client, context).await,
     }
 }
 
@@ -323,11 +337,13 @@ async fn check_state<C: Client>(
         Workload::Monotonic => monotonic::check(client, recorder).await,
         Workload::Unique => unique::check(client, recorder).await,
         Workload::Catch => catch::check(client, recorder).await,
+        Workload::Statements => statements::check(client, recorder).await,
     };
     checked.map_err(|failure| format!("the final check failed: {failure}"))
 }
 
-fn check_histories(recorder: &Recorder) -> Result<(), String> {
+/// Checks all histories, and fails if a client has reported a violation.
+pub fn check_histories(recorder: &Recorder) -> Result<(), String> {
     recorder.with(|histories| {
         let history = crate::check::linearizability::check(&histories.operations, register::INITIAL)
             .and_then(|()| crate::check::serializability::check(&histories.transactions, histories.real_time))

@@ -3,7 +3,7 @@
 //! The tests verify that each fault is harmless, and that it exposes the bugs injected at that
 //! step. Fault schedules are explicit, so little depends on the seed.
 
-use cairn_jepsen::sim::cluster::schedule::{ClusterFault, FaultEvent};
+use cairn_jepsen::sim::cluster::schedule::{ClusterFault, FaultEvent, generate_lags};
 use cairn_jepsen::sim::cluster::targeted::{COMMIT_STEPS, CrossShardStats, TargetedFault};
 use cairn_jepsen::sim::cluster::{ClusterConfig, ClusterInjectedBug, run};
 use cairn_jepsen::workload::Workload;
@@ -193,6 +193,45 @@ fn detects_read_forgotten_on_savepoint_rollback() {
     };
     assert_eq!(run(&catches(1)).failure, None);
     assert_detected(ClusterInjectedBug::ForgetReleased, catches, &["no serial order"]);
+}
+
+/// Returns a run of the statements workload on 4 shards, in which the nodes lag in turn.
+fn statements_config(seed: u64) -> ClusterConfig {
+    let fault_ms = 1_500;
+    let mut events: Vec<FaultEvent> =
+        (0..3).map(|point| event(point * 50, 0, ClusterFault::SplitAt { point, new_shard: true })).collect();
+    events.extend((0..4).map(|shard| event(200, shard % 3, ClusterFault::TakeLease(shard as u64))));
+    events.extend(generate_lags(seed, 3, fault_ms));
+    let clients = vec![Workload::Statements; 9];
+    ClusterConfig { fault_ms, events: Some(events), clients, ..ClusterConfig::multi_shard(seed, 3) }
+}
+
+#[test]
+fn statement_sees_one_current_snapshot_at_all_shards() {
+    for seed in 1..=2 {
+        assert_eq!(run(&statements_config(seed)).failure, None, "seed {seed}");
+    }
+}
+
+#[test]
+fn detects_statement_snapshot_that_is_stale() {
+    // The first table stays with the catalog on the lagging node, so that no table lock advances
+    // that node's clock before a statement takes its snapshot there.
+    let events = vec![
+        event(0, 0, ClusterFault::SplitAt { point: 2, new_shard: true }),
+        event(0, 0, ClusterFault::ClockSkew(0)),
+        event(0, 1, ClusterFault::ClockSkew(60_000)),
+        event(100, 0, ClusterFault::TakeLease(0)),
+        event(100, 1, ClusterFault::TakeLease(1)),
+        FaultEvent { duration_ms: 1_500, ..event(200, 0, ClusterFault::Lag(20)) },
+    ];
+    let config = |seed| ClusterConfig { events: Some(events.clone()), ..statements_config(seed) };
+    assert_detected(ClusterInjectedBug::IgnoreClockSkew, config, &["misses a commit"]);
+}
+
+#[test]
+fn detects_statement_snapshot_that_is_not_atomic() {
+    assert_detected(ClusterInjectedBug::NoRefresh, statements_config, &["part of a transaction"]);
 }
 
 #[test]

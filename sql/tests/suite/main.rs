@@ -36,7 +36,6 @@ mod retries;
 mod runtime_filters;
 mod schema_changes;
 mod sequences;
-mod serial_replay;
 mod serializability;
 mod session_locks;
 mod shards;

@@ -4,10 +4,12 @@
 use std::sync::atomic::Ordering;
 
 use cairn_kv::env::Runtime;
+use cairn_sql::{SqlError, SqlState};
+use cairn_txn::txn::SerialPosition;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::{Client, Op, OpError, OpResult};
-use crate::sim::sql_client::SqlClient;
+use crate::sim::sql_client::{SqlClient, TextResponse};
 
 use super::world::SimCluster;
 
@@ -20,12 +22,16 @@ enum SessionRequest {
     Execute(Op),
     Commit,
     Rollback,
+    Query(String),
+    Close,
 }
 
 enum SessionResponse {
     Done,
     Time(String),
     Executed(OpResult),
+    /// Also has the session's last commit.
+    Queried(TextResponse, Option<SerialPosition>),
 }
 
 type SessionCall = (SessionRequest, oneshot::Sender<Result<SessionResponse, OpError>>);
@@ -37,6 +43,7 @@ pub struct SimConnection {
     /// Inside a transaction, a statement cannot take effect before COMMIT is sent.
     in_transaction: bool,
     is_lost: bool,
+    last_commit: Option<SerialPosition>,
 }
 
 impl SimConnection {
@@ -54,7 +61,7 @@ impl SimConnection {
             move || runtime.is_running()
         };
         runtime.spawn("session", Box::pin(serve(client, requests, is_running)));
-        Some(SimConnection { node, calls, in_transaction: false, is_lost: false })
+        Some(SimConnection { node, calls, in_transaction: false, is_lost: false, last_commit: None })
     }
 
     /// Returns true if the node has crashed.
@@ -62,10 +69,36 @@ impl SimConnection {
         self.is_lost
     }
 
+    /// Calls [`SqlClient::query_text`]. If the node has crashed, fails with 08003 if the statement
+    /// was not sent, and otherwise with 08006.
+    pub async fn query_text(&mut self, sql: &str) -> TextResponse {
+        match self.request(SessionRequest::Query(sql.into())).await {
+            Ok(SessionResponse::Queried(response, last_commit)) => {
+                self.last_commit = last_commit;
+                response
+            }
+            Ok(_) => unreachable!("a query has its own type of response"),
+            Err(OpError::Retry(message)) => Err(SqlError::new(SqlState(*b"08003"), message)),
+            Err(error) => Err(SqlError::new(SqlState(*b"08006"), error.to_string())),
+        }
+    }
+
+    /// Returns the place in the serial order of the last transaction that
+    /// [`SimConnection::query_text`] has committed.
+    pub fn last_commit(&self) -> Option<SerialPosition> {
+        self.last_commit
+    }
+
+    /// Ends the session.
+    pub async fn close(mut self) {
+        // If the node has crashed, the session ended with it.
+        let _ = self.request_unit(SessionRequest::Close).await;
+    }
+
     async fn request(&mut self, request: SessionRequest) -> Result<SessionResponse, OpError> {
         let has_no_effect = match &request {
             SessionRequest::Execute(op) => self.in_transaction || op.is_read(),
-            SessionRequest::Commit | SessionRequest::CreateTables => false,
+            SessionRequest::Commit | SessionRequest::CreateTables | SessionRequest::Query(_) => false,
             _ => true,
         };
         let (reply, response) = oneshot::channel();
@@ -106,6 +139,13 @@ async fn serve(
             SessionRequest::Commit => client.commit().await.map(|()| SessionResponse::Done),
             SessionRequest::Rollback => {
                 client.rollback().await;
+                Ok(SessionResponse::Done)
+            }
+            SessionRequest::Query(sql) => {
+                Ok(SessionResponse::Queried(client.query_text(&sql).await, client.last_commit()))
+            }
+            SessionRequest::Close => {
+                client.close().await;
                 Ok(SessionResponse::Done)
             }
         };

@@ -27,6 +27,8 @@ pub enum PointFault {
     /// The shard's lease is transferred to the node of the event, or to the next if that is the
     /// paused one.
     MoveLease,
+    /// The shard is merged with the one before it. Only swarm runs have this.
+    MergeShard,
 }
 
 /// For each point that was reached, the number of faults injected there.
@@ -111,6 +113,19 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
             PointFault::MoveLease => {
                 let to = (event.node + usize::from(event.node == node)) % world.machines.len();
                 world.transfer_lease(shard_id, to, || {});
+            }
+            PointFault::MergeShard => {
+                // In its own task, because the paused one may hold a mutex of the store.
+                let layers = world.layers(node);
+                let merge = async move {
+                    let Some(layers) = layers else { return };
+                    let Some(at) = layers.store.descriptor(shard_id).map(|shard| shard.start.clone()) else {
+                        return;
+                    };
+                    // May fail, for example at the first shard.
+                    drop(layers.db.merge(&at).await);
+                };
+                env.executor.runtime().spawn("merge", Box::pin(merge));
             }
         }
         Some(env.executor.runtime().sleep(Duration::from_millis(event.duration_ms)))

@@ -19,6 +19,7 @@
 mod client;
 pub mod fault_points;
 pub mod past_bugs;
+pub mod random_sql;
 pub mod schedule;
 mod swarm;
 pub mod targeted;
@@ -34,6 +35,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::engine::Cf;
 use cairn_kv::env::{Clock, Runtime};
 use cairn_kv::sim::{Digest, Link, SimRng, Timeline};
+use cairn_raft::bug_counts::{self, BugCounts};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, SnapshotConfig, Store, StoreConfig};
 use cairn_server::cluster::allocator::placement::REPLICATION_FACTOR;
@@ -42,14 +44,15 @@ use cairn_txn::{CancelToken, DbConfig, SplitPolicy, TestingKnobs};
 
 use self::client::SimConnection;
 use self::fault_points::FaultPointStats;
+use self::random_sql::{Feature, RandomSql, Scenario};
 use self::schedule::{ClusterFault, FaultEvent};
 use self::targeted::{CrossShardStats, TargetedFault};
 use self::world::SimCluster;
-use crate::client::{Client, Op};
+use crate::client::{Client, Op, OpError};
 use crate::history::{RealTimeOrder, Recorder};
 use crate::sim::on_own_thread;
 use crate::sim::traced_client::TracedClient;
-use crate::workload::{self, ClientContext, Workload};
+use crate::workload::{self, ClientContext, SplitPoint, Workload};
 
 /// A deliberate bug in all nodes, injected to verify that the checkers detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -122,6 +125,8 @@ pub enum ClusterInjectedBug {
     ForgetVote,
     /// Values read under a lock that a savepoint rollback releases are not added to the read set.
     ForgetReleased,
+    /// A retried transaction is not checked against the results that its client has received.
+    UncheckedRetry,
 }
 
 /// The configuration of one cluster simulation.
@@ -143,7 +148,7 @@ pub struct ClusterConfig {
     pub resizes: bool,
     /// Delay some frames by seconds, so that they arrive under later leases.
     pub stragglers: bool,
-    /// Draw the enabled kinds of fault and the limits of transactions from the seed.
+    /// Draw the rate of each kind of fault and the limits of transactions from the seed.
     pub swarm: bool,
     /// Let gateways propose the timestamps of multi-shard commits, where possible.
     pub propose_commit_ts: bool,
@@ -153,6 +158,8 @@ pub struct ClusterConfig {
     pub events: Option<Vec<FaultEvent>>,
     /// One client is started for each entry.
     pub clients: Vec<Workload>,
+    /// Also run the sessions of the [`random_sql`] workload. Requires `swarm`.
+    pub random_sql: Option<Scenario>,
     pub injected_bug: Option<ClusterInjectedBug>,
     /// Further injected bugs; see [`past_bugs`].
     pub txn_bugs: TestingKnobs,
@@ -184,6 +191,7 @@ impl ClusterConfig {
             fault_ms: 8_000,
             events: None,
             clients,
+            random_sql: None,
             injected_bug: None,
             txn_bugs: TestingKnobs::default(),
             timeline: None,
@@ -194,8 +202,8 @@ impl ClusterConfig {
     /// workloads, with 3 conflicting clients each.
     pub fn multi_shard(seed: u64, nodes: usize) -> ClusterConfig {
         let mut all = <Workload as clap::ValueEnum>::value_variants().to_vec();
-        // The catch workload runs only on request, so that existing seeds keep their workloads.
-        all.retain(|workload| !matches!(workload, Workload::Load | Workload::Catch));
+        // These run only on request, so that existing seeds keep their workloads.
+        all.retain(|workload| !matches!(workload, Workload::Load | Workload::Catch | Workload::Statements));
         // One workload always makes multi-shard commits.
         let cross_shard_workloads = [
             Workload::Bank,
@@ -216,6 +224,96 @@ impl ClusterConfig {
             clients: workloads.repeat(3),
             ..ClusterConfig::new(seed, nodes)
         }
+    }
+
+    /// Returns a multi-shard configuration that runs only the [`random_sql`] workload.
+    pub fn random_sql(seed: u64, nodes: usize) -> ClusterConfig {
+        let scenario = Scenario::draw(seed);
+        ClusterConfig {
+            swarm: true,
+            fault_ms: 2_000 * scenario.slowdown(),
+            clients: Vec::new(),
+            random_sql: Some(scenario),
+            ..ClusterConfig::multi_shard(seed, nodes)
+        }
+    }
+
+    /// Returns the configuration of the general search, which draws all options and workloads from
+    /// the seed. Its runs are short: a lease change clears most state that a bug leaves behind, so
+    /// only the last faults of a run can leave some for the final checks.
+    pub fn mixed(seed: u64) -> ClusterConfig {
+        let rng = SimRng::stream(seed, "general search");
+        let base = if rng.one_in(6) {
+            let all = <Workload as clap::ValueEnum>::value_variants();
+            let clients = [*rng.choose(all), *rng.choose(all)].repeat(3);
+            ClusterConfig { swarm: true, fault_ms: 2_000, clients, ..ClusterConfig::multi_shard(seed, 3) }
+        } else {
+            ClusterConfig::random_sql(seed, 3)
+        };
+        ClusterConfig {
+            multi_shard: !rng.one_in(6),
+            spares: if rng.one_in(6) { 2 } else { 0 },
+            resizes: rng.one_in(6),
+            stragglers: rng.one_in(2),
+            ..base
+        }
+    }
+
+    /// Returns the points at which a multi-shard run starts shards, and those at which it splits
+    /// later.
+    fn split_points(&self) -> (Vec<SplitPoint>, Vec<SplitPoint>) {
+        let (firsts, others) = workload::split_points(&self.clients, self.by_index);
+        let random = self.random_sql.as_ref().map(random_sql::split_points).unwrap_or_default();
+        ([firsts, random.0].concat(), [others, random.1].concat())
+    }
+
+    /// Generates the fault schedule from the seed, in the order of time.
+    fn generate_schedule(&self) -> Vec<FaultEvent> {
+        let (seed, nodes, shards) = (self.seed, self.nodes + self.spares, self.split_points().0.len());
+        let mut events;
+        if self.swarm {
+            let slowdown = self.random_sql.as_ref().map_or(1, Scenario::slowdown);
+            events = swarm::draw_schedule(seed, self.fault_ms, slowdown, |ms| {
+                [self.generate_events(ms, 0), schedule::generate_swarm_events(seed, nodes, ms)].concat()
+            });
+            if self.multi_shard {
+                // The initial shards are created whatever the rate of splits is.
+                events.extend(schedule::generate_shard_events(seed, nodes, 0, shards));
+            }
+        } else {
+            events = self.generate_events(self.fault_ms, shards);
+        }
+        if self.clients.contains(&Workload::Statements) {
+            events.extend(schedule::generate_lags(seed, nodes, self.fault_ms));
+        }
+        // Without receipts, a crash during a commit ends the replay, so most such seeds have none.
+        if self.random_sql.as_ref().is_some_and(|scenario| !scenario.has(Feature::Receipts))
+            && !SimRng::stream(seed, "crashes").one_in(3)
+        {
+            events.retain(|event| !event.fault.is_crash());
+        }
+        events.sort_by_key(|event| event.at_ms);
+        events
+    }
+
+    /// Generates the faults of the enabled options for `ms` milliseconds, at their usual rates.
+    fn generate_events(&self, ms: u64, initial_shards: usize) -> Vec<FaultEvent> {
+        let (seed, nodes) = (self.seed, self.nodes + self.spares);
+        let mut events = schedule::generate(seed, nodes, ms);
+        events.extend(fault_points::generate(seed, nodes, ms));
+        if self.spares > 0 {
+            events.extend(schedule::generate_departures(seed, nodes, ms));
+        }
+        if self.multi_shard {
+            events.extend(schedule::generate_shard_events(seed, nodes, ms, initial_shards));
+        }
+        if self.resizes {
+            events.extend(schedule::generate_merges(seed, nodes, ms));
+        }
+        if self.stragglers {
+            events.extend(schedule::generate_stragglers(seed, nodes, ms));
+        }
+        events
     }
 }
 
@@ -240,6 +338,10 @@ pub struct ClusterReport {
     /// Multi-shard commits and the targeted faults that hit them.
     pub cross_shard: CrossShardStats,
     pub fault_points: FaultPointStats,
+    /// How often the code of each past bug was reached, and how often the bug was triggered.
+    pub bug_counts: BugCounts,
+    /// Transactions of the [`random_sql`] workload that matched their serial replay.
+    pub replayed: u64,
     /// Virtual milliseconds from the final coordinator crash until all transactions were cleaned
     /// up.
     pub cleanup_ms: u64,
@@ -256,33 +358,7 @@ pub struct ClusterReport {
 
 /// Runs a simulation on its own thread. A panic in a node is reported as a failure.
 pub fn run(config: &ClusterConfig) -> ClusterReport {
-    let events = config.events.clone().unwrap_or_else(|| {
-        let nodes = config.nodes + config.spares;
-        let mut events = schedule::generate(config.seed, nodes, config.fault_ms);
-        events.extend(fault_points::generate(config.seed, nodes, config.fault_ms));
-        if config.spares > 0 {
-            events.extend(schedule::generate_departures(config.seed, nodes, config.fault_ms));
-        }
-        if config.multi_shard {
-            events.extend(schedule::generate_shard_events(
-                config.seed,
-                nodes,
-                config.fault_ms,
-                workload::split_points(&config.clients, config.by_index).0.len(),
-            ));
-        }
-        if config.resizes {
-            events.extend(schedule::generate_merges(config.seed, nodes, config.fault_ms));
-        }
-        if config.stragglers {
-            events.extend(schedule::generate_stragglers(config.seed, nodes, config.fault_ms));
-        }
-        if config.swarm {
-            swarm::disable_faults(config.seed, &mut events);
-        }
-        events.sort_by_key(|event| event.at_ms);
-        events
-    });
+    let events = config.events.clone().unwrap_or_else(|| config.generate_schedule());
     let owned = ClusterConfig { events: Some(events.clone()), ..config.clone() };
     on_own_thread(config.seed, move || run_on_this_thread(&owned)).unwrap_or_else(|panic| ClusterReport {
         commits: 0,
@@ -295,6 +371,8 @@ pub fn run(config: &ClusterConfig) -> ClusterReport {
         commits_while_sparse: 0,
         cross_shard: CrossShardStats::default(),
         fault_points: FaultPointStats::default(),
+        bug_counts: BugCounts::new(),
+        replayed: 0,
         cleanup_ms: 0,
         virtual_time: Duration::ZERO,
         digest: Default::default(),
@@ -314,14 +392,14 @@ pub fn shrink(config: &ClusterConfig, events: &[FaultEvent], tries: usize) -> Ve
 }
 
 fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
-    let (store, mut db) = configs(config.injected_bug, config.txn_bugs);
+    let (mut store, mut db) = configs(config.injected_bug, config.txn_bugs);
     // As in a real cluster of this size, each shard is on 3 of the nodes.
     let bootstrap_nodes =
         if config.multi_shard { config.nodes.min(REPLICATION_FACTOR) } else { config.nodes };
     let joining = config.nodes + config.spares - bootstrap_nodes;
     db.propose_commit_ts = config.propose_commit_ts;
     if config.swarm {
-        swarm::draw_limits(config.seed, &mut db);
+        swarm::draw_limits(config.seed, &mut store, &mut db);
     }
     let sizing = SplitPolicy {
         max_bytes: 2 << 10,
@@ -333,10 +411,15 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
     db.user_data_start = db.user_data_start.filter(|_| config.multi_shard);
     db.sizing = config.resizes.then_some(sizing);
     let world = Arc::new(SimCluster::new(config.seed, bootstrap_nodes, joining, store, db, config.timeline));
+    let recorder = Arc::new(Recorder::new(|| true));
+    let sessions = config.random_sql.as_ref().map_or(0, Scenario::sessions);
+    let start = |scenario| Arc::new(RandomSql::new(scenario, Arc::clone(&world), Arc::clone(&recorder)));
     let run = ClusterRun {
-        recorder: Arc::new(Recorder::new(|| true)),
+        random_sql: config.random_sql.clone().map(start),
+        recorder,
         stop: Arc::new(AtomicBool::new(false)),
-        clients: Arc::new(AtomicU64::new(config.clients.len() as u64)),
+        clients: Arc::new(AtomicU64::new(config.clients.len() as u64 + sessions)),
+        statements: Arc::default(),
         follower_reads: AtomicU64::new(0),
         commits_while_sparse: AtomicU64::new(0),
         leases: AtomicU64::new(0),
@@ -349,10 +432,12 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
         run.recorder.invoke(|histories| histories.real_time = RealTimeOrder::SharedKeyOrGateway);
     }
     let outcome = world.run(run.run());
-    let failure = match outcome {
-        Ok(outcome) => outcome.err(),
-        Err(stopped) => Some(format!("the simulation stopped: {stopped:?}")),
-    };
+    let outcome = outcome.unwrap_or_else(|stopped| Err(format!("the simulation stopped: {stopped:?}")));
+    // The replay runs on this thread too, and must not be counted.
+    let bug_counts = bug_counts::take();
+    let replayed = outcome.and_then(|()| {
+        run.random_sql.as_ref().map_or(Ok(0), |sql| random_sql::check(&sql.scenario, sql.take_history()))
+    });
     let report = ClusterReport {
         commits: run.recorder.commits(),
         conflicts: run.recorder.conflicts(),
@@ -364,11 +449,13 @@ fn run_on_this_thread(config: &ClusterConfig) -> ClusterReport {
         commits_while_sparse: run.commits_while_sparse.load(Ordering::SeqCst),
         cross_shard: world.interceptor.stats(),
         fault_points: world.fault_points.stats(),
+        bug_counts,
+        replayed: *replayed.as_ref().unwrap_or(&0),
         cleanup_ms: run.cleanup_ms.load(Ordering::SeqCst),
         virtual_time: Duration::from_nanos(world.harness.clock.now_nanos()),
         digest: world.harness.trace.digest(),
         events: config.events.clone().unwrap_or_default(),
-        failure,
+        failure: replayed.err(),
         tail: world.harness.trace.tail(),
     };
     // The nodes' tasks hold references to themselves, so crash the machines to free them.
@@ -434,6 +521,7 @@ fn configs(injected_bug: Option<ClusterInjectedBug>, faults: TestingKnobs) -> (S
         Some(ClusterInjectedBug::LateVotes) => db.faults.late_votes = true,
         Some(ClusterInjectedBug::ForgetVote) => db.faults.forget_vote = true,
         Some(ClusterInjectedBug::ForgetReleased) => db.faults.forget_released = true,
+        Some(ClusterInjectedBug::UncheckedRetry) => db.faults.unchecked_retry = true,
     }
     (store, db)
 }
@@ -472,9 +560,12 @@ struct ClusterRun<'a> {
     plan: &'a ClusterConfig,
     world: Arc<SimCluster>,
     recorder: Arc<Recorder>,
+    random_sql: Option<Arc<RandomSql>>,
     stop: Arc<AtomicBool>,
     /// Number of clients that are still running.
     clients: Arc<AtomicU64>,
+    /// Number of split and merge statements that are still running.
+    statements: Arc<AtomicU64>,
     follower_reads: AtomicU64,
     commits_while_sparse: AtomicU64,
     leases: AtomicU64,
@@ -487,6 +578,11 @@ impl ClusterRun<'_> {
         0..self.world.machines.len()
     }
 
+    /// Returns the sender and the receiver of each link.
+    fn links(&self) -> impl Iterator<Item = (usize, usize)> {
+        self.nodes().flat_map(|from| self.nodes().filter(move |to| *to != from).map(move |to| (from, to)))
+    }
+
     async fn run(&self) -> Result<(), String> {
         let world = &self.world;
         for node in self.nodes() {
@@ -495,9 +591,15 @@ impl ClusterRun<'_> {
             world.start(node);
         }
         let mut client = self.connect_within(0, 10_000).await?;
-        workload::set_up(&mut client, &self.plan.clients, self.plan.by_index)
-            .await
-            .map_err(|failure| format!("set-up: {failure}"))?;
+        if !self.plan.clients.is_empty() {
+            workload::set_up(&mut client, &self.plan.clients, self.plan.by_index)
+                .await
+                .map_err(|failure| format!("set-up: {failure}"))?;
+        }
+        if let Some(random_sql) = &self.random_sql {
+            random_sql.set_up(&mut client).await?;
+            self.start_sessions(random_sql);
+        }
         drop(client);
         for (number, workload) in self.plan.clients.iter().enumerate() {
             self.start_client(number, *workload);
@@ -508,7 +610,9 @@ impl ClusterRun<'_> {
         let faults_done = async {
             self.run_fault_schedule(start_ms).await?;
             self.heal();
-            if self.plan.multi_shard { self.crash_final_coordinator().await } else { Ok(()) }
+            // The crash also moves leases, which can clear what a bug has left behind.
+            let is_spared = self.plan.swarm && !SimRng::stream(self.plan.seed, "spared").one_in(2);
+            if self.plan.multi_shard && !is_spared { self.crash_final_coordinator().await } else { Ok(()) }
         };
         tokio::select! {
             biased;
@@ -517,6 +621,20 @@ impl ClusterRun<'_> {
             faults_done = faults_done => faults_done?,
         }
         self.converge_and_check().await
+    }
+
+    /// Gives the links the round-trip time of the scenario, and starts its sessions.
+    fn start_sessions(&self, random_sql: &Arc<RandomSql>) {
+        self.links().for_each(|(from, to)| self.restore_link(from, to));
+        for session in 1..=random_sql.scenario.sessions() {
+            let random_sql = Arc::clone(random_sql);
+            let (stop, clients) = (Arc::clone(&self.stop), Arc::clone(&self.clients));
+            let task = async move {
+                random_sql.run_session(session, &stop).await;
+                clients.fetch_sub(1, Ordering::SeqCst);
+            };
+            self.world.harness.executor.runtime().spawn("client", Box::pin(task));
+        }
     }
 
     fn start_client(&self, number: usize, workload: Workload) {
@@ -719,12 +837,19 @@ impl ClusterRun<'_> {
                     self.cut(other, node);
                 }
             }
+            ClusterFault::Blackout => self.links().for_each(|(from, to)| self.cut(from, to)),
+            ClusterFault::Lag(delay_ms) => {
+                let link =
+                    Link { delay_nanos: (delay_ms * 1_000_000, delay_ms * 1_100_000), ..Link::default() };
+                others.for_each(|other| world.network.set_link(world.id(other), world.id(node), link));
+            }
             ClusterFault::CutTo(other) => self.cut(node, other),
             ClusterFault::Flaky { to, lost, repeated, delay_ms } => {
+                let base_nanos = self.delay_nanos().map_or(0, |(min, _)| min);
                 let link = Link {
                     lost_per_mille: lost,
                     repeated_per_mille: repeated,
-                    delay_nanos: (10_000, delay_ms * 1_000_000),
+                    delay_nanos: (base_nanos + 10_000, base_nanos + delay_ms * 1_000_000),
                     ..Link::default()
                 };
                 world.network.set_link(world.id(node), world.id(to), link);
@@ -818,15 +943,23 @@ impl ClusterRun<'_> {
                 }
             }
             ClusterFault::SplitAt { point, new_shard } => {
-                let (firsts, others) = workload::split_points(&self.plan.clients, self.plan.by_index);
-                let split_points = [firsts, others].concat();
                 let new_shard = new_shard && world.shard_ids().len() < MAX_SHARDS;
-                let sql = split_points[point as usize % split_points.len()].to_split_sql(new_shard);
-                if let Some(connection) = SimConnection::open(world, node) {
-                    let mut client = TracedClient::new(connection, world.harness.trace.clone(), u32::MAX);
-                    // May fail if a range already starts there, or if the node fails.
-                    let split = async move { drop(client.execute(&Op::Sql(sql)).await) };
-                    world.harness.executor.runtime().spawn("split", Box::pin(split));
+                self.spawn_statement(node, self.split_point(point).to_split_sql(new_shard));
+            }
+            ClusterFault::MergeAt(point) => {
+                self.spawn_statement(node, self.split_point(point).to_merge_sql())
+            }
+            ClusterFault::RelocateLease(shard) => {
+                let shard_ids: Vec<ShardId> = world.shard_ids().into_iter().collect();
+                if let Some(&shard_id) = shard_ids.get(shard as usize % shard_ids.len().max(1))
+                    && let Some(layers) = world.layers(node)
+                {
+                    let to = world.id(node);
+                    // May fail if the node has no voting replica.
+                    let relocate = async move {
+                        drop(layers.db.relocate_lease(shard_id, to, &CancelToken::default()).await)
+                    };
+                    runtime.spawn("relocate", Box::pin(relocate));
                 }
             }
             ClusterFault::TakeLease(shard) => {
@@ -869,24 +1002,58 @@ impl ClusterRun<'_> {
         }
     }
 
+    /// Returns the split point with this index, wrapping around at the end.
+    fn split_point(&self, index: u64) -> SplitPoint {
+        let (firsts, others) = self.plan.split_points();
+        let all = [firsts, others].concat();
+        all[index as usize % all.len()]
+    }
+
+    /// Runs a split or a merge in the background. It may fail in any way but an internal error, for
+    /// example if a range already starts there, or if the node fails.
+    fn spawn_statement(&self, node: usize, sql: String) {
+        let Some(connection) = SimConnection::open(&self.world, node) else { return };
+        let mut client = TracedClient::new(connection, self.world.harness.trace.clone(), u32::MAX);
+        let (recorder, statements) = (Arc::clone(&self.recorder), Arc::clone(&self.statements));
+        statements.fetch_add(1, Ordering::SeqCst);
+        let task = async move {
+            if let Err(OpError::Unexpected(error)) = client.execute(&Op::Sql(sql)).await
+                && (error.starts_with("XX") || error.starts_with("42601"))
+            {
+                recorder.report_violation(error);
+            }
+            statements.fetch_sub(1, Ordering::SeqCst);
+        };
+        self.world.harness.executor.runtime().spawn("split", Box::pin(task));
+    }
+
+    /// Returns the bounds of a healthy link's delay, unless they are the default: half of the
+    /// round-trip time, with 20 % of jitter.
+    fn delay_nanos(&self) -> Option<(u64, u64)> {
+        self.plan.random_sql.as_ref().map(|scenario| (scenario.rtt_micros * 400, scenario.rtt_micros * 600))
+    }
+
     fn cut(&self, from: usize, to: usize) {
         let link = Link { cut: true, ..Link::default() };
         self.world.network.set_link(self.world.id(from), self.world.id(to), link);
     }
 
     fn restore_link(&self, from: usize, to: usize) {
-        self.world.network.set_link(self.world.id(from), self.world.id(to), Link::default());
+        let link =
+            self.delay_nanos().map_or(Link::default(), |delay_nanos| Link { delay_nanos, ..Link::default() });
+        self.world.network.set_link(self.world.id(from), self.world.id(to), link);
     }
 
     fn revert(&self, event: &FaultEvent) {
         let node = event.node;
         match event.fault {
-            ClusterFault::Isolate => {
+            ClusterFault::Isolate | ClusterFault::Lag(_) => {
                 for other in self.nodes().filter(|other| *other != node) {
                     self.restore_link(node, other);
                     self.restore_link(other, node);
                 }
             }
+            ClusterFault::Blackout => self.links().for_each(|(from, to)| self.restore_link(from, to)),
             ClusterFault::CutTo(other) | ClusterFault::Flaky { to: other, .. } => {
                 self.restore_link(node, other)
             }
@@ -953,7 +1120,9 @@ impl ClusterRun<'_> {
             }
         }
         let start_ms = world.now_ms();
-        while !self.is_healthy() {
+        // While a replica is down, a merge keeps its locks and retries for longer than the cleanup
+        // may take. Only swarm runs have such statements.
+        while !self.is_healthy() || self.plan.swarm && self.statements.load(Ordering::SeqCst) > 0 {
             if world.now_ms() > start_ms + CONVERGENCE_TIMEOUT_MS {
                 // The convergence check will report the cause.
                 return Ok(());
@@ -999,12 +1168,13 @@ impl ClusterRun<'_> {
     }
 
     /// Waits until all clients have finished and all replicas have converged, then runs the
-    /// workloads' checks.
+    /// workloads' checks. A swarm run also waits until no transaction has left anything behind.
     async fn converge_and_check(&self) -> Result<(), String> {
         let world = &self.world;
         self.stop.store(true, Ordering::SeqCst);
         let start_ms = world.now_ms();
         let mut indexes = BTreeMap::new();
+        let find_unfinished = || world.find_unfinished_txn().map_err(|error| error.to_string());
         loop {
             self.step_and_restart().await;
             if let Some((node, reason)) = world.find_open_error() {
@@ -1013,16 +1183,17 @@ impl ClusterRun<'_> {
             let clients = self.clients.load(Ordering::SeqCst);
             if clients == 0 && self.is_healthy() && self.clocks_agree() {
                 indexes = self.compare_replicas()?;
-                if self.has_converged(&indexes) {
+                if self.has_converged(&indexes) && !(self.plan.swarm && find_unfinished()?.is_some()) {
                     break;
                 }
             }
             if world.now_ms() > start_ms + CONVERGENCE_TIMEOUT_MS {
                 return Err(format!(
                     "no convergence: {clients} clients wait, {:?} serve, replicas have applied {indexes:?}, misplaced replicas: \
-                     {}",
+                     {}, left behind: {}",
                     world.serving(),
-                    world.find_misplaced_range().unwrap_or_default()
+                    world.find_misplaced_range().unwrap_or_default(),
+                    find_unfinished()?.unwrap_or_default(),
                 ));
             }
         }
@@ -1033,6 +1204,12 @@ impl ClusterRun<'_> {
         let living: Vec<usize> = self.nodes().filter(|node| !world.is_dead(*node)).collect();
         let node = *SimRng::stream(self.plan.seed, "checker").choose(&living);
         let mut client = self.connect_within(node, 1_000).await?;
+        if let Some(random_sql) = &self.random_sql {
+            random_sql.finish(&mut client).await?;
+        }
+        if self.plan.clients.is_empty() {
+            return workload::check_histories(&self.recorder);
+        }
         workload::check(&mut client, &self.recorder, &self.plan.clients).await
     }
 

@@ -1,15 +1,10 @@
-//! Past bugs that measure the general search.
+//! Past bugs that measure the general search ([`super::ClusterConfig::mixed`]).
 //!
 //! Each of these bugs passed the simulator of its time, and the description of its fix credits no
 //! seed. The list was fixed before any was tried against the search. To raise the score, improve
 //! the workloads and faults; do not change the list or aim a schedule at one bug.
 
-use cairn_kv::sim::SimRng;
 use cairn_txn::TestingKnobs;
-use clap::ValueEnum;
-
-use super::ClusterConfig;
-use crate::workload::Workload;
 
 /// A bug that was fixed, and the switch that brings it back.
 pub struct PastBug {
@@ -17,7 +12,8 @@ pub struct PastBug {
     pub name: &'static str,
     /// The Git commit that fixed it.
     pub fix: &'static str,
-    pub knobs: TestingKnobs,
+    /// Turns the switch on.
+    pub enable: fn(&mut TestingKnobs),
 }
 
 macro_rules! past_bugs {
@@ -25,7 +21,7 @@ macro_rules! past_bugs {
         vec![$(PastBug {
             name: stringify!($name),
             fix: $fix,
-            knobs: TestingKnobs { $name: true, ..TestingKnobs::default() },
+            enable: |knobs| knobs.$name = true,
         }),*]
     };
 }
@@ -47,19 +43,5 @@ pub fn all() -> Vec<PastBug> {
         snapshot_misses_shard: "f3e3a65a",
         unannounced_abandoned_ddl: "8a787940",
         abandon_rejected_cleanup: "bc47bd0c",
-    }
-}
-
-/// Returns the run of the general search for a seed, which draws from all options and workloads.
-pub fn search_config(seed: u64) -> ClusterConfig {
-    let rng = SimRng::stream(seed, "general search");
-    let mut config = ClusterConfig::multi_shard(seed, 3);
-    config.clients.extend([*rng.choose(Workload::value_variants()); 3]);
-    ClusterConfig {
-        spares: if rng.one_in(3) { 2 } else { 0 },
-        resizes: rng.one_in(4),
-        stragglers: rng.one_in(2),
-        swarm: true,
-        ..config
     }
 }

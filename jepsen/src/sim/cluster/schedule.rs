@@ -32,6 +32,11 @@ pub enum ClusterFault {
     },
     /// Cuts all links to and from the node.
     Isolate,
+    /// Cuts all links. Liveness support may expire, but no other node can take over.
+    Blackout,
+    /// Delays all frames to the node by this many milliseconds, so that it learns late of the other
+    /// nodes' clocks.
+    Lag(u64),
     /// Cuts the link to the given node, in that direction only.
     CutTo(usize),
     /// Makes the link to a node lose, duplicate and delay frames.
@@ -76,8 +81,12 @@ pub enum ClusterFault {
         /// If true, the right side becomes a new shard.
         new_shard: bool,
     },
+    /// Runs a SQL merge at one of the workloads' split points.
+    MergeAt(u64),
     /// Transfers the lease of one shard to the node.
     TakeLease(u64),
+    /// Like `TakeLease`, but the node asks the leaseholder, as `RELOCATE LEASE` does.
+    RelocateLease(u64),
     /// Arms a targeted fault for the next multi-shard commit, on any node, that reaches this step.
     Targeted(TargetedFault, FaultPoint),
     /// Arms a fault for the next task, on any node, that reaches this fault point.
@@ -94,6 +103,24 @@ pub enum ClusterFault {
     Die,
     /// Decommissions the node, if enough others remain, and recommissions it later.
     Decommission,
+}
+
+impl ClusterFault {
+    /// Returns whether the fault stops a node.
+    pub fn is_crash(self) -> bool {
+        match self {
+            ClusterFault::Targeted(fault, _) => {
+                !matches!(fault, TargetedFault::AnchorMoves | TargetedFault::OtherMoves)
+            }
+            ClusterFault::AtPoint(_, fault) => fault == PointFault::Crash,
+            ClusterFault::Crash
+            | ClusterFault::CrashSoon { .. }
+            | ClusterFault::ExcessClockSkew
+            | ClusterFault::Outage
+            | ClusterFault::Die => true,
+            _ => false,
+        }
+    }
 }
 
 /// One entry of the schedule.
@@ -181,6 +208,40 @@ pub fn generate_shard_events(seed: u64, nodes: usize, ms: u64, shard_count: usiz
     }
     for _ in 0..ms / 1_500 {
         events.push(event(rng.between(500, ms), ClusterFault::MergeShard(rng.below(64))));
+    }
+    events
+}
+
+/// Generates the faults that only swarm runs have: blackouts, lease relocations and SQL merges.
+pub fn generate_swarm_events(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
+    let rng = SimRng::stream(seed, "schedule of the swarm");
+    let event = |_| {
+        let (node, index) = (rng.below(nodes as u64) as usize, rng.below(64));
+        let fault = *rng.choose(&[
+            ClusterFault::Blackout,
+            ClusterFault::MergeAt(index),
+            ClusterFault::RelocateLease(index),
+        ]);
+        FaultEvent { at_ms: rng.below(ms), node, fault, duration_ms: rng.between(50, 700) }
+    };
+    (0..ms / 500).map(event).collect()
+}
+
+/// Generates periods in which one node lags, and its clock is behind all others. Only then can a
+/// snapshot from that node miss an acknowledged commit: otherwise, the messages of the commit
+/// advance its clock in time.
+pub fn generate_lags(seed: u64, nodes: usize, ms: u64) -> Vec<FaultEvent> {
+    let rng = SimRng::stream(seed, "schedule of lags");
+    let (mut events, mut at_ms) = (Vec::new(), 300);
+    while at_ms < ms {
+        let (lagging, duration_ms) = (rng.below(nodes as u64) as usize, rng.between(200, 600));
+        for node in 0..nodes {
+            let skew = if node == lagging { 0 } else { MAX_SKEW_MICROS - 1 };
+            events.push(FaultEvent { at_ms, node, fault: ClusterFault::ClockSkew(skew), duration_ms: 0 });
+        }
+        let fault = ClusterFault::Lag(*rng.choose(&[5, 20, 40]));
+        events.push(FaultEvent { at_ms, node: lagging, fault, duration_ms });
+        at_ms += duration_ms + rng.between(1, 100);
     }
     events
 }

@@ -1,39 +1,105 @@
-//! Swarm testing (Groce et al., ISSTA 2012): each seed enables only some kinds of fault, and draws
-//! its own limits.
+//! Swarm testing (Groce et al., ISSTA 2012): each seed draws its own rate for each kind of fault,
+//! often zero, and its own limits.
 //!
 //! With all kinds enabled, crashes and partitions stop the workloads for most of a run, and reset
-//! the state that subtler faults need. With fixed limits, some code never runs.
+//! the state that subtler faults need. With fixed rates, two faults rarely hit one transaction.
+//! With fixed limits, some code never runs.
 
 use std::mem::discriminant;
 
 use cairn_kv::sim::SimRng;
+use cairn_raft::StoreConfig;
 use cairn_txn::DbConfig;
 
+use super::fault_points::PointFault;
 use super::schedule::{ClusterFault, FaultEvent};
+use super::targeted::TargetedFault;
 
-/// Removes all events of about half of the kinds of fault.
-pub(super) fn disable_faults(seed: u64, events: &mut Vec<FaultEvent>) {
-    let (rng, mut kinds) = (SimRng::stream(seed, "enabled faults"), Vec::new());
-    for event in events.iter() {
-        // These two also create the initial shards and spread their leases.
-        let is_needed = matches!(event.fault, ClusterFault::SplitAt { .. } | ClusterFault::TakeLease(_));
-        if !is_needed && !kinds.contains(&discriminant(&event.fault)) {
-            kinds.push(discriminant(&event.fault));
+/// The highest rate of a kind of fault, as a multiple of its rate in other runs.
+const MAX_RATE: u64 = 8;
+
+/// Returns a schedule for `ms` milliseconds. `generate` returns the events of a given duration at
+/// their usual rates, and `slowdown` divides all rates.
+pub(super) fn draw_schedule(
+    seed: u64,
+    ms: u64,
+    slowdown: u64,
+    generate: impl FnOnce(u64) -> Vec<FaultEvent>,
+) -> Vec<FaultEvent> {
+    let (rng, mut rates) = (SimRng::stream(seed, "enabled faults"), Vec::new());
+    let mut events = generate(ms * MAX_RATE / slowdown);
+    // In a calm run, more transactions complete, and so more of them overlap.
+    let (divisor, merges_at_points) = (*rng.choose(&[1, 1, 4]), rng.one_in(3));
+    events.retain_mut(|event| {
+        if let ClusterFault::AtPoint(_, fault @ PointFault::Pause) = &mut event.fault
+            && merges_at_points
+            && rng.one_in(3)
+        {
+            *fault = PointFault::MergeShard;
         }
-    }
-    kinds.retain(|_| rng.one_in(2));
-    events.retain(|event| !kinds.contains(&discriminant(&event.fault)));
+        event.at_ms = event.at_ms * slowdown / MAX_RATE;
+        if let ClusterFault::Flaky { delay_ms, .. } = &mut event.fault {
+            // All delayed frames arrive before the end of fault injection.
+            *delay_ms = ms.saturating_sub(event.at_ms).clamp(1, *delay_ms);
+        }
+        let choices = rate_choices(event);
+        let kind = (discriminant(&event.fault), choices);
+        let known = rates.iter().find(|(other, _)| *other == kind).map(|(_, rate)| *rate);
+        let rate = known.unwrap_or_else(|| *rng.choose(choices));
+        rates.extend(known.is_none().then_some((kind, rate)));
+        if matches!(event.fault, ClusterFault::AtPoint(..)) && rate > 1 {
+            // Frequent long pauses would stop all transactions that wait for the same locks.
+            event.duration_ms = event.duration_ms.div_ceil(rate / 2);
+        }
+        rng.below(MAX_RATE * divisor) < rate
+    });
+    events
 }
 
-/// Draws the limits and delays that select between the code paths of the transaction layer.
-pub(super) fn draw_limits(seed: u64, db: &mut DbConfig) {
-    let rng = SimRng::stream(seed, "limits");
-    db.max_buffer_bytes = *rng.choose(&[1, 100, 400, 1 << 20]);
-    db.max_locks = *rng.choose(&[4, db.max_locks]);
-    db.resolve_lag_micros = *rng.choose(&[0, 0, 5_000, 50_000]);
-    db.remote_scan_rows = *rng.choose(&[2, 64]);
-    db.closed_lag_micros = *rng.choose(&[10_000, 100_000, 3_000_000]);
+/// Draws the limits and delays that select between the code paths of Raft and transactions.
+pub(super) fn draw_limits(seed: u64, store: &mut StoreConfig, db: &mut DbConfig) {
+    let (rng, usual) = (SimRng::stream(seed, "limits"), DbConfig::default());
+    db.max_buffer_bytes = *rng.choose(&[1, 100, 400, 2_000, usual.max_buffer_bytes, usual.max_buffer_bytes]);
+    db.max_locks = *rng.choose(&[4, 16, usual.max_locks, usual.max_locks]);
+    db.bulk_threshold_rows = *rng.choose(&[2, 2, 4, usual.bulk_threshold_rows]);
+    db.resolve_lag_micros = *rng.choose(&[0, 0, 5_000, 20_000, 50_000, 300_000]);
+    db.remote_scan_rows = *rng.choose(&[1, 2, usual.remote_scan_rows]);
+    db.closed_lag_micros = *rng.choose(&[10_000, 100_000, usual.closed_lag_micros]);
+    db.contention_wait_micros = *rng.choose(&[0, 5_000, 500_000]);
     if rng.one_in(2) {
         (db.tombstone_span_min_keys, db.tombstone_span_lag_micros) = (2, 1_000);
+    }
+    if rng.one_in(3) {
+        // Even a short outage then makes a follower need a Raft snapshot.
+        (store.segment_bytes, store.flush_log_bytes, store.log_bytes_for_followers) =
+            (16 << 10, 32 << 10, 4 << 10);
+        store.flush_keys = 50;
+    }
+}
+
+/// Returns the rates from which a seed chooses one for this kind of event.
+fn rate_choices(event: &FaultEvent) -> &'static [u64] {
+    match event.fault {
+        ClusterFault::AtPoint(_, PointFault::Pause | PointFault::MoveLease | PointFault::MergeShard) => {
+            &[0, 1, 3, MAX_RATE, MAX_RATE]
+        }
+        ClusterFault::Targeted(TargetedFault::AnchorMoves | TargetedFault::OtherMoves, _) => {
+            &[0, 1, MAX_RATE]
+        }
+        // Stragglers.
+        ClusterFault::Flaky { lost: 0, .. } => &[0, 1, 3],
+        // Each of these stops most work for half a second.
+        ClusterFault::AtPoint(..)
+        | ClusterFault::Targeted(..)
+        | ClusterFault::Crash
+        | ClusterFault::CrashSoon { .. }
+        | ClusterFault::Isolate
+        | ClusterFault::Blackout
+        | ClusterFault::CutTo(_)
+        | ClusterFault::Flaky { .. }
+        | ClusterFault::SlowDisk { .. }
+        | ClusterFault::ExcessClockSkew => &[0, 0, 0, 0, 0, 1, 2],
+        ClusterFault::Outage | ClusterFault::Die | ClusterFault::Decommission => &[0, 1, 2],
+        _ => &[0, 0, 0, 1, 1, MAX_RATE],
     }
 }

@@ -1,5 +1,6 @@
 //! Request batching on a simulated cluster: its costs, and the behavior that it must preserve.
-//! `serial_replay` compares the results of batched statements with those of a single node.
+//! The simulator's random SQL workload compares the results of batched statements with those of a
+//! single node.
 
 mod autocommit_insert;
 mod locks;

@@ -7,9 +7,10 @@
 use cairn_kv::sim::SimRng;
 
 use super::scenario::{Concurrency, Feature, Scenario};
+use crate::workload::SplitPoint;
 
 /// Queries for the final contents.
-pub const CONTENTS: [&str; 8] = [
+pub const CONTENTS: [&str; 9] = [
     "TABLE parent",
     "TABLE child",
     "TABLE plain",
@@ -18,6 +19,7 @@ pub const CONTENTS: [&str; 8] = [
     "TABLE total",
     "TABLE ticket",
     "TABLE guarded",
+    "TABLE receipt",
 ];
 
 /// Queries that return no row at any isolation level, with sequential scans discouraged.
@@ -48,6 +50,7 @@ const SCHEMA: &str = "
     CREATE TABLE total (id int PRIMARY KEY, v int);
     CREATE TABLE ticket (id serial PRIMARY KEY, v int);
     CREATE TABLE guarded (id int PRIMARY KEY, v int);
+    CREATE TABLE receipt (id text COLLATE \"C\" PRIMARY KEY);
     CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
         INSERT INTO audit VALUES (TG_TABLE_NAME, TG_OP, coalesce(NEW.id, OLD.id)); RETURN NULL; END$$;
     CREATE FUNCTION tally() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
@@ -71,7 +74,8 @@ const ACTIONS: [&str; 5] = [
     "DEFERRABLE INITIALLY DEFERRED",
 ];
 
-// In the templates, `<t>` is the statement's table, and `Generator::expand` defines the others.
+// In the templates, `<t>` is the statement's table, `<from>` and `<to>` bound a few keys, and
+// `<lines>` is COPY data for those. `Generator::expand` defines the other placeholders.
 // A seed uses all or none of the alternatives that `|` separates.
 const DML: &[&str] = &[
     "SELECT * FROM <t> WHERE <filter>",
@@ -103,6 +107,8 @@ const FOREIGN_KEYS: &[&str] = &[
     "INSERT INTO parent (id, code) VALUES <pairs> ON CONFLICT DO NOTHING RETURNING id",
     "INSERT INTO parent (id, code) VALUES <pairs> ON CONFLICT (code) DO UPDATE SET v = parent.v + 1",
     "INSERT INTO child (id, parent) VALUES (<k>, <k>)",
+    "INSERT INTO child (id, parent) VALUES (<k>, <k>) ON CONFLICT (id) DO UPDATE SET parent = excluded.parent \
+     | INSERT INTO parent (id) VALUES (<k>) | DELETE FROM parent WHERE id = <k> | DELETE FROM child WHERE id = <k>",
     "INSERT INTO child (id, parent) SELECT id + 1, id FROM parent WHERE <filter> ORDER BY id \
      ON CONFLICT (id) DO UPDATE SET parent = excluded.parent",
     "UPDATE parent SET code = <k> WHERE <filter>",
@@ -113,6 +119,19 @@ const FOREIGN_KEYS: &[&str] = &[
     "SELECT id, v FROM child WHERE parent IN (<keys>)",
     "SELECT p.id, c.v FROM parent p LEFT JOIN child c ON c.parent = p.id WHERE p.<filter>",
     "SELECT id, (SELECT sum(v) FROM child WHERE parent = p.id) FROM parent p WHERE <filter>",
+];
+
+// Most seeds lower the threshold for bulk writes to a few rows. Inserts of a whole range succeed
+// only after a delete, so there are as many of those.
+const BULK_WRITES: &[&str] = &[
+    "COPY <t> (id, v) FROM STDIN\n<lines> | DELETE FROM <t> WHERE id >= <k>",
+    "INSERT INTO <t> (id, v) SELECT g, <k> FROM generate_series(<from>, <to>) g \
+     | DELETE FROM <t> WHERE id BETWEEN <from> AND <to>",
+    "DELETE FROM <t> WHERE id BETWEEN <from> AND <to>; \
+     INSERT INTO <t> (id, v) SELECT g, <k> FROM generate_series(<from>, <to>) g",
+    "DELETE FROM <t> | INSERT INTO <t> (id, v) SELECT g, <k> FROM generate_series(0, <limit>) g | SELECT * FROM <t>",
+    "UPDATE <t> SET v = v + 1 WHERE id BETWEEN <from> AND <to>",
+    "UPDATE <t> SET v = (v + <k>) % <limit>",
 ];
 
 const SCHEMA_CHANGES: &[&str] = &[
@@ -150,6 +169,23 @@ pub struct Script {
     pub statements: Vec<String>,
 }
 
+/// Returns the points at which a multi-shard run starts shards, and those at which it splits later.
+pub fn split_points(scenario: &Scenario) -> (Vec<SplitPoint>, Vec<SplitPoint>) {
+    let rng = SimRng::stream(scenario.seed, "splits");
+    let draw = |_| {
+        let key = if rng.one_in(2) { 0 } else { rng.below(scenario.keys) as i64 };
+        if rng.one_in(5) {
+            SplitPoint::Index(rng.choose::<&str>(&["parent_code_key", "child_parent_idx"]), key)
+        } else {
+            SplitPoint::Rows(
+                rng.choose::<&str>(&["parent", "child", "child", "plain", "plain", "high", "total"]),
+                key,
+            )
+        }
+    };
+    ((0..scenario.initial_splits).map(draw).collect(), (0..4).map(draw).collect())
+}
+
 pub struct Generator<'s> {
     scenario: &'s Scenario,
     rng: SimRng,
@@ -182,11 +218,6 @@ impl<'s> Generator<'s> {
             .fold(String::new(), |sql, setting| sql + "SET " + setting + ";")
     }
 
-    /// Returns a table and a key at which to split it.
-    pub fn split_point(&self) -> (&'static str, u64) {
-        (*self.rng.choose(&["parent", "child", "plain", "high", "total"]), self.rng.below(self.scenario.keys))
-    }
-
     pub fn transaction(&self) -> Script {
         let Generator { scenario, rng } = self;
         if scenario.has(Feature::AdvisoryLocks) && rng.one_in(6) {
@@ -204,7 +235,7 @@ impl<'s> Generator<'s> {
             _ => *rng.choose(&["read committed", "read committed", "repeatable read", "serializable"]),
         };
         let is_block = !rng.one_in(3);
-        let count = if is_block { rng.between(1, 4) } else { 1 };
+        let count = if is_block { rng.between(1, scenario.max_statements) } else { 1 };
         let catches_errors = is_block && scenario.has(Feature::Savepoints) && !rng.one_in(4);
         Script { level, is_block, catches_errors, statements: (0..count).map(|_| self.statement()).collect() }
     }
@@ -220,6 +251,11 @@ impl<'s> Generator<'s> {
                 _ => self.one_of(SCHEMA_CHANGES),
             };
         }
+        match self.scenario.focus.filter(|_| self.rng.one_in(2)) {
+            Some(Feature::ForeignKeys) => return self.one_of(FOREIGN_KEYS),
+            Some(Feature::BulkWrites) => return self.one_of(BULK_WRITES),
+            _ => {}
+        }
         match self.rng.below(10) {
             0 if has(Feature::Sequences) => {
                 let rows = self.one_of(&["VALUES (<k>)", "VALUES (<k>), (<k>), (<k>)"]);
@@ -228,6 +264,7 @@ impl<'s> Generator<'s> {
             1..4 if has(Feature::ForeignKeys) => self.one_of(FOREIGN_KEYS),
             // Keeps the tables populated, whichever templates the seed uses.
             4 => self.one_of(&["INSERT INTO <t> (id, v) VALUES <pairs> ON CONFLICT DO NOTHING"]),
+            5 | 6 if has(Feature::BulkWrites) => self.one_of(BULK_WRITES),
             _ => self.one_of(DML),
         }
     }
@@ -240,6 +277,10 @@ impl<'s> Generator<'s> {
         let template = self.rng.choose(if used.is_empty() { templates } else { &used[..] });
         let alternatives: Vec<&str> = template.split(" | ").collect();
         let mut sql = self.rng.choose(&alternatives).replace("<t>", self.table());
+        let from = self.rng.below(self.scenario.keys);
+        let to = from + self.rng.between(2, 6);
+        sql = sql.replace("<from>", &from.to_string()).replace("<to>", &to.to_string());
+        sql = sql.replace("<lines>", &(from..=to).map(|id| format!("{id}\t<k>\n")).collect::<String>());
         for name in ["<filter>", "<pairs>", "<keys>", "<table>", "<lock>", "<action>", "<limit>", "<k>"] {
             while sql.contains(name) {
                 sql = sql.replacen(name, &self.expand(name), 1);
@@ -269,7 +310,14 @@ impl<'s> Generator<'s> {
     }
 
     fn table(&self) -> &'static str {
-        match self.rng.below(4) {
+        let Scenario { seed, has_hot_table, focus, .. } = *self.scenario;
+        let choice = match focus {
+            _ if !has_hot_table || self.rng.one_in(5) => self.rng.below(4),
+            // The other statements of that feature supply the children.
+            Some(Feature::ForeignKeys) => 0,
+            _ => SimRng::stream(seed, "hot table").below(6),
+        };
+        match choice {
             0 if self.scenario.has(Feature::ForeignKeys) => "parent",
             1 if self.scenario.has(Feature::ForeignKeys) => "child",
             2 if self.scenario.has(Feature::Partitions) => "parted",

@@ -1,19 +1,17 @@
 //! Replays a history on a single node with the default limits, and compares the responses.
 
-use std::sync::Arc;
-
-use cairn_sql::session::SqlNode;
+use cairn_kv::sim::Machine;
+use cairn_raft::StoreConfig;
+use cairn_server::node::layers::{self, Layers};
 
 use super::generate::{Generator, INSERT_TICKETS};
-use super::run::{Committed, History, Response, describe, execute};
+use super::run::{Committed, History, Step, describe};
 use super::scenario::{Concurrency, Scenario};
-use crate::nodes::{Client, config};
-use crate::world::World;
+use crate::sim::sql_client::{SqlClient, TextResponse};
 
 /// Returns the number of transactions replayed, or the first difference.
-pub fn check(scenario: &Scenario, mut history: History) -> Result<usize, String> {
+pub fn check(scenario: &Scenario, mut history: History) -> Result<u64, String> {
     match scenario.concurrency {
-        _ if history.is_incomplete => return Ok(0),
         Concurrency::AnyLevel(_) => return Ok(0),
         Concurrency::Single => {}
         // Transactions with the same position stay in the order of their acknowledgements.
@@ -21,23 +19,32 @@ pub fn check(scenario: &Scenario, mut history: History) -> Result<usize, String>
     }
     // A transaction whose statements all failed before reading has no position and no effect.
     history.committed.retain(|txn| !txn.position.ts.is_zero());
-    let (world, schema) = (World::new(scenario.seed), Generator::schema(scenario));
-    let (db, executor) = (world.open(config()), Arc::clone(&world.executor));
-    executor.run(async move {
-        let mut client = Client::new(&SqlNode::open(db).await.expect("opens"), 1);
-        client.sql(&schema).await;
+    if let Some(unknown_from) = history.unknown_from {
+        let known = history.committed.iter().take_while(|txn| txn.position.ts < unknown_from).count();
+        history.committed.truncate(known);
+        history.contents.clear();
+    }
+    let machine = Machine::new(scenario.seed);
+    let replayed = machine.env.block_on(async {
+        let (env, engine) = (machine.env.env(), machine.traced_engine());
+        let node = Layers::open(env, engine, StoreConfig::default(), layers::db_config()).await;
+        let mut client = SqlClient::new(&node.expect("a new node opens").sql, 1).expect("the user exists");
+        client.query_text(&Generator::schema(scenario)).await.expect("the schema is valid");
         for Committed { session, position, steps } in &history.committed {
             let replayed = replay(&mut client, steps).await;
             replayed.map_err(|difference| format!("session {session} at {position:?}: {difference}"))?;
         }
         replay(&mut client, &history.contents).await?;
-        Ok(history.committed.len())
-    })
+        Ok(history.committed.len() as u64)
+    });
+    // The node's tasks hold references to themselves, so crash the machine to free them.
+    machine.env.crash();
+    replayed
 }
 
-async fn replay(client: &mut Client, steps: &[(String, Response)]) -> Result<(), String> {
+async fn replay(client: &mut SqlClient, steps: &[Step]) -> Result<(), String> {
     for (sql, recorded) in steps {
-        let replayed = execute(client, &with_recorded_values(sql, recorded)).await;
+        let replayed = client.query_text(&with_recorded_values(sql, recorded)).await;
         let is_same = match (recorded, &replayed) {
             (Ok(recorded), Ok(replayed)) => recorded == replayed,
             // If rows violate different constraints, the plan decides which is reported.
@@ -56,7 +63,7 @@ async fn replay(client: &mut Client, steps: &[(String, Response)]) -> Result<(),
 }
 
 /// Makes a statement use the sequence values that it got, since sequences are not transactional.
-fn with_recorded_values(sql: &str, recorded: &Response) -> String {
+fn with_recorded_values(sql: &str, recorded: &TextResponse) -> String {
     match recorded {
         Ok((rows, _)) if sql.starts_with(INSERT_TICKETS) => {
             format!("INSERT INTO ticket VALUES ({}) RETURNING id, v", rows.join("), (").replace('|', ", "))

@@ -1,0 +1,121 @@
+//! The parameters that a seed draws. Each seed enables only some features (swarm testing), so that
+//! those interact often.
+
+use cairn_kv::sim::SimRng;
+
+/// The parameters of the workload in one run.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    pub seed: u64,
+    /// Round-trip time of a healthy link.
+    pub rtt_micros: u64,
+    /// Longest pause between two statements.
+    pub max_pause_micros: u64,
+    pub concurrency: Concurrency,
+    /// Keys and most values are below this.
+    pub keys: u64,
+    /// Number of shard splits with which a multi-shard run begins.
+    pub initial_splits: usize,
+    pub features: Vec<Feature>,
+    /// About 1 in this many statement templates is used.
+    pub template_ratio: u64,
+    /// 1 in this many statements changes the schema, if that feature is enabled.
+    pub schema_change_ratio: u64,
+    /// Maximum number of statements in a transaction.
+    pub max_statements: u64,
+    /// An enabled feature that gets most of the other statements.
+    pub focus: Option<Feature>,
+    /// Most statements use one table, so that they conflict.
+    pub has_hot_table: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Concurrency {
+    /// This many SERIALIZABLE sessions.
+    Serializable(u64),
+    /// One session, so every isolation level must match the replay.
+    Single,
+    /// This many sessions at any level. They have no serial order, so only constraints are checked.
+    AnyLevel(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Feature {
+    ForeignKeys,
+    Partitions,
+    SchemaChanges,
+    Triggers,
+    Sequences,
+    AdvisoryLocks,
+    Savepoints,
+    /// COPY, and statements that write a range of keys.
+    BulkWrites,
+    /// Each transaction that writes also inserts a receipt. Other seeds do without, because that
+    /// rules out autocommit and most single-shard commits.
+    Receipts,
+}
+
+impl Scenario {
+    pub fn draw(seed: u64) -> Scenario {
+        use Feature::{
+            AdvisoryLocks, BulkWrites, ForeignKeys, Partitions, Receipts, Savepoints, SchemaChanges,
+            Sequences, Triggers,
+        };
+        let rng = SimRng::stream(seed, "scenario");
+        let rtt_micros =
+            *rng.choose(&[200, 200, 200, 200, 200, 200, 200, 1_000, 1_000, 4_000, 10_000, 30_000, 70_000]);
+        let concurrency = match rng.below(8) {
+            0 => Concurrency::Single,
+            1 => Concurrency::AnyLevel(rng.between(3, 6)),
+            _ => Concurrency::Serializable(rng.between(2, 8)),
+        };
+        let all = [
+            ForeignKeys,
+            Partitions,
+            SchemaChanges,
+            Triggers,
+            Sequences,
+            AdvisoryLocks,
+            Savepoints,
+            BulkWrites,
+        ];
+        let mut features: Vec<Feature> = all.into_iter().filter(|_| !rng.one_in(3)).collect();
+        if matches!(concurrency, Concurrency::Serializable(_)) && rng.one_in(2) {
+            features.push(Receipts);
+        }
+        let focus =
+            rng.choose(&[None, Some(ForeignKeys), Some(BulkWrites)]).filter(|focus| features.contains(focus));
+        Scenario {
+            seed,
+            focus,
+            has_hot_table: rng.one_in(2),
+            rtt_micros,
+            max_pause_micros: *rng.choose(&[3_000, 3_000, 20_000]) + 4 * rtt_micros,
+            concurrency,
+            keys: *rng.choose(&[4, 8, 8, 20, 50]),
+            initial_splits: *rng.choose(&[0, 1, 3, 3]),
+            features,
+            max_statements: *rng.choose(&[2, 4, 4, 8]),
+            template_ratio: *rng.choose(&[1, 3, 5]),
+            schema_change_ratio: *rng.choose(&[4, 10, 30]),
+        }
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Returns the number of concurrent sessions.
+    pub fn sessions(&self) -> u64 {
+        match self.concurrency {
+            Concurrency::Serializable(count) | Concurrency::AnyLevel(count) => count,
+            Concurrency::Single => 1,
+        }
+    }
+
+    /// Returns the factor by which faults must be rarer than on a fast network, so that
+    /// transactions still commit between them.
+    pub fn slowdown(&self) -> u64 {
+        1 + self.rtt_micros / 10_000
+    }
+}

@@ -1,0 +1,27 @@
+//! Random concurrent SQL under faults matches its serial replay.
+
+use cairn_jepsen::sim::cluster::{ClusterConfig, ClusterInjectedBug, run};
+
+#[test]
+fn random_sql_matches_its_serial_replay() {
+    const SEEDS: u64 = 20;
+    let mut replayed = 0;
+    for seed in 1..=SEEDS {
+        let report = run(&ClusterConfig { multi_shard: seed % 4 > 0, ..ClusterConfig::random_sql(seed, 3) });
+        assert_eq!(report.failure, None, "seed {seed}");
+        replayed += report.replayed;
+    }
+    assert!(replayed >= 20 * SEEDS, "only {replayed} transactions were replayed");
+}
+
+#[test]
+fn replay_detects_injected_bugs() {
+    for bug in [ClusterInjectedBug::NoRefresh, ClusterInjectedBug::UncheckedRetry] {
+        let fails = |seed| {
+            let config = ClusterConfig { injected_bug: Some(bug), ..ClusterConfig::random_sql(seed, 3) };
+            run(&config).failure.filter(|failure| failure.contains("replayed: "))
+        };
+        let failure = (1..=60).find_map(fails).unwrap_or_else(|| panic!("{bug:?} was not detected"));
+        println!("{bug:?}: {failure}");
+    }
+}
