@@ -366,7 +366,8 @@ impl<W: AsyncWrite + Unpin + Send> ResultSink for Output<W> {
             let (table, attribute) = column.source;
             self.buffer.put_u32(table);
             self.buffer.put_i16(attribute);
-            self.buffer.put_u32(column.ty.oid());
+            // As in PostgreSQL, clients see the base type of a domain.
+            self.buffer.put_u32(column.ty.base().oid());
             self.buffer.put_i16(column.ty.kind.info().length);
             // A record's typmod is internal to Cairn.
             let is_record = matches!(column.ty.kind, TypeKind::Record | TypeKind::RecordArray);

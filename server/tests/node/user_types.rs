@@ -40,6 +40,22 @@ impl FromSql<'_> for Label {
     }
 }
 
+/// A value of a domain over `int`. As in PostgreSQL, a parameter is described as the domain.
+#[derive(Debug)]
+struct Small(i32);
+
+impl ToSql for Small {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
+        self.0.to_sql(&Type::INT4, out)
+    }
+
+    fn accepts(ty: &Type) -> bool {
+        *ty.kind() == Kind::Domain(Type::INT4)
+    }
+
+    to_sql_checked!();
+}
+
 /// A composite value `(int, mood)`.
 #[derive(Debug, PartialEq)]
 struct Pair(i32, Label);
@@ -92,15 +108,16 @@ async fn user_defined_types_work_in_binary_format_across_a_restart() {
         .unwrap();
     let insert = client.prepare("INSERT INTO t VALUES ($1, $2, $3, $4)").await.unwrap();
     assert_eq!(insert.params()[0].kind(), &Kind::Enum(vec!["sad".into(), "happy".into()]));
-    assert_eq!(insert.params()[1], Type::INT4);
+    assert_eq!(insert.params()[1].kind(), &Kind::Domain(Type::INT4));
     assert_eq!(insert.params()[2].kind(), &Kind::Array(insert.params()[0].clone()));
     let moods = vec![label("happy"), label("sad")];
-    client.execute(&insert, &[&label("happy"), &1, &moods, &Pair(7, label("sad"))]).await.unwrap();
-    let refused = client.execute(&insert, &[&label("happy"), &11, &moods, &Pair(7, label("sad"))]).await;
+    client.execute(&insert, &[&label("happy"), &Small(1), &moods, &Pair(7, label("sad"))]).await.unwrap();
+    let refused =
+        client.execute(&insert, &[&label("happy"), &Small(11), &moods, &Pair(7, label("sad"))]).await;
     assert_eq!(refused.unwrap_err().code().unwrap().code(), "23514");
     client.batch_execute("ALTER TYPE mood ADD VALUE 'ok' BEFORE 'happy'").await.unwrap();
-    client.execute(&insert, &[&label("ok"), &2, &moods, &Pair(8, label("ok"))]).await.unwrap();
-    client.execute(&insert, &[&label("sad"), &3, &moods, &Pair(7, label("happy"))]).await.unwrap();
+    client.execute(&insert, &[&label("ok"), &Small(2), &moods, &Pair(8, label("ok"))]).await.unwrap();
+    client.execute(&insert, &[&label("sad"), &Small(3), &moods, &Pair(7, label("happy"))]).await.unwrap();
     client.batch_execute("ALTER TABLE t ADD COLUMN gone mood; ALTER TABLE t DROP COLUMN gone").await.unwrap();
     node.stop();
 

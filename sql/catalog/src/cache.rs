@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use cairn_kv::Timestamp;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::regconfig::SearchKind;
-use cairn_sql_types::{Oid, TypeKind};
+use cairn_sql_types::{Oid, Type, TypeKind};
 use parking_lot::Mutex;
 
 use crate::descriptor::namespace;
@@ -242,7 +242,7 @@ impl Catalog {
     }
 
     /// Finds the user-defined cast between two types.
-    pub fn cast(&self, from: TypeKind, to: TypeKind) -> Option<&Arc<CastDesc>> {
+    pub fn cast(&self, from: Type, to: Type) -> Option<&Arc<CastDesc>> {
         record(|| Lookup::Casts);
         self.objects.get(self.casts.get(&(from.oid(), to.oid()))?)?.as_cast()
     }
@@ -285,11 +285,10 @@ impl Catalog {
         self.user_type(oid).map(|ty| &ty.header).or_else(relation)
     }
 
-    /// Resolves the OID of a user-defined type or of its array type. For a domain, returns the base
-    /// type.
-    pub fn type_of(&self, oid: Oid) -> Option<TypeKind> {
-        let ty = self.user_type(oid)?;
-        if ty.id == oid { Some(ty.type_kind()) } else { ty.type_kind().array() }
+    /// Resolves the OID of a user-defined type or of its array type.
+    pub fn type_of(&self, oid: Oid) -> Option<Type> {
+        let desc = self.user_type(oid)?;
+        if desc.id == oid { Some(desc.ty()) } else { desc.ty().array() }
     }
 
     /// Returns the direct children or partitions of a table, in OID order.

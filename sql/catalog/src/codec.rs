@@ -24,7 +24,7 @@ pub use renumber::Renumbering;
 
 use cairn_sql_parser::ast::{ExclusionOp, TriggerState};
 use cairn_sql_types::collation::{Derivation, Locale};
-use cairn_sql_types::domain::{Domain, DomainCheck, split_oid};
+use cairn_sql_types::domain::{Domain, DomainCheck};
 use cairn_sql_types::regconfig::SearchKind;
 use cairn_sql_types::{Datum, EnumLabel, EnumLabels, Field, Result, SqlError, SqlState, Type, TypeKind};
 use prost::Message;
@@ -65,7 +65,8 @@ use crate::{
 /// - 9: statistics objects
 /// - 10: collations that use ICU
 /// - 11: publications and role settings in rows of their own
-pub const FORMAT: u32 = 11;
+/// - 12: domains in operators, casts and the states of aggregates
+pub const FORMAT: u32 = 12;
 
 /// Set for a deferrable unique constraint or an exclusion constraint.
 const FLAG_DEFERRED_KEY: u32 = 1;
@@ -482,6 +483,7 @@ fn decode_inherited(stored: u32) -> Inherited {
 /// Returns the oldest format that can represent the descriptor.
 fn required_format(object: &Descriptor) -> u32 {
     match object {
+        _ if define::has_domains(object) => 12,
         Descriptor::Publication(_) | Descriptor::RoleSettings(_) => 11,
         Descriptor::Collation(_) => 10,
         Descriptor::Database(database) if database.locale.collator != Default::default() => 10,
@@ -502,7 +504,7 @@ fn required_relation_format(table: &TableDesc) -> u32 {
     match table {
         _ if !table.statistics_objects.is_empty() => 9,
         _ if table.indexes.iter().flat_map(|index| &index.columns).any(has_operator) => 8,
-        _ if table.columns.iter().filter_map(|column| column.domain).any(|domain| split_oid(domain).1) => 8,
+        _ if table.columns.iter().any(|column| column.ty.domain().is_some() && column.ty.named_oid().1) => 8,
         _ if !table.rules.is_empty() => 5,
         _ if table.row_security || table.forces_row_security || !table.policies.is_empty() => 4,
         _ if !table.parents.is_empty() || table.is_partitioned() => 3,
@@ -754,7 +756,6 @@ fn encode_column(column: &ColumnDesc) -> Result<StoredColumn> {
         attnum: column.attnum as i32,
         hidden: column.hidden,
         missing,
-        domain: column.domain.unwrap_or(0),
         generated: column.generated.as_ref().map(StoredExpression::from),
         identity: match column.identity {
             None => 0,
@@ -775,7 +776,8 @@ fn encode_type(ty: Type) -> StoredColumn {
     let (array_or_element, representation) = ty.kind.to_stored();
     let (collation, collation_oid) = collation::encode_reference(ty.collation.declared());
     StoredColumn {
-        type_oid: ty.oid(),
+        type_oid: ty.kind.oid(),
+        domain: ty.domain().unwrap_or(0),
         collation,
         collation_oid,
         modifier: ty.modifier,
@@ -801,17 +803,13 @@ fn encode_definition(definition: &TypeDesc) -> StoredType {
             StoredType { labels: labels.iter().map(label).collect(), ..stored }
         }
         TypeForm::Composite(fields) => {
-            let field = |f: &Field| {
-                let domain = f.domain.unwrap_or(0);
-                StoredColumn { name: f.name.clone(), domain, ..encode_type(f.ty) }
-            };
+            let field = |f: &Field| StoredColumn { name: f.name.clone(), ..encode_type(f.ty) };
             StoredType { form: 1, fields: fields.iter().map(field).collect(), ..stored }
         }
         TypeForm::Domain(domain) => {
             let value = StoredColumn {
                 not_null: domain.not_null,
                 default_text: domain.default.clone(),
-                domain: domain.parent_domain.unwrap_or(0),
                 ..encode_type(domain.base)
             };
             let check = |check: &DomainCheck| StoredDomainCheck {
@@ -840,10 +838,7 @@ fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDes
             TypeForm::Enum(EnumLabels::new(labels.collect()))
         }
         1 => {
-            let field = |f: StoredColumn| {
-                let domain = (f.domain != 0).then_some(f.domain);
-                Ok(Field { ty: decode_type(&f)?, name: f.name, domain })
-            };
+            let field = |f: StoredColumn| Ok(Field { ty: decode_type(&f)?, name: f.name });
             TypeForm::Composite(stored.fields.into_iter().map(field).collect::<Result<_>>()?)
         }
         2 => {
@@ -855,7 +850,6 @@ fn decode_definition(header: ObjectHeader, stored: StoredType) -> Result<TypeDes
             };
             TypeForm::Domain(Domain {
                 base: decode_type(&value)?,
-                parent_domain: (value.domain != 0).then_some(value.domain),
                 not_null: value.not_null,
                 default: value.default_text,
                 checks: stored.checks.into_iter().map(check).collect(),
@@ -1088,7 +1082,6 @@ fn decode_column(column: StoredColumn) -> Result<ColumnDesc> {
     Ok(ColumnDesc {
         name: column.name,
         ty,
-        domain: (column.domain != 0).then_some(column.domain),
         not_null: column.not_null,
         not_null_name: column.not_null_name,
         default: column.default_text,
@@ -1119,6 +1112,7 @@ fn decode_type(column: &StoredColumn) -> Result<Type> {
     let kind = TypeKind::from_stored(column.type_oid, column.array_or_element, column.representation);
     let collation = collation::decode_reference(column.collation.as_deref(), column.collation_oid);
     let ty = Type::with_modifier(kind.ok_or_else(|| corrupt("unknown column type"))?, column.modifier);
+    let ty = ty.with_domain((column.domain != 0).then_some(column.domain));
     Ok(ty.with_collation(collation.map_or(Derivation::OF_TYPE, Derivation::implicit)))
 }
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use cairn_sql_parser::parse::lex::{self, Token, TokenKind};
-use cairn_sql_types::{Domain, Oid, TypeKind};
+use cairn_sql_types::{Domain, Oid, Type, TypeKind};
 
 use crate::descriptor::cast::UserCastMethod;
 use crate::{
@@ -134,27 +134,24 @@ impl Descriptor {
     /// Returns the user-defined types in the object's declaration: those of its columns, fields,
     /// arguments and result, or a domain's base type.
     pub fn declared_types(&self) -> BTreeSet<(Part, Oid)> {
-        let column = |column: &ColumnDesc| (Part::Column(column.attnum), column.ty.kind, column.domain);
-        let mut deps: Vec<(Part, TypeKind, Option<Oid>)> = Vec::new();
+        let column = |column: &ColumnDesc| (Part::Column(column.attnum), column.ty);
+        let mut deps: Vec<(Part, Type)> = Vec::new();
         match self {
             Descriptor::Relation(table) => deps.extend(table.columns.iter().map(column)),
             Descriptor::Type(ty) => {
                 for (position, field) in (1..).zip(ty.fields().unwrap_or_default()) {
-                    deps.push((Part::Column(position), field.ty.kind, field.domain));
+                    deps.push((Part::Column(position), field.ty));
                 }
-                deps.extend(ty.domain().map(|domain| (Part::Whole, domain.base.kind, domain.parent_domain)));
+                deps.extend(ty.domain().map(|domain| (Part::Whole, domain.base)));
             }
             Descriptor::Routine(routine) => {
                 let routine = &routine.definition;
-                deps.extend(routine.args.iter().map(|arg| (Part::Whole, arg.ty.kind, arg.domain)));
-                deps.push((Part::Whole, routine.result.ty.kind, routine.result.domain));
+                deps.extend(routine.args.iter().map(|arg| (Part::Whole, arg.ty)));
+                deps.push((Part::Whole, routine.result.ty));
             }
             _ => {}
         }
-        let declared = |(part, kind, domain): (Part, TypeKind, Option<Oid>)| {
-            Some((part, domain.map(domain_ref).or_else(|| type_ref(kind))?.object))
-        };
-        deps.into_iter().filter_map(declared).collect()
+        deps.into_iter().filter_map(|(part, ty)| Some((part, type_ref(ty)?.object))).collect()
     }
 
     /// Returns the user-defined types that its values directly contain, and its parent tables.
@@ -214,8 +211,7 @@ impl TableDesc {
         }
         for column in &self.columns {
             let part = Part::Column(column.attnum);
-            let ty = column.domain.map(domain_ref).or_else(|| type_ref(column.ty.kind));
-            deps.extend(ty.map(|ty| Dependency::normal(part, ty)));
+            deps.extend(type_ref(column.ty).map(|ty| Dependency::normal(part, ty)));
             if let Some(generated) = &column.generated {
                 let used = generated.columns.iter().map(|attnum| self.part_ref(Part::Column(*attnum)));
                 deps.extend(used.map(|used| Dependency::normal(part, used)));
@@ -331,8 +327,7 @@ impl TypeDesc {
         match &self.form {
             TypeForm::Composite(fields) => {
                 for (position, field) in (1..).zip(fields) {
-                    let ty = field.domain.map(domain_ref).or_else(|| type_ref(field.ty.kind));
-                    deps.extend(ty.map(|ty| Dependency::normal(Part::Column(position), ty)));
+                    deps.extend(type_ref(field.ty).map(|ty| Dependency::normal(Part::Column(position), ty)));
                 }
             }
             TypeForm::Domain(domain) => self.add_domain_deps(domain, deps),
@@ -347,8 +342,7 @@ impl TypeDesc {
     }
 
     fn add_domain_deps(&self, domain: &Domain, deps: &mut Vec<Dependency>) {
-        let base = domain.parent_domain.map(ObjectRef::whole).or_else(|| type_ref(domain.base.kind));
-        deps.extend(base.map(|base| Dependency::normal(Part::Whole, base)));
+        deps.extend(type_ref(domain.base).map(|base| Dependency::normal(Part::Whole, base)));
         deps.extend(domain.default.iter().flat_map(|text| text_deps(text, Part::Whole)));
         for (position, check) in (1..).zip(&domain.checks) {
             let dependent = Part::Constraint(position);
@@ -361,21 +355,17 @@ impl TypeDesc {
 impl RoutineDesc {
     fn add_deps(&self, deps: &mut Vec<Dependency>) {
         let routine = &self.definition;
-        let types = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
-        for (kind, domain) in types.chain([(routine.result.ty.kind, routine.result.domain)]) {
-            let ty = domain.map(domain_ref).or_else(|| type_ref(kind));
-            deps.extend(ty.map(|ty| Dependency::normal(Part::Whole, ty)));
-        }
+        let types = routine.args.iter().map(|arg| arg.ty).chain([routine.result.ty]);
+        deps.extend(types.filter_map(type_ref).map(|ty| Dependency::normal(Part::Whole, ty)));
         let defaults = routine.args.iter().filter_map(|arg| arg.default.as_ref());
         deps.extend(defaults.flat_map(|text| text_deps(text, Part::Whole)));
         let Some(aggregate) = &routine.aggregate else { return };
         deps.extend(
             aggregate.functions().chain(&aggregate.sort_operator).filter_map(FunctionRef::dependency),
         );
-        let moving = aggregate.moving.iter().map(|(transition, _)| transition);
-        let states =
-            std::iter::once(&aggregate.transition).chain(moving).map(|transition| transition.state.kind);
-        deps.extend(states.filter_map(type_ref).map(|ty| Dependency::normal(Part::Whole, ty)));
+        deps.extend(
+            aggregate.state_types().filter_map(type_ref).map(|ty| Dependency::normal(Part::Whole, ty)),
+        );
     }
 }
 
@@ -486,17 +476,11 @@ impl Catalog {
     }
 }
 
-/// Returns a reference to a domain or to its array type.
-fn domain_ref(oid: Oid) -> ObjectRef {
-    let (object, is_array) = cairn_sql_types::domain::split_oid(oid);
-    ObjectRef { object, part: if is_array { Part::Array } else { Part::Whole } }
-}
-
 /// Returns a reference to a user-defined type or to its array type. Returns `None` for a built-in
 /// type.
-fn type_ref(kind: TypeKind) -> Option<ObjectRef> {
-    let object = kind.element().unwrap_or(kind).oid();
-    let part = if kind.is_array() { Part::Array } else { Part::Whole };
+fn type_ref(ty: impl Into<Type>) -> Option<ObjectRef> {
+    let (object, is_array) = ty.into().named_oid();
+    let part = if is_array { Part::Array } else { Part::Whole };
     TypeKind::from_oid(object).is_none().then_some(ObjectRef { object, part })
 }
 

@@ -1,6 +1,6 @@
 //! Object descriptions for messages, like PostgreSQL's `pg_describe_object`.
 
-use cairn_sql_types::{Oid, TypeKind, format_type};
+use cairn_sql_types::{Oid, Type, format_type};
 
 use crate::cache::CatalogView;
 use crate::dependency::{ObjectRef, Part};
@@ -91,14 +91,14 @@ impl CatalogView {
     }
 
     /// Formats a list of types, for example `integer,text`.
-    fn format_types(&self, kinds: &[TypeKind]) -> String {
-        let name = |kind: &TypeKind| {
-            let scalar = kind.element().unwrap_or(*kind);
-            let user_type = self.catalog.get(scalar.oid()).map(|ty| self.display_name(ty));
-            let brackets = if kind.is_array() { "[]" } else { "" };
-            user_type.map_or_else(|| format_type((*kind).into()), |name| name + brackets)
+    fn format_types(&self, types: &[Type]) -> String {
+        let name = |ty: &Type| {
+            let (oid, is_array) = ty.named_oid();
+            let user_type = self.catalog.get(oid).map(|found| self.display_name(found));
+            let brackets = if is_array { "[]" } else { "" };
+            user_type.map_or_else(|| format_type(*ty), |name| name + brackets)
         };
-        kinds.iter().map(name).collect::<Vec<_>>().join(",")
+        types.iter().map(name).collect::<Vec<_>>().join(",")
     }
 }
 

@@ -131,8 +131,6 @@ pub mod oids {
 pub struct ColumnDesc {
     pub name: String,
     pub ty: Type,
-    /// The column's domain, if any. `ty` is then the domain's base type.
-    pub domain: Option<Oid>,
     /// NOT NULL. Also set for primary key columns.
     pub not_null: bool,
     /// The name of the NOT NULL constraint, if one was given.
@@ -202,7 +200,6 @@ impl Default for ColumnDesc {
         ColumnDesc {
             name: String::new(),
             ty: Type::new(TypeKind::Int4),
-            domain: None,
             not_null: false,
             not_null_name: None,
             default: None,

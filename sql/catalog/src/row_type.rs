@@ -26,11 +26,7 @@ impl TableDesc {
     /// Returns the fields of the row type: all columns except the hidden row id.
     pub fn row_fields(&self) -> &[Field] {
         let columns = self.columns.iter().filter(|column| !column.hidden);
-        let fields = || {
-            columns
-                .map(|column| Field { domain: column.domain, ..Field::new(&column.name, column.ty) })
-                .collect()
-        };
+        let fields = || columns.map(|column| Field::new(&column.name, column.ty)).collect();
         self.row_fields.0.get_or_init(fields)
     }
 }

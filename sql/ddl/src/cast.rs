@@ -16,7 +16,7 @@ use cairn_sql_expr::func::cast::all_casts;
 use cairn_sql_parser::ast::{CastContext, CastMethodSpec, CreateCast, DropCast, TypeName};
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
-use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Result, SqlError, SqlState, Type};
 
 use crate::Ddl;
 
@@ -40,22 +40,21 @@ fn has_stored_text(object: &Descriptor) -> bool {
 
 impl Ddl<'_> {
     /// Formats a cast's types for messages: `type integer to type text`.
-    fn format_cast_types(&self, [from, to]: [TypeKind; 2]) -> String {
+    fn format_cast_types(&self, [from, to]: [Type; 2]) -> String {
         format!("type {} to type {}", self.eval.text.type_name(from), self.eval.text.type_name(to))
     }
 
     /// Checks that the current role has the owner's privileges on the source or target type.
-    pub(crate) fn must_own_types(&self, types: [TypeKind; 2]) -> Result<()> {
+    pub(crate) fn must_own_types(&self, types: [Type; 2]) -> Result<()> {
         let catalog = self.catalog();
-        let owns = |kind: TypeKind| {
-            let oid = kind.element().unwrap_or(kind).oid();
-            let found = catalog.type_header(oid);
+        let owns = |ty: Type| {
+            let found = catalog.type_header(ty.named_oid().0);
             self.acting.current.is_superuser || found.is_some_and(|found| self.owns(found))
         };
         if types.into_iter().any(owns) {
             return Ok(());
         }
-        let [from, to] = types.map(|kind| self.eval.text.type_name(kind));
+        let [from, to] = types.map(|ty| self.eval.text.type_name(ty));
         Err(permission_denied(format!("must be owner of type {from} or type {to}")))
     }
 
@@ -71,12 +70,17 @@ impl Ddl<'_> {
         let database = self.catalog().database;
         let [from, to] = types;
         self.lock_name(database, &format!("cast {} {}", from.oid(), to.oid())).await?;
-        let is_builtin = all_casts().any(|(source, target, _)| [source, target] == types);
+        let is_builtin = all_casts().any(|(source, target, _)| [source, target].map(Type::new) == types);
         if is_builtin || self.catalog().cast(from, to).is_some() {
             let message = format!("cast from {} already exists", self.format_cast_types(types));
             return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
         }
-        if cast.context == CastContext::Implicit || cairn_sql_expr::func::cast(from, to).is_some() {
+        if let Some(which) = from.domain().map(|_| "source").or(to.domain().map(|_| "target")) {
+            let message = format!("cast will be ignored because the {which} data type is a domain");
+            self.notice(SqlState::WRONG_OBJECT_TYPE, message);
+        } else if cast.context == CastContext::Implicit
+            || cairn_sql_expr::func::cast(from.kind, to.kind).is_some()
+        {
             self.check_cast_capture(types)?;
         }
         let header =
@@ -94,9 +98,9 @@ impl Ddl<'_> {
     ///
     /// Stored text names types but not casts. A cast that is implicit, or that replaces an I/O
     /// conversion, could therefore insert the current role's function into that definition.
-    fn check_cast_capture(&self, types: [TypeKind; 2]) -> Result<()> {
+    fn check_cast_capture(&self, types: [Type; 2]) -> Result<()> {
         let catalog = self.catalog();
-        let mut pending = types.map(|kind| kind.element().unwrap_or(kind).oid()).to_vec();
+        let mut pending = types.map(|ty| ty.named_oid().0).to_vec();
         // The current role controls the cast through these types, so their users are at risk.
         pending.retain(|id| catalog.get(*id).is_some_and(|ty| self.owns(ty)));
         let mut visited = BTreeSet::new();
@@ -151,14 +155,14 @@ impl Ddl<'_> {
         if let Some(found) = self.catalog().cast(from, to) {
             return Ok(found.clone());
         }
-        if !all_casts().any(|(source, target, _)| [source, target] == types) {
+        if !all_casts().any(|(source, target, _)| [source, target].map(Type::new) == types) {
             let message = format!("cast from {} does not exist", self.format_cast_types(types));
             return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message));
         }
         if !drops {
             return Err(SqlError::unsupported("COMMENT ON a built-in cast"));
         }
-        let [from, to] = types.map(|kind| self.eval.text.type_name(kind));
+        let [from, to] = types.map(|ty| self.eval.text.type_name(ty));
         let message =
             format!("cannot drop cast from {from} to {to} because it is required by the database system");
         Err(SqlError::new(SqlState::DEPENDENT_OBJECTS, message))

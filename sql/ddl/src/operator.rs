@@ -12,7 +12,7 @@ use cairn_sql_parser::ast::{
     AlterOperator, CreateOperator, DropOperator, ObjectName, OperatorChange, OperatorName, OperatorSignature,
 };
 use cairn_sql_planner::bind::{INVALID_DEFINITION, operator_warnings};
-use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type};
 
 use crate::Ddl;
 use crate::routine::DUPLICATE_FUNCTION;
@@ -37,7 +37,7 @@ impl Ddl<'_> {
         })?;
         let mut operator = new.operator;
         let operands = operator.operands();
-        let reversed: Vec<TypeKind> = operands.iter().rev().copied().collect();
+        let reversed: Vec<Type> = operands.iter().rev().copied().collect();
         if let Some(name) = &new.commutator {
             operator.commutator =
                 Some((self.linked_operator_schema(name, &reversed, schema)?, name.symbol.clone()));
@@ -59,7 +59,7 @@ impl Ddl<'_> {
 
     /// Locks an operator symbol in a schema. Fails if an operator with these operand types already
     /// has it.
-    async fn claim_operator_name(&mut self, schema: Oid, symbol: &str, operands: &[TypeKind]) -> Result<()> {
+    async fn claim_operator_name(&mut self, schema: Oid, symbol: &str, operands: &[Type]) -> Result<()> {
         self.lock_name(schema, symbol).await?;
         let catalog = self.catalog();
         match find_by_operands(catalog.find_operators(schema, symbol), operands) {
@@ -73,7 +73,7 @@ impl Ddl<'_> {
     fn linked_operator_schema(
         &self,
         name: &OperatorName,
-        operands: &[TypeKind],
+        operands: &[Type],
         default_schema: Oid,
     ) -> Result<Oid> {
         match (self.find_operator(name, operands), &name.schema) {
@@ -84,9 +84,10 @@ impl Ddl<'_> {
         }
     }
 
-    fn find_operator(&self, name: &OperatorName, operands: &[TypeKind]) -> Option<OperatorLookup> {
+    fn find_operator(&self, name: &OperatorName, operands: &[Type]) -> Option<OperatorLookup> {
         let is_builtin = name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
-        if is_builtin && lookup_operator(&name.symbol).iter().any(|operator| operator.args == operands) {
+        let mut builtins = lookup_operator(&name.symbol).iter().map(|operator| operator.args.iter());
+        if is_builtin && builtins.any(|args| args.map(|kind| Type::new(*kind)).eq(operands.iter().copied())) {
             return Some(OperatorLookup::BuiltIn);
         }
         let catalog = self.catalog();
@@ -109,7 +110,7 @@ impl Ddl<'_> {
             Some(OperatorLookup::Defined(found)) => Ok(found),
             Some(OperatorLookup::BuiltIn) if verb == "drop" => {
                 let mut types: Vec<String> =
-                    operands.iter().map(|kind| self.eval.text.type_name(*kind)).collect();
+                    operands.iter().map(|ty| self.eval.text.type_name(*ty)).collect();
                 if types.len() == 1 {
                     types.insert(0, "NONE".into());
                 }
@@ -128,8 +129,7 @@ impl Ddl<'_> {
             None => {
                 let name =
                     schema.as_ref().map_or_else(|| symbol.clone(), |schema| format!("{schema}.{symbol}"));
-                let types: Vec<String> =
-                    operands.iter().map(|kind| self.eval.text.type_name(*kind)).collect();
+                let types: Vec<String> = operands.iter().map(|ty| self.eval.text.type_name(*ty)).collect();
                 let description = match types.as_slice() {
                     [left, right] => format!("{left} {name} {right}"),
                     _ => format!("{name} {}", types.join(" ")),

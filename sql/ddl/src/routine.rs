@@ -18,7 +18,7 @@ use cairn_sql_parser::ast::{
 };
 use cairn_sql_planner::bind::{INVALID_DEFINITION, aggregate_warnings};
 use cairn_sql_planner::plan::NewRoutine;
-use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type, TypeKind};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type};
 
 use crate::Ddl;
 
@@ -264,11 +264,7 @@ impl Ddl<'_> {
 
     /// Executes ALTER FUNCTION, PROCEDURE, ROUTINE or AGGREGATE.
     #[boxed]
-    pub async fn alter_routine(
-        &mut self,
-        alter: &AlterRoutine,
-        signature: Option<&[TypeKind]>,
-    ) -> Result<()> {
+    pub async fn alter_routine(&mut self, alter: &AlterRoutine, signature: Option<&[Type]>) -> Result<()> {
         let found = self.find_routine(alter.kind, &alter.routine, signature)?;
         let found = found.ok_or_else(|| self.undefined_routine(alter.kind, &alter.routine, signature))?;
         let Some(found) = self.lock_owned_as(found.id, Descriptor::as_routine).await? else {
@@ -309,7 +305,7 @@ impl Ddl<'_> {
     }
 
     /// Locks a routine name in a schema. Fails if a routine with this signature already has it.
-    async fn claim_routine_name(&mut self, schema: Oid, name: &str, signature: &[TypeKind]) -> Result<()> {
+    async fn claim_routine_name(&mut self, schema: Oid, name: &str, signature: &[Type]) -> Result<()> {
         self.lock_name(schema, name).await?;
         let catalog = self.catalog();
         if find_by_signature(catalog.find_routines(schema, name), signature).is_none() {
@@ -325,7 +321,7 @@ impl Ddl<'_> {
     pub async fn drop_routines(
         &mut self,
         drop: &DropRoutine,
-        signatures: &[Option<Vec<TypeKind>>],
+        signatures: &[Option<Vec<Type>>],
     ) -> Result<()> {
         let mut found = Vec::new();
         for (routine, signature) in drop.routines.iter().zip(signatures) {
@@ -380,7 +376,7 @@ impl Ddl<'_> {
         &self,
         kind: RoutineKind,
         routine: &RoutineName,
-        signature: Option<&[TypeKind]>,
+        signature: Option<&[Type]>,
     ) -> Result<Option<Arc<RoutineDesc>>> {
         let catalog = self.catalog();
         let name = &routine.name;
@@ -428,7 +424,7 @@ impl Ddl<'_> {
         &self,
         kind: RoutineKind,
         routine: &RoutineName,
-        signature: Option<&[TypeKind]>,
+        signature: Option<&[Type]>,
     ) -> SqlError {
         let noun = kind_noun(kind);
         let name = &routine.name.to_string();
@@ -441,13 +437,13 @@ impl Ddl<'_> {
     }
 
     /// Formats a signature without spaces: `f(integer,text)`.
-    fn format_signature_compact(&self, name: &str, signature: &[TypeKind]) -> String {
+    fn format_signature_compact(&self, name: &str, signature: &[Type]) -> String {
         self.format_signature(name, signature).replace(", ", ",")
     }
 
     /// Formats a signature: `f(integer, text)`.
-    fn format_signature(&self, name: &str, signature: &[TypeKind]) -> String {
-        let types: Vec<String> = signature.iter().map(|kind| self.eval.text.type_name(*kind)).collect();
+    fn format_signature(&self, name: &str, signature: &[Type]) -> String {
+        let types: Vec<String> = signature.iter().map(|ty| self.eval.text.type_name(*ty)).collect();
         format!("{name}({})", types.join(", "))
     }
 }

@@ -57,7 +57,7 @@ impl ScalarPrinter<'_> {
 
     fn plain(self, scalar: &Scalar) -> String {
         match scalar {
-            Scalar::Const { value, ty } => constant(value, *ty),
+            Scalar::Const { value, ty } => constant(value, ty.base()),
             Scalar::Column { index, ty } => (self.column)(*index, *ty),
             Scalar::Param { index, .. } => format!("${}", index + 1),
             Scalar::Outer { slot, .. } => format!("$outer{slot}"),

@@ -68,9 +68,9 @@ fn replace_oids(text: &str, context: &TextContext) -> Option<String> {
         }
         let named = i >= 2 && is(i - 2, TYPES_BY_OID) && is(i - 1, ".") && token.kind == TokenKind::Quoted;
         let oid = named.then(|| identifier(text, *token).ok()?.parse().ok()).flatten();
-        let Some(kind) = oid.and_then(|oid| context.type_of(oid)) else { continue };
+        let Some(ty) = oid.and_then(|oid| context.type_of(oid)) else { continue };
         let is_array = is(i + 1, "[") && is(i + 2, "]");
-        let ty = Type::new(if is_array { kind.array()? } else { kind });
+        let ty = if is_array { ty.array()? } else { ty };
         let literal = i.checked_sub(4).filter(|at| is(at + 1, "::")).map(|at| tokens[at]);
         match literal.and_then(|literal| Some((literal, format_constant(text, literal, ty, context)?))) {
             Some((literal, value)) => {

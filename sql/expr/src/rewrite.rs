@@ -1,7 +1,7 @@
 //! Helpers on [`Scalar`] for the binder and the optimizer: traversal, column remapping,
 //! substitution, volatility checks and structural equality.
 
-use cairn_sql_types::{Datum, Type, TypeKind, interrupt};
+use cairn_sql_types::{Datum, Oid, Type, TypeKind, interrupt};
 
 use crate::Scalar;
 use crate::func::{Volatility, is_immutable_io_cast};
@@ -118,6 +118,14 @@ impl Scalar {
         self
     }
 
+    /// Relabels the expression with a domain over its type, or with its base type for `None`. This
+    /// checks no constraint.
+    #[must_use]
+    pub fn with_domain(self, domain: Option<Oid>) -> Scalar {
+        let ty = self.ty().with_domain(domain);
+        self.retyped(ty)
+    }
+
     /// Returns the body of a `Let` with its values substituted. Returns `None` if this is not a
     /// `Let`, or if a value is volatile and so must not be evaluated twice.
     pub fn inline_let(&self) -> Option<Scalar> {
@@ -197,19 +205,19 @@ impl Scalar {
         calls
     }
 
-    /// Returns whether two expressions are structurally equal, ignoring source positions.
-    /// Subqueries never compare equal.
+    /// Returns whether two expressions are structurally equal, ignoring source positions and
+    /// relabeling between a domain and its base type. Subqueries never compare equal.
     pub fn is_same(&self, other: &Scalar) -> bool {
         let same_node = match (self, other) {
             (Scalar::Const { value: a, ty: s }, Scalar::Const { value: b, ty: t }) => {
                 // Formatting hundreds of floats would dominate the planning of a vector search.
                 if let (Datum::Vector(a), Datum::Vector(b)) = (a, b) {
                     let bits = |(index, value): (usize, f32)| (index, value.to_bits());
-                    return s == t
+                    return s.base() == t.base()
                         && a.dimensions() == b.dimensions()
                         && a.elements().map(bits).eq(b.elements().map(bits));
                 }
-                return s == t && format!("{a:?}") == format!("{b:?}");
+                return s.base() == t.base() && format!("{a:?}") == format!("{b:?}");
             }
             (Scalar::Column { index: a, ty: s }, Scalar::Column { index: b, ty: t })
             | (Scalar::Param { index: a, ty: s }, Scalar::Param { index: b, ty: t })
@@ -220,11 +228,13 @@ impl Scalar {
             (Scalar::Let { values: a, .. }, Scalar::Let { values: b, .. }) => a.len() == b.len(),
             (Scalar::Subquery { .. }, _) => false,
             (Scalar::Call { function: f, ty: s, .. }, Scalar::Call { function: g, ty: t, .. }) => {
-                std::ptr::eq(*f, *g) && s == t
+                std::ptr::eq(*f, *g) && s.base() == t.base()
             }
             (Scalar::Routine { called: f, ty: s, .. }, Scalar::Routine { called: g, ty: t, .. }) => {
-                let is_same_collation = |(a, b): (&Type, &Type)| a.collation_oid() == b.collation_oid();
-                f.desc.id() == g.desc.id() && s == t && f.args.iter().zip(&g.args).all(is_same_collation)
+                let is_alike = |(a, b): (&Type, &Type)| {
+                    a.collation_oid() == b.collation_oid() && a.domain() == b.domain()
+                };
+                f.desc.id() == g.desc.id() && s.base() == t.base() && f.args.iter().zip(&g.args).all(is_alike)
             }
             (Scalar::InList { equals: f, .. }, Scalar::InList { equals: g, .. }) => std::ptr::eq(*f, *g),
             (Scalar::AnyArray { operator: f, all: a, .. }, Scalar::AnyArray { operator: g, all: b, .. }) => {

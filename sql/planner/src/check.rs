@@ -19,7 +19,7 @@ use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::{ids, key, large_value};
 use cairn_sql_catalog::{Catalog, TableDesc, codec};
 use cairn_sql_types::regconfig::{Configuration, Dictionary, SearchKind};
-use cairn_sql_types::{Datum, Domain, EnumLabels, Field, ObjectNames, SqlError, TextContext, TypeKind};
+use cairn_sql_types::{Datum, Domain, EnumLabels, Field, ObjectNames, SqlError, TextContext, Type};
 use hashbrown::HashSet;
 
 use crate::bind::Binder;
@@ -98,7 +98,7 @@ impl ObjectNames for StoredNames {
         None
     }
 
-    fn type_of(&self, oid: u32) -> Option<TypeKind> {
+    fn type_of(&self, oid: u32) -> Option<Type> {
         self.0.type_of(oid)
     }
 

@@ -38,7 +38,7 @@ use cairn_sql_types::batch::Batch;
 use cairn_sql_types::context::ObjectNames;
 use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::regconfig::{Configuration, Dictionary, SearchKind};
-use cairn_sql_types::{Datum, Domain, EnumLabels, Field, Oid, StoredCode, TextContext, TypeKind, domain};
+use cairn_sql_types::{Datum, Domain, EnumLabels, Field, Oid, StoredCode, TextContext, Type, TypeKind};
 use cairn_txn::{Db, LockEntry};
 use parking_lot::Mutex;
 
@@ -535,7 +535,7 @@ impl ObjectNames for SessionCatalogSource {
     }
 
     fn schema_of(&self, oid: u32) -> Option<u32> {
-        let element = self.type_of(oid).and_then(|kind| kind.element()).map(|element| element.oid());
+        let element = self.type_of(oid).and_then(|ty| ty.kind.element()).map(|element| element.oid());
         let mut candidates = [oid, TypeKind::row_type_table(oid)].into_iter().chain(element);
         candidates.find_map(|oid| Some(self.0.catalog.get(oid)?.schema))
     }
@@ -605,27 +605,23 @@ impl ObjectNames for SessionCatalogSource {
         self.0.catalog.roles.find(name).map(|role| role.id)
     }
 
-    fn type_of(&self, oid: u32) -> Option<TypeKind> {
-        let of_rows = || {
-            let kind = self.row_type_relation(TypeKind::row_type_table(oid))?.row_type();
-            if kind.oid() == oid { Some(kind) } else { kind.array() }
+    fn type_of(&self, oid: u32) -> Option<Type> {
+        // The array types of row types and domains have derived OIDs.
+        let derived = || {
+            let id = TypeKind::row_type_table(oid);
+            let of_rows = || Some(Type::new(self.row_type_relation(id)?.row_type()));
+            let ty =
+                of_rows().or_else(|| Some(self.defined_type(id).filter(|ty| ty.domain().is_some())?.ty()))?;
+            if id == oid { Some(ty) } else { ty.array() }
         };
-        let of_domain = || self.domain(domain::split_oid(oid).0)?.base.kind.array();
-        self.0.catalog.type_of(oid).or_else(of_rows).or_else(of_domain)
+        self.0.catalog.type_of(oid).or_else(derived)
     }
 
-    fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
-        match self.find_type(schema, name)? {
-            NamedType::Defined(ty) => ty.domain().is_none().then(|| ty.type_kind()),
-            NamedType::Row(relation) => Some(relation.row_type()),
-        }
-    }
-
-    fn domain_by_name(&self, schema: Option<&str>, name: &str) -> Option<u32> {
-        match self.find_type(schema, name)? {
-            NamedType::Defined(ty) => ty.domain().map(|_| ty.id),
-            NamedType::Row(_) => None,
-        }
+    fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<Type> {
+        Some(match self.find_type(schema, name)? {
+            NamedType::Defined(desc) => desc.ty(),
+            NamedType::Row(relation) => relation.row_type().into(),
+        })
     }
 
     fn domain(&self, oid: u32) -> Option<&Domain> {
@@ -668,12 +664,12 @@ impl ObjectNames for SessionCatalogSource {
         found.iter().map(|found| (found.id, found.definition.input_oids())).collect()
     }
 
-    fn operator(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
+    fn operator(&self, oid: u32) -> Option<(String, Vec<Type>)> {
         let found = self.0.catalog.operator(oid)?;
         Some((self.names().display_name(found), found.definition.operands()))
     }
 
-    fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<TypeKind>)> {
+    fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<Type>)> {
         let found = self.names().operators(schema, symbol);
         found.iter().map(|found| (found.id, found.definition.operands())).collect()
     }

@@ -33,7 +33,6 @@ pub(crate) struct RelationColumn {
     /// Attribute number that clients see.
     pub ordinal: i16,
     pub ty: Type,
-    pub domain: Option<Oid>,
     pub not_null: bool,
     pub has_default: bool,
     pub default: Option<String>,
@@ -100,7 +99,6 @@ impl Relation {
             number: number as i16,
             ordinal: number as i16,
             ty,
-            domain: None,
             not_null: false,
             has_default: false,
             default: None,
@@ -120,7 +118,6 @@ impl Relation {
                     number: c.attnum,
                     ordinal: t.client_attnum(c.attnum),
                     ty: c.ty,
-                    domain: c.domain,
                     not_null: c.not_null,
                     has_default: default.is_some(),
                     default,
@@ -154,7 +151,6 @@ impl Relation {
             Relation::Composite(t) => {
                 let fields = t.fields().unwrap_or_default().iter().zip(1..);
                 let column = |(field, number): (&Field, usize)| RelationColumn {
-                    domain: field.domain,
                     ..plain(&field.name, number, field.ty)
                 };
                 fields.map(column).collect()

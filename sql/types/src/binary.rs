@@ -252,8 +252,7 @@ pub fn read_binary(input: &[u8], ty: Type, context: &TextContext) -> Result<Datu
         Repr::Oid => Datum::Oid(u32::from_be_bytes(fixed_bytes(input)?)),
         Repr::Enum => Datum::Enum(parse_label(validate_utf8(input)?, ty.kind, context)?),
         Repr::Array => {
-            let kind = ty.kind.element().expect("array type has an element type");
-            read_array(input, ty.kind, Type { kind, ..ty }, context)?
+            read_array(input, ty.kind, ty.element().expect("array type has an element type"), context)?
         }
         Repr::Pseudo if ty.kind == TypeKind::Void => Datum::text(""),
         Repr::Record => read_record(input, ty.kind, context)?,
@@ -285,7 +284,7 @@ fn read_array(input: &[u8], array_kind: TypeKind, element: Type, context: &TextC
             SqlState::DATATYPE_MISMATCH,
             format!(
                 "binary data has array element type {oid} ({}) instead of expected {} ({})",
-                context.type_of(oid).map_or("???".to_owned(), |kind| context.type_name(kind)),
+                context.type_of(oid).map_or("???".to_owned(), |ty| context.type_name(ty)),
                 element.oid(),
                 context.type_name(element.kind)
             ),
@@ -365,7 +364,7 @@ fn read_record(input: &[u8], kind: TypeKind, context: &TextContext) -> Result<Da
         if is_type_mismatch(oid, field.ty.oid()) {
             return mismatch(format!(
                 "binary data has type {oid} ({}) instead of expected {} ({}) in record column {}",
-                context.type_of(oid).map_or("???".to_owned(), |kind| context.type_name(kind)),
+                context.type_of(oid).map_or("???".to_owned(), |ty| context.type_name(ty)),
                 field.ty.oid(),
                 context.type_name(field.ty.kind),
                 i + 1
@@ -379,7 +378,7 @@ fn read_record(input: &[u8], kind: TypeKind, context: &TextContext) -> Result<Da
                 read_binary(take(len)?, field.ty, context)?
             }
         };
-        values.push((field.ty.kind, context.check_domain(value, field.domain)?));
+        values.push((field.ty.kind, context.check_domain(value, field.ty)?));
     }
     if !rest.is_empty() {
         return Err(wrong_format());

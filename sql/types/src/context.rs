@@ -7,7 +7,7 @@ use std::sync::Arc;
 use jiff::tz::TimeZone;
 
 use crate::regconfig::{Configuration, Dictionary, SearchKind};
-use crate::{Datum, Domain, EnumLabels, Field, Result, Type, TypeKind, domain, name};
+use crate::{Datum, Domain, EnumLabels, Field, Result, Type, TypeKind, name};
 
 /// Catalog lookups for type input and output. Returned names are schema-qualified unless the object
 /// is visible in the search path.
@@ -20,13 +20,13 @@ pub trait ObjectNames: Send + Sync {
     fn schema_oid(&self, name: &str) -> Option<u32>;
     fn role_name(&self, oid: u32) -> Option<String>;
     fn role_oid(&self, name: &str) -> Option<u32>;
-    /// Looks up a user-defined type or array type by OID. For a domain, returns the base type.
-    fn type_of(&self, oid: u32) -> Option<TypeKind> {
+    /// Looks up a user-defined type or array type by OID.
+    fn type_of(&self, oid: u32) -> Option<Type> {
         let _ = oid;
         None
     }
-    /// Looks up a user-defined type by name. Does not find domains.
-    fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
+    /// Looks up a user-defined type by name.
+    fn type_by_name(&self, schema: Option<&str>, name: &str) -> Option<Type> {
         let _ = (schema, name);
         None
     }
@@ -54,11 +54,7 @@ pub trait ObjectNames: Send + Sync {
         let _ = oid;
         None
     }
-    /// Looks up a domain's OID by name.
-    fn domain_by_name(&self, schema: Option<&str>, name: &str) -> Option<u32> {
-        let _ = (schema, name);
-        None
-    }
+    /// Returns the definition of a domain.
     fn domain(&self, oid: u32) -> Option<&Domain> {
         let _ = oid;
         None
@@ -89,12 +85,12 @@ pub trait ObjectNames: Send + Sync {
         Vec::new()
     }
     /// Returns the symbol and operand types of a user-defined operator.
-    fn operator(&self, oid: u32) -> Option<(String, Vec<TypeKind>)> {
+    fn operator(&self, oid: u32) -> Option<(String, Vec<Type>)> {
         let _ = oid;
         None
     }
     /// Returns the OID and operand types of each user-defined operator with this symbol.
-    fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<TypeKind>)> {
+    fn operators_by_symbol(&self, schema: Option<&str>, symbol: &str) -> Vec<(u32, Vec<Type>)> {
         let _ = (schema, symbol);
         Vec::new()
     }
@@ -231,8 +227,8 @@ impl TextContext {
     }
 
     /// Looks up a built-in or user-defined type by OID.
-    pub fn type_of(&self, oid: u32) -> Option<TypeKind> {
-        TypeKind::from_oid(oid).or_else(|| self.names.as_ref()?.type_of(oid))
+    pub fn type_of(&self, oid: u32) -> Option<Type> {
+        TypeKind::from_oid(oid).map(Type::new).or_else(|| self.names.as_ref()?.type_of(oid))
     }
 
     pub fn schema_name(&self, oid: u32) -> Option<String> {
@@ -263,16 +259,6 @@ impl TextContext {
         self.names.as_ref().is_none_or(|names| names.can_read_column(table, attnum))
     }
 
-    /// Returns the name of a domain or of a domain's array type.
-    pub fn domain_name(&self, oid: u32) -> Option<String> {
-        let names = self.names.as_ref()?;
-        let (oid, is_array) = domain::split_oid(oid);
-        names
-            .domain(oid)
-            .and_then(|_| names.type_name(oid))
-            .map(|name| if is_array { name + "[]" } else { name })
-    }
-
     /// Returns a user-defined operator as written in an expression: the symbol, or
     /// `OPERATOR(schema.symbol)`.
     pub fn operator_name(&self, oid: u32) -> Option<String> {
@@ -286,10 +272,11 @@ impl TextContext {
         self.names.as_ref().filter(|_| !self.is_stored)?.labels(kind.oid())
     }
 
-    /// Checks `value` against `domain`, if given, and returns it. For a domain's array type, checks
-    /// each element.
-    pub fn check_domain(&self, value: Datum, domain: Option<u32>) -> Result<Datum> {
-        if let (Some((domain, is_array)), Some(names)) = (domain.map(domain::split_oid), &self.names) {
+    /// Returns `value` if it satisfies the constraints of `ty`, which may be a domain or an array
+    /// of one. The constraints cannot call user-defined functions that need a session.
+    pub fn check_domain(&self, value: Datum, ty: Type) -> Result<Datum> {
+        if let (Some(_), Some(names)) = (ty.domain(), &self.names) {
+            let (domain, is_array) = ty.named_oid();
             match &value {
                 _ if !is_array => names.check_domain(domain, &value)?,
                 Datum::Array(array) => {

@@ -1,19 +1,20 @@
 //! Domains (`CREATE DOMAIN`): a base type with additional constraints.
 //!
-//! Domains matter only during name resolution and value input. Columns, expressions and results
-//! have the base type, so the rest of the system need not know about domains. An array of a domain
-//! is treated as a domain over the base type's array type, with the constraint that every element
-//! satisfies the element domain. It has an OID but no descriptor.
+//! A [`Type`] identifies its domain, and its `kind` is that of the base type. Code that processes
+//! values dispatches on `kind`, so it need not know about domains. An array of a domain is treated
+//! as a domain over the base type's array type, with the constraint that every element satisfies
+//! the element domain. It has an OID but no descriptor.
+//!
+//! An expression of a domain type is not checked again when it is assigned to that domain. Code
+//! that builds a new value must therefore give it the base type, and then coerce it.
 
-use crate::{Type, TypeKind};
+use crate::{Oid, Type, TypeKind};
 
 /// The definition of a domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domain {
-    /// The underlying type, which is never a domain. It has the domain's collation.
+    /// The underlying type, which may be another domain. It has the domain's collation.
     pub base: Type,
-    /// OID of the parent domain, if this domain is defined over another one.
-    pub parent_domain: Option<u32>,
     /// NOT NULL.
     pub not_null: bool,
     /// DEFAULT, as SQL text.
@@ -32,14 +33,27 @@ pub struct DomainCheck {
     pub validated: bool,
 }
 
-/// Returns the OID of a domain's array type. It is derived in the same way as for a table's row
-/// type.
-pub fn array_oid(domain: u32) -> u32 {
-    TypeKind::row_type(domain).array().map_or(0, TypeKind::oid)
+impl Type {
+    /// Returns the OID of the type if it is a domain or an array of a domain.
+    pub fn domain(self) -> Option<Oid> {
+        (self.domain != 0).then_some(self.domain)
+    }
+
+    /// Returns the domain over this type with the given OID, or the base type for `None`.
+    #[must_use]
+    pub fn with_domain(self, domain: Option<Oid>) -> Type {
+        Type { domain: domain.unwrap_or(0), ..self }
+    }
+
+    /// Returns the type with all levels of domains removed, like PostgreSQL's `getBaseType`. An
+    /// array of a domain becomes an array of the base type.
+    #[must_use]
+    pub fn base(self) -> Type {
+        self.with_domain(None)
+    }
 }
 
-/// Splits the OID of a domain or of its array type into the domain's OID and an "is array" flag.
-pub fn split_oid(oid: u32) -> (u32, bool) {
-    let domain = TypeKind::row_type_table(oid);
-    (domain, domain != oid)
+/// Returns the OID of a domain's array type, which is derived as for a table's row type.
+pub fn array_oid(domain: u32) -> u32 {
+    TypeKind::row_type(domain).array().map_or(0, TypeKind::oid)
 }

@@ -171,7 +171,7 @@ impl Encoding {
                 out.extend(oid.to_be_bytes());
                 part = match &mut fields {
                     Some(fields) => fields.next().map(|field| field.ty.kind),
-                    None => context.type_of(oid),
+                    None => context.type_of(oid).map(|ty| ty.kind),
                 };
             }
             let length = take_u32(&mut rest)?;

@@ -70,14 +70,18 @@ pub use range::Multirange;
 pub use record::{Field, Record};
 pub use text::{parse_text, text_for_message, text_of, write_text};
 
-/// A type with its type modifier (PostgreSQL's `atttypmod`).
+/// A type with its type modifier (PostgreSQL's `atttypmod`). It can be a [`domain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Type {
+    /// Determines how values are stored and processed. It is never a domain.
     pub kind: TypeKind,
     /// Length, precision and scale in PostgreSQL's typmod encoding, or -1 for none.
     pub modifier: i32,
     /// The collation of a column or expression of this type. Comparisons of types ignore it.
     pub collation: collation::Derivation,
+    /// OID of the domain or of the array type of a domain, or 0. The other fields then describe the
+    /// base type. It is private so that a type derived from this one cannot inherit it by accident.
+    domain: Oid,
 }
 
 impl Type {
@@ -88,11 +92,44 @@ impl Type {
 
     /// Creates a type with its own default collation.
     pub const fn with_modifier(kind: TypeKind, modifier: i32) -> Type {
-        Type { kind, modifier, collation: collation::Derivation::OF_TYPE }
+        Type { kind, modifier, collation: collation::Derivation::OF_TYPE, domain: 0 }
     }
 
-    pub const fn oid(self) -> u32 {
-        self.kind.oid()
+    /// Returns the OID of the type in `pg_type`. For a domain, it differs from that of `kind`.
+    pub const fn oid(self) -> Oid {
+        if self.domain == 0 { self.kind.oid() } else { self.domain }
+    }
+
+    /// Returns the type without modifier and collation, as it appears in a signature.
+    #[must_use]
+    pub const fn unmodified(self) -> Type {
+        Type { domain: self.domain, ..Type::new(self.kind) }
+    }
+
+    /// Returns another type with the same modifier and collation. If `kind` differs, the result is
+    /// not a domain.
+    #[must_use]
+    pub fn with_kind(self, kind: TypeKind) -> Type {
+        if kind == self.kind { self } else { Type { kind, ..self.base() } }
+    }
+
+    /// Returns the element type, or `None` unless this is an array type or a domain over one.
+    pub fn element(self) -> Option<Type> {
+        let domain = Some(TypeKind::row_type_table(self.domain)).filter(|oid| *oid != self.domain);
+        Some(self.with_kind(self.kind.element()?).with_domain(domain))
+    }
+
+    /// Returns the array type of this type, or `None` if it has none or its values are arrays.
+    pub fn array(self) -> Option<Type> {
+        Some(self.with_kind(self.kind.array()?).with_domain(self.domain().map(domain::array_oid)))
+    }
+
+    /// Returns the OID of the type that SQL names to refer to this one, and whether `[]` follows.
+    pub fn named_oid(self) -> (Oid, bool) {
+        match self.element().filter(|element| element.array() == Some(self)) {
+            Some(element) => (element.oid(), true),
+            None => (self.oid(), false),
+        }
     }
 }
 

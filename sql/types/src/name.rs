@@ -32,9 +32,14 @@ pub fn operator_by_oid(oid: u32, symbol: &str) -> String {
 
 /// Formats a built-in type and its modifier as PostgreSQL does: `character varying(20)`.
 /// User-defined types are printed by OID. Use [`crate::TextContext::type_name`] to get their names
-/// from the catalog.
+/// from the catalog. A domain is printed as its base type.
 pub fn format_type(ty: Type) -> String {
-    format_type_with_names(ty, None)
+    format_type_with_names(ty.base(), None)
+}
+
+/// Returns the name of a type in stored SQL text. Unlike [`format_type`], this keeps a domain.
+pub fn stored_type_name(ty: Type) -> String {
+    if ty.domain().is_some() { format_type_with_names(ty, None) } else { ty.to_string() }
 }
 
 /// Formats a built-in type when no modifier is known. Unlike [`format_type`], this prints
@@ -49,6 +54,11 @@ pub fn bare_name(kind: TypeKind) -> String {
 }
 
 pub(crate) fn format_type_with_names(ty: Type, names: Option<&dyn ObjectNames>) -> String {
+    if ty.domain().is_some() {
+        let (oid, is_array) = ty.named_oid();
+        let name = names.and_then(|names| names.type_name(oid)).unwrap_or_else(|| type_by_oid(oid));
+        return if is_array { name + "[]" } else { name };
+    }
     let (base, array) = match ty.kind.element() {
         Some(element) if element.array() == Some(ty.kind) => (element, "[]"),
         _ => (ty.kind, ""),
@@ -151,13 +161,16 @@ pub fn parse_type(input: &str, names: Option<&dyn ObjectNames>) -> Option<Type> 
         let array = || names?.type_by_name(schema, name.strip_prefix('_')?)?.array();
         names?.type_by_name(schema, name).or_else(array)
     };
-    let kind = builtin.filter(|kind| !kind.is_extension()).or_else(user_defined).or(builtin)?;
-    let modifier = match (kind, arguments.is_empty()) {
+    let builtin = builtin.map(Type::new);
+    let ty = builtin.filter(|ty| !ty.kind.is_extension()).or_else(user_defined).or(builtin)?;
+    let modifier = match (ty.kind, arguments.is_empty()) {
+        _ if ty.domain().is_some() => arguments.is_empty().then_some(ty.modifier)?,
         (TypeKind::Bpchar, true) if !name.starts_with('"') && !name.ends_with("bpchar") => {
             modifier::parse(Bpchar, &[1]).ok()?
         }
         (_, true) => -1,
-        (_, false) => modifier::parse(kind, &arguments).ok()?,
+        (_, false) => modifier::parse(ty.kind, &arguments).ok()?,
     };
-    Some(Type::with_modifier(if array { kind.array()? } else { kind }, modifier))
+    let ty = Type { modifier, ..ty };
+    if array { ty.array() } else { Some(ty) }
 }

@@ -96,14 +96,11 @@ impl Datum {
 pub struct Field {
     pub name: String,
     pub ty: Type,
-    /// OID of the field's domain, if it has one.
-    pub domain: Option<u32>,
 }
 
 impl Field {
-    /// Creates a field without a domain.
     pub fn new(name: impl Into<String>, ty: Type) -> Field {
-        Field { name: name.into(), ty: ty.referenced(), domain: None }
+        Field { name: name.into(), ty: ty.referenced() }
     }
 }
 
@@ -120,7 +117,7 @@ impl RecordTypes {
     pub fn register(&self, fields: &[Field]) -> Type {
         // The comparison of fields ignores their collations.
         fn identity(field: &Field) -> impl Hash + Eq {
-            (&field.name, field.ty.oid(), field.ty.modifier, field.ty.collation_oid(), field.domain)
+            (&field.name, field.ty.oid(), field.ty.modifier, field.ty.collation_oid())
         }
         let mut hasher = DefaultHasher::new();
         fields.iter().for_each(|field| identity(field).hash(&mut hasher));
@@ -209,7 +206,7 @@ pub fn parse(input: &str, kind: TypeKind, context: &TextContext) -> Result<Datum
             None => Datum::Null,
             Some(text) => parse_text(&text, field.ty, context)?,
         };
-        values.push((field.ty.kind, context.check_domain(value, field.domain)?));
+        values.push((field.ty.kind, context.check_domain(value, field.ty)?));
     }
     let rest = rest.strip_prefix(')').ok_or_else(|| malformed("Too many columns."))?;
     if !rest.trim_matches(BLANKS).is_empty() {

@@ -6,19 +6,17 @@ use std::sync::{LazyLock, OnceLock};
 
 use crate::bootstrap::{self, BootstrapTable};
 use crate::keyword::quote_identifier;
-use crate::{Result, SqlError, SqlState, TextContext, TypeKind};
+use crate::{Result, SqlError, SqlState, TextContext, Type, TypeKind};
 
 /// Returns the text form, or `None` if no function or operator has this OID.
 pub fn format(oid: u32, kind: TypeKind, context: &TextContext) -> Option<String> {
     if let Some((name, args)) = context.names.as_ref().and_then(|names| names.routine(oid)) {
-        let type_name = |oid| {
-            context.domain_name(oid).or_else(|| context.type_of(oid).map(|kind| context.type_name(kind)))
-        };
+        let type_name = |oid| context.type_of(oid).map(|ty| context.type_name(ty));
         let args = args.into_iter().map(type_name).collect::<Option<Vec<_>>>()?;
         return Some(if kind == TypeKind::Regproc { name } else { format!("{name}({})", args.join(",")) });
     }
     if let Some((name, args)) = context.names.as_ref().and_then(|names| names.operator(oid)) {
-        let mut args: Vec<String> = args.into_iter().map(|kind| context.type_name(kind)).collect();
+        let mut args: Vec<String> = args.into_iter().map(|ty| context.type_name(ty)).collect();
         if args.len() == 1 {
             args.insert(0, "NONE".into());
         }
@@ -65,9 +63,8 @@ pub fn parse(text: &str, kind: TypeKind, context: &TextContext) -> Result<u32> {
             name.rsplit_once('.').map_or((None, name), |(schema, symbol)| (Some(schema), symbol));
         let mut user_defined =
             names.operators_by_symbol(schema.map(|schema| schema.trim_matches('"')), symbol);
-        let same_types = |types: &[TypeKind], args: &Vec<u32>| {
-            types.iter().map(|kind| kind.oid()).eq(args.iter().copied())
-        };
+        let same_types =
+            |types: &[Type], args: &Vec<u32>| types.iter().map(|ty| ty.oid()).eq(args.iter().copied());
         user_defined.retain(|(_, types)| args.as_ref().is_none_or(|args| same_types(types, args)));
         if let [(oid, _)] = user_defined[..] {
             return Ok(oid);

@@ -163,14 +163,14 @@ fn write_oid(oid: u32, kind: TypeKind, context: &TextContext, out: &mut Vec<u8>)
         TypeKind::Regoper | TypeKind::Regoperator if oid == 0 => None,
         _ if oid == 0 => Some("-".to_owned()),
         TypeKind::Regclass => names.and_then(|n| n.relation_name(oid)),
-        TypeKind::Regtype => context.domain_name(oid).or_else(|| {
-            context.type_of(oid).map(|k| match k {
-                // `regtype` has no modifier, so print the plain SQL name.
-                TypeKind::Bpchar | TypeKind::BpcharArray | TypeKind::Bit | TypeKind::BitArray => {
-                    crate::bare_name(k)
-                }
-                _ => context.type_name(k),
-            })
+        TypeKind::Regtype => context.type_of(oid).map(|ty| match ty.kind {
+            // `regtype` has no modifier, so print the plain SQL name.
+            TypeKind::Bpchar | TypeKind::BpcharArray | TypeKind::Bit | TypeKind::BitArray
+                if ty.domain().is_none() =>
+            {
+                crate::bare_name(ty.kind)
+            }
+            _ => context.type_name(ty),
         }),
         TypeKind::Regproc | TypeKind::Regprocedure | TypeKind::Regoper | TypeKind::Regoperator => {
             regproc::format(oid, kind, context)
@@ -367,17 +367,8 @@ pub fn split_name(input: &str) -> Option<Vec<String>> {
     }
 }
 
-/// Resolves a type name to its OID. A domain is not reduced to its base type.
+/// Resolves a type name to its OID.
 pub(crate) fn parse_type_oid(text: &str, context: &TextContext) -> Result<u32> {
-    let element = text.trim_end().strip_suffix("[]");
-    let domain = split_name(element.unwrap_or(text)).and_then(|parts| match parts.as_slice() {
-        [name] => context.names.as_ref()?.domain_by_name(None, name),
-        [schema, name] => context.names.as_ref()?.domain_by_name(Some(schema), name),
-        _ => None,
-    });
-    if let Some(domain) = domain {
-        return Ok(if element.is_some() { crate::domain::array_oid(domain) } else { domain });
-    }
     match name::parse_type(text, context.names.as_deref()) {
         Some(ty) => Ok(ty.oid()),
         None => Err(SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{text}\" does not exist"))),

@@ -4,19 +4,31 @@ use cairn_sql_parser::ast::CastContext;
 use cairn_sql_types::{Result, SqlError, TypeKind};
 
 use super::{Renumbering, corrupt, decode_type, encode_type};
+use crate::Descriptor;
 use crate::descriptor::aggregate::{AggregateDesc, Transition};
 use crate::descriptor::cast::{CastDefinition, UserCastMethod};
 use crate::descriptor::function_ref::FunctionRef;
 use crate::descriptor::operator::OperatorDefinition;
 use crate::proto::{
-    StoredAggregate, StoredCast, StoredColumn, StoredFunction, StoredOperator, StoredOperatorName,
-    StoredTransition,
+    StoredAggregate, StoredCast, StoredFunction, StoredOperator, StoredOperatorName, StoredTransition,
 };
 
 const CONTEXTS: [CastContext; 3] = [CastContext::Implicit, CastContext::Assignment, CastContext::Explicit];
 
-fn encode_kind(kind: TypeKind) -> StoredColumn {
-    encode_type(kind.into())
+/// Returns whether an operator, a cast or the state of an aggregate has a domain type. A binary
+/// that reads only older formats would take that for the base type.
+pub(super) fn has_domains(object: &Descriptor) -> bool {
+    let types = match object {
+        Descriptor::Operator(operator) => {
+            [operator.definition.operands(), vec![operator.definition.result]].concat()
+        }
+        Descriptor::Cast(cast) => vec![cast.definition.from, cast.definition.to],
+        Descriptor::Routine(routine) => {
+            routine.definition.aggregate.iter().flat_map(AggregateDesc::state_types).collect()
+        }
+        _ => Vec::new(),
+    };
+    types.iter().any(|ty| ty.domain().is_some())
 }
 
 impl From<&FunctionRef> for StoredFunction {
@@ -113,9 +125,9 @@ impl From<&OperatorDefinition> for StoredOperator {
         let symbol =
             |(schema, symbol): &(u32, String)| StoredOperatorName { schema: *schema, symbol: symbol.clone() };
         StoredOperator {
-            left: operator.left.map(encode_kind),
-            right: encode_kind(operator.right),
-            result: encode_kind(operator.result),
+            left: operator.left.map(encode_type),
+            right: encode_type(operator.right),
+            result: encode_type(operator.result),
             function: (&operator.function).into(),
             commutator: operator.commutator.as_ref().map(symbol),
             negator: operator.negator.as_ref().map(symbol),
@@ -133,9 +145,9 @@ impl TryFrom<StoredOperator> for OperatorDefinition {
     fn try_from(stored: StoredOperator) -> Result<OperatorDefinition> {
         let symbol = |named: StoredOperatorName| (named.schema, named.symbol);
         Ok(OperatorDefinition {
-            left: stored.left.map(|left| Ok::<_, SqlError>(decode_type(&left)?.kind)).transpose()?,
-            right: decode_type(&stored.right)?.kind,
-            result: decode_type(&stored.result)?.kind,
+            left: stored.left.as_ref().map(decode_type).transpose()?,
+            right: decode_type(&stored.right)?,
+            result: decode_type(&stored.result)?,
             function: stored.function.try_into()?,
             commutator: stored.commutator.map(symbol),
             negator: stored.negator.map(symbol),
@@ -151,8 +163,8 @@ impl From<&CastDefinition> for StoredCast {
     fn from(cast: &CastDefinition) -> StoredCast {
         let context = CONTEXTS.iter().position(|context| *context == cast.context);
         StoredCast {
-            from: encode_kind(cast.from),
-            to: encode_kind(cast.to),
+            from: encode_type(cast.from),
+            to: encode_type(cast.to),
             context: context.expect("CONTEXTS lists every cast context") as u32,
             function: match &cast.method {
                 UserCastMethod::Function(function) => Some(function.into()),
@@ -169,8 +181,8 @@ impl TryFrom<StoredCast> for CastDefinition {
     fn try_from(stored: StoredCast) -> Result<CastDefinition> {
         let context = CONTEXTS.get(stored.context as usize).copied();
         Ok(CastDefinition {
-            from: decode_type(&stored.from)?.kind,
-            to: decode_type(&stored.to)?.kind,
+            from: decode_type(&stored.from)?,
+            to: decode_type(&stored.to)?,
             context: context.ok_or_else(|| corrupt("unknown cast context"))?,
             method: match decode_function(stored.function)? {
                 Some(function) => UserCastMethod::Function(function),

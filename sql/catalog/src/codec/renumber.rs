@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_sql_types::{Datum, Oid, Record, Result, TypeKind};
+use cairn_sql_types::{Datum, Oid, Record, Result, Type, TypeKind};
 use prost::Message;
 
 use super::{corrupt, decode, decode_part, encode, encode_part};
@@ -150,6 +150,13 @@ impl Renumbering {
         self.map_oids(stored.default_privileges.iter_mut().map(|defaults| &mut defaults.id));
         stored.comments.iter_mut().try_for_each(|comment| self.map_part(&mut comment.part))?;
         stored.grants.iter_mut().try_for_each(|grants| self.map_part(&mut grants.part))
+    }
+
+    /// Renumbers a type, which may be a domain. The result has no modifier or collation.
+    pub fn map_type(&self, ty: Type) -> Type {
+        let mut domain = ty.domain();
+        self.map_oids(&mut domain);
+        Type::new(self.map_kind(ty.kind)).with_domain(domain)
     }
 
     /// Renumbers the OID of an object or of its container. Unlike `map_oid`, this also maps OIDs

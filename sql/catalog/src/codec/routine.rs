@@ -32,7 +32,6 @@ impl From<&RoutineDefinition> for StoredRoutine {
         let arg = |arg: &ArgDesc| StoredColumn {
             name: arg.name.clone(),
             default_text: arg.default.clone(),
-            domain: arg.domain.unwrap_or(0),
             ..encode_type(arg.ty)
         };
         let result = &routine.result;
@@ -40,7 +39,7 @@ impl From<&RoutineDefinition> for StoredRoutine {
             is_procedure: routine.is_procedure,
             args: routine.args.iter().map(arg).collect(),
             modes: routine.args.iter().map(|arg| char::from(arg.mode.letter())).collect(),
-            result: Some(StoredColumn { domain: result.domain.unwrap_or(0), ..encode_type(result.ty) }),
+            result: Some(encode_type(result.ty)),
             is_set: result.is_set,
             language: encode_variant(&LANGUAGES, &routine.language),
             volatility: encode_variant(&VOLATILITIES, &routine.volatility),
@@ -73,7 +72,6 @@ impl TryFrom<StoredRoutine> for RoutineDefinition {
                 name: arg.name.clone(),
                 mode: mode.ok_or_else(|| corrupt("unknown argument mode"))?,
                 ty: decode_type(arg)?,
-                domain: (arg.domain != 0).then_some(arg.domain),
                 default: arg.default_text.clone(),
             })
         });
@@ -81,11 +79,7 @@ impl TryFrom<StoredRoutine> for RoutineDefinition {
         Ok(RoutineDefinition {
             is_procedure: stored.is_procedure,
             args: args.collect::<Result<_>>()?,
-            result: ResultDesc {
-                ty: decode_type(result)?,
-                domain: (result.domain != 0).then_some(result.domain),
-                is_set: stored.is_set,
-            },
+            result: ResultDesc { ty: decode_type(result)?, is_set: stored.is_set },
             language: decode_variant(&LANGUAGES, stored.language, "unknown language")?,
             volatility: decode_variant(&VOLATILITIES, stored.volatility, "unknown volatility")?,
             strict: stored.strict,

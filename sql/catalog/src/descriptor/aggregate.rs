@@ -48,6 +48,11 @@ pub struct Transition {
 }
 
 impl AggregateDesc {
+    /// Returns the state types of the plain and, if there is one, the moving implementation.
+    pub fn state_types(&self) -> impl Iterator<Item = Type> {
+        std::iter::once(self.transition.state).chain(self.moving.as_ref().map(|(moving, _)| moving.state))
+    }
+
     /// Returns the value of `pg_aggregate.aggkind`.
     pub fn kind(&self) -> u8 {
         match self.direct_arg_count {

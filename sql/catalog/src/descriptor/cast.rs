@@ -2,7 +2,7 @@
 //! Casts belong to a database, not to a schema.
 
 use cairn_sql_parser::ast::CastContext;
-use cairn_sql_types::TypeKind;
+use cairn_sql_types::Type;
 
 use super::function_ref::FunctionRef;
 use crate::ObjectHeader;
@@ -18,9 +18,9 @@ pub struct CastDesc {
 #[derive(Clone, Debug, PartialEq)]
 pub struct CastDefinition {
     /// The source type.
-    pub from: TypeKind,
+    pub from: Type,
     /// The target type.
-    pub to: TypeKind,
+    pub to: Type,
     /// The contexts in which the cast is applied: implicit, assignment or explicit only.
     pub context: CastContext,
     pub method: UserCastMethod,

@@ -247,7 +247,7 @@ impl Extension {
     fn add_relation_parts(&self, dependent: &TableDesc, used: &mut Vec<(Part, bool)>) {
         for column in &dependent.columns {
             let part = if dependent.view.is_some() { Part::Whole } else { Part::Column(column.attnum) };
-            used.push((part, column.domain.is_none() && self.has_type(column.ty.kind)));
+            used.push((part, column.ty.domain().is_none() && self.has_type(column.ty.kind)));
             used.extend(column.generated.iter().map(|generated| (part, self.is_used_in(&generated.text))));
             used.extend(
                 column.default.iter().map(|text| (Part::Default(column.attnum), self.is_used_in(text))),

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use cairn_sql_types::{Oid, TypeKind};
+use cairn_sql_types::{Oid, Type};
 
 use super::function_ref::FunctionRef;
 use crate::ObjectHeader;
@@ -20,10 +20,10 @@ pub struct OperatorDesc {
 #[derive(Clone, Debug, PartialEq)]
 pub struct OperatorDefinition {
     /// Type of the left operand. `None` for a prefix operator.
-    pub left: Option<TypeKind>,
+    pub left: Option<Type>,
     /// Type of the right operand.
-    pub right: TypeKind,
-    pub result: TypeKind,
+    pub right: Type,
+    pub result: Type,
     /// The function that implements the operator.
     pub function: FunctionRef,
     /// COMMUTATOR: the schema and symbol of an operator, which need not exist yet. This and the
@@ -52,12 +52,12 @@ pub enum OperatorLink {
 
 impl OperatorDefinition {
     /// Returns the operand types from left to right.
-    pub fn operands(&self) -> Vec<TypeKind> {
+    pub fn operands(&self) -> Vec<Type> {
         self.left.into_iter().chain([self.right]).collect()
     }
 
     /// Returns the name and operand types of the declared commutator or negator.
-    pub fn linked_signature(&self, link: OperatorLink) -> Option<(&(Oid, String), Vec<TypeKind>)> {
+    pub fn linked_signature(&self, link: OperatorLink) -> Option<(&(Oid, String), Vec<Type>)> {
         let mut operands = self.operands();
         let named = match link {
             OperatorLink::Commutator => {
@@ -73,7 +73,7 @@ impl OperatorDefinition {
 /// Finds the operator with exactly these operand types.
 pub fn find_by_operands<'a>(
     operators: impl IntoIterator<Item = &'a Arc<OperatorDesc>>,
-    operands: &[TypeKind],
+    operands: &[Type],
 ) -> Option<&'a Arc<OperatorDesc>> {
     let mut operators = operators.into_iter();
     operators.find(|desc| desc.definition.operands() == operands)

@@ -64,8 +64,6 @@ pub struct ArgDesc {
     pub name: String,
     pub mode: ArgMode,
     pub ty: Type,
-    /// The argument's domain, if any. `ty` is then the base type.
-    pub domain: Option<Oid>,
     /// DEFAULT, as SQL text.
     pub default: Option<String>,
 }
@@ -75,8 +73,6 @@ pub struct ArgDesc {
 pub struct ResultDesc {
     /// The type of the result or, for a set-returning function, of each element.
     pub ty: Type,
-    /// The result's domain, if any. `ty` is then the base type.
-    pub domain: Option<Oid>,
     /// SETOF, or TABLE.
     pub is_set: bool,
 }
@@ -133,13 +129,13 @@ impl RoutineDefinition {
     }
 
     /// Returns the input argument types, which distinguish overloads.
-    pub fn signature(&self) -> Vec<TypeKind> {
-        self.inputs().map(|arg| arg.ty.kind).collect()
+    pub fn signature(&self) -> Vec<Type> {
+        self.inputs().map(|arg| arg.ty.unmodified()).collect()
     }
 
-    /// Returns the declared types of the input arguments, with domains not reduced to base types.
+    /// Returns the OIDs of the types in the signature.
     pub fn input_oids(&self) -> Vec<Oid> {
-        self.inputs().map(|arg| arg.domain.unwrap_or(arg.ty.kind.oid())).collect()
+        self.inputs().map(|arg| arg.ty.oid()).collect()
     }
 
     pub fn is_variadic(&self) -> bool {
@@ -175,7 +171,7 @@ pub fn is_polymorphic_arg(kind: TypeKind) -> bool {
 /// Finds the routine with exactly these input argument types.
 pub fn find_by_signature<'a>(
     routines: impl IntoIterator<Item = &'a Arc<RoutineDesc>>,
-    signature: &[TypeKind],
+    signature: &[Type],
 ) -> Option<&'a Arc<RoutineDesc>> {
     let mut routines = routines.into_iter();
     routines.find(|desc| desc.definition.signature() == signature)

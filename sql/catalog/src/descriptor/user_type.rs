@@ -1,6 +1,6 @@
 //! Descriptors of user-defined types: enums, composite types, domains and ranges.
 
-use cairn_sql_types::{Domain, EnumLabels, Field, Oid, Repr, TypeKind, range};
+use cairn_sql_types::{Domain, EnumLabels, Field, Oid, Repr, Type, TypeKind, range};
 
 use crate::ObjectHeader;
 
@@ -29,7 +29,12 @@ pub enum TypeForm {
 }
 
 impl TypeDesc {
-    /// Returns the type that this descriptor defines or, for a domain, its base type.
+    /// Returns the type that this descriptor defines.
+    pub fn ty(&self) -> Type {
+        self.domain().map_or_else(|| self.type_kind().into(), |domain| domain.base.with_domain(Some(self.id)))
+    }
+
+    /// Returns the `kind` of [`TypeDesc::ty`], which for a domain is that of its base type.
     pub fn type_kind(&self) -> TypeKind {
         let repr = match &self.form {
             TypeForm::Enum(_) => Repr::Enum,

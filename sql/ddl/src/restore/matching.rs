@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, TypeForm};
-use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type, TypeKind};
 
 use super::Selection;
 
@@ -87,8 +87,8 @@ impl Matcher<'_> {
 
     fn is_compatible(&self, old: &Descriptor, new: &Descriptor) -> bool {
         let same = |old: TypeKind, new: TypeKind| self.matched.map_kind(old) == new;
-        let all_same = |old: Vec<TypeKind>, new: Vec<TypeKind>| {
-            old.into_iter().map(|kind| self.matched.map_kind(kind)).eq(new)
+        let all_same = |old: &[Type], new: &[Type]| {
+            old.iter().map(|ty| self.matched.map_type(*ty)).eq(new.iter().copied())
         };
         match (old, new) {
             (Descriptor::Type(old_type), Descriptor::Type(new)) => match (&old_type.form, &new.form) {
@@ -109,8 +109,8 @@ impl Matcher<'_> {
             }
             (Descriptor::Routine(old), Descriptor::Routine(new)) => {
                 let (old, new) = (&old.definition, &new.definition);
-                all_same(old.signature(), new.signature())
-                    && same(old.result.ty.kind, new.result.ty.kind)
+                all_same(&old.signature(), &new.signature())
+                    && all_same(&[old.result.ty], &[new.result.ty])
                     && (old.kind(), old.result.is_set) == (new.kind(), new.result.is_set)
             }
             (Descriptor::Collation(old), Descriptor::Collation(new)) => {
@@ -118,7 +118,7 @@ impl Matcher<'_> {
             }
             (Descriptor::Operator(old), Descriptor::Operator(new)) => {
                 let (old, new) = (&old.definition, &new.definition);
-                all_same(old.operands(), new.operands()) && same(old.result, new.result)
+                all_same(&old.operands(), &new.operands()) && all_same(&[old.result], &[new.result])
             }
             (Descriptor::Relation(old), Descriptor::Relation(new)) => {
                 old.columns.len() == new.columns.len()

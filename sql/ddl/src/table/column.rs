@@ -132,7 +132,7 @@ impl Ddl<'_> {
                 }
                 // The value may violate the column's domain, which is an error only if the table
                 // has rows.
-                Err(_) if table.columns[position].domain.is_some() => {}
+                Err(_) if table.columns[position].ty.domain().is_some() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -295,7 +295,7 @@ impl Ddl<'_> {
             return Err(if default.is_none() { error.hint(hint) } else { error });
         }
         let default = match default {
-            Some(expr) => self.bind(|binder| binder.default_text(column, found.ty, found.domain, expr))?,
+            Some(expr) => self.bind(|binder| binder.default_text(column, found.ty, expr))?,
             None => None,
         };
         let mut changed = table.clone();

@@ -81,7 +81,7 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let position = column_position(table, &column.name)?;
         let found = &table.columns[position];
-        check_identity_type(found.ty, found.domain)?;
+        check_identity_type(found.ty)?;
         let obstacles = [
             (!found.not_null, "must be declared NOT NULL before identity can be added"),
             (found.identity.is_some(), "is already an identity column"),

@@ -389,7 +389,7 @@ impl Ddl<'_> {
                         child.next_attnum += 1;
                         continue;
                     };
-                    if (in_child.ty, in_child.domain) != (new.ty, new.domain) {
+                    if in_child.ty != new.ty {
                         let message = format!(
                             "child table \"{}\" has different type for column \"{name}\"",
                             child.name
@@ -496,7 +496,7 @@ pub(crate) fn add_parent(child: &mut TableDesc, parent: &TableDesc) -> Result<()
         };
         let in_child = &child.columns[position];
         let message = match &in_parent.generated {
-            _ if (in_child.ty, in_child.domain) != (in_parent.ty, in_parent.domain) => {
+            _ if in_child.ty != in_parent.ty => {
                 format!("child table \"{}\" has different type for column \"{name}\"", child.name)
             }
             _ if in_child.ty.collation_oid() != in_parent.ty.collation_oid() => {

@@ -287,7 +287,6 @@ impl Ddl<'_> {
         table.columns.push(ColumnDesc {
             name: column.name.clone(),
             ty: column.ty,
-            domain: column.domain,
             not_null: column.not_null,
             not_null_name: column.not_null_name.clone(),
             default: sequence.as_ref().map_or_else(|| column.default.clone(), |s| Some(nextval(s.id))),

@@ -72,7 +72,7 @@ impl Ddl<'_> {
             self.check_no_pending_events(&table)?;
             let mut conditions = Vec::new();
             for (position, column) in table.columns.iter().enumerate() {
-                if !column.domain.is_some_and(|column_domain| self.is_based_on(column_domain, id)) {
+                if !column.ty.domain().is_some_and(|column_domain| self.is_based_on(column_domain, id)) {
                     continue;
                 }
                 let condition = |check: &DomainCheck| {
@@ -119,7 +119,7 @@ impl Ddl<'_> {
     /// Returns whether `domain` is `other` or is based on it, directly or indirectly.
     fn is_based_on(&self, domain: Oid, other: Oid) -> bool {
         let catalog = self.catalog();
-        let base_domain = || catalog.get(domain)?.as_type()?.domain()?.parent_domain;
+        let base_domain = || catalog.get(domain)?.as_type()?.domain()?.base.domain();
         domain == other || base_domain().is_some_and(|base_domain| self.is_based_on(base_domain, other))
     }
 

@@ -34,7 +34,7 @@ impl AutoStats {
 
 /// Yields the OID of the primary index, then each column's number and type.
 fn layout(table: &TableDesc) -> impl Iterator<Item = u32> {
-    let columns = table.columns.iter().flat_map(|column| [column.attnum as u32, column.ty.oid()]);
+    let columns = table.columns.iter().flat_map(|column| [column.attnum as u32, column.ty.kind.oid()]);
     std::iter::once(TableKey::of(table).storage).chain(columns)
 }
 

@@ -53,16 +53,14 @@ pub struct Annotations {
     pub stars: BTreeMap<usize, Vec<ColumnAnnotation>>,
     /// The fields that each `(x).*` expands to.
     pub fields: BTreeMap<usize, Vec<String>>,
-    /// The domains of the fields that each `(x).name` or `(x).*` selects from a composite value.
-    pub field_domains: BTreeMap<usize, Vec<Option<Oid>>>,
     /// The columns of USING and NATURAL, by the position of the join.
     pub using: BTreeMap<usize, Vec<String>>,
     /// Constants whose type was inferred from the context.
     pub constants: BTreeMap<usize, (Datum, Type)>,
     /// Implicit casts, as source and target type.
     pub casts: BTreeMap<usize, (Type, Type)>,
-    /// Type names: the base type and, for a domain, its OID.
-    pub types: BTreeMap<usize, (Type, Option<Oid>)>,
+    /// Type names.
+    pub types: BTreeMap<usize, Type>,
     /// Result types of CASE expressions and SQL/JSON functions.
     pub cases: BTreeMap<usize, Type>,
     /// Explicit casts whose operand already has the target type.

@@ -1,9 +1,9 @@
 //! Binds domain definitions and enforces domain constraints.
 //!
-//! The catalog stores a domain's default and CHECK constraints as SQL text. Bound expressions carry
-//! only the base type, so the binder wraps each value that is converted to a domain in a call that
-//! checks the constraints. Domain values nested in arrays and composite values are checked at run
-//! time by [`check_domain`].
+//! The catalog stores a domain's default and CHECK constraints as SQL text.
+//! [`Binder::coerce_to_domain`] wraps each value that is converted to a domain in a call that
+//! checks them, like PostgreSQL's `CoerceToDomain`. Domain values nested in arrays and composite
+//! values are checked at run time by [`check_domain`].
 
 use std::cell::Cell;
 
@@ -12,10 +12,10 @@ use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_expr::func::args::oid;
 use cairn_sql_expr::func::{Body, Builtin, DOMAIN_CHECK};
 use cairn_sql_expr::{EvalContext, Program, Scalar};
-use cairn_sql_parser::ast::{self, Expr, Ident};
+use cairn_sql_parser::ast::{self, CastContext, Expr, Ident};
 use cairn_sql_types::builtin::{AnyElement, Oid};
 use cairn_sql_types::collation::Derivation;
-use cairn_sql_types::domain::{Domain, DomainCheck, split_oid};
+use cairn_sql_types::domain::{Domain, DomainCheck};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
@@ -47,7 +47,8 @@ pub fn check_domain(
     oid: Oid,
     values: &[Datum],
 ) -> Result<()> {
-    let Some(base) = context.text.names.as_ref().and_then(|names| Some(names.domain(oid)?.base)) else {
+    let Some(base) = context.text.names.as_ref().and_then(|names| Some(names.domain(oid)?.base.base()))
+    else {
         return Ok(());
     };
     let depth = CHECKING.get();
@@ -60,7 +61,7 @@ pub fn check_domain(
         let settings = PlanSettings { text: context.text.clone(), ..PlanSettings::default() };
         let value = Scalar::Column { index: 0, ty: base };
         let program =
-            Program::compile(&Binder::new(catalog, &settings, &[]).coerce_to_domain(value, Some(oid))?)?;
+            Program::compile(&Binder::new(catalog, &settings, &[]).apply_domain_checks(value, oid)?)?;
         values.chunks(1).try_for_each(|row| program.eval_row(context, row).map(drop))
     })
 }
@@ -85,19 +86,19 @@ impl Binder<'_> {
             let message = "conflicting NULL/NOT NULL constraints";
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, message));
         }
-        let (base, parent_domain) = self.resolve_domain(&new.base)?;
-        if parent_domain.is_some() && new.base.array {
+        let base = self.resolve_type(&new.base)?;
+        if base.domain().is_some() && new.base.array {
             return Err(SqlError::unsupported("a domain over an array of a domain"));
         }
-        let base_domain = parent_domain.and_then(|oid| self.domain(oid));
+        let base_domain = base.domain().and_then(|oid| self.domain(oid));
         let base =
             self.declare_collation(base, new.collation.as_ref()).map_err(super::view::without_position)?;
         let column = Ident { name: new.name.name.clone(), position: new.name.position };
         let default = match &new.default {
-            Some(default) => self.default_text(&column, base, None, default)?,
+            Some(default) => self.default_text(&column, base, default)?,
             None => base_domain.and_then(|domain| domain.default),
         };
-        let mut domain = Domain { base, parent_domain, not_null: new.not_null, default, checks: Vec::new() };
+        let mut domain = Domain { base, not_null: new.not_null, default, checks: Vec::new() };
         for (name, condition) in &new.checks {
             let check = self.bind_domain_check(&new.name.name, &domain, name.as_ref(), condition)?;
             domain.checks.push(check);
@@ -134,7 +135,7 @@ impl Binder<'_> {
     pub fn bind_stored_domain_check(&mut self, text: &str, domain: &Domain) -> Result<Scalar> {
         // As in PostgreSQL, VALUE has the collation of the underlying type and not the domain's
         // own.
-        let parent = domain.parent_domain.and_then(|oid| self.domain(oid));
+        let parent = domain.base.domain().and_then(|oid| self.domain(oid));
         let base =
             domain.base.with_collation(parent.map_or(Derivation::OF_TYPE, |parent| parent.base.collation));
         let condition = cairn_sql_parser::parse::parse_expression(text)?;
@@ -188,16 +189,52 @@ impl Binder<'_> {
         self.settings.text.names.as_ref()?.domain(oid).cloned()
     }
 
-    /// Wraps `value`, which has the domain's base type, in a check of the domain's constraints.
-    /// Returns it unchanged if `domain` is `None`.
-    pub(super) fn coerce_to_domain(&mut self, value: Scalar, domain: Option<Oid>) -> Result<Scalar> {
-        let Some(oid) = domain else { return Ok(value) };
-        if let (_, true) = split_oid(oid) {
-            let ty = value.ty();
-            let args = vec![value, Scalar::constant(Datum::Oid(oid), TypeKind::Oid)];
-            return self.build_call(&DOMAIN_ARRAY_CHECK, args, ty, NO_POSITION);
+    /// Implements [`Binder::try_coerce`] for a domain or an array of one: casts `value` to the base
+    /// type and checks the constraints. As in PostgreSQL, a value that already has the type `to` is
+    /// not checked again.
+    ///
+    /// The constraints may call user-defined functions. Within a query, pass the result to
+    /// [`Binder::hoist_routine_calls`].
+    pub(super) fn coerce_to_domain(
+        &mut self,
+        value: Scalar,
+        to: Type,
+        context: CastContext,
+        position: usize,
+    ) -> Result<std::result::Result<Scalar, Type>> {
+        let from = value.ty();
+        if from.domain() == to.domain() {
+            return Ok(Ok(value));
         }
-        self.with_nesting_limit(|binder| binder.apply_domain_checks(value, oid))
+        if let Scalar::Param { index, .. } = value
+            && self.params[index].is_none_or(|known| known.kind == TypeKind::Unknown)
+        {
+            self.params[index] = Some(to.unmodified());
+        }
+        let (oid, is_array) = to.named_oid();
+        // The types in a signature lack the modifier.
+        let modifier = self.domain(oid).map_or(to.modifier, |domain| domain.base.modifier);
+        let value = match self.try_coerce(value, Type::with_modifier(to.kind, modifier), context, position)? {
+            Ok(value) => value,
+            Err(_) => return Ok(Err(from)),
+        };
+        if context == CastContext::Implicit {
+            self.annotate_cast(position, from, to);
+        }
+        if is_array {
+            let ty = value.ty().with_domain(to.domain());
+            let args = vec![value, Scalar::constant(Datum::Oid(oid), TypeKind::Oid)];
+            return self.build_call(&DOMAIN_ARRAY_CHECK, args, ty, NO_POSITION).map(Ok);
+        }
+        self.with_nesting_limit(|binder| binder.apply_domain_checks(value, oid)).map(Ok)
+    }
+
+    /// Coerces a new value to the type `to`, which is its own type or a domain over it.
+    pub(super) fn constrain(&mut self, value: Scalar, to: Type) -> Result<Scalar> {
+        match to.domain() {
+            Some(_) => self.coerce(value.with_domain(None), to, CastContext::Assignment, NO_POSITION),
+            None => Ok(value),
+        }
     }
 
     /// Runs `bind` for a domain constraint or an argument default. Fails with 54001 if these nest
@@ -221,7 +258,7 @@ impl Binder<'_> {
             if !domain.checks.is_empty() || domain.default.is_some() {
                 self.check_code_of(id)?;
             }
-            next = domain.parent_domain;
+            next = domain.base.domain();
             domains.push(domain);
         }
         let mut shared = LetBuilder::default();
@@ -240,7 +277,7 @@ impl Binder<'_> {
                 args.push(name(Datum::text(check.name.as_str())));
             }
         }
-        let ty = value.ty();
+        let ty = value.ty().with_domain(Some(oid));
         let checked = self.build_call(&DOMAIN_CHECK, args, ty, NO_POSITION)?;
         Ok(shared.finish(checked))
     }
@@ -249,7 +286,7 @@ impl Binder<'_> {
 /// Replaces column 0 in `condition` with `value`.
 fn substitute_value(condition: &mut Scalar, value: &Scalar) {
     match condition {
-        Scalar::Column { .. } => *condition = value.clone(),
+        Scalar::Column { ty, .. } => *condition = value.clone().with_domain(ty.domain()),
         Scalar::Let { values, body } => {
             values.iter_mut().for_each(|inner| substitute_value(inner, value));
             match value {
@@ -266,7 +303,7 @@ fn substitute_value(condition: &mut Scalar, value: &Scalar) {
 }
 
 /// Returns an array if all its elements satisfy the constraints of their domain. The arguments are
-/// the array and the OID of its type.
+/// the array and the OID of the domain.
 static DOMAIN_ARRAY_CHECK: Builtin =
     Builtin::new("elements_belong", &[AnyElement, Oid], AnyElement, Body::Context(check_elements)).stable();
 
@@ -275,7 +312,7 @@ fn check_elements(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let catalog = c.session.catalog().and_then(|source| source.reader()).filter(|_| c.text.names.is_some());
     let catalog = catalog.ok_or_else(|| SqlError::unsupported("an array of a domain in this context"))?;
     if let Datum::Array(array) = &args[0] {
-        check_domain(&catalog, c, split_oid(oid(&args[1])).0, &array.items)?;
+        check_domain(&catalog, c, oid(&args[1]), &array.items)?;
     }
     Ok(args[0].clone())
 }

@@ -45,10 +45,9 @@ use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::{CatalogReader, TableDesc, unsupported};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{LockingClause, ObjectName, TypeName};
-use cairn_sql_types::domain::array_oid;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::name::TYPES_BY_OID;
-use cairn_sql_types::{Oid, Type, TypeKind, modifier, type_by_name};
+use cairn_sql_types::{Type, TypeKind, modifier, type_by_name};
 
 use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::SortKey;
@@ -241,34 +240,10 @@ impl<'a> Binder<'a> {
         (self.slots, self.as_of, self.locks_rows)
     }
 
-    /// Resolves a type name in a place that allows domains. Returns the base type and, for a domain
-    /// or an array of one, its OID.
-    pub(crate) fn resolve_domain(&self, name: &TypeName) -> Result<(Type, Option<Oid>)> {
-        let found = self.lookup_domain(name);
-        let Some((oid, domain)) = found.and_then(|oid| Some((oid, self.domain(oid)?))) else {
-            return Ok((self.resolve_type(name)?, None));
-        };
-        self.check_schema_of_type(name)?;
-        if !name.modifiers.is_empty() {
-            let message = format!("type modifier is not allowed for type \"{}\"", name.name);
-            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(name.position));
-        }
-        let found = match (name.array, domain.base.kind.array()) {
-            (false, _) => (domain.base, Some(oid)),
-            (true, Some(kind)) => (Type { kind, ..domain.base }, Some(array_oid(oid))),
-            (true, None) => {
-                return Err(SqlError::unsupported("an array of a domain over an array").at(name.position));
-            }
-        };
-        self.annotate(|notes| notes.types.insert(name.position, found));
-        Ok(found)
-    }
-
-    /// Resolves a type name in a place where domains are not supported.
+    /// Resolves a type name. A domain has the modifier and collation of its definition.
     pub(crate) fn resolve_type(&self, name: &TypeName) -> Result<Type> {
-        if self.lookup_domain(name).is_some() {
-            return Err(SqlError::unsupported("a domain here").at(name.position));
-        }
+        let found = self.lookup_type(name.schema.as_deref(), &name.name);
+        let is_domain = found.is_some_and(|ty| ty.domain().is_some());
         let unknown = || {
             let shown = match &name.schema {
                 Some(schema) => format!("{schema}.{}", name.name),
@@ -277,7 +252,7 @@ impl<'a> Binder<'a> {
             SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{shown}\" does not exist"))
                 .at(name.position)
         };
-        if name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog") {
+        if !is_domain && name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog") {
             if serial_type(&name.name).is_some() {
                 return Err(unknown());
             }
@@ -285,40 +260,24 @@ impl<'a> Binder<'a> {
                 return Err(SqlError::unsupported(format!("type {}", name.name)).at(name.position));
             }
         }
-        self.check_schema_of_type(name)?;
-        let kind = self.lookup_type(name.schema.as_deref(), &name.name).ok_or_else(unknown)?;
-        let modifier = if name.modifiers.is_empty() {
-            -1
-        } else {
-            modifier::parse(kind, &name.modifiers).map_err(|e| e.at(name.position))?
-        };
-        let kind = if name.array {
-            kind.array().ok_or_else(|| {
-                SqlError::unsupported(format!("an array of {}", self.format_type(kind))).at(name.position)
-            })?
-        } else {
-            kind
-        };
-        let ty = Type::with_modifier(kind, modifier);
-        self.annotate(|notes| notes.types.insert(name.position, (ty, None)));
-        Ok(ty)
-    }
-
-    fn check_schema_of_type(&self, name: &TypeName) -> Result<()> {
-        self.check_qualifier(name.schema.as_deref(), &name.name, name.position)
-    }
-
-    fn lookup_domain(&self, name: &TypeName) -> Option<Oid> {
-        let names = self.settings.text.names.as_ref()?;
-        match name.schema.as_deref() {
-            Some(TYPES_BY_OID) => name.name.parse().ok().filter(|oid| names.domain(*oid).is_some()),
-            None if self.is_persisted_body
-                || type_by_name(&name.name).is_some_and(|kind| !self.can_shadow(kind)) =>
-            {
-                None
+        self.check_qualifier(name.schema.as_deref(), &name.name, name.position)?;
+        let mut ty = found.ok_or_else(unknown)?;
+        if !name.modifiers.is_empty() {
+            if is_domain {
+                let message = format!("type modifier is not allowed for type \"{}\"", name.name);
+                return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(name.position));
             }
-            schema => names.domain_by_name(schema, &name.name),
+            ty.modifier = modifier::parse(ty.kind, &name.modifiers).map_err(|e| e.at(name.position))?;
         }
+        if name.array {
+            ty = ty.array().ok_or_else(|| {
+                let element =
+                    if is_domain { "a domain over an array".into() } else { self.format_type(ty.kind) };
+                SqlError::unsupported(format!("an array of {element}")).at(name.position)
+            })?;
+        }
+        self.annotate(|notes| notes.types.insert(name.position, ty));
+        Ok(ty)
     }
 
     /// Returns whether a user-defined type of the same name takes precedence over a built-in one.
@@ -328,12 +287,12 @@ impl<'a> Binder<'a> {
     }
 
     /// Looks up a built-in or user-defined type by name.
-    fn lookup_type(&self, schema: Option<&str>, name: &str) -> Option<TypeKind> {
+    fn lookup_type(&self, schema: Option<&str>, name: &str) -> Option<Type> {
         if let Some(kind) = type_by_name(name)
             && (schema.is_none_or(|schema| schema == "pg_catalog") || kind.is_extension())
         {
             let names = self.settings.text.names.as_ref().filter(|_| self.can_shadow(kind));
-            return names.and_then(|names| names.type_by_name(schema, name)).or(Some(kind));
+            return names.and_then(|names| names.type_by_name(schema, name)).or(Some(kind.into()));
         }
         match schema {
             Some(TYPES_BY_OID) => self.settings.text.type_of(name.parse().ok()?),

@@ -30,8 +30,8 @@ impl Binder<'_> {
         let filter = self.new_row_expression(expr, &table.name, &table.columns, RowExprKind::RowFilter)?;
         let bound = self.bind_row_filter(table, &filter)?;
         let mut used = table.columns.iter().filter(|column| filter.columns.contains(&column.attnum));
-        let has_user_type = used.any(|column| column.domain.is_some())
-            || bound.any(&mut |scalar| scalar.ty().oid() >= FIRST_USER_OID);
+        let has_user_type = used.any(|column| column.ty.domain().is_some())
+            || bound.any(&mut |scalar| scalar.ty().kind.oid() >= FIRST_USER_OID);
         let detail = if has_user_type {
             "User-defined types are not allowed."
         } else if !bound.is_immutable() || bound.calls_routines() || !objects_in_text(&filter.text).is_empty()

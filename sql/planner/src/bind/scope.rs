@@ -279,7 +279,7 @@ impl Binder<'_> {
             let takes = |routine: &Arc<RoutineDesc>| {
                 let signature = routine.definition.signature();
                 let fits = |kind: TypeKind| found.row.map_or(kind.repr() == Repr::Record, |row| row == kind);
-                matches!(signature[..], [kind] if fits(kind))
+                matches!(signature[..], [ty] if fits(ty.kind))
             };
             return Ok(self.catalog.routines(None, &name.name).iter().any(takes));
         }

@@ -18,7 +18,7 @@ use cairn_sql_parser::ast::{
 };
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Category, Datum, Field, Oid, Type, TypeKind};
+use cairn_sql_types::{Category, Datum, Field, Type, TypeKind};
 
 use super::ddl::inherit::InheritedDefs;
 use super::ddl::like::CopiedDefs;
@@ -309,20 +309,16 @@ impl Binder<'_> {
             if table.names.len() > plan.columns.len() {
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, "too many column names were specified"));
             }
-            let mut binder = Binder::new(self.catalog, self.settings, &self.params);
-            let (_, notes) = binder.with_annotations(|binder| binder.bind_statement(&statement))?;
-            let domains = self.output_domains(source, &notes);
             for (n, column) in plan.columns.iter().enumerate() {
                 let name = table.names.get(n).map_or(&column.name, |name| &name.name);
                 // A record's type modifier is meaningful only in this process, so it must not be
                 // stored.
                 let is_row = matches!(column.ty.kind, TypeKind::Record | TypeKind::RecordArray);
                 let ty = if is_row { Type::new(column.ty.kind) } else { column.ty };
-                let domain = domains.get(n).copied().flatten();
                 // A function's result lacks the length or precision that its domain enforces.
-                let ty = domain.and_then(|oid| self.domain(oid)).map_or(ty, |domain| domain.base);
+                let ty = ty.domain().and_then(|oid| self.settings.text.type_of(oid)).unwrap_or(ty);
                 let ty = self.derived_column_type(name, ty.with_collation(column.ty.collation), false)?;
-                columns.push(NewColumn { domain, ..NewColumn::new(name.clone(), ty) });
+                columns.push(NewColumn::new(name.clone(), ty));
             }
             query = Some(plan);
         }
@@ -460,9 +456,9 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, "array of serial is not implemented")
                 .at(column.ty.position));
         }
-        let (ty, domain) = match serial {
-            Some(kind) => (Type::new(kind), None),
-            None => self.resolve_domain(&column.ty)?,
+        let ty = match serial {
+            Some(kind) => Type::new(kind),
+            None => self.resolve_type(&column.ty)?,
         };
         self.check_column_type(&column.name.name, ty).map_err(|error| error.at(column.name.position))?;
         let ty = self.declare_collation(ty, column.collation.as_ref())?;
@@ -481,20 +477,19 @@ impl Binder<'_> {
             .at(default.position));
         }
         if column.identity.is_some() {
-            check_identity_type(ty, domain)?;
+            check_identity_type(ty)?;
         }
         let sequence = match &column.identity {
             Some(identity) => Some(identity.options.clone()),
             None => serial.map(|_| SequenceOptions::default()),
         };
         let default = match &column.default {
-            Some(expr) => self.default_text(&column.name, ty, domain, expr)?,
+            Some(expr) => self.default_text(&column.name, ty, expr)?,
             None => None,
         };
         Ok(NewColumn {
             name: column.name.name.clone(),
             ty,
-            domain,
             not_null: column.not_null || sequence.is_some(),
             not_null_name: None,
             default,
@@ -516,13 +511,7 @@ impl Binder<'_> {
 
     /// Binds a column default and returns the text to store. Returns `None` if the default is NULL,
     /// unless the column's type is a domain: there, NULL overrides the default of the domain.
-    pub fn default_text(
-        &mut self,
-        column: &Ident,
-        ty: Type,
-        domain: Option<Oid>,
-        expr: &Expr,
-    ) -> Result<Option<String>> {
+    pub fn default_text(&mut self, column: &Ident, ty: Type, expr: &Expr) -> Result<Option<String>> {
         if contains_column(expr) {
             return Err(SqlError::new(
                 SqlState::FEATURE_NOT_SUPPORTED,
@@ -531,10 +520,10 @@ impl Binder<'_> {
             .at(expr.position));
         }
         let (value, text) = self.bind_default(expr, ty)?;
-        let column = ColumnDesc { name: column.name.clone(), ty, ..ColumnDesc::default() };
+        let column = ColumnDesc { name: column.name.clone(), ty: ty.base(), ..ColumnDesc::default() };
         let value = self.coerce_default(value, &column, expr.position)?;
         let is_null = matches!(value, Scalar::Const { value: Datum::Null, .. });
-        Ok((!is_null || domain.is_some()).then_some(text))
+        Ok((!is_null || ty.domain().is_some()).then_some(text))
     }
 
     /// Binds a default and returns it with the text to store. An unknown literal gets the type
@@ -631,9 +620,9 @@ impl Binder<'_> {
             let mut domain_checks = Vec::new();
             for position in &columns {
                 let column = &table.columns[*position];
-                if column.domain.is_some() {
+                if column.ty.domain().is_some() {
                     let value = Scalar::Column { index: *position, ty: column.ty };
-                    domain_checks.push((*position, self.coerce_to_domain(value, column.domain)?));
+                    domain_checks.push((*position, self.constrain(value, column.ty)?));
                 }
             }
             if table.is_partitioned() {
@@ -706,7 +695,12 @@ impl Binder<'_> {
                 )
                 .at(*position));
             }
-            match self.try_coerce(value, *ty, CastContext::Assignment, arg.position)? {
+            match self.try_coerce(value.clone(), *ty, CastContext::Assignment, arg.position)? {
+                // Only a plan can call the functions in a domain's constraints, and it checks its
+                // parameters.
+                Ok(checked) if ty.domain().is_some() && checked.calls_routines() => {
+                    values.push(self.coerce(value, ty.base(), CastContext::Assignment, arg.position)?)
+                }
                 Ok(value) => values.push(value),
                 Err(from) => {
                     return Err(SqlError::new(
@@ -755,15 +749,15 @@ fn copy_to_query(name: &ast::ObjectName, columns: impl Iterator<Item = String>) 
 
 /// Returns a provisional descriptor for a new column.
 pub(super) fn to_column_desc(column: &NewColumn, attnum: i16) -> ColumnDesc {
-    let NewColumn { name, ty, domain, generated, .. } = column;
+    let NewColumn { name, ty, generated, .. } = column;
     let (name, generated) = (name.clone(), generated.clone());
-    ColumnDesc { name, ty: *ty, domain: *domain, attnum, generated, ..ColumnDesc::default() }
+    ColumnDesc { name, ty: *ty, attnum, generated, ..ColumnDesc::default() }
 }
 
 /// Fails unless the type is valid for an identity column. No domain is.
-pub fn check_identity_type(ty: Type, domain: Option<Oid>) -> Result<()> {
+pub fn check_identity_type(ty: Type) -> Result<()> {
     match ty.kind {
-        TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8 if domain.is_none() => Ok(()),
+        TypeKind::Int2 | TypeKind::Int4 | TypeKind::Int8 if ty.domain().is_none() => Ok(()),
         _ => {
             let message = "identity column type must be smallint, integer, or bigint";
             Err(SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message))

@@ -57,7 +57,7 @@ impl Binder<'_> {
         let plan = self.in_object_context(view.clone(), depth, |binder| binder.bind_query(&query))?;
         // A materialized view also has a hidden row id.
         let columns = || view.columns.iter().filter(|column| !column.hidden);
-        let types: Vec<Type> = columns().map(|column| column.ty).collect();
+        let types: Vec<Type> = columns().map(|column| column.ty.base()).collect();
         if plan.schema.len() != types.len() {
             let message = format!("the query of view \"{}\" does not return the view's columns", view.name);
             return Err(SqlError::new(SqlState::DATA_CORRUPTED, message));
@@ -66,6 +66,8 @@ impl Binder<'_> {
         for (column, desc) in plan.schema.iter_mut().zip(columns()) {
             column.name.clone_from(&desc.name);
             column.source = (view.id, desc.attnum);
+            // Earlier versions recorded the base type for some expressions of a domain type.
+            column.ty = column.ty.with_domain(desc.ty.domain());
         }
         Ok(if desc.is_barrier() { plan.behind_barrier() } else { plan })
     }
@@ -177,10 +179,7 @@ impl Binder<'_> {
         check_no_modifying_cte(&new.query, "views must not contain data-modifying statements in WITH")?;
         let (plan, notes) = self.analyze_stored_query(&new.query)?;
         let options = merge_view_options(Vec::new(), &new.options)?;
-        let mut columns = self.view_columns(&plan, &new.names)?;
-        for (column, domain) in columns.iter_mut().zip(self.output_domains(&new.query, &notes)) {
-            column.domain = domain;
-        }
+        let columns = self.view_columns(&plan, &new.names)?;
         let query = print::stored_query(&new.query, &notes);
         let view = ViewDesc { query, relations: notes.used, options, is_unpopulated: false };
         let desc = TableDesc {

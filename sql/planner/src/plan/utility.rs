@@ -12,7 +12,7 @@ use cairn_sql_expr::{ResolvedRoutine, Scalar};
 use cairn_sql_parser::ast::{
     self, ExclusionConstraint, ForeignKey, Ident, KeyConstraint, ObjectName, OnCommit,
 };
-use cairn_sql_types::{Domain, Field, Oid, Type, TypeKind};
+use cairn_sql_types::{Domain, Field, Oid, Type};
 
 use super::{OutputColumn, PlannedStatement, QueryPlan, WriteConstraints};
 
@@ -48,12 +48,12 @@ pub enum Utility {
     /// ALTER FUNCTION or PROCEDURE, with the argument types that identify the overload, if given.
     AlterRoutine {
         alter: Box<ast::AlterRoutine>,
-        signature: Option<Vec<TypeKind>>,
+        signature: Option<Vec<Type>>,
     },
     /// DROP FUNCTION or PROCEDURE, with the argument types of each routine, if given.
     DropRoutine {
         drop: ast::DropRoutine,
-        signatures: Vec<Option<Vec<TypeKind>>>,
+        signatures: Vec<Option<Vec<Type>>>,
     },
     CreateAggregate(Box<ast::CreateAggregate>),
     Collation(Box<ast::CollationCommand>),
@@ -293,8 +293,6 @@ pub struct NewView {
 pub struct NewColumn {
     pub name: String,
     pub ty: Type,
-    /// The column's domain, if any.
-    pub domain: Option<Oid>,
     /// NOT NULL, explicit or implied by SERIAL or PRIMARY KEY.
     pub not_null: bool,
     /// The name of the NOT NULL constraint, if one was given.
@@ -319,7 +317,6 @@ impl NewColumn {
         NewColumn {
             name,
             ty,
-            domain: None,
             not_null: false,
             not_null_name: None,
             default: None,

@@ -1,10 +1,8 @@
 //! Compiles the DECLARE section of a block: variables, aliases and cursors.
 
-use std::sync::Arc;
-
 use cairn_sql_parser::ast::ObjectName;
 use cairn_sql_parser::parse::{lex, parse_type_name};
-use cairn_sql_types::{Result, SqlError, SqlState, Type, TypeKind};
+use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
 
 use super::parse::Compiler;
 use super::{BoundCursor, Slot, Step};
@@ -82,7 +80,7 @@ impl Compiler<'_, '_, '_> {
             self.reader.expect_word("null")?;
             slot.not_null = true;
         }
-        let (not_null, ty) = (slot.not_null, (slot.ty, slot.domain));
+        let (not_null, ty) = (slot.not_null, slot.ty);
         let is_row = slot.is_record || slot.fields.is_some();
         let value = if self.reader.is(";") {
             None
@@ -153,12 +151,9 @@ impl Compiler<'_, '_, '_> {
         };
         let Some(of) = of else {
             let named = parse_type_name(text).map_err(|error| self.relocate_error(error, text))?;
-            let found = self
-                .context
-                .binder
-                .declared_type(&named)
-                .map_err(|error| self.relocate_error(error, text))?;
-            return Ok(Slot { domain: found.domain, fields: found.fields, ..Slot::new(name, found.ty) });
+            let binder = self.context.binder;
+            let ty = binder.resolve_type(&named).map_err(|error| self.relocate_error(error, text))?;
+            return Ok(Slot { fields: binder.fields_of_type(ty), ..Slot::new(name, ty) });
         };
         let mut reader = super::reader::TokenReader::new(path)?;
         let parts = reader.path()?;
@@ -184,8 +179,7 @@ impl Compiler<'_, '_, '_> {
             }
             let (column, table) = parts.split_last().expect("a path has a part");
             if let Some(table) = table_name(table, position) {
-                let (ty, domain) = self.context.binder.column_type(&table, column)?;
-                return Ok(Slot { domain, ..Slot::new(name, ty) });
+                return Ok(Slot::new(name, self.context.binder.column_type(&table, column)?));
             }
             let message = format!("variable \"{}\" does not exist", parts.join("."));
             return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(position));
@@ -203,13 +197,4 @@ impl Compiler<'_, '_, '_> {
 fn table_name(parts: &[String], position: usize) -> Option<ObjectName> {
     let (name, before) = parts.split_last()?;
     Some(ObjectName { schema: before.last().cloned(), name: name.clone(), position, only: false })
-}
-
-/// The resolved type of a declaration.
-pub struct VariableType {
-    pub ty: Type,
-    /// The domain, if the name refers to one. `ty` is then its base type.
-    pub domain: Option<cairn_sql_types::Oid>,
-    /// The fields, if it is a composite type.
-    pub fields: Option<Arc<[cairn_sql_types::Field]>>,
 }

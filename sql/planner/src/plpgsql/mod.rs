@@ -21,19 +21,15 @@ use cairn_sql_catalog::{Bindings, RoutineDefinition, TableDesc};
 use cairn_sql_expr::ResolvedRoutine;
 use cairn_sql_parser::ast::{Expr, ExprKind, Statement};
 use cairn_sql_parser::parse::redact;
-use cairn_sql_types::{Datum, Field, Oid, Result, SqlError, SqlState, TextContext, Type, TypeKind};
+use cairn_sql_types::{Datum, Field, Result, SqlError, SqlState, TextContext, Type, TypeKind};
 
 use crate::bind::Binder;
 use crate::plan::variables::{Variable, Variables};
 use parse::compile;
 
 pub use conditions::condition_sqlstate;
-pub use declare::VariableType;
 pub use loops::LoopState;
 pub use raise::reraise;
-
-/// The type that a value must be cast to, and its domain, if any.
-pub type TargetType = (Type, Option<Oid>);
 
 /// A compiled routine body.
 #[derive(Debug, Default)]
@@ -67,8 +63,6 @@ pub struct RoutineCode {
 pub struct Slot {
     pub name: Arc<str>,
     pub ty: Type,
-    /// The domain that its values must satisfy.
-    pub domain: Option<Oid>,
     /// The fields, if it has a specific row type.
     pub fields: Option<Arc<[Field]>>,
     /// Declared as `record`, so it accepts any row type.
@@ -78,12 +72,11 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Creates a variable with no domain, fields or constraints.
+    /// Creates a variable with no fields or constraints.
     pub fn new(name: &str, ty: impl Into<Type>) -> Slot {
         Slot {
             name: name.into(),
             ty: ty.into(),
-            domain: None,
             fields: None,
             is_record: false,
             is_constant: false,
@@ -124,7 +117,7 @@ pub struct Fragment {
     /// True for a statement, false for an expression.
     pub is_statement: bool,
     /// The type to cast its value to.
-    pub target_type: Option<TargetType>,
+    pub target_type: Option<Type>,
     /// Index of the scope that it appears in.
     pub scope: usize,
     /// For error messages: the whole assignment, and the expression's offset in it.
@@ -390,7 +383,7 @@ pub struct CompileContext<'b, 'a> {
     /// Predefined variables such as NEW, OLD and `TG_OP`.
     pub special_variables: Vec<Slot>,
     /// The result type; `None` for a DO block.
-    pub result: Option<TargetType>,
+    pub result: Option<Type>,
     pub is_set: bool,
     /// Whether it has output arguments, so that RETURN takes no value.
     pub has_outputs: bool,
@@ -402,11 +395,7 @@ pub struct CompileContext<'b, 'a> {
 impl RoutineCode {
     /// Returns the routine's name for the CONTEXT of errors.
     pub fn context_name(&self, called: &ResolvedRoutine, text: &TextContext) -> String {
-        let shown_type = |arg: &ArgDesc| {
-            let domain = arg.domain.and_then(|oid| text.domain_name(oid));
-            domain.unwrap_or_else(|| text.type_name(arg.ty.kind))
-        };
-        let types: Vec<String> = called.routine().inputs().map(shown_type).collect();
+        let types: Vec<String> = called.routine().inputs().map(|arg| text.type_name(arg.ty)).collect();
         match self.is_sql {
             true => format!("SQL function \"{}\"", called.desc.name()),
             false => format!("PL/pgSQL function {}({})", called.desc.name(), types.join(",")),
@@ -441,7 +430,7 @@ impl RoutineCode {
         &mut self,
         text: &str,
         is_statement: bool,
-        target_type: Option<TargetType>,
+        target_type: Option<Type>,
         scope: usize,
     ) -> usize {
         self.fragments.push(Fragment {
@@ -560,10 +549,13 @@ pub fn call_targets(text: &str, routine: &RoutineDefinition) -> Result<Vec<(usiz
 
 /// Returns the variables for the arguments of a call.
 fn arguments(binder: &Binder<'_>, called: &ResolvedRoutine) -> Vec<Slot> {
-    let mut given = called.args.iter();
+    // The call has resolved the polymorphic types.
+    let (mut inputs, mut outputs) = (called.args.iter(), called.columns.iter());
     let slot = |arg: &ArgDesc| {
-        let ty = if arg.mode.is_input() { given.next().copied().unwrap_or(arg.ty) } else { arg.ty };
-        Slot { domain: arg.domain, fields: binder.fields_of_type(ty), ..Slot::new(&arg.name, ty) }
+        let input = arg.mode.is_input().then(|| inputs.next().copied()).flatten();
+        let output = arg.mode.is_output().then(|| outputs.next().map(|column| column.ty)).flatten();
+        let ty = input.or(output.filter(|_| arg.ty.kind.is_polymorphic())).unwrap_or(arg.ty);
+        Slot { fields: binder.fields_of_type(ty), ..Slot::new(&arg.name, ty) }
     };
     // A SQL body cannot refer to OUT arguments, and `$n` does not count them.
     let is_variable = |arg: &&ArgDesc| arg.mode.is_input() || called.routine().language != Language::Sql;
@@ -616,7 +608,7 @@ pub fn compile_called(
         name: called.desc.name(),
         args: arguments(binder, called),
         special_variables,
-        result: Some((result, routine.result.domain)),
+        result: Some(result),
         is_set: routine.result.is_set,
         has_outputs: routine.outputs().next().is_some(),
         is_procedure: routine.is_procedure,

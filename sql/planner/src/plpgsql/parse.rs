@@ -11,7 +11,7 @@ use cairn_sql_types::{Result, SqlError, SqlState, Type, TypeKind};
 use super::reader::TokenReader;
 use super::{
     AssignTarget, CompileContext, Diagnostic, ExceptionCondition, ExceptionHandlers, FetchDirection,
-    QuerySource, RoutineCode, RowTarget, Scope, Slot, Step, TargetType, condition_sqlstate,
+    QuerySource, RoutineCode, RowTarget, Scope, Slot, Step, condition_sqlstate,
 };
 
 /// Maximum nesting depth of blocks, loops and conditionals.
@@ -151,7 +151,7 @@ impl<'c> Compiler<'c, '_, '_> {
     }
 
     pub fn fragment(&mut self, text: &str, to: Option<Type>) -> usize {
-        self.code.add_fragment(text, false, to.map(|ty| (ty, None)), self.scope)
+        self.code.add_fragment(text, false, to, self.scope)
     }
 
     /// Compiles an expression up to the symbol or keyword `end`, and consumes that too.
@@ -472,7 +472,7 @@ impl<'c> Compiler<'c, '_, '_> {
     }
 
     /// Parses an assignment target. Also returns the type to cast the value to, if known.
-    fn target(&mut self) -> Result<(AssignTarget, Option<TargetType>)> {
+    fn target(&mut self) -> Result<(AssignTarget, Option<Type>)> {
         let start_pos = self.reader.token;
         let parts = match self.reader.token.kind {
             TokenKind::Param => vec![self.reader.text().to_owned()],
@@ -489,7 +489,7 @@ impl<'c> Compiler<'c, '_, '_> {
             let message = format!("variable \"{}\" is declared CONSTANT", variable.name);
             return Err(SqlError::new(SqlState(*b"22005"), message).at(start_pos.start));
         }
-        let ty = (variable.ty, variable.domain);
+        let ty = variable.ty;
         // Subscripts, and field names after them, select a part of the variable.
         let mut ahead = self.reader.clone();
         while ahead.is("[") || ahead.is(".") {
@@ -507,7 +507,7 @@ impl<'c> Compiler<'c, '_, '_> {
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(start_pos.start));
             }
             let fields = variable.fields.as_deref().unwrap_or_default();
-            let ty = fields.iter().find(|other| other.name == *field).map(|field| (field.ty, None));
+            let ty = fields.iter().find(|other| other.name == *field).map(|field| field.ty);
             let target = AssignTarget::Field(slot, field.as_str().into());
             if !has_subscripts && parts.len() == used + 1 {
                 return Ok((target, ty));
@@ -959,7 +959,7 @@ impl<'c> Compiler<'c, '_, '_> {
             Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(at))
         };
         let context = self.context;
-        let result = context.result.filter(|(ty, _)| !matches!(ty.kind, TypeKind::Void | TypeKind::Trigger));
+        let result = context.result.filter(|ty| !matches!(ty.kind, TypeKind::Void | TypeKind::Trigger));
         if self.reader.eat_word("next")? {
             self.current_statement.1 = "RETURN NEXT";
             if !context.is_set {
@@ -976,7 +976,7 @@ impl<'c> Compiler<'c, '_, '_> {
                 false => {
                     let value = self.expression(";", None)?;
                     self.code.fragments[value].target_type =
-                        result.filter(|(ty, _)| ty.kind.repr() != cairn_sql_types::Repr::Record);
+                        result.filter(|ty| ty.kind.repr() != cairn_sql_types::Repr::Record);
                     Some(value)
                 }
             };
@@ -1028,7 +1028,7 @@ impl<'c> Compiler<'c, '_, '_> {
         }
         let value = self.expression(";", None)?;
         self.code.fragments[value].target_type =
-            result.filter(|(ty, _)| ty.kind.repr() != cairn_sql_types::Repr::Record);
+            result.filter(|ty| ty.kind.repr() != cairn_sql_types::Repr::Record);
         self.emit(Step::Return(Some(value)));
         Ok(())
     }

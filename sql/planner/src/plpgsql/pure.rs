@@ -18,7 +18,7 @@ use cairn_sql_types::{Datum, Repr, Result, SqlError, SqlState, TextContext, Type
 
 use super::sql::as_simple_expression;
 use super::{
-    AssignTarget, LoopState, RaiseLevel, RoutineCode, RowTarget, Slot, Step, TargetType, case_not_found,
+    AssignTarget, LoopState, RaiseLevel, RoutineCode, RowTarget, Slot, Step, case_not_found,
     foreach_null_error, no_return, reraise,
 };
 use crate::plan::variables::Variables;
@@ -41,7 +41,7 @@ pub struct PureBody {
 }
 
 /// Binds an expression over the given variables and casts it to the target type.
-pub type BindFn<'a> = &'a dyn Fn(&Expr, Variables, Option<TargetType>) -> Option<Scalar>;
+pub type BindFn<'a> = &'a dyn Fn(&Expr, Variables, Option<Type>) -> Option<Scalar>;
 
 /// The state of one call.
 struct PureCall<'a> {
@@ -94,11 +94,13 @@ impl PureBody {
         text: &TextContext,
         bind: BindFn<'_>,
     ) -> Option<PureBody> {
-        let (source, result) = (&called.routine().source, (called.result, called.routine().result.domain));
+        let (source, result) = (&called.routine().source, called.result);
         // Reject declarations that use a user-defined type or `%TYPE`: no dependency prevents the
         // type or the table from changing.
         let is_plain = |slot: &Slot| {
-            slot.ty.kind.repr() != Repr::Record && slot.domain.is_none() && slot.ty.oid() < FIRST_USER_OID
+            slot.ty.kind.repr() != Repr::Record
+                && slot.ty.domain().is_none()
+                && slot.ty.oid() < FIRST_USER_OID
         };
         let may_change = |step: &Step| matches!(step, Step::Initialize(slot, _) if !is_plain(&code.slots[*slot]) || may_use_percent_type(source));
         if code.steps.iter().any(may_change) {
@@ -129,17 +131,13 @@ impl PureBody {
     }
 
     /// Returns the fragments of a step with their target types, or `None` if the step is not pure.
-    fn step_fragments(
-        &self,
-        step_index: usize,
-        result: TargetType,
-    ) -> Option<Vec<(usize, Option<TargetType>)>> {
+    fn step_fragments(&self, step_index: usize, result: Type) -> Option<Vec<(usize, Option<Type>)>> {
         let code = &self.code;
         let of_slot = |slot: usize| {
             let slot = &code.slots[slot];
-            (!slot.is_record).then_some((slot.ty, slot.domain))
+            (!slot.is_record).then_some(slot.ty)
         };
-        let plain = |kind: TypeKind| Some((Type::new(kind), None));
+        let plain = |kind: TypeKind| Some(Type::new(kind));
         Some(match &code.steps[step_index] {
             Step::Assign(AssignTarget::Slot(slot), value) | Step::Initialize(slot, Some(value)) => {
                 vec![(*value, of_slot(*slot))]
@@ -154,7 +152,7 @@ impl PureBody {
             Step::ForeachNext { into, .. } => {
                 let Step::ForeachStart { array, .. } = &code.steps[step_index - 1] else { return None };
                 let element = Type::new(self.values[array].ty().kind.element()?);
-                return (of_slot(single_slot(into)?) == Some((element, None))).then(Vec::new);
+                return (of_slot(single_slot(into)?) == Some(element)).then(Vec::new);
             }
             Step::Return(Some(value)) | Step::Result(value) => vec![(*value, Some(result))],
             Step::Raise(raise) if raise.level == RaiseLevel::Exception => {

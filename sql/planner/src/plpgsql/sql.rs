@@ -20,7 +20,7 @@ pub(super) fn with_arguments(name: &str, slots: Vec<Slot>) -> RoutineCode {
 pub fn compile(text: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
     let mut code = with_arguments(context.name, context.args.clone());
     let statements = parse::parse(text)?;
-    let has_result = context.result.is_some_and(|(ty, _)| ty.kind != TypeKind::Void);
+    let has_result = context.result.is_some_and(|ty| ty.kind != TypeKind::Void);
     let last = statements.len().wrapping_sub(1);
     for (n, parsed) in statements.iter().enumerate() {
         let what = match &parsed.statement {
@@ -47,7 +47,7 @@ pub fn compile(text: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCo
     }
     if has_result && !statements.last().is_some_and(|parsed| returns_rows(&parsed.statement)) {
         let message = "return type mismatch in function declared to return ";
-        let shown = context.binder.display_type(context.result.expect("the function has a result type").0);
+        let shown = context.binder.display_type(context.result.expect("the function has a result type"));
         let detail = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.";
         return Err(SqlError::new(SqlState(*b"42P13"), format!("{message}{shown}")).detail(detail));
     }

@@ -211,7 +211,7 @@ fn describe(
     let (mut messages, mut columns) = (Vec::new(), Vec::new());
     for position in listed {
         let column = &target.columns[*position];
-        let (oid, kind) = (column.domain.unwrap_or(column.ty.oid()), column.ty.kind);
+        let (oid, kind) = (column.ty.oid(), column.ty.kind);
         if oid >= FIRST_UNSTABLE_OID {
             // A domain has its own OID and the name of its base type.
             let (schema, own) = match catalog.type_header(kind.oid()) {
@@ -225,7 +225,7 @@ fn describe(
             is_key: target.replica_identity == ReplicaIdentity::Full || key.contains(position),
             name: name(&column.name)?,
             type_oid: oid,
-            type_modifier: if column.domain.is_some() { -1 } else { column.ty.modifier },
+            type_modifier: if column.ty.domain().is_some() { -1 } else { column.ty.modifier },
         });
     }
     let (schema, name) = (name(catalog.schema_name(target.schema))?, name(&target.name)?);

@@ -401,9 +401,9 @@ async fn try_schema_change(
 
 fn send_ddl_notices(session: &Session, notices: &[SqlError], sink: &mut dyn ResultSink) {
     for notice in notices {
-        // Warnings about values or syntax carry the SQLSTATE of the corresponding error.
-        let is_warning =
-            matches!(&notice.state().0[..2], b"01" | b"22") || notice.state() == SqlState::SYNTAX_ERROR;
+        // Warnings about values, syntax or types carry the SQLSTATE of the corresponding error.
+        let is_warning = matches!(&notice.state().0[..2], b"01" | b"22")
+            || [SqlState::SYNTAX_ERROR, SqlState::WRONG_OBJECT_TYPE].contains(&notice.state());
         session.send_notice(if is_warning { Severity::Warning } else { Severity::Notice }, notice, sink);
     }
 }

@@ -10,7 +10,7 @@ use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, ObjectHeader, oids}
 use cairn_sql_parser::ast::CommandEvent;
 use cairn_sql_planner::plan::Utility;
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Datum, Oid, TypeKind, format_type};
+use cairn_sql_types::{Datum, Oid, Type, TypeKind, format_type};
 
 use super::ddl::ddl_command_tag;
 use crate::Result;
@@ -54,7 +54,7 @@ impl EventObject {
         };
         let types = object.as_routine().map(|routine| routine.definition.signature());
         let types = types.or_else(|| object.as_operator().map(|operator| operator.definition.operands()));
-        let args: Vec<String> = types.iter().flatten().map(|kind| type_identity(*kind, catalog)).collect();
+        let args: Vec<String> = types.iter().flatten().map(|ty| type_identity(*ty, catalog)).collect();
         let own = match object.kind {
             DescriptorKind::Operator | DescriptorKind::Cast => object.name.clone(),
             _ => quote_identifier(&object.name),
@@ -131,10 +131,11 @@ impl EventObject {
 }
 
 /// Formats a type name. It is schema-qualified unless SQL has a keyword for the type.
-fn type_identity(kind: TypeKind, catalog: &Catalog) -> String {
-    let scalar = kind.element().unwrap_or(kind);
-    let brackets = if kind.is_array() { "[]" } else { "" };
-    if let Some(own) = catalog.user_type(scalar.oid()) {
+fn type_identity(ty: Type, catalog: &Catalog) -> String {
+    let (oid, is_array) = ty.named_oid();
+    let scalar = ty.kind.element().filter(|_| is_array).unwrap_or(ty.kind);
+    let brackets = if is_array { "[]" } else { "" };
+    if let Some(own) = catalog.user_type(oid) {
         let schema = quote_identifier(catalog.schema_name(own.schema));
         return format!("{schema}.{}{brackets}", quote_identifier(&own.name));
     }

@@ -212,7 +212,7 @@ impl Session {
             .iter()
             .map(|oid| match oid {
                 0 => Ok(None),
-                oid => text.type_of(*oid).map(|kind| Some(Type::new(kind))).ok_or_else(|| {
+                oid => text.type_of(*oid).map(|ty| Some(ty.unmodified())).ok_or_else(|| {
                     SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type with OID {oid} does not exist"))
                 }),
             })

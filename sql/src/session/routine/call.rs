@@ -244,23 +244,32 @@ impl Session {
             let mut frame = self.new_frame(routine, args, true);
             self.run_nested(&mut frame).await?;
             let Frame { returned, returned_as, routine, .. } = frame;
-            match (returned, returned_as) {
+            let result = called.result;
+            let from = returned_as.as_ref().map_or(result.base(), |actual| actual.ty.with_kind(result.kind));
+            let in_cast = |error: SqlError| {
+                let shown = &routine.context_name;
+                error.context(format!("{shown} while casting return value to function's return type"))
+            };
+            let value = match (returned, returned_as) {
                 // Convert the fields to the types that the function declares.
                 (Datum::Record(record), Some(RuntimeType { fields: Some(actual), .. }))
                     if !called.columns.is_empty() =>
                 {
                     let message = "returned record type does not match expected record type";
-                    self.check_structure(&called.columns, &actual, message).map_err(|error| {
-                        let shown = &routine.context_name;
-                        error.context(format!("{shown} while casting return value to function's return type"))
-                    })?;
+                    self.check_structure(&called.columns, &actual, message).map_err(in_cast)?;
                     let row = record.fields.iter().map(|(_, value)| value.clone()).collect();
-                    self.cast_row(&called.columns, &actual, row).await
+                    self.cast_row(&called.columns, &actual, row).await?
                 }
                 (returned, _) => {
                     check_row(&called, &returned)?;
-                    Ok(returned)
+                    returned
                 }
+            };
+            // A row is converted field by field, which leaves a domain over its type unchecked.
+            if routine.returns_row() && result.domain().is_some() {
+                self.cast_value(from, result, value).await.map_err(in_cast)
+            } else {
+                Ok(value)
             }
         })
     }
@@ -308,10 +317,11 @@ impl Session {
                 Some(output) => self.finish_output(output)?,
                 None => RowBuffer::new(kinds),
             };
-            if !is_row || expands {
+            let has_domain = is_row && called.result.domain().is_some();
+            if !is_row || expands && !has_domain {
                 return Ok(buffer);
             }
-            // Pack each row into one record value.
+            // Pack each row into one record value, which is also what a domain constrains.
             let mut records = RowBuffer::new([TypeKind::Record].into());
             for n in 0..buffer.batches() {
                 let Some(batch) = buffer.read(n)? else { break };
@@ -319,10 +329,16 @@ impl Session {
                 let record = |i| Datum::record(kinds.iter().copied().zip(batch.row(i)).collect());
                 let rows =
                     (0..batch.len()).map(|i| record(i).checked_nesting()).collect::<Result<Vec<_>>>()?;
+                for row in rows.iter().filter(|_| has_domain) {
+                    self.cast_value(called.result.base(), called.result, row.clone()).await?;
+                }
+                if expands {
+                    continue;
+                }
                 let column = cairn_sql_types::batch::Column::from_datums(called.result.kind, &rows);
                 records.push_in_memory(Batch::new(vec![Arc::new(column)], rows.len()));
             }
-            Ok(records)
+            Ok(if expands { buffer } else { records })
         })
     }
 

@@ -11,9 +11,9 @@ use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_planner::plpgsql::{AssignTarget, LoopState, Slot, Step};
 use cairn_sql_types::{Datum, Field, Type, TypeKind};
 
+use super::CompiledRoutine;
 use super::prepare::PreparedFragment;
 use super::rows::{NestedRows, ResultBuffer};
-use super::{CompiledRoutine, TypeKey};
 use crate::{Result, SqlError};
 
 /// Number of backward jumps before the interpreter yields to other tasks.
@@ -52,7 +52,7 @@ pub struct Frame {
     pub local_fragments: BTreeMap<usize, Arc<PreparedFragment>>,
     /// Programs that assign to a field or element of a variable, keyed by fragment, variable type
     /// and value type.
-    pub part_assignments: BTreeMap<(usize, TypeKey, TypeKey), Arc<Program>>,
+    pub part_assignments: BTreeMap<(usize, Type, Type), Arc<Program>>,
     /// Transition tables with their rows.
     pub tables: TransitionTables,
     pub output: Option<Box<ResultBuffer>>,
@@ -123,13 +123,9 @@ impl Frame {
         Arc::make_mut(&mut self.eval.params)[slot] = value;
     }
 
-    /// Like [`Frame::put`], but enforces NOT NULL and domain constraints.
+    /// Like [`Frame::put`], but enforces NOT NULL.
     pub fn assign(&mut self, slot: usize, value: Datum) -> Result<()> {
-        let variable = &self.routine.code.slots[slot];
-        variable.check_null(&value)?;
-        // Other values were already checked against the domain by their cast.
-        let domain = variable.domain.filter(|_| value.is_null() || variable.fields.is_some());
-        let value = if domain.is_some() { self.eval.text.check_domain(value, domain)? } else { value };
+        self.routine.code.slots[slot].check_null(&value)?;
         self.put(slot, value);
         Ok(())
     }
@@ -181,7 +177,7 @@ impl Frame {
     #[inline(always)]
     fn assign_value(&mut self, slot: usize, fragment: usize) -> Result<bool> {
         let Some(program) = self.program(fragment) else { return Ok(false) };
-        // No constraint check is needed for a value that is neither NULL nor a row.
+        // No constraint check is needed for a value that is not NULL.
         if let Some(value) = program.try_eval_integer(&self.eval.params) {
             self.put(slot, value);
             return Ok(true);

@@ -28,7 +28,7 @@ use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_expr::Program;
 use cairn_sql_planner::plpgsql::RoutineCode;
 use cairn_sql_types::record::RecordTypes;
-use cairn_sql_types::{Field, Oid, Type, TypeKind};
+use cairn_sql_types::{Field, Oid, Type};
 use cairn_txn::{OuterStatement, Savepoint};
 
 use super::commands::constraints::ConstraintTiming;
@@ -50,8 +50,8 @@ pub struct RoutineState {
     compiled: BTreeMap<RoutineKey, Arc<CompiledRoutine>>,
     /// Variables carry these types from one statement to the next.
     record_types: RecordTypes,
-    /// By source type, target type, domain, and the role whose privileges were checked.
-    casts: BTreeMap<(TypeKey, TypeKey, Oid, Oid), Arc<Program>>,
+    /// By source type, target type, and the role whose privileges were checked.
+    casts: BTreeMap<(Type, Type, Oid), Arc<Program>>,
     /// Nesting depth of the running statement; 0 at top level.
     depth: u32,
     /// For a top-level CALL or DO, the statement that encloses the procedure's statements.
@@ -84,15 +84,12 @@ struct StatementStartState {
     is_unrepeatable: bool,
 }
 
-/// A type and its typmod, in a form that can be a map key.
-type TypeKey = (TypeKind, i32);
-
 /// Cache key of a compiled routine.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RoutineKey {
     id: Oid,
     /// Types that the call determines: those of polymorphic arguments and of result columns.
-    types: Vec<TypeKind>,
+    types: Vec<Type>,
     /// The typmods of the arguments, if any of them is an anonymous record.
     typmods: Vec<i32>,
     /// The collation of the call, unless it is that of the argument types.

@@ -22,7 +22,7 @@ use cairn_sql_planner::plan::{self, with_limits};
 use cairn_sql_planner::plpgsql::sql::as_simple_expression;
 use cairn_sql_planner::plpgsql::{Slot, compile_called, compile_inline, trigger_variables};
 use cairn_sql_types::record::RecordTypes;
-use cairn_sql_types::{Datum, Oid, Type, TypeKind};
+use cairn_sql_types::{Datum, Type, TypeKind};
 use cairn_txn::Savepoint;
 use parking_lot::Mutex;
 
@@ -72,13 +72,13 @@ impl Session {
         self.invalidate_stale_routines();
         let described = called.routine();
         let is_open = described.inputs().any(|arg| is_polymorphic_arg(arg.ty.kind));
-        let mut types: Vec<TypeKind> = Vec::new();
+        let mut types: Vec<Type> = Vec::new();
         if is_open {
-            types.extend(called.args.iter().map(|ty| ty.kind));
+            types.extend(called.args.iter().map(|ty| ty.unmodified()));
         }
         if described.result.ty.kind == TypeKind::Record && described.outputs().next().is_none() {
             // The result columns come from the statement's column definition list.
-            types.extend(called.columns.iter().map(|column| column.ty.kind));
+            types.extend(called.columns.iter().map(|column| column.ty.unmodified()));
         }
         let collation = called.args.iter().find_map(|ty| ty.collation.declared());
         let typmods = called.record_types.iter().flat_map(|_| &called.args).map(|ty| ty.modifier).collect();
@@ -276,7 +276,7 @@ impl Session {
         if let Some(expr) = as_simple_expression(&statement).filter(|_| is_value) {
             // The last statement of a SQL function produces its result.
             let is_result = fragment.is_statement && number + 1 == code.fragments.len();
-            let to = if is_result { Some((frame.routine.result, None)) } else { fragment.target_type };
+            let to = if is_result { Some(frame.routine.result) } else { fragment.target_type };
             let mut binder = Binder::new(&view, &settings, &variables.types);
             if let Some(value) = binder.bind_simple_expr(expr, to)? {
                 self.check_privileges(&binder.required_privileges)?;
@@ -291,7 +291,7 @@ impl Session {
                 });
             }
         }
-        let compiled = Mutex::new(self.plan_nested(&statement, Some(variables), &[])?);
+        let compiled = Mutex::new(self.plan_nested(&statement, variables)?);
         Ok(PreparedFragment {
             text: fragment.text.clone(),
             program: None,
@@ -309,7 +309,7 @@ impl Session {
         statement: Statement,
         types: &[Option<Type>],
     ) -> Result<PreparedFragment> {
-        let compiled = Mutex::new(self.plan_nested(&statement, None, types)?);
+        let compiled = Mutex::new(self.plan_nested(&statement, unnamed_variables(types))?);
         let (param_types, environment) = (Some(types.to_vec()), self.derived().environment.clone());
         Ok(PreparedFragment {
             text: text.into(),
@@ -326,7 +326,7 @@ impl Session {
         let text = format!("TABLE {}", table.name);
         let statement = parse::parse_one(&text)?.expect("the text is not empty").statement;
         let variables = Arc::new(Variables { tables: vec![table.clone()], ..Variables::default() });
-        let compiled = Mutex::new(self.plan_nested(&statement, Some(variables), &[])?);
+        let compiled = Mutex::new(self.plan_nested(&statement, variables)?);
         let environment = self.derived().environment.clone();
         Ok(PreparedFragment {
             text: text.into(),
@@ -346,27 +346,25 @@ impl Session {
         prepared: &PreparedFragment,
     ) -> Result<Arc<Compiled>> {
         let (statement, newest) = prepared.statement.as_ref().expect("the fragment is a statement");
-        let compiled = match &prepared.param_types {
-            Some(types) => self.plan_nested(statement, None, types)?,
-            None => self.plan_nested(statement, Some(Arc::new(self.variables(frame, scope))), &[])?,
-        };
+        let compiled = self.plan_nested(statement, self.params_of(frame, scope, prepared))?;
         *newest.lock() = compiled.clone();
         Ok(compiled)
     }
 
-    /// Plans a nested statement. Its parameters are `variables` if given, and otherwise have the
-    /// types in `param_types`.
-    fn plan_nested(
-        &mut self,
-        statement: &Statement,
-        variables: Option<Arc<Variables>>,
-        param_types: &[Option<Type>],
-    ) -> Result<Arc<Compiled>> {
-        let types = variables.as_ref().map_or(param_types, |variables| &variables.types[..]);
+    /// Returns the parameters of a statement: the values of USING, or the variables in scope.
+    fn params_of(&self, frame: &Frame, scope: usize, prepared: &PreparedFragment) -> Arc<Variables> {
+        prepared
+            .param_types
+            .as_deref()
+            .map_or_else(|| Arc::new(self.variables(frame, scope)), unnamed_variables)
+    }
+
+    /// Plans a nested statement whose parameters are `variables`.
+    fn plan_nested(&mut self, statement: &Statement, variables: Arc<Variables>) -> Result<Arc<Compiled>> {
         let (version, environment) = (self.derived().version, self.derived().environment.clone());
         with_limits(|| {
             let (planned, assumptions) =
-                self.plan_with_params(statement, types, &Arc::default(), variables.clone())?;
+                self.plan_with_params(statement, &variables.types, &Arc::default(), Some(variables.clone()))?;
             Ok(Arc::new(Compiled::new(planned, version)?.with_custom_plans(assumptions, &environment)))
         })
     }
@@ -385,40 +383,40 @@ impl Session {
         if generic.plan_choice.is_some() && generic.version != self.derived().version {
             generic = self.replan_fragment(frame, scope, prepared)?;
         }
-        self.choose_plan_with(&generic, params, false, |session| match &prepared.param_types {
-            Some(types) => session.plan_with_params(statement, types, params, None),
-            None => {
-                let variables = Arc::new(session.variables(frame, scope));
-                session.plan_with_params(statement, &variables.types, params, Some(variables.clone()))
-            }
+        self.choose_plan_with(&generic, params, false, |session| {
+            let variables = session.params_of(frame, scope, prepared);
+            session.plan_with_params(statement, &variables.types, params, Some(variables.clone()))
         })
     }
 
     /// Returns the program that casts between two types, or `None` if no cast is needed.
-    pub(super) fn cast_program(
-        &mut self,
-        from: Type,
-        to: Type,
-        domain: Option<Oid>,
-    ) -> Result<Option<Arc<Program>>> {
+    pub(super) fn cast_program(&mut self, from: Type, to: Type) -> Result<Option<Arc<Program>>> {
         // An untyped literal in a row is treated as text.
         let from = if from.kind == TypeKind::Unknown { Type::new(TypeKind::Text) } else { from };
-        if from.kind == to.kind && (to.modifier < 0 || from == to) && domain.is_none() {
+        let fits = match to.domain() {
+            Some(domain) => from.oid() == domain,
+            None => from.kind == to.kind && (to.modifier < 0 || from.modifier == to.modifier),
+        };
+        if fits {
             return Ok(None);
         }
-        let key =
-            ((from.kind, from.modifier), (to.kind, to.modifier), domain.unwrap_or(0), self.current_role());
+        let key = (from, to, self.current_role());
         if let Some(cached) = self.routines.casts.get(&key) {
             return Ok(Some(cached.clone()));
         }
         let (view, settings) = (self.catalog_view(), self.plan_settings());
         let mut binder = Binder::new(&view, &settings, &[]);
-        let value = binder.coerce_to_declared_type(Scalar::Column { index: 0, ty: from }, to, domain)?;
+        let value = binder.coerce_for_variable(Scalar::Column { index: 0, ty: from }, to)?;
         self.check_privileges(&binder.required_privileges)?;
         let program = Arc::new(Program::compile(&value)?);
         self.routines.casts.insert(key, program.clone());
         Ok(Some(program))
     }
+}
+
+/// Describes the values of USING. Unlike a client's parameters, they already satisfy their domains.
+fn unnamed_variables(types: &[Option<Type>]) -> Arc<Variables> {
+    Arc::new(Variables { types: types.to_vec(), ..Variables::default() })
 }
 
 impl RoutineState {

@@ -21,6 +21,7 @@ use super::cursors::bound_name;
 use super::frame::{ExceptionBlock, Frame, FrameExit, RuntimeType};
 use super::rows::{NestedRows, ResultBuffer};
 use super::value::TypedValue;
+use super::value::field_values;
 use super::{INVALID_TRANSACTION_TERMINATION, NO_DATA_FOUND, TOO_MANY_ROWS};
 use crate::session::{Session, Severity};
 use crate::{Result, SqlError, SqlState};
@@ -108,7 +109,8 @@ impl Session {
                     if code.slots[*slot].is_record {
                         frame.runtime_types[*slot] = None;
                     }
-                    frame.put(*slot, Datum::Null);
+                    let value = self.null_of(code.slots[*slot].ty).await?;
+                    frame.put(*slot, value);
                 }
             },
             Step::JumpUnless(condition, otherwise) => {
@@ -149,10 +151,7 @@ impl Session {
                     }
                 };
                 let whole = typed.runtime_type.ty;
-                let element = match whole.kind.element().filter(|_| *slice == 0) {
-                    Some(element) => Type::new(element),
-                    None => whole,
-                };
+                let element = whole.element().filter(|_| *slice == 0).map_or(whole.base(), Type::unmodified);
                 frame.loops[*number] = LoopState::for_elements(items, element);
             }
             Step::ForeachNext { number, into, end } => {
@@ -480,7 +479,7 @@ impl Session {
             return Ok(());
         }
         let to = frame.routine.result;
-        frame.returned = self.cast_value(typed.runtime_type.ty, to, None, typed.value).await?;
+        frame.returned = self.cast_value(typed.runtime_type.ty, to, typed.value).await?;
         Ok(())
     }
 
@@ -503,7 +502,7 @@ impl Session {
     async fn returned_row(&mut self, frame: &mut Frame, typed: TypedValue) -> Result<Vec<Datum>> {
         let columns = frame.routine.columns.clone();
         if !frame.routine.returns_row() {
-            let value = self.cast_value(typed.runtime_type.ty, columns[0].ty, None, typed.value).await?;
+            let value = self.cast_value(typed.runtime_type.ty, columns[0].ty, typed.value).await?;
             return Ok(vec![value]);
         }
         let row: Vec<Datum> = match &typed.value {
@@ -523,7 +522,7 @@ impl Session {
     ) -> Result<Vec<Datum>> {
         for ((value, to), from) in row.iter_mut().zip(to).zip(actual) {
             if to.ty != from.ty {
-                *value = self.cast_value(from.ty, to.ty, None, std::mem::replace(value, Datum::Null)).await?;
+                *value = self.cast_value(from.ty, to.ty, std::mem::replace(value, Datum::Null)).await?;
             }
         }
         Ok(row)
@@ -599,7 +598,8 @@ impl Session {
                     if !expected.is_empty() {
                         check_fields(&expected, record)?;
                     }
-                    record.fields.iter().map(|(_, value)| value.clone()).collect()
+                    let actual = self.fields_of_record(actual[0].ty, record);
+                    self.convert_row(&expected, &actual, field_values(record)).await?
                 }
                 (true, _) => vec![Datum::Null; expected.len()],
                 _ => self.convert_row(&expected, &actual, row).await?,

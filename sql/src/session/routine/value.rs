@@ -8,7 +8,7 @@ use cairn_sql_expr::{EvalContext, Program, SessionView};
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
 use cairn_sql_planner::plpgsql::{AssignTarget, RowTarget};
-use cairn_sql_types::{Datum, Field, Repr, Type, TypeKind};
+use cairn_sql_types::{Datum, Field, Record, Repr, Type, TypeKind};
 
 use super::CompiledRoutine;
 use super::frame::{Frame, RuntimeType};
@@ -51,8 +51,8 @@ impl Session {
         };
         let value = row.and_then(|mut row| row.pop()).unwrap_or(Datum::Null);
         match frame.routine.code.fragments[fragment].target_type {
-            Some((to, domain)) => {
-                let value = self.cast_value(column.ty, to, domain, value).await?;
+            Some(to) => {
+                let value = self.cast_value(column.ty, to, value).await?;
                 Ok(TypedValue { value, runtime_type: RuntimeType { ty: to, fields: None } })
             }
             None => {
@@ -134,37 +134,48 @@ impl Session {
             return RuntimeType { ty, fields: None };
         }
         let named = self.derived().text.fields(ty.kind).map(Arc::from);
-        let of_variable = || match prepared.records.as_slice() {
-            [(slot, Some(runtime_type))] if runtime_type.ty == ty => {
-                let same = matches!((value, frame.get(*slot)), (Datum::Record(a), Datum::Record(b)) if a.fields.len() == b.fields.len());
-                runtime_type.fields.clone().filter(|_| same)
+        let of_variable = || match (prepared.records.as_slice(), value) {
+            ([(slot, Some(runtime_type))], Datum::Record(record)) if runtime_type.ty == ty => {
+                let (Datum::Record(stored), Some(fields)) = (frame.get(*slot), &runtime_type.fields) else {
+                    return None;
+                };
+                if Arc::ptr_eq(record, stored) {
+                    return Some(fields.clone());
+                }
+                // A value that was computed from the variable need not satisfy its domains.
+                let base = |field: &Field| Field::new(field.name.clone(), field.ty.base());
+                (record.fields.len() == stored.fields.len()).then(|| fields.iter().map(base).collect())
             }
             _ => None,
         };
         let by_number = || match value {
-            Datum::Record(record) => {
-                let field = |(n, (kind, _)): (usize, &(TypeKind, Datum))| {
-                    Field::new(format!("f{}", n + 1), Type::new(*kind))
-                };
-                Some(record.fields.iter().enumerate().map(field).collect())
-            }
+            Datum::Record(record) => Some(numbered_fields(record)),
             _ => None,
         };
         RuntimeType { ty, fields: named.or_else(of_variable).or_else(by_number) }
     }
 
+    /// Returns the fields of `record`, which has the type `ty`.
+    pub(super) fn fields_of_record(&mut self, ty: Type, record: &Record) -> Arc<[Field]> {
+        self.derived().text.fields(ty.kind).map_or_else(|| numbered_fields(record), Arc::from)
+    }
+
     /// Casts a value as an assignment does.
-    pub(super) async fn cast_value(
-        &mut self,
-        from: Type,
-        to: Type,
-        domain: Option<u32>,
-        value: Datum,
-    ) -> Result<Datum> {
-        if to.kind.repr() == Repr::Record || from.kind.repr() == Repr::Record && to.kind == from.kind {
+    pub(super) async fn cast_value(&mut self, mut from: Type, to: Type, mut value: Datum) -> Result<Datum> {
+        let is_row = to.kind.repr() == Repr::Record && from.kind.repr() == Repr::Record;
+        if is_row && from.kind != to.kind {
+            if let Datum::Record(record) = &value
+                && let Some(fields) = self.derived().text.fields(to.kind).map(<[_]>::to_vec)
+            {
+                let actual = self.fields_of_record(from, record);
+                value = Box::pin(self.cast_row(&fields, &actual, field_values(record))).await?;
+            }
+            from = to.base();
+        }
+        if is_row && to.domain().is_none() || to.kind == TypeKind::Record {
             return Ok(value);
         }
-        let Some(program) = self.cast_program(from, to, domain)? else { return Ok(value) };
+        let Some(program) = self.cast_program(from, to)? else { return Ok(value) };
         let mut eval = self.eval_context(Arc::new([]), 0);
         self.run_program(&mut eval, &program, &[value]).await
     }
@@ -183,13 +194,15 @@ impl Session {
                     frame.set_runtime_type(*slot, typed.runtime_type);
                     return frame.assign(*slot, typed.value);
                 }
+                let (mut from, mut value) = (typed.runtime_type.ty, typed.value);
                 if let Some(fields) = &variable.fields {
-                    let value = match &typed.value {
+                    value = match &value {
                         Datum::Record(record) => {
-                            let row: Vec<Datum> =
-                                record.fields.iter().map(|(_, value)| value.clone()).collect();
-                            let actual = typed.runtime_type.fields.unwrap_or_else(|| fields.clone());
-                            self.cast_row(fields, &actual, row).await?
+                            let actual = typed
+                                .runtime_type
+                                .fields
+                                .unwrap_or_else(|| self.fields_of_record(from, record));
+                            self.cast_row(fields, &actual, field_values(record)).await?
                         }
                         Datum::Null => Datum::Null,
                         _ => {
@@ -197,10 +210,9 @@ impl Session {
                             return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
                         }
                     };
-                    return frame.assign(*slot, value);
+                    from = from.with_kind(variable.ty.kind);
                 }
-                let value =
-                    self.cast_value(typed.runtime_type.ty, variable.ty, variable.domain, typed.value).await?;
+                let value = self.cast_value(from, variable.ty, value).await?;
                 frame.assign(*slot, value)
             }
             AssignTarget::Field(slot, name) => {
@@ -214,8 +226,7 @@ impl Session {
                     let message = format!("record \"{variable}\" has no field \"{name}\"");
                     return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
                 };
-                let value =
-                    self.cast_value(typed.runtime_type.ty, fields[index].ty, None, typed.value).await?;
+                let value = self.cast_value(typed.runtime_type.ty, fields[index].ty, typed.value).await?;
                 let mut row: Vec<(TypeKind, Datum)> = match frame.get(*slot) {
                     Datum::Record(record) => record.fields.clone(),
                     _ => Vec::new(),
@@ -224,7 +235,9 @@ impl Session {
                 let known = row.len();
                 row.extend(fields.iter().skip(known).map(|field| (field.ty.kind, Datum::Null)));
                 row[index].1 = value;
-                frame.assign(*slot, Datum::record(row).checked_nesting()?)
+                let (ty, row) = (frame.routine.code.slots[*slot].ty, Datum::record(row).checked_nesting()?);
+                let row = self.cast_value(ty.base(), ty, row).await?;
+                frame.assign(*slot, row)
             }
             AssignTarget::Part(base, part) => {
                 let (whole, ty) = match &**base {
@@ -253,7 +266,7 @@ impl Session {
                 };
                 let program = self.part_program(frame, *part, ty, typed.runtime_type.ty)?;
                 let value = self.run_program(&mut frame.eval, &program, &[whole, typed.value]).await?;
-                let runtime_type = RuntimeType { ty, fields: None };
+                let runtime_type = RuntimeType { ty: program.ty(), fields: None };
                 Box::pin(self.assign(frame, base, TypedValue { value, runtime_type })).await
             }
         }
@@ -268,7 +281,7 @@ impl Session {
         whole: Type,
         value: Type,
     ) -> Result<Arc<Program>> {
-        let key = (part, (whole.kind, whole.modifier), (value.kind, value.modifier));
+        let key = (part, whole, value);
         if let Some(known) = frame.part_assignments.get(&key) {
             return Ok(known.clone());
         }
@@ -289,6 +302,11 @@ impl Session {
         Ok(program)
     }
 
+    /// Returns NULL, unless `ty` is a domain that does not allow it.
+    pub(super) async fn null_of(&mut self, ty: Type) -> Result<Datum> {
+        self.cast_value(ty.base(), ty, Datum::Null).await
+    }
+
     /// Converts a row to a record with the fields `to`. Missing columns become NULL.
     pub(super) async fn cast_row(
         &mut self,
@@ -300,8 +318,8 @@ impl Session {
         let mut values = row.into_iter().zip(actual);
         for field in to {
             let value = match values.next() {
-                Some((value, from)) => self.cast_value(from.ty, field.ty, None, value).await?,
-                None => Datum::Null,
+                Some((value, from)) => self.cast_value(from.ty, field.ty, value).await?,
+                None => self.null_of(field.ty).await?,
             };
             fields.push((field.ty.kind, value));
         }
@@ -331,6 +349,7 @@ impl Session {
                     Some(row) => self.cast_row(fields, columns, row).await?,
                     None => Datum::Null,
                 };
+                let value = self.cast_value(variable.ty.base(), variable.ty, value).await?;
                 frame.assign(*slot, value)
             }
             RowTarget::List(targets) => {
@@ -341,8 +360,10 @@ impl Session {
                         None => (Datum::Null, Type::new(TypeKind::Unknown)),
                     };
                     let typed = TypedValue { value, runtime_type: RuntimeType { ty, fields: None } };
-                    if typed.value.is_null() && matches!(target, AssignTarget::Slot(_)) {
-                        let AssignTarget::Slot(slot) = target else { unreachable!("checked above") };
+                    if let AssignTarget::Slot(slot) = target
+                        && typed.value.is_null()
+                        && frame.routine.code.slots[*slot].ty.domain().is_none()
+                    {
                         frame.assign(*slot, Datum::Null)?;
                         continue;
                     }
@@ -358,6 +379,15 @@ pub fn not_assigned(name: &str) -> SqlError {
     let detail = "The tuple structure of a not-yet-assigned record is indeterminate.";
     SqlError::new(SqlState::OBJECT_NOT_IN_STATE, format!("record \"{name}\" is not assigned yet"))
         .detail(detail)
+}
+
+/// Returns the fields of an anonymous record, named `f1`, `f2` and so on.
+fn numbered_fields(record: &Record) -> Arc<[Field]> {
+    (1..).zip(&record.fields).map(|(n, (kind, _))| Field::new(format!("f{n}"), Type::new(*kind))).collect()
+}
+
+pub(super) fn field_values(record: &Record) -> Vec<Datum> {
+    record.fields.iter().map(|(_, value)| value.clone()).collect()
 }
 
 impl CompiledRoutine {

@@ -67,8 +67,8 @@ impl ObjectNames for StoreNames {
         None
     }
 
-    fn type_of(&self, oid: Oid) -> Option<TypeKind> {
-        Some(self.types.get(&oid)?.type_kind())
+    fn type_of(&self, oid: Oid) -> Option<Type> {
+        Some(self.types.get(&oid)?.ty())
     }
 
     fn type_name(&self, oid: Oid) -> Option<String> {

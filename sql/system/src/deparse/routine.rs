@@ -10,7 +10,7 @@ use cairn_sql_catalog::{RoutineDefinition, RoutineDesc, TriggerDesc};
 use cairn_sql_expr::func::{TSVECTOR_UPDATE_TRIGGER, Volatility, quote_literal};
 use cairn_sql_parser::ast::{ArgMode, TriggerTiming};
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::{Oid, Result, SqlError, SqlState, TextContext, Type};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState, TextContext};
 
 use super::{expression, trigger_condition};
 use crate::{CatalogSource, schema_name};
@@ -18,10 +18,6 @@ use crate::{CatalogSource, schema_name};
 /// Finds a user-defined routine by OID.
 fn find(source: &dyn CatalogSource, oid: Oid) -> Option<Arc<RoutineDesc>> {
     source.routines().into_iter().find(|desc| desc.id == oid)
-}
-
-fn format_declared_type(ty: Type, domain: Option<Oid>, context: &TextContext) -> String {
-    domain.and_then(|oid| context.domain_name(oid)).unwrap_or_else(|| context.type_name(ty))
 }
 
 fn argument(arg: &ArgDesc, is_procedure: bool, context: &TextContext) -> String {
@@ -33,7 +29,7 @@ fn argument(arg: &ArgDesc, is_procedure: bool, context: &TextContext) -> String 
         ArgMode::Variadic => "VARIADIC ",
     };
     let name = if arg.name.is_empty() { String::new() } else { quote_identifier(&arg.name) + " " };
-    format!("{mode}{name}{}", format_declared_type(arg.ty, arg.domain, context))
+    format!("{mode}{name}{}", context.type_name(arg.ty))
 }
 
 /// Formats the argument list as in CREATE FUNCTION. Without `defaults`, this is
@@ -79,7 +75,7 @@ pub fn result(source: &dyn CatalogSource, oid: Oid) -> Option<String> {
         return Some(format!("TABLE({})", columns.join(", ")));
     }
     let set = if routine.result.is_set { "SETOF " } else { "" };
-    Some(format!("{set}{}", format_declared_type(routine.result.ty, routine.result.domain, &context)))
+    Some(format!("{set}{}", context.type_name(routine.result.ty)))
 }
 
 /// Formats the attributes that differ from their defaults.

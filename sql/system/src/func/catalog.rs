@@ -101,17 +101,15 @@ fn format_type(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
         Datum::Int4(m) => Some(m),
         _ => None,
     };
-    if let Some(name) = c.text.domain_name(oid(&args[0])) {
-        return text_or_null(Some(name));
-    }
     text_or_null(Some(match (oid(&args[0]), c.text.type_of(oid(&args[0])), modifier) {
         (0, ..) => "-".to_owned(),
         (_, None, _) => "???".to_owned(),
+        (_, Some(ty), _) if ty.domain().is_some() => c.text.type_name(ty),
         // A NULL modifier selects the plain SQL name of the type.
-        (_, Some(kind), None) if TypeKind::from_oid(kind.oid()).is_some() && !kind.is_extension() => {
-            bare_name(kind)
+        (_, Some(ty), None) if TypeKind::from_oid(ty.oid()).is_some() && !ty.kind.is_extension() => {
+            bare_name(ty.kind)
         }
-        (_, Some(kind), m) => c.text.type_name(Type::with_modifier(kind, m.unwrap_or(-1))),
+        (_, Some(ty), m) => c.text.type_name(Type::with_modifier(ty.kind, m.unwrap_or(-1))),
     }))
 }
 

@@ -34,9 +34,9 @@ fn attribute(
     number: i32,
 ) -> Row {
     let database = source.database();
-    let domain = types.iter().find(|ty| Some(ty.id) == field.domain);
+    let domain = types.iter().find(|ty| ty.id == field.ty.oid());
     let is_required = domain.and_then(|ty| ty.domain()).is_some_and(|domain| domain.not_null);
-    let udt = declared_type(source, types, field.ty.kind, field.domain);
+    let udt = declared_type(source, types, field.ty);
     let mut row = VIEW.row(&[
         ("udt_catalog", name(&database)),
         ("udt_schema", name(&crate::schema_name(source, ty.schema))),

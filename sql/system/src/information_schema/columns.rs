@@ -58,7 +58,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             {
                 continue;
             }
-            let domain = column.domain.and_then(|oid| types.iter().find(|ty| ty.id == oid));
+            let domain = column.ty.domain().and_then(|oid| types.iter().find(|ty| ty.id == oid));
             let udt = column_type(source, &types, column);
             let names = ColumnRowNames {
                 database: &database,

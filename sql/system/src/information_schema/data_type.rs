@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::TypeDesc;
-use cairn_sql_types::domain::split_oid;
 use cairn_sql_types::{Type, bare_name, collation, format_type, modifier};
 
 use crate::CatalogSource;
@@ -115,19 +114,13 @@ pub(crate) struct DeclaredType {
     pub data_type: String,
 }
 
-/// Describes `domain`, which may be an array of a domain, or `kind` if there is none. `types` holds
-/// all user-defined types.
-pub(crate) fn declared_type(
-    source: &dyn CatalogSource,
-    types: &[Arc<TypeDesc>],
-    kind: TypeKind,
-    domain: Option<u32>,
-) -> DeclaredType {
+/// Describes a type. `types` holds all user-defined types.
+pub(crate) fn declared_type(source: &dyn CatalogSource, types: &[Arc<TypeDesc>], ty: Type) -> DeclaredType {
     let find = |(id, is_array): (u32, bool)| Some((types.iter().find(|ty| ty.id == id)?, is_array));
-    let ((schema, name), data_type) = match domain.map(split_oid).and_then(find) {
+    let ((schema, name), data_type) = match ty.domain().and_then(|_| find(ty.named_oid())) {
         Some((ty, true)) => ((ty.schema, format!("_{}", ty.name)), "ARRAY".to_owned()),
         Some((ty, false)) => ((ty.schema, ty.name.clone()), "USER-DEFINED".to_owned()),
-        None => (crate::type_name(source, types, kind), data_type(kind)),
+        None => (crate::type_name(source, types, ty.kind), data_type(ty.kind)),
     };
     DeclaredType { schema, name, data_type }
 }
@@ -138,11 +131,6 @@ pub(crate) fn column_type(
     types: &[Arc<TypeDesc>],
     column: &RelationColumn,
 ) -> DeclaredType {
-    let column_domain = column.domain.and_then(|id| types.iter().find(|ty| ty.id == id)?.domain());
-    declared_type(
-        source,
-        types,
-        column.ty.kind,
-        column_domain.map_or(column.domain, |domain| domain.parent_domain),
-    )
+    let domain = column.ty.domain().and_then(|id| types.iter().find(|ty| ty.id == id)?.domain());
+    declared_type(source, types, domain.map_or(column.ty, |domain| domain.base))
 }

@@ -38,7 +38,7 @@ fn usable_domains<'t>(
 
 /// Returns the schema and name of a domain's immediate base type, which may be another domain.
 fn base_type_name(source: &dyn CatalogSource, types: &UserTypes, domain: &Domain) -> (String, String) {
-    let other = domain.parent_domain.and_then(|over| types.iter().find(|ty| ty.id == over));
+    let other = domain.base.domain().and_then(|over| types.iter().find(|ty| ty.id == over));
     let (schema, name) = match other {
         Some(other) => (other.schema, other.name.clone()),
         None => crate::type_name(source, types, domain.base.kind),
@@ -63,7 +63,7 @@ fn domains(source: &dyn CatalogSource) -> Vec<Row> {
             ("udt_name", name(&udt_name)),
             ("dtd_identifier", name("1")),
         ]);
-        if domain.parent_domain.is_none() {
+        if domain.base.domain().is_none() {
             VIEW.set(&mut row, &[("data_type", text(&data_type_name(domain.base.kind)))]);
             VIEW.set(&mut row, &type_cells(domain.base));
             VIEW.set(&mut row, &super::data_type::collation_cells(source, domain.base));
@@ -106,9 +106,8 @@ fn domain_udt_usage(source: &dyn CatalogSource) -> Vec<Row> {
             ("domain_name", name(&ty.name)),
         ])
     };
-    let owns_base_type = |(_, domain): &(&Arc<TypeDesc>, &Domain)| {
-        source.has_privs_of_role(owner(&types, domain.parent_domain.unwrap_or(domain.base.kind.oid())))
-    };
+    let owns_base_type =
+        |(_, domain): &(&Arc<TypeDesc>, &Domain)| source.has_privs_of_role(owner(&types, domain.base.oid()));
     all_domains(&types).filter(owns_base_type).map(row).collect()
 }
 
@@ -138,7 +137,7 @@ fn each_column(
 fn column_domain_usage(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     each_column(source, |relation, column| {
-        let domain = types.iter().find(|ty| Some(ty.id) == column.domain)?;
+        let domain = types.iter().find(|ty| Some(ty.id) == column.ty.domain())?;
         if !source.has_privs_of_role(domain.owner) {
             return None;
         }

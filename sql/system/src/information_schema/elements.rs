@@ -3,7 +3,7 @@
 
 use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_types::domain::split_oid;
+use cairn_sql_types::Type;
 
 use super::data_type::declared_type;
 use crate::cell::*;
@@ -24,9 +24,7 @@ struct TypeUsage {
     object_type: &'static str,
     /// The position within the object (`dtd_identifier`).
     number: i32,
-    kind: TypeKind,
-    /// The declared type, if it is a domain or an array of a domain.
-    domain: Option<u32>,
+    ty: Type,
 }
 
 fn type_usages(source: &dyn CatalogSource) -> Vec<TypeUsage> {
@@ -49,29 +47,23 @@ fn type_usages(source: &dyn CatalogSource) -> Vec<TypeUsage> {
             }
         };
         let (schema, name) = (relation.schema(), relation.name());
-        all.extend(relation.columns().into_iter().filter(is_accessible).map(|column| {
-            let (kind, domain) = (column.ty.kind, column.domain);
-            TypeUsage {
-                schema,
-                name: name.to_owned(),
-                object_type,
-                number: column.ordinal.into(),
-                kind,
-                domain,
-            }
+        all.extend(relation.columns().into_iter().filter(is_accessible).map(|column| TypeUsage {
+            schema,
+            name: name.to_owned(),
+            object_type,
+            number: column.ordinal.into(),
+            ty: column.ty,
         }));
     }
     for ty in source.types() {
         let is_usable = source.has_any_privilege(&ty, Part::Whole, Privileges::USAGE);
         let Some(domain) = ty.domain().filter(|_| is_usable) else { continue };
-        let (kind, domain) = (domain.base.kind, domain.parent_domain);
         all.push(TypeUsage {
             schema: ty.schema,
             name: ty.name.clone(),
             object_type: "DOMAIN",
             number: 1,
-            kind,
-            domain,
+            ty: domain.base,
         });
     }
     for desc in source.routines() {
@@ -79,11 +71,10 @@ fn type_usages(source: &dyn CatalogSource) -> Vec<TypeUsage> {
             continue;
         }
         let routine = &desc.definition;
-        let args = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
-        let result = (routine.result.ty.kind, routine.result.domain);
-        for (number, (kind, domain)) in (0..).zip([result].into_iter().chain(args)) {
+        let args = routine.args.iter().map(|arg| arg.ty);
+        for (number, ty) in (0..).zip([routine.result.ty].into_iter().chain(args)) {
             let name = format!("{}_{}", desc.name, desc.id);
-            all.push(TypeUsage { schema: desc.schema, name, object_type: "ROUTINE", number, kind, domain });
+            all.push(TypeUsage { schema: desc.schema, name, object_type: "ROUTINE", number, ty });
         }
     }
     all
@@ -92,13 +83,10 @@ fn type_usages(source: &dyn CatalogSource) -> Vec<TypeUsage> {
 fn elements(source: &dyn CatalogSource) -> Vec<Row> {
     let (database, types) = (source.database(), source.types());
     let row = |usage: TypeUsage| {
-        let element = usage.kind.element().filter(|_| usage.kind.is_array())?;
-        let domain = match usage.domain.map(split_oid) {
-            // A domain over an array is not itself an array type.
-            Some((_, false)) => return None,
-            array => array.map(|(element, _)| element),
-        };
-        let udt = declared_type(source, &types, element, domain);
+        // A domain over an array is not itself an array type.
+        let element =
+            usage.ty.element().filter(|element| usage.ty.domain().is_none() || element.domain().is_some())?;
+        let udt = declared_type(source, &types, element);
         Some(VIEW.row(&[
             ("object_catalog", name(&database)),
             ("object_schema", name(&crate::schema_name(source, usage.schema))),

@@ -28,7 +28,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 }
 
 fn row(source: &dyn CatalogSource, desc: &RoutineDesc, position: i32, arg: &ArgDesc) -> Row {
-    let udt = declared_type(source, &source.types(), arg.ty.kind, arg.domain);
+    let udt = declared_type(source, &source.types(), arg.ty);
     let mut row = VIEW.row(&[
         ("specific_catalog", name(&source.database())),
         ("specific_schema", name(&crate::schema_name(source, desc.schema))),

@@ -45,7 +45,7 @@ fn row(source: &dyn CatalogSource, desc: &RoutineDesc) -> Row {
         ("is_udt_dependent", text("NO")),
     ]);
     if !routine.is_procedure {
-        let udt = declared_type(source, &source.types(), routine.result.ty.kind, routine.result.domain);
+        let udt = declared_type(source, &source.types(), routine.result.ty);
         VIEW.set(
             &mut row,
             &[

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{Dependency, DependencyType, Part, objects_in_text};
 use cairn_sql_catalog::{Descriptor, DescriptorKind, FIRST_USER_OID, RoutineDesc, TypeForm};
+use cairn_sql_types::Type;
 use cairn_sql_types::builtin::TYPES;
 use cairn_sql_types::domain::array_oid;
 
@@ -58,12 +59,9 @@ fn column_type_row(relation: u32, column: i16, ty: (u32, u32)) -> Row {
     row
 }
 
-/// Returns the address of `domain` if set, otherwise of a user-defined type. Returns `None` for a
-/// built-in type.
-fn user_type_address(kind: TypeKind, domain: Option<u32>) -> Option<(u32, u32)> {
-    let is_built_in = TypeKind::from_oid(kind.element().unwrap_or(kind).oid()).is_some();
-    let id = domain.or_else(|| (!is_built_in).then(|| kind.oid()));
-    id.map(|id| (TYPE_CATALOG, id))
+/// Returns the address of a user-defined type, or `None` for a built-in type.
+fn user_type_address(ty: Type) -> Option<(u32, u32)> {
+    TypeKind::from_oid(ty.named_oid().0).is_none().then(|| (TYPE_CATALOG, ty.oid()))
 }
 
 /// Maps the OID of each user-defined object to the OID of its system catalog.
@@ -108,14 +106,14 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
                 // The fields belong to a relation that is an internal part of the type.
                 rows.push(dep_row((RELATIONS, ty.id), object, 0, b'i'));
                 for (position, field) in (1..).zip(fields) {
-                    let needed = user_type_address(field.ty.kind, field.domain);
+                    let needed = user_type_address(field.ty);
                     rows.extend(needed.map(|needed| column_type_row(ty.id, position, needed)));
                 }
             }
             TypeForm::Domain(domain) => {
                 let array = domain.base.kind.array().map(|_| (TYPE_CATALOG, array_oid(ty.id)));
                 rows.extend(array.map(|array| dep_row(array, object, 0, b'i')));
-                let base = user_type_address(domain.base.kind, domain.parent_domain);
+                let base = user_type_address(domain.base);
                 rows.extend(base.map(|base| dep_row(object, base, 0, b'n')));
                 rows.extend(domain.default.iter().flat_map(|text| text_dep_rows(object, text, classes)));
                 rows.extend(
@@ -124,7 +122,7 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
             }
             TypeForm::Range { subtype, .. } => {
                 rows.extend(
-                    user_type_address(*subtype, None).map(|subtype| dep_row(object, subtype, 0, b'n')),
+                    user_type_address(Type::new(*subtype)).map(|subtype| dep_row(object, subtype, 0, b'n')),
                 );
             }
             TypeForm::Multirange(range) => rows.push(dep_row(object, (TYPE_CATALOG, range.oid()), 0, b'i')),
@@ -140,10 +138,8 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
             rows.extend(all);
             continue;
         }
-        let arg_types = routine.args.iter().map(|arg| (arg.ty.kind, arg.domain));
-        let types = arg_types.chain([(routine.result.ty.kind, routine.result.domain)]);
-        let needed: BTreeSet<_> =
-            types.filter_map(|(kind, domain)| user_type_address(kind, domain)).collect();
+        let types = routine.args.iter().map(|arg| arg.ty).chain([routine.result.ty]);
+        let needed: BTreeSet<_> = types.filter_map(user_type_address).collect();
         rows.extend(needed.into_iter().map(|needed| dep_row(object, needed, 0, b'n')));
         let texts = routine.args.iter().filter_map(|arg| arg.default.as_ref());
         rows.extend(texts.flat_map(|text| text_dep_rows(object, text, classes)));
@@ -303,7 +299,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let array = relation.row_type().array();
             rows.extend(array.map(|array| dep_row((TYPE_CATALOG, array.oid()), row, 0, b'i')));
             for column in &relation.columns {
-                let needed = user_type_address(column.ty.kind, column.domain);
+                let needed = user_type_address(column.ty);
                 rows.extend(needed.map(|needed| column_type_row(relation.id, column.attnum, needed)));
             }
         }

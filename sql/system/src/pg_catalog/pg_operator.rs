@@ -21,7 +21,8 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
         let other = |link: OperatorLink| {
             let named = || {
                 let ((schema, symbol), operands) = operator.linked_signature(link)?;
-                operator_oid(symbol, &operands).filter(|_| *schema == PG_CATALOG_OID)
+                let kinds: Vec<TypeKind> = operands.iter().map(|ty| ty.kind).collect();
+                operator_oid(symbol, &kinds).filter(|_| *schema == PG_CATALOG_OID)
             };
             oid(find_linked(&defined, desc, link).map(|other| other.id).or_else(named).unwrap_or(0))
         };
@@ -34,7 +35,7 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("oprkind", letter(if operator.left.is_none() { b'l' } else { b'b' })),
             ("oprcanmerge", flag(operator.merges)),
             ("oprcanhash", flag(operator.hashes)),
-            ("oprleft", oid(operator.left.map_or(0, TypeKind::oid))),
+            ("oprleft", oid(operator.left.map_or(0, |left| left.oid()))),
             ("oprright", oid(operator.right.oid())),
             ("oprresult", oid(operator.result.oid())),
             ("oprcom", other(OperatorLink::Commutator)),

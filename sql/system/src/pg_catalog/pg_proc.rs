@@ -96,8 +96,8 @@ fn routine_row(desc: &RoutineDesc) -> Row {
     let function = ProcRow {
         name: &desc.name,
         kind: routine.kind(),
-        args: inputs.iter().map(|arg| arg.domain.unwrap_or(arg.ty.kind.oid())).collect(),
-        result: routine.result.domain.unwrap_or(routine.result.ty.kind.oid()),
+        args: inputs.iter().map(|arg| arg.ty.oid()).collect(),
+        result: routine.result.ty.oid(),
         strict: routine.strict,
         volatility: volatility_letter(routine.volatility),
         variadic,
@@ -127,7 +127,7 @@ fn routine_row(desc: &RoutineDesc) -> Row {
         VIEW.set(&mut row, &[("prolang", oid(INTERNAL_LANGUAGE)), ("prosrc", text("aggregate_dummy"))]);
     }
     if routine.args.iter().any(|arg| arg.mode != ArgMode::In) {
-        let types = routine.args.iter().map(|arg| oid(arg.domain.unwrap_or(arg.ty.kind.oid())));
+        let types = routine.args.iter().map(|arg| oid(arg.ty.oid()));
         let modes = routine.args.iter().map(|arg| letter(arg.mode.letter()));
         VIEW.set(
             &mut row,

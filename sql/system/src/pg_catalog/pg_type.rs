@@ -86,8 +86,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
                         ("typarray", oid(kind.array().map_or(0, |_| array_oid(ty.id)))),
                         ("typcollation", oid(collation_of(domain.base))),
                         ("typnotnull", flag(domain.not_null)),
-                        ("typbasetype", oid(domain.parent_domain.unwrap_or(kind.oid()))),
-                        ("typtypmod", int4(domain.base.modifier)),
+                        ("typbasetype", oid(domain.base.oid())),
+                        (
+                            "typtypmod",
+                            int4(if domain.base.domain().is_some() { -1 } else { domain.base.modifier }),
+                        ),
                         ("typdefaultbin", domain.default.as_deref().map_or(Datum::Null, text)),
                         ("typdefault", default),
                     ],

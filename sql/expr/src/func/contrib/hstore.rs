@@ -203,15 +203,15 @@ fn populate_record(context: &EvalContext, types: &[Type], a: &[Datum]) -> Result
     };
     let hstore = parse_hstore(&a[1])?;
     let mut values = Vec::with_capacity(fields.len());
-    for (i, Field { name, ty, domain }) in fields.iter().enumerate() {
+    for (i, Field { name, ty }) in fields.iter().enumerate() {
         let value = match hstore.get(name) {
             Some((_, Some(text))) => parse_text(text, *ty, settings)?,
             Some((_, None)) => Datum::Null,
             None => base.map_or(Datum::Null, |base| base.fields[i].1.clone()),
         };
-        values.push((ty.kind, settings.check_domain(value, *domain)?));
+        values.push((ty.kind, settings.check_domain(value, *ty)?));
     }
-    Ok(Datum::record(values))
+    settings.check_domain(Datum::record(values), types[0])
 }
 
 fn all_keys(a: &[Datum]) -> Result<Vec<Datum>> {

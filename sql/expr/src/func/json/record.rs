@@ -27,7 +27,7 @@ pub(super) fn convert(document: JsonView<'_>, ty: Type, key: &str, context: &Tex
         Repr::Jsonb => return document.to_jsonb().map(Datum::Jsonb),
         Repr::Array if !is_string => {
             let kind = ty.kind.element().expect("an array type has an element type");
-            let element = Type { kind, ..ty };
+            let element = ty.with_kind(kind);
             let mut items =
                 ArrayCollector { element, key, context, items: Vec::new(), lengths: Vec::new(), depth: None };
             if !document.is_array() {
@@ -117,7 +117,7 @@ fn populate_composite(
         (None, None) => return Err(SqlError::unsupported("populating a record of unknown type from JSON")),
     };
     let mut values = Vec::with_capacity(fields.len());
-    for (i, Field { name, ty, domain }) in fields.iter().enumerate() {
+    for (i, Field { name, ty }) in fields.iter().enumerate() {
         interrupt::checkpoint();
         let base = base.map(|base| &base.fields[i].1);
         let value = match (document.member(name)?, base) {
@@ -128,7 +128,7 @@ fn populate_composite(
             (Some(member), _) => convert(member, *ty, name, context)?,
             (None, base) => base.cloned().unwrap_or(Datum::Null),
         };
-        values.push((ty.kind, context.check_domain(value, *domain)?));
+        values.push((ty.kind, context.check_domain(value, *ty)?));
     }
     Ok(Datum::record(values))
 }
@@ -146,7 +146,8 @@ fn populate(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Dat
     if args[1].is_null() {
         return Ok(args[0].clone());
     }
-    populate_composite(JsonView::from_datum(&args[1]), types[0].kind, base, &context.text)
+    let row = populate_composite(JsonView::from_datum(&args[1]), types[0].kind, base, &context.text)?;
+    context.text.check_domain(row, types[0])
 }
 
 pub(super) static FUNCTIONS: &[Builtin] = &[

@@ -4,7 +4,7 @@
 //! other ON EMPTY or ON ERROR behavior, the binder adds a second call that tests for the reason of
 //! the NULL. A DEFAULT expression is therefore evaluated only if it is needed.
 
-use cairn_sql_types::builtin::{Any, AnyElement, Bytea, Int4, Json, JsonPath, Jsonb, Oid, Text};
+use cairn_sql_types::builtin::{Any, AnyElement, Bytea, Int4, Json, JsonPath, Jsonb, Text};
 use cairn_sql_types::jsonb::{JsonbBuilder, JsonbValue};
 use cairn_sql_types::{
     Category, Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text,
@@ -17,7 +17,7 @@ use super::query::jsonb_arg;
 use super::record::convert;
 use super::{Body, Builtin};
 use crate::EvalContext;
-use crate::func::args::{int4, oid, text};
+use crate::func::args::{int4, text};
 
 /// The bits of the options argument of [`JSON_QUERY`].
 pub mod option {
@@ -41,11 +41,11 @@ pub mod option {
     pub const TEST_ERROR: i32 = 1 << 8;
 }
 
-const QUERY_ARGS: &[TypeKind] = &[Jsonb, JsonPath, Jsonb, Int4, Any, Oid, Text];
+const QUERY_ARGS: &[TypeKind] = &[Jsonb, JsonPath, Jsonb, Int4, Any, Text];
 
 /// Runs a query. The arguments are the document, the path, the variables, the [`option`] bits, a
-/// NULL of the result type, its domain, and the name of the JSON_TABLE column. The variables and
-/// the last two are NULL if there are none.
+/// NULL of the result type, and the name of the JSON_TABLE column. The variables and the name are
+/// NULL if there are none.
 pub static JSON_QUERY: Builtin = Builtin::new(
     "json_query",
     QUERY_ARGS,
@@ -111,8 +111,8 @@ fn passing(context: &EvalContext, types: &[Type], args: &[Datum]) -> Result<Datu
 }
 
 fn run(context: &EvalContext, settings: &TextContext, ty: Type, args: &[Datum]) -> Result<Datum> {
-    let [document, path, variables, options, _, domain, column] = args else {
-        unreachable!("the binder passes 7 arguments")
+    let [document, path, variables, options, _, column] = args else {
+        unreachable!("the binder passes 6 arguments")
     };
     if document.is_null() || path.is_null() {
         return Ok(Datum::Null);
@@ -124,12 +124,11 @@ fn run(context: &EvalContext, settings: &TextContext, ty: Type, args: &[Datum]) 
         settings,
         column: column.as_str(),
     };
-    let domain = (!domain.is_null()).then(|| oid(domain));
     let found = match query.evaluate(context, jsonb_arg(document)) {
         Ok(Some(Err(error))) if is_vector_input_error(ty.kind, &error) => return Err(error),
         found => found.and_then(Option::transpose),
     };
-    match found.and_then(|found| found.map(|value| settings.check_domain(value, domain)).transpose()) {
+    match found.and_then(|found| found.map(|value| settings.check_domain(value, ty)).transpose()) {
         Err(error) if query.has(option::RAISE_ERROR) || !is_data_error(&error) => Err(error),
         Ok(None) if query.has(option::RAISE_EMPTY) => {
             let column = query.column.map(|name| format!(" of column \"{name}\"")).unwrap_or_default();

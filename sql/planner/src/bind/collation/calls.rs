@@ -62,7 +62,7 @@ impl Binder<'_> {
             return self.build_call(function, args, ty, position);
         };
         let kind = if ty.kind.is_collatable() { args[0].ty().kind } else { ty.kind };
-        let call = self.build_call(function, args, Type { kind, ..ty }, position)?;
+        let call = self.build_call(function, args, ty.with_kind(kind), position)?;
         Ok(self.uncollate(call, ty, usage))
     }
 
@@ -121,7 +121,7 @@ impl Binder<'_> {
     pub(crate) fn build_min_max(&self, greatest: bool, mut args: Vec<Scalar>, ty: Type) -> Result<Scalar> {
         self.collate_compared(ty.collation, Order, args.iter_mut().collect())?;
         let kind = args.first().map(|arg| arg.ty().kind).filter(|kind| kind.is_collated()).unwrap_or(ty.kind);
-        Ok(self.uncollate(Scalar::MinMax { greatest, args, ty: Type { kind, ..ty } }, ty, Order))
+        Ok(self.uncollate(Scalar::MinMax { greatest, args, ty: ty.with_kind(kind) }, ty, Order))
     }
 
     /// Converts the arguments of an aggregate that compares them. Its result type may then be

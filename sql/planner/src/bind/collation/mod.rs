@@ -165,7 +165,7 @@ impl Binder<'_> {
         let own = value.ty();
         match self.field_types(ty, usage, true) {
             Some(template) => convert_fields(value, template),
-            None => value.collated_as(Type { kind: usage.compared_type(own.kind, self.collator(ty)), ..own }),
+            None => value.collated_as(own.with_kind(usage.compared_type(own.kind, self.collator(ty)))),
         }
     }
 
@@ -183,7 +183,7 @@ impl Binder<'_> {
     fn field_types(&self, ty: Type, usage: CollationUse, to_collated: bool) -> Option<Datum> {
         let kind = Some(ty.kind.element().unwrap_or(ty.kind)).filter(|kind| kind.repr() == Repr::Record)?;
         interrupt::checkpoint();
-        let anonymous = self.settings.record_types.fields(Type { kind, ..ty });
+        let anonymous = self.settings.record_types.fields(ty.with_kind(kind));
         let (mut fields, mut is_needed) = (Vec::new(), false);
         let Some(known) = anonymous.as_deref().or_else(|| self.settings.text.fields(kind)) else {
             // The fields are known only at run time, so all strings get the default collation.

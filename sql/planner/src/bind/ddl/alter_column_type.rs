@@ -57,26 +57,25 @@ impl Binder<'_> {
                 let message = format!("cannot alter type of column \"{}\" twice", column.name);
                 return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
-            let (ty, domain) = self.resolve_domain(change.ty).map_err(without_position)?;
+            let ty = self.resolve_type(change.ty).map_err(without_position)?;
             self.check_column_type(&column.name, ty)?;
             let ty = self.declare_collation(ty, change.collation).map_err(without_position)?;
             if column.identity.is_some() {
-                check_identity_type(ty, domain)?;
+                check_identity_type(ty)?;
             }
             let value = self.conversion_expr(old, change, ty)?;
             let is_same = match &value {
                 Scalar::Column { index, .. } => {
                     *index == change.column && column.ty.kind.repr() == ty.kind.repr()
                 }
-                _ => change.using.is_none() && modifier::is_widening(column.ty, ty),
+                _ => change.using.is_none() && modifier::is_widening(column.ty.base(), ty.base()),
             };
             // Keys and constraints may depend on the collation.
             skip_rewrite &= self.collator(ty) == self.collator(column.ty);
-            skip_rewrite &= is_same && (domain.is_none() || domain == column.domain);
-            values.push((change.column, self.coerce_to_domain(value, domain)?));
+            skip_rewrite &= is_same && (ty.domain().is_none() || ty.domain() == column.ty.domain());
+            values.push((change.column, value));
             self.check_default(column, ty)?;
-            let new = &mut table.columns[change.column];
-            (new.ty, new.domain) = (ty, domain);
+            table.columns[change.column].ty = ty;
         }
         let is_changed = |attnum: &i16| changes.iter().any(|c| old.columns[c.column].attnum == *attnum);
         self.rebind_dependents(old, &mut table, is_changed).map_err(without_position)?;
@@ -112,7 +111,7 @@ impl Binder<'_> {
         if let Ok(value) = self.try_coerce(value, ty, CastContext::Assignment, NO_POSITION)? {
             return Ok(value);
         }
-        let (name, to) = (&column.name, self.format_type(ty.kind));
+        let (name, to) = (&column.name, self.format_type(ty.unmodified()));
         Err(match change.using {
             None => datatype_mismatch(format!("column \"{name}\" cannot be cast automatically to type {to}"))
                 .hint(format!(
@@ -137,7 +136,7 @@ impl Binder<'_> {
             Err(_) => Err(datatype_mismatch(format!(
                 "default for column \"{}\" cannot be cast automatically to type {}",
                 column.name,
-                self.format_type(ty.kind)
+                self.format_type(ty.unmodified())
             ))),
         }
     }
@@ -164,7 +163,7 @@ impl Binder<'_> {
             let (name, ty, text) = (column.name.clone(), column.ty, generated.text.clone());
             let value = self.bind_stored_over_row(&text, &old.columns, RowExprKind::Generation)?;
             if self.try_coerce(value, ty, CastContext::Assignment, NO_POSITION)?.is_err() {
-                let to = self.format_type(ty.kind);
+                let to = self.format_type(ty.unmodified());
                 return Err(datatype_mismatch(format!(
                     "generation expression for column \"{name}\" cannot be cast automatically to type {to}"
                 )));

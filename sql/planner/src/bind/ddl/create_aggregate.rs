@@ -8,7 +8,7 @@ use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::{
     ArgMode, CreateAggregate, ObjectName, RoutineArg, RoutineKind, RoutineType, TypeName,
 };
-use cairn_sql_types::{Category, Result, SqlError, SqlState, Type, TypeKind, parse_text};
+use cairn_sql_types::{Category, Result, SqlError, SqlState, Type, parse_text};
 
 use super::attribute::{Attributes, unknown_attribute_warnings};
 use super::create_routine::check_polymorphic_result;
@@ -59,15 +59,15 @@ fn mismatch(message: String) -> SqlError {
 
 /// The argument types of the aggregate being defined.
 struct AggregateArgTypes {
-    kinds: Vec<TypeKind>,
+    types: Vec<Type>,
     /// For an ordered-set aggregate: the number of direct arguments.
     direct: Option<usize>,
 }
 
 impl AggregateArgTypes {
     /// Returns the direct and the aggregated argument types.
-    fn split(&self) -> (&[TypeKind], &[TypeKind]) {
-        self.kinds.split_at(self.direct.unwrap_or(0))
+    fn split(&self) -> (&[Type], &[Type]) {
+        self.types.split_at(self.direct.unwrap_or(0))
     }
 }
 
@@ -76,7 +76,7 @@ struct AggregateImpl {
     transition: Transition,
     /// The inverse transition function, which removes a row from the state.
     inverse: Option<FunctionRef>,
-    result: TypeKind,
+    result: Type,
 }
 
 impl Binder<'_> {
@@ -95,10 +95,8 @@ impl Binder<'_> {
         }
         check_dependent_attributes(&given)?;
         let args = self.aggregate_arguments(create, &given)?;
-        let inputs = AggregateArgTypes {
-            kinds: args.iter().map(|arg| arg.ty.kind).collect(),
-            direct: direct_arg_count,
-        };
+        let inputs =
+            AggregateArgTypes { types: args.iter().map(|arg| arg.ty).collect(), direct: direct_arg_count };
         let (direct_types, sorted) = inputs.split();
         if is_hypothetical && !direct_types.ends_with(sorted) {
             return Err(invalid(
@@ -109,12 +107,12 @@ impl Binder<'_> {
         let combine = match given.function("combinefunc")? {
             None => None,
             Some(name) => {
-                let found = self.aggregate_support_function(&name, &[transition.state.kind; 2])?;
-                self.check_returns_state(&found, "combine", &name, transition.state.kind)?;
+                let found = self.aggregate_support_function(&name, &[transition.state; 2])?;
+                self.check_returns_state(&found, "combine", &name, transition.state)?;
                 Some(found.function)
             }
         };
-        check_polymorphic_result(self.format_type(result), result, &inputs.kinds, "result").map_err(
+        check_polymorphic_result(self.format_type(result), result.kind, &inputs.types, "result").map_err(
             |mut error| {
                 error.fields_mut().state = SqlState::DATATYPE_MISMATCH;
                 error
@@ -136,7 +134,7 @@ impl Binder<'_> {
         Ok(RoutineDefinition {
             is_procedure: false,
             args,
-            result: ResultDesc { ty: Type::new(result), domain: None, is_set: false },
+            result: ResultDesc { ty: result, is_set: false },
             rows: 0.0,
             language: Language::Sql,
             volatility: Volatility::Immutable,
@@ -192,7 +190,7 @@ impl Binder<'_> {
     }
 
     /// Resolves a support function, which must accept the `given` types without run-time coercion.
-    fn aggregate_support_function(&self, name: &ObjectName, given: &[TypeKind]) -> Result<SupportFunction> {
+    fn aggregate_support_function(&self, name: &ObjectName, given: &[Type]) -> Result<SupportFunction> {
         let found = self.resolve_support_function(name, given)?;
         if given.iter().zip(&found.arg_types).any(|(given, taken)| !is_binary_coercible(*given, *taken)) {
             let shown = self.format_signature(&name.to_string(), &found.arg_types);
@@ -208,7 +206,7 @@ impl Binder<'_> {
         found: &SupportFunction,
         what: &str,
         name: &ObjectName,
-        state: TypeKind,
+        state: Type,
     ) -> Result<()> {
         if found.result == state {
             return Ok(());
@@ -228,25 +226,25 @@ impl Binder<'_> {
         let named = |name: &str| format!("{prefix}{name}");
         let missing = |name: &str| invalid(format!("aggregate {prefix}{name} must be specified"));
         let state = given.ty(&named("stype"))?.ok_or_else(|| missing("stype"))?;
-        let state = Type::new(self.resolve_non_domain_type(&state)?);
+        let state = self.signature_type(&state)?;
         if state.kind.category() == Category::Pseudo && !is_polymorphic_arg(state.kind) {
             let shown = self.format_type(state);
             return Err(invalid(format!("aggregate transition data type cannot be {shown}")));
         }
         let initial_value = given.text(&named("initcond"))?;
         if let Some(initial_value) = initial_value.as_ref().filter(|_| !is_polymorphic_arg(state.kind)) {
-            parse_text(initial_value, state, &self.settings.text)?;
+            self.settings.text.check_domain(parse_text(initial_value, state, &self.settings.text)?, state)?;
         }
-        check_polymorphic_result(self.format_type(state.kind), state.kind, &inputs.kinds, "transition")?;
+        check_polymorphic_result(self.format_type(state), state.kind, &inputs.types, "transition")?;
         let (direct, aggregated) = inputs.split();
-        let arg_types = [&[state.kind][..], aggregated].concat();
+        let arg_types = [&[state][..], aggregated].concat();
         let function = given.function(&named("sfunc"))?.ok_or_else(|| missing("sfunc"))?;
         let next = self.aggregate_support_function(&function, &arg_types)?;
-        self.check_returns_state(&next, "transition", &function, state.kind)?;
+        self.check_returns_state(&next, "transition", &function, state)?;
         // With a strict transition function and no initial value, the first input becomes the
         // state.
         let fits =
-            inputs.kinds.first().is_some_and(|initial_value| is_binary_coercible(*initial_value, state.kind));
+            inputs.types.first().is_some_and(|initial_value| is_binary_coercible(*initial_value, state));
         if next.strict && initial_value.is_none() && !fits {
             return Err(invalid(
                 "must not omit initial value when transition function is strict and transition type is not compatible with \
@@ -257,7 +255,7 @@ impl Binder<'_> {
             None => None,
             Some(function) => {
                 let inverse = self.aggregate_support_function(&function, &arg_types)?;
-                self.check_returns_state(&inverse, "inverse transition", &function, state.kind)?;
+                self.check_returns_state(&inverse, "inverse transition", &function, state)?;
                 if inverse.strict != next.strict {
                     let message =
                         "strictness of aggregate's forward and inverse transition functions must match";
@@ -268,13 +266,11 @@ impl Binder<'_> {
         };
         let final_extra = given.flag(&named("finalfunc_extra"))?;
         let (final_function, result) = match given.function(&named("finalfunc"))? {
-            None => (None, state.kind),
+            None => (None, state),
             Some(function) => {
                 let aggregated = if final_extra { aggregated } else { &[] };
-                let final_function = self.aggregate_support_function(
-                    &function,
-                    &[&[state.kind][..], direct, aggregated].concat(),
-                )?;
+                let final_function =
+                    self.aggregate_support_function(&function, &[&[state][..], direct, aggregated].concat())?;
                 if final_extra && final_function.strict {
                     return Err(invalid("final function with extra arguments must not be declared STRICT"));
                 }
@@ -311,14 +307,14 @@ impl Binder<'_> {
         inputs: &AggregateArgTypes,
     ) -> Result<Option<FunctionRef>> {
         let Some(name) = given.operator("sortop")? else { return Ok(None) };
-        let [kind] = inputs.kinds[..] else {
+        let [ty] = inputs.types[..] else {
             return Err(invalid("sort operator can only be specified for single-argument aggregates"));
         };
         let schema = name.schema.as_deref();
-        if let Some(found) = self.resolve_user_operator(schema, &name.symbol, &[kind, kind], NO_POSITION)? {
+        if let Some(found) = self.resolve_user_operator(schema, &name.symbol, &[ty, ty], NO_POSITION)? {
             return Ok(Some(FunctionRef::Defined(found.id)));
         }
-        self.find_operator(schema, &name.symbol, &[kind, kind], NO_POSITION).map(|found| Some(found.into()))
+        self.find_operator(schema, &name.symbol, &[ty, ty], NO_POSITION).map(|found| Some(found.into()))
     }
 }
 

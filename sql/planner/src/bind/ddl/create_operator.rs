@@ -7,7 +7,7 @@ use cairn_sql_parser::ast::{
     CastMethodSpec, CreateCast, CreateOperator, DefElem, OperatorName, OperatorSignature, RoutineName,
     TypeName,
 };
-use cairn_sql_types::{Category, Repr, Result, SqlError, SqlState, TypeKind};
+use cairn_sql_types::{Category, Repr, Result, SqlError, SqlState, Type, TypeKind};
 
 use super::attribute::{Attributes, unknown_attribute_warnings};
 use crate::bind::expr::support_function::{SupportFunction, is_binary_coercible};
@@ -76,7 +76,7 @@ fn check_operator_attributes(
         (*merges, "merge join"),
         (*hashes, "hash"),
     ];
-    let is_boolean = operator.result == TypeKind::Bool;
+    let is_boolean = operator.result == TypeKind::Bool.into();
     match boolean_only.iter().find(|(is_set, _)| *is_set && !is_boolean) {
         Some((_, what)) => Err(invalid(format!("only boolean operators can {what}"))),
         None => Ok(()),
@@ -100,13 +100,9 @@ fn estimator(given: &Attributes<'_>, attribute: &str) -> Result<Option<String>> 
 }
 
 impl Binder<'_> {
-    /// Resolves a type name, rejecting domains.
-    pub(crate) fn resolve_non_domain_type(&self, name: &TypeName) -> Result<TypeKind> {
-        let found = self.declared_type(name).map_err(without_position)?;
-        match found.domain {
-            None => Ok(found.ty.kind),
-            Some(_) => Err(SqlError::unsupported("a domain here").at(name.position)),
-        }
+    /// Resolves the name of a type in a signature, discarding its modifier.
+    pub(crate) fn signature_type(&self, name: &TypeName) -> Result<Type> {
+        self.resolve_type(name).map(Type::unmodified).map_err(without_position)
     }
 
     /// Binds CREATE OPERATOR.
@@ -118,16 +114,16 @@ impl Binder<'_> {
             None => given.function("procedure")?,
         };
         let Some(function) = function else { return Err(invalid("operator function must be specified")) };
-        let left = left.map(|left| self.resolve_non_domain_type(&left)).transpose()?;
+        let left = left.map(|left| self.signature_type(&left)).transpose()?;
         let right = match (right, left) {
-            (Some(right), _) => self.resolve_non_domain_type(&right)?,
+            (Some(right), _) => self.signature_type(&right)?,
             (None, None) => return Err(invalid("operator argument types must be specified")),
             (None, Some(_)) => {
                 return Err(invalid("operator right argument type must be specified")
                     .detail("Postfix operators are not supported."));
             }
         };
-        let operands: Vec<TypeKind> = left.into_iter().chain([right]).collect();
+        let operands: Vec<Type> = left.into_iter().chain([right]).collect();
         let SupportFunction { function, result, .. } = self.exact_support_function(&function, &operands)?;
         let has_merge_attribute = ["sort1", "sort2", "ltcmp", "gtcmp"].iter().any(|name| given.has(name));
         let operator = OperatorDefinition {
@@ -176,18 +172,22 @@ impl Binder<'_> {
     }
 
     /// Resolves the operand types in an operator's signature.
-    pub fn operand_types(&self, signature: &OperatorSignature) -> Result<Vec<TypeKind>> {
-        signature.left.iter().chain([&signature.right]).map(|ty| self.resolve_non_domain_type(ty)).collect()
+    pub fn operand_types(&self, signature: &OperatorSignature) -> Result<Vec<Type>> {
+        signature.left.iter().chain([&signature.right]).map(|ty| self.signature_type(ty)).collect()
     }
 
     /// Resolves the source and target types of a cast.
-    pub fn cast_types(&self, from: &TypeName, to: &TypeName) -> Result<[TypeKind; 2]> {
-        Ok([self.resolve_non_domain_type(from)?, self.resolve_non_domain_type(to)?])
+    pub fn cast_types(&self, from: &TypeName, to: &TypeName) -> Result<[Type; 2]> {
+        Ok([self.signature_type(from)?, self.signature_type(to)?])
     }
 
     /// Binds CREATE CAST between two resolved types.
-    pub fn bind_create_cast(&self, create: &CreateCast, [from, to]: [TypeKind; 2]) -> Result<CastDefinition> {
-        for (kind, which) in [(from, "source"), (to, "target")] {
+    pub fn bind_create_cast(&self, create: &CreateCast, [from, to]: [Type; 2]) -> Result<CastDefinition> {
+        for (ty, which) in [(from, "source"), (to, "target")] {
+            if ty.domain().is_some() && ty.named_oid().1 {
+                return Err(SqlError::unsupported("a cast from or to an array of a domain"));
+            }
+            let kind = ty.kind;
             if kind.category() == Category::Pseudo && kind.repr() != Repr::Record || kind == TypeKind::Record
             {
                 let message = format!("{which} data type {} is a pseudo-type", self.format_type(kind));
@@ -199,8 +199,8 @@ impl Binder<'_> {
         let method = match &create.method {
             CastMethodSpec::InOut => UserCastMethod::InOut,
             CastMethodSpec::Binary => {
-                let of_repr = |repr: Repr| from.repr() == repr || to.repr() == repr;
-                if from.info().length != to.info().length {
+                let of_repr = |repr: Repr| from.kind.repr() == repr || to.kind.repr() == repr;
+                if from.kind.info().length != to.kind.info().length {
                     return reject("source and target data types are not physically compatible");
                 }
                 for (repr, message) in [
@@ -212,7 +212,10 @@ impl Binder<'_> {
                         return reject(message);
                     }
                 }
-                if from.repr() != to.repr() {
+                if from.domain().or(to.domain()).is_some() {
+                    return reject("domain data types must not be marked binary-compatible");
+                }
+                if from.kind.repr() != to.kind.repr() {
                     let what = format!(
                         "a cast WITHOUT FUNCTION from {} to {}",
                         self.format_type(from),
@@ -235,10 +238,10 @@ impl Binder<'_> {
                         "argument of cast function must match or be binary-coercible from source data type";
                     return reject(message);
                 }
-                if others.first().is_some_and(|second| *second != TypeKind::Int4) {
+                if others.first().is_some_and(|second| *second != TypeKind::Int4.into()) {
                     return reject("second argument of cast function must be type integer");
                 }
-                if others.get(1).is_some_and(|third| *third != TypeKind::Bool) {
+                if others.get(1).is_some_and(|third| *third != TypeKind::Bool.into()) {
                     return reject("third argument of cast function must be type boolean");
                 }
                 if !is_binary_coercible(found.result, to) {

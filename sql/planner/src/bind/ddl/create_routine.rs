@@ -22,7 +22,7 @@ use cairn_sql_types::{Oid, Repr, Result, SqlError, SqlState, Type, TypeKind};
 use crate::bind::Binder;
 use crate::bind::expr::polymorphic::{PolymorphicTypes, resolve_polymorphic};
 use crate::plan::{NewRoutine, PlanSettings, PlannedStatement, plan};
-use crate::plpgsql::{RoutineCode, VariableType, compile_called, event_variables, trigger_variables};
+use crate::plpgsql::{RoutineCode, compile_called, event_variables, trigger_variables};
 
 /// `invalid_function_definition`
 pub const INVALID_DEFINITION: SqlState = SqlState(*b"42P13");
@@ -36,7 +36,7 @@ fn invalid(message: impl Into<String>) -> SqlError {
 pub(crate) fn check_polymorphic_result(
     shown: String,
     kind: TypeKind,
-    inputs: &[TypeKind],
+    inputs: &[Type],
     what: &str,
 ) -> Result<()> {
     use TypeKind as T;
@@ -62,7 +62,7 @@ pub(crate) fn check_polymorphic_result(
             "anyelement, anyarray, anynonarray, anyenum, anyrange, or anymultirange",
         ),
     };
-    if inputs.iter().any(|input| sources.contains(input)) {
+    if inputs.iter().any(|input| sources.contains(&input.kind)) {
         return Ok(());
     }
     Err(invalid(format!("cannot determine {what} data type"))
@@ -135,8 +135,7 @@ impl Binder<'_> {
         let kind = if create.is_procedure { RoutineKind::Procedure } else { RoutineKind::Function };
         let args = self.bind_routine_args(&create.args, kind)?;
         let result = self.bind_routine_result(create, &args)?;
-        let inputs: Vec<TypeKind> =
-            args.iter().filter(|arg| arg.mode.is_input()).map(|arg| arg.ty.kind).collect();
+        let inputs: Vec<Type> = args.iter().filter(|arg| arg.mode.is_input()).map(|arg| arg.ty).collect();
         let outputs = args.iter().filter(|arg| !arg.mode.is_input()).map(|arg| arg.ty.kind);
         for kind in outputs.chain([result.ty.kind]) {
             check_polymorphic_result(self.format_type(kind), kind, &inputs, "result")?;
@@ -169,7 +168,7 @@ impl Binder<'_> {
             Some(RoutineBody::Sql(..)) if language != Language::Sql => {
                 return Err(invalid("inline SQL function body only valid for language SQL"));
             }
-            Some(RoutineBody::Sql(..)) if inputs.iter().copied().any(is_polymorphic_arg) => {
+            Some(RoutineBody::Sql(..)) if inputs.iter().any(|ty| is_polymorphic_arg(ty.kind)) => {
                 return Err(invalid(
                     "SQL function with unquoted function body cannot have polymorphic arguments",
                 ));
@@ -219,7 +218,7 @@ impl Binder<'_> {
     ) -> Result<Vec<ArgDesc>> {
         let mut args: Vec<ArgDesc> = Vec::with_capacity(written.len());
         for arg in written {
-            let VariableType { ty, domain, .. } = self.routine_type(&arg.ty)?;
+            let ty = self.routine_type(&arg.ty)?;
             if matches!(ty.kind, TypeKind::Void | TypeKind::Trigger | TypeKind::EventTrigger) {
                 let what = match kind {
                     RoutineKind::Procedure => "procedures",
@@ -230,7 +229,9 @@ impl Binder<'_> {
             }
             let is_polymorphic_array = matches!(ty.kind, TypeKind::AnyArray | TypeKind::AnyCompatibleArray);
             let is_any = ty.kind == TypeKind::Any && kind == RoutineKind::Aggregate;
-            let is_array = ty.kind.is_array() || is_polymorphic_array || is_any;
+            let is_array = ty.kind.is_array() && (ty.domain().is_none() || ty.named_oid().1)
+                || is_polymorphic_array
+                || is_any;
             if arg.mode == ArgMode::Variadic && !is_array {
                 return Err(invalid("VARIADIC parameter must be an array"));
             }
@@ -251,7 +252,7 @@ impl Binder<'_> {
                 let message = "input parameters after one with a default value must also have defaults";
                 return Err(invalid(message));
             }
-            args.push(ArgDesc { name, mode: arg.mode, ty, domain, default });
+            args.push(ArgDesc { name, mode: arg.mode, ty, default });
         }
         Ok(args)
     }
@@ -262,7 +263,7 @@ impl Binder<'_> {
             return Err(invalid("only input parameters can have default values"));
         }
         let (value, text) = self.bind_default(expr, ty)?;
-        let to = if is_polymorphic_arg(ty.kind) { value.ty() } else { ty };
+        let to = if is_polymorphic_arg(ty.kind) { value.ty() } else { ty.base() };
         match self.try_coerce(value, to, CastContext::Assignment, expr.position)? {
             Ok(_) => Ok(Some(text)),
             Err(from) => {
@@ -275,10 +276,10 @@ impl Binder<'_> {
 
     fn bind_routine_result(&mut self, create: &CreateRoutine, args: &[ArgDesc]) -> Result<ResultDesc> {
         let outputs: Vec<&ArgDesc> = args.iter().filter(|arg| arg.mode.is_output()).collect();
-        let record = ResultDesc { ty: Type::new(TypeKind::Record), domain: None, is_set: false };
+        let record = ResultDesc { ty: Type::new(TypeKind::Record), is_set: false };
         let of_outputs = match outputs.as_slice() {
             [] => None,
-            [one] if !create.is_procedure => Some(ResultDesc { ty: one.ty, domain: one.domain, ..record }),
+            [one] if !create.is_procedure => Some(ResultDesc { ty: one.ty, ..record }),
             _ => Some(record),
         };
         match &create.returns {
@@ -287,19 +288,19 @@ impl Binder<'_> {
                 Ok(ResultDesc { is_set: true, ..found })
             }
             Some(ReturnType::Type(ty, is_set)) => {
-                let VariableType { ty, domain, .. } = self.routine_type(ty)?;
-                if let Some(expected) = of_outputs.filter(|expected| expected.ty.kind != ty.kind) {
+                let ty = self.routine_type(ty)?;
+                if let Some(expected) = of_outputs.filter(|expected| expected.ty != ty) {
                     let expected = self.format_type(expected.ty);
                     let message =
                         format!("function result type must be {expected} because of OUT parameters");
                     return Err(invalid(message));
                 }
-                Ok(ResultDesc { ty, domain, is_set: *is_set })
+                Ok(ResultDesc { ty, is_set: *is_set })
             }
             None => match of_outputs {
                 Some(found) => Ok(found),
                 None if create.is_procedure => {
-                    Ok(ResultDesc { ty: Type::new(TypeKind::Void), domain: None, is_set: false })
+                    Ok(ResultDesc { ty: Type::new(TypeKind::Void), is_set: false })
                 }
                 None => Err(invalid("function result type must be specified")),
             },
@@ -307,32 +308,27 @@ impl Binder<'_> {
     }
 
     /// Resolves the type of an argument or result, discarding its type modifier.
-    fn routine_type(&self, ty: &RoutineType) -> Result<VariableType> {
+    fn routine_type(&self, ty: &RoutineType) -> Result<Type> {
         let declared = match ty {
-            RoutineType::Named(name) => self.declared_type(name)?,
-            RoutineType::OfColumn(table, column) => {
-                let (ty, domain) = self.column_type(table, &column.name)?;
-                VariableType { ty, domain, fields: None }
-            }
+            RoutineType::Named(name) => self.resolve_type(name)?,
+            RoutineType::OfColumn(table, column) => self.column_type(table, &column.name)?,
         };
-        Ok(VariableType { ty: Type::new(declared.ty.kind), ..declared })
+        Ok(declared.unmodified())
     }
 
     /// Resolves the input types that identify a routine among its overloads. Returns `None` if no
     /// argument list was given. With `missing_ok`, a type that does not exist becomes `unknown`,
     /// which matches no routine.
-    pub fn resolve_signature(
-        &self,
-        routine: &RoutineName,
-        missing_ok: bool,
-    ) -> Result<Option<Vec<TypeKind>>> {
+    pub fn resolve_signature(&self, routine: &RoutineName, missing_ok: bool) -> Result<Option<Vec<Type>>> {
         let Some(args) = &routine.args else { return Ok(None) };
         let given = args.iter().filter(|(mode, _)| mode.is_input());
-        let kinds = given.map(|(_, ty)| match self.declared_type(ty) {
-            Err(error) if missing_ok && error.state() == SqlState::UNDEFINED_OBJECT => Ok(TypeKind::Unknown),
-            found => Ok(found?.ty.kind),
+        let types = given.map(|(_, ty)| match self.resolve_type(ty) {
+            Err(error) if missing_ok && error.state() == SqlState::UNDEFINED_OBJECT => {
+                Ok(TypeKind::Unknown.into())
+            }
+            found => Ok(found?.unmodified()),
         });
-        kinds.collect::<Result<_>>().map(Some)
+        types.collect::<Result<_>>().map(Some)
     }
 
     /// Describes a call of a routine that is not in the catalog yet.
@@ -345,7 +341,7 @@ impl Binder<'_> {
             .any(|arg| is_polymorphic_arg(arg.ty.kind))
             .then(|| PolymorphicTypes::from(TypeKind::Int4));
         let args = routine.inputs().map(|arg| match is_polymorphic_arg(arg.ty.kind) {
-            true => Type::new(resolve_polymorphic(arg.ty.kind, element)),
+            true => resolve_polymorphic(arg.ty, element),
             false => arg.ty,
         });
         self.instantiate_routine(&desc, args.collect(), element, 0)

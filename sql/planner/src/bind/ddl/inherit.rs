@@ -62,7 +62,7 @@ impl InheritedDefs {
                 let message = format!("column \"{name}\" specified more than once");
                 return Err(SqlError::new(SqlState::DUPLICATE_COLUMN, message));
             }
-            typed.push(with_type(column.clone(), own.ty.kind, own.domain));
+            typed.push(with_type(column.clone(), own.ty));
         }
         Ok(typed)
     }
@@ -198,7 +198,6 @@ impl Binder<'_> {
             let default = column.default.clone().filter(|_| column.identity.is_none());
             let Some(index) = defs.columns.iter().position(|own| own.name == *name) else {
                 defs.columns.push(NewColumn {
-                    domain: column.domain,
                     not_null: column.not_null,
                     default,
                     inherited: Inherited::ONCE,
@@ -209,7 +208,7 @@ impl Binder<'_> {
             defs.notice(format!("merging multiple inherited definitions of column \"{name}\""));
             let own = &mut defs.columns[index];
             let mismatch = |message: String| SqlError::new(SqlState::DATATYPE_MISMATCH, message);
-            if (own.ty, own.domain) != (column.ty, column.domain) {
+            if own.ty != column.ty {
                 let detail = format!("{} versus {}", self.format_type(own.ty), self.format_type(column.ty));
                 return Err(
                     mismatch(format!("inherited column \"{name}\" has a type conflict")).detail(detail)
@@ -292,7 +291,7 @@ impl Binder<'_> {
                     notice.fields_mut().detail = Some(detail.to_owned());
                 }
                 let other = &columns[place];
-                if (column.ty, column.domain) != (other.ty, other.domain) {
+                if column.ty != other.ty {
                     let message = format!("column \"{name}\" has a type conflict");
                     let detail =
                         format!("{} versus {}", self.format_type(other.ty), self.format_type(column.ty));

@@ -16,7 +16,7 @@ use cairn_sql_parser::parse::parse_expression;
 use cairn_sql_types::collation::COLLATIONS_BY_OID;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::name::TYPES_BY_OID;
-use cairn_sql_types::{Oid, Repr, Type, TypeKind};
+use cairn_sql_types::{Oid, Repr, Type};
 
 use crate::bind::Binder;
 use crate::bind::expr::coerce::NO_POSITION;
@@ -86,8 +86,7 @@ impl Binder<'_> {
                 if columns.iter().any(|other| other.name == field.name) {
                     return Err(duplicate_column(&field.name));
                 }
-                columns
-                    .push(NewColumn { domain: field.domain, ..NewColumn::new(field.name.clone(), field.ty) });
+                columns.push(NewColumn::new(field.name.clone(), field.ty));
             }
             copied.like_types.push(source.id);
             return Ok(());
@@ -109,7 +108,6 @@ impl Binder<'_> {
             }
             let identity = column.identity.filter(|_| like.identity);
             columns.push(NewColumn {
-                domain: column.domain,
                 not_null: column.not_null,
                 default: column.default.clone().filter(|_| like.defaults && column.identity.is_none()),
                 sequence: identity.map(|_| self.identity_sequence_options(column)),
@@ -199,7 +197,7 @@ impl Binder<'_> {
         let ty = self.resolve_type(name).map_err(without_position)?;
         // The row type of a relation has the relation's OID.
         let is_standalone = ty.kind.repr() == Repr::Record && self.catalog.relation(ty.kind.oid()).is_none();
-        let fields = self.settings.text.fields(ty.kind).filter(|_| is_standalone);
+        let fields = self.settings.text.fields(ty.kind).filter(|_| is_standalone && ty.domain().is_none());
         let Some(fields) = fields.map(<[_]>::to_vec) else {
             let message = format!("type {} is not a composite type", self.format_type(ty));
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message));
@@ -228,7 +226,7 @@ impl Binder<'_> {
                 generated: None,
                 constraints: Vec::new(),
             });
-            columns.push(with_type(column, field.ty.kind, field.domain));
+            columns.push(with_type(column, field.ty));
         }
         if let Some(other) = table.columns.iter().find(|c| !fields.iter().any(|f| f.name == c.name.name)) {
             let message = format!("column \"{}\" does not exist", other.name.name);
@@ -241,10 +239,9 @@ impl Binder<'_> {
 }
 
 /// Sets the type of a column definition, by OID and without modifiers.
-pub(crate) fn with_type(mut column: ColumnDef, kind: TypeKind, domain: Option<Oid>) -> ColumnDef {
-    let element = kind.element().unwrap_or(kind).oid();
+pub(crate) fn with_type(mut column: ColumnDef, ty: Type) -> ColumnDef {
     (column.ty.schema, column.ty.position) = (Some(TYPES_BY_OID.to_owned()), NO_POSITION);
-    let (named, is_array) = domain.map_or((element, kind.is_array()), cairn_sql_types::domain::split_oid);
+    let (named, is_array) = ty.named_oid();
     (column.ty.name, column.ty.array) = (named.to_string(), is_array);
     column.ty.modifiers = Vec::new();
     column

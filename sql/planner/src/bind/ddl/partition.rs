@@ -240,7 +240,7 @@ impl Binder<'_> {
             let message = "cannot use column reference in partition bound expression";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(expr.position));
         }
-        let ty = key_column.ty(parent);
+        let ty = key_column.ty(parent).base();
         let value = self.bind_standalone_expr(expr, "partition bound")?;
         let value = self.try_coerce(value, ty, CastContext::Assignment, expr.position)?.map_err(|_| {
             let name = readable(&format_key_column(parent, key_column, true), &self.settings.text);

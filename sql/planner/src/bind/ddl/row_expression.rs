@@ -271,7 +271,7 @@ impl Binder<'_> {
     /// Coerces a default or generation expression to the column's type.
     pub(crate) fn coerce_default(&mut self, value: Scalar, column: &ColumnDesc, at: usize) -> Result<Scalar> {
         match self.try_coerce(value, column.ty, CastContext::Assignment, at)? {
-            Ok(value) => self.coerce_to_domain(value, column.domain),
+            Ok(value) => Ok(value),
             Err(from) => {
                 let message = format!(
                     "column \"{}\" is of type {} but default expression is of type {}",
@@ -431,7 +431,7 @@ fn make_row_expression(
     value.for_each_column(&mut |position| used.push(columns[position].attnum));
     used.sort_unstable();
     used.dedup();
-    let expression = RowExpression::new(text, value.ty(), used);
+    let expression = RowExpression::new(text, value.ty().base(), used);
     expression.bind(columns, value, catalog);
     expression
 }

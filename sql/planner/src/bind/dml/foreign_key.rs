@@ -358,8 +358,8 @@ impl Binder<'_> {
     ) -> Result<Option<Scalar>> {
         Ok(match action {
             ReferentialAction::SetNull => {
-                let ColumnDesc { ty, domain, .. } = table.columns[column];
-                Some(self.coerce_to_domain(Scalar::Const { value: Datum::Null, ty }, domain)?)
+                let ty = table.columns[column].ty;
+                Some(self.constrain(Scalar::Const { value: Datum::Null, ty }, ty)?)
             }
             ReferentialAction::SetDefault => Some(self.default_value(table, column)?),
             _ => None,

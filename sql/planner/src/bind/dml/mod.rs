@@ -313,7 +313,7 @@ impl Binder<'_> {
         for place in partly_assigned {
             let (column, value) = &mut columns[place];
             let whole = std::mem::replace(value, Scalar::And(Vec::new()));
-            *value = self.coerce_to_domain(whole, table.columns[*column].domain)?;
+            *value = self.constrain(whole, table.columns[*column].ty)?;
         }
         Ok(columns.into_iter().map(|(_, value)| value).collect())
     }
@@ -395,14 +395,14 @@ impl Binder<'_> {
     ) -> Result<Scalar> {
         let column = &table.columns[position];
         match self.try_coerce(value, column.ty, CastContext::Assignment, at)? {
-            Ok(value) => self.coerce_to_domain(value, column.domain),
+            Ok(value) => Ok(value),
             Err(from) => Err(SqlError::new(
                 SqlState::DATATYPE_MISMATCH,
                 format!(
                     "column \"{}\" is of type {} but expression is of type {}",
                     column.name,
-                    self.format_type(column.ty.kind),
-                    self.format_type(from.kind)
+                    self.format_type(column.ty.unmodified()),
+                    self.format_type(from.unmodified())
                 ),
             )
             .hint("You will need to rewrite or cast the expression.")
@@ -417,9 +417,9 @@ impl Binder<'_> {
         if column.generated.is_some() {
             return Ok(Scalar::Const { value: Datum::Null, ty: column.ty });
         }
-        let of_domain = column.domain.and_then(|oid| self.domain(oid)?.default);
+        let of_domain = column.ty.domain().and_then(|oid| self.domain(oid)?.default);
         let Some(text) = column.default.as_ref().or(of_domain.as_ref()) else {
-            return self.coerce_to_domain(Scalar::Const { value: Datum::Null, ty: column.ty }, column.domain);
+            return self.constrain(Scalar::Const { value: Datum::Null, ty: column.ty }, column.ty);
         };
         // Error positions would refer to the default's text, not to the client's statement, so they
         // are removed.
@@ -669,7 +669,7 @@ impl Binder<'_> {
         // Domain constraints are checked once, after all subscripts and fields have been assigned.
         for assignment in out.iter_mut().filter(|assignment| partly_assigned.contains(&assignment.column)) {
             let whole = std::mem::replace(&mut assignment.value, Scalar::And(Vec::new()));
-            assignment.value = self.coerce_to_domain(whole, table.columns[assignment.column].domain)?;
+            assignment.value = self.constrain(whole, table.columns[assignment.column].ty)?;
         }
         Ok(out)
     }

@@ -10,7 +10,7 @@ use cairn_sql_parser::ast::{
     CallForm, CallSyntax, CastContext, Expr, ExprKind, FunctionCall, JsonContainer, OutputType,
 };
 use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::{Category, Datum, Oid, Type, TypeKind};
+use cairn_sql_types::{Category, Datum, Type, TypeKind};
 
 use super::coerce::NO_POSITION;
 use crate::bind::Binder;
@@ -111,14 +111,10 @@ impl Binder<'_> {
         }
     }
 
-    /// Resolves a RETURNING clause to a base type and a domain.
-    pub(crate) fn resolve_output(
-        &self,
-        output: Option<&OutputType>,
-        default: TypeKind,
-    ) -> Result<(Type, Option<Oid>)> {
-        let Some(output) = output else { return Ok((default.into(), None)) };
-        let (ty, domain) = self.resolve_domain(&output.ty)?;
+    /// Resolves a RETURNING clause to a type.
+    pub(crate) fn resolve_output(&self, output: Option<&OutputType>, default: TypeKind) -> Result<Type> {
+        let Some(output) = output else { return Ok(default.into()) };
+        let ty = self.resolve_type(&output.ty)?;
         let unsupported = |message| SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message);
         if matches!(ty.kind.element().unwrap_or(ty.kind).category(), Category::Pseudo | Category::Unknown) {
             return Err(unsupported("returning pseudo-types is not supported in SQL/JSON functions"));
@@ -126,12 +122,12 @@ impl Binder<'_> {
         if let Some(position) = output.format.filter(|_| !holds_json(ty.kind)) {
             return Err(unsupported("cannot use JSON format with non-string output types").at(position));
         }
-        Ok((ty, domain))
+        Ok(ty)
     }
 
     fn coerce_json_output(&mut self, json: Scalar, syntax: &CallSyntax, position: usize) -> Result<Scalar> {
         let (from, serializes) = (json.ty().kind, matches!(syntax.form, CallForm::JsonSerialize));
-        let (ty, domain) =
+        let ty =
             self.resolve_output(syntax.returning.as_ref(), if serializes { TypeKind::Text } else { from })?;
         self.annotate(|notes| notes.cases.insert(position, ty));
         let value = if ty.kind == TypeKind::Bytea {
@@ -144,24 +140,23 @@ impl Binder<'_> {
                 .hint("Try returning a string type or bytea."));
         } else {
             let value = self.coerce(json, ty.kind.into(), CastContext::Explicit, NO_POSITION)?;
-            self.apply_modifier(value, ty, false, NO_POSITION)?
+            self.apply_modifier(value, ty.base(), false, NO_POSITION)?
         };
-        self.check_output_domain(value, domain)
+        self.check_output_domain(value, ty)
     }
 
-    pub(crate) fn check_output_domain(&mut self, value: Scalar, domain: Option<Oid>) -> Result<Scalar> {
-        if domain.is_none() {
+    pub(crate) fn check_output_domain(&mut self, value: Scalar, ty: Type) -> Result<Scalar> {
+        if ty.domain().is_none() {
             return Ok(value);
         }
-        let value = self.coerce_to_domain(value, domain)?;
-        self.hoist_routine_calls(value, String::new())
+        self.coerce_in_query(value, ty, CastContext::Assignment, NO_POSITION)
     }
 
     /// Returns the type that a constructor builds: `jsonb` if that is its RETURNING type or,
     /// without that clause, the type of an argument. Otherwise it builds `json`.
     fn constructed_kind(&self, syntax: &CallSyntax, args: &[(Scalar, usize)]) -> Result<TypeKind> {
         let has_jsonb = args.iter().any(|(arg, _)| arg.ty().kind == TypeKind::Jsonb);
-        let (ty, _) = self.resolve_output(
+        let ty = self.resolve_output(
             syntax.returning.as_ref(),
             if has_jsonb { TypeKind::Jsonb } else { TypeKind::Json },
         )?;
@@ -176,7 +171,7 @@ impl Binder<'_> {
     ) -> Result<Scalar> {
         let contents = self.bind_call_arguments(call)?;
         let kind = self.constructed_kind(syntax, &contents)?;
-        let (output, _) = self.resolve_output(syntax.returning.as_ref(), kind)?;
+        let output = self.resolve_output(syntax.returning.as_ref(), kind)?;
         let types = contents.iter().map(|(arg, position)| (arg.ty(), *position));
         let collation = self.common_collation(types.chain([(output, NO_POSITION)]))?;
         let flags =
@@ -283,11 +278,11 @@ impl Binder<'_> {
         document: bool,
     ) -> Result<Scalar> {
         let text = self.bind_xml_call(&XML_SERIALIZE, "XMLSERIALIZE", call, Some(document))?;
-        let (ty, domain) = self.resolve_output(syntax.returning.as_ref(), TypeKind::Text)?;
-        let Ok(value) = self.try_coerce(text, ty, CastContext::Implicit, NO_POSITION)? else {
+        let ty = self.resolve_output(syntax.returning.as_ref(), TypeKind::Text)?;
+        let Ok(value) = self.try_coerce(text, ty.base(), CastContext::Implicit, NO_POSITION)? else {
             let message = format!("cannot cast XMLSERIALIZE result to {}", self.format_type(ty.kind));
             return Err(SqlError::new(SqlState::CANNOT_COERCE, message).at(call.name.position));
         };
-        self.check_output_domain(value, domain)
+        self.check_output_domain(value, ty)
     }
 }

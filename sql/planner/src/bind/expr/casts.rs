@@ -16,8 +16,9 @@ pub struct UserCasts<'a>(Option<&'a Catalog>);
 
 impl<'a> UserCasts<'a> {
     /// Returns the user-defined cast between two types. It takes precedence over a built-in cast.
+    /// As in PostgreSQL, a cast from or to a domain is never used.
     pub fn find(self, from: TypeKind, to: TypeKind) -> Option<&'a CastDefinition> {
-        Some(&self.0?.cast(from, to)?.definition)
+        Some(&self.0?.cast(from.into(), to.into())?.definition)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Type coercion and overload resolution for functions and operators. Follows chapter 10 ("Type
 //! Conversion") of the PostgreSQL manual.
 
+use std::convert::identity;
+
 use cairn_sql_catalog::unsupported;
 use cairn_sql_expr::func::{
     Body, Builtin, CastMethod, NAMED_ROW, ROW, Volatility, cast, depends_on_result_type, length_coercion,
@@ -37,6 +39,16 @@ pub fn expand_signature(args: &'static [TypeKind], variadic: bool, count: usize)
     (args.len() == count).then(|| args.to_vec())
 }
 
+/// Converts the parameter types of a built-in, so that it can compete with user-defined overloads.
+pub(crate) fn signature_of(params: &[TypeKind]) -> Vec<Type> {
+    params.iter().copied().map(Type::new).collect()
+}
+
+/// Returns the types of a call's arguments, for overload resolution.
+pub(crate) fn arg_types(args: &[(Scalar, usize)]) -> Vec<Type> {
+    args.iter().map(|(arg, _)| arg.ty().unmodified()).collect()
+}
+
 /// Returns true if `from` can be cast to `to` implicitly.
 pub(crate) fn can_coerce_implicitly(from: TypeKind, to: TypeKind, casts: UserCasts<'_>) -> bool {
     match to {
@@ -60,42 +72,48 @@ pub(crate) fn can_coerce_implicitly(from: TypeKind, to: TypeKind, casts: UserCas
 /// Selects the best signature for arguments of the `given` types and returns its index, like
 /// PostgreSQL's `func_select_candidate`. Returns `Ok(None)` if no candidate matches and `Err(())`
 /// if the call is ambiguous.
-pub fn select_candidate(
-    candidates: &[Vec<TypeKind>],
-    given: &[TypeKind],
+///
+/// All types must be unmodified. A domain matters only if all arguments match a signature exactly.
+/// Otherwise an argument counts as its base type, and a parameter of a domain type is never an
+/// exact or preferred match.
+pub fn select_candidate<T: Copy + Into<Type>>(
+    candidates: &[Vec<T>],
+    given: &[Type],
     casts: UserCasts<'_>,
 ) -> std::result::Result<Option<usize>, ()> {
-    let exact = |c: &[TypeKind]| c.iter().zip(given).filter(|(c, g)| c == g).count();
-    if let Some(i) = candidates.iter().position(|c| exact(c) == given.len()) {
+    let params = |i: usize| candidates[i].iter().map(|ty| -> Type { (*ty).into() });
+    let param = |i: usize, n: usize| -> Type { candidates[i][n].into() };
+    let exact = |view: fn(Type) -> Type| {
+        (0..candidates.len()).find(|i| params(*i).eq(given.iter().copied().map(view)))
+    };
+    if let Some(i) = exact(identity).or_else(|| exact(Type::base)) {
         return Ok(Some(i));
     }
-    let mut left: Vec<usize> = (0..candidates.len())
-        .filter(|&i| {
-            candidates[i].iter().zip(given).all(|(to, from)| can_coerce_implicitly(*from, *to, casts))
-        })
-        .filter(|&i| is_polymorphic_match(&candidates[i], given, casts))
-        .collect();
+    let accepts = |i: usize, given: &[Type]| {
+        params(i).zip(given).all(|(to, from)| can_coerce_implicitly(from.kind, to.kind, casts))
+            && is_polymorphic_match(&candidates[i], given, casts)
+    };
+    let mut left: Vec<usize> = (0..candidates.len()).filter(|i| accepts(*i, given)).collect();
     if left.len() <= 1 {
         return Ok(left.pop());
     }
     // Extension types are built in here. Unless an argument has such a type, prefer the candidates
     // that PostgreSQL has without the extension.
-    if !given.iter().any(|kind| kind.is_extension()) {
-        let is_core = |i: &usize| !candidates[*i].iter().any(|kind| kind.is_extension());
+    if !given.iter().any(|ty| ty.kind.is_extension()) {
+        let is_core = |i: &usize| !params(*i).any(|ty| ty.kind.is_extension());
         if left.iter().any(is_core) {
             left.retain(is_core);
         }
     }
-    let keep_best = |left: &mut Vec<usize>, score: &dyn Fn(&[TypeKind]) -> usize| {
-        let best = left.iter().map(|&i| score(&candidates[i])).max().unwrap_or(0);
-        left.retain(|&i| score(&candidates[i]) == best);
+    let keep_best = |left: &mut Vec<usize>, counts: &dyn Fn(Type, Type) -> bool| {
+        let score = |i: usize| params(i).zip(given).filter(|(to, from)| counts(*to, from.base())).count();
+        let best = left.iter().map(|&i| score(i)).max().unwrap_or(0);
+        left.retain(|&i| score(i) == best);
     };
-    keep_best(&mut left, &exact);
-    keep_best(&mut left, &|c| {
-        c.iter()
-            .zip(given)
-            .filter(|(c, g)| c == g || c.is_preferred() && g.category() == c.category())
-            .count()
+    let is_preferred = |ty: Type| ty.domain().is_none() && ty.kind.is_preferred();
+    keep_best(&mut left, &|to, from| to == from);
+    keep_best(&mut left, &|to, from| {
+        to == from || is_preferred(to) && from.kind.category() == to.kind.category()
     });
     if left.len() == 1 {
         return Ok(left.pop());
@@ -103,20 +121,20 @@ pub fn select_candidate(
     // For each unknown literal, choose the string category if any candidate accepts it, or else the
     // category that all candidates share. If that fails for one literal, skip this step for all.
     let category = |n: usize| {
-        let categories: Vec<Category> = left.iter().map(|&i| candidates[i][n].category()).collect();
+        let categories: Vec<Category> = left.iter().map(|&i| param(i, n).kind.category()).collect();
         let is_one = categories.iter().all(|category| *category == categories[0]);
         let is_string = categories.contains(&Category::String);
         let category = if is_string { Category::String } else { categories[0] };
-        let fits = |i: &usize| candidates[*i][n].category() == category;
-        let is_preferred = left.iter().any(|i| fits(i) && candidates[*i][n].is_preferred());
-        (is_one || is_string).then_some((n, category, is_preferred))
+        let fits = |i: &usize| param(*i, n).kind.category() == category;
+        let has_preferred = left.iter().any(|i| fits(i) && is_preferred(param(*i, n)));
+        (is_one || is_string).then_some((n, category, has_preferred))
     };
-    let unknown = (0..given.len()).filter(|n| given[*n] == TypeKind::Unknown);
+    let unknown = (0..given.len()).filter(|n| given[*n].kind == TypeKind::Unknown);
     if let Some(categories) = unknown.map(category).collect::<Option<Vec<_>>>() {
         let fits = |i: &usize| {
-            categories.iter().all(|(n, category, is_preferred)| {
-                let kind = candidates[*i][*n];
-                kind.category() == *category && (!is_preferred || kind.is_preferred())
+            categories.iter().all(|(n, category, has_preferred)| {
+                let ty = param(*i, *n);
+                ty.kind.category() == *category && (!has_preferred || is_preferred(ty))
             })
         };
         if left.iter().any(fits) {
@@ -127,21 +145,17 @@ pub fn select_candidate(
         return Ok(left.pop());
     }
     // If all known arguments have the same type, assume that the unknown ones have it too.
-    let mut known = given.iter().copied().filter(|k| *k != TypeKind::Unknown);
-    if given.contains(&TypeKind::Unknown)
+    let mut known = given.iter().map(|ty| ty.base()).filter(|ty| ty.kind != TypeKind::Unknown);
+    if given.contains(&TypeKind::Unknown.into())
         && let Some(first) = known.next()
         && known.all(|k| k == first)
     {
         let assumed = vec![first; given.len()];
-        let fits = |i: &usize| {
-            candidates[*i].iter().all(|c| can_coerce_implicitly(first, *c, casts))
-                && is_polymorphic_match(&candidates[*i], &assumed, casts)
-        };
-        let matching: Vec<usize> = left.iter().copied().filter(fits).collect();
+        let matching: Vec<usize> = left.iter().copied().filter(|i| accepts(*i, &assumed)).collect();
         if let [one] = matching[..] {
             return Ok(Some(one));
         }
-        if let Some(&i) = left.iter().find(|&&i| candidates[i].iter().all(|c| *c == first)) {
+        if let Some(&i) = left.iter().find(|&&i| params(i).all(|ty| ty == first)) {
             return Ok(Some(i));
         }
     }
@@ -154,7 +168,8 @@ impl Binder<'_> {
         self.settings.text.type_name(ty)
     }
 
-    /// Casts `scalar` to the type `to`. Fails if no cast is allowed in `context`.
+    /// Casts `scalar` to the type `to`, and checks the constraints if that is a domain. Fails if no
+    /// cast is allowed in `context`.
     pub(crate) fn coerce(
         &mut self,
         scalar: Scalar,
@@ -175,11 +190,27 @@ impl Binder<'_> {
                 } else {
                     "convert"
                 };
-                let message =
-                    format!("cannot {verb} type {} to {}", self.format_type(from.kind), self.format_type(to));
+                let message = format!(
+                    "cannot {verb} type {} to {}",
+                    self.format_type(from.unmodified()),
+                    self.format_type(to)
+                );
                 Err(with_position(SqlError::new(SqlState::CANNOT_COERCE, message), position))
             }
         }
+    }
+
+    /// Like [`Binder::coerce`], for an operand in a query. If the constraints of a domain call
+    /// user-defined functions, they get a plan step.
+    pub(crate) fn coerce_in_query(
+        &mut self,
+        scalar: Scalar,
+        to: Type,
+        context: CastContext,
+        position: usize,
+    ) -> Result<Scalar> {
+        let value = self.coerce(scalar, to, context, position)?;
+        if to.domain().is_some() { self.hoist_routine_calls(value, String::new()) } else { Ok(value) }
     }
 
     /// Like [`Binder::coerce`], but if there is no cast, returns the source type as the inner
@@ -192,8 +223,18 @@ impl Binder<'_> {
         position: usize,
     ) -> Result<std::result::Result<Scalar, Type>> {
         // A cast keeps the collation of its operand.
-        let collation = scalar.ty().derivation();
-        Ok(self.convert_type(scalar, to, context, position)?.map(|value| with_collation(value, collation)))
+        let (from, collation) = (scalar.ty(), scalar.ty().derivation());
+        let converted = if to.domain().is_some() {
+            self.coerce_to_domain(scalar, to, context, position)?
+        } else if from.domain().is_some() && to.kind.category() != Category::Pseudo {
+            if context == CastContext::Implicit {
+                self.annotate_cast(position, from, to);
+            }
+            self.convert_type(scalar.with_domain(None), to, context, position)?.map_err(|_| from)
+        } else {
+            self.convert_type(scalar, to, context, position)?
+        };
+        Ok(converted.map(|value| with_collation(value, collation)))
     }
 
     fn convert_type(
@@ -240,7 +281,7 @@ impl Binder<'_> {
                 return Ok(Ok(Scalar::Const { value, ty: to }));
             }
             Scalar::Array { items, .. } if from.kind != to.kind && to.kind.element().is_some() => {
-                let element = Type { kind: to.kind.element().expect("the target is an array type"), ..to };
+                let element = to.element().expect("the target is an array type");
                 let mut converted = Vec::with_capacity(items.len());
                 for item in items {
                     // Nested arrays are subarrays and take the array type.
@@ -272,7 +313,7 @@ impl Binder<'_> {
                 let ty = Type::new(to.kind);
                 let ty = match self.params[index] {
                     // An earlier use in the same expression has already determined the type.
-                    Some(known) if known.kind != TypeKind::Unknown => known,
+                    Some(known) if known.kind != TypeKind::Unknown => known.base(),
                     _ => {
                         self.params[index] = Some(ty);
                         ty
@@ -384,7 +425,12 @@ impl Binder<'_> {
                 Type::new(TypeKind::Text).with_collation(self.common_collation(items.iter().copied())?)
             );
         };
-        let mut best = first;
+        // A domain is kept only if all values have it.
+        let is_uniform = items.iter().all(|(ty, _)| ty.domain() == first.domain());
+        if is_uniform && first.domain().is_some() {
+            return Ok(first.with_collation(self.common_collation(items.iter().copied())?));
+        }
+        let mut best = first.base();
         if items.iter().any(|(ty, _)| ty.kind == TypeKind::Unknown) {
             // An unknown literal must not be truncated to the length of the other values.
             best.modifier = -1;
@@ -426,31 +472,42 @@ impl Binder<'_> {
         operands: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<Scalar> {
-        let given: Vec<TypeKind> = operands.iter().map(|(s, _)| s.ty().kind).collect();
+        let given = arg_types(&operands);
         if let Some(defined) = self.resolve_user_operator(schema, symbol, &given, position)? {
             return self.call_user_operator(&defined, operands, position);
         }
         let builtin = self.find_operator(schema, symbol, &given, position)?;
         if let [_, (_, right)] = operands.as_slice() {
-            self.annotate_uncast_operator(builtin, given[0], position, *right);
+            self.annotate_uncast_operator(builtin, given[0].kind, position, *right);
         }
         self.call_builtin(builtin, operands, position)
     }
 
-    /// Resolves a built-in operator.
+    /// Resolves a built-in operator. Fails with 0A000 if a user-defined one should be used.
     pub(crate) fn find_operator(
         &self,
         schema: Option<&str>,
         symbol: &str,
-        given: &[TypeKind],
+        given: &[Type],
         position: usize,
     ) -> Result<&'static Builtin> {
+        let reject_user_operator = || match self.resolve_user_operator(schema, symbol, given, position)? {
+            Some(_) => Err(with_position(
+                SqlError::unsupported(format_args!("user-defined operator {symbol} here")),
+                position,
+            )),
+            None => Ok(()),
+        };
+        // An operator on a domain hides that of its base type.
+        if given.iter().any(|ty| ty.domain().is_some()) {
+            reject_user_operator()?;
+        }
         let candidates = self.builtin_operators(schema, symbol, given.len());
         // An unknown operand is first assumed to have the other one's type.
         if let [left, right] = given
-            && (*left == TypeKind::Unknown) != (*right == TypeKind::Unknown)
+            && (left.kind == TypeKind::Unknown) != (right.kind == TypeKind::Unknown)
         {
-            let known = if *left == TypeKind::Unknown { *right } else { *left };
+            let known = if left.kind == TypeKind::Unknown { right.kind } else { left.kind };
             let arrays = [known, TypeKind::AnyArray, TypeKind::AnyCompatibleArray];
             let kinds = if known.is_array() { &arrays[..] } else { &[known][..] };
             for kind in kinds {
@@ -465,25 +522,23 @@ impl Binder<'_> {
             // them.
             Ok(Some(i))
                 if candidates[i].args == [TypeKind::Name; 2]
-                    && given.iter().any(|kind| matches!(*kind, TypeKind::Varchar | TypeKind::Bpchar)) =>
+                    && given.iter().any(|ty| matches!(ty.kind, TypeKind::Varchar | TypeKind::Bpchar)) =>
             {
-                self.find_operator(schema, symbol, &[TypeKind::Text; 2], position)
+                self.find_operator(schema, symbol, &[TypeKind::Text.into(); 2], position)
             }
             Ok(Some(i)) => Ok(self.annotate_operator(candidates[i], position)),
-            Ok(None) if self.resolve_user_operator(schema, symbol, given, position)?.is_some() => {
-                Err(with_position(
-                    SqlError::unsupported(format_args!("user-defined operator {symbol} here")),
-                    position,
-                ))
-            }
             outcome => {
-                let types: Vec<String> = given.iter().map(|k| self.format_type(*k)).collect();
+                if outcome.is_ok() {
+                    reject_user_operator()?;
+                }
+                let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
                 let shown = match types.as_slice() {
                     [operand] => format!("{symbol} {operand}"),
                     [left, right] => format!("{left} {symbol} {right}"),
                     _ => unreachable!("operators have one or two operands"),
                 };
-                if outcome.is_ok() && unsupported::is_operator(symbol, given) {
+                let kinds: Vec<TypeKind> = given.iter().map(|ty| ty.kind).collect();
+                if outcome.is_ok() && unsupported::is_operator(symbol, &kinds) {
                     return Err(with_position(SqlError::unsupported(format!("operator {shown}")), position));
                 }
                 Err(with_position(
@@ -525,7 +580,7 @@ impl Binder<'_> {
         operands: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<(Vec<Scalar>, Type)> {
-        let given: Vec<TypeKind> = operands.iter().map(|(s, _)| s.ty().kind).collect();
+        let given = arg_types(&operands);
         let declared = expand_signature(builtin.args, builtin.variadic, operands.len())
             .expect("overload resolution checked the argument count");
         let element = infer_polymorphic(&declared, &given);
@@ -538,20 +593,21 @@ impl Binder<'_> {
             let to = resolve_polymorphic(*to, element);
             // `"any"` accepts the argument's own type. An unknown literal still goes through
             // coercion.
-            let to = if matches!(to, TypeKind::Any)
-                || operand.ty().kind != TypeKind::Unknown
-                    && matches!(to, TypeKind::AnyElement | TypeKind::AnyArray)
-            {
-                operand.ty()
-            } else {
-                Type::new(to)
+            let is_unknown = operand.ty().kind == TypeKind::Unknown;
+            let to = match to.kind {
+                TypeKind::Any => operand.ty(),
+                TypeKind::AnyElement | TypeKind::AnyArray if !is_unknown => operand.ty(),
+                // A literal must satisfy a domain only if it can become part of the result.
+                _ if is_unknown && !builtin.result.is_polymorphic() => to.base(),
+                _ => to,
             };
             let any = [TypeKind::Any, TypeKind::AnyNonArray];
-            let keep = param_is_one_of(builtin, args.len(), &any) && operand.ty().kind != TypeKind::Unknown;
+            let keep = param_is_one_of(builtin, args.len(), &any) && !is_unknown;
             // A function that accepts a NULL row can learn the fields only from its type.
             let keep = keep
                 || !builtin.strict && to.kind == TypeKind::Record && operand.ty().kind.repr() == Repr::Record;
-            let operand = if keep { operand } else { self.coerce(operand, to, CastContext::Implicit, at)? };
+            let operand =
+                if keep { operand } else { self.coerce_in_query(operand, to, CastContext::Implicit, at)? };
             if !keep && param_is_one_of(builtin, args.len(), &[TypeKind::Any]) {
                 self.annotate_untyped(at);
             }

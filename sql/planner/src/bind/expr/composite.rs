@@ -32,6 +32,9 @@ impl Binder<'_> {
             TypeDefinition::Composite(written) => written,
             TypeDefinition::Range { subtype, .. } => {
                 let ty = self.resolve_type(subtype)?;
+                if ty.domain().is_some() {
+                    return Err(SqlError::unsupported("a range over a domain").at(subtype.position));
+                }
                 check_key_type(ty)?;
                 return Ok(vec![Field::new("", ty)]);
             }
@@ -50,12 +53,12 @@ impl Binder<'_> {
 
     /// Binds one field of a composite type.
     pub fn bind_type_field(&self, name: &Ident, ty: &TypeName) -> Result<Field> {
-        let (ty, domain) = self.resolve_domain(ty)?;
+        let ty = self.resolve_type(ty)?;
         if matches!(ty.kind.category(), Category::Pseudo | Category::Unknown) {
             let message = format!("column \"{}\" has pseudo-type {}", name.name, self.format_type(ty));
             return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
         }
-        Ok(Field { name: name.name.clone(), ty, domain })
+        Ok(Field { name: name.name.clone(), ty })
     }
 
     /// Binds a call of the constructor of a user-defined range or multirange type. Returns
@@ -133,16 +136,16 @@ impl Binder<'_> {
             .map(|notes| notes.borrow().row_fields.get(&written_at).cloned().unwrap_or_default());
         let args = args.into_iter().zip(&fields).enumerate().map(|(n, (arg, field))| {
             let at = positions.as_ref().map_or(position, |all| all.get(n).copied().unwrap_or(NO_POSITION));
-            let value = self.try_coerce(arg, field.ty, context, at)?.map_err(|from| {
+            self.try_coerce(arg, field.ty, context, at)?.map_err(|from| {
                 let message = format!("cannot cast type record to {}", self.format_type(to.kind));
-                let (from, to) = (self.format_type(from.kind), self.format_type(field.ty.kind));
+                let (from, to) =
+                    (self.format_type(from.unmodified()), self.format_type(field.ty.unmodified()));
                 let detail = format!("Cannot cast type {from} to {to} in column {}.", n + 1);
                 super::coerce::with_position(
                     SqlError::new(SqlState::CANNOT_COERCE, message).detail(detail),
                     position,
                 )
-            })?;
-            self.coerce_to_domain(value, field.domain)
+            })
         });
         let args = args.collect::<Result<Vec<_>>>()?;
         self.build_call(&ROW, args, to, position)
@@ -175,7 +178,6 @@ impl Binder<'_> {
             };
             return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(operand.position));
         };
-        self.annotate(|notes| notes.field_domains.insert(position, vec![fields[at].domain]));
         self.field_at(value, &fields, at, position)
     }
 
@@ -189,9 +191,6 @@ impl Binder<'_> {
         }
         let value = self.bind_expr(operand)?;
         let fields = self.fields_of(&value, "*", operand.position)?;
-        self.annotate(|notes| {
-            notes.field_domains.insert(position, fields.iter().map(|field| field.domain).collect())
-        });
         let mut all = Vec::with_capacity(fields.len());
         for (at, field) in fields.iter().enumerate() {
             all.push((field.name.clone(), self.field_at(value.clone(), &fields, at, position)?));

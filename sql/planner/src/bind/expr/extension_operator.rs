@@ -5,7 +5,7 @@
 
 use cairn_sql_catalog::descriptor::extension::Extension;
 use cairn_sql_expr::func::{Builtin, lookup_operator};
-use cairn_sql_types::TypeKind;
+use cairn_sql_types::{Type, TypeKind};
 
 use crate::bind::Binder;
 
@@ -59,7 +59,7 @@ impl Binder<'_> {
         field: usize,
     ) {
         if self.annotations.is_some()
-            && let Ok(operator) = self.find_operator(None, symbol, &operands, position)
+            && let Ok(operator) = self.find_operator(None, symbol, &operands.map(Type::new), position)
             && let Some(extension) = extension_of(operator)
         {
             self.annotate(|notes| notes.field_operators.insert((position, field), extension));

@@ -10,7 +10,7 @@ use cairn_sql_parser::ast::{CastContext, FunctionCall};
 use cairn_sql_types::error::Result;
 use cairn_sql_types::{Type, TypeKind};
 
-use super::coerce::select_candidate;
+use super::coerce::{arg_types, select_candidate};
 use crate::bind::Binder;
 
 impl Binder<'_> {
@@ -44,7 +44,7 @@ impl Binder<'_> {
         call: &FunctionCall,
         args: &mut [(Scalar, usize)],
     ) -> Result<bool> {
-        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        let given = arg_types(args);
         let scalars = lookup_function(&call.name.name).iter().map(|function| function.args.to_vec());
         let sets = lookup_table_function(&call.name.name).iter().map(|function| function.args.to_vec());
         let signatures: Vec<Vec<TypeKind>> = scalars

@@ -13,7 +13,7 @@ use cairn_sql_parser::ast::{CastContext, FunctionCall};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Datum, Repr, Type, TypeKind};
 
-use super::coerce::{NO_POSITION, expand_signature, select_candidate};
+use super::coerce::{NO_POSITION, arg_types, expand_signature, select_candidate, signature_of};
 use super::polymorphic::{infer_polymorphic, resolve_polymorphic, result_type};
 use super::routine::CallMatch;
 use super::whole_row::json_record_function;
@@ -89,9 +89,9 @@ impl Binder<'_> {
             return self.bind_routine_expr(found, position);
         }
         if !builtin_schema && !self.select_overload(call, &mut args)? {
-            if let Some(kind) = self.called_type(call.name.schema.as_deref(), name, &args) {
+            if let Some(ty) = self.called_type(call.name.schema.as_deref(), name, &args) {
                 self.settings.text.check_schema(call.name.schema.as_deref())?;
-                return self.type_call(kind, name, args, position);
+                return self.type_call(ty, name, args, position);
             }
             return Err(self.undefined_function(&call.name.to_string(), &args, position));
         }
@@ -239,12 +239,12 @@ impl Binder<'_> {
         names: impl Iterator<Item = &'n str>,
         position: usize,
     ) -> SqlError {
-        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
-        if unsupported::is_function(name, &given) && self.catalog.routines(None, name).is_empty() {
+        let kinds: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        if unsupported::is_function(name, &kinds) && self.catalog.routines(None, name).is_empty() {
             return SqlError::unsupported(format!("function {name}")).at(position);
         }
         let shown = |((arg, _), name): (&(Scalar, usize), &str)| {
-            let ty = self.format_type(arg.ty().kind);
+            let ty = self.format_type(arg.ty().unmodified());
             if name.is_empty() { ty } else { format!("{name} => {ty}") }
         };
         let types: Vec<String> = args.iter().zip(names).map(shown).collect();
@@ -263,13 +263,13 @@ impl Binder<'_> {
         args: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<Scalar> {
-        let given: Vec<TypeKind> = args.iter().map(|(a, _)| a.ty().kind).collect();
+        let given = arg_types(&args);
         // As in PostgreSQL, `pg_lsn('0/0')` is a cast even though a function has the type's name.
         if let [(Scalar::Const { .. }, _)] = args[..]
-            && given == [TypeKind::Unknown]
-            && let Some(kind) = self.called_type(Some("pg_catalog"), name, &args)
+            && given == [TypeKind::Unknown.into()]
+            && let Some(ty) = self.called_type(Some("pg_catalog"), name, &args)
         {
-            return self.type_call(kind, name, args, position);
+            return self.type_call(ty, name, args, position);
         }
         let candidates: Vec<_> = lookup_function(name)
             .iter()
@@ -282,11 +282,11 @@ impl Binder<'_> {
                 self.call_builtin(candidates[i].0, args, position)
             }
             outcome => {
-                if let Some(kind) = self.called_type(None, name, &args) {
-                    return self.type_call(kind, name, args, position);
+                if let Some(ty) = self.called_type(None, name, &args) {
+                    return self.type_call(ty, name, args, position);
                 }
                 if outcome.is_err() {
-                    let types: Vec<String> = given.iter().map(|k| self.format_type(*k)).collect();
+                    let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
                     return Err(SqlError::new(
                         SqlState::AMBIGUOUS_FUNCTION,
                         format!("function {name}({}) is not unique", types.join(", ")),
@@ -320,9 +320,9 @@ impl Binder<'_> {
         schema: Option<&str>,
         name: &str,
         args: &[(Scalar, usize)],
-    ) -> Option<TypeKind> {
-        let kind = self.lookup_type(schema, name)?;
-        if let Some(found) = self.catalog.object(kind.oid()).filter(|_| schema.is_none()) {
+    ) -> Option<Type> {
+        let ty = self.lookup_type(schema, name)?;
+        if let Some(found) = self.catalog.object(ty.oid()).filter(|_| schema.is_none()) {
             // As with routines, an unqualified name never means a temporary type, and a user's type
             // does not hide a built-in function.
             if found.is_temporary()
@@ -332,26 +332,26 @@ impl Binder<'_> {
                 return None;
             }
         }
-        (args.len() == 1 || is_range_constructor(kind, args)).then_some(kind)
+        (args.len() == 1 || ty.domain().is_none() && is_range_constructor(ty.kind, args)).then_some(ty)
     }
 
-    /// Binds a call for which [`Binder::called_type`] returned `kind`.
+    /// Binds a call for which [`Binder::called_type`] returned `ty`.
     pub(crate) fn type_call(
         &mut self,
-        kind: TypeKind,
+        ty: Type,
         name: &str,
         mut args: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<Scalar> {
-        if TypeKind::from_oid(kind.oid()).is_none() {
-            self.annotate(|notes| notes.types.insert(position, (Type::new(kind), None)));
+        if TypeKind::from_oid(ty.oid()).is_none() {
+            self.annotate(|notes| notes.types.insert(position, ty));
         }
-        if is_range_constructor(kind, &args) {
+        if ty.domain().is_none() && is_range_constructor(ty.kind, &args) {
             let missing = self.undefined_function(name, &args, position);
-            return self.bind_range_constructor(kind, args, missing, position);
+            return self.bind_range_constructor(ty.kind, args, missing, position);
         }
         let (value, at) = args.pop().expect("a cast has one argument");
-        self.coerce(value, Type::new(kind), CastContext::Explicit, at)
+        self.coerce_in_query(value, ty, CastContext::Explicit, at)
     }
 
     /// Binds `jsonb_populate_recordset(row, documents)` in an expression by applying the
@@ -484,7 +484,7 @@ impl Binder<'_> {
             call.syntax.as_ref().map(|syntax| self.json_aggregate_name(syntax, &args)).transpose()?;
         let name = constructor.as_deref().unwrap_or(&call.name.name);
         let wrong = |message: String| Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).at(position));
-        let given: Vec<TypeKind> = args.iter().map(|(a, _)| a.ty().kind).collect();
+        let given = arg_types(&args);
         let user_defined = if constructor.is_some() { Vec::new() } else { self.aggregates_named(call) };
         let fits = user_defined
             .iter()
@@ -507,8 +507,8 @@ impl Binder<'_> {
         }
         let candidates: Vec<_> = candidates.into_iter().filter(|a| a.args.len() == given.len()).collect();
         let user_signatures = fits.iter().map(|fit| fit.param_types.clone());
-        let signatures: Vec<Vec<TypeKind>> =
-            candidates.iter().map(|a| a.args.to_vec()).chain(user_signatures).collect();
+        let signatures: Vec<Vec<Type>> =
+            candidates.iter().map(|a| signature_of(a.args)).chain(user_signatures).collect();
         let chosen = select_candidate(&signatures, &given, self.user_casts());
         if let Ok(Some(i)) = chosen
             && let Some(index) = i.checked_sub(candidates.len())
@@ -528,7 +528,7 @@ impl Binder<'_> {
         let function = match chosen {
             Ok(Some(i)) => candidates[i],
             Err(()) => {
-                let types: Vec<String> = given.iter().map(|k| self.format_type(*k)).collect();
+                let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
                 return Err(SqlError::new(
                     SqlState::AMBIGUOUS_FUNCTION,
                     format!("function {name}({}) is not unique", types.join(", ")),
@@ -547,8 +547,7 @@ impl Binder<'_> {
         let mut converted = Vec::with_capacity(args.len());
         for ((arg, at), to) in args.into_iter().zip(function.args) {
             let (is_any, is_unknown) = (*to == TypeKind::Any, arg.ty().kind == TypeKind::Unknown);
-            let to =
-                if is_any && !is_unknown { arg.ty() } else { Type::new(resolve_polymorphic(*to, element)) };
+            let to = if is_any && !is_unknown { arg.ty() } else { resolve_polymorphic(*to, element) };
             converted.push(self.coerce(arg, to, CastContext::Implicit, at)?);
             if is_any && is_unknown {
                 self.annotate_untyped(at);

@@ -12,7 +12,7 @@ use cairn_sql_parser::ast::{
 use cairn_sql_types::collation::Derivation;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::jsonb::Jsonb;
-use cairn_sql_types::{Category, Datum, Oid, Type, TypeKind};
+use cairn_sql_types::{Category, Datum, Type, TypeKind};
 
 use super::coerce::NO_POSITION;
 use super::let_builder::LetBuilder;
@@ -25,7 +25,6 @@ use crate::bind::policy::reads_columns;
 pub(crate) struct JsonTarget<'a> {
     pub kind: JsonQueryKind,
     pub ty: Type,
-    pub domain: Option<Oid>,
     /// The name of the JSON_TABLE column, for error messages.
     pub column: Option<&'a str>,
     pub position: usize,
@@ -48,12 +47,12 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(position));
             }
         };
-        let (ty, domain) = self.resolve_output(returning, default)?;
+        let ty = self.resolve_output(returning, default)?;
         self.annotate(|notes| notes.cases.insert(position, ty));
         let document = self.bind_json_document(&call.args[0], TypeKind::Jsonb)?;
         let path = self.bind_json_path(&call.args[1])?;
         let (variables, collation) = self.bind_json_passing(call, syntax)?;
-        let target = JsonTarget { kind, ty, domain, column: None, position };
+        let target = JsonTarget { kind, ty, column: None, position };
         let value = self.build_json_query([document, path, variables], query, target)?;
         // The collation of the variables overrides that of a domain.
         Ok(if collation.declared().is_some() { with_collation(value, collation) } else { value })
@@ -127,7 +126,7 @@ impl Binder<'_> {
         if !fallbacks.is_empty() {
             inputs = inputs.map(|input| shared.share(input));
         }
-        let mut value = self.call_json_query(&inputs, options, target, target.ty)?;
+        let mut value = self.call_json_query(&inputs, options, target, target.ty.base())?;
         if !fallbacks.is_empty() {
             let mut whens = Vec::new();
             for (test, fallback) in fallbacks {
@@ -136,10 +135,11 @@ impl Binder<'_> {
                     fallback,
                 ));
             }
-            let args = vec![value, Scalar::Case { whens, otherwise: None, ty: target.ty }];
-            value = self.make_conditional(mark, shared.finish(Scalar::Coalesce { args, ty: target.ty }));
+            let args = vec![value, Scalar::Case { whens, otherwise: None, ty: target.ty.base() }];
+            value =
+                self.make_conditional(mark, shared.finish(Scalar::Coalesce { args, ty: target.ty.base() }));
         }
-        self.check_output_domain(value, target.domain)
+        self.check_output_domain(value, target.ty)
     }
 
     fn call_json_query(
@@ -153,7 +153,6 @@ impl Binder<'_> {
         args.extend([
             Scalar::constant(Datum::Int4(options), TypeKind::Int4),
             Scalar::Const { value: Datum::Null, ty: target.ty },
-            Scalar::constant(target.domain.map_or(Datum::Null, Datum::Oid), TypeKind::Oid),
             Scalar::constant(target.column.map_or(Datum::Null, Datum::text), TypeKind::Text),
         ]);
         self.build_call(self.json_query_function(&inputs[1], target), args, result, NO_POSITION)
@@ -170,7 +169,7 @@ impl Binder<'_> {
             Category::DateTime | Category::Timespan => self.is_persisted_expr,
             _ => cairn_sql_expr::func::cast::has_immutable_input(kind),
         };
-        if is_fixed_path && is_fixed_input && target.domain.is_none() {
+        if is_fixed_path && is_fixed_input && target.ty.domain().is_none() {
             &JSON_QUERY_IMMUTABLE
         } else {
             &JSON_QUERY
@@ -199,7 +198,7 @@ impl Binder<'_> {
             Scalar::constant(Datum::text("$"), TypeKind::JsonPath),
             Scalar::constant(Datum::Null, TypeKind::Jsonb),
         ];
-        self.call_json_query(&inputs, option::RAISE_ERROR, target, target.ty).map(Some)
+        self.call_json_query(&inputs, option::RAISE_ERROR, target, target.ty.base()).map(Some)
     }
 
     fn bind_json_default(&mut self, expr: &Expr, ty: Type) -> Result<Scalar> {
@@ -219,7 +218,7 @@ impl Binder<'_> {
                 .at(expr.position)
             },
         )?;
-        self.apply_modifier(value, ty, false, NO_POSITION)
+        self.apply_modifier(value, ty.base(), false, NO_POSITION)
     }
 }
 

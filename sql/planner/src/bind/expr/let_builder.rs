@@ -48,7 +48,7 @@ impl Binder<'_> {
         match value {
             Scalar::Param { index, ty } if ty.kind == TypeKind::Unknown => Scalar::Param {
                 index: *index,
-                ty: self.params[*index].unwrap_or(*ty).with_collation(ty.collation),
+                ty: self.params[*index].unwrap_or(*ty).base().with_collation(ty.collation),
             },
             value => value.clone(),
         }

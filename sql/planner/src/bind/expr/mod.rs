@@ -73,7 +73,7 @@ impl Binder<'_> {
                 }
             },
             ExprKind::Literal(literal) => self.bind_literal(literal, position),
-            ExprKind::Param(index) => Ok(self.bind_param(*index, position)),
+            ExprKind::Param(index) => self.bind_param(*index, position),
             ExprKind::Unary { operator, operand } => {
                 let value = self.bind_expr(operand)?;
                 // PostgreSQL has no unary plus for `unknown`; the operand resolves to a number.
@@ -173,15 +173,18 @@ impl Binder<'_> {
             ExprKind::NullIf(left, right) => {
                 let l = self.bind_expr(left)?;
                 let r = self.bind_expr(right)?;
-                let equal = self.find_operator(None, "=", &[l.ty().kind, r.ty().kind], position)?;
+                let equal =
+                    self.find_operator(None, "=", &[l.ty(), r.ty()].map(Type::unmodified), position)?;
                 // The result has the type that the operator expects on its left: NULLIF(1, 1.5) is
                 // numeric.
                 let left_type = match equal.args[0] {
-                    kind if kind.is_polymorphic() => l.ty(),
+                    kind if kind.is_polymorphic() => l.ty().base(),
                     // PostgreSQL compares a date with a timestamp without casting it, so the type
                     // is kept.
-                    TypeKind::Timestamp | TypeKind::TimestampTz if l.ty().kind != TypeKind::Unknown => l.ty(),
-                    kind if kind == l.ty().kind => l.ty(),
+                    TypeKind::Timestamp | TypeKind::TimestampTz if l.ty().kind != TypeKind::Unknown => {
+                        l.ty().base()
+                    }
+                    kind if kind == l.ty().kind => l.ty().base(),
                     kind => Type::new(kind),
                 };
                 let mut shared = LetBuilder::default();
@@ -217,7 +220,7 @@ impl Binder<'_> {
             ExprKind::ArraySubquery(query) => {
                 let (plan, slots) = self.bind_subquery(query)?;
                 let ty = self.single_column(&plan, position)?;
-                let array = array_of(ty.kind, position)?.with_collation(ty.collation);
+                let array = array_of(ty, position)?.with_collation(ty.collation);
                 Ok(self.apply_subquery(plan, slots, Subquery::Array, array))
             }
             ExprKind::Array(items) => {
@@ -231,7 +234,7 @@ impl Binder<'_> {
                 }
                 let (items, ty, _) = self.bind_to_common_type(items, "ARRAY")?;
                 // Nested arrays become subarrays of an array with one more dimension.
-                let ty = array_of(ty.kind, position)?.with_collation(ty.collation);
+                let ty = array_of(ty, position)?.with_collation(ty.collation);
                 Ok(Scalar::Array { items, ty })
             }
             ExprKind::Row(items) => self.bind_row_constructor(items, position),
@@ -291,7 +294,7 @@ impl Binder<'_> {
         Ok(Scalar::constant(value, TypeKind::Numeric))
     }
 
-    fn bind_param(&mut self, index: usize, position: usize) -> Scalar {
+    fn bind_param(&mut self, index: usize, position: usize) -> Result<Scalar> {
         if index >= self.params.len() {
             self.params.resize(index + 1, None);
         }
@@ -299,7 +302,18 @@ impl Binder<'_> {
         if ty.kind == TypeKind::Unknown {
             self.param_positions.push((index, position));
         }
-        Scalar::Param { index, ty }
+        let is_variable = || self.settings.variables.as_ref().is_some_and(|all| index < all.types.len());
+        if ty.domain().is_none() || is_variable() {
+            return Ok(Scalar::Param { index, ty });
+        }
+        // A client's value is only parsed as the base type. The plan checks the constraints,
+        // because they may call user-defined functions.
+        self.coerce_in_query(
+            Scalar::Param { index, ty: ty.base() },
+            ty,
+            CastContext::Assignment,
+            coerce::NO_POSITION,
+        )
     }
 
     /// Coerces a value of unknown type to text. Other values are returned unchanged.
@@ -480,7 +494,7 @@ impl Binder<'_> {
         negated: bool,
         position: usize,
     ) -> Result<Scalar> {
-        let given: Vec<TypeKind> = operands.iter().map(|(s, _)| s.ty().kind).collect();
+        let given = coerce::arg_types(&operands);
         let equal = self.find_operator(None, "=", &given, position)?;
         let collation = self.input_collation(&operands)?;
         let (operands, ty) = self.coerce_arguments(equal, operands, position)?;
@@ -657,7 +671,7 @@ impl Binder<'_> {
             }
         }
         let equals = common.and_then(|ty| {
-            let known = self.find_operator(None, "=", &[ty.kind, ty.kind], position).ok()?;
+            let known = self.find_operator(None, "=", &[ty.unmodified(); 2], position).ok()?;
             (known.args[0] == known.args[1]).then_some((ty, known))
         });
         if let Some((common, equals)) = equals {
@@ -753,15 +767,16 @@ impl Binder<'_> {
             let element = match value.ty().kind {
                 TypeKind::Unknown => TypeKind::Text,
                 kind => {
-                    let (schema, types) = (operator.schema.as_deref(), [kind, TypeKind::Unknown]);
+                    let (schema, types) =
+                        (operator.schema.as_deref(), [value.ty().unmodified(), TypeKind::Unknown.into()]);
                     let right = self.find_operator(schema, &operator.symbol, &types, position)?.args[1];
                     if right.is_polymorphic() { kind } else { right }
                 }
             };
-            let to = array_of(element, position)?;
+            let to = array_of(element.into(), position)?;
             array_value = self.coerce(array_value, to, CastContext::Implicit, array.position)?;
         }
-        let Some(element) = array_value.ty().kind.element() else {
+        let Some(element) = array_value.ty().unmodified().element() else {
             return Err(SqlError::new(
                 SqlState::WRONG_OBJECT_TYPE,
                 "op ANY/ALL (array) requires array on right side",
@@ -771,7 +786,7 @@ impl Binder<'_> {
         let builtin = self.find_operator(
             operator.schema.as_deref(),
             &operator.symbol,
-            &[value.ty().kind, element],
+            &[value.ty().unmodified(), element],
             position,
         )?;
         if builtin.result != TypeKind::Bool {
@@ -781,12 +796,12 @@ impl Binder<'_> {
             )
             .at(position));
         }
-        let concrete = |kind: TypeKind| if kind.is_polymorphic() { element } else { kind };
+        let concrete = |kind: TypeKind| if kind.is_polymorphic() { element.kind } else { kind };
         let [left_kind, right_kind] = [concrete(builtin.args[0]), concrete(builtin.args[1])];
         let collation =
             self.common_collation([(value.ty(), left.position), (array_value.ty(), array.position)])?;
         let mut value = self.coerce(value, Type::new(left_kind), CastContext::Implicit, left.position)?;
-        if right_kind != element
+        if right_kind != element.kind
             && let Some(to) = right_kind.array()
         {
             array_value = self.coerce(array_value, Type::new(to), CastContext::Implicit, array.position)?;
@@ -796,22 +811,28 @@ impl Binder<'_> {
     }
 
     fn bind_cast(&mut self, operand: &Expr, ty: &ast::TypeName, position: usize) -> Result<Scalar> {
-        let (to, domain) = self.resolve_domain(ty)?;
-        let value = self.cast_to(operand, ty, to, position)?;
-        if domain.is_none() {
+        let to = self.resolve_type(ty)?;
+        let mut value = self.cast_to(operand, ty, to, position)?;
+        if to.domain().is_some() {
+            let collation =
+                if to.collation.declared().is_some() { to.collation } else { value.ty().collation };
+            value = with_collation(self.coerce(value, to, CastContext::Explicit, position)?, collation);
+        } else if to.kind.repr() != Repr::Record {
             return Ok(value);
         }
-        let collation = if to.collation.declared().is_some() { to.collation } else { value.ty().collation };
-        // The domain's constraints may call user-defined functions.
-        let value = with_collation(self.coerce_to_domain(value, domain)?, collation);
+        // The constraints of the domain, or of those of the fields, may call user-defined
+        // functions.
         self.hoist_routine_calls(value, String::new())
     }
 
+    /// Binds the operand of a cast and converts it to `to` or, if that is a domain, possibly only
+    /// to its base type.
     fn cast_to(&mut self, operand: &Expr, ty: &ast::TypeName, to: Type, position: usize) -> Result<Scalar> {
         // ARRAY[] takes its type from the cast.
         if let ExprKind::Array(items) = &operand.kind
-            && let Some(element) = to.kind.element()
+            && let Some(element) = to.base().element()
         {
+            let to = to.base();
             let items = items
                 .iter()
                 .map(|item| {
@@ -819,7 +840,6 @@ impl Binder<'_> {
                         return self.cast_to(item, ty, to, position);
                     }
                     let value = self.bind_expr(item)?;
-                    let element = Type { kind: element, ..to };
                     let element = if value.ty().kind.is_array() { to } else { element };
                     self.coerce(value, element, CastContext::Explicit, item.position)
                 })
@@ -834,8 +854,8 @@ impl Binder<'_> {
             // A constant in stored text refers to objects by OID, and ignores `xmloption`.
             let value =
                 parse_text(text, to, &self.settings.text.stored()).map_err(|e| e.at(operand.position))?;
-            self.annotate_constant(operand.position, &value, to);
-            return Ok(Scalar::Const { value, ty: to });
+            self.annotate_constant(operand.position, &value, to.base());
+            return Ok(Scalar::Const { value, ty: to.base() });
         }
         let value = self.bind_expr(operand)?;
         let at = if value.ty().kind == TypeKind::Unknown { operand.position } else { position };
@@ -893,6 +913,9 @@ impl Binder<'_> {
         if otherwise.is_some() {
             // The type of the ELSE branch is considered first.
             types.rotate_right(1);
+        } else {
+            // The implicit NULL need not satisfy a domain.
+            types.iter_mut().for_each(|(ty, _)| *ty = ty.base());
         }
         let ty = self.common_type(&types, "CASE")?;
         self.annotate(|notes| notes.cases.insert(position, ty));

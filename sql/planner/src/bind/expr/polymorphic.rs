@@ -10,7 +10,8 @@ use super::coerce::{can_coerce_implicitly, with_position};
 /// The concrete types that a call substitutes for the polymorphic types of a signature.
 #[derive(Clone, Copy, Debug)]
 pub struct PolymorphicTypes {
-    element: TypeKind,
+    /// It is a domain if all arguments that determine it have that domain.
+    element: Type,
     /// The element, range and multirange type, if an argument determines them. Several range types
     /// can share an element type.
     ranges: Option<[TypeKind; 3]>,
@@ -18,13 +19,13 @@ pub struct PolymorphicTypes {
 
 impl From<TypeKind> for PolymorphicTypes {
     fn from(element: TypeKind) -> PolymorphicTypes {
-        PolymorphicTypes { element, ranges: None }
+        PolymorphicTypes { element: element.into(), ranges: None }
     }
 }
 
 impl PolymorphicTypes {
     fn ranges(self) -> Option<[TypeKind; 3]> {
-        self.ranges.or_else(|| range::builtin_for_subtype(self.element))
+        self.ranges.or_else(|| range::builtin_for_subtype(self.element.kind))
     }
 }
 
@@ -54,39 +55,47 @@ fn form(kind: TypeKind, is_compatible: bool) -> Option<PolymorphicForm> {
 
 /// Returns the element type that each polymorphic argument of one family implies. An item is `None`
 /// if the argument has the wrong form.
-fn implied_elements<'a>(
-    candidate: &'a [TypeKind],
-    given: &'a [TypeKind],
+fn implied_elements<'a, T: Copy + Into<Type>>(
+    candidate: &'a [T],
+    given: &'a [Type],
     is_compatible: bool,
-) -> impl Iterator<Item = Option<TypeKind>> + 'a {
-    let known = candidate.iter().zip(given).filter(|(_, from)| **from != TypeKind::Unknown);
+) -> impl Iterator<Item = Option<Type>> + 'a {
+    let known = kinds_of(candidate).zip(given).filter(|(_, from)| from.kind != TypeKind::Unknown);
     known.filter_map(move |(to, from)| {
-        Some(match form(*to, is_compatible)? {
+        let subtype = |repr| (from.kind.repr() == repr).then(|| range::subtype_of(from.kind).into());
+        Some(match form(to, is_compatible)? {
+            PolymorphicForm::Element if to == TypeKind::AnyEnum => Some(from.base()),
             PolymorphicForm::Element => Some(*from),
             PolymorphicForm::Array => from.element(),
-            PolymorphicForm::Range => (from.repr() == Repr::Range).then(|| range::subtype_of(*from)),
-            PolymorphicForm::Multirange => {
-                (from.repr() == Repr::Multirange).then(|| range::subtype_of(*from))
-            }
+            PolymorphicForm::Range => subtype(Repr::Range),
+            PolymorphicForm::Multirange => subtype(Repr::Multirange),
         })
     })
 }
 
-/// Returns true if the polymorphic arguments are consistent: one element type for the `anyelement`
-/// family, and a common type for the `anycompatible` family.
-pub fn is_polymorphic_match(candidate: &[TypeKind], given: &[TypeKind], casts: UserCasts<'_>) -> bool {
-    let same: Vec<_> = implied_elements(candidate, given, false).collect();
+fn kinds_of<T: Copy + Into<Type>>(signature: &[T]) -> impl Iterator<Item = TypeKind> {
+    signature.iter().map(|ty| (*ty).into().kind)
+}
+
+/// Returns true if the polymorphic arguments are consistent: one base element type for the
+/// `anyelement` family, and a common type for the `anycompatible` family.
+pub fn is_polymorphic_match<T: Copy + Into<Type>>(
+    candidate: &[T],
+    given: &[Type],
+    casts: UserCasts<'_>,
+) -> bool {
+    let same: Vec<_> = implied_elements(candidate, given, false).map(|element| Some(element?.kind)).collect();
     let mut compatible = implied_elements(candidate, given, true).peekable();
     // `anyenum` has no default, so an argument must determine it.
-    (!same.is_empty() || !candidate.contains(&TypeKind::AnyEnum))
+    (!same.is_empty() || kinds_of(candidate).all(|kind| kind != TypeKind::AnyEnum))
         && same.iter().all(|element| element.is_some() && *element == same[0])
         && ranges_of(candidate, given).all(|types| Some(types) == ranges_of(candidate, given).next())
         && (compatible.peek().is_none() || common_kind(compatible, casts).is_some())
 }
 
-/// Returns the type that all `kinds` can be cast to implicitly, if they are in one category.
-fn common_kind(kinds: impl Iterator<Item = Option<TypeKind>>, casts: UserCasts<'_>) -> Option<TypeKind> {
-    let kinds = kinds.collect::<Option<Vec<TypeKind>>>()?;
+/// Returns the type that all `types` can be cast to implicitly, if they are in one category.
+fn common_kind(types: impl Iterator<Item = Option<Type>>, casts: UserCasts<'_>) -> Option<TypeKind> {
+    let kinds = types.map(|ty| Some(ty?.kind)).collect::<Option<Vec<TypeKind>>>()?;
     let mut best = *kinds.first()?;
     for kind in &kinds[1..] {
         if kind.category() != best.category() {
@@ -107,17 +116,22 @@ pub(crate) fn is_wider(kind: TypeKind, than: TypeKind, casts: UserCasts<'_>) -> 
 
 /// Infers the polymorphic types of a signature from the argument types. Returns `None` if they do
 /// not determine them.
-pub fn infer_polymorphic(candidate: &[TypeKind], given: &[TypeKind]) -> Option<PolymorphicTypes> {
-    let same = implied_elements(candidate, given, false).flatten().next();
-    let element =
-        same.or_else(|| common_kind(implied_elements(candidate, given, true), UserCasts::default()))?;
-    Some(PolymorphicTypes { element, ranges: ranges_of(candidate, given).next() })
+pub fn infer_polymorphic<T: Copy + Into<Type>>(candidate: &[T], given: &[Type]) -> Option<PolymorphicTypes> {
+    let implied = |is_compatible| implied_elements(candidate, given, is_compatible);
+    let same = implied(false).flatten().next().map(|element| element.kind);
+    let kind = same.or_else(|| common_kind(implied(true), UserCasts::default()))?;
+    let mut domains = implied(false).chain(implied(true)).flatten().map(Type::domain);
+    let domain = domains.next().flatten().filter(|first| domains.all(|other| other == Some(*first)));
+    Some(PolymorphicTypes {
+        element: Type::new(kind).with_domain(domain),
+        ranges: ranges_of(candidate, given).next(),
+    })
 }
 
 /// Returns the element, range and multirange type of each polymorphic range or multirange argument.
-fn ranges_of(candidate: &[TypeKind], given: &[TypeKind]) -> impl Iterator<Item = [TypeKind; 3]> {
-    let over_ranges = candidate.iter().zip(given).filter(|(to, _)| is_polymorphic_range(**to));
-    over_ranges.filter_map(|(_, from)| range::related_types(*from))
+fn ranges_of<T: Copy + Into<Type>>(candidate: &[T], given: &[Type]) -> impl Iterator<Item = [TypeKind; 3]> {
+    let over_ranges = kinds_of(candidate).zip(given).filter(|(to, _)| is_polymorphic_range(*to));
+    over_ranges.filter_map(|(_, from)| range::related_types(from.kind))
 }
 
 /// Returns true for the polymorphic range and multirange types.
@@ -130,13 +144,15 @@ pub fn is_polymorphic_range(kind: TypeKind) -> bool {
 
 /// Replaces a polymorphic type with its concrete type. An undetermined element type defaults to
 /// `text`.
-pub fn resolve_polymorphic(kind: TypeKind, resolved: Option<PolymorphicTypes>) -> TypeKind {
+pub fn resolve_polymorphic(declared: impl Into<Type>, resolved: Option<PolymorphicTypes>) -> Type {
+    let declared = declared.into();
+    let kind = declared.kind;
     let Some(form) = form(kind, false).or_else(|| form(kind, true)) else {
-        return if kind == TypeKind::Any && resolved.is_none() { TypeKind::Text } else { kind };
+        return if kind == TypeKind::Any && resolved.is_none() { TypeKind::Text.into() } else { declared };
     };
-    match (form, resolved) {
-        (PolymorphicForm::Element, Some(resolved)) => resolved.element,
-        (PolymorphicForm::Array, Some(resolved)) => resolved.element.array().unwrap_or(kind),
+    Type::new(match (form, resolved) {
+        (PolymorphicForm::Element, Some(resolved)) => return resolved.element,
+        (PolymorphicForm::Array, Some(resolved)) => return resolved.element.array().unwrap_or(declared),
         (PolymorphicForm::Range, Some(resolved)) => resolved.ranges().map_or(kind, |[_, range, _]| range),
         (PolymorphicForm::Multirange, Some(resolved)) => {
             resolved.ranges().map_or(kind, |[.., multirange]| multirange)
@@ -145,20 +161,21 @@ pub fn resolve_polymorphic(kind: TypeKind, resolved: Option<PolymorphicTypes>) -
         (PolymorphicForm::Element, None) => TypeKind::Text,
         (PolymorphicForm::Array, None) => TypeKind::TextArray,
         (_, None) => kind,
-    }
+    })
 }
 
 /// Returns the array type for an element type. An array type maps to itself, because nesting only
-/// adds a dimension.
-pub fn array_of(element: TypeKind, position: usize) -> Result<Type> {
-    if matches!(element, TypeKind::Int2Vector | TypeKind::OidVector) {
+/// adds a dimension. A domain over an array maps to its base type.
+pub fn array_of(element: Type, position: usize) -> Result<Type> {
+    let element = element.unmodified();
+    if matches!(element.kind, TypeKind::Int2Vector | TypeKind::OidVector) {
         return Err(with_position(
-            SqlError::unsupported(format_args!("an array of {}", element.name())),
+            SqlError::unsupported(format_args!("an array of {}", element.kind.name())),
             position,
         ));
     }
-    element.array().or(element.is_array().then_some(element)).map(Type::new).ok_or_else(|| {
-        let message = format!("could not find array type for data type {}", Type::new(element));
+    element.array().or_else(|| element.element()?.array()).ok_or_else(|| {
+        let message = format!("could not find array type for data type {}", element);
         with_position(SqlError::new(SqlState::UNDEFINED_OBJECT, message), position)
     })
 }
@@ -169,6 +186,6 @@ pub fn result_type(declared: TypeKind, resolved: Option<PolymorphicTypes>, posit
         (TypeKind::AnyArray | TypeKind::AnyCompatibleArray, Some(resolved)) => {
             array_of(resolved.element, position)
         }
-        _ => Ok(Type::new(resolve_polymorphic(declared, resolved))),
+        _ => Ok(resolve_polymorphic(declared, resolved)),
     }
 }

@@ -13,26 +13,26 @@ use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{RoutineDefinition, RoutineDesc, TableDesc};
 use cairn_sql_expr::func::{FIELD_SELECT, Volatility, lookup_function, reads_clock};
 use cairn_sql_expr::{ResolvedRoutine, Scalar};
-use cairn_sql_parser::ast::{ArgMode, CastContext, Expr, FunctionCall, Ident, ObjectName, TypeName};
+use cairn_sql_parser::ast::{ArgMode, CastContext, Expr, FunctionCall, Ident, ObjectName};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::name::{ROUTINES_BY_OID, routine_by_oid};
 use cairn_sql_types::{Datum, Field, Oid, Repr, TextContext, Type, TypeKind};
 
-use super::coerce::{NO_POSITION, expand_signature, select_candidate};
+use super::coerce::{NO_POSITION, arg_types, expand_signature, select_candidate, signature_of};
 use super::polymorphic::{PolymorphicTypes, array_of, infer_polymorphic, resolve_polymorphic, result_type};
 use crate::bind::Binder;
 use crate::bind::scope::{Clause, PENDING_BASE, PendingSource, QueryLevel, Scope};
 use crate::plan::physical::RowSource;
 use crate::plan::{OutputColumn, PlanSettings, Variables};
+use crate::plpgsql::compile_called;
 use crate::plpgsql::pure::PureBody;
 use crate::plpgsql::sql::as_simple_expression;
-use crate::plpgsql::{TargetType, VariableType, compile_called};
 
 /// A routine that matches a call's argument count and names.
 pub(crate) struct CallMatch {
     pub desc: Arc<RoutineDesc>,
     /// The parameter type for each argument, in call order.
-    pub param_types: Vec<TypeKind>,
+    pub param_types: Vec<Type>,
     /// The source of each input parameter's value.
     inputs: Vec<ArgSource>,
     /// Number of parameters that take their default.
@@ -69,16 +69,16 @@ impl CallMatch {
         let mut inputs = vec![ArgSource::Default; params.len()];
         for (n, arg) in params.iter().enumerate().take(positional) {
             if rest == Some(n) {
-                let element = arg.ty.kind.element().unwrap_or(match arg.ty.kind {
+                let element = arg.ty.element().unwrap_or(Type::new(match arg.ty.kind {
                     TypeKind::AnyArray => TypeKind::AnyElement,
                     TypeKind::AnyCompatibleArray => TypeKind::AnyCompatible,
                     _ => TypeKind::Any,
-                });
+                }));
                 param_types.resize(positional, element);
                 inputs[n] = ArgSource::Variadic(n);
                 break;
             }
-            param_types.push(arg.ty.kind);
+            param_types.push(arg.ty);
             inputs[n] = ArgSource::Given(n);
         }
         if param_types.len() < positional {
@@ -90,7 +90,7 @@ impl CallMatch {
                 return None;
             }
             inputs[at] = ArgSource::Given(positional + n);
-            param_types.push(params[at].ty.kind);
+            param_types.push(params[at].ty);
         }
         let missing = inputs.iter().zip(&params).filter(|(input, _)| **input == ArgSource::Default);
         if missing.clone().any(|(_, arg)| arg.default.is_none()) {
@@ -114,8 +114,8 @@ fn is_shallow(scalar: &Scalar, depth: usize) -> bool {
 
 /// Replaces parameters with the arguments of a call.
 fn substitute_arguments(scalar: &mut Scalar, args: &[Scalar]) {
-    if let Scalar::Param { index, .. } = scalar {
-        *scalar = args[*index].clone();
+    if let Scalar::Param { index, ty } = scalar {
+        *scalar = args[*index].clone().with_domain(ty.domain());
         return;
     }
     scalar.children_mut().into_iter().for_each(|child| substitute_arguments(child, args));
@@ -173,7 +173,7 @@ impl Binder<'_> {
         if routines.is_empty() {
             return Ok(None);
         }
-        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        let given = arg_types(args);
         let mut matches: Vec<CallMatch> = Vec::new();
         for candidate in
             routines.iter().filter_map(|desc| CallMatch::new(desc, given.len(), &call.names, call.variadic))
@@ -191,7 +191,7 @@ impl Binder<'_> {
             .iter()
             .filter(|b| call.name.schema.is_none() || self.names_overload(call, b.args))
             .filter_map(|b| expand_signature(b.args, b.variadic, given.len()));
-        let mut candidates: Vec<Vec<TypeKind>> = builtins.collect();
+        let mut candidates: Vec<Vec<Type>> = builtins.map(|params| signature_of(&params)).collect();
         let builtin_count = candidates.len();
         candidates.extend(matches.iter().map(|candidate| candidate.param_types.clone()));
         match select_candidate(&candidates, &given, self.user_casts()) {
@@ -206,7 +206,7 @@ impl Binder<'_> {
             }
             Ok(None) => Ok(None),
             Err(()) => {
-                let types: Vec<String> = given.iter().map(|kind| self.format_type(*kind)).collect();
+                let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
                 let message = format!("function {}({}) is not unique", call.name, types.join(", "));
                 let hint =
                     "Could not choose a best candidate function. You might need to add explicit type casts.";
@@ -225,12 +225,12 @@ impl Binder<'_> {
     ) -> Result<RoutineCall> {
         let desc = candidate.desc;
         let routine = &desc.definition;
-        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        let given = arg_types(&args);
         let element = infer_polymorphic(&candidate.param_types, &given);
         let mut args: Vec<Option<(Scalar, usize)>> = args.into_iter().map(Some).collect();
         let mut coerced = Vec::with_capacity(candidate.inputs.len());
         for (input, arg) in candidate.inputs.iter().zip(routine.inputs()) {
-            let to = Type::new(resolve_polymorphic(arg.ty.kind, element));
+            let to = resolve_polymorphic(arg.ty, element);
             let value = match input {
                 ArgSource::Given(n) => {
                     let (value, at) = args[*n].take().expect("each argument is used once");
@@ -240,13 +240,13 @@ impl Binder<'_> {
                     self.coerce(value, to, CastContext::Implicit, at)?
                 }
                 ArgSource::Variadic(first) => {
-                    let item = Type::new(to.kind.element().unwrap_or(TypeKind::Text));
+                    let item = to.element().unwrap_or(TypeKind::Text.into());
                     let rest = args.split_off(*first).into_iter().flatten();
                     let items = rest.map(|(value, at)| self.coerce(value, item, CastContext::Implicit, at));
                     let items = items.collect::<Result<Vec<_>>>()?;
                     let collation =
                         self.common_collation(items.iter().map(|value| (value.ty(), position)))?;
-                    Scalar::Array { items, ty: array_of(item.kind, position)?.with_collation(collation) }
+                    Scalar::Array { items, ty: array_of(item, position)?.with_collation(collation) }
                 }
                 ArgSource::Default => {
                     self.check_code_of(desc.id)?;
@@ -257,7 +257,7 @@ impl Binder<'_> {
                     self.coerce(value, to, CastContext::Assignment, NO_POSITION)?
                 }
             };
-            coerced.push(self.coerce_to_domain(value, arg.domain)?);
+            coerced.push(value);
         }
         let called =
             self.instantiate_routine(&desc, coerced.iter().map(Scalar::ty).collect(), element, position)?;
@@ -411,7 +411,7 @@ impl Binder<'_> {
         let code = compile_called(self, called, Vec::new()).ok()?;
         let text =
             Arc::new(TextContext { names: self.settings.text.names.clone(), ..TextContext::default() });
-        let bind = |expr: &Expr, variables: Variables, to: Option<TargetType>| -> Option<Scalar> {
+        let bind = |expr: &Expr, variables: Variables, to: Option<Type>| -> Option<Scalar> {
             let variables = Arc::new(variables);
             let settings = PlanSettings {
                 variables: Some(variables.clone()),
@@ -481,8 +481,7 @@ impl Binder<'_> {
             PlanSettings { values: None, ..self.settings.clone() }.with_variables(Some(variables.clone()));
         let mut binder = Binder::new(self.catalog, &settings, &variables.types);
         binder.is_inlined = true;
-        let to = (called.result, routine.result.domain);
-        let mut value = binder.bind_simple_expr(expr, Some(to)).ok()??;
+        let mut value = binder.bind_simple_expr(expr, Some(called.result)).ok()??;
         let mut uses = vec![0; args.len()];
         let mut is_too_volatile = false;
         value.any(&mut |scalar| {
@@ -546,7 +545,7 @@ impl Binder<'_> {
         }
         let mut all = self.routines_named(call);
         all.retain(|desc| desc.definition.is_procedure);
-        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        let given = arg_types(&args);
         for desc in &all {
             let routine = &desc.definition;
             // OUT arguments appear in the call but not in the signature.
@@ -559,10 +558,10 @@ impl Binder<'_> {
                 .filter(is_input)
                 .map(|n| call.names[n - positional].clone())
                 .collect();
-            let kinds: Vec<TypeKind> = inputs.iter().map(|(arg, _)| arg.ty().kind).collect();
+            let types = arg_types(&inputs);
             if let Some(candidate) = CallMatch::new(desc, inputs.len(), &names, call.variadic)
                 && matches!(
-                    select_candidate(std::slice::from_ref(&candidate.param_types), &kinds, self.user_casts()),
+                    select_candidate(std::slice::from_ref(&candidate.param_types), &types, self.user_casts()),
                     Ok(Some(_))
                 )
             {
@@ -580,7 +579,7 @@ impl Binder<'_> {
             let hint = "To call a function, use SELECT.";
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint).at(position));
         }
-        let types: Vec<String> = given.iter().map(|kind| self.format_type(*kind)).collect();
+        let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
         let message = format!("procedure {}({}) does not exist", call.name, types.join(", "));
         let hint = "No procedure matches the given name and argument types. You might need to add explicit type casts.";
         Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message).hint(hint).at(position))
@@ -589,7 +588,7 @@ impl Binder<'_> {
     /// Formats a routine's signature, such as `f(integer, text)`.
     pub(crate) fn format_routine_signature(&self, desc: &RoutineDesc) -> String {
         let signature = desc.definition.signature();
-        let types: Vec<String> = signature.into_iter().map(|kind| self.format_type(kind)).collect();
+        let types: Vec<String> = signature.into_iter().map(|ty| self.format_type(ty)).collect();
         format!("{}({})", desc.name, types.join(", "))
     }
 
@@ -653,11 +652,7 @@ impl Binder<'_> {
     /// Binds a routine's expression so that it can be evaluated without a plan, and coerces it to
     /// `to` if given. Returns `None` if it needs a plan, because it has subqueries, aggregates or
     /// set-returning functions.
-    pub fn bind_simple_expr(
-        &mut self,
-        expr: &Expr,
-        to: Option<(Type, Option<Oid>)>,
-    ) -> Result<Option<Scalar>> {
+    pub fn bind_simple_expr(&mut self, expr: &Expr, to: Option<Type>) -> Result<Option<Scalar>> {
         let mut level = QueryLevel::new(Scope::default(), Clause::Grouped);
         (level.is_standalone, level.allows_srfs) = (true, true);
         self.levels.push(level);
@@ -668,25 +663,14 @@ impl Binder<'_> {
             return Ok(None);
         }
         match to {
-            Some((to, domain)) => self.coerce_to_declared_type(value, to, domain).map(Some),
+            Some(to) => self.coerce_for_variable(value, to).map(Some),
             None => self.unknown_to_text(value, expr.position).map(Some),
         }
     }
 
-    /// Like [`Binder::coerce_for_variable`], and also checks the constraints of `domain`.
-    pub fn coerce_to_declared_type(
-        &mut self,
-        value: Scalar,
-        to: Type,
-        domain: Option<Oid>,
-    ) -> Result<Scalar> {
-        let value = self.coerce_for_variable(value, to)?;
-        self.coerce_to_domain(value, domain)
-    }
-
     /// Coerces a value for assignment to a variable: with an assignment cast if there is one,
     /// otherwise through text.
-    pub(crate) fn coerce_for_variable(&mut self, value: Scalar, to: Type) -> Result<Scalar> {
+    pub fn coerce_for_variable(&mut self, value: Scalar, to: Type) -> Result<Scalar> {
         let text = value.clone();
         match self.try_coerce(value, to, CastContext::Assignment, NO_POSITION)? {
             Ok(value) => Ok(value),
@@ -713,21 +697,15 @@ impl Binder<'_> {
         self.settings.text.fields(ty.kind).filter(|_| !ty.kind.is_array()).map(Arc::from)
     }
 
-    /// Resolves a type name in a declaration.
-    pub fn declared_type(&self, name: &TypeName) -> Result<VariableType> {
-        let (ty, domain) = self.resolve_domain(name)?;
-        Ok(VariableType { ty, domain, fields: self.fields_of_type(ty) })
-    }
-
     /// Resolves `table.column%TYPE`.
-    pub fn column_type(&self, table: &ObjectName, column: &str) -> Result<(Type, Option<Oid>)> {
+    pub fn column_type(&self, table: &ObjectName, column: &str) -> Result<Type> {
         let found = self.find_usable_table(table)?.ok_or_else(|| self.undefined_relation(table))?;
         let column =
             found.columns.iter().find(|other| other.name == column && !other.hidden).ok_or_else(|| {
                 let message = format!("column \"{column}\" of relation \"{}\" does not exist", found.name);
                 SqlError::new(SqlState::UNDEFINED_COLUMN, message)
             })?;
-        Ok((column.ty, column.domain))
+        Ok(column.ty)
     }
 
     /// Resolves `table%ROWTYPE`.
@@ -735,7 +713,8 @@ impl Binder<'_> {
         if let Some(found) = self.find_usable_table(table)? {
             return Ok((Type::new(found.row_type()), found.row_fields().into()));
         }
-        let kind = self.lookup_type(table.schema.as_deref(), &table.name);
+        let found = self.lookup_type(table.schema.as_deref(), &table.name);
+        let kind = found.filter(|ty| ty.domain().is_none()).map(|ty| ty.kind);
         match kind.and_then(|kind| Some((kind, self.settings.text.fields(kind)?))) {
             Some((kind, fields)) => Ok((Type::new(kind), fields.into())),
             None => Err(self.undefined_relation(table)),

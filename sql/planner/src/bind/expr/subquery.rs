@@ -58,7 +58,7 @@ impl Binder<'_> {
         let builtin = self.find_operator(
             operator.schema.as_deref(),
             &operator.symbol,
-            &[value.ty().kind, column.kind],
+            &[value.ty(), column].map(Type::unmodified),
             position,
         )?;
         let mut left_value =
@@ -97,7 +97,7 @@ impl Binder<'_> {
         let (mut left_fields, mut right_fields) =
             (Vec::with_capacity(left.len()), Vec::with_capacity(left.len()));
         for ((value, at), column) in left.into_iter().zip(columns) {
-            self.find_operator(None, "=", &[value.ty().kind, column.ty().kind], position)?;
+            self.find_operator(None, "=", &[value.ty(), column.ty()].map(Type::unmodified), position)?;
             self.annotate_field_operator("=", [value.ty().kind, column.ty().kind], position, query.position);
             let ty = self.common_type(&[(value.ty(), at), (column.ty().referenced(), position)], "IN")?;
             left_fields.push(self.coerce(value, ty, CastContext::Implicit, at)?);

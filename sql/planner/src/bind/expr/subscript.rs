@@ -77,10 +77,10 @@ impl Binder<'_> {
             Some(TypeKind::Jsonb)
                 if links.iter().all(|link| matches!(link.kind, ExprKind::Subscript { .. })) =>
             {
-                let document = self.bind_array_subscripts(value, TypeKind::Jsonb, &links[..1])?;
+                let document = self.bind_array_subscripts(value, &links[..1])?;
                 self.bind_jsonb_subscripts(document, &links[1..])
             }
-            Some(element) => self.bind_array_subscripts(value, element, &links),
+            Some(_) => self.bind_array_subscripts(value, &links),
             None if kind == TypeKind::Hstore => {
                 let key = self.hstore_key(&links, whole.position)?;
                 let operands = vec![(value, whole.position), (key, links[0].position)];
@@ -136,10 +136,10 @@ impl Binder<'_> {
         })
     }
 
-    fn bind_array_subscripts(&mut self, array: Scalar, element: TypeKind, links: &[&Expr]) -> Result<Scalar> {
+    fn bind_array_subscripts(&mut self, array: Scalar, links: &[&Expr]) -> Result<Scalar> {
         check_dimensions(links.len())?;
         let (ty, position) = (array.ty(), links[0].position);
-        let element = Type { kind: element, ..ty };
+        let element = ty.element().expect("the caller checked for an array");
         if let [Expr { kind: ExprKind::Subscript { index, .. }, .. }] = links {
             let mut subscript = self.bind_array_index(index)?;
             if self.is_zero_based(&array) {
@@ -160,7 +160,7 @@ impl Binder<'_> {
             let function = self.syntax_function("array_subscripts", position)?;
             return self.build_call(function, vec![array, int4_array(upper)], element, position);
         }
-        let ty = Type { kind: element.kind.array().unwrap_or(ty.kind), ..ty };
+        let ty = element.array().unwrap_or(ty.base());
         let args = vec![array, int4_array(lower), int4_array(upper)];
         self.build_call(self.syntax_function("array_slice", position)?, args, ty, position)
     }
@@ -256,7 +256,7 @@ impl Binder<'_> {
             ExprKind::Field { operand, name } => {
                 let whole = self.indirection_type(column, operand);
                 let fields = self.settings.text.fields(whole.kind).unwrap_or_default();
-                fields.iter().find(|field| field.name == name.name).map_or(whole, |field| field.ty)
+                fields.iter().find(|field| field.name == name.name).map_or(whole, |field| field.ty.base())
             }
             _ => column,
         }
@@ -310,7 +310,8 @@ impl Binder<'_> {
         new
     }
 
-    /// Returns `whole` with the part that `links` select replaced by `value`.
+    /// Returns `whole` with the part that `links` select replaced by `value`. The result has the
+    /// base type, so that a domain is checked only after all assignments.
     fn replace_part(
         &mut self,
         whole: Scalar,
@@ -318,6 +319,7 @@ impl Binder<'_> {
         value: Scalar,
         target: AssignmentTarget<'_>,
     ) -> Result<Scalar> {
+        let whole = whole.with_domain(None);
         if let ExprKind::Field { name, .. } = &links[0].kind {
             return self.replace_field(whole, name, &links[1..], value, target);
         }
@@ -341,7 +343,7 @@ impl Binder<'_> {
             };
         };
         check_dimensions(subscripts.len())?;
-        let element = Type { kind, ..ty };
+        let element = ty.with_kind(kind);
         let (lower, upper, is_slice) = self.bind_subscript_bounds(subscripts)?;
         if is_slice {
             let value = self.coerce_assigned_part(value, ty, None, target)?;
@@ -380,7 +382,7 @@ impl Binder<'_> {
         match self.try_coerce(value, to, CastContext::Assignment, target.position)? {
             Ok(value) => Ok(value),
             Err(from) => {
-                let (to, from) = (self.format_type(to.kind), self.format_type(from.kind));
+                let (to, from) = (self.format_type(to.unmodified()), self.format_type(from.unmodified()));
                 let message = match field {
                     Some(name) => {
                         format!("subfield \"{}\" is of type {to} but expression is of type {from}", name.name)
@@ -456,9 +458,9 @@ impl Binder<'_> {
             let name = Scalar::constant(Datum::text(name.name.as_str()), TypeKind::Text);
             let args = vec![whole.clone(), number.clone(), name];
             let old = self.build_call(&FIELD_SELECT, args, fields[at].ty, target.position)?;
-            self.replace_part(old, rest, value, target)?
+            let new = self.replace_part(old, rest, value, target)?;
+            self.constrain(new, fields[at].ty)?
         };
-        let value = self.coerce_to_domain(value, fields[at].domain)?;
         // A row of NULLs, used if the old value is NULL.
         let blank = Datum::record(fields.iter().map(|field| (field.ty.kind, Datum::Null)).collect());
         let blank = Scalar::Const { value: blank, ty };

@@ -11,7 +11,7 @@ use cairn_sql_parser::ast::{CastContext, ObjectName};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Oid, Type, TypeKind};
 
-use super::coerce::select_candidate;
+use super::coerce::{select_candidate, signature_of};
 use super::polymorphic::{infer_polymorphic, resolve_polymorphic};
 use crate::bind::Binder;
 use crate::bind::scope::{Clause, QueryLevel, Scope};
@@ -19,9 +19,9 @@ use crate::bind::scope::{Clause, QueryLevel, Scope};
 /// A resolved support function.
 pub(crate) struct SupportFunction {
     pub function: FunctionRef,
-    pub arg_types: Vec<TypeKind>,
+    pub arg_types: Vec<Type>,
     /// The result type. Polymorphic types are resolved if the argument types determine them.
-    pub result: TypeKind,
+    pub result: Type,
     /// True if the function returns NULL for any NULL argument.
     pub strict: bool,
     returns_set: bool,
@@ -40,17 +40,19 @@ impl SupportFunction {
 }
 
 /// Returns true if a value of type `given` can be passed as `expected` without conversion.
-pub(crate) fn is_binary_coercible(given: TypeKind, expected: TypeKind) -> bool {
+pub(crate) fn is_binary_coercible(given: Type, expected: Type) -> bool {
     let relabels = |found: cairn_sql_expr::func::Cast| {
         found.context == CastContext::Implicit && matches!(found.method, CastMethod::Relabel)
     };
-    given == expected || expected.is_polymorphic() || cast(given, expected).is_some_and(relabels)
+    given == expected
+        || expected.domain().is_none()
+            && (expected.kind.is_polymorphic() || cast(given.kind, expected.kind).is_some_and(relabels))
 }
 
 impl Binder<'_> {
     /// Formats a function signature, such as `f(integer, text)`.
-    pub(crate) fn format_signature(&self, name: &str, given: &[TypeKind]) -> String {
-        let types: Vec<String> = given.iter().map(|kind| self.format_type(*kind)).collect();
+    pub(crate) fn format_signature(&self, name: &str, given: &[Type]) -> String {
+        let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
         format!("{name}({})", types.join(", "))
     }
 
@@ -61,8 +63,8 @@ impl Binder<'_> {
         let builtins =
             builtins.iter().filter(|function| !function.is_internal()).map(|function| SupportFunction {
                 function: FunctionRef::from(*function),
-                arg_types: function.args.to_vec(),
-                result: function.result,
+                arg_types: signature_of(function.args),
+                result: function.result.into(),
                 strict: function.strict,
                 returns_set: false,
             });
@@ -75,7 +77,7 @@ impl Binder<'_> {
             SupportFunction {
                 function: FunctionRef::Defined(desc.id),
                 arg_types: routine.signature(),
-                result: routine.result.ty.kind,
+                result: routine.result.ty,
                 strict: routine.strict,
                 returns_set: routine.result.is_set,
             }
@@ -84,11 +86,11 @@ impl Binder<'_> {
     }
 
     /// Returns the parameter types of each function with this name.
-    pub(crate) fn signatures_of(&self, name: &ObjectName) -> Vec<Vec<TypeKind>> {
+    pub(crate) fn signatures_of(&self, name: &ObjectName) -> Vec<Vec<Type>> {
         self.support_candidates(name).into_iter().map(|found| found.arg_types).collect()
     }
 
-    fn undefined_support_function(&self, name: &ObjectName, given: &[TypeKind]) -> SqlError {
+    fn undefined_support_function(&self, name: &ObjectName, given: &[Type]) -> SqlError {
         if let Err(denied) = self.settings.text.check_schema(name.schema.as_deref()) {
             return denied;
         }
@@ -100,7 +102,7 @@ impl Binder<'_> {
     pub(crate) fn exact_support_function(
         &self,
         name: &ObjectName,
-        given: &[TypeKind],
+        given: &[Type],
     ) -> Result<SupportFunction> {
         let found = self.support_candidates(name).into_iter().find(|found| found.arg_types == given);
         found
@@ -112,23 +114,22 @@ impl Binder<'_> {
     pub(crate) fn resolve_support_function(
         &self,
         name: &ObjectName,
-        given: &[TypeKind],
+        given: &[Type],
     ) -> Result<SupportFunction> {
         let mut all = self.support_candidates(name);
         all.retain(|found| found.arg_types.len() == given.len());
-        let candidates: Vec<Vec<TypeKind>> = all.iter().map(|found| found.arg_types.clone()).collect();
+        let candidates: Vec<Vec<Type>> = all.iter().map(|found| found.arg_types.clone()).collect();
         let Ok(Some(chosen)) = select_candidate(&candidates, given, self.user_casts()) else {
             return Err(self.undefined_support_function(name, given));
         };
         let mut found =
             all.swap_remove(chosen).reject_set(|| self.format_signature(&name.to_string(), given))?;
         // If the given types are polymorphic, the function's types stay polymorphic too.
-        if !given.iter().any(|kind| is_polymorphic_arg(*kind)) {
+        if !given.iter().any(|ty| is_polymorphic_arg(ty.kind)) {
             let element = infer_polymorphic(&found.arg_types, given);
-            let is_concrete = |kind: TypeKind| !is_polymorphic_arg(kind) || kind == TypeKind::Any;
             let resolve =
-                |kind: TypeKind| if is_concrete(kind) { kind } else { resolve_polymorphic(kind, element) };
-            found.arg_types.iter_mut().for_each(|kind| *kind = resolve(*kind));
+                |ty: Type| if ty.kind == TypeKind::Any { ty } else { resolve_polymorphic(ty, element) };
+            found.arg_types.iter_mut().for_each(|ty| *ty = resolve(*ty));
             found.result = resolve(found.result);
         }
         Ok(found)
@@ -184,6 +185,6 @@ impl Binder<'_> {
 
     /// Replaces a polymorphic type with the concrete type that a call resolved it to.
     pub(crate) fn concrete_type(ty: Type, element: Option<super::polymorphic::PolymorphicTypes>) -> Type {
-        if is_polymorphic_arg(ty.kind) { Type::new(resolve_polymorphic(ty.kind, element)) } else { ty }
+        if is_polymorphic_arg(ty.kind) { resolve_polymorphic(ty, element) } else { ty }
     }
 }

@@ -9,9 +9,9 @@ use cairn_sql_catalog::{FunctionRef, RoutineDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{CastContext, FunctionCall};
 use cairn_sql_types::error::Result;
-use cairn_sql_types::{Datum, Type, TypeKind, parse_text};
+use cairn_sql_types::{Datum, Type, parse_text};
 
-use super::coerce::NO_POSITION;
+use super::coerce::{NO_POSITION, arg_types};
 use super::function::ResolvedAggregate;
 use super::polymorphic::{PolymorphicTypes, infer_polymorphic};
 use super::routine::CallMatch;
@@ -57,7 +57,7 @@ impl Binder<'_> {
         args: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<ResolvedAggregate> {
-        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        let given = arg_types(&args);
         let (element, desc) = (infer_polymorphic(&fit.param_types, &given), fit.desc.clone());
         self.require_schema_usage(&call.name, desc.schema)?;
         self.annotate(|notes| notes.routines.insert(call.name.position, desc.id));
@@ -93,7 +93,10 @@ impl Binder<'_> {
     ) -> Result<AggregateSteps> {
         let state_type = Binder::concrete_type(transition.state, element);
         let initial_state = match &transition.initial_value {
-            Some(text) => parse_text(text, state_type, &self.settings.text)?,
+            Some(text) => {
+                let value = parse_text(text, state_type, &self.settings.text)?;
+                self.settings.text.check_domain(value, state_type)?
+            }
             None => Datum::Null,
         };
         let (direct, aggregated) = types.split_at(aggregate.direct_arg_count.unwrap_or(0));

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::OperatorDesc;
 use cairn_sql_expr::Scalar;
-use cairn_sql_types::TypeKind;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
+use cairn_sql_types::{Type, TypeKind};
 
-use super::coerce::{select_candidate, with_position};
+use super::coerce::{select_candidate, signature_of, with_position};
 use crate::bind::Binder;
 
 impl Binder<'_> {
@@ -17,7 +17,7 @@ impl Binder<'_> {
         &self,
         schema: Option<&str>,
         symbol: &str,
-        given: &[TypeKind],
+        given: &[Type],
         position: usize,
     ) -> Result<Option<Arc<OperatorDesc>>> {
         if !self.catalog.full_catalog().is_some_and(|catalog| catalog.has_operators()) {
@@ -40,13 +40,14 @@ impl Binder<'_> {
             return Ok(None);
         }
         let builtins = self.builtin_operators(schema, symbol, given.len());
-        let mut candidates: Vec<Vec<TypeKind>> = builtins.iter().map(|b| b.args.to_vec()).collect();
+        let mut candidates: Vec<Vec<Type>> = builtins.iter().map(|b| signature_of(b.args)).collect();
         let builtin_count = candidates.len();
         candidates.extend(user_defined.iter().map(operands));
-        // An unknown operand is first assumed to have the other one's type.
+        // An unknown operand is first assumed to have the other one's type, and then its base type.
         let same_type = match given {
-            [TypeKind::Unknown, known] | [known, TypeKind::Unknown] => {
-                candidates.iter().position(|candidate| *candidate == [*known, *known])
+            [unknown, known] | [known, unknown] if unknown.kind == TypeKind::Unknown => {
+                let find = |ty: Type| candidates.iter().position(|candidate| *candidate == [ty, ty]);
+                find(*known).or_else(|| find(known.base()))
             }
             _ => None,
         };
@@ -62,7 +63,7 @@ impl Binder<'_> {
                 Ok(found)
             }
             Err(()) => {
-                let types: Vec<String> = given.iter().map(|kind| self.format_type(*kind)).collect();
+                let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
                 let shown = match types.as_slice() {
                     [left, right] => format!("{left} {symbol} {right}"),
                     _ => format!("{symbol} {}", types.join(" ")),

@@ -152,15 +152,13 @@ impl Binder<'_> {
         let base = base.map(|base| self.bind_standalone_expr(&base, "functions in FROM")).transpose()?;
         let base_fields =
             base.as_ref().and_then(|base| self.settings.text.fields(base.ty().kind)).map(<[_]>::to_vec);
-        let mut columns: Vec<(String, Type, Option<u32>)> = Vec::new();
+        let mut columns: Vec<(String, Type)> = Vec::new();
         match (of_table, base_fields, alias) {
             (Some(table), ..) => {
                 let visible_columns = table.columns.iter().filter(|column| !column.hidden);
-                columns.extend(visible_columns.map(|column| (column.name.clone(), column.ty, column.domain)));
+                columns.extend(visible_columns.map(|column| (column.name.clone(), column.ty)));
             }
-            (None, Some(fields), _) => {
-                columns.extend(fields.into_iter().map(|field| (field.name, field.ty, field.domain)))
-            }
+            (None, Some(fields), _) => columns.extend(fields.into_iter().map(|field| (field.name, field.ty))),
             (None, None, Some(alias))
                 if column_types.len() == alias.columns.len() && !column_types.is_empty() =>
             {
@@ -171,8 +169,7 @@ impl Binder<'_> {
                         .at(alias.columns[0].position));
                 }
                 for (name, ty) in alias.columns.iter().zip(column_types) {
-                    let (ty, domain) = self.resolve_domain(ty)?;
-                    columns.push((name.name.clone(), ty, domain));
+                    columns.push((name.name.clone(), self.resolve_type(ty)?));
                 }
             }
             _ => {
@@ -182,14 +179,14 @@ impl Binder<'_> {
         }
         let base = base.filter(|base| !matches!(base, Scalar::Const { value: Datum::Null, .. }));
         let given = base.as_ref().and_then(row_field_types);
-        if given.is_some_and(|kinds| !columns.iter().map(|(_, ty, _)| ty.kind).eq(kinds)) {
+        if given.is_some_and(|kinds| !columns.iter().map(|(_, ty)| ty.kind).eq(kinds)) {
             let message = "function return row and query-specified return row do not match";
             return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message));
         }
         let (plan, _) = self.bind_from_functions(&[call], ordinality, None, &[])?;
         let document = Scalar::Column { index: 0, ty: plan.schema[0].ty };
         let (mut exprs, mut schema) = (Vec::new(), Vec::new());
-        for (at, (name, ty, domain)) in (0i32..).zip(columns) {
+        for (at, (name, ty)) in (0i32..).zip(columns) {
             let key = Scalar::constant(Datum::text(name.as_str()), TypeKind::Text);
             let value = match &base {
                 None => self.build_call(&JSON_FIELD, vec![document.clone(), key], ty, position)?,
@@ -200,7 +197,7 @@ impl Binder<'_> {
                     self.build_call(&JSON_FIELD_OR, vec![document.clone(), key, default], ty, position)?
                 }
             };
-            exprs.push(self.coerce_to_domain(value, domain)?);
+            exprs.push(self.constrain(value, ty)?);
             schema.push(OutputColumn { name, ty, source: (0, 0) });
         }
         for (index, column) in plan.schema.iter().enumerate().skip(1) {

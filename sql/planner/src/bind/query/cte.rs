@@ -316,7 +316,10 @@ impl Binder<'_> {
         for (n, (first, next)) in first.schema.iter().zip(&next.schema).enumerate() {
             let sides = [(first.ty, item(&query.body, n)), (next.ty, item(link, n))];
             let overall = self.common_type(&sides, "UNION")?;
-            if overall != first.ty {
+            // Earlier versions accepted a domain in the non-recursive term only, and stored such
+            // queries.
+            let is_stored = self.is_stored || self.body_bindings().is_some();
+            if overall != first.ty && !(is_stored && overall == first.ty.base()) {
                 let message = format!(
                     "recursive query \"{name}\" column {} has type {} in non-recursive term but type {} overall",
                     n + 1,

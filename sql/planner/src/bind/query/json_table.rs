@@ -105,7 +105,7 @@ impl Binder<'_> {
         let args = vec![array.clone(), Scalar::constant(Datum::Int4(path), TypeKind::Int4)];
         let entry = self.build_call(&JSON_TABLE_ENTRY, args, kind.into(), NO_POSITION)?;
         let Some(column) = column else { return Ok(entry) };
-        let (ty, domain) = self.resolve_output(Some(&column.output), TypeKind::Text)?;
+        let ty = self.resolve_output(Some(&column.output), TypeKind::Text)?;
         let kind = match (column.query.kind, ty.kind.repr()) {
             (JsonQueryKind::Value, Repr::Json | Repr::Jsonb | Repr::Array | Repr::Record) => {
                 JsonQueryKind::Query
@@ -116,7 +116,7 @@ impl Binder<'_> {
         self.build_json_query(
             inputs,
             &column.query,
-            JsonTarget { kind, ty, domain, column: Some(&name.name), position: name.position },
+            JsonTarget { kind, ty, column: Some(&name.name), position: name.position },
         )
     }
 }

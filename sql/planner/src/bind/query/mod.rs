@@ -9,7 +9,6 @@ pub(crate) mod from;
 pub(crate) mod inheritance_tree;
 mod json_table;
 pub(crate) mod locking;
-pub(crate) mod output_domain;
 pub(crate) mod search_cycle;
 pub(crate) mod set_function;
 pub(crate) mod window;
@@ -479,7 +478,7 @@ impl Binder<'_> {
             .at(item.expr.position));
         }
         if item.by_bytes {
-            self.find_operator(None, "~<~", &[expr.ty().kind; 2], item.expr.position)?;
+            self.find_operator(None, "~<~", &[expr.ty().unmodified(); 2], item.expr.position)?;
             expr = with_collation(expr, Derivation::explicit(collation::C));
         }
         Ok(SortKey {

@@ -216,7 +216,7 @@ impl Binder<'_> {
                     let operands = vec![(mark, position), (value.clone(), position)];
                     predicates.push(self.bind_operator(None, "<>", operands, position)?);
                     let record = [TypeKind::Record, TypeKind::Record];
-                    let operator = self.find_operator(None, "=", &record, position)?;
+                    let operator = self.find_operator(None, "=", &record.map(Type::new), position)?;
                     let (left, array) = (Box::new(row), Box::new(path));
                     let is_on_path = Scalar::AnyArray { left, operator, array, all: false };
                     let (whens, otherwise) =

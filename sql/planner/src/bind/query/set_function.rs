@@ -11,7 +11,7 @@ use cairn_sql_parser::ast::{Alias, CastContext, FunctionCall, TypeName};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Datum, Field, Type, TypeKind};
 
-use crate::bind::expr::coerce::{NO_POSITION, select_candidate};
+use crate::bind::expr::coerce::{NO_POSITION, arg_types, select_candidate};
 use crate::bind::expr::function::with_record_typmod;
 use crate::bind::expr::polymorphic::{infer_polymorphic, resolve_polymorphic};
 use crate::bind::expr::whole_row::json_record_function;
@@ -33,7 +33,7 @@ impl Binder<'_> {
         args: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<(RowSource, Vec<OutputColumn>)> {
-        let given: Vec<TypeKind> = args.iter().map(|(a, _)| a.ty().kind).collect();
+        let given = arg_types(&args);
         let candidates: Vec<_> =
             lookup_table_function(name).iter().copied().filter(|f| f.args.len() == given.len()).collect();
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|f| f.args.to_vec()).collect();
@@ -45,14 +45,13 @@ impl Binder<'_> {
         let element = infer_polymorphic(function.args, &given);
         let collation = self.input_collation(&args)?;
         let args = args.into_iter().zip(function.args).map(|((arg, at), to)| {
-            self.coerce(arg, Type::new(resolve_polymorphic(*to, element)), CastContext::Implicit, at)
+            self.coerce(arg, resolve_polymorphic(*to, element), CastContext::Implicit, at)
         });
         let args = args.collect::<Result<Vec<_>>>()?;
         self.check_srf_collation(name, &args, collation)?;
         let columns = function.columns.iter().map(|(column, kind)| OutputColumn {
             name: (*column).to_owned(),
-            ty: with_record_typmod(Type::new(resolve_polymorphic(*kind, element)), &args)
-                .with_collation(collation),
+            ty: with_record_typmod(resolve_polymorphic(*kind, element), &args).with_collation(collation),
             source: (0, 0),
         });
         let columns: Vec<OutputColumn> = columns.collect();
@@ -371,11 +370,11 @@ impl Binder<'_> {
         let schema = call.name.schema.as_deref().filter(|schema| *schema != "pg_catalog");
         let value = match schema
             .and_then(|_| self.called_type(schema, name, &args))
-            .filter(|kind| !kind.is_extension())
+            .filter(|ty| ty.domain().is_some() || !ty.kind.is_extension())
         {
-            Some(kind) => {
+            Some(ty) => {
                 self.settings.text.check_schema(schema)?;
-                self.type_call(kind, name, args, position)?
+                self.type_call(ty, name, args, position)?
             }
             None => self.call_by_name(name, args, position)?,
         };

@@ -13,7 +13,7 @@ use cairn_sql_types::{Repr, Type, TypeKind};
 
 use crate::bind::Binder;
 use crate::bind::collation::CollationUse;
-use crate::bind::expr::coerce::select_candidate;
+use crate::bind::expr::coerce::{arg_types, select_candidate};
 use crate::bind::expr::polymorphic::{infer_polymorphic, resolve_polymorphic, result_type};
 use crate::bind::scope::{Clause, PENDING_BASE, PendingSource};
 use crate::plan::aggregate::AggregateFunction;
@@ -209,7 +209,7 @@ impl Binder<'_> {
         args: Vec<(Scalar, usize)>,
         position: usize,
     ) -> Result<(WindowCallee, Vec<Scalar>, Type)> {
-        let given: Vec<TypeKind> = args.iter().map(|(arg, _)| arg.ty().kind).collect();
+        let given = arg_types(&args);
         let mut candidates = lookup_window_function(name).to_vec();
         candidates.retain(|function| function.args.len() == given.len());
         let signatures: Vec<Vec<TypeKind>> = candidates.iter().map(|f| f.args.to_vec()).collect();
@@ -220,9 +220,9 @@ impl Binder<'_> {
         let collation = self.input_collation(&args)?;
         let element = infer_polymorphic(function.args, &given);
         let args = args.into_iter().zip(function.args).map(|((arg, at), to)| {
-            let to = Type::new(resolve_polymorphic(*to, element));
+            let to = resolve_polymorphic(*to, element);
             let to = if to.kind == arg.ty().kind { arg.ty() } else { to };
-            self.coerce(arg, to, CastContext::Implicit, at)
+            self.coerce_in_query(arg, to, CastContext::Implicit, at)
         });
         let args = args.collect::<Result<Vec<_>>>()?;
         let ty = result_type(function.result, element, position)?.with_collation(collation);

@@ -60,7 +60,7 @@ fn output_ids(
         let origin = match &plan.op {
             Op::Project { exprs, .. } | Op::Aggregate { keys: exprs, .. } => {
                 match exprs.get(n).and_then(as_column) {
-                    Some(id) if cx.ty(id) == column.ty && !ids.contains(&id) => {
+                    Some(id) if cx.ty(id).base() == column.ty.base() && !ids.contains(&id) => {
                         ids.push(id);
                         continue;
                     }

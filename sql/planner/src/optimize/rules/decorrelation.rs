@@ -66,7 +66,8 @@ impl GroupedSubquery {
             let side = [(a, b), (b, a)].iter().position(is_key)?;
             let key = predicate.children_mut().swap_remove(side);
             cx.apply_relabeling(key);
-            let own_id = as_column(key).filter(|id| cx.ty(*id) == key.ty() && !schema.contains(id));
+            let own_id =
+                as_column(key).filter(|id| cx.ty(*id).base() == key.ty().base() && !schema.contains(id));
             let id = own_id.unwrap_or_else(|| cx.new_column("key", key.ty()));
             keys.push(std::mem::replace(key, cx.reference(id)));
             schema.push(id);

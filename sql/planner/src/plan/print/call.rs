@@ -36,8 +36,8 @@ impl Printer<'_> {
             true => Some(routine_by_oid(oid)),
             false => self.context.names.as_ref()?.routine(oid).map(|(name, _)| name),
         });
-        let shown = shown
-            .or_else(|| self.annotations.types.get(&call.name.position).map(|(ty, _)| self.type_name(*ty)));
+        let shown =
+            shown.or_else(|| self.annotations.types.get(&call.name.position).map(|ty| self.type_name(*ty)));
         let shown = shown.or_else(|| match self.is_stored() {
             true => None,
             false => self.context.names.as_ref()?.extension_function(name),

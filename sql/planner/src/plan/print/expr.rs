@@ -110,7 +110,13 @@ impl Printer<'_> {
     fn implicit_cast(&self, expr: &Expr) -> Option<(Type, Type)> {
         // A chain has the text position of its first operator.
         let is_long = matches!(&expr.kind, ExprKind::Chain { rest, .. } if rest.len() > 1);
-        self.annotations.casts.get(&expr.position).copied().filter(|_| !self.is_stored() && !is_long)
+        // Without its domain, a stored literal would resolve a polymorphic call to the base type.
+        let is_needed = |(from, to): &(Type, Type)| from.kind == TypeKind::Unknown && to.domain().is_some();
+        self.annotations
+            .casts
+            .get(&expr.position)
+            .copied()
+            .filter(|cast| (!self.is_stored() || is_needed(cast)) && !is_long)
     }
 
     pub(super) fn has_implicit_cast(&self, expr: &Expr) -> bool {
@@ -184,7 +190,7 @@ impl Printer<'_> {
             }
             ExprKind::Cast { operand, ty } => match self.annotations.types.get(&ty.position) {
                 _ if self.annotations.redundant_casts.contains(&expr.position) => self.kind(operand, first),
-                Some((to, None)) => self.kind_of_cast(operand, *to, first),
+                Some(to) if to.domain().is_none() => self.kind_of_cast(operand, *to, first),
                 _ => NodeClass::Cast,
             },
             _ => NodeClass::Atom,
@@ -784,19 +790,18 @@ impl Printer<'_> {
     }
 
     fn cast(&mut self, expr: &Expr, operand: &Expr, ty: &TypeName) {
-        let Some((to, domain)) = self.annotations.types.get(&ty.position).copied() else {
+        let Some(to) = self.annotations.types.get(&ty.position).copied() else {
             return self.expr(operand);
         };
         let is_constant = matches!(operand.kind, ExprKind::Literal(Literal::String(_) | Literal::Null));
         let is_typed = self.annotations.constants.contains_key(&operand.position);
-        if is_constant && is_typed && domain.is_none() {
+        if is_constant && is_typed && to.domain().is_none() {
             return self.expr(operand);
         }
-        if self.annotations.redundant_casts.contains(&expr.position) && domain.is_none() && !self.is_stored()
-        {
+        if self.annotations.redundant_casts.contains(&expr.position) && !self.is_stored() {
             return self.expr(operand);
         }
-        let name = domain.map_or_else(|| self.type_name(to), |domain| self.domain_name(domain));
+        let name = self.type_name(to);
         if matches!(&operand.kind, ExprKind::Array(items) if items.is_empty()) {
             self.out += &format!("ARRAY[]::{name}");
             return;

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use cairn_sql_catalog::{CatalogReader, RoutineDesc};
 use cairn_sql_parser::ast::{Expr, ExprKind, Query, Select, TypeName};
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::name::type_by_oid;
+use cairn_sql_types::name::stored_type_name;
 use cairn_sql_types::{TextContext, Type};
 
 use crate::bind::{Annotations, ColumnAnnotation};
@@ -275,19 +275,12 @@ impl<'a> Printer<'a> {
     }
 
     fn type_name(&self, ty: Type) -> String {
-        if self.is_stored() { ty.to_string() } else { self.context.type_name(ty) }
+        if self.is_stored() { stored_type_name(ty) } else { self.context.type_name(ty) }
     }
 
     /// Returns the text for a type name that appears in the query.
     fn named_type(&self, name: &TypeName) -> Option<String> {
-        let (ty, domain) = *self.annotations.types.get(&name.position)?;
-        Some(domain.map_or_else(|| self.type_name(ty), |domain| self.domain_name(domain)))
-    }
-
-    fn domain_name(&self, oid: u32) -> String {
-        let shown = if self.is_stored() { None } else { self.context.domain_name(oid) };
-        let (oid, is_array) = cairn_sql_types::domain::split_oid(oid);
-        shown.unwrap_or_else(|| type_by_oid(oid) + if is_array { "[]" } else { "" })
+        self.annotations.types.get(&name.position).map(|ty| self.type_name(*ty))
     }
 
     /// Prints a column reference, qualified if its relation is known.
