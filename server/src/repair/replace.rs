@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_kv::boxed;
 use cairn_kv::env::{self, NodeId};
-use cairn_raft::Store;
+use cairn_txn::Db;
 use tokio::time::{sleep, timeout};
 
 use super::quarantine;
@@ -100,7 +100,7 @@ async fn try_begin_quarantine(state: &NodeState, config: &NodeConfig) -> Result<
         .map(|node| node.peer.node)
         .collect();
     let leases = match state.storage() {
-        Some(storage) => transfer_leases(&storage.store, &intact).await,
+        Some(storage) => transfer_leases(&storage.db, &intact).await,
         None => 0,
     };
     check_majorities(own.node, &nodes, &intact)?;
@@ -142,12 +142,12 @@ async fn fetch_statuses(state: &NodeState, join: &[String]) -> Vec<NodeStatus> {
 }
 
 /// Starts to transfer each lease to one of `intact`. Returns the number of leases that were held.
-async fn transfer_leases(store: &Store, intact: &[NodeId]) -> usize {
-    let shards = leased_shards(store);
+async fn transfer_leases(db: &Db, intact: &[NodeId]) -> usize {
+    let shards = leased_shards(db.store());
     for &shard in &shards {
         for &node in intact {
             // This fails unless the node has a voter that is up to date.
-            if store.transfer_leadership(shard, node).await.is_ok() {
+            if db.transfer_lease(shard, node).await.is_ok() {
                 break;
             }
         }

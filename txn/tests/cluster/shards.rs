@@ -811,7 +811,7 @@ fn transaction_with_lost_state_cannot_commit_after_a_savepoint_rollback() {
         cluster.network.heal();
         let savepoint = txn.savepoint();
         assert!(is_retryable(&txn.put(bytes("t"), bytes("new")).await));
-        txn.rollback_to(savepoint).await.expect("it has locked nothing since");
+        assert!(is_retryable(&txn.rollback_to(savepoint).await));
         cluster.sleep_ms(2_000).await;
         let outcome = txn.commit().await;
         assert!(is_retryable(&outcome), "{outcome:?}");

@@ -367,10 +367,15 @@ impl SimCluster {
 
     /// Starts a transfer of a shard's lease to node `to`. Calls `then` only if it succeeds.
     pub fn transfer_lease(&self, shard_id: ShardId, to: usize, then: impl FnOnce() + Send + 'static) {
-        let Some(store) = self.leaseholder(shard_id).and_then(|node| self.store(node)) else { return };
+        let Some(node) = self.leaseholder(shard_id) else { return };
+        let (Some(store), layers) = (self.store(node), self.layers(node)) else { return };
         let (runtime, to) = (Arc::clone(&store.env().runtime), self.id(to));
         let transfer = async move {
-            if store.transfer_leadership(shard_id, to).await.is_ok() {
+            let transferred = match layers {
+                Some(layers) => layers.db.transfer_lease(shard_id, to).await,
+                None => store.transfer_leadership(shard_id, to).await,
+            };
+            if transferred.is_ok() {
                 then();
             }
         };
