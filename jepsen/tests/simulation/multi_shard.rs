@@ -245,23 +245,3 @@ fn detects_slot_version_from_an_earlier_lease() {
         ClusterConfig { clients: vec![Workload::Sequential; 8], ..config }
     });
 }
-
-#[test]
-fn detects_leaseholder_serving_keys_of_another_shard() {
-    assert_bug_causes_failure(ClusterInjectedBug::ServeUnownedKeys, |seed| {
-        let slow = ClusterFault::SlowDisk { sync_ms: [20, 60, 200][seed as usize % 3] };
-        let mut events = vec![
-            event(0, 0, ClusterFault::TakeLease(0)),
-            FaultEvent { duration_ms: 700, ..event(50, 2, slow) },
-        ];
-        for point in 0..3 {
-            events.push(event(100 + point * 200, 0, ClusterFault::SplitAt { point, new_shard: true }));
-        }
-        ClusterConfig {
-            fault_ms: 800,
-            events: Some(events),
-            clients: vec![Workload::Cells; 9],
-            ..ClusterConfig::multi_shard(seed, 3)
-        }
-    });
-}

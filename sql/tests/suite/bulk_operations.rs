@@ -88,7 +88,7 @@ fn bulk_load_survives_lease_transfers_to_and_from_gateway() {
 /// at any time. Rows loaded after that collection would never be removed.
 #[test]
 fn bulk_load_stops_after_losing_locks() {
-    let cluster = Cluster::new(1, config());
+    let cluster = Cluster::new(1, crate::session_locks::without_handovers());
     cluster.run(async {
         let first = cluster.start_all().await;
         let node = SqlNode::open(cluster.db(first).expect("node is running")).await.expect("opens");

@@ -11,10 +11,16 @@ use std::task::Poll;
 use cairn_sql::SqlState;
 use cairn_sql::session::SqlNode;
 use cairn_sql_ddl::garbage;
+use cairn_txn::{DbConfig, TestingKnobs};
 
 use crate::bulk_operations::move_lease;
 use crate::cluster::{Cluster, NODES, delayed, id};
 use crate::nodes::{Client, config};
+
+/// Makes a lease transfer lose the lock table, as a failure does.
+pub fn without_handovers() -> DbConfig {
+    DbConfig { faults: TestingKnobs { lose_handovers: true, ..TestingKnobs::default() }, ..config() }
+}
 
 /// Makes the leaseholder `first` lose the locks of the gateway on the next node. With
 /// `expire_gateway`, the leaseholder treats that gateway as dead. Otherwise the lease moves to the
@@ -40,7 +46,7 @@ async fn lose_gateway_locks(cluster: &Cluster, first: usize, expire_gateway: boo
 #[test]
 fn session_terminates_after_losing_advisory_lock() {
     for expire_gateway in [true, false] {
-        let cluster = Cluster::new(1, config());
+        let cluster = Cluster::new(1, without_handovers());
         cluster.run(async {
             let first = cluster.start_all().await;
             let local = SqlNode::open(cluster.db(first).expect("node is running")).await.expect("opens");
@@ -139,7 +145,7 @@ fn session_on_partitioned_leaseholder_terminates() {
 #[test]
 fn collected_temporary_table_does_not_appear_empty() {
     for expire_gateway in [true, false] {
-        let cluster = Cluster::new(1, config());
+        let cluster = Cluster::new(1, without_handovers());
         cluster.run(async {
             let first = cluster.start_all().await;
             let local = SqlNode::open(cluster.db(first).expect("node is running")).await.expect("opens");

@@ -9,7 +9,9 @@ use cairn_kv::env::NodeId;
 use cairn_kv::sim::Link;
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_SHARD;
-use cairn_txn::{CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TxnError, TxnOptions};
+use cairn_txn::{
+    CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, TxnError, TxnOptions,
+};
 
 use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, id, is_retryable};
 use super::{bytes, longest_commit_gap, open_loop, put, put_with_retry};
@@ -21,9 +23,13 @@ const SHARDS: [(&str, [usize; 3]); 3] = [("a", [0, 1, 2]), ("k", [2, 3, 4]), ("t
 const LEVELS: [Isolation; 3] = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
 
 fn five_node_cluster(seed: u64) -> Cluster {
+    five_node_cluster_with(seed, DbConfig::default())
+}
+
+fn five_node_cluster_with(seed: u64, config: DbConfig) -> Cluster {
     let initial_voters = vec![id(0), id(1), id(2)];
     let voters_by_node = (0..5).map(|node| if node < 3 { initial_voters.clone() } else { Vec::new() });
-    Cluster::with_initial_voters(seed, DbConfig::default(), voters_by_node.collect())
+    Cluster::with_initial_voters(seed, config, voters_by_node.collect())
 }
 
 /// Runs an operation on the database of `node` and returns its result.
@@ -541,6 +547,20 @@ fn large_transaction_whose_first_key_was_rejected_must_retry() {
             assert!(is_retryable(&outcome), "{node}, {written:?}: {outcome:?}");
         }
     });
+}
+
+#[test]
+fn detects_leaseholder_serving_keys_of_another_shard() {
+    let read = |serve_unowned_keys| {
+        let faults = TestingKnobs { serve_unowned_keys, ..TestingKnobs::default() };
+        let cluster = five_node_cluster_with(0, DbConfig { faults, ..DbConfig::default() });
+        cluster.run(async {
+            let remote = cluster.db(1 - forget_a_shard(&cluster).await).expect("node is running");
+            remote.begin(TxnOptions::default()).get(b"k").await
+        })
+    };
+    assert!(is_retryable(&read(false)));
+    assert_eq!(read(true).expect("it is served"), None, "the row is missed");
 }
 
 #[test]

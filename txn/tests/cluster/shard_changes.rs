@@ -580,14 +580,14 @@ fn busy_shard_splits_only_if_that_helps_and_does_no_harm() {
             };
             futures_util::future::join_all((0..12).map(client)).await;
             let found = shard_bounds(&cluster, first);
-            if load == LoadPattern::SingleRow {
+            if matches!(load, LoadPattern::SingleRow | LoadPattern::WithHeldLock) {
                 let [middle, end] = &found[..] else { panic!("{found:?}") };
                 assert!(("m.rows350".."m.rows650").contains(&middle.as_str()) && end == "m.rox", "{found:?}");
-                assert!(retries.load(Ordering::SeqCst) <= 24, "{retries:?}");
+                assert_eq!(retries.load(Ordering::SeqCst), 0, "{load:?}");
             } else {
                 assert_eq!((found, retries.load(Ordering::SeqCst)), (Vec::new(), 0), "{load:?}");
             }
-            long.commit().await.expect("nothing has happened to it");
+            long.commit().await.expect("it still has its lock");
         });
     }
 }
