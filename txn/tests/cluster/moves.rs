@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_txn::{CancelToken, Db, DbConfig, Isolation, Scan, TestingKnobs, Txn, TxnError, TxnOptions};
+use cairn_txn::{
+    CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, Txn, TxnError, TxnOptions,
+};
 use futures_util::future::{join, join_all};
 
 use super::bytes;
@@ -27,7 +29,7 @@ async fn perform(cluster: &Cluster, db: &Db, kind: Move) {
     let outcome = match kind {
         Move::Transfer => {
             let from = cluster.wait_for_leaseholder(&at, 5_000).await;
-            let shard = db.store().cached_ranges().find(&at).expect("a range").shard;
+            let shard = cluster.db(from).unwrap().store().ranges().find(&at).expect("a range").shard;
             db.relocate_lease(shard, id((from + 1) % NODES), &cancel).await
         }
         Move::Split => db.create_shard(&at, &bytes("w"), &cancel).await,
@@ -233,6 +235,50 @@ fn moves_under_load_abort_nothing() {
             join(join_all((0..2 * NODES).map(client)), mover).await;
             let mut last = begin(&cluster.db(0).unwrap(), Isolation::Serializable);
             assert_eq!(sums(&mut last).await.unwrap(), [written.get(); 2], "seed {seed}");
+        });
+    }
+}
+
+/// Deletes and inserts the same rows in bulk, as `DELETE` and `COPY` do, through each node in turn.
+#[test]
+fn moves_abort_no_bulk_write() {
+    for seed in super::seeds(3) {
+        let cluster = Cluster::new(seed, DbConfig::default());
+        cluster.run(async {
+            cluster.start_all().await;
+            let (is_done, keys) = (&Cell::new(false), keys("bulk", 20));
+            let client = async {
+                for round in (0..).take_while(|_| !is_done.get()) {
+                    let case = format!("seed {seed}, round {round}");
+                    let mut txn = begin(&cluster.db(round % NODES).unwrap(), Isolation::ReadCommitted);
+                    txn.begin_statement().await.expect(&case);
+                    txn.lock(b"a", LockStrength::Share).await.expect(&case);
+                    if round > 0 {
+                        sums(&mut txn).await.expect(&case);
+                        txn.update_unchanged(keys.iter().map(|key| (key.clone(), None)).collect())
+                            .await
+                            .expect(&case);
+                    }
+                    txn.begin_statement().await.expect(&case);
+                    cluster.sleep_ms(round as u64 * 13 % 150).await;
+                    let row = |key: &Bytes| (key.clone(), 1_u64.to_be_bytes().to_vec().into());
+                    txn.insert_new(keys.iter().map(row).collect()).await.expect(&case);
+                    txn.commit().await.expect(&case);
+                }
+            };
+            let mover = async {
+                let cycle = [Move::Split, Move::Transfer, Move::Merge, Move::Transfer];
+                for (round, kind) in cycle.into_iter().cycle().take(100).enumerate() {
+                    perform(&cluster, &cluster.db(round % NODES).unwrap(), kind).await;
+                    cluster.sleep_ms(5 * ((round as u64 + seed) % 7)).await;
+                }
+                is_done.set(true);
+            };
+            join(client, mover).await;
+            assert_eq!(
+                sums(&mut begin(&cluster.db(0).unwrap(), Isolation::Serializable)).await.unwrap(),
+                [20; 2]
+            );
         });
     }
 }

@@ -68,6 +68,9 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a node keeps a leaseholder whose lease has ended, for its successors.
 pub(super) const RETENTION: Duration = Duration::from_secs(5);
 
+/// The granted locks and the intents of one lock owner.
+type OwnedState = (Requester, Vec<OpenLock>, Option<Arc<IntentHolder>>);
+
 /// The state that a leaseholder has taken over, by transaction.
 #[derive(Default)]
 pub(crate) struct Reservations {
@@ -131,8 +134,7 @@ impl Leaseholder {
             entries.extend(unspent.map(|entry| (requester.owner, entry.clone())));
             others.extend((!has_local).then_some(requester.owner));
         }
-        let mut by_owner: BTreeMap<LockOwner, (Requester, Vec<OpenLock>, Option<Arc<IntentHolder>>)> =
-            BTreeMap::new();
+        let mut by_owner: BTreeMap<LockOwner, OwnedState> = BTreeMap::new();
         for lock in self.locks.list().into_iter().filter(|lock| lock.granted) {
             let (_, locks, _) =
                 by_owner.entry(lock.requester.owner).or_insert((lock.requester, Vec::new(), None));
