@@ -36,7 +36,7 @@ const MAX_CLAIM_BYTES: usize = 1 << 20;
 const STRIPES: usize = 16;
 
 /// Evaluates an operation of the transaction `$txn`, and evaluates it again after each move that
-/// has made it fail. It must route anew each time, and be repeatable after a failure for which
+/// has made it fail. It must route again each time, and be repeatable after a failure for which
 /// `$may_repeat` holds.
 macro_rules! following_moves {
     ($txn:ident, $operation:expr) => {
