@@ -47,6 +47,7 @@ use crate::rpc::{
     ResponseBody, RpcClient, Span, SplitAt, WIRE_VERSION, WaitQueues,
 };
 use crate::shards::TaskSlot;
+use crate::shards::balance::AllocatorReport;
 use crate::shards::remote_sizes::RemoteSizes;
 use crate::shards::{Shard, split_by_shard};
 use crate::{CancelToken, SplitPolicy, Txn, TxnError, TxnOptions, UnavailableCause};
@@ -114,6 +115,9 @@ pub struct DbConfig {
     /// The keys from this one on leave the first shard if the cluster has spare nodes
     /// ([`Db::set_has_spare_nodes`]).
     pub user_data_start: Option<Bytes>,
+    /// The first bytes of the keys that are distributed by hash, one for each bucket (default:
+    /// none). They follow all other data and precede the object keys. See [`Db::spread_buckets`].
+    pub buckets: std::ops::Range<u8>,
     /// Policy for automatic splits and merges (default: disabled).
     pub sizing: Option<SplitPolicy>,
     /// Whether a multi-shard commit first tries a timestamp of the gateway's choice, which saves a
@@ -256,6 +260,7 @@ impl Default for DbConfig {
             tombstone_span_lag_micros: 50_000,
             contention_wait_micros: 0,
             user_data_start: None,
+            buckets: 0..0,
             sizing: None,
             propose_commit_ts: true,
             faults: TestingKnobs::default(),
@@ -299,8 +304,7 @@ pub struct Db {
     /// One shard of each node that held leases when all were last asked; empty if unknown.
     pub(crate) shard_per_node: Mutex<Vec<ShardId>>,
     pub(crate) strong_locks: Arc<StrongLocks>,
-    /// See [`Db::set_has_spare_nodes`]. `None` until that is called.
-    pub(crate) has_spare_nodes: Mutex<Option<bool>>,
+    pub(crate) allocator_report: Mutex<AllocatorReport>,
     /// Whether this node transfers away every lease that it acquires.
     pub(crate) is_drained: AtomicBool,
     resumed_txns: AtomicU64,
@@ -401,7 +405,7 @@ impl Db {
             remote_sizes: Mutex::default(),
             shard_per_node: Mutex::default(),
             strong_locks: Arc::default(),
-            has_spare_nodes: Mutex::default(),
+            allocator_report: Mutex::default(),
             is_drained: AtomicBool::new(false),
             resumed_txns: AtomicU64::new(0),
             gc_threshold: AtomicU64::new(0),

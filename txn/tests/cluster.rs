@@ -8,6 +8,7 @@
 //! another seed.
 
 mod auto_split_merge;
+mod buckets;
 mod catalog;
 mod change_feed;
 mod costs;

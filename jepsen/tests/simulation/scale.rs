@@ -8,7 +8,8 @@ use cairn_jepsen::sim::scale::cluster::{ScaleCluster, Topology};
 use cairn_jepsen::sim::scale::{self, Clients};
 use cairn_raft::command::ReplicaRole;
 use cairn_raft::store::FIRST_SHARD;
-use cairn_txn::SplitPolicy;
+use cairn_server::node::layers::db_config;
+use cairn_txn::{CancelToken, SplitPolicy, TxnOptions};
 
 /// Returns a cluster that checks for splits 10 times as often as usual.
 fn eager(nodes: usize, busy_operations_per_sec: u64) -> Topology {
@@ -90,6 +91,68 @@ fn user_data_leaves_the_first_shard_while_there_are_spare_nodes() {
         (3..7).for_each(|node| cluster.decommission(node));
         cluster.sleep(20_000).await;
         assert_eq!(replica_counts(cluster), [(3, 3)]);
+    });
+}
+
+/// Waits for balance at `node`, checks that each of `nodes` nodes leads one bucket shard and has
+/// three replicas, and returns the seconds waited.
+async fn balance_buckets(cluster: &ScaleCluster, node: usize, nodes: usize) -> u64 {
+    let (db, start) = (cluster.db(node), cluster.now_ms());
+    db.wait_for_balance(&CancelToken::default()).await.unwrap();
+    let (shards, known) = (db.bucket_shares(), db.store().cached_ranges());
+    for other in 0..nodes {
+        let store = Arc::clone(cluster.db(other).store());
+        let led = Vec::from_iter(shards.keys().filter(|shard| store.lease(**shard).is_some()));
+        assert!(led.len() == 1 && db.store().leaseholder_hint(*led[0]) == Some(other as u64 + 1), "{led:?}");
+        let has_replica =
+            |shard: &&u64| known.get(**shard).unwrap().members().contains_key(&(other as u64 + 1));
+        assert_eq!(shards.keys().filter(has_replica).count(), 3, "node {other}");
+    }
+    (cluster.now_ms() - start) / 1_000
+}
+
+#[test]
+fn buckets_spread_quickly_and_stay_under_a_light_load() {
+    ScaleCluster::run(1, Topology::local(9), async |cluster| {
+        cluster.start_spare_nodes().await;
+        cluster.sleep(2_000).await;
+        let secs = balance_buckets(cluster, 7, 9).await;
+        println!("balanced after {secs} s");
+        assert!(secs < 30, "{secs} s");
+        let (placement, start) = (cluster.db(7).bucket_placement(), cluster.now_ms());
+        for node in 0..9 {
+            let (db, world) = (cluster.db(node), Arc::clone(cluster));
+            cluster.spawn(node, async move {
+                loop {
+                    // First any node uses any bucket, and then only those that it leads.
+                    let is_local = world.now_ms() > start + 30_000;
+                    let mut keys = Vec::from_iter(db_config().buckets.map(|bucket| vec![bucket, node as u8]));
+                    keys.retain(|key| !is_local || db.serves(key));
+                    let key = keys.swap_remove(db.store().env().rng.next_u64() as usize % keys.len());
+                    let mut txn = db.begin(TxnOptions::default());
+                    txn.get_for_update(&key).await.unwrap();
+                    txn.put(key.into(), "1".into()).await.unwrap();
+                    txn.commit().await.unwrap();
+                    world.sleep(100).await;
+                }
+            });
+        }
+        for _ in 0..50 {
+            cluster.sleep(1_000).await;
+            assert_eq!(cluster.db(7).bucket_placement(), placement);
+        }
+    });
+}
+
+#[test]
+fn buckets_spread_over_new_nodes_in_three_regions() {
+    ScaleCluster::run(2, Topology { regions: 3, ..Topology::local(9) }, async |cluster| {
+        let first = balance_buckets(cluster, 1, 3).await;
+        cluster.start_spare_nodes().await;
+        cluster.sleep(2_000).await;
+        let secs = balance_buckets(cluster, 8, 9).await;
+        println!("balanced after {first} s and {secs} s");
+        assert!(first < 10 && secs < 60, "{first} s, {secs} s");
     });
 }
 

@@ -141,8 +141,11 @@ impl Replica {
             let _ = self.propose_change(&ReplicaChange::LeaveJoint, liveness, now.hlc, None);
             return;
         }
-        let next: Vec<NodeId> =
+        let mut next: Vec<NodeId> =
             self.peers.iter().filter(|(r, _)| stays(**r)).map(|(_, store)| *store).collect();
+        // Prefer the replica that replaces this one, which may have been added for the lease.
+        let members = self.descriptor.members();
+        next.sort_by_key(|store| members.get(store) != Some(&crate::command::ReplicaRole::VoterIncoming));
         for store in next {
             if self.transfer_leadership(store, now).is_ok() {
                 self.lease_state.needs_publish = true;

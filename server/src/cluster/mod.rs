@@ -79,6 +79,8 @@ pub struct NodeState {
     pub lease_rebalancing: bool,
     /// Load of each shard whose lease this node holds, in operations per second.
     pub loads: Mutex<BTreeMap<ShardId, u64>>,
+    /// The nodes to which this node is moving leases.
+    pub lease_targets: Mutex<BTreeMap<ShardId, NodeId>>,
     /// Latest known weight of each shard.
     pub weights: Mutex<Vec<ShardWeight>>,
     /// Starts the next round of [`allocator::reconciler`] immediately.
@@ -162,6 +164,7 @@ impl NodeState {
             replication_factor: config.replication_factor,
             lease_rebalancing: config.lease_rebalancing,
             loads: Mutex::default(),
+            lease_targets: Mutex::default(),
             weights: Mutex::default(),
             wake_reconciler: Notify::new(),
             health: Health::default(),

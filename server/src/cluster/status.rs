@@ -50,10 +50,11 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
         let has_unknown_shard = !leased.is_empty() && known.iter().any(|range| range.generation == 0);
         known.shard_ids().len() as u64 + u64::from(has_unknown_shard)
     });
-    let loads = {
-        let loads = node_state.loads.lock();
-        leased.iter().map(|shard_id| loads.get(shard_id).copied().unwrap_or(0)).collect()
+    let of_leased = |values: &BTreeMap<_, u64>| -> Vec<u64> {
+        leased.iter().map(|shard_id| values.get(shard_id).copied().unwrap_or(0)).collect()
     };
+    let loads = of_leased(&node_state.loads.lock());
+    let lease_targets = of_leased(&node_state.lease_targets.lock());
     let mut weights = node_state.weights.lock().clone();
     weights.retain(|weight| leased.contains(&weight.shard_id));
     NodeStatus {
@@ -74,6 +75,7 @@ pub async fn local_status(node_state: &NodeState) -> NodeStatus {
         sessions: node_state.sessions.count() as u64,
         leased_shards: leased,
         loads,
+        lease_targets,
         shard_count,
         weights,
         unready_reason: unready_reason(node_state).map(str::to_owned),

@@ -306,6 +306,7 @@ impl Leaseholder {
             RequestBody::SplitWithNewShard(split) => {
                 return self.split_with_new_shard(&split.key).await.map(|()| DONE);
             }
+            RequestBody::SplitOffBuckets(at) => return self.split_off_buckets(&at.key).await.map(|()| DONE),
             RequestBody::MergeInto(target) => return self.merge_into(target).await.map(|()| DONE),
             RequestBody::TransferLease(to) => return self.transfer_lease(to).await.map(|()| DONE),
             RequestBody::ClearSpan(rpc::ClearSpanRequest { span, dropped_at }) => {

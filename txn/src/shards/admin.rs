@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_raft::{ProposeError, ShardId};
+use cairn_raft::{ProposeError, ShardId, SplitReason};
 
 use crate::db::Target;
 use crate::leaseholder::Leaseholder;
@@ -97,7 +97,7 @@ impl Db {
     }
 
     /// Returns the shard that starts at `at`, if any.
-    fn shard_starting_at(&self, at: &Bytes) -> Option<ShardId> {
+    pub(super) fn shard_starting_at(&self, at: &Bytes) -> Option<ShardId> {
         let ranges = self.store().cached_ranges();
         ranges.find(at).filter(|range| range.start == *at && range.starts_shard()).map(|range| range.range)
     }
@@ -165,6 +165,24 @@ impl Db {
         }
     }
 
+    /// Splits a shard that this node leads, once for each of `parts`
+    /// ([`Leaseholder::split_off`]). Fails if the lease leaves this node meanwhile.
+    pub(super) async fn split_off_parts(
+        &self,
+        shard_id: ShardId,
+        parts: &[Vec<(Bytes, Bytes)>],
+        reason: SplitReason,
+    ) -> Result<(), TxnError> {
+        for spans in parts {
+            let split = || async {
+                let leaseholder = self.shard(shard_id).wait_for_leaseholder().await;
+                leaseholder.ok_or_else(leaseholder_changed)?.split_off(spans, reason).await
+            };
+            self.retry_transient(&CancelToken::default(), split).await?;
+        }
+        Ok(())
+    }
+
     /// Fails if a shard cannot start at `at`.
     fn check_shard_split(&self, at: &Bytes) -> Result<(), TxnError> {
         if self.store().is_alone() {
@@ -218,6 +236,20 @@ impl Db {
         }
     }
 
+    /// Like [`cairn_raft::Store::change_voters`]. If this node loses its vote, the lease moves as
+    /// in a transfer.
+    #[boxed]
+    pub async fn change_voters(&self, shard_id: ShardId, voters: &[NodeId]) -> Result<(), ProposeError> {
+        let leaseholder = self.find_shard(shard_id).and_then(|shard| shard.leaseholder());
+        let _gates = match &leaseholder {
+            Some(outgoing) if !voters.contains(&self.node) => {
+                outgoing.prepare_move(Move::Transfer).await.ok()
+            }
+            _ => None,
+        };
+        self.store().change_voters(shard_id, voters).await
+    }
+
     /// Returns whether a transaction of this node holds a strong table lock. It may be bulk loading
     /// keys that only a local leaseholder can check ([`Db::load`]), so optional transfers of this
     /// node's leases should wait.
@@ -240,7 +272,7 @@ impl Db {
     }
 
     /// Fails unless the shard has a leaseholder that serves requests.
-    async fn check_serving(&self, shard_id: ShardId) -> Result<(), TxnError> {
+    pub(super) async fn check_serving(&self, shard_id: ShardId) -> Result<(), TxnError> {
         self.shard(shard_id)
             .get_timestamp(self.node, Vec::new(), None, &CancelToken::default())
             .await
@@ -248,7 +280,7 @@ impl Db {
     }
 
     /// Repeats `attempt` while it fails with a transient error, for at most [`RETRY_TIMEOUT`].
-    async fn retry_transient<F: Future<Output = Result<(), TxnError>>>(
+    pub(super) async fn retry_transient<F: Future<Output = Result<(), TxnError>>>(
         &self,
         cancel: &CancelToken,
         attempt: impl Fn() -> F,
@@ -270,6 +302,33 @@ impl Db {
 }
 
 impl Leaseholder {
+    /// Moves this shard's keys in the ascending `spans` to a new shard, which ends the lease. Does
+    /// nothing if there are none, or if they include the shard's start key.
+    pub(super) async fn split_off(
+        &self,
+        spans: &[(Bytes, Bytes)],
+        reason: SplitReason,
+    ) -> Result<(), TxnError> {
+        let (store, lease) = (&self.store, self.lease()?);
+        let shard = store.descriptor(self.shard_id).ok_or_else(leaseholder_changed)?;
+        let spans: Vec<_> = spans.iter().flat_map(|(start, end)| self.own_parts(start, end)).collect();
+        if spans.first().is_none_or(|(start, _)| *start == shard.start) {
+            return Ok(());
+        }
+        // Create the boundaries only after any wait, during which they could be merged away.
+        let split = async {
+            for bound in spans.iter().flat_map(|(start, end)| [start, end]).skip(1) {
+                if !bound.is_empty() && self.owns_key(bound) {
+                    store.split_with_reason(bound, reason).await?;
+                }
+            }
+            store.split_off_spans(spans.clone(), reason, lease).await
+        };
+        self.move_keys_out(split).await?;
+        tracing::info!(shard = self.shard_id, ?reason, "split a shard");
+        Ok(())
+    }
+
     /// Takes the next step in merging this shard into `target`. The caller must retry until the
     /// shard is gone. The steps are:
     ///

@@ -14,6 +14,8 @@
 //! the transaction follows the keys ([`crate::gateway::moves`]).
 
 pub(crate) mod admin;
+pub(crate) mod balance;
+pub(crate) mod buckets;
 pub(crate) mod merge;
 pub(crate) mod range_gossip;
 pub(crate) mod remote_sizes;

@@ -135,6 +135,7 @@ impl Db {
             led_shards: led.collect(),
             is_drained,
             has_active_strong_lock: self.strong_lock_holders.is_any_active(),
+            settled_placement: self.allocator_report.lock().settled_placement,
             snapshot_bytes_sent: store.stats().snapshot_bytes_sent,
         }
     }

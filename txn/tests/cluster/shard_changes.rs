@@ -22,14 +22,14 @@ use super::shards::on_fault_point;
 use super::{bytes, get, put_with_retry, run_nemesis_with};
 
 /// Returns the keys at which the owning shard changes, as known to `node`.
-fn shard_bounds(cluster: &Cluster, node: usize) -> Vec<String> {
+pub fn shard_bounds(cluster: &Cluster, node: usize) -> Vec<String> {
     let ranges = cluster.db(node).expect("node is running").store().ranges();
     let others = ranges.iter().zip(ranges.iter().skip(1)).filter(|(a, b)| a.shard != b.shard);
     others.map(|(_, range)| range.start.escape_ascii().to_string()).collect()
 }
 
 /// Runs an operation on the database of `node`, and panics if it fails.
-async fn run_ok<T: Send + 'static, F: Future<Output = Result<T, TxnError>> + Send + 'static>(
+pub async fn run_ok<T: Send + 'static, F: Future<Output = Result<T, TxnError>> + Send + 'static>(
     cluster: &Cluster,
     node: usize,
     operation: impl FnOnce(Arc<Db>) -> F,
@@ -511,7 +511,7 @@ fn load_based_shard_split_is_undone_after_a_long_idle_period() {
     });
 }
 
-fn declare_spare_nodes(cluster: &Cluster) {
+pub fn declare_spare_nodes(cluster: &Cluster) {
     for node in 0..NODES {
         cluster.db(node).expect("node is running").set_has_spare_nodes(true);
     }

@@ -261,21 +261,25 @@ impl ScaleCluster {
             }
             let connected: Vec<NodeId> = self.running.lock().keys().copied().map(id).collect();
             reconciler.observe_liveness(&members, &connected);
-            let (leased_shards, loads) = reconciler.measure_load().await.into_iter().unzip();
+            let (leased_shards, loads): (Vec<ShardId>, _) =
+                reconciler.measure_load().await.into_iter().unzip();
+            if round % 3 == 0 && self.topology.rebalances_leases {
+                let statuses: Vec<NodeStatus> = self.statuses.lock().values().cloned().collect();
+                reconciler.update_remote_loads(&statuses);
+                reconciler.plan_leases(&members, &statuses);
+            }
+            let targets =
+                leased_shards.iter().map(|shard_id| reconciler.lease_target(*shard_id).unwrap_or(0));
             let status = NodeStatus {
                 peer: members[node].clone(),
                 is_serving: true,
+                lease_targets: targets.collect(),
                 leased_shards,
                 loads,
                 ..NodeStatus::default()
             };
             self.statuses.lock().insert(node, status);
             // The next round retries whatever fails.
-            if round % 3 == 0 && self.topology.rebalances_leases {
-                let statuses: Vec<NodeStatus> = self.statuses.lock().values().cloned().collect();
-                reconciler.update_remote_loads(&statuses);
-                let _ = reconciler.rebalance_leases(&members, &statuses).await;
-            }
             if !db.store().leased_shards().is_empty() {
                 let _ = reconciler.reconcile(&members).await;
             }

@@ -6,22 +6,26 @@
 //! adds a learner on the target node, swaps it with the source voter in one joint change once it
 //! has caught up, and then removes the source replica. The number of copies therefore never drops.
 //!
-//! A replica moves for one of three reasons, in order of priority:
+//! A replica moves for one of four reasons, in order of priority:
 //! 1. A voter's node is dead or being decommissioned.
-//! 2. The move strictly improves locality diversity.
-//! 3. Diversity is unchanged, and the source, even without this replica, has clearly more load than
-//!    the target. The leaseholder's replica never moves for this reason.
+//! 2. The target should have the lease ([`lease_rebalancer`]), and diversity does not suffer.
+//! 3. The move strictly improves locality diversity.
+//! 4. Diversity is unchanged, and the source, even without this replica, has clearly more load than
+//!    the target. The replica that has or awaits the lease never moves for this reason.
 //!
 //! A node's *load* is the sum, over its voting replicas, of [`VOTER_BASE_LOAD`] plus the shard's
 //! weight ([`weights`]). For small, idle shards this reduces to the replica count: the
 //! source must have at least 2 more replicas than the target. Such shards move only to even out the
-//! count, because moving them would not relieve any node.
+//! count, because moving them would not relieve any node. A bucket shard is expected to get its share
+//! of the load, so its base load counts several times, in proportion to its buckets.
 //!
 //! # Convergence
 //!
-//! No move undoes the result of a higher-priority one. A move of the third kind reduces the sum of
-//! the squared node loads by twice the replica's load times the load difference, which is at least
-//! half the square of [`VOTER_BASE_LOAD`].
+//! No move reduces diversity unless a voter must leave, so moves of the third kind end. Each move of
+//! the second kind precedes a lease transfer. Those end too, because each improves a measure that
+//! does not depend on the replicas, and no move of the fourth kind displaces a lease. A move of the
+//! fourth kind reduces the sum of the squared node loads by twice the replica's load times the load
+//! difference, which is at least half the square of [`VOTER_BASE_LOAD`].
 //!
 //! - *Weights are noisy*, and leaseholders know different values. The difference must therefore
 //!   hold with the source's weights reduced by 5% and the target's increased by 5%. As long as no
@@ -58,11 +62,14 @@ use placement::{ClusterView, ReplicaChanges, is_config_stable};
 /// Load of a voting replica, in addition to its shard's weight.
 pub const VOTER_BASE_LOAD: u64 = 100;
 
+/// A bucket shard with the mean number of buckets per node counts as this many shards.
+const VOTES_PER_BUCKET_SHARE: u64 = 4;
+
 /// Only this many of the least loaded nodes of each locality are considered as targets of a move.
 const TARGETS_PER_LOCALITY: usize = 3;
 
 /// The nodes that hold a shard's replicas.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardPlacement {
     pub shard_id: ShardId,
     /// Current and incoming voters.
@@ -70,8 +77,19 @@ pub struct ShardPlacement {
     pub learners: Vec<NodeId>,
     /// The leaseholder, if known.
     pub leader: Option<NodeId>,
+    /// The node to which the lease is about to move.
+    pub lease_target: Option<NodeId>,
     /// Combined load and size; close to 0 for a small, idle shard.
     pub weight: u64,
+    /// Its buckets, as a percentage of the mean per node.
+    pub bucket_share: u64,
+}
+
+impl ShardPlacement {
+    /// Returns how many times each voter counts.
+    fn votes(&self) -> u64 {
+        ((self.bucket_share * VOTES_PER_BUCKET_SHARE + 50) / 100).max(1)
+    }
 }
 
 /// The move of a voting replica from one node to another.
@@ -91,6 +109,7 @@ impl ReplicaMove {
 /// The voting replicas of one node.
 #[derive(Clone, Copy, Default)]
 struct NodeLoad {
+    /// See [`ShardPlacement::votes`].
     votes: u64,
     /// Total weight of their shards.
     weight: u64,
@@ -101,16 +120,19 @@ impl NodeLoad {
         self.votes * VOTER_BASE_LOAD + self.weight
     }
 
-    /// Returns true if moving one of this node's replicas, of a shard with this `weight`, to the
-    /// node with load `other` improves the balance by more than the noise margin.
-    fn should_move_to(self, other: NodeLoad, weight: u64, needs_copy: bool) -> bool {
+    /// Returns true if moving this node's replica of `shard` to the node with load `other` improves
+    /// the balance by more than the noise margin.
+    fn should_move_to(self, other: NodeLoad, shard: &ShardPlacement, needs_copy: bool) -> bool {
+        let (votes, weight) = (shard.votes(), shard.weight);
         // All terms are scaled by 20, so a margin of 1 is 5%.
         let margin = if needs_copy { 3 } else { 1 };
-        let source_after = (self.votes - 1) * VOTER_BASE_LOAD * 20 + (self.weight - weight) * (20 - margin);
+        let source_after =
+            (self.votes - votes) * VOTER_BASE_LOAD * 20 + (self.weight - weight) * (20 - margin);
         let target_before = other.votes * VOTER_BASE_LOAD * 20 + other.weight * (20 + margin);
         // A shard much lighter than the node's average is copied only to even out the replica
         // count.
-        let is_worth_copying = self.votes > other.votes + 1 || 2 * weight * self.votes > self.weight;
+        let is_worth_copying =
+            self.votes > other.votes + votes || 2 * weight * self.votes > votes * self.weight;
         source_after >= target_before + 5 * margin * VOTER_BASE_LOAD && (is_worth_copying || !needs_copy)
     }
 }
@@ -125,12 +147,12 @@ impl NodeLoads {
 
     fn add(&mut self, node: NodeId, shard: &ShardPlacement) {
         let NodeLoad { votes, weight } = self.get(node);
-        self.0.insert(node, NodeLoad { votes: votes + 1, weight: weight + shard.weight });
+        self.0.insert(node, NodeLoad { votes: votes + shard.votes(), weight: weight + shard.weight });
     }
 
     fn remove(&mut self, node: NodeId, shard: &ShardPlacement) {
         let NodeLoad { votes, weight } = self.get(node);
-        self.0.insert(node, NodeLoad { votes: votes - 1, weight: weight - shard.weight });
+        self.0.insert(node, NodeLoad { votes: votes - shard.votes(), weight: weight - shard.weight });
     }
 }
 
@@ -140,15 +162,22 @@ impl ClusterView<'_> {
         self.members.iter().filter(|peer| !peer.is_leaving).count() > self.replication_factor
     }
 
+    /// Returns true if `node` can replace one of `voters` without a loss of diversity.
+    pub fn can_replace_a_voter(&self, voters: &[NodeId], node: NodeId) -> bool {
+        let current = self.locality_overlap(voters);
+        let after = |source: &NodeId| ReplicaMove { source: *source, target: node }.apply_to(voters);
+        voters.iter().any(|source| self.locality_overlap(&after(source)) <= current)
+    }
+
     /// Returns the next move of each shard that needs one, by shard id.
     pub fn plan_moves(&self, shards: &[ShardPlacement]) -> BTreeMap<ShardId, ReplicaMove> {
         let mut min_loads = NodeLoads::default();
         for shard in shards {
             shard.voters.iter().for_each(|node| min_loads.add(*node, shard));
         }
-        // Plan first for the shards that have already started a copy.
+        // Plan first for the shards that follow their lease, or have already started a copy.
         let mut shards: Vec<&ShardPlacement> = shards.iter().collect();
-        shards.sort_by_key(|shard| (shard.learners.is_empty(), shard.shard_id));
+        shards.sort_by_key(|shard| (shard.lease_target.is_none(), shard.learners.is_empty(), shard.shard_id));
         let (mut max_loads, mut moves) = (min_loads.clone(), BTreeMap::new());
         // The possible targets of each locality, least loaded first.
         let mut by_locality: BTreeMap<&str, BTreeSet<(u64, NodeId)>> = BTreeMap::new();
@@ -198,20 +227,24 @@ impl ClusterView<'_> {
             // quorum.
             return None;
         }
+        let for_lease =
+            shard.lease_target.filter(|node| !voters.contains(node) && self.can_hold_lease(*node));
         let all = targets
             .iter()
+            .chain(&for_lease)
             .flat_map(|&target| voters.iter().map(move |&source| ReplicaMove { source, target }));
         let current_overlap = self.locality_overlap(voters);
         let ranked = all.filter_map(|replica_move| {
             let ReplicaMove { source, target } = replica_move;
-            let (overlap, leads) =
-                (self.locality_overlap(&replica_move.apply_to(voters)), shard.leader == Some(source));
+            let overlap = self.locality_overlap(&replica_move.apply_to(voters));
+            let leads = [shard.leader, shard.lease_target].contains(&Some(source));
             let needs_copy = !shard.learners.contains(&target);
-            let improves_balance = !leads
-                && min_loads.get(source).should_move_to(max_loads.get(target), shard.weight, needs_copy);
-            let is_needed = match vacating {
-                Some(vacating) => source == vacating,
-                None => overlap < current_overlap || overlap == current_overlap && improves_balance,
+            let improves_balance =
+                !leads && min_loads.get(source).should_move_to(max_loads.get(target), shard, needs_copy);
+            let is_needed = match (vacating, for_lease) {
+                (Some(vacating), _) => source == vacating,
+                (None, Some(node)) => target == node && overlap <= current_overlap,
+                (None, None) => overlap < current_overlap || overlap == current_overlap && improves_balance,
             };
             let loads = (max_loads.get(target).total(), Reverse(min_loads.get(source).total()));
             is_needed.then_some((overlap, needs_copy, leads, loads, replica_move))
@@ -315,7 +348,7 @@ mod tests {
     /// Returns shards as they are right after being split from a shard on nodes 1 to `nodes`.
     fn new_shards(shards: u64, nodes: NodeId) -> Vec<ShardPlacement> {
         let (voters, learners) = (vec![1, 2, 3], Vec::from_iter(4..=nodes));
-        let shard = ShardPlacement { shard_id: 0, voters, learners, leader: None, weight: 0 };
+        let shard = ShardPlacement { voters, learners, ..ShardPlacement::default() };
         (0..shards).map(|shard_id| ShardPlacement { shard_id, ..shard.clone() }).collect()
     }
 
@@ -429,6 +462,33 @@ mod tests {
         assert!(moved <= shards.len(), "{moved} votes have moved");
         assert_eq!([1, 2, 3, 4].map(|node| count_votes(&shards, node)), [6; 4]);
         assert!(shards.iter().all(|shard| shard.voters.contains(&(1 + shard.shard_id % 3))), "{shards:?}");
+    }
+
+    #[test]
+    fn replica_follows_its_lease_and_keeps_the_diversity() {
+        let (members, downtime) = (members(9, 3), downtime_with_dead(9, &[]));
+        let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
+        for (target, expected) in [(5, [1, 5, 3]), (7, [7, 2, 3])] {
+            let mut shards = new_shards(1, 3);
+            (shards[0].leader, shards[0].lease_target) = (Some(1), Some(target));
+            converge(&nodes, &mut shards, &[], &SimRng::stream(0, "seats"));
+            assert_eq!(shards[0].voters, expected);
+        }
+    }
+
+    #[test]
+    fn bucket_shards_are_even_whatever_small_shards_there_are() {
+        for seed in 0..20 {
+            let (members, downtime) = (members(9, 1), downtime_with_dead(9, &[]));
+            let nodes = ClusterView { members: &members, downtime: &downtime, replication_factor: 3 };
+            let mut shards = new_shards(9 + seed % 3, 5);
+            for (shard, node) in shards.iter_mut().zip(1..=9) {
+                (shard.lease_target, shard.bucket_share) = (Some(node), if node % 4 == 0 { 105 } else { 98 });
+                shard.weight = seed;
+            }
+            converge(&nodes, &mut shards, &[], &SimRng::stream(seed, "seats"));
+            assert!((1..=9).all(|node| count_votes(&shards[..9], node) == 3), "seed {seed}: {shards:?}");
+        }
     }
 
     #[test]

@@ -16,14 +16,14 @@ use std::time::Duration;
 
 use cairn_kv::engine::Cf;
 use cairn_kv::env::NodeId;
-use cairn_raft::command::{RangeDescriptor, ReplicaRole};
-use cairn_raft::{ProposeError, ReplicaProgress, ShardId, Store};
+use cairn_raft::command::ReplicaRole;
+use cairn_raft::{ProposeError, ReplicaProgress, ShardId, SplitReason, Store};
 use cairn_txn::Db;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::lease_rebalancer::{LoadTracker, ShardLease, plan_transfers};
-use super::placement::{ClusterView, DowntimeTracker, MAX_REPLICAS, ReplicaChanges};
+use super::lease_rebalancer::{LeaseCandidate, LoadTracker, ShardLease, plan_transfers};
+use super::placement::{ClusterView, DowntimeTracker, MAX_REPLICAS, ReplicaChanges, is_config_stable};
 use super::weights::{ShardSample, ShardWeights};
 use super::{ReplicaMove, ShardPlacement};
 use crate::cluster::message::{NodeStatus, Peer};
@@ -45,6 +45,16 @@ const REBALANCE_ROUNDS: u32 = 3;
 
 /// A new lease stays at its node for this long, during which its load is measured.
 const LEASE_TRANSFER_COOLDOWN: Duration = Duration::from_secs(20);
+
+/// The same for the first lease of a shard that was split off in order to be moved.
+const FIRST_LEASE_COOLDOWN: Duration = Duration::from_secs(2);
+
+/// The sequence number of the first lease that serves a shard after its split.
+const FIRST_LEASE_AFTER_SPLIT: u64 = 2;
+
+/// A shard is copied for the sake of its lease only if the lease has lasted one second for each
+/// this many bytes. This bounds the copying that a changing load can cause.
+const COPIED_BYTES_PER_SEC: u64 = 32 << 20;
 
 /// A node that does not report its status within this time, plus 5 round trips, gets no lease.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -90,6 +100,10 @@ pub struct ReplicaReconciler {
     downtime: DowntimeTracker,
     loads: LoadTracker,
     weights: ShardWeights,
+    /// Where leases of this node should go, each with its sequence number.
+    lease_targets: BTreeMap<ShardId, (u64, NodeId)>,
+    /// Where the other nodes are moving their leases.
+    announced_targets: BTreeMap<ShardId, NodeId>,
     replication_factor: usize,
 }
 
@@ -104,6 +118,8 @@ impl ReplicaReconciler {
             downtime: DowntimeTracker::new(dead_node_timeout),
             loads: LoadTracker::default(),
             weights: ShardWeights::default(),
+            lease_targets: BTreeMap::new(),
+            announced_targets: BTreeMap::new(),
             replication_factor,
         }
     }
@@ -128,9 +144,14 @@ impl ReplicaReconciler {
         }
         let has_learners = |shard_id| shard_id == SYSTEM_SHARD && self.replication_factor < MAX_REPLICAS;
         let others = known.shard_ids().iter().filter(|shard_id| !has_learners(**shard_id));
+        let shares = self.db.bucket_shares();
         others
             .filter_map(|shard_id| self.shard_placement(*shard_id))
             .filter(|placement| placement.voters.len() == self.replication_factor)
+            .map(|placement| ShardPlacement {
+                bucket_share: shares.get(&placement.shard_id).copied().unwrap_or(0),
+                ..placement
+            })
             .collect()
     }
 
@@ -145,14 +166,27 @@ impl ReplicaReconciler {
             voters: candidate(&[ReplicaRole::Voter, ReplicaRole::VoterIncoming]),
             learners: candidate(&[ReplicaRole::Learner]),
             leader: self.store.leaseholder_hint(shard_id),
+            lease_target: self.lease_target(shard_id),
             weight: self.weights.get(shard_id),
+            bucket_share: 0,
         })
     }
 
-    /// Returns true if the delay after the shard's last lease change has passed.
-    fn is_move_delay_over(&self, shard_id: ShardId) -> bool {
+    /// Returns the node to which a shard's lease is being moved, if any.
+    pub fn lease_target(&self, shard_id: ShardId) -> Option<NodeId> {
+        let Some(lease) = self.store.lease(shard_id) else {
+            return self.announced_targets.get(&shard_id).copied();
+        };
+        self.lease_targets
+            .get(&shard_id)
+            .filter(|(sequence, _)| *sequence == lease.sequence)
+            .map(|(_, to)| *to)
+    }
+
+    /// Returns true if this node has held the shard's current lease for at least `duration`.
+    fn has_held_lease_for(&self, shard_id: ShardId, duration: Duration) -> bool {
         let Some(lease) = self.store.lease(shard_id) else { return false };
-        self.store.env().clock.wall_micros() >= lease.start.micros() + self.move_delay.as_micros() as u64
+        self.store.env().clock.wall_micros() >= lease.start.micros() + duration.as_micros() as u64
     }
 
     /// Records which nodes are up. Every node calls this about once per second, with or without a
@@ -185,6 +219,7 @@ impl ReplicaReconciler {
         let nodes = self.view(members);
         let usable = members.iter().filter(|peer| !nodes.must_vacate(peer.node)).count();
         self.db.set_has_spare_nodes(usable > self.replication_factor);
+        self.db.set_node_count(members.iter().filter(|peer| !peer.is_leaving).count());
     }
 
     /// Performs the next changes for all shards that this node leads. Returns true if there were
@@ -229,7 +264,7 @@ impl ReplicaReconciler {
         leased.into_iter().map(|shard_id| (shard_id, self.loads.rate(shard_id))).collect()
     }
 
-    /// Records the loads and weights that other nodes report for their shards.
+    /// Records the loads, weights and lease targets that other nodes report for their shards.
     pub fn update_remote_loads(&mut self, others: &[NodeStatus]) {
         let known = self.store.cached_ranges();
         let weights = others.iter().flat_map(|other| other.weights.iter().copied());
@@ -238,53 +273,119 @@ impl ReplicaReconciler {
             .iter()
             .flat_map(|other| other.leased_shards.iter().copied().zip(other.loads.iter().copied()));
         self.loads.merge_reported(loads, |shard_id| known.has_shard(shard_id));
+        if !others.is_empty() {
+            let targets = others.iter().flat_map(|other| {
+                other.leased_shards.iter().copied().zip(other.lease_targets.iter().copied())
+            });
+            self.announced_targets = targets.filter(|(_, to)| *to != 0).collect();
+        }
     }
 
-    /// Transfers the leases of this node that the rebalancer wants elsewhere.
-    pub async fn rebalance_leases(
-        &self,
-        members: &[Peer],
-        others: &[NodeStatus],
-    ) -> Result<(), ProposeError> {
-        let (store, own_id, nodes) = (&self.store, self.store.identity().store, self.view(members));
-        let (accepting, known) = (nodes_accepting_leases(others), store.cached_ranges());
-        let cooled_down = store.env().clock.wall_micros() - LEASE_TRANSFER_COOLDOWN.as_micros() as u64;
+    /// Decides where the leases of this node should go. [`ReplicaReconciler::reconcile`] moves them.
+    pub fn plan_leases(&mut self, members: &[Peer], others: &[NodeStatus]) {
+        let (placement, own_id, nodes) =
+            (self.db.bucket_placement(), self.store.identity().store, self.view(members));
+        let mut accepting = nodes_accepting_leases(others);
+        accepting.retain(|node| *node != own_id && nodes.can_hold_lease(*node));
+        let (allocated, shares) = (self.allocated_shards(&nodes), self.db.bucket_shares());
         let mut shards = Vec::new();
-        for &shard_id in known.shard_ids() {
-            let Some((leaseholder, range)) = store.leaseholder_hint(shard_id).zip(known.get(shard_id)) else {
-                continue;
-            };
-            let mut candidates = Vec::new();
-            if store.lease(shard_id).is_some_and(|lease| lease.start.micros() <= cooled_down) {
-                let is_eligible = |node: &NodeId| {
-                    *node == own_id || nodes.can_hold_lease(*node) && accepting.contains(node)
-                };
-                let voters: Vec<NodeId> = voters_of(range).into_iter().filter(is_eligible).collect();
-                candidates = self.loads.closest_to_clients(shard_id, own_id, &voters, &nodes);
+        for &shard_id in self.store.cached_ranges().shard_ids() {
+            let Some(shard) = self.shard_placement(shard_id) else { continue };
+            let (load, bucket_share) =
+                (self.loads.rate(shard_id), shares.get(&shard_id).copied().unwrap_or(0));
+            let lease = ShardLease { shard_id, load, bucket_share, ..ShardLease::default() };
+            if self.store.lease(shard_id).is_some() {
+                let is_allocated = allocated.binary_search_by_key(&shard_id, |shard| shard.shard_id).is_ok();
+                let may_copy = is_allocated && self.may_copy_for_lease(shard_id);
+                let candidates = self.lease_candidates(&shard, &accepting, may_copy, &nodes);
+                let is_held_back = !self.is_lease_cooled_down(shard_id);
+                shards.push(ShardLease { leaseholder: own_id, is_held_back, candidates, ..lease });
+            } else if let Some(leaseholder) = shard.lease_target.or(shard.leader) {
+                shards.push(ShardLease { leaseholder, ..lease });
             }
-            shards.push(ShardLease { shard_id, leaseholder, load: self.loads.rate(shard_id), candidates });
         }
-        let transfers =
-            plan_transfers(&shards).into_iter().map(|(shard_id, to)| self.try_transfer(shard_id, to, &nodes));
-        join_all(transfers).await.into_iter().collect()
+        let transfers = plan_transfers(&shards, accepting.len() + 1);
+
+        // A node that has just started will soon take leases.
+        let is_ready = |node: NodeId| {
+            let is_drained = others.iter().any(|other| other.peer.node == node && other.is_draining);
+            node == own_id || accepting.contains(&node) || is_drained || nodes.must_vacate(node)
+        };
+        let is_settled = !shares.keys().any(|shard_id| transfers.contains_key(shard_id))
+            && !self.loads.is_fading()
+            && members.iter().all(|peer| is_ready(peer.node))
+            && self.have_final_replicas(&shares, &allocated, &nodes);
+        self.db.set_settled_placement(is_settled.then_some(placement));
+
+        let due = shards.iter().filter(|shard| !shard.is_held_back).filter_map(
+            |ShardLease { shard_id, .. }| {
+                Some((*shard_id, (self.store.lease(*shard_id)?.sequence, *transfers.get(shard_id)?)))
+            },
+        );
+        self.lease_targets = due.collect();
     }
 
-    /// Starts a lease transfer, unless it could abort a schema change or the target lags.
-    async fn try_transfer(
+    /// Returns this node and those of the `accepting` nodes that could take the lease of `shard`.
+    fn lease_candidates(
         &self,
-        shard_id: ShardId,
-        to: NodeId,
+        shard: &ShardPlacement,
+        accepting: &[NodeId],
+        may_copy: bool,
         nodes: &ClusterView<'_>,
-    ) -> Result<(), ProposeError> {
-        if self.db.is_changing_schema().await {
-            return Ok(());
+    ) -> Vec<LeaseCandidate> {
+        let (own_id, ShardPlacement { shard_id, voters, learners, .. }) =
+            (self.store.identity().store, shard);
+        if self.db.pending_merge_target(*shard_id).is_some() {
+            return Vec::new();
         }
-        let progress = self.store.progress(shard_id).await.unwrap_or_default();
-        if !nodes.lease_candidates(&progress).contains(&to) {
-            return Ok(());
+        let may_copy = may_copy && voters.iter().all(|node| nodes.can_hold_lease(*node));
+        let is_eligible =
+            |node: &NodeId| voters.contains(node) || may_copy && nodes.can_replace_a_voter(voters, *node);
+        let candidate = |node: NodeId| LeaseCandidate {
+            node,
+            closeness: self.loads.closeness(*shard_id, node, node == own_id, nodes),
+            needs_copy: !voters.contains(&node) && !learners.contains(&node),
+        };
+        accepting.iter().copied().filter(is_eligible).chain([own_id]).map(candidate).collect()
+    }
+
+    fn is_lease_cooled_down(&self, shard_id: ShardId) -> bool {
+        let is_first =
+            self.store.lease(shard_id).is_some_and(|lease| lease.sequence == FIRST_LEASE_AFTER_SPLIT);
+        let reason = self.store.ranges().get(shard_id).map(|first| first.split_reason());
+        let is_automatic = matches!(reason, Some(SplitReason::Size | SplitReason::Load));
+        let cooldown = if is_first && is_automatic { FIRST_LEASE_COOLDOWN } else { LEASE_TRANSFER_COOLDOWN };
+        self.has_held_lease_for(shard_id, cooldown)
+    }
+
+    fn may_copy_for_lease(&self, shard_id: ShardId) -> bool {
+        let secs = self.weights.bytes(shard_id) / COPIED_BYTES_PER_SEC;
+        secs == 0 || self.has_held_lease_for(shard_id, Duration::from_secs(secs))
+    }
+
+    /// Returns true if no replica of a bucket shard is moving or about to. `shares` lists those
+    /// shards.
+    fn have_final_replicas(
+        &self,
+        shares: &BTreeMap<ShardId, u64>,
+        allocated: &[ShardPlacement],
+        nodes: &ClusterView<'_>,
+    ) -> bool {
+        let staying = nodes.members.iter().filter(|peer| !nodes.must_vacate(peer.node)).count();
+        if shares.is_empty() || staying < self.replication_factor {
+            return true;
         }
-        tracing::info!(shard = shard_id, node = to, "started a lease transfer for rebalancing");
-        self.db.transfer_lease(shard_id, to).await
+        let (known, moves) = (self.store.cached_ranges(), nodes.plan_moves(allocated));
+        shares.keys().all(|shard_id| {
+            let members = known.get(*shard_id).map(|first| first.members()).unwrap_or_default();
+            let is_waiting = nodes.has_spare_nodes()
+                && self.store.lease(*shard_id).is_some()
+                && !self.may_copy_for_lease(*shard_id);
+            members.len() == self.replication_factor
+                && members.iter().all(|(node, role)| *role == ReplicaRole::Voter && !nodes.must_vacate(*node))
+                && !moves.contains_key(shard_id)
+                && !is_waiting
+        })
     }
 
     async fn reconcile_shard(
@@ -295,6 +396,15 @@ impl ReplicaReconciler {
     ) -> Result<bool, ProposeError> {
         let store = &self.store;
         let Some(progress) = store.progress(shard_id).await else { return Ok(false) };
+        if let Some(to) = self.lease_target(shard_id)
+            && is_config_stable(&progress)
+            && nodes.lease_candidates(&progress).contains(&to)
+            // A transfer could abort a schema change.
+            && !self.db.is_changing_schema().await
+        {
+            tracing::info!(shard = shard_id, node = to, "started a lease transfer for rebalancing");
+            return self.db.transfer_lease(shard_id, to).await.map(|()| true);
+        }
         let ReplicaChanges { added, removed, voters } = self.plan_changes(shard_id, policy, nodes, &progress);
         for &node in &removed {
             tracing::info!(node, "started removing a replica");
@@ -305,11 +415,16 @@ impl ReplicaReconciler {
             store.add_learner(shard_id, node).await?;
         }
         if let Some(voters) = &voters {
+            let is_for_lease =
+                self.lease_target(shard_id).is_some() && !voters.contains(&store.identity().store);
+            if is_for_lease && self.db.is_changing_schema().await {
+                return Ok(false);
+            }
             tracing::info!(?voters, "started a voter change");
             let timeout_elapsed = store.env().runtime.sleep(VOTER_CHANGE_TIMEOUT);
             tokio::select! {
                 biased;
-                changed = store.change_voters(shard_id, voters) => changed?,
+                changed = self.db.change_voters(shard_id, voters) => changed?,
                 () = timeout_elapsed => tracing::warn!("timed out waiting for a voter change"),
             }
         }
@@ -326,10 +441,12 @@ impl ReplicaReconciler {
     ) -> ReplicaChanges {
         if let PlacementPolicy::VotersOnly(replica_move) = policy {
             let other = self.db.pending_merge_target(shard_id).and_then(|other| self.shard_placement(other));
-            let is_forced = replica_move.is_some_and(|replica_move| nodes.must_vacate(replica_move.source));
+            let is_forced = replica_move.is_some_and(|ReplicaMove { source, target }| {
+                nodes.must_vacate(source) || self.lease_target(shard_id) == Some(target)
+            });
             return match other.filter(|other| other.voters.iter().all(|node| nodes.can_hold_lease(*node))) {
                 Some(other) => nodes.changes_to_colocate(&other, self.store.identity().store, progress),
-                None if is_forced || self.is_move_delay_over(shard_id) => {
+                None if is_forced || self.has_held_lease_for(shard_id, self.move_delay) => {
                     nodes.changes_for_move(replica_move, progress)
                 }
                 None => ReplicaChanges {
@@ -340,11 +457,6 @@ impl ReplicaReconciler {
         }
         nodes.plan_with_learners(progress)
     }
-}
-
-fn voters_of(range: &RangeDescriptor) -> BTreeSet<NodeId> {
-    let voters = range.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
-    voters.map(|replica| replica.store).collect()
 }
 
 /// Runs the reconciliation loop until the store closes or the node is decommissioned.
@@ -419,9 +531,12 @@ pub async fn run(state: Arc<NodeState>) {
             }
             let loads = reconciler.measure_load().await;
             *state.loads.lock() = loads;
-            if should_rebalance && let Err(error) = reconciler.rebalance_leases(&members, &reported).await {
-                tracing::debug!(%error, "lease rebalancing failed; will retry");
+            if should_rebalance {
+                reconciler.plan_leases(&members, &reported);
             }
+            let leased = leased_shards(&storage.store).into_iter();
+            *state.lease_targets.lock() =
+                leased.filter_map(|shard_id| Some((shard_id, reconciler.lease_target(shard_id)?))).collect();
             match reconciler.reconcile(&members).await {
                 Ok(true) => state.wake_reconciler.notify_one(),
                 Ok(false) => {}

@@ -83,6 +83,11 @@ impl ShardWeights {
             .map_or(0, |weight| weight.load as u64 + weight.bytes / BYTES_PER_WEIGHT_UNIT)
     }
 
+    /// Returns a shard's size, or 0 if it is unknown.
+    pub fn bytes(&self, shard_id: ShardId) -> u64 {
+        self.by_shard.get(&shard_id).map_or(0, |weight| weight.bytes)
+    }
+
     pub fn all(&self) -> Vec<ShardWeight> {
         self.by_shard.values().copied().collect()
     }

@@ -105,7 +105,7 @@ impl ShardKeys {
             RequestBody::Split(split) | RequestBody::SplitWithNewShard(split) | RequestBody::Merge(split) => {
                 self.contains(&split.key)
             }
-            RequestBody::DropBoundary(at) => self.contains(&at.key),
+            RequestBody::DropBoundary(at) | RequestBody::SplitOffBuckets(at) => self.contains(&at.key),
             RequestBody::ClearSpan(clear) => span(&clear.span),
             RequestBody::Resolve(conclude) => conclude.txns.iter().all(|request| span(&request.span)),
             RequestBody::GetTimestampForSpans(over) => over.spans.iter().all(span),

@@ -31,6 +31,8 @@ const MAX_KEY_LEN: usize = 128;
 /// The operations of a shard under its current lease.
 #[derive(Clone, Debug, Default)]
 pub struct ShardLoad {
+    /// The sequence number of the lease.
+    pub lease: u64,
     /// Their total number.
     pub operations: u64,
     /// Their number by gateway, estimated from the sample.
@@ -56,11 +58,17 @@ struct Samples {
 impl Db {
     /// Returns the load of a shard, or `None` if this node is not its leaseholder.
     pub fn shard_load(&self, shard_id: ShardId) -> Option<ShardLoad> {
-        Some(self.find_shard(shard_id)?.leaseholder()?.load_sampler.load())
+        Some(self.find_shard(shard_id)?.leaseholder()?.shard_load())
     }
 }
 
 impl Leaseholder {
+    pub(super) fn shard_load(&self) -> ShardLoad {
+        let LoadSampler { operations, samples, .. } = &self.load_sampler;
+        let by_gateway = samples.lock().by_gateway.clone();
+        ShardLoad { lease: self.lease.sequence, operations: operations.load(Ordering::Relaxed), by_gateway }
+    }
+
     /// Records a read of `key`, or of a scan chunk that starts there.
     #[inline]
     pub(crate) fn record_read(&self, gateway: NodeId, key: &[u8]) {
@@ -107,11 +115,6 @@ impl Leaseholder {
 }
 
 impl LoadSampler {
-    pub(super) fn load(&self) -> ShardLoad {
-        let by_gateway = self.samples.lock().by_gateway.clone();
-        ShardLoad { operations: self.operations.load(Ordering::Relaxed), by_gateway }
-    }
-
     /// Starts or continues sampling keys, or stops and discards them.
     pub(super) fn set_samples_keys(&self, is_enabled: bool) {
         let mut samples = self.samples.lock();

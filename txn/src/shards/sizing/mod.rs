@@ -47,7 +47,8 @@ pub struct SplitPolicy {
     pub busy_operations_per_sec: u64,
     /// If there are spare nodes, a shard is split if it exceeds this size (default 8 GiB).
     pub shard_bytes: u64,
-    /// Whether a busy shard is split too, if that would help (default true).
+    /// Whether a busy shard is split too, if that would help (default true). Set this only if
+    /// leases are rebalanced.
     pub split_busy_shards: bool,
     /// The interval between checks (default 1 s).
     pub check_interval: Duration,
@@ -84,12 +85,13 @@ pub(crate) async fn run_split_merge(leaseholder: Weak<Leaseholder>, policy: Spli
         planner: RangePlanner::new(policy),
         shard_policy: ShardPolicy::default(),
     };
-    // The store's applied entries plus the shard's operations, and the checks since that changed or
-    // there was work.
-    let (mut applied, mut idle) = (0, 0);
+    // The store's applied entries, the shard's operations and the number of nodes, and the checks
+    // since those changed or there was work.
+    let (mut activity, mut idle) = ((0, 0, None), 0);
     while let Some(leaseholder) = next_tick(policy.check_interval, &leaseholder).await {
-        let now = leaseholder.store.stats().commits + leaseholder.load_sampler.load().operations;
-        if std::mem::replace(&mut applied, now) != now {
+        let nodes = leaseholder.db.upgrade().and_then(|db| db.allocator_report.lock().nodes);
+        let now = (leaseholder.store.stats().commits, leaseholder.shard_load().operations, nodes);
+        if std::mem::replace(&mut activity, now) != now {
             idle = 0;
         }
         if idle > QUIESCENT_CHECKS {

@@ -1,8 +1,11 @@
 //! The policy for splitting and merging shards automatically.
 //!
 //! Both operations end leases ([`crate::shards::admin`]), and a multi-shard commit takes twice as
-//! long. They are therefore done rarely, and only in clear cases. Without spare nodes no shard is
-//! split, because every node would still apply all writes. With spare nodes:
+//! long. They are therefore done only in clear cases.
+//!
+//! **Buckets** that are in use are divided according to their layout ([`crate::shards::buckets`]),
+//! once the number of nodes is stable. Without spare nodes no other shard is split, because every
+//! node would still apply all writes. With spare nodes:
 //!
 //! - **The first shard** gives all user data to a new shard, so that logins and schema changes do
 //!   not depend on that data's size or load. It takes that shard back if the spare nodes leave.
@@ -11,10 +14,12 @@
 //!   more than the others gain.
 //! - **A large shard** is split in the middle.
 //!
+//! A bucket shard is split between buckets, unless it has only one and is too large.
+//!
 //! **A shard is merged away** once it is empty, if it was created automatically or its table was
 //! dropped. A shard created for size is also merged if it is far smaller than a split leaves it.
 //! A shard created for load is merged if it is equally small and has long had far less load than a
-//! split leaves it.
+//! split leaves it. A bucket shard is merged only at a surplus boundary.
 //!
 //! The policy converges. A split leaves a non-empty shard, and a split for size at least 1/4 of the
 //! size limit, while a merge requires an empty shard or at most 1/8. A split for load leaves 1/4
@@ -26,6 +31,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::Cf;
 use cairn_raft::command::RangeDescriptor;
 use cairn_raft::store::FIRST_SHARD;
@@ -33,13 +39,15 @@ use cairn_raft::{ShardId, SplitReason};
 
 use super::SplitPolicy;
 use super::load::ShardLoad;
-use super::load_split::find_load_split;
+use super::load_split::{Part, common_prefix_len, find_bucket_split, find_load_split};
 use super::planner::RangePlanner;
 use crate::gc::has_versions;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::leaseholder_changed;
-use crate::leaseholder::commit::propose::store_unavailable;
+use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::rpc::Span;
+use crate::shards::balance::AllocatorReport;
+use crate::shards::buckets::bucket_start;
 use crate::{Db, TxnError};
 
 /// Consecutive checks in which a shard must be busy before it is split. Also the number of checks
@@ -50,8 +58,9 @@ const BUSY_CHECKS: u32 = 30;
 /// of its clients should not undo the split.
 const COLD_CHECKS: u32 = 20 * BUSY_CHECKS;
 
-/// Consecutive checks with spare nodes before user data leaves the first shard. A node that joins
-/// to replace another is spare only briefly.
+/// Consecutive checks with spare nodes before user data leaves the first shard, and with the same
+/// number of nodes before buckets follow it. A node that joins to replace another is spare only
+/// briefly.
 const SPARE_CHECKS: u32 = 30;
 
 /// Checks for which a split or merge waits for strong table locks whose holders are idle.
@@ -80,22 +89,13 @@ pub(super) struct ShardPolicy {
     before_busy: ShardLoad,
 }
 
-/// The ascending spans that a split moves, and its reason.
-struct PlannedSplit(Vec<(Bytes, Bytes)>, SplitReason);
-
-impl Db {
-    /// Sets whether the cluster has more usable nodes than a shard has replicas. Shards are split
-    /// automatically only then.
-    pub fn set_has_spare_nodes(&self, has_spare_nodes: bool) {
-        *self.has_spare_nodes.lock() = Some(has_spare_nodes);
-    }
-}
+/// The new shards of a split, in the order of their creation, and its reason.
+struct PlannedSplit(Vec<Part>, SplitReason);
 
 impl ShardPolicy {
     /// Records one check.
     fn observe(&mut self, policy: &SplitPolicy, leaseholder: &Leaseholder, has_spare_nodes: bool) {
-        let (load, nanos) =
-            (leaseholder.load_sampler.load(), leaseholder.store.env().clock.monotonic_nanos());
+        let (load, nanos) = (leaseholder.shard_load(), leaseholder.store.env().clock.monotonic_nanos());
         let per_second = self.last_check.replace((load.operations, nanos)).map_or(0, |(before, since)| {
             (load.operations - before).saturating_mul(1_000_000_000) / (nanos - since).max(1)
         });
@@ -122,20 +122,33 @@ impl ShardPolicy {
         lowest: &Bytes,
     ) -> Result<bool, TxnError> {
         let (store, db) = (&leaseholder.store, leaseholder.db.upgrade().ok_or_else(leaseholder_changed)?);
-        let has_spare_nodes = *db.has_spare_nodes.lock();
+        let AllocatorReport { has_spare_nodes, nodes, .. } = *db.allocator_report.lock();
         self.observe(policy, leaseholder, has_spare_nodes == Some(true));
         let descriptor = store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?;
         if descriptor.replicas.iter().any(|replica| store.is_unresponsive(replica.store)) {
             // Do not add to an ongoing outage.
             return Ok(false);
         }
+        let stable_nanos = (policy.check_interval * SPARE_CHECKS).as_nanos() as u64;
+        let is_layout_stable =
+            nodes.is_some_and(|(_, since)| store.env().clock.monotonic_nanos() >= since + stable_nanos);
+        let missing = if is_layout_stable { db.missing_bucket_boundaries(leaseholder)? } else { Vec::new() };
+        if !missing.is_empty() {
+            let parts = missing.into_iter().map(|at| vec![(at, db.buckets_end())]).collect();
+            return self.split(&db, leaseholder, PlannedSplit(parts, SplitReason::Size)).await.map(|()| true);
+        }
+        let is_cold = self.cold >= COLD_CHECKS;
         // Sizes are only estimates at the start of a lease.
         let is_small = self.checks >= BUSY_CHECKS && is_small(&planner.sizes(), policy);
         let target = match &db.config.user_data_start {
             Some(start) if *start == descriptor.start => {
                 (has_spare_nodes == Some(false) && self.checks >= SPARE_CHECKS).then_some(FIRST_SHARD)
             }
-            _ => merge_target(leaseholder, is_small, self.cold >= COLD_CHECKS)?,
+            _ if db.is_bucket_key(&descriptor.start) => db
+                .surplus_boundary(&store.cached_ranges(), leaseholder.shard_id)
+                .filter(|(_, reason)| is_layout_stable && (is_cold || *reason != SplitReason::Load))
+                .map(|(target, _)| target),
+            _ => merge_target(leaseholder, is_small, is_cold)?,
         };
         if let Some(shard_id) = target {
             if !self.is_schema_changing(&db, leaseholder).await {
@@ -164,37 +177,52 @@ impl ShardPolicy {
         planner: &RangePlanner,
         lowest: &Bytes,
     ) -> Result<Option<PlannedSplit>, TxnError> {
-        let planned = |spans: Vec<(Bytes, Bytes)>, reason| {
-            Ok((!spans.is_empty()).then_some(PlannedSplit(spans, reason)))
+        let planned = |mut parts: Vec<Part>, reason| {
+            parts.retain(|spans| !spans.is_empty());
+            Ok((!parts.is_empty()).then_some(PlannedSplit(parts, reason)))
         };
         if self.spare == 0 {
             return Ok(None);
         }
-        let by_size = size_split_span(&planner.sizes(), policy.shard_bytes, lowest);
+        let shard = leaseholder.store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?;
+        let (has_buckets, buckets) = (db.is_bucket_key(&shard.start), &db.config.buckets);
+        let tables_end = if buckets.is_empty() { Bytes::new() } else { bucket_start(buckets.start) };
+        let by_size = match has_buckets {
+            true => bucket_size_split_span(&planner.sizes(), policy.shard_bytes),
+            false => size_split_span(&planner.sizes(), policy.shard_bytes, (lowest, &tables_end)),
+        };
         if let Some(start) =
             db.config.user_data_start.as_ref().filter(|_| leaseholder.shard_id == FIRST_SHARD)
         {
             let is_due = self.spare >= SPARE_CHECKS || by_size.is_some();
             return if is_due {
-                planned(leaseholder.own_parts(start, &Bytes::new()), SplitReason::Size)
+                planned(vec![leaseholder.own_parts(start, &Bytes::new())], SplitReason::Size)
             } else {
                 Ok(None)
             };
         }
         if let Some(Span { start, end }) = by_size {
-            return planned(vec![(start, end)], SplitReason::Size);
+            return planned(vec![vec![(start, end)]], SplitReason::Size);
         }
         if self.busy < BUSY_CHECKS {
             return Ok(None);
         }
-        let (before, now) = (&self.before_busy, &leaseholder.load_sampler.load());
+        let (before, now) = (&self.before_busy, &leaseholder.shard_load());
         let local = |load: &ShardLoad| load.by_gateway.get(&db.node).copied().unwrap_or(0);
         let is_mostly_remote = 2 * (local(now) - local(before)) <= now.operations - before.operations;
-        let spans = if is_mostly_remote { load_split_spans(leaseholder, lowest)? } else { Vec::new() };
-        if spans.is_empty() {
-            self.busy = 0;
+        self.busy = 0;
+        if !is_mostly_remote {
+            return Ok(None);
         }
-        planned(spans, SplitReason::Load)
+        let (samples, count) = (leaseholder.load_sampler.footprints(), 2);
+        let parts = if has_buckets {
+            let starts = find_bucket_split(&samples, count).into_iter().rev().map(bucket_start);
+            starts.map(|start| vec![(start, db.buckets_end())]).collect()
+        } else {
+            let parts = find_load_split(&samples, (lowest, &tables_end), count);
+            parts.iter().map(|part| own_spans(leaseholder, &shard.start, part)).collect::<Result<_, _>>()?
+        };
+        planned(parts, SplitReason::Load)
     }
 
     /// Executes a split, unless it should wait for a schema change.
@@ -202,23 +230,13 @@ impl ShardPolicy {
         &mut self,
         db: &Db,
         leaseholder: &Leaseholder,
-        PlannedSplit(spans, reason): PlannedSplit,
+        PlannedSplit(parts, reason): PlannedSplit,
     ) -> Result<(), TxnError> {
-        let store = &leaseholder.store;
         self.postponed = self.postponed.saturating_add(1);
         if self.postponed <= MAX_SCHEMA_CHANGE_CHECKS && self.is_schema_changing(db, leaseholder).await {
             return Ok(());
         }
-        for (start, end) in &spans {
-            for bound in [start, end] {
-                if !bound.is_empty() && leaseholder.owns_key(bound) {
-                    store.split_with_reason(bound, reason).await.map_err(store_unavailable)?;
-                }
-            }
-        }
-        leaseholder.move_keys_out(store.split_off_spans(spans, reason, leaseholder.lease)).await?;
-        tracing::info!(shard = leaseholder.shard_id, ?reason, "split a shard");
-        Ok(())
+        db.split_off_parts(leaseholder.shard_id, &parts, reason).await
     }
 
     /// Returns whether any table has a strong lock, unless all holders have been idle for
@@ -272,44 +290,69 @@ fn is_small(sizes: &[(&RangeDescriptor, u64)], policy: &SplitPolicy) -> bool {
     max_bytes <= policy.shard_bytes / 8
 }
 
-/// Returns the upper half of the ascending ranges if they exceed `max_bytes` in total. The last
-/// range of the key space always stays, because new tables start there.
-fn size_split_span(sizes: &[(&RangeDescriptor, u64)], max_bytes: u64, lowest: &Bytes) -> Option<Span> {
-    let all: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
-    let (last, _) = sizes.last().filter(|_| all > max_bytes)?;
-    let end = if last.end.is_empty() { &last.start } else { &last.end };
-    let mut before = 0;
+/// Returns the upper half of the ascending ranges if they exceed `max_bytes` in total. Only keys
+/// from `lowest` on move. The range that reaches `tables_end` stays, because new tables start there.
+fn size_split_span(
+    sizes: &[(&RangeDescriptor, u64)],
+    max_bytes: u64,
+    (lowest, tables_end): (&Bytes, &Bytes),
+) -> Option<Span> {
+    let reaches_end =
+        |range: &RangeDescriptor| range.end.is_empty() || !tables_end.is_empty() && range.end >= tables_end;
+    let open = sizes.iter().find(|(range, _)| reaches_end(range)).map(|(range, _)| &range.start);
+    let end = open.or(sizes.last().map(|(last, _)| &last.end))?;
+    let (start, all) = (middle_range_start(sizes, max_bytes)?, sizes.iter().map(|(_, bytes)| bytes).sum());
+    let moving = sizes.iter().filter(|(range, _)| *start <= range.start && range.start < end);
+    let is_worthwhile = start >= lowest && moving.map(|(_, bytes)| bytes).sum::<u64>() * 4 >= all;
+    is_worthwhile.then(|| Span { start: start.clone(), end: end.clone() })
+}
+
+/// Like [`size_split_span`] for a bucket shard. Moves whole buckets, unless the shard lies within
+/// one.
+fn bucket_size_split_span(sizes: &[(&RangeDescriptor, u64)], max_bytes: u64) -> Option<Span> {
+    let (start, end) = (&sizes.first()?.0.start, &sizes.last()?.0.end);
+    let middle = middle_range_start(sizes, max_bytes)?;
+    let around = [middle[0], middle[0].saturating_add(1)].map(bucket_start);
+    let between_buckets = around.into_iter().find(|at| start < at && (at < end || end.is_empty()));
+    Some(Span { start: between_buckets.unwrap_or_else(|| middle.clone()), end: end.clone() })
+}
+
+/// Returns the boundary that is nearest to the middle of the ascending ranges, if they exceed
+/// `max_bytes` in total.
+fn middle_range_start<'a>(sizes: &[(&'a RangeDescriptor, u64)], max_bytes: u64) -> Option<&'a Bytes> {
+    let (all, mut before) = (sizes.iter().map(|(_, bytes)| bytes).sum::<u64>(), 0);
     let (first, _) = sizes.iter().find(|(_, bytes)| {
         let is_past_middle = before > 0 && 2 * before + bytes >= all;
         before += bytes;
         is_past_middle
     })?;
-    let moving = sizes.iter().filter(|(range, _)| first.start <= range.start && range.start < end);
-    let is_worthwhile = first.start >= lowest && moving.map(|(_, bytes)| bytes).sum::<u64>() * 4 >= all;
-    is_worthwhile.then(|| Span { start: first.start.clone(), end: end.clone() })
+    (all > max_bytes).then_some(&first.start)
 }
 
-/// Returns the spans that a split by load should move. Each starts at a stored key or at an
-/// existing boundary, so that no boundary falls between the versions of a row.
-fn load_split_spans(leaseholder: &Leaseholder, lowest: &Bytes) -> Result<Vec<(Bytes, Bytes)>, TxnError> {
-    let shard = leaseholder.store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?;
+/// Returns the shard's keys in the spans of `part`, except where they would include `shard_start`,
+/// which a shard keeps.
+fn own_spans(leaseholder: &Leaseholder, shard_start: &Bytes, part: &Part) -> Result<Part, TxnError> {
     let mut spans = Vec::new();
-    for (from, to) in find_load_split(&leaseholder.load_sampler.footprints(), lowest) {
-        // A shard keeps its start key.
-        for (start, end) in
-            leaseholder.own_parts(&from, &to).into_iter().filter(|(start, _)| *start > shard.start)
-        {
-            if start > from {
-                spans.push((start, end));
-                continue;
-            }
-            let mut rows = leaseholder.engine().iter(Cf::Data, &start, &end)?;
-            rows.seek_to_first();
-            spans.extend(rows.entry().map(|(key, _)| (Bytes::copy_from_slice(key), end.clone())));
-            rows.status()?;
-        }
+    for (from, to) in part {
+        spans.extend(leaseholder.own_parts(&valid_bound(leaseholder, from)?, &valid_bound(leaseholder, to)?));
     }
+    spans.retain(|(start, _)| start > shard_start);
     Ok(spans)
+}
+
+/// Returns the lowest key from `at` on that is a prefix of the next stored key of its index, or
+/// else the end of the index. No row's key is a prefix of another's, so such a boundary cannot fall
+/// between the versions of a row.
+fn valid_bound(leaseholder: &Leaseholder, at: &Bytes) -> Result<Bytes, TxnError> {
+    if at.len() <= INDEX_PREFIX_LEN {
+        return Ok(at.clone());
+    }
+    let index_end = prefix_end(&at[..INDEX_PREFIX_LEN]);
+    let mut rows = leaseholder.engine().iter(Cf::Data, at, &index_end)?;
+    rows.seek_to_first();
+    rows.status()?;
+    let prefix = rows.entry().map(|(key, _)| &key[..at.len().min(common_prefix_len(key, at) + 1)]);
+    Ok(Bytes::copy_from_slice(prefix.unwrap_or(&index_end)))
 }
 
 #[cfg(test)]
@@ -325,7 +368,7 @@ mod tests {
         };
         let ranges: Vec<RangeDescriptor> = (0..sizes.len()).map(range).collect();
         let sizes: Vec<_> = ranges.iter().zip(sizes.iter().copied()).collect();
-        size_split_span(&sizes, 100, &key(1)).map(|span| (span.start[0], span.end[0]))
+        size_split_span(&sizes, 100, (&key(1), &key(8))).map(|span| (span.start[0], span.end[0]))
     }
 
     #[test]
@@ -337,5 +380,21 @@ mod tests {
         assert_eq!(cut(&[200, 0, 0], false), None);
         assert_eq!(cut(&[0, 0, 200], false), None);
         assert_eq!(cut(&[60, 60], true), None);
+        assert_eq!(cut(&[20; 8], false), Some((b'e', b'h')), "new tables start before the buckets");
+    }
+
+    #[test]
+    fn large_bucket_shard_splits_within_a_bucket_only_if_it_has_no_other() {
+        let cut = |bounds: [&'static str; 3]| {
+            let range = |at: usize| RangeDescriptor {
+                start: bounds[at].into(),
+                end: bounds[at + 1].into(),
+                ..RangeDescriptor::default()
+            };
+            bucket_size_split_span(&[(&range(0), 60), (&range(1), 60)], 100).expect("it is too large").start
+        };
+        assert_eq!(cut(["a", "c5", "e"]), "c");
+        assert_eq!(cut(["a", "a5", "e"]), "b");
+        assert_eq!(cut(["a", "a5", "b"]), "a5");
     }
 }
