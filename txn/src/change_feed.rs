@@ -21,9 +21,9 @@ use cairn_kv::env::BoxFuture;
 use cairn_kv::{Timestamp, env};
 use futures_util::future::join_all;
 
-use crate::closed_timestamp::stop_commits_until;
 use crate::db::Target;
 use crate::leaseholder::Leaseholder;
+use crate::leaseholder::closed_timestamp::stop_commits_until;
 use crate::proto::{ReadChangesRequest, ReadChangesResponse};
 use crate::rpc::convert::malformed;
 use crate::rpc::{EmptyRequest, RequestBody, ResponseBody};

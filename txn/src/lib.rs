@@ -11,17 +11,19 @@
 //!
 //! Suggested reading order: [`txn`] (the life of a transaction),
 //! [`leaseholder::concurrency::latch`] (how reads and writes are ordered), [`leaseholder::commit`],
-//! [`gateway::intents`] (large transactions) and [`gc`]. For clusters with several shards, continue
+//! [`gateway::intents`] (large transactions) and [`leaseholder::gc`]. For clusters with several shards, continue
 //! with [`shards`], [`gateway::multi_shard`] and [`leaseholder::commit::two_phase`] (two-phase
 //! commit).
 
+mod cancel;
 pub mod change_feed;
-pub mod closed_timestamp;
+mod client;
 pub mod cluster_version;
+mod config;
 pub mod db;
+mod error;
 pub mod fragment;
 pub mod gateway;
-pub mod gc;
 pub mod history_pin;
 pub mod leaseholder;
 pub mod monitoring;
@@ -36,14 +38,17 @@ pub use cairn_txn_types::{
     DeadlockCycle, FOLLOWER_READ_LAG, LockEntry, LockStrength, RetryReason, TxnError, UnavailableCause,
     strength,
 };
-pub use db::{Db, DbConfig, TestingKnobs};
+pub use cancel::{CancelToken, unless_canceled};
+pub use client::LOCK_CHECK_INTERVAL;
+pub use config::{DbConfig, TestingKnobs};
+pub use db::Db;
 pub use gateway::batch::locks::{ExpectedLock, LockKind};
 pub use gateway::commit::post_commit::PostCommit;
 pub use gateway::contention_queue::WritePredictor;
-pub use gateway::participant::client::LOCK_CHECK_INTERVAL;
 pub use gateway::span_reader::SpanReader;
 pub use leaseholder::catalog_version::CatalogVersion;
-pub use leaseholder::concurrency::admit::unless_canceled;
 pub use shards::sizing::SplitPolicy;
 pub use shards::sizing::load::ShardLoad;
-pub use txn::{CancelToken, Isolation, OuterStatement, ReadView, Savepoint, Scan, Txn, TxnOptions, Value};
+pub use state::options::{Isolation, TxnOptions};
+pub use state::scan::Scan;
+pub use txn::{OuterStatement, ReadView, Savepoint, Txn, Value};

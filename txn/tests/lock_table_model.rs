@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use cairn_txn::leaseholder::concurrency::lock_table::{LockAttempt, LockTable, LockWait, Requester};
-use cairn_txn::leaseholder::concurrency::slot::KeyHash;
+use cairn_txn::state::key_hash::KeyHash;
 use cairn_txn::strength::StrengthSet;
 use cairn_txn::{DeadlockCycle, LockStrength};
 use proptest::prelude::*;

@@ -22,9 +22,9 @@ use cairn_raft::store::FIRST_SHARD;
 use futures_util::future::join_all;
 
 use crate::db::Target;
+use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::leaseholder_changed;
-use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::leaseholder::lease::keys::coverage_of;
 use crate::rpc::convert::malformed;
 use crate::rpc::{NodeId, NodeRequest, NodeResponse, RequestBody, ResponseBody};
 use crate::{CancelToken, CatalogVersion, Db, LockEntry, TxnError, UnavailableCause, unless_canceled};
@@ -148,20 +148,5 @@ impl Leaseholder {
         let is_valid = |other: &&Arc<Leaseholder>| self.store.can_serve(other.shard_id, other.lease, ts);
         let coverage = all.iter().filter(is_valid).map(|other| other.coverage).fold(0, u64::wrapping_add);
         Ok(NodeResponse { node: self.store.identity().store, ts: ts.0, coverage, conflicting_shards })
-    }
-}
-
-/// Returns the coverage checksum of disjoint spans. An empty end key means no upper bound.
-pub(crate) fn coverage_of(spans: &[(Bytes, Bytes)]) -> u64 {
-    let hash = |key: &[u8]| KeyHash::of(key).0;
-    let upper = |end: &Bytes| if end.is_empty() { 0 } else { hash(end) };
-    spans.iter().map(|(start, end)| upper(end).wrapping_sub(hash(start))).fold(0, u64::wrapping_add)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn checksum_is_the_same_in_all_versions() {
-        assert_eq!(super::coverage_of(&[("a".into(), "longer than a word".into())]), 0xe54e_c4dd_a9fb_f4a5);
     }
 }

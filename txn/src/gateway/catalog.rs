@@ -64,12 +64,13 @@ use cairn_raft::{ShardId, injected};
 
 use super::deadlock::with_deadlock_detection;
 use super::participant::{Participant, RequestContext, TxnParts};
+use crate::config::overlaps_span;
 use crate::gateway::moves::following_moves;
-use crate::leaseholder::catalog_version::{CatalogVersion, overlaps_span};
+use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::concurrency::lock_table::Requester;
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::rpc::NodeRequest;
 use crate::state::held_locks::LockRelease;
+use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::txn::ParticipantState;
 use crate::{Db, Isolation, LockEntry, LockStrength, Txn, TxnError};
@@ -145,16 +146,6 @@ impl Db {
         } else {
             UNKNOWN
         }
-    }
-
-    /// Returns whether a lock key identifies a catalog object.
-    pub(crate) fn is_catalog_lock(&self, key: &[u8]) -> bool {
-        overlaps_span(self.config.catalog_locks.as_ref(), key, key)
-    }
-
-    /// Returns whether a lock conflicts with weak locks, which any shard may grant.
-    pub(crate) fn is_strong_lock(&self, key: &[u8], strength: LockStrength) -> bool {
-        strength >= LockStrength::Share && self.is_catalog_lock(key)
     }
 }
 
@@ -280,7 +271,7 @@ impl Txn {
         self.release_unused_locks().await?;
         let (hash, current) = (KeyHash::of(key), self.current_shard());
         let mut taken = Vec::new();
-        let outcome = if self.db.is_strong_lock(key, strength) {
+        let outcome = if self.db.config.is_strong_lock(key, strength) {
             self.take_strong_lock((key, hash), strength, &mut taken).await
         } else {
             let is_weak = strength < LockStrength::ShareUpdateExclusive;

@@ -26,9 +26,8 @@ use cairn_kv::env::Runtime;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::leaseholder::concurrency::admit::unless_canceled;
-use crate::leaseholder::concurrency::slot::KeyHash;
-use crate::{Txn, TxnError};
+use crate::state::key_hash::KeyHash;
+use crate::{Txn, TxnError, unless_canceled};
 
 /// Maximum number of reads tracked per transaction. A transaction that reads more is unlikely to
 /// update each row.

@@ -28,14 +28,14 @@ use smallvec::smallvec;
 use super::deadlock::with_deadlock_detection;
 use super::moves::divide_span;
 use super::participant::{IntentConditions, TxnParts};
+use crate::error::read_write_conflict;
 use crate::gateway::moves::following_moves;
-use crate::leaseholder::commands::refresh::read_write_conflict;
 use crate::leaseholder::commands::write_intents::intent_bytes;
-use crate::leaseholder::commit::TxnIdentity;
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::state::buffer::{BufferEntry, BufferedValue, Values};
+use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLock, LockRelease};
+use crate::state::key_hash::KeyHash;
 use crate::txn::check_size;
 use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Txn, TxnError};
 

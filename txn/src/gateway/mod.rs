@@ -6,7 +6,6 @@
 //! - [`span_reader`]: parallel scans of large spans
 //! - [`references`]: existence checks for foreign keys
 //! - [`read_leases`]: copies of lookup tables
-//! - [`follower`]: reads from a replica without the lease
 //! - [`intents`]: transactions too large for one Raft command
 //! - [`commit`]: two-phase commit, early conflict detection and work after the acknowledgement
 //! - [`participant`]: the interface to one leaseholder, on this node or on another
@@ -26,7 +25,6 @@ pub mod contention_queue;
 pub(crate) mod counters;
 pub(crate) mod deadlock;
 pub mod disk_full;
-pub mod follower;
 pub mod intents;
 pub(crate) mod moves;
 pub(crate) mod multi_shard;

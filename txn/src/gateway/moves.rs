@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::intents::IntentSpans;
 use super::participant::remote::RemoteParticipant;
 use super::participant::{Participant, TxnParts};
-use crate::leaseholder::commit::leaseholder_changed;
+use crate::error::leaseholder_changed;
 use crate::rpc::{ClaimRequest, OpenLock, Origin, Span, TxnKey, WireTxnIdentity};
 use crate::shards::split_by_shard;
 use crate::state::held_locks::HeldLock;

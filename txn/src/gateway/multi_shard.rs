@@ -48,15 +48,14 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{Ranges, ShardId, Store, injected};
 use futures_util::future::join_all;
 
-use super::all_nodes::coverage_of;
 use super::moves::following_moves;
 use super::participant::{Participant, RequestContext};
-use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::lease::keys::coverage_of;
 use crate::rpc::NodeRequest;
 use crate::shards::first_scan_part;
 use crate::state::read_set::ReadSet;
 use crate::txn::{ParticipantState, ScopeKind};
-use crate::{Isolation, Scan, Txn, TxnError};
+use crate::{Isolation, Scan, Txn, TxnError, unless_canceled};
 
 impl Txn {
     /// Returns the shard of the current participant.

@@ -8,12 +8,12 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
 
 use super::participant::{ScanResult, TxnParts};
+use crate::error::{as_concurrent_update, concurrent_update_by};
 use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback};
-use crate::leaseholder::commit::{as_concurrent_update, concurrent_update_by};
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::state::buffer::BufferedValue;
 use crate::state::held_locks::ObservedVersion;
+use crate::state::key_hash::KeyHash;
 use crate::state::read_set::CheckedSpan;
 use crate::{Isolation, LockStrength, RetryReason, Scan, Txn, TxnError, Value};
 

@@ -22,9 +22,9 @@ use hashbrown::HashTable;
 
 use super::deadlock::with_deadlock_detection;
 use super::participant::TxnParts;
+use crate::error::read_write_conflict;
 use crate::gateway::moves::following_moves;
-use crate::leaseholder::commands::refresh::read_write_conflict;
-use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::state::key_hash::KeyHash;
 use crate::{LockStrength, Txn, TxnError};
 
 /// The cache is cleared when it reaches this many keys.

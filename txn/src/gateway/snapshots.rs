@@ -16,10 +16,6 @@ use crate::Db;
 /// The interval between checks, and the age at which a snapshot is reported to all shards.
 const LONG_SNAPSHOT_AGE: Duration = Duration::from_millis(250);
 
-/// How long a leaseholder may be unaware of a snapshot used at another shard: twice
-/// [`LONG_SNAPSHOT_AGE`], plus a margin for clock offset and a resent heartbeat.
-pub const MAX_REPORT_DELAY: Duration = Duration::from_secs(1);
-
 /// Background task of a node that has seen several shards or has lost a lease.
 /// Ends when the [`Db`] is dropped.
 #[boxed]

@@ -14,9 +14,9 @@ use cairn_kv::Timestamp;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::version::in_span;
 
-use super::follower::LocalScan;
-use super::participant::client::LeaseholderClient;
 use super::participant::{Participant, TxnParts};
+use crate::client::LeaseholderClient;
+use crate::client::follower::LocalScan;
 use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};

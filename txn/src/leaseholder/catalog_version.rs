@@ -21,8 +21,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Leaseholder;
-use super::commit::leaseholder_changed;
 use crate::TxnError;
+use crate::config::overlaps_span;
+use crate::error::leaseholder_changed;
 use crate::rpc::{NodeId, WireCatalogVersion};
 
 /// Identifies the set of catalog commits by other gateways. If it is unchanged, a gateway's cached
@@ -150,12 +151,6 @@ impl CatalogCommitCounter {
             (commits + count.commits, in_flight + count.in_flight)
         })
     }
-}
-
-/// Returns whether the keys from `first` to `last` overlap `span`, if there is one. An empty end
-/// key means no upper bound.
-pub(crate) fn overlaps_span(span: Option<&(Bytes, Bytes)>, first: &[u8], last: &[u8]) -> bool {
-    span.is_some_and(|(start, end)| last >= start && (end.is_empty() || first < end))
 }
 
 impl Leaseholder {

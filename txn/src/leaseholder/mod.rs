@@ -8,6 +8,7 @@
 //! - [`intents`]: transactions with intents, how readers push them, and intent resolution
 //! - [`lease`]: the lease lifecycle, and recovery under a new lease
 //! - [`snapshot_registry`]: the snapshots that garbage collection must preserve
+//! - [`gc`], [`closed_timestamp`]: garbage collection, and closing timestamps for follower reads
 //! - [`read_leases`]: promises to other nodes that a lookup table will not change
 //! - [`catalog_version`]: the counter of catalog changes
 //! - [`serve`], [`remote_txn`]: requests from other nodes' gateways
@@ -17,9 +18,11 @@
 //! of range boundaries.
 
 pub mod catalog_version;
+pub mod closed_timestamp;
 pub mod commands;
 pub mod commit;
 pub mod concurrency;
+pub mod gc;
 pub mod intents;
 pub mod lease;
 pub(crate) mod read_leases;
@@ -42,8 +45,7 @@ use self::catalog_version::CatalogCommitCounter;
 use self::remote_txn::GatewayRegistry;
 use self::snapshot_registry::SnapshotRegistry;
 use self::strong_locks::WeakLockGate;
-use crate::gateway::all_nodes::coverage_of;
-use crate::gc::CompactionTracker;
+use crate::leaseholder::gc::CompactionTracker;
 use crate::rpc::inline_tasks::InlineSpawner;
 use crate::shards::remote_sizes::SizeReport;
 use crate::shards::sizing::load::LoadSampler;
@@ -62,7 +64,7 @@ use intents::cleanup_batch::CleanupBatch;
 use intents::holder::{IntentHolder, IntentHolders};
 use lease::gate::Gate;
 use lease::handover::Reservations;
-use lease::keys::ShardKeys;
+use lease::keys::{ShardKeys, coverage_of};
 use read_leases::GrantedLeases;
 
 /// The in-memory state of one shard under one lease.

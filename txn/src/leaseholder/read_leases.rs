@@ -24,10 +24,11 @@ use cairn_raft::injected;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use super::commit::{KeyWrite, leaseholder_changed};
 use super::serve::RowCollector;
 use super::{Leaseholder, OwnWrites};
+use crate::error::leaseholder_changed;
 use crate::rpc::{NodeId, ReadLeaseGrant, ReadLeaseIds, RequestBody, ResponseBody, Span};
+use crate::state::commit::KeyWrite;
 use crate::{CancelToken, Db, LockStrength, TxnError};
 
 /// A span is leased only if it has at most this many rows, and they fit in one response (1 MiB).

@@ -21,29 +21,29 @@ use super::commands::read::IntentView;
 use super::commands::skip_locked_scan::SkippedCommits;
 use super::commands::write_blocks::WriteBlocksArgs;
 use super::commands::write_intents::WriteIntentsArgs;
-use super::commit::propose::store_unavailable;
+use super::commit::CommitArgs;
 use super::commit::two_phase::Outcome;
 use super::commit::two_phase::vote::{PrepareArgs, PrepareMode};
 use super::commit::with_intents::CommitIntentsArgs;
-use super::commit::{CommitArgs, TxnIdentity, leaseholder_changed};
-use super::concurrency::slot::KeyHash;
 use super::intents::holder::{IntentHolder, WaitCondition};
 use super::remote_txn::{RemoteTxn, RemoteTxnState, RequestAdmission, TxnLookup};
-use super::{Leaseholder, OwnWrites};
-use crate::gateway::participant::client::clock_too_far_ahead;
-use crate::gateway::participant::open_txns::survives_failure;
+use super::{Leaseholder, OwnWrites, gc};
+use crate::error::{clock_too_far_ahead, leaseholder_changed, store_unavailable};
 use crate::rpc::convert::{decode_block_rows, decode_reads, decode_seq_ranges, decode_writes, malformed};
 use crate::rpc::{
     self, AppliedEntry, Done, GatewayId, GetResponse, GetResult, KeyValue, LockResponse,
     LockSkipLockedResponse, LockedKey, NodeId, NotLeaseholder, ObjectLocks, ReleasedLock, Request,
     RequestBody, Response, ResponseBody, ScanResponse, SlotVersions, TxnRef, WIRE_VERSION, WireTxnIdentity,
+    survives_failure,
 };
 use crate::sequence::SequenceResponses;
 use crate::state::buffer::ReadPoints;
+use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
+use crate::state::key_hash::KeyHash;
 use crate::state::read_set::ReadSet;
 use crate::strength::StrengthSet;
-use crate::{CancelToken, LockStrength, TxnError, UnavailableCause, gc};
+use crate::{CancelToken, LockStrength, TxnError, UnavailableCause};
 
 /// A response stops accepting rows or points once it has this many bytes.
 pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -152,7 +152,7 @@ impl Leaseholder {
     fn add_reads(&self, set: &mut ReadSet, reads: &rpc::Reads) {
         let lease =
             if injected!(self.faults, stale_slot_versions) { reads.lease } else { self.lease.sequence };
-        decode_reads(set, reads, lease, &self.slots);
+        decode_reads(set, reads, lease, |hash| self.slots.version(hash));
     }
 
     /// Executes a request. Sets `is_registered` once its heartbeat has been processed.

@@ -3,8 +3,15 @@
 //! A leaseholder has one registry, for its local transactions and the oldest snapshot of each
 //! remote gateway. Each RPC client has another, whose minimum it reports in heartbeats.
 
+use std::time::Duration;
+
 use cairn_kv::Timestamp;
 use parking_lot::Mutex;
+
+/// How long a leaseholder may be unaware of a snapshot used at another shard: twice the age at which
+/// a gateway reports it ([`crate::gateway::snapshots`]), plus a margin for clock offset and a
+/// resent heartbeat.
+pub const MAX_REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// The read timestamps in use. New timestamps are taken under the same mutex that guards the GC
 /// threshold, so the threshold cannot pass one before it is pinned.

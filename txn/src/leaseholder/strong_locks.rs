@@ -29,13 +29,13 @@ use cairn_raft::store::FIRST_SHARD;
 use parking_lot::RwLock;
 
 use super::Leaseholder;
-use super::catalog_version::overlaps_span;
 use super::commands::lock::WaitPolicy;
-use super::commit::leaseholder_changed;
 use super::concurrency::lock_table::{LockOwner, LockTable, Requester};
-use super::concurrency::slot::KeyHash;
+use crate::config::overlaps_span;
+use crate::error::leaseholder_changed;
 use crate::rpc::convert::malformed;
 use crate::rpc::{NodeId, RequestBody, ResponseBody};
+use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::{CancelToken, Db, LockEntry, LockStrength, TxnError};
 
@@ -162,7 +162,7 @@ impl Leaseholder {
         let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
         let held = || {
             let mut locks = self.locks.list();
-            locks.retain(|lock| lock.granted && db.is_strong_lock(&lock.key, lock.strength));
+            locks.retain(|lock| lock.granted && db.config.is_strong_lock(&lock.key, lock.strength));
             locks
         };
         // A holder may have acknowledged its commit already, so NOWAIT must not fail on it.

@@ -4,16 +4,16 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::{ProvisionalValue, SeqNum, block};
 use cairn_raft::ShardId;
+use cairn_txn_types::Requester;
 
 use super::message::{
     ListedLock, LockList, ObjectLock, OwnIntentView, Reads, Span, WaitQueues, WireCheckedSpan, WireIsolation,
     WirePointRead, WireTxnIdentity, Write,
 };
-use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
-use crate::leaseholder::concurrency::lock_table::Requester;
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion, Slots};
 use crate::state::buffer::{BufferedValue, Values};
+use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::HeldLocks;
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::{CheckedSpan, ReadSet};
 use crate::{Isolation, LockEntry, LockStrength, TxnError, UnavailableCause};
 
@@ -242,10 +242,11 @@ pub fn encode_reads(reads: &ReadSet, lease: u64, max_bytes: usize) -> Vec<Reads>
 }
 
 /// Decodes reads into `set` at a leaseholder with the given `lease`. Slot versions from another
-/// lease are meaningless, so those keys count as possibly written.
-pub fn decode_reads(set: &mut ReadSet, reads: &Reads, lease: u64, slots: &Slots) {
+/// lease are meaningless, so those keys count as possibly written. `current` returns the version
+/// of a slot under this lease.
+pub fn decode_reads(set: &mut ReadSet, reads: &Reads, lease: u64, current: impl Fn(KeyHash) -> SlotVersion) {
     let slot_version = |hash: KeyHash, slot_version: u32| {
-        if reads.lease == lease { SlotVersion(slot_version) } else { slots.version(hash).before_last_write() }
+        if reads.lease == lease { SlotVersion(slot_version) } else { current(hash).before_last_write() }
     };
     for read in &reads.points {
         let hash = KeyHash::of(&read.key);

@@ -64,3 +64,10 @@ impl Reads {
             && self.checked_spans.is_empty()
     }
 }
+
+/// Returns whether the remote transaction survives a failure of its final request. After a failed
+/// commit, its locks are kept until the gateway ends it, because the gateway may not have received
+/// the error. A first request has no locks to keep.
+pub(crate) fn survives_failure(txn: TxnRef, is_commit: bool) -> bool {
+    is_commit && txn.request_seq > 1
+}

@@ -5,7 +5,7 @@
 //! A [`crate::Txn`] belongs to a node's gateway, and the shard's leaseholder executes its requests.
 //! If both are on one node, the gateway calls [`crate::leaseholder::Leaseholder`] directly, without
 //! encoding or copying. Otherwise each such function has a message. The gateway
-//! ([`crate::gateway::participant::client`]) encodes it and passes it to an [`RpcClient`] (between
+//! ([`crate::client`]) encodes it and passes it to an [`RpcClient`] (between
 //! nodes, [`endpoint`]). The other side ([`crate::leaseholder::serve`]) decodes it, calls the same
 //! function and responds.
 //!
@@ -71,7 +71,7 @@
 //! Remote transactions survive a lease change if their gateway can report them to the next
 //! leaseholder ([`crate::leaseholder::lease::resume`]). Any other sequenced request for an unknown
 //! transaction fails with 40001, because its in-memory locks were lost. Slot versions
-//! ([`crate::leaseholder::concurrency::slot::SlotVersion`]) are valid only under the lease that
+//! ([`crate::state::key_hash::SlotVersion`]) are valid only under the lease that
 //! issued them, which is sent along. Under another lease they are ignored and the engine is
 //! checked.
 //!

@@ -27,13 +27,11 @@ use cairn_kv::boxed;
 use cairn_raft::{ProposeError, ShardId, SplitReason};
 
 use crate::db::Target;
+use crate::error::{leaseholder_changed, store_unavailable};
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::leaseholder_changed;
-use crate::leaseholder::commit::propose::store_unavailable;
-use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::leaseholder::lease::gate::Move;
 use crate::rpc::{NodeId, RequestBody, SplitAt};
-use crate::{CancelToken, Db, LockEntry, TxnError, UnavailableCause};
+use crate::{CancelToken, Db, LockEntry, TxnError, UnavailableCause, unless_canceled};
 
 /// How long to retry transient failures: a lease transfer in progress, a lagging replica, or a
 /// large transaction.
@@ -255,7 +253,7 @@ impl Db {
     /// node's leases should wait.
     pub async fn is_changing_schema(&self) -> bool {
         let is_own = |lock: &LockEntry| {
-            lock.requester.node == self.node && self.is_strong_lock(&lock.key, lock.strength)
+            lock.requester.node == self.node && self.config.is_strong_lock(&lock.key, lock.strength)
         };
         self.first_shard.leaseholder().is_some_and(|first| first.locks.list().iter().any(is_own))
             || self.strong_locks.holder_nodes(self).await.contains(&self.node)

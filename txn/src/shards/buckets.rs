@@ -20,9 +20,9 @@ use cairn_kv::boxed;
 use cairn_raft::{Ranges, ShardId, SplitReason};
 
 use crate::db::Target;
-use crate::gc::has_versions;
+use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::leaseholder_changed;
+use crate::leaseholder::gc::has_versions;
 use crate::rpc::{RequestBody, SplitAt};
 use crate::{CancelToken, Db, TxnError};
 

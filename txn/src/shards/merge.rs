@@ -9,8 +9,8 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 
 use crate::db::Target;
+use crate::error::store_unavailable;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::propose::store_unavailable;
 use crate::rpc::{RequestBody, SplitAt};
 use crate::{CancelToken, Db, TxnError};
 

@@ -32,14 +32,15 @@ use cairn_raft::{Ranges, ShardId};
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
+use crate::client::{CommitStatus, LeaseholderClient};
 use crate::db::Target;
-use crate::gateway::participant::client::{CommitStatus, LeaseholderClient};
+use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
-use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
 use crate::leaseholder::lease::keys::routing_key;
 use crate::rpc::convert::malformed;
 use crate::rpc::{NodeId, RequestBody, ResponseBody, Span, Spans};
+use crate::state::commit::TxnIdentity;
 use crate::{CancelToken, Db, Scan, TxnError};
 
 /// Delay before asking again for the outcome of a commit whose anchor key is moving to another
@@ -250,8 +251,7 @@ impl Db {
 
     /// Returns whether `key` identifies a lockable object, which belongs to no range.
     pub(crate) fn is_object_key(&self, key: &[u8]) -> bool {
-        let objects = &self.config.object_keys_start;
-        !objects.is_empty() && key >= &objects[..]
+        self.config.is_object_key(key)
     }
 
     /// Returns the shard with the given id, creating its routing state on first use.

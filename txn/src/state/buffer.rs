@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cairn_kv::mvcc::SeqNum;
 use smallvec::SmallVec;
 
-use crate::leaseholder::concurrency::slot::KeyHash;
+use crate::state::key_hash::KeyHash;
 
 /// A value or deletion written by the transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::buffer::{BufferedValue, Values};
 use crate::LockStrength;
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::strength::StrengthSet;
 
 /// The version of a key that was read under a lock. The commit validates that it is still the

@@ -2,5 +2,9 @@
 //! writes, the read set and the locks held.
 
 pub mod buffer;
+pub mod commit;
 pub mod held_locks;
+pub mod key_hash;
+pub mod options;
 pub mod read_set;
+pub mod scan;

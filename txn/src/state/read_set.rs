@@ -16,7 +16,7 @@ use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 
 /// Maximum number of individual points.
 const MAX_POINTS: usize = 32_768;

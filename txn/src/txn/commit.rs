@@ -10,13 +10,13 @@ use cairn_raft::injected;
 use futures_util::future::join_all;
 
 use super::statement::Nesting;
-use super::{Isolation, Savepoint, Txn};
+use super::{Savepoint, Txn};
 use crate::gateway::commit::post_commit::PostCommit;
 use crate::gateway::moves::{following_moves, is_move};
 use crate::gateway::participant::{CommitWrites, Participant, TxnParts};
-use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
 use crate::state::buffer::BufferEntry;
-use crate::{Db, TxnError};
+use crate::state::commit::{KeyWrite, TxnIdentity};
+use crate::{Db, Isolation, TxnError};
 
 /// A committed transaction's place in the serial order of SERIALIZABLE transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -177,7 +177,12 @@ impl Txn {
             // A remote leaseholder serves reads even if it has lost the transaction's table locks,
             // so confirm those.
             let has_tables = self.participants.current().participant.is_remote()
-                && self.participants.current().locks.iter().any(|lock| self.db.is_catalog_lock(&lock.key))
+                && self
+                    .participants
+                    .current()
+                    .locks
+                    .iter()
+                    .any(|lock| self.db.config.is_catalog_lock(&lock.key))
                 && !injected!(self.db.faults(), unconfirmed_table_locks, !self.has_locked_reads());
             let confirm_at = if has_tables || self.has_locked_reads() {
                 self.snapshot.highest_read_ts()

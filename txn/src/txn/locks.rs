@@ -10,16 +10,16 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
-use super::{Isolation, Txn};
+use super::Txn;
+use crate::error::leaseholder_changed;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::moves::following_moves;
 use crate::gateway::participant::{LockingRead, Participant, TxnParts};
 use crate::leaseholder::commands::lock::SkipLockedParams;
-use crate::leaseholder::commit::leaseholder_changed;
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::state::held_locks::LockRelease;
+use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::{LockStrength, TxnError};
+use crate::{Isolation, LockStrength, TxnError};
 
 impl Txn {
     /// Locks an object, identified by arbitrary bytes, until the transaction ends. Waits for
@@ -33,8 +33,8 @@ impl Txn {
 
     async fn lock_once(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
         self.check_running()?;
-        let locked = if self.db.is_strong_lock(key, strength)
-            || self.db.is_multi_shard() && self.db.is_catalog_lock(key)
+        let locked = if self.db.config.is_strong_lock(key, strength)
+            || self.db.is_multi_shard() && self.db.config.is_catalog_lock(key)
         {
             self.lock_catalog_object(key, strength).await
         } else {

@@ -5,7 +5,6 @@
 //! the reads that must be validated. Writes carry sequence numbers, which implement statement
 //! visibility and savepoints (invariant `write-sequence-numbers`).
 //!
-//! - `options`: isolation levels, options and cancellation
 //! - `participants`: the transaction's state at each shard that it uses
 //! - `statement`: statement boundaries, nested statements and views
 //! - `snapshot`: acquiring, pinning and advancing the read timestamp
@@ -20,7 +19,6 @@
 
 mod commit;
 mod locks;
-mod options;
 mod participants;
 mod savepoint;
 mod scope;
@@ -37,6 +35,7 @@ use cairn_kv::Timestamp;
 use cairn_kv::mvcc::SeqNum;
 use cairn_raft::store::FIRST_SHARD;
 
+use crate::error::leaseholder_changed;
 use crate::gateway::batch::locks::LockPrefetch;
 use crate::gateway::catalog::DeferredLocks;
 use crate::gateway::commit::post_commit::PostCommit;
@@ -48,12 +47,10 @@ use crate::gateway::participant::Participant;
 use crate::gateway::read_leases::LeasedReads;
 use crate::gateway::references::VerifiedKeys;
 use crate::leaseholder::catalog_version::CatalogVersion;
-use crate::leaseholder::commit::leaseholder_changed;
 use crate::state::buffer::{ReadPoints, WriteBuffer};
-use crate::{Db, LockStrength, TxnError};
+use crate::{CancelToken, Db, Isolation, LockStrength, TxnError, TxnOptions};
 pub use commit::SerialPosition;
 pub(crate) use commit::new_txn_id;
-pub use options::{CancelToken, Isolation, TxnOptions};
 pub(crate) use participants::{ParticipantState, Participants};
 pub use savepoint::Savepoint;
 use savepoint::{DeferredItem, PRUNE_MARKS_THRESHOLD};
@@ -66,27 +63,6 @@ pub(crate) use write::check_size;
 pub use write::{MAX_KEY_BYTES, MAX_WRITE_BYTES};
 
 pub type Value = Bytes;
-
-/// A scan of `[start, end)`.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Scan {
-    /// Inclusive.
-    pub start: Bytes,
-    /// Exclusive; empty means no upper bound.
-    pub end: Bytes,
-    pub reverse: bool,
-}
-
-impl Scan {
-    /// Returns the part that has been read if the scan continues at `resume`.
-    pub(crate) fn part_before<'a>(&'a self, resume: Option<&'a Bytes>) -> (&'a Bytes, &'a Bytes) {
-        match resume {
-            Some(at) if self.reverse => (at, &self.end),
-            Some(at) => (&self.start, at),
-            None => (&self.start, &self.end),
-        }
-    }
-}
 
 /// A transaction: its snapshot, buffered writes, locks and read set. Dropping an unfinished
 /// transaction rolls it back.

@@ -114,7 +114,7 @@ impl Txn {
 
     async fn release_locks_since(&mut self, savepoint: Savepoint) -> Result<(), TxnError> {
         if !self.moves.is_settled() {
-            return Err(crate::leaseholder::commit::leaseholder_changed());
+            return Err(crate::error::leaseholder_changed());
         }
         for rank in 0..self.participants.count() {
             // A switch exchanges only this rank with rank zero, so each participant is visited

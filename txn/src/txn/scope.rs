@@ -14,9 +14,9 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::ShardId;
 use smallvec::SmallVec;
 
+use super::Txn;
 use super::statement::Nesting;
-use super::{Isolation, Txn};
-use crate::{RetryReason, TxnError};
+use crate::{Isolation, RetryReason, TxnError};
 
 /// Where one snapshot is valid.
 #[derive(Clone, Debug, Default)]

@@ -8,15 +8,14 @@ use std::sync::Arc;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{ShardId, injected};
 
-use super::{Isolation, ParticipantState, SnapshotScope, Txn};
+use super::{ParticipantState, SnapshotScope, Txn};
+use crate::error::{concurrent_update, store_unavailable};
 use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
 use crate::leaseholder::catalog_version::CatalogVersion;
-use crate::leaseholder::commit::concurrent_update;
-use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
 use crate::rpc::convert::malformed;
-use crate::{TxnError, UnavailableCause};
+use crate::{Isolation, TxnError, UnavailableCause};
 
 /// The timestamp at which a transaction reads, and the conditions under which it may move. Each
 /// participant pins it separately.

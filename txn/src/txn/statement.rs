@@ -8,11 +8,11 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
-use super::{Isolation, ParticipantState, Savepoint, SnapshotScope, Txn};
-use crate::TxnError;
+use super::{ParticipantState, Savepoint, SnapshotScope, Txn};
+use crate::error::{concurrent_update, leaseholder_changed};
 use crate::gateway::moves::following_moves;
 use crate::gateway::participant::Participant;
-use crate::leaseholder::commit::{concurrent_update, leaseholder_changed};
+use crate::{Isolation, TxnError};
 
 /// The read position of a statement that continues after later statements have run, such as a
 /// portal that is fetched in batches (invariant `write-sequence-numbers`).

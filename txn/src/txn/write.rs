@@ -11,8 +11,8 @@ use cairn_kv::version::in_span;
 use super::Txn;
 use crate::TxnError;
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::state::buffer::BufferedValue;
+use crate::state::key_hash::KeyHash;
 
 /// Maximum combined size of a key and its value. A write must fit in one Raft command, including
 /// framing (invariant `command-size-limit`).

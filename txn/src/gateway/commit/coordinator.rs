@@ -14,17 +14,18 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{FaultPoint, ShardId, unless_injected};
 use futures_util::future::join_all;
 
+use crate::config::overlaps_span;
+use crate::error::{commit_abandoned, leaseholder_changed};
 use crate::gateway::catalog::CatalogNotification;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::participant::{CommitWrites, PrepareInput, RequestContext};
-use crate::leaseholder::catalog_version::overlaps_span;
-use crate::leaseholder::commit::propose::{commit_abandoned, with_grace};
+use crate::leaseholder::commit::propose::with_grace;
 use crate::leaseholder::commit::record::RecordSpan;
 use crate::leaseholder::commit::two_phase::Outcome;
-use crate::leaseholder::commit::{KeyWrite, TxnIdentity, leaseholder_changed};
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::rpc::VoteRequest;
 use crate::state::buffer::BufferEntry;
+use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::HeldLock;
 use crate::txn::{ParticipantState, new_txn_id};
 use crate::{CancelToken, Isolation, RetryReason, Txn, TxnError};
@@ -91,7 +92,7 @@ impl Txn {
             let needs_table_locks = has_others
                 || unless_injected!(ctx.db.faults(), unconfirmed_table_locks, state.participant.is_remote());
             let matters = |lock: &HeldLock| {
-                lock.observed.is_some() || needs_table_locks && ctx.db.is_catalog_lock(&lock.key)
+                lock.observed.is_some() || needs_table_locks && ctx.db.config.is_catalog_lock(&lock.key)
             };
             let has_seen = state.locks.iter().any(matters);
             let confirm_at = if has_seen { highest } else { Timestamp::ZERO };

@@ -18,22 +18,24 @@ use super::{
     CommitWrites, IntentConditions, LockedReadResult, PointResult, PrepareInput, RequestContext, ScanResult,
     add_released_reads, is_in_batch,
 };
+use crate::error::leaseholder_changed;
 use crate::gateway::commit::post_commit::PostCommit;
 use crate::leaseholder::commands::lock::{LockGuard, SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::{IntentView, RowCallback, ScanChunk};
 use crate::leaseholder::commands::write_blocks::WriteBlocksArgs;
 use crate::leaseholder::commands::write_intents::WriteIntentsArgs;
+use crate::leaseholder::commit::CommitArgs;
 use crate::leaseholder::commit::two_phase::vote::{PrepareArgs, PrepareMode};
 use crate::leaseholder::commit::two_phase::{Outcome, PreparedTxn};
 use crate::leaseholder::commit::with_intents::CommitIntentsArgs;
-use crate::leaseholder::commit::{CommitArgs, KeyWrite, TxnIdentity, leaseholder_changed};
 use crate::leaseholder::concurrency::lock_table::Requester;
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::rpc::{TxnKey, VoteRequest};
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
+use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
 use crate::{LockStrength, Scan, TxnError, TxnOptions};
 

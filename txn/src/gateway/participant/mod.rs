@@ -6,9 +6,7 @@
 //! leaseholder acquires the snapshot as part of the first read, which saves a round trip. Such a
 //! read is requested at timestamp zero.
 
-pub mod client;
 pub(crate) mod local;
-pub mod open_txns;
 pub(crate) mod remote;
 pub(crate) mod resumable;
 
@@ -26,12 +24,12 @@ use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::{SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::RowCallback;
 use crate::leaseholder::commit::two_phase::Outcome;
-use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
 use crate::rpc::{Origin, VoteRequest};
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
+use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
 use crate::{Db, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 use local::LocalParticipant;

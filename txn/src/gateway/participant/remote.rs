@@ -20,20 +20,19 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{injected, unless_injected};
 
 use self::batch::Prefetched;
-use super::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
 use super::{
     CommitWrites, IntentConditions, LockedReadResult, LockingRead, PointResult, PrepareInput, RequestContext,
     ScanResult, add_released_reads, is_in_batch,
 };
+use crate::client::follower::LocalScan;
+use crate::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
+use crate::error::leaseholder_changed;
 use crate::fragment::{ScanFragmentRequest, ScanFragmentResponse};
-use crate::gateway::follower::LocalScan;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::SkipLockedParams;
 use crate::leaseholder::commands::read::{CHUNK_ROWS, RowCallback, merge, overlay_write};
 use crate::leaseholder::commit::two_phase::Outcome;
-use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::rpc::convert::{encode_reads, encode_seq_ranges, malformed};
 use crate::rpc::{
     AddReadsRequest, ClaimRequest, CommitIntentsRequest, CommitRequest, EmptyRequest, GetRequest, GetResult,
@@ -43,7 +42,9 @@ use crate::rpc::{
     VoteRequest, WireCatalogVersion, WireIsolation, Write, WriteIntentsRequest,
 };
 use crate::state::buffer::{BufferEntry, ReadPoints as SeenPoints, WriteBuffer};
+use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
 use crate::{LockStrength, Scan, TxnError, TxnOptions};
 
@@ -289,7 +290,8 @@ impl RemoteParticipant {
         self.locked = None;
         let objects = self.deferred.as_ref().map(|deferred| deferred.to_wire(planned));
         let cancel = &ctx.options.cancel;
-        let is_catalog_lock = matches!(&body, RequestBody::Lock(lock) if ctx.db.is_catalog_lock(&lock.key));
+        let is_catalog_lock =
+            matches!(&body, RequestBody::Lock(lock) if ctx.db.config.is_catalog_lock(&lock.key));
         let response =
             self.handle.send_sequenced(body, is_catalog_lock, objects, ctx.expected_catalog, cancel).await;
         let response = response.inspect_err(|error| self.note_duplicate(error))?;

@@ -32,12 +32,12 @@ use std::time::Duration;
 use cairn_kv::boxed;
 
 use super::Participant;
-use super::client::RemoteTxnHandle;
 use super::local::LocalParticipant;
-use super::open_txns::can_track_locks;
 use super::remote::RemoteParticipant;
-use crate::gateway::all_nodes::coverage_of;
+use crate::client::RemoteTxnHandle;
+use crate::client::open_txns::can_track_locks;
 use crate::leaseholder::Leaseholder;
+use crate::leaseholder::lease::keys::coverage_of;
 use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
 use crate::rpc::{EmptyRequest, RequestBody, WireTxnIdentity};

@@ -14,8 +14,8 @@ use cairn_kv::effects::{BulkLoad, Effects, LOAD_FORMAT};
 use cairn_kv::engine::{AscendingReader, Cf, SharedEngine};
 use cairn_kv::{Timestamp, boxed, env, version};
 
+use crate::error::store_unavailable;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::{CancelToken, TxnError};
 

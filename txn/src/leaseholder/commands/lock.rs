@@ -33,9 +33,9 @@ use super::read::{BlockReader, IntentView};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::admit::{ReadBlocker, next_key};
 use crate::leaseholder::concurrency::lock_table::{LockAttempt, LockOwner, LockTable, LockWait, Requester};
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::intents::holder::{IntentHolder, WaitCondition};
 use crate::state::held_locks::{HeldLocks, ObservedVersion};
+use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::{CancelToken, LockEntry, LockStrength, TxnError};
 

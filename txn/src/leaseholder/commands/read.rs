@@ -17,11 +17,11 @@ use cairn_kv::version::{in_span, physical_end};
 use cairn_raft::{injected, unless_injected};
 
 use crate::leaseholder::concurrency::admit::next_key;
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::intents::holder::IntentHolder;
-use crate::leaseholder::{Leaseholder, OwnWrites};
+use crate::leaseholder::{Leaseholder, OwnWrites, gc};
 use crate::state::buffer::BufferedValue;
-use crate::{CancelToken, TxnError, gc};
+use crate::state::key_hash::{KeyHash, SlotVersion};
+use crate::{CancelToken, TxnError};
 
 /// Maximum rows per scan chunk, so that other tasks can run and cancellation is noticed.
 pub const CHUNK_ROWS: usize = 4_096;

@@ -10,11 +10,12 @@
 use cairn_kv::{Timestamp, mvcc};
 use cairn_raft::injected;
 
+use crate::TxnError;
+use crate::error::read_write_conflict;
 use crate::leaseholder::concurrency::admit::{ReadBlocker, next_key};
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::leaseholder::{Leaseholder, OwnWrites};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::{CheckedSpan, ReadSet};
-use crate::{RetryReason, TxnError};
 
 /// The result of one refresh attempt that found no conflict.
 pub enum RefreshStatus<T> {
@@ -178,15 +179,6 @@ impl Leaseholder {
             }
         }
         self.confirm_read(ts, cancel).await
-    }
-}
-
-/// The error for a read that a later commit has invalidated.
-pub fn read_write_conflict(key: &[u8]) -> TxnError {
-    TxnError::Retry {
-        reason: RetryReason::ReadWriteConflict,
-        key: Some(bytes::Bytes::copy_from_slice(key)),
-        other_session: None,
     }
 }
 

@@ -18,11 +18,11 @@
 use cairn_kv::{Timestamp, mvcc};
 use cairn_raft::injected;
 
+use crate::error::{concurrent_update, leaseholder_changed};
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::{concurrent_update, leaseholder_changed};
 use crate::leaseholder::concurrency::lock_table::LockOwner;
-use crate::leaseholder::concurrency::slot::{KeyHash, SlotVersion};
 use crate::state::held_locks::{HeldLocks, LockRelease, ObservedVersion};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::{CancelToken, TxnError};
 
 impl Leaseholder {

@@ -18,8 +18,8 @@ use std::time::Duration;
 use cairn_kv::env::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::leaseholder_changed;
 use crate::rpc::convert::malformed;
 use crate::sequence::{
     Block, CACHE_LEASE, Operation, Sequence, SequenceRequest, SequenceResponse, SequenceState, Version,

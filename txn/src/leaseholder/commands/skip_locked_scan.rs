@@ -31,8 +31,8 @@ use cairn_kv::Timestamp;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::admit::ReadBlocker;
 use crate::leaseholder::concurrency::latch::LatchSet;
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::intents::holder::IntentHolder;
+use crate::state::key_hash::KeyHash;
 use crate::{CancelToken, TxnError};
 
 /// The commits whose keys a scan omits.

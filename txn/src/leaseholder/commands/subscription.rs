@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::leaseholder::catalog_version::overlaps_span;
+use crate::config::overlaps_span;
 
 /// Counts the commits to the subscribed span under one lease.
 pub struct SpanSubscription {

@@ -30,12 +30,12 @@ use cairn_raft::injected;
 use prost::Message;
 
 use super::lock::WaitPolicy;
+use crate::error::store_unavailable;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::propose::store_unavailable;
-use crate::leaseholder::concurrency::admit::{next_key, unless_canceled};
+use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::latch::LatchGuard;
 use crate::leaseholder::intents::holder::IntentHolder;
-use crate::{Isolation, TxnError};
+use crate::{Isolation, TxnError, unless_canceled};
 
 /// Number of attempts to latch the span.
 const MAX_LATCH_ATTEMPTS: usize = 8;

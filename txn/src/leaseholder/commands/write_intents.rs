@@ -21,12 +21,11 @@ use super::lock::WaitPolicy;
 use super::read::{BlockReader, IntentView};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::record::TxnRecord;
-use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
-use crate::leaseholder::concurrency::admit::unless_canceled;
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::state::buffer::{ReadPoints, Values};
+use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::ObservedVersion;
-use crate::{Isolation, TxnError};
+use crate::{Isolation, TxnError, unless_canceled};
 
 /// The arguments of [`Leaseholder::write_intents`].
 pub struct WriteIntentsArgs<'a> {

@@ -8,7 +8,7 @@ use cairn_kv::mvcc::{self, LOCK_FORMAT, LockValue, ProvisionalValue, Strength, T
 use cairn_raft::store::MAX_COMMAND_BYTES;
 use prost::Message;
 
-use super::TxnIdentity;
+use crate::state::commit::TxnIdentity;
 
 /// Framing bytes per version, lock or record in a command.
 pub(crate) const WRITE_FRAME: usize = 8;

@@ -33,11 +33,10 @@ pub mod with_intents;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_kv::effects::{EFFECTS_FORMAT, Effects, RawWrite, VersionWrite};
 use cairn_kv::engine::{AscendingReader, Cf};
 use cairn_kv::env::BoxFuture;
-use cairn_kv::mvcc::{self, TxnId};
+use cairn_kv::mvcc::{self};
 use cairn_kv::{Timestamp, boxed, local_keys};
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{FaultPoint, injected};
@@ -45,45 +44,19 @@ use cairn_raft::{FaultPoint, injected};
 use super::commands::lock::{LockGuard, WaitPolicy};
 use super::concurrency::latch::{HashedKey, LatchGuard, LatchSet};
 use super::concurrency::lock_table::Requester;
-use super::concurrency::slot::{KeyHash, SlotVersion};
 use super::intents::holder::IntentHolder;
 use super::{Leaseholder, OwnWrites};
+use crate::error::{concurrent_update, leaseholder_changed, store_unavailable};
 use crate::rpc::NodeId;
-use crate::state::buffer::Values;
+use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLock, ObservedVersion, required_strength};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
-use crate::{CancelToken, Isolation, RetryReason, TxnError};
-use propose::store_unavailable;
+use crate::{CancelToken, Isolation, TxnError};
 
 /// After this many waits for latches, a commit starts locking the contended keys. Under constant
 /// load, a large key set might otherwise never be free all at once.
 const MAX_LATCH_WAITS: usize = 8;
-
-/// Identifies a transaction in its intents, record and commit marker.
-#[derive(Clone, Debug)]
-pub struct TxnIdentity {
-    /// Random.
-    pub txn_id: TxnId,
-    /// Its first written key, which determines the shard that stores its record and marker.
-    pub anchor: Bytes,
-    /// Its first read timestamp, or a later time if that was long ago when the identity was
-    /// created. The commit marker is kept until the marker threshold passes both this and the
-    /// commit timestamp.
-    pub start_ts: Timestamp,
-}
-
-/// A key to write.
-#[derive(Clone)]
-pub struct KeyWrite {
-    pub key: Bytes,
-    pub hash: KeyHash,
-    /// The values by sequence number. Empty for a lock-only intent.
-    pub values: Values,
-    /// Whether the transaction holds a sufficient lock on the key.
-    pub locked: bool,
-    /// The version observed under the lock.
-    pub observed: Option<ObservedVersion>,
-}
 
 /// The arguments of [`Leaseholder::commit`].
 pub struct CommitArgs<'a> {
@@ -522,31 +495,4 @@ fn unlocked_among(writes: &[KeyWrite], other: &LatchSet) -> Option<usize> {
 
 fn position(writes: &[KeyWrite], key: &[u8]) -> Option<usize> {
     writes.binary_search_by(|write| write.key.as_ref().cmp(key)).ok()
-}
-
-/// The error for a key that this transaction has locked or writes, and that another one has
-/// changed.
-pub fn concurrent_update(key: &[u8]) -> TxnError {
-    concurrent_update_by(key, None)
-}
-
-/// Like [`concurrent_update`], with the other transaction's SQL session if known.
-pub fn concurrent_update_by(key: &[u8], other_session: Option<u64>) -> TxnError {
-    TxnError::Retry {
-        reason: RetryReason::ConcurrentUpdate,
-        key: Some(Bytes::copy_from_slice(key)),
-        other_session,
-    }
-}
-
-/// Rewords a conflict as a concurrent update, for a key that the transaction itself writes.
-pub fn as_concurrent_update(conflict: TxnError) -> TxnError {
-    let TxnError::Retry { key, other_session, .. } = conflict else { return conflict };
-    TxnError::Retry { reason: RetryReason::ConcurrentUpdate, key, other_session }
-}
-
-/// The retryable error for a transaction that the leaseholder does not know, or whose keys it does
-/// not own. The transaction has not committed.
-pub fn leaseholder_changed() -> TxnError {
-    TxnError::Retry { reason: RetryReason::LeaseholderChanged, key: None, other_session: None }
 }

@@ -13,10 +13,10 @@ use cairn_kv::effects::Effects;
 use cairn_kv::env::BoxFuture;
 use cairn_raft::{Applied, CommitNotifier, Lease, ProposeError, Store};
 
-use super::leaseholder_changed;
+use crate::error::{commit_abandoned, leaseholder_changed, store_unavailable};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::latch::LatchGuard;
-use crate::{CancelToken, TxnError, UnavailableCause};
+use crate::{CancelToken, TxnError};
 
 /// How long a canceled request still waits for its outcome. Usually the outcome is known by then
 /// and can be reported. A partitioned replica may not learn it until the partition heals.
@@ -215,16 +215,4 @@ impl Drop for InFlightCommand {
             self.leaseholder.store.env().runtime.spawn("abandoned command", Box::pin(task));
         }
     }
-}
-
-/// The error for a commit that was abandoned but may still take effect.
-pub fn commit_abandoned() -> TxnError {
-    TxnError::Ambiguous("it was canceled while the commit was in flight".into())
-}
-
-/// Converts a store error that has no bearing on a transaction's outcome, such as a failure to get
-/// a timestamp.
-pub fn store_unavailable(error: impl std::fmt::Display) -> TxnError {
-    // No transaction outcome depends on it, so even an ambiguous result only means unavailability.
-    TxnError::Unavailable(UnavailableCause::Store(error.to_string()))
 }

@@ -14,9 +14,9 @@ use cairn_kv::mvcc::TxnId;
 use cairn_kv::{Error, Timestamp, local_keys};
 use prost::Message;
 
-use super::TxnIdentity;
 use crate::leaseholder::Leaseholder;
 pub use crate::proto::{RecordSpan, RecordStatus, TxnRecord};
+use crate::state::commit::TxnIdentity;
 
 /// The format of pending and committed records.
 const RECORD_FORMAT: u32 = 1;

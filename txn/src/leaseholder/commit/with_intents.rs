@@ -21,9 +21,9 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::FaultPoint;
 use tokio::sync::oneshot;
 
-use super::propose::store_unavailable;
+use super::commit_marker;
 use super::record::{RecordSpan, TxnRecord};
-use super::{commit_marker, leaseholder_changed};
+use crate::error::{leaseholder_changed, store_unavailable};
 use crate::leaseholder::catalog_version::CatalogCommit;
 use crate::leaseholder::commands::lock::WaitPolicy;
 use crate::leaseholder::commands::subscription::SubscribedCommit;

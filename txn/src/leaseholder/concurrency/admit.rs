@@ -9,10 +9,10 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
 use super::latch::{LatchSet, LatchState};
-use super::slot::{KeyHash, SlotVersion};
-use crate::leaseholder::commands::refresh::read_write_conflict;
+use crate::error::read_write_conflict;
 use crate::leaseholder::intents::holder::{IntentHolder, WaitCondition};
 use crate::leaseholder::{Leaseholder, OwnWrites};
+use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::{CancelToken, TxnError, UnavailableCause};
 
 /// Something that a read must wait for before it accesses the engine.
@@ -158,18 +158,6 @@ impl Leaseholder {
     pub(crate) fn outcome_unknown(&self) -> TxnError {
         let cause = UnavailableCause::CommitOutcomeUnknown { shard: self.shard_id };
         self.lease().err().unwrap_or(TxnError::Unavailable(cause))
-    }
-}
-
-/// Awaits `future`, or fails if `cancel` is set first.
-pub async fn unless_canceled<T>(
-    cancel: &CancelToken,
-    future: impl Future<Output = T>,
-) -> Result<T, TxnError> {
-    tokio::select! {
-        biased;
-        () = cancel.canceled() => Err(TxnError::Canceled),
-        output = future => Ok(output),
     }
 }
 

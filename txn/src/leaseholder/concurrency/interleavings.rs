@@ -20,14 +20,14 @@ use smallvec::smallvec;
 
 use super::latch::LatchGuard;
 use super::lock_table::Requester;
-use super::slot::KeyHash;
 use super::sync::{AtomicBool, AtomicU64, IS_SCHEDULED};
-use crate::closed_timestamp::stop_commits_until;
 use crate::db::Target;
+use crate::leaseholder::closed_timestamp::stop_commits_until;
 use crate::leaseholder::commands::lock::{LockGuard, WaitPolicy};
-use crate::leaseholder::commit::KeyWrite;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::state::buffer::BufferedValue;
+use crate::state::commit::KeyWrite;
+use crate::state::key_hash::KeyHash;
 use crate::{CancelToken, Db, DbConfig, LockStrength, TxnError};
 
 /// Executions per test and scheduler.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_kv::{Timestamp, encoding};
 
-use super::slot::KeyHash;
+use crate::state::key_hash::KeyHash;
 
 /// Length of the key prefix that identifies a table or index.
 pub const INDEX_PREFIX_LEN: usize = 5;

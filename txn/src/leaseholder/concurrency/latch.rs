@@ -68,10 +68,11 @@ use cairn_kv::Timestamp;
 use cairn_kv::mvcc::TombstoneCache;
 use tokio::sync::Notify;
 
-use super::slot::{KeyHash, Slots};
+use super::slot::Slots;
 use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex};
 use crate::leaseholder::catalog_version::CatalogCommit;
 use crate::leaseholder::commands::subscription::SubscribedCommit;
+use crate::state::key_hash::KeyHash;
 
 /// A key with its hash.
 pub type HashedKey = (Bytes, KeyHash);

@@ -38,9 +38,9 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::slot::KeyHash;
 use super::sync::{AtomicUsize, Mutex};
 use crate::rpc::NodeId;
+use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
 use crate::{DeadlockCycle, LockStrength};
 

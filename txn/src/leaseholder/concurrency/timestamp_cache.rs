@@ -19,8 +19,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 
-use super::slot::{KeyHash, Slots};
+use super::slot::Slots;
 use super::sync::{AtomicU64, RwLock};
+use crate::state::key_hash::KeyHash;
 
 /// Maximum number of steps in the span reads.
 const MAX_STEPS: usize = 4096;

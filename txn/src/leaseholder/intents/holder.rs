@@ -43,10 +43,10 @@ use super::unresolved::UnresolvedSpans;
 use crate::TxnError;
 use crate::leaseholder::commands::read::IntentView;
 use crate::leaseholder::commands::write_intents::intent_bytes;
-use crate::leaseholder::commit::{KeyWrite, TxnIdentity};
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::latch::LatchSet;
 use crate::leaseholder::concurrency::lock_table::Requester;
+use crate::state::commit::{KeyWrite, TxnIdentity};
 
 /// One key is sampled after this many keys, or after [`SAMPLE_BYTES`]. The samples divide intent
 /// resolution into pieces.
@@ -759,8 +759,8 @@ mod tests {
     use smallvec::smallvec;
 
     use super::*;
-    use crate::leaseholder::concurrency::slot::KeyHash;
     use crate::state::buffer::BufferedValue;
+    use crate::state::key_hash::KeyHash;
 
     #[test]
     fn kept_keys_do_not_retain_write_buffers() {

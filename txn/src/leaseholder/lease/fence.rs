@@ -21,8 +21,8 @@ use cairn_kv::engine::Cf;
 use cairn_kv::{Timestamp, local_keys};
 use cairn_raft::FaultPoint;
 
+use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::leaseholder_changed;
 use crate::rpc::{GatewayId, NodeId};
 use crate::{CancelToken, TxnError};
 
@@ -48,7 +48,9 @@ impl Leaseholder {
 
     /// Returns whether other nodes wait for a row or catalog lock of `node`.
     fn is_blocking_others(&self, node: NodeId) -> bool {
-        self.db.upgrade().is_some_and(|db| self.locks.is_node_blocking(node, |key| db.is_catalog_lock(key)))
+        self.db
+            .upgrade()
+            .is_some_and(|db| self.locks.is_node_blocking(node, |key| db.config.is_catalog_lock(key)))
     }
 
     pub(crate) async fn fence_gateway(self: &Arc<Leaseholder>, gateway: GatewayId) -> Result<(), TxnError> {

@@ -44,9 +44,7 @@ use super::keys::routing_key;
 use super::lifecycle::{GATEWAY_TIMEOUT, next_tick};
 use super::recovery::UnfinishedTxn;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::TxnIdentity;
 use crate::leaseholder::concurrency::lock_table::{LockOwner, Requester};
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::rpc::convert::malformed;
@@ -54,7 +52,9 @@ use crate::rpc::{
     ClaimRequest, HandedTxn, NodeId, OpenLock, Origin, RequestBody, ResponseBody, Span, TxnKey, TxnKeys,
     WireTxnIdentity,
 };
+use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
+use crate::state::key_hash::KeyHash;
 use crate::{Db, LockStrength, TxnError};
 
 /// Maximum size of a handover that is sent to another node. Transactions that do not fit are lost.
@@ -479,7 +479,7 @@ async fn watch_reservations(leaseholder: Weak<Leaseholder>) {
             let is_expired = now - *contact > GATEWAY_TIMEOUT.as_nanos() as u64;
             let is_down = leaseholder.store.is_unresponsive(*node);
             // As with fencing, an advisory lock may guard work that no commit validates.
-            let is_advisory = |key: &Bytes| db.is_object_key(key) && !db.is_catalog_lock(key);
+            let is_advisory = |key: &Bytes| db.is_object_key(key) && !db.config.is_catalog_lock(key);
             for txn in txns {
                 leaseholder.drop_reservation(*txn, |found| {
                     let has_ended = match &open {

@@ -13,9 +13,10 @@ use cairn_kv::effects::BulkLoad;
 use cairn_kv::version::in_span;
 use cairn_raft::{Ranges, ShardId, unless_injected};
 
+use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::leaseholder_changed;
 use crate::rpc::{Reads, RequestBody, Span, Write};
+use crate::state::key_hash::KeyHash;
 use crate::{DbConfig, TxnError};
 
 /// The keys of one shard in a multi-shard cluster.
@@ -177,6 +178,13 @@ impl Leaseholder {
     }
 }
 
+/// Returns the coverage checksum of disjoint spans. An empty end key means no upper bound.
+pub(crate) fn coverage_of(spans: &[(Bytes, Bytes)]) -> u64 {
+    let hash = |key: &[u8]| KeyHash::of(key).0;
+    let upper = |end: &Bytes| if end.is_empty() { 0 } else { hash(end) };
+    spans.iter().map(|(start, end)| upper(end).wrapping_sub(hash(start))).fold(0, u64::wrapping_add)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -200,5 +208,10 @@ mod tests {
                 && keys.contains_span(b"n", b"o")
                 && !keys.contains_span(b"l", b"o")
         );
+    }
+
+    #[test]
+    fn checksum_is_the_same_in_all_versions() {
+        assert_eq!(coverage_of(&[("a".into(), "longer than a word".into())]), 0xe54e_c4dd_a9fb_f4a5);
     }
 }

@@ -32,20 +32,18 @@ use super::gate::Move;
 use super::handover::RETENTION;
 use super::recovery;
 use super::resume::ReportedTxn;
-use crate::closed_timestamp::run_closer;
 use crate::db::Target;
+use crate::error::{leaseholder_changed, store_unavailable};
 use crate::gateway::snapshots::report_long_snapshots;
-use crate::gc::raise_thresholds;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::leaseholder_changed;
-use crate::leaseholder::commit::propose::store_unavailable;
-use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::closed_timestamp::run_closer;
+use crate::leaseholder::gc::raise_thresholds;
 use crate::leaseholder::strong_locks::forget_released_locks;
 use crate::rpc::HandedTxn;
 use crate::shards::Shard;
 use crate::shards::range_gossip::run_range_gossip;
 use crate::shards::sizing::{min_split_key, run_split_merge};
-use crate::{CancelToken, Db, TxnError, UnavailableCause};
+use crate::{CancelToken, Db, TxnError, UnavailableCause, unless_canceled};
 
 /// How long a request waits for a lease that is not lost to regain liveness support.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -36,13 +36,13 @@ use cairn_raft::{injected, unless_injected};
 
 use crate::TxnError;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::TxnIdentity;
 use crate::leaseholder::commit::record::{RecordSpan, RecordStatus, TxnRecord};
 use crate::leaseholder::commit::two_phase::finish::InDoubtIntents;
 use crate::leaseholder::commit::with_intents::resolve_and_finish;
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::intents::holder::{SAMPLE_BYTES, SAMPLE_KEYS};
+use crate::state::commit::TxnIdentity;
 
 /// Number of intents per resolution command.
 const RESOLVE_KEYS: usize = 2_048;

@@ -2,7 +2,7 @@
 //!
 //! A leaseholder's in-memory state is void once its lease ends. For a remote transaction
 //! ([`crate::rpc`]), that state is its locks and the versions observed under them. The gateway has
-//! a copy, built from the responses ([`crate::gateway::participant::open_txns`]). Before a new
+//! a copy, built from the responses ([`crate::client::open_txns`]). Before a new
 //! leaseholder serves anything, it asks every gateway for its open transactions and recreates them,
 //! so no other transaction can take their locks in between. Requests that were in flight are resent
 //! like any unanswered request, and find their transaction.
@@ -65,17 +65,17 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use super::recovery::UnfinishedTxn;
-use crate::gateway::participant::client::LeaseholderClient;
+use crate::client::LeaseholderClient;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::TxnIdentity;
 use crate::leaseholder::concurrency::lock_table::Requester;
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::remote_txn::{RemoteTxn, ResumeRejected};
 use crate::rpc::{
     GatewayId, HandedTxn, NodeId, OpenLock, OpenTxn, OpenTxnsResponse, Request, Response, ResponseBody,
     WIRE_VERSION,
 };
+use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLocks, ObservedVersion};
+use crate::state::key_hash::KeyHash;
 use crate::{LockStrength, TxnError};
 
 /// How long a new leaseholder waits for a gateway's report, in addition to 1.5 round trips.

@@ -10,13 +10,13 @@ use prost::Message;
 
 use super::{MAX_RESPONSE_BYTES, SequencedContext};
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::rpc::convert::malformed;
 use crate::rpc::{
     BatchedLock, LockBatchRequest, LockBatchResponse, LockRequest, LockResponse, ObjectLocks, ReadLocked,
     RequestBody, ResponseBody, ScanBatchRequest, ScanBatchResponse, ScanRequest, ScanResponse,
 };
+use crate::state::key_hash::KeyHash;
 use crate::{CancelToken, LockStrength, TxnError};
 
 impl Leaseholder {

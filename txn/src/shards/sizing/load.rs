@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 
 use crate::Db;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::KeyWrite;
 use crate::rpc::{NodeId, RequestBody};
+use crate::state::commit::KeyWrite;
 use crate::state::held_locks::HeldLock;
 use crate::state::read_set::ReadSet;
 

@@ -29,8 +29,8 @@ use cairn_raft::command::RangeDescriptor;
 use self::planner::{QUIESCENT_CHECKS, RangeAction, RangePlanner};
 use self::shard_policy::ShardPolicy;
 use self::size_scan::SizeScan;
+use crate::error::store_unavailable;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::propose::store_unavailable;
 use crate::leaseholder::lease::lifecycle::next_tick;
 use crate::{DbConfig, TxnError};
 

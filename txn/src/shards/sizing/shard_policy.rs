@@ -41,10 +41,10 @@ use super::SplitPolicy;
 use super::load::ShardLoad;
 use super::load_split::{Part, common_prefix_len, find_bucket_split, find_load_split};
 use super::planner::RangePlanner;
-use crate::gc::has_versions;
+use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
-use crate::leaseholder::commit::leaseholder_changed;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
+use crate::leaseholder::gc::has_versions;
 use crate::rpc::Span;
 use crate::shards::balance::AllocatorReport;
 use crate::shards::buckets::bucket_start;
@@ -245,7 +245,7 @@ impl ShardPolicy {
         let mut nodes = BTreeSet::from_iter(db.strong_locks.holder_nodes(db).await);
         // With only one shard, no lock is announced.
         let mut local = leaseholder.locks.list();
-        local.retain(|lock| db.is_strong_lock(&lock.key, lock.strength));
+        local.retain(|lock| db.config.is_strong_lock(&lock.key, lock.strength));
         nodes.extend(local.iter().map(|lock| lock.requester.node));
         let mut are_idle = !nodes.is_empty();
         for &node in &nodes {

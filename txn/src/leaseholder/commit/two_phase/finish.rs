@@ -22,17 +22,18 @@ use cairn_raft::{FaultPoint, injected, unless_injected};
 
 use super::{Outcome, PreparedGuards, PreparedTxn, PreparedWrites, Stage};
 use crate::leaseholder::Leaseholder;
+use crate::leaseholder::commit::commit_marker;
 use crate::leaseholder::commit::intent_effects::{point_resolution, record_effects, span_resolution};
 use crate::leaseholder::commit::record::{RecordStatus, TxnRecord};
 use crate::leaseholder::commit::with_intents::resolve_and_finish;
-use crate::leaseholder::commit::{TxnIdentity, commit_marker};
 use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::concurrency::latch::{LatchGuard, LatchSet};
 use crate::leaseholder::concurrency::lock_table::Requester;
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::leaseholder::intents::holder::IntentHolder;
 use crate::rpc::convert::{decode_seq_ranges, encode_seq_ranges, malformed};
 use crate::rpc::{ResolveTxn, TxnOutcome};
+use crate::state::commit::TxnIdentity;
+use crate::state::key_hash::KeyHash;
 use crate::{CancelToken, TxnError};
 
 /// Resolving a commit of at most this many keys runs as an inline task.

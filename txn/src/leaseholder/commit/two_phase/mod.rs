@@ -60,11 +60,11 @@ use tokio::sync::Notify;
 
 use super::record::TxnRecord;
 use super::with_intents::CommitCountGuards;
-use super::{KeyWrite, TxnIdentity};
 use crate::leaseholder::commands::lock::LockGuard;
 use crate::leaseholder::concurrency::latch::{LatchGuard, LatchSet};
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::intents::holder::IntentHolder;
+use crate::state::commit::{KeyWrite, TxnIdentity};
 
 /// What the caller knows about the outcome of a multi-shard commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -31,12 +31,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::{Outcome, PreparedTxn, Stage};
+use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::record::{RecordStatus, TxnRecord};
-use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
-use crate::leaseholder::concurrency::slot::KeyHash;
 use crate::rpc::convert::malformed;
 use crate::rpc::{QueryVotesRequest, RequestBody, ResponseBody, TxnOutcome};
+use crate::state::commit::TxnIdentity;
+use crate::state::key_hash::KeyHash;
 use crate::{CancelToken, TxnError};
 
 /// Delay between attempts while another leaseholder is unreachable.

@@ -1,10 +1,10 @@
-//! The options of a transaction, and the token that cancels its statements.
+//! The options of a transaction.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use cairn_kv::Timestamp;
+
+use crate::CancelToken;
 
 /// Options for [`crate::Db::begin`].
 #[derive(Clone, Default)]
@@ -43,40 +43,4 @@ pub enum Isolation {
     /// Equivalent to some serial order.
     #[default]
     Serializable,
-}
-
-/// Cancels the running statement from another task. Checked at every wait and for every scan chunk.
-#[derive(Clone, Default)]
-pub struct CancelToken {
-    flag: Arc<AtomicBool>,
-    notify: Arc<tokio::sync::Notify>,
-}
-
-impl CancelToken {
-    /// Cancels the statement, and wakes it if it is waiting.
-    pub fn cancel(&self) {
-        self.flag.store(true, std::sync::atomic::Ordering::SeqCst);
-        self.notify.notify_waiters();
-    }
-
-    /// Returns whether the token was canceled since the last [`CancelToken::reset`].
-    pub fn is_canceled(&self) -> bool {
-        self.flag.load(std::sync::atomic::Ordering::SeqCst)
-    }
-
-    /// Clears an earlier cancellation, for a new statement.
-    pub fn reset(&self) {
-        self.flag.store(false, std::sync::atomic::Ordering::SeqCst);
-    }
-
-    /// Completes when canceled.
-    pub async fn canceled(&self) {
-        loop {
-            let notified = self.notify.notified();
-            if self.is_canceled() {
-                return;
-            }
-            notified.await;
-        }
-    }
 }

@@ -4,6 +4,9 @@
 //! retries requests until they are answered or time out, and sends heartbeats. [`RemoteTxnHandle`]
 //! numbers the sequenced requests of one transaction.
 
+pub(crate) mod follower;
+pub(crate) mod open_txns;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -18,12 +21,11 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 
-use super::open_txns::{OpenTxns, SentRequest, survives_failure};
-use crate::gateway::follower::{self, LocalScan};
+use crate::client::follower::LocalScan;
+use crate::client::open_txns::{OpenTxns, SentRequest};
+use crate::error::{clock_too_far_ahead, commit_abandoned, leaseholder_changed, store_unavailable};
 use crate::leaseholder::catalog_version::CatalogVersion;
-use crate::leaseholder::commit::propose::{CANCEL_GRACE_PERIOD, commit_abandoned, store_unavailable};
-use crate::leaseholder::commit::{TxnIdentity, leaseholder_changed};
-use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::leaseholder::commit::propose::CANCEL_GRACE_PERIOD;
 use crate::leaseholder::lease::handover::{MAX_HANDOVER_BYTES, truncate};
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::rpc::inline_tasks::InlineSpawner;
@@ -32,10 +34,12 @@ use crate::rpc::{
     ListOpenTxnsRequest, LoadRequest, MAX_MESSAGE_BYTES, NodeId, NotLeaseholder, ObjectLocks,
     OpenTxnsResponse, Origin, QueryCommitRequest, Request, RequestBody, Response, ResponseBody, RpcClient,
     ScanRequest, ScanResponse, Span, TxnKey, TxnRef, WIRE_VERSION, WireCatalogVersion, WireTxnIdentity,
+    survives_failure,
 };
 use crate::shards::TaskSlot;
+use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
-use crate::{CancelToken, TxnError, UnavailableCause};
+use crate::{CancelToken, TxnError, UnavailableCause, unless_canceled};
 
 /// How long a failing request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -862,18 +866,6 @@ pub fn not_leaseholder_response(store: &Store, leaseholder: Option<NodeId>) -> B
         ..Response::default()
     };
     response.encode_to_vec().into()
-}
-
-/// Describes the clock reading `seen`, which `store` has rejected because it exceeds the maximum
-/// offset. `peer` is the source of the reading, if known.
-pub(crate) fn clock_too_far_ahead(store: &Store, seen: Timestamp, peer: Option<NodeId>) -> UnavailableCause {
-    let offset_micros = seen.micros().saturating_sub(store.env().clock.wall_micros());
-    UnavailableCause::ClockOffset {
-        node: store.identity().store,
-        peer,
-        offset_ms: offset_micros.div_ceil(1000),
-        max_offset_ms: store.max_offset().as_millis() as u64,
-    }
 }
 
 /// Background task that sends heartbeats while the gateway has open transactions or snapshots. They

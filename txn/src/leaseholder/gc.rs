@@ -21,15 +21,13 @@ use cairn_kv::version::{self, physical_end};
 use cairn_kv::{Timestamp, boxed, env};
 use cairn_raft::SplitReason;
 
-use crate::closed_timestamp::stop_commits_until;
-use crate::gateway::snapshots::MAX_REPORT_DELAY;
-use crate::leaseholder::commit::leaseholder_changed;
-use crate::leaseholder::commit::propose::store_unavailable;
-use crate::leaseholder::concurrency::admit::unless_canceled;
+use crate::error::{leaseholder_changed, store_unavailable};
+use crate::leaseholder::closed_timestamp::stop_commits_until;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::leaseholder::lease::lifecycle::next_tick;
+use crate::leaseholder::snapshot_registry::MAX_REPORT_DELAY;
 use crate::leaseholder::{Leaseholder, OwnWrites};
-use crate::{CancelToken, DbConfig, TxnError, UnavailableCause};
+use crate::{CancelToken, DbConfig, TxnError, UnavailableCause, unless_canceled};
 
 /// Minimum number of reclaimable SST bytes that justifies a compaction. A compaction rewrites the
 /// SST files at both ends of the span in full, up to 64 MiB each.

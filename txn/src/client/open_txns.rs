@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::leaseholder::lease::lifecycle::GATEWAY_TIMEOUT;
 use crate::rpc::{
     BatchedLock, GatewayId, ObjectLock, OpenLock, OpenTxn, ReleasedLock, Request, RequestBody, ResponseBody,
-    TxnRef, WireTxnIdentity,
+    TxnRef, WireTxnIdentity, survives_failure,
 };
 use crate::state::held_locks::HeldLocks;
 use crate::strength::StrengthSet;
@@ -188,13 +188,6 @@ impl SentRequest {
             _ => self.keys.iter().map(|key| lock(key, None)).collect(),
         }
     }
-}
-
-/// Returns whether the remote transaction survives a failure of its final request. After a failed
-/// commit, its locks are kept until the gateway ends it, because the gateway may not have received
-/// the error. A first request has no locks to keep.
-pub fn survives_failure(txn: TxnRef, is_commit: bool) -> bool {
-    is_commit && txn.request_seq > 1
 }
 
 /// Returns whether a transaction with these locks is small enough to be resumed.

@@ -2,7 +2,7 @@
 //!
 //! Closing a timestamp promises that nothing more will commit at or below it. A follower that has
 //! applied the log up to the accompanying index can then serve reads at that timestamp
-//! ([`crate::gateway::follower`]).
+//! ([`crate::client::follower`]).
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_kv::Timestamp;
 use cairn_raft::FaultPoint;
 
-use crate::leaseholder::commit::propose::store_unavailable;
+use crate::error::store_unavailable;
 use crate::leaseholder::lease::lifecycle::next_tick;
 use crate::leaseholder::{Leaseholder, OwnWrites};
 use crate::{CancelToken, TxnError};
