@@ -8,9 +8,6 @@
 //! `docs/contributing/adding-a-gate.md`.
 
 use std::fmt;
-use std::sync::atomic::Ordering;
-
-use crate::Db;
 
 pub type ClusterVersion = u32;
 
@@ -45,17 +42,5 @@ impl fmt::Display for VersionRange {
         } else {
             write!(f, "{} to {}", self.min, self.max)
         }
-    }
-}
-
-impl Db {
-    /// Returns the newest version that this node knows to be active. It never decreases.
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.cluster_version.load(Ordering::Relaxed)
-    }
-
-    /// Records that all nodes have durably accepted `version`.
-    pub fn activate_cluster_version(&self, version: ClusterVersion) {
-        self.cluster_version.fetch_max(version, Ordering::Relaxed);
     }
 }

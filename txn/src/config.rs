@@ -35,8 +35,8 @@ pub struct DbConfig {
     /// The span of object keys that identify catalog objects. Every shard keeps locks on these
     /// ([`crate::gateway::catalog`]).
     pub catalog_locks: Option<(Bytes, Bytes)>,
-    /// The span that stores the catalog. Commits to it change the [`crate::CatalogVersion`]. An empty end
-    /// key means no upper bound.
+    /// The span that stores the catalog. Commits to it change the [`crate::CatalogVersion`]. An
+    /// empty end key means no upper bound.
     pub catalog_span: Option<(Bytes, Bytes)>,
     /// The span whose commits gateways can wait for ([`crate::Db::wait_for_span_commit`]).
     pub subscribed_span: Option<(Bytes, Bytes)>,
@@ -63,11 +63,11 @@ pub struct DbConfig {
     /// microseconds. The default, 0, disables the queues ([`crate::gateway::contention_queue`]).
     pub contention_wait_micros: u64,
     /// The keys from this one on leave the first shard if the cluster has spare nodes
-    /// ([`crate::Db::set_has_spare_nodes`]).
+    /// ([`crate::Router::set_has_spare_nodes`]).
     pub user_data_start: Option<Bytes>,
     /// The first bytes of the keys that are distributed by hash, one for each bucket (default:
     /// none). They follow all other data and precede the object keys. See
-    /// [`crate::Db::spread_buckets`].
+    /// [`crate::Router::spread_buckets`].
     pub buckets: std::ops::Range<u8>,
     /// Policy for automatic splits and merges (default: disabled).
     pub sizing: Option<SplitPolicy>,

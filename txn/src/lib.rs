@@ -1,32 +1,35 @@
 //! The transaction layer: serializable key-value transactions over the replicated store. It knows
 //! nothing of SQL.
 //!
-//! The code has two halves:
+//! The modules form layers. Each may use only those below it:
 //!
-//! - The *gateway* ([`db`], [`txn`], [`gateway`]) runs on the node that the client is connected to.
-//!   It provides the transaction handle, buffers writes, tracks reads and coordinates the commit.
+//! - [`node`] assembles the layers, starts and stops leaseholders, and dispatches RPCs.
+//! - The *gateway* ([`txn`], [`gateway`]) runs on the node that the client is connected to. It
+//!   provides the transaction handle, buffers writes, tracks reads and coordinates the commit.
+//! - [`shards`] routes requests to shards, and splits and merges shards.
+//! - [`client`] sends requests to the leaseholder of one shard.
 //! - The *leaseholder* ([`leaseholder`]) runs on the node that holds a shard's lease. It owns the
 //!   latches, the lock table and the timestamp cache, and evaluates requests into effects that Raft
 //!   replicates.
+//! - [`rpc`] defines the protocol between gateways and leaseholders, and [`state`] the types that
+//!   both use.
 //!
 //! Suggested reading order: [`txn`] (the life of a transaction),
 //! [`leaseholder::concurrency::latch`] (how reads and writes are ordered), [`leaseholder::commit`],
-//! [`gateway::intents`] (large transactions) and [`leaseholder::gc`]. For clusters with several shards, continue
-//! with [`shards`], [`gateway::multi_shard`] and [`leaseholder::commit::two_phase`] (two-phase
-//! commit).
+//! [`gateway::intents`] (large transactions) and [`leaseholder::gc`]. For clusters with several
+//! shards, continue with [`shards`], [`gateway::multi_shard`] and
+//! [`leaseholder::commit::two_phase`] (two-phase commit).
 
 mod cancel;
 pub mod change_feed;
 mod client;
 pub mod cluster_version;
 mod config;
-pub mod db;
 mod error;
-pub mod fragment;
 pub mod gateway;
 pub mod history_pin;
 pub mod leaseholder;
-pub mod monitoring;
+mod node;
 mod proto;
 pub mod rpc;
 pub mod sequence;
@@ -41,12 +44,14 @@ pub use cairn_txn_types::{
 pub use cancel::{CancelToken, unless_canceled};
 pub use client::LOCK_CHECK_INTERVAL;
 pub use config::{DbConfig, TestingKnobs};
-pub use db::Db;
 pub use gateway::batch::locks::{ExpectedLock, LockKind};
 pub use gateway::commit::post_commit::PostCommit;
 pub use gateway::contention_queue::WritePredictor;
+pub use gateway::db::{BroadcastHandler, Db};
 pub use gateway::span_reader::SpanReader;
 pub use leaseholder::catalog_version::CatalogVersion;
+pub use leaseholder::commands::fragment;
+pub use shards::router::Router;
 pub use shards::sizing::SplitPolicy;
 pub use shards::sizing::load::ShardLoad;
 pub use state::options::{Isolation, TxnOptions};

@@ -12,22 +12,18 @@
 //! of 64-bit hashes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::ShardId;
-use cairn_raft::store::FIRST_SHARD;
 use futures_util::future::join_all;
 
-use crate::db::Target;
-use crate::error::leaseholder_changed;
-use crate::leaseholder::Leaseholder;
 use crate::leaseholder::lease::keys::coverage_of;
 use crate::rpc::convert::malformed;
-use crate::rpc::{NodeId, NodeRequest, NodeResponse, RequestBody, ResponseBody};
-use crate::{CancelToken, CatalogVersion, Db, LockEntry, TxnError, UnavailableCause, unless_canceled};
+use crate::rpc::{NodeRequest, NodeResponse, RequestBody, ResponseBody};
+use crate::shards::router::Target;
+use crate::{CancelToken, CatalogVersion, Db, TxnError, UnavailableCause, unless_canceled};
 
 /// The delay between attempts grows by this much, from zero to [`MAX_BACKOFF`].
 const BACKOFF_STEP: Duration = Duration::from_millis(5);
@@ -118,35 +114,5 @@ impl Db {
                 }
             }
         }
-    }
-}
-
-impl Leaseholder {
-    /// Executes a request of `gateway` on behalf of all leaseholders on this node.
-    pub(crate) async fn serve_for_node(
-        &self,
-        gateway: NodeId,
-        request: &NodeRequest,
-        cancel: &CancelToken,
-    ) -> Result<NodeResponse, TxnError> {
-        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
-        let strong_locks: Vec<LockEntry> = request.strong_locks.clone().into();
-        db.strong_locks.add(&strong_locks);
-        // List them first: a lease that starts later may follow commits above the timestamp.
-        let (all, mut conflicting_shards) = (db.local_leaseholders(), Vec::new());
-        // The first shard counts a catalog commit when it prepares it, and holds the strong locks.
-        for other in all.iter().filter(|other| other.shard_id != FIRST_SHARD) {
-            if request.increments_version {
-                other.catalog_commits.count_notification(gateway);
-            }
-            if strong_locks.iter().any(|lock| other.has_conflicting_holder(lock)) {
-                conflicting_shards.push(other.shard_id);
-            }
-        }
-        let ts = self.get_timestamp().await?;
-        self.confirm_read(ts, cancel).await?;
-        let is_valid = |other: &&Arc<Leaseholder>| self.store.can_serve(other.shard_id, other.lease, ts);
-        let coverage = all.iter().filter(is_valid).map(|other| other.coverage).fold(0, u64::wrapping_add);
-        Ok(NodeResponse { node: self.store.identity().store, ts: ts.0, coverage, conflicting_shards })
     }
 }

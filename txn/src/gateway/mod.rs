@@ -1,9 +1,11 @@
 //! The gateway side of a transaction: how it reads, commits and sends requests to leaseholders. Its
 //! buffered writes, read set and held locks are in [`crate::state`].
 //!
+//! - [`db`]: the state that a node's transactions share
 //! - [`read`]: point reads and scans, merged with the transaction's own writes
 //! - [`batch`]: one request per shard for the reads and locks of many rows
 //! - [`span_reader`]: parallel scans of large spans
+//! - [`fragment`]: scans that a remote leaseholder filters and aggregates
 //! - [`references`]: existence checks for foreign keys
 //! - [`read_leases`]: copies of lookup tables
 //! - [`intents`]: transactions too large for one Raft command
@@ -23,8 +25,10 @@ pub(crate) mod catalog;
 pub mod commit;
 pub mod contention_queue;
 pub(crate) mod counters;
+pub(crate) mod db;
 pub(crate) mod deadlock;
 pub mod disk_full;
+mod fragment;
 pub mod intents;
 pub(crate) mod moves;
 pub(crate) mod multi_shard;
@@ -34,4 +38,3 @@ pub(crate) mod read_leases;
 pub(crate) mod references;
 pub(crate) mod snapshots;
 pub mod span_reader;
-pub(crate) mod strong_lock_holders;

@@ -104,7 +104,7 @@ impl OpenTxnIds {
 impl Db {
     /// Returns the cluster-wide name of this gateway's transaction `id`.
     pub(crate) fn txn_key(&self, id: u64) -> TxnKey {
-        TxnKey { node: self.node, epoch: self.epoch, id }
+        self.node_state.txn_key(id)
     }
 
     /// Returns those of `txns` that are open at this gateway.

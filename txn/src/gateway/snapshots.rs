@@ -24,7 +24,7 @@ pub async fn report_long_snapshots(db: Weak<Db>) {
         let Some(runtime) = db.upgrade().map(|db| db.store().env().runtime.clone()) else { return };
         runtime.sleep(LONG_SNAPSHOT_AGE).await;
         let Some(db) = db.upgrade() else { return };
-        let (shards, leaseholders) = (db.shards(), db.recent_leaseholders());
+        let (shards, leaseholders) = (db.shards(), db.node_state.recent_leaseholders());
         let remote = shards.iter().map(|shard| &shard.client.snapshots);
         // With one shard, only the pins at former leaseholders are unknown to the current one.
         let local =

@@ -9,6 +9,7 @@
 //! ensures this.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -84,11 +85,11 @@ async fn raise_due(
 /// Raises the thresholds if the shard has something to collect. The GC
 /// threshold does not pass the oldest open snapshot. Returns the thresholds reached.
 async fn raise(leaseholder: &Arc<Leaseholder>, target: Thresholds) -> Result<Thresholds, TxnError> {
-    let gc = if target.gc.is_zero() || leaseholder.db.upgrade().is_some_and(|db| db.is_gc_paused()) {
+    let gc = if target.gc.is_zero() || leaseholder.node.is_gc_paused.load(Ordering::Relaxed) {
         Timestamp::ZERO
     } else {
-        let db = leaseholder.db.upgrade().ok_or_else(|| leaseholder.lease_ended())?;
-        let allowed = crate::history_pin::max_gc_threshold(db).await?;
+        let gateway = leaseholder.local_gateway.upgrade().ok_or_else(|| leaseholder.lease_ended())?;
+        let allowed = gateway.max_gc_threshold().await?;
         leaseholder.snapshots.raise_gc_threshold(target.gc.min(allowed))
     };
     leaseholder.raise_gc_threshold(gc);

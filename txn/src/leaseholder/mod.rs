@@ -12,6 +12,7 @@
 //! - [`read_leases`]: promises to other nodes that a lookup table will not change
 //! - [`catalog_version`]: the counter of catalog changes
 //! - [`serve`], [`remote_txn`]: requests from other nodes' gateways
+//! - [`node`]: the state shared by a node's leaseholders, and their access to the layers above
 //!
 //! The local gateway calls these functions directly; other gateways use RPCs ([`crate::rpc`]).
 //! There is one [`Leaseholder`] per shard and lease. Its state is organized by user key, regardless
@@ -25,6 +26,8 @@ pub mod concurrency;
 pub mod gc;
 pub mod intents;
 pub mod lease;
+pub mod lock_waits;
+pub(crate) mod node;
 pub(crate) mod read_leases;
 pub mod remote_txn;
 pub mod serve;
@@ -45,11 +48,12 @@ use self::catalog_version::CatalogCommitCounter;
 use self::remote_txn::GatewayRegistry;
 use self::snapshot_registry::SnapshotRegistry;
 use self::strong_locks::WeakLockGate;
+use crate::error::leaseholder_changed;
 use crate::leaseholder::gc::CompactionTracker;
-use crate::rpc::inline_tasks::InlineSpawner;
+use crate::leaseholder::node::{LocalGateway, NodeState, Routing};
 use crate::shards::remote_sizes::SizeReport;
 use crate::shards::sizing::load::LoadSampler;
-use crate::{CancelToken, Db, TestingKnobs, TxnError, UnavailableCause};
+use crate::{CancelToken, TestingKnobs, TxnError, UnavailableCause};
 use commands::sequences::Sequences;
 use commands::subscription::SpanSubscription;
 use commit::two_phase::PreparedTxns;
@@ -96,8 +100,6 @@ pub struct Leaseholder {
     cleanup_batch: Mutex<CleanupBatch>,
     /// Resolve requests waiting to be sent to other shards, for commits anchored here.
     resolve_queue: ResolveQueue,
-    /// Runs cleanup after a commit has been acknowledged.
-    inline_tasks: InlineSpawner,
     /// Injected bugs.
     pub faults: TestingKnobs,
     pub(crate) shard_id: ShardId,
@@ -125,8 +127,9 @@ pub struct Leaseholder {
     /// A shard on other nodes that this one is to be merged into, and the monotonic time of the
     /// last such request.
     pub(crate) merge_target: Mutex<Option<(ShardId, u64)>>,
-    /// Used to reach the leaseholders of other shards.
-    pub(crate) db: Weak<Db>,
+    node: Arc<NodeState>,
+    routing: Weak<dyn Routing>,
+    local_gateway: Weak<dyn LocalGateway>,
     /// Canceled when the lease ends.
     ended: CancelToken,
     /// Counts commits to the catalog.
@@ -142,7 +145,6 @@ pub struct Leaseholder {
     /// Remote gateways and their transactions.
     pub gateways: GatewayRegistry,
     sequences: Sequences,
-    next_owner: Arc<AtomicU64>,
 }
 
 /// The requesting transaction's own latches and intents, which must not block it.
@@ -156,8 +158,15 @@ pub struct OwnWrites<'a> {
 
 impl Leaseholder {
     /// Creates the state for a shard under `lease`.
-    pub fn new(db: &Arc<Db>, shard_id: ShardId, lease: Lease) -> Leaseholder {
-        let (store, config) = (Arc::clone(db.store()), &db.config);
+    pub(crate) fn new(
+        store: Arc<Store>,
+        node: &Arc<NodeState>,
+        routing: Weak<dyn Routing>,
+        local_gateway: Weak<dyn LocalGateway>,
+        shard_id: ShardId,
+        lease: Lease,
+    ) -> Leaseholder {
+        let config = &node.config;
         let ranges = store.ranges();
         let keys = ShardKeys::of(&ranges, shard_id, config);
         let since = ranges.get(shard_id).map(|range| range.reassigned_at);
@@ -177,13 +186,12 @@ impl Leaseholder {
             cache: TimestampCache::new(Arc::clone(&slots), floor),
             last_writes: LastWrites::new(floor),
             committers: RecentCommitters::default(),
-            inline_tasks: db.first_shard.client.inline_tasks.clone(),
             load_sampler: LoadSampler::default(),
             size_report: Mutex::default(),
             tombstone_spans,
             latches: Arc::new(Latches::new(Arc::clone(&slots), invalidated)),
             locks: LockTable::new(config.object_keys_start.clone()),
-            weak_lock_gate: WeakLockGate::new(db, shard_id),
+            weak_lock_gate: WeakLockGate::new(node, shard_id),
             intent_holders: IntentHolders::default(),
             snapshots: SnapshotRegistry::new(thresholds.gc),
             resolve_lag: Duration::from_micros(config.resolve_lag_micros),
@@ -203,7 +211,9 @@ impl Leaseholder {
             existence_lock_prefix: config.existence_lock_prefix,
             range_move_lock: tokio::sync::Mutex::default(),
             merge_target: Mutex::default(),
-            db: Arc::downgrade(db),
+            node: Arc::clone(node),
+            routing,
+            local_gateway,
             ended: CancelToken::default(),
             catalog_commits: CatalogCommitCounter::new(
                 config.catalog_span.clone(),
@@ -217,7 +227,6 @@ impl Leaseholder {
             compactions: Mutex::default(),
             gateways: GatewayRegistry::default(),
             sequences: Sequences::new(store.env().clock.monotonic_nanos()),
-            next_owner: Arc::clone(&db.next_id),
             slots,
             store,
         }
@@ -233,10 +242,20 @@ impl Leaseholder {
         &**self.store.engine()
     }
 
+    /// Returns the access to other shards and nodes. Fails if the node has stopped.
+    fn routing(&self) -> Result<Arc<dyn Routing>, TxnError> {
+        self.routing.upgrade().ok_or_else(leaseholder_changed)
+    }
+
+    /// Returns whether the node has stopped, after which no request to another shard can succeed.
+    fn has_node_stopped(&self) -> bool {
+        self.routing.strong_count() == 0
+    }
+
     /// Allocates a lock table identity for a transaction of any gateway.
     #[inline]
     pub fn new_owner(&self) -> LockOwner {
-        self.next_owner.fetch_add(1, Ordering::SeqCst)
+        self.node.next_id.fetch_add(1, Ordering::SeqCst)
     }
 
     /// Fails if `read_ts` is below the GC threshold. Call this after opening the iterators

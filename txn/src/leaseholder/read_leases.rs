@@ -27,9 +27,10 @@ use parking_lot::Mutex;
 use super::serve::RowCollector;
 use super::{Leaseholder, OwnWrites};
 use crate::error::leaseholder_changed;
+use crate::leaseholder::node::Routing;
 use crate::rpc::{NodeId, ReadLeaseGrant, ReadLeaseIds, RequestBody, ResponseBody, Span};
 use crate::state::commit::KeyWrite;
-use crate::{CancelToken, Db, LockStrength, TxnError};
+use crate::{CancelToken, LockStrength, TxnError};
 
 /// A span is leased only if it has at most this many rows, and they fit in one response (1 MiB).
 const MAX_ROWS: u32 = 20_000;
@@ -206,15 +207,17 @@ impl Leaseholder {
     /// round trip, or up to 500 ms if a holder is down.
     #[boxed]
     pub(crate) async fn recall_read_lease(&self, start: Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
-        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
+        let routing = self.routing()?;
         let _guard = self.while_leased(cancel, self.read_leases.one_recall_at_a_time.lock()).await?;
         let found = self.read_leases.state.lock().spans.get_mut(&start).map(|leased| {
             leased.is_recalled = true;
             (leased.id, leased.end.clone(), leased.holders.clone())
         });
         let Some((id, end, holders)) = found else { return Ok(()) };
-        let recalls: Vec<_> =
-            holders.into_iter().map(|(node, until)| self.recall_from(&db, node, &start, until)).collect();
+        let recalls: Vec<_> = holders
+            .into_iter()
+            .map(|(node, until)| self.recall_from(&*routing, node, &start, until))
+            .collect();
         for read_upto in self.while_leased(cancel, join_all(recalls)).await? {
             self.record_span(&start, &end, read_upto?);
         }
@@ -230,7 +233,7 @@ impl Leaseholder {
     /// Ends one holder's lease, and returns a timestamp at or above all its uses.
     async fn recall_from(
         &self,
-        db: &Db,
+        routing: &dyn Routing,
         node: NodeId,
         start: &Bytes,
         until: Timestamp,
@@ -241,13 +244,16 @@ impl Leaseholder {
         let timeout = self.time_until_expiry(until).max(EXPIRED_HOLDER_TIMEOUT + self.store.round_trip(node));
         let response = tokio::select! {
             biased;
-            response = db.first_shard.client.call_node(node, RequestBody::RecallReadLease(start.clone())) => response,
+            response = routing.send_to_node(node, RequestBody::RecallReadLease(start.clone())) => response,
             () = self.store.env().runtime.sleep(timeout) => None,
         };
         if let Some(ResponseBody::ReadLeaseReturned(returned)) = response {
-            let this =
-                db.recent_leaseholders().into_iter().find(|other| std::ptr::eq(Arc::as_ptr(other), self));
-            this.ok_or_else(leaseholder_changed)?.reserve_shared_locks(db, returned.locks)?;
+            let this = self
+                .node
+                .recent_leaseholders()
+                .into_iter()
+                .find(|other| std::ptr::eq(Arc::as_ptr(other), self));
+            this.ok_or_else(leaseholder_changed)?.reserve_shared_locks(returned.locks)?;
             if returned.used_upto != 0 {
                 let used_upto = Timestamp(returned.used_upto).min(until);
                 return self.advance_clock(used_upto, Some(node)).await.map(|()| used_upto);

@@ -29,6 +29,7 @@ use super::intents::holder::{IntentHolder, WaitCondition};
 use super::remote_txn::{RemoteTxn, RemoteTxnState, RequestAdmission, TxnLookup};
 use super::{Leaseholder, OwnWrites, gc};
 use crate::error::{clock_too_far_ahead, leaseholder_changed, store_unavailable};
+use crate::leaseholder::node::ShardChange;
 use crate::rpc::convert::{decode_block_rows, decode_reads, decode_seq_ranges, decode_writes, malformed};
 use crate::rpc::{
     self, AppliedEntry, Done, GatewayId, GetResponse, GetResult, KeyValue, LockResponse,
@@ -279,7 +280,7 @@ impl Leaseholder {
                 return Ok(ResponseBody::ReadLeasesRenewed(self.renew_read_leases(gateway.node, asked)));
             }
             RequestBody::ListLocks(_) => return Ok(ResponseBody::Locks(self.locks.list().into())),
-            RequestBody::Merge(merge) => return self.merge(&merge.key).await.map(|()| DONE),
+            RequestBody::Merge(merge) => return self.handle_change(ShardChange::MergeRange(merge.key)).await,
             RequestBody::QueryCommit(find) if find.lease >= self.lease.sequence => {
                 return Ok(self.not_leaseholder(false));
             }
@@ -306,9 +307,15 @@ impl Leaseholder {
             RequestBody::SplitWithNewShard(split) => {
                 return self.split_with_new_shard(&split.key).await.map(|()| DONE);
             }
-            RequestBody::SplitOffBuckets(at) => return self.split_off_buckets(&at.key).await.map(|()| DONE),
-            RequestBody::MergeInto(target) => return self.merge_into(target).await.map(|()| DONE),
-            RequestBody::TransferLease(to) => return self.transfer_lease(to).await.map(|()| DONE),
+            RequestBody::SplitOffBuckets(at) => {
+                return self.handle_change(ShardChange::SplitOffBuckets(at.key)).await;
+            }
+            RequestBody::MergeInto(target) => {
+                return self.handle_change(ShardChange::MergeInto(target)).await;
+            }
+            RequestBody::TransferLease(to) => {
+                return self.handle_change(ShardChange::TransferLease(to)).await;
+            }
             RequestBody::ClearSpan(rpc::ClearSpanRequest { span, dropped_at }) => {
                 return gc::clear(self, &[(span.start, span.end)], Timestamp(dropped_at))
                     .await
@@ -331,6 +338,10 @@ impl Leaseholder {
         }?;
         self.check_catalog_version(gateway.node, expected_catalog)?;
         Ok(body_out)
+    }
+
+    async fn handle_change(&self, change: ShardChange) -> Result<ResponseBody, TxnError> {
+        self.routing()?.change_shard(self, change).await.map(|()| DONE)
     }
 
     /// Processes the heartbeat fields of a request. Returns false if its gateway has been expired.
@@ -1062,7 +1073,7 @@ impl Leaseholder {
                     leaseholder.clean_up_remote_txn(&remote_txn, state).await;
                 }
             };
-            self.inline_tasks.spawn("end remote transaction", Box::pin(task));
+            self.node.inline_tasks.spawn("end remote transaction", Box::pin(task));
         }
     }
 

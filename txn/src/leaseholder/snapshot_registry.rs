@@ -8,8 +8,8 @@ use std::time::Duration;
 use cairn_kv::Timestamp;
 use parking_lot::Mutex;
 
-/// How long a leaseholder may be unaware of a snapshot used at another shard: twice the age at which
-/// a gateway reports it ([`crate::gateway::snapshots`]), plus a margin for clock offset and a
+/// How long a leaseholder may be unaware of a snapshot used at another shard: twice the age at
+/// which a gateway reports it ([`crate::gateway::snapshots`]), plus a margin for clock offset and a
 /// resent heartbeat.
 pub const MAX_REPORT_DELAY: Duration = Duration::from_secs(1);
 

@@ -17,8 +17,8 @@
 //! A blocked request is in no queue, so a later strong lock can overtake it. It then waits as a
 //! holder in its lock table, where all further strong locks queue behind it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,19 +32,16 @@ use super::Leaseholder;
 use super::commands::lock::WaitPolicy;
 use super::concurrency::lock_table::{LockOwner, LockTable, Requester};
 use crate::config::overlaps_span;
-use crate::error::leaseholder_changed;
+use crate::leaseholder::node::{NodeState, Routing};
 use crate::rpc::convert::malformed;
 use crate::rpc::{NodeId, RequestBody, ResponseBody};
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::{CancelToken, Db, LockEntry, LockStrength, TxnError};
+use crate::{CancelToken, LockEntry, LockStrength, TxnError};
 
 /// A blocked request refreshes the list at intervals that grow between these bounds.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// How often a list that is not empty is refreshed even if no request waits.
-const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a refresh waits for a committing holder to release its lock, plus 2 round trips.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(50);
@@ -89,9 +86,9 @@ impl StrongLocks {
 
     /// Returns the nodes of the transactions that hold announced locks. After a failed refresh,
     /// they may have released them.
-    pub(crate) async fn holder_nodes(&self, db: &Db) -> Vec<NodeId> {
+    pub(crate) async fn holder_nodes(&self, routing: &dyn Routing) -> Vec<NodeId> {
         let is_empty = self.listed.read().is_empty();
-        if !is_empty && let Err(error) = self.refresh(db, 0).await {
+        if !is_empty && let Err(error) = self.refresh(routing, 0).await {
             tracing::debug!(%error, "failed to refresh the list of strong locks");
         }
         self.listed.read().iter().map(|(lock, _)| lock.requester.node).collect()
@@ -110,16 +107,15 @@ impl StrongLocks {
 
     /// Returns once a refresh has succeeded that began after this call. `awaited` is the node of a
     /// holder that blocks the caller, or zero.
-    async fn refresh(&self, db: &Db, awaited: NodeId) -> Result<(), TxnError> {
+    async fn refresh(&self, routing: &dyn Routing, awaited: NodeId) -> Result<(), TxnError> {
         let called_at = self.tick();
         let _guard = self.refreshing.lock().await;
         if self.refreshed_at.load(Ordering::SeqCst) > called_at {
             return Ok(());
         }
         let (began_at, request) = (self.tick(), RequestBody::ListStrongLocks(awaited));
-        let reply =
-            db.first_shard.client.send_idempotent(None, request, None, &CancelToken::default()).await?;
-        let ResponseBody::Locks(held) = reply.body else { return Err(malformed()) };
+        let response = routing.send_to_shard(FIRST_SHARD, request).await?;
+        let ResponseBody::Locks(held) = response else { return Err(malformed()) };
         let mut listed = self.listed.write();
         listed.retain(|(_, at)| *at > began_at);
         listed.extend(Vec::<LockEntry>::from(held).into_iter().map(|lock| (lock, began_at)));
@@ -130,12 +126,12 @@ impl StrongLocks {
 
 impl WeakLockGate {
     /// Returns the gate for a new leaseholder, or `None` if it needs none.
-    pub(super) fn new(db: &Db, shard_id: ShardId) -> Option<WeakLockGate> {
-        let catalog_locks = db.config.catalog_locks.clone().filter(|_| shard_id != FIRST_SHARD)?;
+    pub(super) fn new(node: &NodeState, shard_id: ShardId) -> Option<WeakLockGate> {
+        let catalog_locks = node.config.catalog_locks.clone().filter(|_| shard_id != FIRST_SHARD)?;
         Some(WeakLockGate {
-            strong: Arc::clone(&db.strong_locks),
+            strong: Arc::clone(&node.strong_locks),
             catalog_locks,
-            started_at: db.strong_locks.tick(),
+            started_at: node.strong_locks.tick(),
         })
     }
 
@@ -159,10 +155,9 @@ impl Leaseholder {
         {
             self.fence_gateway(gateway).await?;
         }
-        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
         let held = || {
             let mut locks = self.locks.list();
-            locks.retain(|lock| lock.granted && db.config.is_strong_lock(&lock.key, lock.strength));
+            locks.retain(|lock| lock.granted && self.node.config.is_strong_lock(&lock.key, lock.strength));
             locks
         };
         // A holder may have acknowledged its commit already, so NOWAIT must not fail on it.
@@ -205,12 +200,12 @@ impl Leaseholder {
         wait_policy: WaitPolicy<'a>,
     ) -> BoxFuture<'a, Result<(), TxnError>> {
         Box::pin(async move {
-            let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
+            let (routing, strong) = (self.routing()?, &self.node.strong_locks);
             let (env, _guard) = (self.store.env(), ExternalWaitGuard(&self.locks, request.requester.owner));
             let (start, mut pause, mut awaited) = (env.clock.monotonic_nanos(), MIN_POLL_INTERVAL, 0);
             let mut first_owners = None;
             loop {
-                self.while_leased(wait_policy.cancel, db.strong_locks.refresh(&db, awaited)).await??;
+                self.while_leased(wait_policy.cancel, strong.refresh(&*routing, awaited)).await??;
                 let mut entries = self.strong_blockers(request, before);
                 let Some(blocker) = entries.first() else { return Ok(()) };
                 awaited = blocker.requester.node;
@@ -220,7 +215,7 @@ impl Leaseholder {
                 if left.is_zero() {
                     return Err(TxnError::LockTimeout);
                 }
-                let owners = db.strong_locks.owners_of(&request.key);
+                let owners = strong.owners_of(&request.key);
                 let first = first_owners.get_or_insert_with(|| owners.clone());
                 if owners.iter().any(|owner| !first.contains(owner)) {
                     self.wait_as_holder(request, before, &entries);
@@ -281,17 +276,6 @@ impl Leaseholder {
 impl Drop for ExternalWaitGuard<'_> {
     fn drop(&mut self) {
         self.0.set_external_wait(self.1, Vec::new());
-    }
-}
-
-/// Background task of a node in a multi-shard cluster. Ends when the [`Db`] is dropped.
-#[boxed]
-pub(crate) async fn forget_released_locks(db: Weak<Db>) {
-    while let Some(db) = db.upgrade() {
-        db.strong_locks.holder_nodes(&db).await;
-        let pause = db.store().env().runtime.sleep(CLEANUP_INTERVAL);
-        drop(db);
-        pause.await;
     }
 }
 

@@ -39,7 +39,6 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::inline_tasks::{InlineSpawner, InlineTaskQueue};
 use super::{CallError, NodeId, Reads, Request, RequestBody, RpcClient};
-use crate::Db;
 use crate::proto::{Frame, FrameKind};
 
 /// Minimum interval between probes for a call, in addition to the round-trip time.
@@ -113,7 +112,20 @@ pub struct RpcEndpoint {
     served: Mutex<ServedCalls>,
     /// Responses waiting to be piggybacked, by destination.
     piggybacked: Mutex<BTreeMap<NodeId, Vec<Frame>>>,
-    server: OnceLock<Weak<Db>>,
+    server: OnceLock<Weak<dyn RpcServer>>,
+}
+
+/// The node that executes incoming calls.
+pub(crate) trait RpcServer: Send + Sync {
+    /// Returns the future that executes `request` and encodes the response. It decodes the request
+    /// unless that is given as `decoded`.
+    fn execute(self: Arc<Self>, request: Bytes, decoded: Option<Request>) -> BoxFuture<'static, Bytes>;
+
+    /// Records that the gateway of `node` is alive, because it is still waiting for a response.
+    fn record_gateway_activity(&self, node: NodeId);
+
+    /// Returns the estimated round-trip time to `node`.
+    fn round_trip(&self, node: NodeId) -> Duration;
 }
 
 /// An outgoing call that awaits its response.
@@ -150,7 +162,7 @@ impl RpcEndpoint {
     }
 
     /// Starts dispatching incoming calls to `server`, and running inline tasks.
-    pub(crate) fn serve(self: &Arc<RpcEndpoint>, server: Weak<Db>, inline_queue: InlineTaskQueue) {
+    pub(crate) fn serve(self: &Arc<RpcEndpoint>, server: Weak<dyn RpcServer>, inline_queue: InlineTaskQueue) {
         self.server.set(server).expect("it is set once");
         let (env, calls) = (self.env.clone(), Arc::downgrade(self));
         self.env.runtime.spawn_dedicated("calls", Box::pin(receive(env, calls, inline_queue)));
@@ -177,7 +189,7 @@ impl RpcEndpoint {
         let server = self.server();
         let mut all = self.waiting.lock();
         for (call, waiting) in all.iter_mut() {
-            let round_trip = server.as_ref().map_or(Duration::ZERO, |db| db.store().round_trip(waiting.node));
+            let round_trip = server.as_ref().map_or(Duration::ZERO, |server| server.round_trip(waiting.node));
             if now < waiting.probed_nanos + (PROBE_INTERVAL + round_trip).as_nanos() as u64 {
                 continue;
             }
@@ -213,7 +225,7 @@ impl RpcEndpoint {
         self.send(to, response);
     }
 
-    fn server(&self) -> Option<Arc<Db>> {
+    fn server(&self) -> Option<Arc<dyn RpcServer>> {
         self.server.get().and_then(Weak::upgrade)
     }
 
@@ -380,7 +392,7 @@ async fn receive(env: Env, calls: Weak<RpcEndpoint>, mut inline_queue: InlineTas
 
 /// Returns the future that computes the response, and where to run it. A large request is decoded
 /// only inside that future.
-fn prepare_request(server: Arc<Db>, request: Bytes) -> (BoxFuture<'static, Bytes>, ExecutionMode) {
+fn prepare_request(server: Arc<dyn RpcServer>, request: Bytes) -> (BoxFuture<'static, Bytes>, ExecutionMode) {
     let small = (request.len() <= MAX_CHEAP_BYTES).then(|| Request::decode(request.clone()).ok()).flatten();
     let mode = match &small {
         Some(Request { body: Some(RequestBody::End(end)), .. }) if end.is_unawaited => {
@@ -389,8 +401,7 @@ fn prepare_request(server: Arc<Db>, request: Bytes) -> (BoxFuture<'static, Bytes
         Some(request) if is_cheap(request) => ExecutionMode::Inline,
         _ => ExecutionMode::Worker,
     };
-    let response = async move { server.serve_decoded(small.or_else(|| Request::decode(request).ok())).await };
-    (Box::pin(response), mode)
+    (server.execute(request, small), mode)
 }
 
 /// Returns whether a small request needs CPU time for only a few keys, however long it waits. A

@@ -9,7 +9,7 @@
 //! nodes, [`endpoint`]). The other side ([`crate::leaseholder::serve`]) decodes it, calls the same
 //! function and responds.
 //!
-//! A leaseholder exists while its store holds the lease ([`crate::leaseholder::lease::lifecycle`]).
+//! A leaseholder exists while its store holds the lease ([`crate::node::leases`]).
 //! A transaction that began at a local leaseholder fails when that lease ends. One that uses RPCs
 //! follows the lease, even back to its own node.
 //!

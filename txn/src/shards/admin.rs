@@ -26,12 +26,12 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_raft::{ProposeError, ShardId, SplitReason};
 
-use crate::db::Target;
 use crate::error::{leaseholder_changed, store_unavailable};
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::lease::gate::Move;
 use crate::rpc::{NodeId, RequestBody, SplitAt};
-use crate::{CancelToken, Db, LockEntry, TxnError, UnavailableCause, unless_canceled};
+use crate::shards::router::{Router, Target};
+use crate::{CancelToken, LockEntry, TxnError, UnavailableCause, unless_canceled};
 
 /// How long to retry transient failures: a lease transfer in progress, a lagging replica, or a
 /// large transaction.
@@ -42,7 +42,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Db {
+impl Router {
     /// Creates a shard that starts at `at`. It ends at `end`, or at an earlier manual split point
     /// or shard boundary. Keys after that stay in their current shard.
     #[boxed]
@@ -142,7 +142,7 @@ impl Db {
     /// Calls [`Leaseholder::merge_into`] at the leaseholder of `source`.
     async fn request_merge(&self, source: ShardId, target: ShardId) -> Result<(), TxnError> {
         match self.shard(source).target() {
-            Target::Local(leaseholder) => leaseholder.merge_into(target).await,
+            Target::Local(leaseholder) => leaseholder.merge_into(self, target).await,
             Target::Remote(link) => link
                 .send_idempotent(None, RequestBody::MergeInto(target), None, &CancelToken::default())
                 .await
@@ -249,14 +249,14 @@ impl Db {
     }
 
     /// Returns whether a transaction of this node holds a strong table lock. It may be bulk loading
-    /// keys that only a local leaseholder can check ([`Db::load`]), so optional transfers of this
-    /// node's leases should wait.
+    /// keys that only a local leaseholder can check ([`crate::Db::load`]), so optional transfers of
+    /// this node's leases should wait.
     pub async fn is_changing_schema(&self) -> bool {
         let is_own = |lock: &LockEntry| {
             lock.requester.node == self.node && self.config.is_strong_lock(&lock.key, lock.strength)
         };
         self.first_shard.leaseholder().is_some_and(|first| first.locks.list().iter().any(is_own))
-            || self.strong_locks.holder_nodes(self).await.contains(&self.node)
+            || self.node_state.strong_locks.holder_nodes(self).await.contains(&self.node)
     }
 
     /// For a shard led by this node, returns the shard that it will be merged into once both have
@@ -335,7 +335,7 @@ impl Leaseholder {
     /// 3. Merge.
     ///
     /// If `target` is this shard, only keeps its replicas in place for such a merge.
-    pub(crate) async fn merge_into(&self, target: ShardId) -> Result<(), TxnError> {
+    pub(crate) async fn merge_into(&self, router: &Router, target: ShardId) -> Result<(), TxnError> {
         let lease = self.lease()?;
         if target == self.shard_id {
             self.pin_for_merge();
@@ -344,7 +344,7 @@ impl Leaseholder {
         let known = self.store.cached_ranges();
         let members = |shard_id: ShardId| known.get(shard_id).map(|range| range.members());
         if members(self.shard_id) != members(target) {
-            self.request_colocation(target).await?;
+            self.request_colocation(router, target).await?;
             return Err(TxnError::Unavailable(UnavailableCause::ReplicasNotColocated {
                 shard: self.shard_id,
                 target,
@@ -355,19 +355,22 @@ impl Leaseholder {
             return self.transfer_lease(node).await;
         }
         // The merge ends the target's lease too.
-        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
-        let absorbing = db.shard(target).leaseholder().ok_or_else(leaseholder_changed)?;
+        let absorbing = router.shard(target).leaseholder().ok_or_else(leaseholder_changed)?;
         let _gates = absorbing.prepare_move(Move::Transfer).await?;
         self.move_keys_out(self.store.merge_shards(self.shard_id, lease, target)).await
     }
 
     /// Asks the replica allocator, for a limited time, to keep this shard on the same nodes as the
-    /// given one ([`Db::pending_merge_target`]).
-    pub(crate) async fn request_colocation(&self, shard_id: ShardId) -> Result<(), TxnError> {
+    /// given one ([`Router::pending_merge_target`]).
+    pub(crate) async fn request_colocation(
+        &self,
+        router: &Router,
+        shard_id: ShardId,
+    ) -> Result<(), TxnError> {
         *self.merge_target.lock() = Some((shard_id, self.store.env().clock.monotonic_nanos()));
         // Pin the destination as well. Otherwise the arriving replicas would make the allocator
         // move it to other nodes, and this shard would chase it forever.
-        let destination = self.db.upgrade().ok_or_else(leaseholder_changed)?.shard(shard_id);
+        let destination = router.shard(shard_id);
         match destination.target() {
             Target::Local(leaseholder) => leaseholder.pin_for_merge(),
             Target::Remote(link) => {

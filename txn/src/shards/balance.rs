@@ -14,9 +14,10 @@ use cairn_raft::SplitReason;
 use futures_util::future::join_all;
 
 use crate::rpc::NodeId;
-use crate::{CancelToken, Db, TxnError, UnavailableCause, unless_canceled};
+use crate::shards::router::Router;
+use crate::{CancelToken, TxnError, UnavailableCause, unless_canceled};
 
-/// [`Db::wait_for_balance`] fails if no replica has been copied for this long.
+/// [`Router::wait_for_balance`] fails if no replica has been copied for this long.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,7 +31,7 @@ pub(crate) struct AllocatorReport {
     pub(super) settled_placement: Option<u64>,
 }
 
-impl Db {
+impl Router {
     /// Sets whether the cluster has more usable nodes than a shard has replicas. Shards are split
     /// by size and load only then.
     pub fn set_has_spare_nodes(&self, has_spare_nodes: bool) {
@@ -58,12 +59,12 @@ impl Db {
         hasher.finish()
     }
 
-    /// Sets the [`Db::bucket_placement`] in which this node has nothing to move, if there is one.
+    /// Sets the [`Router::bucket_placement`] in which this node has nothing to move, if there is one.
     pub fn set_settled_placement(&self, placement: Option<u64>) {
         self.allocator_report.lock().settled_placement = placement;
     }
 
-    /// Calls [`Db::spread_buckets`], and waits until the replicas and leases of the bucket shards
+    /// Calls [`Router::spread_buckets`], and waits until the replicas and leases of the bucket shards
     /// have settled. This node's range cache and leaseholder hints then show that placement.
     /// Returns at once on a single node.
     ///

@@ -19,14 +19,14 @@ use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_raft::{Ranges, ShardId, SplitReason};
 
-use crate::db::Target;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::gc::has_versions;
 use crate::rpc::{RequestBody, SplitAt};
-use crate::{CancelToken, Db, TxnError};
+use crate::shards::router::{Router, Target};
+use crate::{CancelToken, TxnError};
 
-impl Db {
+impl Router {
     /// Divides [`crate::DbConfig::buckets`] into one shard per node, of even width. Returns once
     /// they serve requests; the allocator then moves them to their nodes.
     ///
@@ -124,7 +124,7 @@ impl Db {
     /// Calls [`Leaseholder::split_off_buckets`] at the leaseholder of `at`.
     async fn request_bucket_split(&self, at: &Bytes) -> Result<(), TxnError> {
         match self.shard(self.shard_id_of(at)).target() {
-            Target::Local(leaseholder) => leaseholder.split_off_buckets(at).await,
+            Target::Local(leaseholder) => leaseholder.split_off_buckets(self, at).await,
             Target::Remote(client) => {
                 let body = RequestBody::SplitOffBuckets(SplitAt { key: at.clone() });
                 client.send_idempotent(None, body, None, &CancelToken::default()).await.map(|_| ())
@@ -135,9 +135,9 @@ impl Db {
 
 impl Leaseholder {
     /// Moves this shard's buckets from `at` on to a new shard. This ends the lease.
-    pub(crate) async fn split_off_buckets(&self, at: &Bytes) -> Result<(), TxnError> {
+    pub(crate) async fn split_off_buckets(&self, router: &Router, at: &Bytes) -> Result<(), TxnError> {
         self.check_key(at)?;
-        let end = self.db.upgrade().ok_or_else(leaseholder_changed)?.buckets_end();
+        let end = router.buckets_end();
         self.split_off(&[(at.clone(), end)], SplitReason::Size).await
     }
 }

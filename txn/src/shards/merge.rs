@@ -8,25 +8,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::boxed;
 
-use crate::db::Target;
 use crate::error::store_unavailable;
 use crate::leaseholder::Leaseholder;
 use crate::rpc::{RequestBody, SplitAt};
-use crate::{CancelToken, Db, TxnError};
+use crate::shards::router::{Router, Target};
+use crate::{CancelToken, TxnError};
 
 /// How long to retry while the shard's replicas are changing.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Db {
+impl Router {
     /// Merges the range that starts at `at`, if any, into its left neighbor. If they belong to
     /// different shards, merges the shards first.
     pub async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
         self.merge_cancelable(at, &CancelToken::default()).await
     }
 
-    /// Like [`Db::merge`], but `cancel` interrupts the wait for the shards to merge.
+    /// Like [`Router::merge`], but `cancel` interrupts the wait for the shards to merge.
     #[boxed]
     pub async fn merge_cancelable(&self, at: &Bytes, cancel: &CancelToken) -> Result<(), TxnError> {
         self.refresh_range_cache().await;
@@ -42,7 +42,7 @@ impl Db {
 }
 
 impl Leaseholder {
-    /// The leaseholder's part of [`Db::merge`].
+    /// The leaseholder's part of [`Router::merge`].
     pub(crate) async fn merge(&self, at: &Bytes) -> Result<(), TxnError> {
         let mut timeout = self.store.env().runtime.sleep(RETRY_TIMEOUT);
         loop {

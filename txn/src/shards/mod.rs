@@ -19,7 +19,9 @@ pub(crate) mod buckets;
 pub(crate) mod merge;
 pub(crate) mod range_gossip;
 pub(crate) mod remote_sizes;
+pub(crate) mod router;
 pub(crate) mod sizing;
+pub(crate) mod strong_lock_holders;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,15 +35,15 @@ use parking_lot::RwLock;
 use tokio::sync::Notify;
 
 use crate::client::{CommitStatus, LeaseholderClient};
-use crate::db::Target;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::lease::keys::routing_key;
 use crate::rpc::convert::malformed;
 use crate::rpc::{NodeId, RequestBody, ResponseBody, Span, Spans};
+use crate::shards::router::{Router, Target};
 use crate::state::commit::TxnIdentity;
-use crate::{CancelToken, Db, Scan, TxnError};
+use crate::{CancelToken, Scan, TxnError};
 
 /// Delay before asking again for the outcome of a commit whose anchor key is moving to another
 /// shard.
@@ -58,7 +60,7 @@ pub(crate) struct Shard {
     target_changed: Notify,
     /// The RPC client for its leaseholder.
     pub(crate) client: Arc<LeaseholderClient>,
-    /// Held by the task that tracks the shard's lease ([`crate::leaseholder::lease::lifecycle`]).
+    /// Held by the task that tracks the shard's lease ([`crate::node::leases`]).
     pub(crate) lease_task: TaskSlot,
     /// The newest lease for which this node has tried to start a leaseholder.
     pub(crate) attempted_lease: AtomicU64,
@@ -227,7 +229,7 @@ pub(crate) fn first_scan_part(ranges: &Ranges, scan: &Scan) -> (ShardId, Scan) {
     (shard_id, Scan { start, end, reverse: scan.reverse })
 }
 
-impl Db {
+impl Router {
     /// Returns whether this node has known of more than one shard since it started.
     #[inline]
     pub fn is_multi_shard(&self) -> bool {

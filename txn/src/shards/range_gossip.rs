@@ -21,8 +21,8 @@ use cairn_kv::boxed;
 use cairn_raft::Ranges;
 use futures_util::future::join_all;
 
-use crate::Db;
 use crate::rpc::{Descriptors, GossipResponse, LedShard, NodeId, RequestBody, ResponseBody};
+use crate::shards::router::Router;
 
 /// How often a node that lacks replicas polls the others.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,14 +36,14 @@ const GOSSIP_FANOUT: usize = 4;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Db {
+impl Router {
     /// Updates the range cache from all nodes that respond. Does nothing if this node has replicas
     /// of all ranges.
     pub async fn refresh_range_cache(&self) {
         self.poll_gossip(usize::MAX).await;
     }
 
-    /// Like [`Db::refresh_range_cache`], but asks at most `max_nodes` nodes, chosen at random.
+    /// Like [`Router::refresh_range_cache`], but asks at most `max_nodes` nodes, chosen at random.
     async fn poll_gossip(&self, max_nodes: usize) {
         let (store, client) = (self.store(), &self.first_shard.client);
         if store.ranges().cover_all_keys() {
@@ -149,12 +149,12 @@ impl Descriptors {
 
 /// Background task that polls for range gossip. Started once a node lacks a replica of some range.
 #[boxed]
-pub(crate) async fn run_range_gossip(db: Weak<Db>) {
-    while let Some(db) = db.upgrade() {
-        db.poll_gossip(GOSSIP_FANOUT).await;
-        let knows_all = db.store().cached_ranges().iter().all(|range| range.generation > 0);
-        let runtime = Arc::clone(&db.store().env().runtime);
-        drop(db);
+pub(crate) async fn run_range_gossip(router: Weak<Router>) {
+    while let Some(router) = router.upgrade() {
+        router.poll_gossip(GOSSIP_FANOUT).await;
+        let knows_all = router.store().cached_ranges().iter().all(|range| range.generation > 0);
+        let runtime = Arc::clone(&router.store().env().runtime);
+        drop(router);
         runtime.sleep(if knows_all { GOSSIP_INTERVAL } else { FAST_GOSSIP_INTERVAL }).await;
     }
 }

@@ -13,11 +13,11 @@ use cairn_kv::engine::{Cf, Engine};
 use cairn_raft::ShardId;
 use cairn_raft::command::RangeDescriptor;
 
-use crate::Db;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::proto::{SegmentSize, ShardSizes};
 use crate::rpc::NodeId;
+use crate::shards::router::Router;
 
 /// A measurement is reused for this long, plus [`REUSE_PER_SEGMENT`] for each segment, which bounds
 /// the cost in shards with many tables.
@@ -40,7 +40,7 @@ pub(crate) struct SizeReport {
     sent_to: BTreeSet<NodeId>,
 }
 
-impl Db {
+impl Router {
     /// Returns the approximate size of the latest versions in `[start, end)` that have no local
     /// replica. A segment counts in full if it starts in the span, which must have an upper bound.
     pub fn remote_bytes(&self, start: &[u8], end: &[u8]) -> u64 {

@@ -1,5 +1,5 @@
 //! The state of a transaction that the gateway builds and the leaseholder evaluates: buffered
-//! writes, the read set and the locks held.
+//! writes, the read set and the locks held. It also has the plain types that both sides use.
 
 pub mod buffer;
 pub mod commit;

@@ -83,7 +83,7 @@ pub struct Txn {
     min_commit_ts: Timestamp,
     /// In a multi-shard cluster, object locks that will be taken together with the next row lock.
     pub(crate) deferred_locks: Option<DeferredLocks>,
-    /// Set once the transaction has taken a strong lock ([`crate::gateway::strong_lock_holders`]).
+    /// Set once the transaction has taken a strong lock ([`crate::shards::strong_lock_holders`]).
     pub(crate) strong_lock_activity: Option<Arc<AtomicBool>>,
     /// Set while the running statement expects locks ([`Txn::expect_locks`]).
     pub(crate) lock_prefetch: Option<Box<LockPrefetch>>,
@@ -124,7 +124,7 @@ pub struct Txn {
 
 impl Txn {
     pub(crate) fn new(db: Arc<Db>, options: TxnOptions) -> Txn {
-        let id = db.next_id.fetch_add(1, Ordering::Relaxed);
+        let id = db.node_state.next_id.fetch_add(1, Ordering::Relaxed);
         db.open_txns.stripe(id).lock().insert(id);
         let first = ParticipantState::new(FIRST_SHARD, Participant::new(&db, &options, id));
         Txn {
@@ -254,6 +254,14 @@ impl Txn {
             return Err(TxnError::Canceled);
         }
         if self.moves.is_settled() { Ok(()) } else { Err(leaseholder_changed()) }
+    }
+
+    /// Records that an operation has begun, or that the client has paused.
+    #[inline]
+    pub(crate) fn set_active(&self, is_active: bool) {
+        if let Some(flag) = &self.strong_lock_activity {
+            flag.store(is_active, Ordering::Relaxed);
+        }
     }
 
     /// Returns whether reads are recorded, to be refreshed when the timestamp moves.

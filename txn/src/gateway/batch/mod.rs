@@ -24,7 +24,7 @@ use cairn_kv::Timestamp;
 use cairn_raft::ShardId;
 
 use super::participant::RequestContext;
-use crate::db::Target;
+use crate::shards::router::Target;
 use crate::txn::ParticipantState;
 use crate::{Txn, TxnError};
 

@@ -19,13 +19,13 @@ use cairn_kv::mvcc::block::Row as BlockRow;
 
 use super::commit::post_commit::PostCommit;
 use super::intents::Intents;
-use crate::db::Target;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::{SkipLockedParams, WaitPolicy};
 use crate::leaseholder::commands::read::RowCallback;
 use crate::leaseholder::commit::two_phase::Outcome;
 use crate::leaseholder::snapshot_registry::SnapshotRegistry;
 use crate::rpc::{Origin, VoteRequest};
+use crate::shards::router::Target;
 use crate::state::buffer::{BufferEntry, ReadPoints, WriteBuffer};
 use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};

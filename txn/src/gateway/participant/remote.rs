@@ -1,6 +1,6 @@
 //! The participant for a leaseholder on another node. It turns each operation of
 //! [`super::Participant`] into RPCs ([`crate::rpc`]). The state needed to resume the
-//! transaction after a lease change is kept separately ([`super::open_txns`]).
+//! transaction after a lease change is kept separately ([`crate::client::open_txns`]).
 //!
 //! To save round trips, responses include data that is likely to be needed next, which is cached
 //! here: further rows of a scan, the results of batch requests, and the value of a key that was

@@ -428,7 +428,7 @@ impl Leaseholder {
         mut waiting: LockWait,
         wait_policy: WaitPolicy<'_>,
     ) -> Result<(), TxnError> {
-        let _timer = crate::monitoring::LockWaitTimer::start(self);
+        let _timer = crate::leaseholder::lock_waits::LockWaitTimer::start(self);
         let deadlock = |cycle| TxnError::Deadlock { cycle };
         let Some(timeout) = wait_policy.timeout else {
             let granted = self.while_leased(wait_policy.cancel, waiting.granted()).await?;

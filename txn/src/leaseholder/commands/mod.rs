@@ -1,9 +1,12 @@
 //! Evaluation of the requests that a transaction sends before it commits, one file for each kind of
 //! request.
 
+mod for_node;
+pub mod fragment;
 pub mod load;
 pub mod lock;
 pub mod read;
+mod read_changes;
 pub mod refresh;
 pub mod release;
 pub mod sequences;

@@ -192,7 +192,7 @@ mod tests {
     use cairn_raft::{Store, StoreConfig};
 
     use super::*;
-    use crate::db::Target;
+    use crate::shards::router::Target;
     use crate::{Db, DbConfig, TxnOptions};
 
     /// A commit can wait during its refresh, and others may meanwhile write above its timestamp.

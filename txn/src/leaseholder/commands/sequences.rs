@@ -20,11 +20,12 @@ use parking_lot::Mutex;
 
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
+use crate::leaseholder::node::LoggedValues;
 use crate::rpc::convert::malformed;
 use crate::sequence::{
     Block, CACHE_LEASE, Operation, Sequence, SequenceRequest, SequenceResponse, SequenceState, Version,
 };
-use crate::{CancelToken, TxnError, TxnOptions};
+use crate::{CancelToken, TxnError};
 
 /// Values logged at a time, as in PostgreSQL.
 const MIN_LOG_AHEAD: u64 = 32;
@@ -196,15 +197,10 @@ impl Leaseholder {
         cancel: &CancelToken,
     ) -> Result<Counter, TxnError> {
         self.check_lease()?;
-        let db = self.db.upgrade().ok_or_else(leaseholder_changed)?;
-        let lock_timeout = Some(Duration::ZERO);
-        let mut txn = db.begin(TxnOptions { lock_timeout, cancel: cancel.clone(), ..TxnOptions::default() });
-        txn.begin_statement().await?;
-        let position = sequence.decode(txn.get_newest(&sequence.key).await?.as_deref())?;
-        let mut logged = position;
-        let count = sequence.advance(&mut logged, count);
-        txn.put(sequence.key.clone(), logged.encode()).await?;
-        let logged_at = txn.commit().await?.0;
+        let gateway = self.local_gateway.upgrade().ok_or_else(leaseholder_changed)?;
+        let LoggedValues { before: position, after: logged, count, commit_ts } =
+            gateway.log_sequence_values(sequence, count, cancel).await?;
+        let logged_at = commit_ts.0;
         let available = Block { position, count, version: Version { epoch: logged_at, changes: 0 } };
         Ok(Counter { sequence: sequence.clone(), available, logged, logged_at, is_suspended: false })
     }

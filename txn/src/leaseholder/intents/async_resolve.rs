@@ -77,7 +77,7 @@ impl Leaseholder {
         spans: Vec<RecordSpan>,
     ) {
         while !self.try_resolve_remote(&identity, commit_ts, &spans).await {
-            if self.has_lost_lease() || self.db.strong_count() == 0 {
+            if self.has_lost_lease() || self.has_node_stopped() {
                 // The next leaseholder will find the record.
                 return;
             }
@@ -147,7 +147,7 @@ impl Leaseholder {
                 });
                 join_all(sent).await;
             };
-            self.inline_tasks.spawn("send resolve requests", Box::pin(task));
+            self.node.inline_tasks.spawn("send resolve requests", Box::pin(task));
         }
         succeeded
     }

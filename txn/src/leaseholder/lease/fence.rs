@@ -48,9 +48,8 @@ impl Leaseholder {
 
     /// Returns whether other nodes wait for a row or catalog lock of `node`.
     fn is_blocking_others(&self, node: NodeId) -> bool {
-        self.db
-            .upgrade()
-            .is_some_and(|db| self.locks.is_node_blocking(node, |key| db.config.is_catalog_lock(key)))
+        !self.has_node_stopped()
+            && self.locks.is_node_blocking(node, |key| self.node.config.is_catalog_lock(key))
     }
 
     pub(crate) async fn fence_gateway(self: &Arc<Leaseholder>, gateway: GatewayId) -> Result<(), TxnError> {

@@ -46,16 +46,14 @@ use super::recovery::UnfinishedTxn;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::lock_table::{LockOwner, Requester};
 use crate::leaseholder::intents::holder::IntentHolder;
+use crate::leaseholder::node::NodeState;
 use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::rpc::convert::malformed;
-use crate::rpc::{
-    ClaimRequest, HandedTxn, NodeId, OpenLock, Origin, RequestBody, ResponseBody, Span, TxnKey, TxnKeys,
-    WireTxnIdentity,
-};
+use crate::rpc::{ClaimRequest, HandedTxn, NodeId, OpenLock, Origin, Span, TxnKey, WireTxnIdentity};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
 use crate::state::key_hash::KeyHash;
-use crate::{Db, LockStrength, TxnError};
+use crate::{DbConfig, LockStrength, TxnError};
 
 /// Maximum size of a handover that is sent to another node. Transactions that do not fit are lost.
 pub(crate) const MAX_HANDOVER_BYTES: usize = 4 << 20;
@@ -66,7 +64,7 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a node keeps a leaseholder whose lease has ended, for its successors.
-pub(super) const RETENTION: Duration = Duration::from_secs(5);
+pub(crate) const RETENTION: Duration = Duration::from_secs(5);
 
 /// The granted locks and the intents of one lock owner.
 type OwnedState = (Requester, Vec<OpenLock>, Option<Arc<IntentHolder>>);
@@ -98,7 +96,7 @@ impl Reservation {
     }
 }
 
-impl Db {
+impl NodeState {
     /// Returns the open transactions of this node's former leaseholder for the given shard and
     /// lease, if it has them and that lease has ended.
     pub(crate) fn handover_of(&self, shard_id: ShardId, lease: u64) -> Option<Vec<HandedTxn>> {
@@ -106,7 +104,7 @@ impl Db {
             (other.shard_id, other.lease.sequence) == (shard_id, lease) && other.has_lost_lease()
         };
         let found = self.recent_leaseholders().into_iter().find(is_predecessor);
-        found.map(|predecessor| predecessor.hand_over(self))
+        found.map(|predecessor| predecessor.hand_over())
     }
 
     /// Returns the leaseholders of this node that serve, or that something still refers to.
@@ -118,7 +116,7 @@ impl Db {
 }
 
 impl Leaseholder {
-    fn hand_over(&self, db: &Db) -> Vec<HandedTxn> {
+    fn hand_over(&self) -> Vec<HandedTxn> {
         // Look at the transactions first. One that is ended meanwhile is then seen without locks
         // or with an ending holder, and its gateway has no further use for it.
         let (remote_txns, mut entries) = (self.gateways.all_txns(), Vec::new());
@@ -154,9 +152,9 @@ impl Leaseholder {
             entries.push((remote_txn.requester.owner, entry));
         }
         for (owner, (requester, ..)) in &by_owner {
-            if requester.node == db.node && !others.contains(owner) {
+            if requester.node == self.node.id && !others.contains(owner) {
                 let origin = Origin { lease: self.lease.sequence, ..origin };
-                entries.push((*owner, HandedTxn { txn: db.txn_key(*owner), origin, ..own.clone() }));
+                entries.push((*owner, HandedTxn { txn: self.node.txn_key(*owner), origin, ..own.clone() }));
             }
         }
         let complete = entries.into_iter().filter_map(|(owner, entry)| {
@@ -182,12 +180,12 @@ impl Leaseholder {
 
     /// Restricts a predecessor's entries to this shard's keys. Object locks follow the start key of
     /// the shard that granted them.
-    pub(super) fn own_part_of(&self, db: &Db, mut entries: Vec<HandedTxn>) -> Vec<HandedTxn> {
+    pub(crate) fn own_part_of(&self, mut entries: Vec<HandedTxn>) -> Vec<HandedTxn> {
         entries.retain_mut(|entry| {
             let parts = entry.spans.iter().flat_map(|span| self.own_parts(&span.start, &span.end));
             entry.spans = parts.map(|(start, end)| Span { start, end }).collect();
             let mut locks = std::mem::take(&mut entry.locks);
-            locks.retain(|lock| covers_lock(db, entry, &lock.key));
+            locks.retain(|lock| covers_lock(&self.node.config, entry, &lock.key));
             entry.locks = locks;
             !entry.spans.is_empty() && (!entry.locks.is_empty() || entry.intent_identity.is_some())
         });
@@ -196,15 +194,14 @@ impl Leaseholder {
 
     /// Reserves the locks and intents of `entries`. Must run before any request is served. Takes
     /// their intents out of `unfinished`.
-    pub(super) fn reserve(
+    pub(crate) fn reserve(
         self: &Arc<Leaseholder>,
-        db: &Db,
         entries: Vec<HandedTxn>,
         unfinished: &mut BTreeMap<TxnId, UnfinishedTxn>,
     ) -> Result<(), TxnError> {
         let mut all = self.reservations.by_txn.lock();
         for mut entry in entries {
-            let new = || Reservation::new(self.new_requester(db, entry.txn, entry.session));
+            let new = || Reservation::new(self.new_requester(entry.txn, entry.session));
             let reservation = all.entry(entry.txn).or_insert_with(new);
             // After a merge, a weak lock can meet a strong lock whose holder is about to wait for
             // it.
@@ -236,7 +233,6 @@ impl Leaseholder {
     /// them again instead of claiming them.
     pub(crate) fn reserve_shared_locks(
         self: &Arc<Leaseholder>,
-        db: &Db,
         entries: Vec<HandedTxn>,
     ) -> Result<(), TxnError> {
         if entries.is_empty() {
@@ -248,7 +244,7 @@ impl Leaseholder {
         for HandedTxn { txn, session, locks, .. } in entries {
             let existing = remote_txns.iter().find(|(_, remote_txn)| remote_txn.txn == txn);
             let requester =
-                existing.map_or_else(|| self.new_requester(db, txn, session), |(_, found)| found.requester);
+                existing.map_or_else(|| self.new_requester(txn, session), |(_, found)| found.requester);
             let new = || Reservation { has_local: existing.is_none(), ..Reservation::new(requester) };
             let reservation = all.entry(txn).or_insert_with(new);
             self.reserve_locks(reservation, locks)?;
@@ -301,8 +297,8 @@ impl Leaseholder {
     }
 
     /// A transaction of this node uses its id as the lock owner, whether or not it uses RPCs.
-    fn new_requester(&self, db: &Db, txn: TxnKey, session: u64) -> Requester {
-        let is_local = txn.id != 0 && txn == db.txn_key(txn.id);
+    fn new_requester(&self, txn: TxnKey, session: u64) -> Requester {
+        let is_local = txn.id != 0 && txn == self.node.txn_key(txn.id);
         Requester { owner: if is_local { txn.id } else { self.new_owner() }, session, node: txn.node }
     }
 
@@ -349,7 +345,6 @@ impl Leaseholder {
         locks: &mut HeldLocks,
         claim: &ClaimRequest,
     ) -> Result<bool, TxnError> {
-        let Some(db) = self.db.upgrade() else { return Ok(false) };
         let mut all = self.reservations.by_txn.lock();
         let mut reservation =
             all.get_mut(&remote_txn.txn).filter(|found| found.requester == remote_txn.requester);
@@ -359,7 +354,7 @@ impl Leaseholder {
         let entry = reservation.as_mut().and_then(|found| found.entries.iter_mut().find(is_match));
         let entry = entry.unwrap_or(&mut missing);
         let has_intents = entry.intent_identity.is_some() && entry.intent_identity == claim.intent_identity;
-        let is_complete = claim.locks.iter().all(|lock| covers_lock(&db, entry, &lock.key))
+        let is_complete = claim.locks.iter().all(|lock| covers_lock(&self.node.config, entry, &lock.key))
             && (!claim.has_intents
                 || has_intents && claim.intent_spans.iter().all(|span| covers_span(&entry.spans, span)));
         // A lock that the entry lacks was released by the transaction's own request, whose response
@@ -429,9 +424,9 @@ impl HandedTxn {
 }
 
 /// Returns whether `entry` accounts for a lock on `key`.
-fn covers_lock(db: &Db, entry: &HandedTxn, key: &[u8]) -> bool {
+fn covers_lock(config: &DbConfig, entry: &HandedTxn, key: &[u8]) -> bool {
     let key =
-        if db.is_object_key(key) { &entry.home } else { routing_key(key, db.config.existence_lock_prefix) };
+        if config.is_object_key(key) { &entry.home } else { routing_key(key, config.existence_lock_prefix) };
     entry.spans.iter().any(|span| in_span(key, &span.start, &span.end))
 }
 
@@ -460,7 +455,8 @@ pub(crate) fn truncate(entries: &mut Vec<HandedTxn>, mut max_bytes: usize) {
 async fn watch_reservations(leaseholder: Weak<Leaseholder>) {
     let (mut interval, mut last_contact) = (MIN_POLL_INTERVAL, BTreeMap::new());
     while let Some(leaseholder) = next_tick(interval, &leaseholder).await {
-        let Some(db) = leaseholder.db.upgrade() else { return };
+        let Some(gateway) = leaseholder.local_gateway.upgrade() else { return };
+        let config = &leaseholder.node.config;
         let mut by_node: BTreeMap<NodeId, Vec<TxnKey>> = BTreeMap::new();
         for (txn, _) in leaseholder.reservations.by_txn.lock().iter().filter(|(_, found)| !found.is_attached)
         {
@@ -469,7 +465,7 @@ async fn watch_reservations(leaseholder: Weak<Leaseholder>) {
         if by_node.is_empty() {
             return;
         }
-        let requests = by_node.iter().map(|(node, txns)| ask_for_open(&db, *node, txns.clone()));
+        let requests = by_node.iter().map(|(node, txns)| gateway.filter_open_txns(*node, txns.clone()));
         for ((node, txns), open) in by_node.iter().zip(join_all(requests).await) {
             let now = leaseholder.store.env().clock.monotonic_nanos();
             let contact = last_contact.entry(*node).or_insert(now);
@@ -479,7 +475,7 @@ async fn watch_reservations(leaseholder: Weak<Leaseholder>) {
             let is_expired = now - *contact > GATEWAY_TIMEOUT.as_nanos() as u64;
             let is_down = leaseholder.store.is_unresponsive(*node);
             // As with fencing, an advisory lock may guard work that no commit validates.
-            let is_advisory = |key: &Bytes| db.is_object_key(key) && !db.config.is_catalog_lock(key);
+            let is_advisory = |key: &Bytes| config.is_object_key(key) && !config.is_catalog_lock(key);
             for txn in txns {
                 leaseholder.drop_reservation(*txn, |found| {
                     let has_ended = match &open {
@@ -493,16 +489,5 @@ async fn watch_reservations(leaseholder: Weak<Leaseholder>) {
             }
         }
         interval = MAX_POLL_INTERVAL.min(interval * 3 / 2);
-    }
-}
-
-/// Returns those of `txns` that are still open at the gateway of `node`, if it responds.
-async fn ask_for_open(db: &Db, node: NodeId, txns: Vec<TxnKey>) -> Option<Vec<TxnKey>> {
-    if node == db.node {
-        return Some(db.retain_open(txns));
-    }
-    match db.first_shard.client.call_node(node, RequestBody::FilterOpenTxns(TxnKeys { txns })).await? {
-        ResponseBody::StillOpen(open) => Some(open.txns),
-        _ => None,
     }
 }

@@ -59,13 +59,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use cairn_kv::env::BoxFuture;
 use cairn_kv::mvcc::TxnId;
 use cairn_raft::injected;
 use prost::Message;
 use tokio::sync::mpsc;
 
 use super::recovery::UnfinishedTxn;
-use crate::client::LeaseholderClient;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::lock_table::Requester;
 use crate::leaseholder::remote_txn::{RemoteTxn, ResumeRejected};
@@ -93,12 +93,12 @@ const UNRESPONSIVE_REPORT_TIMEOUT: Duration = Duration::from_millis(10);
 pub type ReportedTxn = (GatewayId, OpenTxn);
 
 impl Leaseholder {
-    /// Asks the gateways of `nodes` for their open transactions. Must run before any request is
-    /// served.
+    /// Asks the gateways of `nodes` for their open transactions. `ask` returns the encoded response
+    /// of one, if any. Must run before any request is served.
     pub async fn collect_open_txns(
         &self,
-        client: &Arc<LeaseholderClient>,
         nodes: BTreeSet<NodeId>,
+        ask: impl Fn(NodeId) -> BoxFuture<'static, Option<Bytes>>,
     ) -> (Vec<ReportedTxn>, Vec<HandedTxn>) {
         let descriptor = self.store.descriptor(self.shard_id).unwrap_or_default();
         // After a split or merge, the previous leaseholder is on this node.
@@ -107,7 +107,7 @@ impl Leaseholder {
         let runtime = &self.store.env().runtime;
         let (sender, mut responses) = mpsc::unbounded_channel();
         for node in nodes {
-            let (client, sender, lease) = (Arc::clone(client), sender.clone(), self.lease.sequence);
+            let (report, sender) = (ask(node), sender.clone());
             let timeout = runtime.sleep(match self.store.is_unresponsive(node) {
                 true => UNRESPONSIVE_REPORT_TIMEOUT,
                 false => REPORT_TIMEOUT + self.store.round_trip(node) * 3 / 2,
@@ -123,7 +123,7 @@ impl Leaseholder {
             let request = async move {
                 let response = tokio::select! {
                     biased;
-                    response = client.request_open_txns(node, lease) => response,
+                    response = report => response,
                     () = timeout => {
                         tracing::info!(node, "timed out waiting for a gateway's open transactions");
                         None
@@ -171,7 +171,7 @@ impl Leaseholder {
     }
 
     /// Returns whether all locks and intents of a reported transaction are in this shard.
-    pub(super) fn can_resume(&self, open: &OpenTxn) -> bool {
+    pub(crate) fn can_resume(&self, open: &OpenTxn) -> bool {
         open.locks.iter().all(|lock| self.owns_key(&lock.key))
             && (open.intent_identity.is_none() || open.txn.intent_coverage == self.coverage)
     }

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use cairn_raft::ShardId;
 use parking_lot::Mutex;
 
-use crate::Db;
 use crate::leaseholder::Leaseholder;
 use crate::rpc::{NodeId, RequestBody};
+use crate::shards::router::Router;
 use crate::state::commit::KeyWrite;
 use crate::state::held_locks::HeldLock;
 use crate::state::read_set::ReadSet;
@@ -55,7 +55,7 @@ struct Samples {
     footprints: Option<VecDeque<Footprint>>,
 }
 
-impl Db {
+impl Router {
     /// Returns the load of a shard, or `None` if this node is not its leaseholder.
     pub fn shard_load(&self, shard_id: ShardId) -> Option<ShardLoad> {
         Some(self.find_shard(shard_id)?.leaseholder()?.shard_load())

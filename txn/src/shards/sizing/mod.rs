@@ -32,6 +32,7 @@ use self::size_scan::SizeScan;
 use crate::error::store_unavailable;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::lease::lifecycle::next_tick;
+use crate::shards::router::Router;
 use crate::{DbConfig, TxnError};
 
 /// The policy for automatic splits and merges.
@@ -78,8 +79,14 @@ pub(crate) fn min_split_key(config: &DbConfig) -> Bytes {
 
 /// Background task of a leaseholder that splits and merges ranges, never below `lowest`. Ends with
 /// the lease.
-pub(crate) async fn run_split_merge(leaseholder: Weak<Leaseholder>, policy: SplitPolicy, lowest: Bytes) {
+pub(crate) async fn run_split_merge(
+    router: Weak<Router>,
+    leaseholder: Weak<Leaseholder>,
+    policy: SplitPolicy,
+    lowest: Bytes,
+) {
     let mut sizer = SplitMergeRunner {
+        router,
         sizing: policy,
         lowest,
         planner: RangePlanner::new(policy),
@@ -89,7 +96,7 @@ pub(crate) async fn run_split_merge(leaseholder: Weak<Leaseholder>, policy: Spli
     // since those changed or there was work.
     let (mut activity, mut idle) = ((0, 0, None), 0);
     while let Some(leaseholder) = next_tick(policy.check_interval, &leaseholder).await {
-        let nodes = leaseholder.db.upgrade().and_then(|db| db.allocator_report.lock().nodes);
+        let nodes = sizer.router.upgrade().and_then(|router| router.allocator_report.lock().nodes);
         let now = (leaseholder.store.stats().commits, leaseholder.shard_load().operations, nodes);
         if std::mem::replace(&mut activity, now) != now {
             idle = 0;
@@ -108,6 +115,7 @@ pub(crate) async fn run_split_merge(leaseholder: Weak<Leaseholder>, policy: Spli
 
 /// Executes the decisions of a [`RangePlanner`].
 struct SplitMergeRunner {
+    router: Weak<Router>,
     sizing: SplitPolicy,
     lowest: Bytes,
     planner: RangePlanner,
@@ -147,7 +155,10 @@ impl SplitMergeRunner {
             }
         }
         let changed_shards = !is_alone
-            && self.shard_policy.act(&self.sizing, leaseholder, &self.planner, &self.lowest).await?;
+            && self
+                .shard_policy
+                .act(&self.sizing, &self.router, leaseholder, &self.planner, &self.lowest)
+                .await?;
         Ok(changed_shards || !actions.is_empty())
     }
 

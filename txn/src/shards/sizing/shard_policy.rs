@@ -29,6 +29,7 @@
 //! load can fail, so they wait for active schema changes.
 
 use std::collections::BTreeSet;
+use std::sync::Weak;
 
 use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
@@ -41,6 +42,7 @@ use super::SplitPolicy;
 use super::load::ShardLoad;
 use super::load_split::{Part, common_prefix_len, find_bucket_split, find_load_split};
 use super::planner::RangePlanner;
+use crate::TxnError;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
@@ -48,7 +50,7 @@ use crate::leaseholder::gc::has_versions;
 use crate::rpc::Span;
 use crate::shards::balance::AllocatorReport;
 use crate::shards::buckets::bucket_start;
-use crate::{Db, TxnError};
+use crate::shards::router::Router;
 
 /// Consecutive checks in which a shard must be busy before it is split. Also the number of checks
 /// under one lease before a shard can count as small.
@@ -117,12 +119,13 @@ impl ShardPolicy {
     pub(super) async fn act(
         &mut self,
         policy: &SplitPolicy,
+        router: &Weak<Router>,
         leaseholder: &Leaseholder,
         planner: &RangePlanner,
         lowest: &Bytes,
     ) -> Result<bool, TxnError> {
-        let (store, db) = (&leaseholder.store, leaseholder.db.upgrade().ok_or_else(leaseholder_changed)?);
-        let AllocatorReport { has_spare_nodes, nodes, .. } = *db.allocator_report.lock();
+        let (store, router) = (&leaseholder.store, router.upgrade().ok_or_else(leaseholder_changed)?);
+        let AllocatorReport { has_spare_nodes, nodes, .. } = *router.allocator_report.lock();
         self.observe(policy, leaseholder, has_spare_nodes == Some(true));
         let descriptor = store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?;
         if descriptor.replicas.iter().any(|replica| store.is_unresponsive(replica.store)) {
@@ -132,36 +135,40 @@ impl ShardPolicy {
         let stable_nanos = (policy.check_interval * SPARE_CHECKS).as_nanos() as u64;
         let is_layout_stable =
             nodes.is_some_and(|(_, since)| store.env().clock.monotonic_nanos() >= since + stable_nanos);
-        let missing = if is_layout_stable { db.missing_bucket_boundaries(leaseholder)? } else { Vec::new() };
+        let missing =
+            if is_layout_stable { router.missing_bucket_boundaries(leaseholder)? } else { Vec::new() };
         if !missing.is_empty() {
-            let parts = missing.into_iter().map(|at| vec![(at, db.buckets_end())]).collect();
-            return self.split(&db, leaseholder, PlannedSplit(parts, SplitReason::Size)).await.map(|()| true);
+            let parts = missing.into_iter().map(|at| vec![(at, router.buckets_end())]).collect();
+            return self
+                .split(&router, leaseholder, PlannedSplit(parts, SplitReason::Size))
+                .await
+                .map(|()| true);
         }
         let is_cold = self.cold >= COLD_CHECKS;
         // Sizes are only estimates at the start of a lease.
         let is_small = self.checks >= BUSY_CHECKS && is_small(&planner.sizes(), policy);
-        let target = match &db.config.user_data_start {
+        let target = match &router.config.user_data_start {
             Some(start) if *start == descriptor.start => {
                 (has_spare_nodes == Some(false) && self.checks >= SPARE_CHECKS).then_some(FIRST_SHARD)
             }
-            _ if db.is_bucket_key(&descriptor.start) => db
+            _ if router.is_bucket_key(&descriptor.start) => router
                 .surplus_boundary(&store.cached_ranges(), leaseholder.shard_id)
                 .filter(|(_, reason)| is_layout_stable && (is_cold || *reason != SplitReason::Load))
                 .map(|(target, _)| target),
             _ => merge_target(leaseholder, is_small, is_cold)?,
         };
         if let Some(shard_id) = target {
-            if !self.is_schema_changing(&db, leaseholder).await {
-                leaseholder.merge_into(shard_id).await?;
+            if !self.is_schema_changing(&router, leaseholder).await {
+                leaseholder.merge_into(&router, shard_id).await?;
             } else {
                 // Pin the replicas. Otherwise rebalancing would move them away, and they would be
                 // copied back after the schema change.
-                leaseholder.request_colocation(shard_id).await?;
+                leaseholder.request_colocation(&router, shard_id).await?;
             }
             return Ok(true);
         }
-        match self.plan_split(policy, &db, leaseholder, planner, lowest)? {
-            Some(split) => self.split(&db, leaseholder, split).await.map(|()| true),
+        match self.plan_split(policy, &router, leaseholder, planner, lowest)? {
+            Some(split) => self.split(&router, leaseholder, split).await.map(|()| true),
             None => {
                 self.postponed = 0;
                 Ok(false)
@@ -172,7 +179,7 @@ impl ShardPolicy {
     fn plan_split(
         &mut self,
         policy: &SplitPolicy,
-        db: &Db,
+        router: &Router,
         leaseholder: &Leaseholder,
         planner: &RangePlanner,
         lowest: &Bytes,
@@ -185,14 +192,14 @@ impl ShardPolicy {
             return Ok(None);
         }
         let shard = leaseholder.store.descriptor(leaseholder.shard_id).ok_or_else(leaseholder_changed)?;
-        let (has_buckets, buckets) = (db.is_bucket_key(&shard.start), &db.config.buckets);
+        let (has_buckets, buckets) = (router.is_bucket_key(&shard.start), &router.config.buckets);
         let tables_end = if buckets.is_empty() { Bytes::new() } else { bucket_start(buckets.start) };
         let by_size = match has_buckets {
             true => bucket_size_split_span(&planner.sizes(), policy.shard_bytes),
             false => size_split_span(&planner.sizes(), policy.shard_bytes, (lowest, &tables_end)),
         };
         if let Some(start) =
-            db.config.user_data_start.as_ref().filter(|_| leaseholder.shard_id == FIRST_SHARD)
+            router.config.user_data_start.as_ref().filter(|_| leaseholder.shard_id == FIRST_SHARD)
         {
             let is_due = self.spare >= SPARE_CHECKS || by_size.is_some();
             return if is_due {
@@ -208,7 +215,7 @@ impl ShardPolicy {
             return Ok(None);
         }
         let (before, now) = (&self.before_busy, &leaseholder.shard_load());
-        let local = |load: &ShardLoad| load.by_gateway.get(&db.node).copied().unwrap_or(0);
+        let local = |load: &ShardLoad| load.by_gateway.get(&router.node).copied().unwrap_or(0);
         let is_mostly_remote = 2 * (local(now) - local(before)) <= now.operations - before.operations;
         self.busy = 0;
         if !is_mostly_remote {
@@ -217,7 +224,7 @@ impl ShardPolicy {
         let (samples, count) = (leaseholder.load_sampler.footprints(), 2);
         let parts = if has_buckets {
             let starts = find_bucket_split(&samples, count).into_iter().rev().map(bucket_start);
-            starts.map(|start| vec![(start, db.buckets_end())]).collect()
+            starts.map(|start| vec![(start, router.buckets_end())]).collect()
         } else {
             let parts = find_load_split(&samples, (lowest, &tables_end), count);
             parts.iter().map(|part| own_spans(leaseholder, &shard.start, part)).collect::<Result<_, _>>()?
@@ -228,29 +235,29 @@ impl ShardPolicy {
     /// Executes a split, unless it should wait for a schema change.
     async fn split(
         &mut self,
-        db: &Db,
+        router: &Router,
         leaseholder: &Leaseholder,
         PlannedSplit(parts, reason): PlannedSplit,
     ) -> Result<(), TxnError> {
         self.postponed = self.postponed.saturating_add(1);
-        if self.postponed <= MAX_SCHEMA_CHANGE_CHECKS && self.is_schema_changing(db, leaseholder).await {
+        if self.postponed <= MAX_SCHEMA_CHANGE_CHECKS && self.is_schema_changing(router, leaseholder).await {
             return Ok(());
         }
-        db.split_off_parts(leaseholder.shard_id, &parts, reason).await
+        router.split_off_parts(leaseholder.shard_id, &parts, reason).await
     }
 
     /// Returns whether any table has a strong lock, unless all holders have been idle for
     /// [`MAX_IDLE_LOCK_CHECKS`]. A migration may pause briefly between its statements.
-    async fn is_schema_changing(&mut self, db: &Db, leaseholder: &Leaseholder) -> bool {
-        let mut nodes = BTreeSet::from_iter(db.strong_locks.holder_nodes(db).await);
+    async fn is_schema_changing(&mut self, router: &Router, leaseholder: &Leaseholder) -> bool {
+        let mut nodes = BTreeSet::from_iter(router.node_state.strong_locks.holder_nodes(router).await);
         // With only one shard, no lock is announced.
         let mut local = leaseholder.locks.list();
-        local.retain(|lock| db.config.is_strong_lock(&lock.key, lock.strength));
+        local.retain(|lock| router.config.is_strong_lock(&lock.key, lock.strength));
         nodes.extend(local.iter().map(|lock| lock.requester.node));
         let mut are_idle = !nodes.is_empty();
         for &node in &nodes {
-            are_idle =
-                are_idle && db.fetch_gossip(node).await.is_some_and(|state| !state.has_active_strong_lock);
+            are_idle = are_idle
+                && router.fetch_gossip(node).await.is_some_and(|state| !state.has_active_strong_lock);
         }
         self.idle_locks = if are_idle { self.idle_locks.saturating_add(1) } else { 0 };
         !nodes.is_empty() && self.idle_locks <= MAX_IDLE_LOCK_CHECKS

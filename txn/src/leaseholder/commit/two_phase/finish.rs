@@ -78,7 +78,7 @@ impl Leaseholder {
         let (name, task) =
             ("resolve a multi-shard commit", Box::pin(Arc::clone(self).finish(Arc::clone(prepared))));
         if holder.is_none() && values.len() <= MAX_INLINE_KEYS {
-            self.inline_tasks.spawn(name, task);
+            self.node.inline_tasks.spawn(name, task);
         } else {
             self.store.env().runtime.spawn(name, task);
         }

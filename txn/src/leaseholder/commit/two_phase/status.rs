@@ -31,7 +31,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::{Outcome, PreparedTxn, Stage};
-use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::commit::record::{RecordStatus, TxnRecord};
 use crate::rpc::convert::malformed;
@@ -134,7 +133,7 @@ impl Leaseholder {
                 None => self.query_anchor(identity).await,
             };
             match found {
-                Err(error) if !self.has_lost_lease() && self.db.strong_count() > 0 => {
+                Err(error) if !self.has_lost_lease() && !self.has_node_stopped() => {
                     tracing::debug!(%error, "failed to determine the outcome of a transaction; will retry");
                     self.store.env().runtime.sleep(RETRY_INTERVAL).await;
                 }
@@ -181,7 +180,7 @@ impl Leaseholder {
     }
 
     pub(crate) fn shard_of(&self, key: &[u8]) -> Result<ShardId, TxnError> {
-        Ok(self.db.upgrade().ok_or_else(leaseholder_changed)?.shard_id_of(key))
+        Ok(self.routing()?.shard_of(key))
     }
 
     /// Sends an idempotent request to the leaseholder of a shard, which may be this one.
@@ -190,9 +189,7 @@ impl Leaseholder {
         shard_id: ShardId,
         body: RequestBody,
     ) -> Result<ResponseBody, TxnError> {
-        let shard = self.db.upgrade().ok_or_else(leaseholder_changed)?.shard(shard_id);
-        let no_cancel = CancelToken::default();
-        let sent = shard.client.send_idempotent(None, body, None, &no_cancel);
-        Ok(self.while_leased(&no_cancel, sent).await??.body)
+        let sent = self.routing()?.send_to_shard(shard_id, body);
+        self.while_leased(&CancelToken::default(), sent).await?
     }
 }

@@ -9,15 +9,13 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::Txn;
-
 /// For each open transaction of this gateway that has taken a strong lock, whether it is active.
 #[derive(Default)]
 pub(crate) struct StrongLockHolders(Mutex<Vec<Weak<AtomicBool>>>);
 
 impl StrongLockHolders {
     /// Adds an active holder, which stays until its flag is dropped.
-    pub(super) fn register(&self) -> Arc<AtomicBool> {
+    pub(crate) fn register(&self) -> Arc<AtomicBool> {
         let (is_active, mut all) = (Arc::new(AtomicBool::new(true)), self.0.lock());
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&is_active));
@@ -26,15 +24,5 @@ impl StrongLockHolders {
 
     pub(crate) fn is_any_active(&self) -> bool {
         self.0.lock().iter().filter_map(Weak::upgrade).any(|is_active| is_active.load(Ordering::Relaxed))
-    }
-}
-
-impl Txn {
-    /// Records that an operation has begun, or that the client has paused.
-    #[inline]
-    pub(crate) fn set_active(&self, is_active: bool) {
-        if let Some(flag) = &self.strong_lock_activity {
-            flag.store(is_active, Ordering::Relaxed);
-        }
     }
 }

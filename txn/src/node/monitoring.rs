@@ -1,14 +1,13 @@
 //! What the transaction layer reports to monitoring: the availability of shards, and lock waits.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_kv::env::BoxFuture;
 use futures_util::future::join_all;
-use tracing::Span;
 
 use crate::gateway::deadlock::all_wait_queues;
-use crate::leaseholder::Leaseholder;
+use crate::leaseholder::lock_waits::LockWaitCounters;
 use crate::shards::Shard;
 use crate::{CancelToken, Db, LockEntry};
 
@@ -18,20 +17,26 @@ const PROBE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long [`Db::awaited_lock`] waits for a leaseholder.
 const WAIT_QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Counts the waits in this node's lock tables since it started.
-#[derive(Default)]
-pub struct LockWaitCounters {
-    /// Requests that have had to wait.
-    pub started: AtomicU64,
-    /// Requests that are waiting now.
-    pub waiting: AtomicU64,
-    /// Total duration of the waits that have ended.
-    pub total_micros: AtomicU64,
-}
-
 impl Db {
+    /// Returns the number of transactions, from any gateway, that were resumed when this node
+    /// acquired a lease.
+    pub fn resumed_txn_count(&self) -> u64 {
+        self.resumed_txns.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of large transactions with intents under this node's leases, whether open
+    /// or being resolved.
+    pub fn intent_holder_count(&self) -> u64 {
+        self.local_leaseholders().iter().map(|leaseholder| leaseholder.intent_holders.count() as u64).sum()
+    }
+
+    /// Returns the number of follower reads that this node has served.
+    pub fn follower_reads(&self) -> u64 {
+        self.shards().iter().map(|shard| shard.client.follower_reads()).sum()
+    }
+
     pub fn lock_waits(&self) -> &LockWaitCounters {
-        &self.lock_waits
+        &self.node_state.lock_waits
     }
 
     /// Returns the lock that a session of this node waits for in any shard, and the sessions that
@@ -69,11 +74,7 @@ impl Db {
     /// Stops or resumes the collection of history under this node's leases. If an unavailable shard
     /// never returns, recovery needs the history of all others (invariant `recover-one-timestamp`).
     pub fn pause_gc(&self, is_paused: bool) {
-        self.is_gc_paused.store(is_paused, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_gc_paused(&self) -> bool {
-        self.is_gc_paused.load(Ordering::Relaxed)
+        self.node_state.is_gc_paused.store(is_paused, Ordering::Relaxed);
     }
 
     async fn probe(&self, shard: &Shard, timeout: Duration) -> bool {
@@ -97,34 +98,6 @@ impl Db {
             // The lease is confirmed for the clock's last reading, which is old on an idle node.
             Some(leaseholder) => self.now().await.is_ok() && leaseholder.confirm_lease(&cancel).await.is_ok(),
             None => shard.client.confirm_lease(true, &cancel).await.is_ok(),
-        }
-    }
-}
-
-/// Counts and traces one wait in a lock table, which lasts until this is dropped.
-pub(crate) struct LockWaitTimer<'a> {
-    leaseholder: &'a Leaseholder,
-    started_nanos: u64,
-    _span: Span,
-}
-
-impl<'a> LockWaitTimer<'a> {
-    pub(crate) fn start(leaseholder: &'a Leaseholder) -> LockWaitTimer<'a> {
-        if let Some(db) = leaseholder.db.upgrade() {
-            db.lock_waits.started.fetch_add(1, Ordering::Relaxed);
-            db.lock_waits.waiting.fetch_add(1, Ordering::Relaxed);
-        }
-        let started_nanos = leaseholder.store.env().clock.monotonic_nanos();
-        LockWaitTimer { leaseholder, started_nanos, _span: cairn_raft::child_span!("lock.wait") }
-    }
-}
-
-impl Drop for LockWaitTimer<'_> {
-    fn drop(&mut self) {
-        if let Some(db) = self.leaseholder.db.upgrade() {
-            let nanos = db.store().env().clock.monotonic_nanos().saturating_sub(self.started_nanos);
-            db.lock_waits.waiting.fetch_sub(1, Ordering::Relaxed);
-            db.lock_waits.total_micros.fetch_add(nanos / 1000, Ordering::Relaxed);
         }
     }
 }

@@ -1,0 +1,98 @@
+//! [`Db`], the state that a node's transactions share.
+//!
+//! [`crate::node`] opens it, and adds the operations that run outside transactions.
+
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use cairn_raft::ShardId;
+use parking_lot::Mutex;
+
+use crate::cluster_version::ClusterVersion;
+use crate::gateway::catalog::CoveredVersions;
+use crate::gateway::contention_queue::ContentionQueues;
+use crate::gateway::disk_full::DiskFullState;
+use crate::gateway::moves::OpenTxnIds;
+use crate::gateway::read_leases::ReadLeases;
+use crate::leaseholder::Leaseholder;
+use crate::shards::TaskSlot;
+use crate::shards::router::Router;
+use crate::{Txn, TxnOptions};
+
+/// A node's entry point to the transaction layer, and its gateway. It dereferences to the
+/// [`Router`], which administers the shards and owns the leaseholders on this node.
+pub struct Db {
+    pub(crate) router: Arc<Router>,
+    cluster_version: AtomicU32,
+    pub(crate) open_txns: OpenTxnIds,
+    pub(super) read_leases: ReadLeases,
+    /// The catalog versions of other shards that are known to be covered by one of the first shard.
+    pub(super) covered_versions: Mutex<CoveredVersions>,
+    /// One shard of each node that held leases when all were last asked; empty if unknown.
+    pub(super) shard_per_node: Mutex<Vec<ShardId>>,
+    /// Number of upcoming multi-shard commits that propose no timestamp, because one was
+    /// rejected recently.
+    pub(super) proposal_backoff: AtomicU64,
+    pub(super) contention_queues: Arc<ContentionQueues>,
+    pub(super) disk_full: DiskFullState,
+    /// Claimed by the task that reports long snapshots.
+    pub(crate) snapshot_reporter: TaskSlot,
+    /// Keeps former leaseholders until their successors have had time to ask for them.
+    pub(crate) retired_leaseholders: Mutex<Vec<Arc<Leaseholder>>>,
+    /// See [`Db::resumed_txn_count`].
+    pub(crate) resumed_txns: AtomicU64,
+    /// The highest value that [`Db::gc_threshold`] has returned. A new leaseholder may report a
+    /// lower one.
+    pub(crate) gc_threshold: AtomicU64,
+    pub(crate) broadcast_handler: OnceLock<BroadcastHandler>,
+}
+
+/// Handles a [`Db::broadcast`] from another node. Must not block.
+pub type BroadcastHandler = Box<dyn Fn(Bytes) -> Bytes + Send + Sync>;
+
+impl Db {
+    pub(crate) fn new(router: Router) -> Arc<Db> {
+        Arc::new(Db {
+            cluster_version: AtomicU32::new(router.config.cluster_version),
+            router: Arc::new(router),
+            open_txns: OpenTxnIds::default(),
+            read_leases: ReadLeases::default(),
+            covered_versions: Mutex::default(),
+            shard_per_node: Mutex::default(),
+            proposal_backoff: AtomicU64::new(0),
+            contention_queues: Arc::default(),
+            disk_full: DiskFullState::default(),
+            snapshot_reporter: TaskSlot::default(),
+            retired_leaseholders: Mutex::default(),
+            resumed_txns: AtomicU64::new(0),
+            gc_threshold: AtomicU64::new(0),
+            broadcast_handler: OnceLock::new(),
+        })
+    }
+
+    /// Begins a transaction. Its read timestamp is chosen by the first operation, not here.
+    pub fn begin(self: &Arc<Db>, options: TxnOptions) -> Txn {
+        Txn::new(Arc::clone(self), options)
+    }
+
+    /// Returns the newest version that this node knows to be active. It never decreases.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version.load(Ordering::Relaxed)
+    }
+
+    /// Records that all nodes have durably accepted `version`.
+    pub fn activate_cluster_version(&self, version: ClusterVersion) {
+        self.cluster_version.fetch_max(version, Ordering::Relaxed);
+    }
+}
+
+impl Deref for Db {
+    type Target = Router;
+
+    #[inline]
+    fn deref(&self) -> &Router {
+        &self.router
+    }
+}
