@@ -1,10 +1,11 @@
 //! Checks architectural rules by scanning the source tree.
 //!
-//! Crates depend only on lower layers. Below the server, time, randomness, threads and files are
-//! accessed only through the injected environment (invariant `injected-environment`), so that a
-//! simulation is reproducible from its seed. The documentation must match the sources.
+//! Crates, and the modules of `txn`, depend only on lower layers. Below the server, time,
+//! randomness, threads and files are accessed only through the injected environment (invariant
+//! `injected-environment`), so that a simulation is reproducible from its seed. The documentation
+//! must match the sources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -81,6 +82,156 @@ fn the_lower_sql_crates_do_not_depend_on_transactions_or_raft() {
         for forbidden in ["cairn-txn", "cairn-raft"] {
             assert!(manifest["dependencies"].get(forbidden).is_none(), "{name} depends on {forbidden}");
         }
+    }
+}
+
+/// The top-level modules of `txn/src` from top to bottom. A module may depend only on those in its
+/// own layer and in later ones.
+const TXN_LAYERS: &[&[&str]] = &[
+    &["node"],
+    &["change_feed"],
+    &["history_pin"],
+    &["gateway", "txn"],
+    &["shards"],
+    &["client"],
+    &["leaseholder"],
+    &["rpc"],
+    &["sequence"],
+    &["state"],
+    &["config"],
+    &["cluster_version"],
+    &["cancel"],
+    &["error"],
+    &["proto"],
+];
+
+/// The items of `txn/src/shards` that lower layers use. They belong in those layers.
+const TXN_MISPLACED: &[&str] = &[
+    "LoadSampler",
+    "SizeReport",
+    "SplitPolicy",
+    "TaskSlot",
+    "record_commit_load",
+    "record_read",
+    "record_remote_reads",
+    "split_by_shard",
+];
+
+/// The code of a file in `txn/src`, without comment lines and tests.
+struct TxnSource {
+    path: PathBuf,
+    /// The number of modules from the crate root down to this one.
+    depth: usize,
+    layer: usize,
+    code: String,
+}
+
+fn txn_layer(module: &str) -> Option<usize> {
+    TXN_LAYERS.iter().position(|layer| layer.contains(&module))
+}
+
+/// Returns the files of `txn/src`, except the crate root and those that contain only tests.
+fn txn_sources() -> Vec<TxnSource> {
+    let (root, mut found) = (workspace_root().join("txn/src"), Vec::new());
+    for (path, text) in sources(&root) {
+        let relative = path.strip_prefix(&root).unwrap().with_extension("");
+        let modules: Vec<&str> = relative.to_str().unwrap().trim_end_matches("/mod").split('/').collect();
+        let code: String = production_lines(&text).flat_map(|(_, line)| [line, "\n"]).collect();
+        if modules != ["lib"] && !code.contains("#[test]") {
+            let layer = txn_layer(modules[0]).unwrap_or_else(|| panic!("add {} to TXN_LAYERS", modules[0]));
+            found.push(TxnSource { path, depth: modules.len(), layer, code });
+        }
+    }
+    found
+}
+
+#[test]
+fn txn_imports_point_down() {
+    // The crate or module from which the crate root re-exports each name.
+    let root = fs::read_to_string(workspace_root().join("txn/src/lib.rs")).unwrap();
+    let mut exported = Vec::new();
+    for tree in root.split("use ").skip(1) {
+        expand_paths("", tree, &mut exported);
+    }
+    let origins: BTreeMap<&str, &str> = exported
+        .iter()
+        .filter_map(|path| Some((path.rsplit_once("::")?.1, path.split_once("::")?.0)))
+        .collect();
+
+    let mut violations = Vec::new();
+    for TxnSource { path: file, depth, layer, code } in txn_sources() {
+        let mut paths = Vec::new();
+        for to_root in ["crate::".to_owned(), "super::".repeat(depth)] {
+            for tree in code.split(&to_root).skip(1) {
+                expand_paths("", tree, &mut paths);
+            }
+        }
+        for path in paths.iter().filter(|path| !TXN_MISPLACED.iter().any(|name| path.ends_with(name))) {
+            let first = path.split("::").next().unwrap();
+            let module = origins.get(first).copied().unwrap_or(first);
+            if !module.starts_with("cairn_") && txn_layer(module).is_none_or(|other| other < layer) {
+                violations.push(format!("{} uses {path} from {module}", file.display()));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// A layer can add methods to a type of a lower layer, and calling them takes no import. This check
+/// goes by name, so it misses a method that shares its name with one that the caller may use.
+#[test]
+fn txn_method_calls_point_down() {
+    let (files, mut violations) = (txn_sources(), Vec::new());
+    let layer_of_type = |name: &str| {
+        let defines = |file: &&TxnSource| names_after(&file.code, "struct ").any(|other| other == name);
+        files.iter().find(defines).map(|file| file.layer)
+    };
+    // The layer of the type, the layer of the method, and its name.
+    let mut methods = Vec::new();
+    for file in &files {
+        for block in file.code.split("\nimpl ").skip(1).filter_map(|rest| rest.split("\n}").next()) {
+            if let Some(type_layer) = block.split_once(" {").and_then(|(name, _)| layer_of_type(name)) {
+                methods.extend(names_after(block, "fn ").map(|name| (type_layer, file.layer, name)));
+            }
+        }
+    }
+    for file in &files {
+        let usable = files.iter().filter(|other| other.layer >= file.layer);
+        let usable: BTreeSet<&str> = usable.flat_map(|other| names_after(&other.code, "fn ")).collect();
+        for &(type_layer, layer, name) in methods.iter().filter(|(.., name)| !TXN_MISPLACED.contains(name)) {
+            if (layer + 1..=type_layer).contains(&file.layer)
+                && !usable.contains(name)
+                && file.code.contains(&format!(".{name}("))
+            {
+                violations.push(format!("{} calls {name} from {:?}", file.path.display(), TXN_LAYERS[layer]));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// Returns the identifier after each occurrence of `keyword`.
+fn names_after<'a>(code: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a str> {
+    code.split(keyword)
+        .skip(1)
+        .filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next())
+}
+
+/// Appends the paths of the `use` tree at the start of `text` to `paths`, each with `prefix`.
+/// Returns the text after the tree.
+fn expand_paths<'a>(prefix: &str, text: &'a str, paths: &mut Vec<String>) -> &'a str {
+    let end = text.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').unwrap_or(text.len());
+    let path = format!("{prefix}{}", &text[..end]);
+    let Some(mut rest) = text[end..].strip_prefix('{') else {
+        paths.push(path);
+        return &text[end..];
+    };
+    loop {
+        rest = rest.trim_start_matches([',', ' ', '\n']);
+        if let Some(after) = rest.strip_prefix('}') {
+            return after;
+        }
+        rest = expand_paths(&path, rest, paths).trim_start_matches(|c| c != ',' && c != '}');
     }
 }
 
@@ -275,6 +426,9 @@ fn source_scanner_recognizes_patterns() {
     assert!(!contains_path("operand::x", "rand::"));
     assert_eq!(declared_name("    pub waiting: HashMap<u64, Waiter>,").as_deref(), Some("waiting"));
     assert_eq!(declared_name("let mut seen = HashSet::new();").as_deref(), Some("seen"));
+    let mut paths = Vec::new();
+    assert_eq!(expand_paths("", "a::{b as c,\n d::{e, f},\n};", &mut paths), ";");
+    assert_eq!(paths, ["a::b", "a::d::e", "a::d::f"]);
     assert_eq!(production_lines("a\n// b\n#[cfg(test)]\nc").count(), 1);
 }
 
