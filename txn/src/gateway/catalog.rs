@@ -9,8 +9,8 @@
 //! # Locks
 //!
 //! Reading and writing rows takes *weak* table locks, which do not conflict with each other. Any
-//! leaseholder can grant them, so the transaction uses its current participant. A *strong* lock is
-//! one that conflicts with some weak lock. It is taken at the first shard, as is SHARE UPDATE
+//! leaseholder can grant them, so the transaction uses its last used participant. A *strong* lock
+//! is one that conflicts with some weak lock. It is taken at the first shard, as is SHARE UPDATE
 //! EXCLUSIVE, which lies between the two groups. The gateway then announces a strong lock to all
 //! nodes, which stop granting conflicting weak locks (`leaseholder::strong_locks`). Finally it
 //! takes the lock at those shards that still have conflicting holders, and so waits for them.
@@ -72,7 +72,7 @@ use crate::rpc::NodeRequest;
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::txn::ParticipantState;
+use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{Db, Isolation, LockEntry, LockStrength, Txn, TxnError};
 
 /// A version that matches no leaseholder and no cached catalog.
@@ -162,7 +162,7 @@ impl Txn {
             self.participants.iter().filter(|state| state.has_locks() || state.participant.has_begun());
         let holder =
             holders.map(|state| state.shard_id).min_by_key(|shard_id| (*shard_id != preferred, *shard_id));
-        self.route_to_shard(holder.unwrap_or(preferred))
+        self.route_to_shard(holder.unwrap_or(preferred)).map(drop)
     }
 
     /// Returns whether the caller should use [`Txn::defer_locks`].
@@ -176,7 +176,7 @@ impl Txn {
             // not be replaced.
             return self.options.isolation != Isolation::RepeatableRead || self.current_snapshot().is_some();
         }
-        self.participants.current().participant.is_remote()
+        self.participants[self.last_used()].participant.is_remote()
     }
 
     /// Takes weak locks on `objects` together with the next row lock, at that row's leaseholder,
@@ -190,7 +190,8 @@ impl Txn {
         objects: impl IntoIterator<Item = (Bytes, LockStrength)>,
         planned: CatalogVersion,
     ) {
-        match self.participants.current_mut().participant.as_remote().filter(|_| !self.db.is_multi_shard()) {
+        match self.participants.last_used_mut().participant.as_remote().filter(|_| !self.db.is_multi_shard())
+        {
             Some(remote) => remote.defer_locks(objects, planned),
             None => {
                 let deferred =
@@ -215,7 +216,7 @@ impl Txn {
 
     #[boxed]
     async fn take_all_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
-        self.assign_deferred_locks(check_version).await?;
+        self.assign_deferred_locks(self.last_used(), check_version).await?;
         let (ctx, participants) = self.all_participants();
         for state in participants {
             if let Some(remote) = state.participant.as_remote() {
@@ -226,25 +227,28 @@ impl Txn {
         Ok(())
     }
 
-    /// Assigns the deferred locks to the current participant. A local participant takes them now; a
+    /// Assigns the deferred locks to the given participant. A local participant takes them now; a
     /// remote one takes them with its next sequenced request.
     #[boxed]
-    pub(crate) async fn assign_deferred_locks(&mut self, check_version: bool) -> Result<(), TxnError> {
-        let current = self.current_shard();
+    pub(crate) async fn assign_deferred_locks(
+        &mut self,
+        handle: ParticipantHandle,
+        check_version: bool,
+    ) -> Result<(), TxnError> {
         while let Some(DeferredLocks { locks, planned }) = &self.deferred_locks {
             let Some((key, strength)) = locks.first().cloned() else { break };
             let (hash, planned) = (KeyHash::of(&key), *planned);
-            self.route_to_shard(self.shard_for_weak_lock(&key, hash))?;
-            let expected = self.db.expected_version_at(self.current_shard(), planned);
-            match self.participants.current_mut().participant.as_remote() {
+            let mut holder = self.route_to_shard(self.shard_for_weak_lock(handle, &key, hash))?;
+            let expected = self.db.expected_version_at(holder.shard_id(), planned);
+            match self.participants[holder].participant.as_remote() {
                 Some(remote) => remote.defer_locks([(key, strength)], expected),
-                None => self.lock_at_participant(&key, hash, strength, 0, false).await?,
+                None => holder = self.lock_at_participant(holder, &key, hash, strength, 0, false).await?,
             }
-            if let Some(local) = self.participants.current().participant.as_local() {
+            if let Some(local) = self.participants[holder].participant.as_local() {
                 local.leaseholder.check_catalog_version(self.db.node, check_version.then_some(expected))?;
             }
             self.deferred_locks.as_mut().expect("deferred locks were present above").locks.remove(0);
-            self.route_to_shard(current)?;
+            self.route_to_shard(handle.shard_id())?;
         }
         self.deferred_locks = None;
         Ok(())
@@ -252,11 +256,17 @@ impl Txn {
 
     /// Chooses the shard for a weak lock. If the transaction already holds a lock on the object, it
     /// uses the same shard; elsewhere it might queue behind a request that is waiting for it.
-    pub(crate) fn shard_for_weak_lock(&self, key: &[u8], hash: KeyHash) -> ShardId {
+    /// Otherwise it uses the shard of `handle`.
+    pub(crate) fn shard_for_weak_lock(
+        &self,
+        handle: ParticipantHandle,
+        key: &[u8],
+        hash: KeyHash,
+    ) -> ShardId {
         let holders = self.participants.iter().filter(|state| state.locks.find(key, hash).is_some());
         // The first shard has the lowest id, and any strong lock.
         let holder = holders.min_by_key(|state| state.shard_id);
-        holder.unwrap_or(self.participants.current()).shard_id
+        holder.map_or(handle.shard_id(), |state| state.shard_id)
     }
 
     /// Locks a catalog object at the shards that its strength requires.
@@ -269,29 +279,29 @@ impl Txn {
         self.check_may_lock(strength, 0)?;
         self.follow_known_moves().await?;
         self.release_unused_locks().await?;
-        let (hash, current) = (KeyHash::of(key), self.current_shard());
+        let (hash, previous) = (KeyHash::of(key), self.last_used());
         let mut taken = Vec::new();
         let outcome = if self.db.config.is_strong_lock(key, strength) {
             self.take_strong_lock((key, hash), strength, &mut taken).await
         } else {
             let is_weak = strength < LockStrength::ShareUpdateExclusive;
-            let shard_id = if is_weak { self.shard_for_weak_lock(key, hash) } else { FIRST_SHARD };
+            let shard_id = if is_weak { self.shard_for_weak_lock(previous, key, hash) } else { FIRST_SHARD };
             self.lock_at_shard(shard_id, (key, hash), strength).await.map(drop)
         };
         // Undo a partial acquisition: the transaction may continue from a savepoint, and must not
         // block others then.
         for (shard_id, retained) in taken.into_iter().filter(|_| outcome.is_err()) {
-            self.route_to_shard(shard_id)?;
+            let handle = self.route_to_shard(shard_id)?;
             let released =
                 [LockRelease { key: Bytes::copy_from_slice(key), hash, was_observed: false, retained }];
-            let TxnParts { participant, ctx, locks, reads, .. } = self.parts();
+            let TxnParts { participant, ctx, locks, reads, .. } = self.parts(handle);
             if participant.release_locks(&ctx, locks, &released, Timestamp::ZERO, reads).await.is_err() {
                 // The lock may have been released despite the error, so forget it and request it
                 // again if needed. If it is still held, it is released when the transaction ends.
                 locks.record_release(&released);
             }
         }
-        self.route_to_shard(current)?;
+        self.route_to_shard(previous.shard_id())?;
         outcome
     }
 
@@ -336,14 +346,12 @@ impl Txn {
         (key, hash): (&[u8], KeyHash),
         strength: LockStrength,
     ) -> Result<StrengthSet, TxnError> {
-        self.route_to_shard(shard_id)?;
-        let before = self
-            .participants
-            .current()
+        let handle = self.route_to_shard(shard_id)?;
+        let before = self.participants[handle]
             .locks
             .find(key, hash)
             .map_or(StrengthSet::NONE, |lock| lock.strengths());
-        self.lock_at_participant(key, hash, strength, 0, false).await.map(|()| before)
+        self.lock_at_participant(handle, key, hash, strength, 0, false).await.map(|_| before)
     }
 
     /// Marks the catalog versions received so far as possibly outdated. The SQL layer calls this
@@ -369,10 +377,7 @@ impl Txn {
         let covering = |state: &ParticipantState| {
             self.db.covering_version(state.shard_id, state.participant.catalog_version(&self.db))
         };
-        self.participants
-            .others()
-            .map(covering)
-            .fold(covering(self.participants.current()), CatalogVersion::max)
+        self.participants.iter().map(covering).max().expect("a transaction has a participant")
     }
 
     /// Builds the notification for a commit that writes the given spans, each described by its

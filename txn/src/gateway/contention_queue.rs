@@ -219,7 +219,7 @@ impl Txn {
         let (hash, known) = (KeyHash::of(key), &self.write_candidates.0);
         if known.len() >= MAX_TRACKED_READS
             || known.iter().any(|candidate| candidate.key == hash)
-            || self.participants.current().locks.find(key, hash).is_some()
+            || self.participants[self.last_used()].locks.find(key, hash).is_some()
             || self.buffered(key).is_some()
         {
             return false;
@@ -246,7 +246,7 @@ impl Txn {
         // Advance the snapshot to see the predecessors' commits. If that conflicts with an earlier
         // read, keep the old snapshot. Any other error will resurface in the read itself.
         if !self.snapshot.is_pending {
-            let _ = self.advance_snapshot(None).await;
+            let _ = self.advance_snapshot(self.last_used(), None).await;
         }
         Ok(())
     }

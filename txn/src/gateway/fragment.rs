@@ -18,7 +18,7 @@ impl Db {
 impl Txn {
     /// Returns whether [`Txn::scan_fragment`] may apply to some part of `[start, end)`.
     pub fn may_send_fragments(&self, start: &[u8], end: &[u8]) -> bool {
-        (self.db.is_multi_shard() || self.participants.current().participant.is_remote())
+        (self.db.is_multi_shard() || self.participants[self.last_used()].participant.is_remote())
             && !self.statement.validates_scans
             && !self.statement.reads_speculatively
             && !self.is_skip_locked_scan()
@@ -48,20 +48,21 @@ impl Txn {
         if !scan.end.is_empty() && scan.start >= scan.end || self.read_lease_for(&scan.start).is_some() {
             return Ok(None);
         }
-        let part = self.route_scan(scan)?.unwrap_or_else(|| scan.clone());
+        let (handle, part) = self.route_scan(scan)?;
+        let part = part.unwrap_or_else(|| scan.clone());
         if !self.may_send_fragments(&part.start, &part.end)
             || self.buffer.range(&part.start, &part.end, self.statement.read_seq).next().is_some()
         {
             return Ok(None);
         }
-        let at = self.read_ts_for(&part.start, Some(&part.end)).await?;
-        let TxnParts { participant, ctx, .. } = self.parts();
+        let at = self.read_ts_for(handle, &part.start, Some(&part.end)).await?;
+        let TxnParts { participant, ctx, .. } = self.parts(handle);
         let Some(remote) = participant.as_remote() else { return Ok(None) };
         let Some(mut response) = remote.scan_fragment(&ctx, &part, at, fragment).await? else {
             return Ok(None);
         };
         if at.is_zero() {
-            self.adopt_snapshot(Timestamp(response.read_ts))?;
+            self.adopt_snapshot(handle, Timestamp(response.read_ts))?;
         }
         if response.resume.is_none() && part != *scan {
             // Continue at the shard boundary.
@@ -70,7 +71,7 @@ impl Txn {
         self.statement.has_read = true;
         if self.tracks_reads() && response.resume.as_ref() != Some(&scan.start) {
             let end = response.resume.as_ref().unwrap_or(&scan.end);
-            self.participants.current_mut().reads.add_span(&scan.start, end);
+            self.participants[handle].reads.add_span(&scan.start, end);
         }
         Ok(Some(response))
     }

@@ -36,7 +36,7 @@ use crate::state::buffer::{BufferEntry, BufferedValue, Values};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::{HeldLock, LockRelease};
 use crate::state::key_hash::KeyHash;
-use crate::txn::check_size;
+use crate::txn::{ParticipantHandle, check_size};
 use crate::{ExpectedLock, Isolation, LockKind, LockStrength, Txn, TxnError};
 
 /// Bytes of each command reserved for framing and the transaction record.
@@ -127,13 +127,13 @@ impl Txn {
     }
 
     async fn flush_buffer_once(&mut self) -> Result<(), TxnError> {
-        let current = self.current_shard();
+        let previous = self.last_used().shard_id();
         let entries: Vec<(Bytes, BufferEntry)> = self.buffer.take().into_iter().collect();
         if let Err((done, error)) = self.flush_all(&entries).await {
             self.buffer.put_back(entries[done..].iter().cloned().collect());
             return Err(error);
         }
-        self.route_to_shard(current)
+        self.route_to_shard(previous).map(drop)
     }
 
     /// Writes entries as intents, shard by shard. An error includes the number of entries that were
@@ -141,37 +141,39 @@ impl Txn {
     async fn flush_all(&mut self, entries: &[(Bytes, BufferEntry)]) -> Result<(), (usize, TxnError)> {
         let mut done = 0;
         while done < entries.len() {
-            let part = self.route_next_batch(&entries[done..]).await.map_err(|error| (done, error))?;
-            let flushed = self.flush_entries(part, Precondition::AsObserved).await;
+            let (handle, part) =
+                self.route_next_batch(&entries[done..]).await.map_err(|error| (done, error))?;
+            let flushed = self.flush_entries(handle, part, Precondition::AsObserved).await;
             flushed.map_err(|(left, error)| (done + part.len() - left.len(), error))?;
             done += part.len();
         }
         Ok(())
     }
 
-    /// Routes to the shard of the first entry and registers for intents there. Returns the leading
-    /// entries that belong to that shard. `entries` is ascending.
+    /// Routes to the shard of the first entry and registers for intents there. Returns that
+    /// participant and the leading entries that belong to it. `entries` is ascending.
     async fn route_next_batch<'e, T>(
         &mut self,
         entries: &'e [(Bytes, T)],
-    ) -> Result<&'e [(Bytes, T)], TxnError> {
+    ) -> Result<(ParticipantHandle, &'e [(Bytes, T)]), TxnError> {
         let first = &entries[0].0;
-        self.route_to_key(first)?;
+        let handle = self.route_to_key(first)?;
         let others = if self.db.is_multi_shard() {
-            entries.iter().position(|(key, _)| self.shard_of(key) != self.current_shard())
+            entries.iter().position(|(key, _)| self.shard_of(key) != handle.shard_id())
         } else {
             None
         };
         let part = &entries[..others.unwrap_or(entries.len())];
-        self.snapshot().await?;
-        self.register_intents(first, &part[part.len() - 1].0)?;
-        Ok(part)
+        self.snapshot(handle).await?;
+        self.register_intents(handle, first, &part[part.len() - 1].0)?;
+        Ok((handle, part))
     }
 
     /// Writes entries as intents, in batches that fit in a command. An error includes the unwritten
     /// entries.
     async fn flush_entries<'a>(
         &mut self,
+        handle: ParticipantHandle,
         entries: &'a [(Bytes, BufferEntry)],
         condition: Precondition,
     ) -> Result<(), (&'a [(Bytes, BufferEntry)], TxnError)> {
@@ -179,7 +181,7 @@ impl Txn {
         let mut rest = entries;
         while !rest.is_empty() {
             let (part, bytes) = self.next_batch(rest, max_bytes);
-            match self.flush_batch(&rest[..part], condition).await {
+            match self.flush_batch(handle, &rest[..part], condition).await {
                 Ok(()) => rest = &rest[part..],
                 // Together with earlier values of the same keys, the batch is too large.
                 Err(TxnError::TooLarge(_)) if part > 1 => max_bytes = bytes / 2,
@@ -189,32 +191,36 @@ impl Txn {
         Ok(())
     }
 
-    /// Reduces the number of row locks in memory:
+    /// Reduces the number of row locks in memory at the last used participant, and returns it:
     ///
     /// - Exclusive locks become intents without a value.
     /// - Shared locks without an observed version are released. SERIALIZABLE takes them only to
     ///   make writers wait; the reads themselves are in the read set.
     /// - Shared locks with an observed version stay in memory until the transaction ends.
     #[boxed]
-    pub(crate) async fn spill_locks(&mut self) -> Result<(), TxnError> {
+    pub(crate) async fn spill_locks(&mut self) -> Result<ParticipantHandle, TxnError> {
         self.flush_buffer(false).await?;
+        // The flush may have followed a move.
+        let mut handle = self.last_used();
         self.update_read_points();
-        let row_locks = self.participants.current().locks.iter().filter(|lock| !lock.is_object_lock());
+        let row_locks = self.participants[handle].locks.iter().filter(|lock| !lock.is_object_lock());
         let exclusive = row_locks.filter(|lock| lock.strengths().allows_writing());
         let entry =
             |lock: &HeldLock| (lock.key.clone(), BufferEntry { hash: lock.hash, values: Values::new() });
         let mut entries: Vec<(Bytes, BufferEntry)> = exclusive.map(entry).collect();
         if !entries.is_empty() {
             entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-            // They all belong to the current participant.
-            self.route_next_batch(&entries).await?;
-            self.flush_entries(&entries, Precondition::AsObserved).await.map_err(|(_, error)| error)?;
+            // They all belong to one shard.
+            (handle, _) = self.route_next_batch(&entries).await?;
+            self.flush_entries(handle, &entries, Precondition::AsObserved)
+                .await
+                .map_err(|(_, error)| error)?;
         }
-        let shared = self.participants.current().locks.taken_since(0);
+        let shared = self.participants[handle].locks.taken_since(0);
         let shared: Vec<LockRelease> = shared.into_iter().filter(|lock| !lock.was_observed).collect();
-        self.release_locks(&shared).await?;
-        self.participants.current_mut().locks.make_shared_permanent();
-        Ok(())
+        self.release_locks(handle, &shared).await?;
+        self.participants[handle].locks.make_shared_permanent();
+        Ok(handle)
     }
 
     /// Returns the number of rows from which a statement should use [`Txn::insert_new`] and
@@ -297,14 +303,15 @@ impl Txn {
 
     /// Writes the leading rows that belong to one shard, and returns their number.
     async fn write_next_rows(&mut self, rows: &[Row], condition: Precondition) -> Result<usize, TxnError> {
-        let part = self.route_next_batch(rows).await?;
+        let (handle, part) = self.route_next_batch(rows).await?;
         self.statement.has_read = true;
-        self.write_bulk_at_participant(part, condition).await.map(|()| part.len())
+        self.write_bulk_at_participant(handle, part, condition).await.map(|()| part.len())
     }
 
-    /// Writes rows that belong to the current participant.
+    /// Writes rows that belong to one participant.
     async fn write_bulk_at_participant(
         &mut self,
+        handle: ParticipantHandle,
         rows: &[Row],
         condition: Precondition,
     ) -> Result<(), TxnError> {
@@ -314,11 +321,11 @@ impl Txn {
             let fitting = block::count_packable(rest);
             let (part, remaining) = rest.split_at(fitting.max(1));
             rest = remaining;
-            if fitting == 0 || !self.write_blocks(part, condition).await? {
+            if fitting == 0 || !self.write_blocks(handle, part, condition).await? {
                 single.extend(part.iter().map(|row| self.entry(row)));
             }
         }
-        self.flush_entries(&single, condition).await.map_err(|(_, error)| error)
+        self.flush_entries(handle, &single, condition).await.map_err(|(_, error)| error)
     }
 
     fn entry(&self, (key, value): &Row) -> (Bytes, BufferEntry) {
@@ -326,17 +333,27 @@ impl Txn {
         (key.clone(), BufferEntry { hash: KeyHash::of(key), values: smallvec![(self.write_seq, written)] })
     }
 
-    async fn write_blocks(&mut self, part: &[Row], condition: Precondition) -> Result<bool, TxnError> {
-        let conditions = self.intent_conditions(condition);
-        let TxnParts { participant, ctx, locks, .. } = self.parts();
+    async fn write_blocks(
+        &mut self,
+        handle: ParticipantHandle,
+        part: &[Row],
+        condition: Precondition,
+    ) -> Result<bool, TxnError> {
+        let conditions = self.intent_conditions(handle, condition);
+        let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
         let is_written = Box::pin(participant.write_blocks(&ctx, locks, part, conditions)).await?;
-        self.current_intents().is_written |= is_written;
+        self.intent_spans(handle).is_written |= is_written;
         Ok(is_written)
     }
 
-    /// Registers that the current participant is about to get intents from `first` to `last`.
-    fn register_intents(&mut self, first: &Bytes, last: &Bytes) -> Result<(), TxnError> {
-        let (shard_id, coverage) = (self.current_shard(), self.routed_coverage());
+    /// Registers that a participant is about to get intents from `first` to `last`.
+    fn register_intents(
+        &mut self,
+        handle: ParticipantHandle,
+        first: &Bytes,
+        last: &Bytes,
+    ) -> Result<(), TxnError> {
+        let (shard_id, coverage) = (handle.shard_id(), self.routed_coverage(handle));
         if self.intents.is_none() {
             let (identity, ignored, spans) = (self.new_identity(first.clone()), Vec::new(), BTreeMap::new());
             self.intents = Some(Box::new(Intents {
@@ -348,7 +365,7 @@ impl Txn {
             }));
         }
         let intents = self.intents.as_deref_mut().expect("initialized above");
-        self.participants.current_mut().participant.register_intents(&intents.identity, coverage)?;
+        self.participants[handle].participant.register_intents(&intents.identity, coverage)?;
         // Copy the keys, which may share their buffer with a large value.
         let (start, end) = (Bytes::copy_from_slice(first), Bytes::from(next_key(last)));
         let parts = divide_span(&self.moves.ranges, &start, &end).into_iter();
@@ -366,8 +383,8 @@ impl Txn {
         Ok(())
     }
 
-    fn current_intents(&mut self) -> &mut IntentSpans {
-        let shard_id = self.current_shard();
+    fn intent_spans(&mut self, handle: ParticipantHandle) -> &mut IntentSpans {
+        let shard_id = handle.shard_id();
         let intents = self.intents.as_mut().and_then(|intents| intents.spans.get_mut(&shard_id));
         intents.expect("a shard is registered before it gets intents")
     }
@@ -391,10 +408,10 @@ impl Txn {
         (part, bytes)
     }
 
-    /// Returns the conditions for a write of intents at the current participant.
-    fn intent_conditions(&self, condition: Precondition) -> IntentConditions {
+    /// Returns the conditions for a write of intents at a participant.
+    fn intent_conditions(&self, handle: ParticipantHandle, condition: Precondition) -> IntentConditions {
         // A commit prepares only the registered shards.
-        assert!(self.has_intents_at(self.current_shard()), "a shard is registered before it gets intents");
+        assert!(self.has_intents_at(handle.shard_id()), "a shard is registered before it gets intents");
         // REPEATABLE READ makes the leaseholder check unlocked keys against the snapshot.
         let isolation = match condition {
             Precondition::Unchanged => Isolation::RepeatableRead,
@@ -406,15 +423,16 @@ impl Txn {
 
     async fn flush_batch(
         &mut self,
+        handle: ParticipantHandle,
         part: &[(Bytes, BufferEntry)],
         condition: Precondition,
     ) -> Result<(), TxnError> {
-        let conditions = self.intent_conditions(condition);
-        let TxnParts { participant, ctx, locks, read_points, .. } = self.parts();
+        let conditions = self.intent_conditions(handle, condition);
+        let TxnParts { participant, ctx, locks, read_points, .. } = self.parts(handle);
         // The write may wait for keys that the transaction has not locked.
         let written = participant.write_intents(&ctx, locks, part, read_points, conditions);
         Box::pin(with_deadlock_detection(ctx.db, ctx.options, written)).await?;
-        self.current_intents().is_written = true;
+        self.intent_spans(handle).is_written = true;
         Ok(())
     }
 
@@ -422,21 +440,22 @@ impl Txn {
     pub(crate) async fn commit_intents(&mut self) -> Result<Timestamp, TxnError> {
         self.flush_buffer(true).await?;
         self.surrender_leases(|_| true).await?;
-        let anchor_shard = self.intents.as_ref().map_or(self.current_shard(), |intents| intents.anchor_shard);
-        self.route_to_shard(anchor_shard)?;
+        let anchor_shard =
+            self.intents.as_ref().map_or(self.last_used().shard_id(), |intents| intents.anchor_shard);
+        let handle = self.route_to_shard(anchor_shard)?;
         let bounds = self.intents.iter().flat_map(|intents| intents.spans.values());
         let notification = self.catalog_notification(bounds.map(IntentSpans::bounds))?;
         if !notification.is_empty()
             || self
                 .participants
-                .others()
+                .except(handle)
                 .any(|state| !state.has_no_dependencies() || self.has_intents_at(state.shard_id))
         {
             return self.commit_multi_shard_intents(notification).await;
         }
-        self.participants.current_mut().end_statement();
+        self.participants[handle].end_statement();
         let read_ts = self.snapshot.read_ts;
-        let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts();
+        let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts(handle);
         participant.commit_intents(&ctx, locks, earlier_reads, read_ts).await
     }
 }

@@ -24,7 +24,7 @@ use crate::error::leaseholder_changed;
 use crate::rpc::{ClaimRequest, OpenLock, Origin, Span, TxnKey, WireTxnIdentity};
 use crate::shards::split_by_shard;
 use crate::state::held_locks::HeldLock;
-use crate::txn::ParticipantState;
+use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{CatalogVersion, Db, RetryReason, Txn, TxnError};
 
 /// An operation is repeated at most this often, and so are the claims after one failure.
@@ -146,14 +146,14 @@ impl Txn {
     }
 
     /// Brings the routing up to date, and claims the state of all participants whose lease has
-    /// ended or whose keys have moved. The current participant may change. Fails with
+    /// ended or whose keys have moved. This invalidates participant handles. Fails with
     /// [`TxnError::Retry`] if any of that state is lost; the transaction can then not commit.
     #[boxed]
     pub(crate) async fn follow_moves(&mut self) -> Result<(), TxnError> {
         if self.finished || self.db.store().is_closed() {
             return Ok(());
         }
-        let home = start_of(&self.moves.ranges, self.current_shard());
+        let home = start_of(&self.moves.ranges, self.last_used().shard_id());
         for _ in 0..MAX_ATTEMPTS {
             if self.moves.is_lost {
                 break;
@@ -162,7 +162,7 @@ impl Txn {
             self.detach_moved()?;
             match self.claim_all().await {
                 Ok(()) if self.moves.count == count => return Ok(()),
-                Ok(()) => return self.route_to_shard(self.db.shard_in(&self.moves.ranges, &home)),
+                Ok(()) => return self.route_to_shard(self.db.shard_in(&self.moves.ranges, &home)).map(drop),
                 // The new leaseholder may not be known yet.
                 Err(error) if is_move(&error) && !self.moves.is_lost => self.db.refresh_range_cache().await,
                 Err(error) if is_move(&error) => {}
@@ -237,8 +237,8 @@ impl Txn {
             for (is_running, set) in [false, true].into_iter().zip(sets) {
                 let divide = |start: &Bytes, end: &Bytes| divide_span(&new, start, end);
                 for (shard_id, mut part) in set.partition(|key| db.shard_in(&new, key), divide) {
-                    self.route_and_pin(shard_id, pinned)?;
-                    let state = self.participants.current_mut();
+                    let handle = self.route_and_pin(shard_id, pinned)?;
+                    let state = &mut self.participants[handle];
                     if is_running { &mut state.reads } else { &mut state.earlier_reads }.append(&mut part);
                 }
             }
@@ -252,9 +252,13 @@ impl Txn {
     }
 
     /// Routes to a shard, and makes sure that the transaction protects `pinned` there.
-    fn route_and_pin(&mut self, shard_id: ShardId, pinned: Option<Timestamp>) -> Result<(), TxnError> {
-        self.route_to_shard(shard_id)?;
-        let (Some(read_ts), state) = (pinned, self.participants.current_mut()) else { return Ok(()) };
+    fn route_and_pin(
+        &mut self,
+        shard_id: ShardId,
+        pinned: Option<Timestamp>,
+    ) -> Result<ParticipantHandle, TxnError> {
+        let handle = self.route_to_shard(shard_id)?;
+        let (Some(read_ts), state) = (pinned, &mut self.participants[handle]) else { return Ok(handle) };
         let registry = state.participant.snapshot_registry();
         if state.pin.as_ref().is_none_or(|pin| registry.timestamp_of(pin) > read_ts) {
             let pin = registry
@@ -262,7 +266,7 @@ impl Txn {
                 .map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
             state.pin.replace(pin).into_iter().for_each(|pin| registry.unpin(pin));
         }
-        Ok(())
+        Ok(handle)
     }
 
     /// Claims all of [`Moves::unclaimed`], shard by shard.
@@ -283,13 +287,13 @@ impl Txn {
         let pinned = self.participants.iter().filter_map(timestamp_of).min();
         for (position, shard_id) in shard_ids.iter().enumerate().rev() {
             let is_last = position == 0 || shard_ids[position - 1] != *shard_id;
-            self.route_to_shard(*shard_id)?;
-            if !self.participants.current().participant.is_remote() {
+            let handle = self.route_to_shard(*shard_id)?;
+            if !self.participants[handle].participant.is_remote() {
                 // It was opened under the new lease, before the move was known.
-                self.convert_participant(0).await;
+                self.convert_participant(handle).await;
             }
-            self.route_and_pin(*shard_id, pinned)?;
-            self.claim_last(is_last).await?;
+            let handle = self.route_and_pin(*shard_id, pinned)?;
+            self.claim_last(handle, is_last).await?;
         }
         if let Some(intents) = &mut self.intents {
             intents.anchor_shard = self.db.shard_in(&self.moves.ranges, &intents.identity.anchor);
@@ -297,14 +301,14 @@ impl Txn {
         Ok(())
     }
 
-    /// Claims the last of [`Moves::unclaimed`] at the current participant, which then holds it.
-    async fn claim_last(&mut self, is_last: bool) -> Result<(), TxnError> {
+    /// Claims the last of [`Moves::unclaimed`] at the given participant, which then holds it.
+    async fn claim_last(&mut self, handle: ParticipantHandle, is_last: bool) -> Result<(), TxnError> {
         let unclaimed = self.moves.unclaimed.last().expect("each shard has a part to claim");
         let identity = self.intents.as_ref().map(|intents| (&intents.identity).into());
         let requests = unclaimed.requests(&self.db, identity, is_last);
-        let coverage = self.routed_coverage();
+        let coverage = self.routed_coverage(handle);
         for request in requests {
-            let TxnParts { participant, ctx, .. } = self.parts();
+            let TxnParts { participant, ctx, .. } = self.parts(handle);
             let remote = participant.as_remote().ok_or_else(leaseholder_changed)?;
             if !remote.claim(&ctx, request, coverage).await? {
                 self.moves.is_lost = true;
@@ -312,7 +316,7 @@ impl Txn {
             }
         }
         let Unclaimed { locks, intents, .. } = self.moves.unclaimed.pop().expect("it was just claimed");
-        let state = self.participants.current_mut();
+        let state = &mut self.participants[handle];
         locks.into_iter().for_each(|lock| state.locks.absorb(lock));
         if let Some(all) = self.intents.as_mut().filter(|_| !intents.spans.is_empty()) {
             all.spans.entry(state.shard_id).or_default().absorb(intents, &self.moves.ranges);

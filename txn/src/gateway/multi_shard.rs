@@ -1,7 +1,7 @@
 //! Routing and snapshots for transactions that involve several shards ([`crate::shards`]).
 //!
 //! A transaction has one [`ParticipantState`] per shard, with its locks and reads there. Each
-//! operation first makes the shard that owns its key the *current participant*, which costs one
+//! operation first *routes* its key to the participant of the shard that owns it, which costs one
 //! flag check while the cluster has a single shard.
 //!
 //! # Snapshots
@@ -25,7 +25,7 @@
 //!
 //! The gateway asks each node once (`all_nodes`), but waits only for the maximum offset. No
 //! hybrid clock is ahead of all wall clocks, so after that time every clock has passed what any
-//! clock showed at the start. The current participant can then issue the timestamp alone, under its
+//! clock showed at the start. One participant can then issue the timestamp alone, under its
 //! own catalog version. An unavailable shard thus delays unrelated transactions by that time, but
 //! does not fail them. Leases rely on the same bound (invariants `liveness-support`,
 //! `clock-bound`).
@@ -54,14 +54,14 @@ use crate::leaseholder::lease::keys::coverage_of;
 use crate::rpc::NodeRequest;
 use crate::shards::first_scan_part;
 use crate::state::read_set::ReadSet;
-use crate::txn::{ParticipantState, ScopeKind};
+use crate::txn::{ParticipantHandle, ParticipantState, ScopeKind};
 use crate::{Isolation, Scan, Txn, TxnError, unless_canceled};
 
 impl Txn {
-    /// Returns the shard of the current participant.
+    /// Returns the participant for an operation without a key. With one shard, there is no other.
     #[inline]
-    pub(crate) fn current_shard(&self) -> ShardId {
-        self.participants.current().shard_id
+    pub(crate) fn last_used(&self) -> ParticipantHandle {
+        self.participants.last_used()
     }
 
     /// Returns whether the snapshot must be above the clocks of all leaseholders.
@@ -100,22 +100,25 @@ impl Txn {
         if self.db.is_multi_shard() { self.db.shard_in(&self.moves.ranges, key) } else { FIRST_SHARD }
     }
 
-    /// Returns the coverage checksum of the current participant's keys, as far as the transaction
-    /// knows them.
-    pub(crate) fn routed_coverage(&self) -> u64 {
-        coverage_of(&self.moves.ranges.shard_spans(self.current_shard()))
+    /// Returns the coverage checksum of a participant's keys, as far as the transaction knows them.
+    pub(crate) fn routed_coverage(&self, handle: ParticipantHandle) -> u64 {
+        coverage_of(&self.moves.ranges.shard_spans(handle.shard_id()))
     }
 
-    /// Makes the shard that owns `key` the current participant.
+    /// Returns the participant for the shard that owns `key`.
     #[inline]
-    pub(crate) fn route_to_key(&mut self, key: &[u8]) -> Result<(), TxnError> {
-        if self.db.is_multi_shard() { self.route_for_access(self.shard_of(key)) } else { Ok(()) }
+    pub(crate) fn route_to_key(&mut self, key: &[u8]) -> Result<ParticipantHandle, TxnError> {
+        if self.db.is_multi_shard() {
+            self.route_for_access(self.shard_of(key))
+        } else {
+            Ok(self.last_used())
+        }
     }
 
     /// Like [`Txn::route_to_shard`], but also invalidates the snapshot if the shard has since
     /// gained keys from a shard whose clock may have been ahead.
-    pub(crate) fn route_for_access(&mut self, shard_id: ShardId) -> Result<(), TxnError> {
-        self.route_to_shard(shard_id)?;
+    pub(crate) fn route_for_access(&mut self, shard_id: ShardId) -> Result<ParticipantHandle, TxnError> {
+        let handle = self.route_to_shard(shard_id)?;
         let may_miss =
             !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
         if may_miss {
@@ -125,30 +128,30 @@ impl Txn {
                 self.snapshot.scope.shards.retain(|valid| *valid != shard_id);
             }
         }
-        Ok(())
+        Ok(handle)
     }
 
-    /// Makes the given shard the current participant.
-    pub(crate) fn route_to_shard(&mut self, shard_id: ShardId) -> Result<(), TxnError> {
-        if shard_id == self.current_shard() {
-            return Ok(());
+    /// Returns the participant for a shard, which is added if necessary, and protects the snapshot
+    /// there.
+    pub(crate) fn route_to_shard(&mut self, shard_id: ShardId) -> Result<ParticipantHandle, TxnError> {
+        if shard_id == self.last_used().shard_id() {
+            return Ok(self.last_used());
         }
-        if !self.participants.switch_to_shard(shard_id) {
+        let handle = self.participants.use_shard(shard_id).unwrap_or_else(|| {
             let participant =
                 Participant::at(self.db.shard(shard_id).target(), &self.db, &self.options, self.id);
-            self.participants.switch_to_new(ParticipantState::new(shard_id, participant));
-        }
-        if self.participants.current().pin.is_none() && !self.snapshot.is_pending && !self.options.is_unpinned
-        {
+            self.participants.add(ParticipantState::new(shard_id, participant))
+        });
+        if self.participants[handle].pin.is_none() && !self.snapshot.is_pending && !self.options.is_unpinned {
             let read_ts = self.snapshot.read_ts;
-            let pin = self.snapshot_registry().pin_at(read_ts);
-            self.participants.current_mut().pin =
+            let pin = self.snapshot_registry(handle).pin_at(read_ts);
+            self.participants[handle].pin =
                 Some(pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?);
         }
-        Ok(())
+        Ok(handle)
     }
 
-    /// Returns the request context and all participants in request order, the current one first.
+    /// Returns the request context and all participants in request order, the last used one first.
     pub(crate) fn all_participants(&mut self) -> (RequestContext<'_>, Vec<&mut ParticipantState>) {
         let ctx = RequestContext {
             db: &self.db,
@@ -162,15 +165,14 @@ impl Txn {
         (ctx, self.participants.in_request_order())
     }
 
-    /// Routes to the shard in which `scan` starts, and returns the part of the scan within it.
-    /// Returns `None` in a single-shard cluster.
-    pub(crate) fn route_scan(&mut self, scan: &Scan) -> Result<Option<Scan>, TxnError> {
+    /// Returns the participant for the shard in which `scan` starts, and the part of the scan
+    /// within it. The part is `None` in a single-shard cluster.
+    pub(crate) fn route_scan(&mut self, scan: &Scan) -> Result<(ParticipantHandle, Option<Scan>), TxnError> {
         if !self.db.is_multi_shard() {
-            return Ok(None);
+            return Ok((self.last_used(), None));
         }
         let (shard_id, part) = first_scan_part(&self.moves.ranges, scan);
-        self.route_for_access(shard_id)?;
-        Ok(Some(part))
+        Ok((self.route_for_access(shard_id)?, Some(part)))
     }
 
     /// Returns the longest prefix of `keys` that belongs to the given shard.
@@ -182,39 +184,46 @@ impl Txn {
         &keys[..others.unwrap_or(keys.len())]
     }
 
-    /// Acquires the snapshot, or advances it until it is valid at the current participant.
+    /// Acquires the snapshot, or advances it until it is valid at the given participant.
     #[boxed]
-    pub(crate) async fn acquire_multi_shard_snapshot(&mut self) -> Result<Timestamp, TxnError> {
-        self.ensure_pinned().await?;
+    pub(crate) async fn acquire_multi_shard_snapshot(
+        &mut self,
+        handle: ParticipantHandle,
+    ) -> Result<Timestamp, TxnError> {
+        self.ensure_pinned(handle).await?;
         let ts = match &self.snapshot.scope.kind {
-            ScopeKind::Spans(spans) => self.get_fixed_timestamp(Some(spans)).await?,
-            _ => self.get_shard_timestamp(self.needs_global_snapshot()).await?,
+            ScopeKind::Spans(spans) => self.get_fixed_timestamp(handle, Some(spans)).await?,
+            _ => self.get_shard_timestamp(handle, self.needs_global_snapshot()).await?,
         };
-        self.move_snapshot_to(ts).await?;
-        self.snapshot.set_valid_at(self.current_shard());
+        self.move_snapshot_to(handle, ts).await?;
+        self.snapshot.set_valid_at(handle.shard_id());
         Ok(ts)
     }
 
     /// Acquires or advances the snapshot, in one step, for reads at all of `shard_ids`.
-    pub(crate) async fn validate_snapshot_at(&mut self, shard_ids: &[ShardId]) -> Result<(), TxnError> {
+    pub(crate) async fn validate_snapshot_at(
+        &mut self,
+        handle: ParticipantHandle,
+        shard_ids: &[ShardId],
+    ) -> Result<(), TxnError> {
         if self.snapshot.is_pending && (self.needs_global_snapshot() || self.options.as_of.is_some()) {
-            return self.snapshot().await.map(drop);
+            return self.snapshot(handle).await.map(drop);
         }
         let missing =
             shard_ids.iter().filter(|shard_id| self.snapshot.is_pending || self.must_move_for(**shard_id));
         let sources: Vec<TimestampSource> = missing.map(|shard_id| (*shard_id, Vec::new())).collect();
         if !sources.is_empty() {
             let ts = self.get_max_timestamp(|_| Some(sources.clone())).await?;
-            self.move_snapshot_to(ts).await?;
+            self.move_snapshot_to(handle, ts).await?;
             shard_ids.iter().for_each(|shard_id| self.snapshot.set_valid_at(*shard_id));
         }
         Ok(())
     }
 
-    /// Makes `ts`, which the current participant has issued or seen, the snapshot.
-    async fn move_snapshot_to(&mut self, ts: Timestamp) -> Result<(), TxnError> {
+    /// Makes `ts`, which the given participant has issued or seen, the snapshot.
+    async fn move_snapshot_to(&mut self, handle: ParticipantHandle, ts: Timestamp) -> Result<(), TxnError> {
         if self.snapshot.is_pending {
-            self.adopt_snapshot(ts)
+            self.adopt_snapshot(handle, ts)
         } else {
             self.refresh_all_participants(ts).await
         }
@@ -227,7 +236,7 @@ impl Txn {
     /// Under READ COMMITTED, fails with [`TxnError::Retry`] if the statement has declared a scope.
     pub async fn fix_snapshot(&mut self) -> Result<(), TxnError> {
         if !matches!(self.snapshot.scope.kind, ScopeKind::Global) {
-            self.leave_scope().await?;
+            self.leave_scope(self.last_used()).await?;
         }
         let may_move =
             !self.snapshot.is_pending && !self.is_snapshot_global() && self.options.as_of.is_none();
@@ -239,7 +248,7 @@ impl Txn {
     }
 
     async fn advance_to_global(&mut self) -> Result<(), TxnError> {
-        let ts = self.get_shard_timestamp(true).await?;
+        let ts = self.get_shard_timestamp(self.last_used(), true).await?;
         self.refresh_all_participants(ts).await
     }
 
@@ -249,18 +258,26 @@ impl Txn {
         self.snapshot.is_fixed |= self.snapshot.is_pending;
     }
 
-    /// Returns a timestamp above the clock of the current participant, or of all leaseholders if
+    /// Returns a timestamp above the clock of the given participant, or of all leaseholders if
     /// `is_global`.
     #[boxed]
-    pub(crate) async fn get_shard_timestamp(&self, is_global: bool) -> Result<Timestamp, TxnError> {
+    pub(crate) async fn get_shard_timestamp(
+        &self,
+        handle: ParticipantHandle,
+        is_global: bool,
+    ) -> Result<Timestamp, TxnError> {
         if is_global {
-            return self.get_fixed_timestamp(None).await;
+            return self.get_fixed_timestamp(handle, None).await;
         }
-        self.get_max_timestamp(|_| Some(vec![(self.current_shard(), Vec::new())])).await
+        self.get_max_timestamp(|_| Some(vec![(handle.shard_id(), Vec::new())])).await
     }
 
     /// Returns a timestamp above the clocks of the leaseholders of `spans`, or of all keys.
-    async fn get_fixed_timestamp(&self, spans: Option<&[(Bytes, Bytes)]>) -> Result<Timestamp, TxnError> {
+    async fn get_fixed_timestamp(
+        &self,
+        handle: ParticipantHandle,
+        spans: Option<&[(Bytes, Bytes)]>,
+    ) -> Result<Timestamp, TxnError> {
         let store = self.db.store();
         let mut offset = store.env().runtime.sleep(store.max_offset());
         tokio::select! {
@@ -271,7 +288,7 @@ impl Txn {
             },
             () = &mut offset => self.db.shard_per_node.lock().clear(),
         }
-        self.get_max_timestamp(|_| Some(vec![(self.current_shard(), Vec::new())])).await
+        self.get_max_timestamp(|_| Some(vec![(handle.shard_id(), Vec::new())])).await
     }
 
     /// Returns a timestamp above the clocks of the leaseholders of `keys`, which must not be empty.

@@ -15,6 +15,7 @@ use crate::state::buffer::BufferedValue;
 use crate::state::held_locks::ObservedVersion;
 use crate::state::key_hash::KeyHash;
 use crate::state::read_set::CheckedSpan;
+use crate::txn::ParticipantHandle;
 use crate::{Isolation, LockStrength, RetryReason, Scan, Txn, TxnError, Value};
 
 impl Txn {
@@ -129,8 +130,8 @@ impl Txn {
     /// deleting it.
     pub async fn get_to_insert(&mut self, key: &[u8]) -> Result<Option<Value>, TxnError> {
         // Route first, so that the lock is looked up at the shard that owns the key.
-        self.route_to_key(key)?;
-        let was_held = self.holds_used_lock(key);
+        let handle = self.route_to_key(key)?;
+        let was_held = self.holds_used_lock(handle, key);
         let timeout = self.set_lock_timeout(Some(Duration::ZERO));
         let found = self.get_newest(key).await;
         self.set_lock_timeout(timeout);
@@ -207,20 +208,20 @@ impl Txn {
         let written = self.buffered(key).map(|written| written.value().cloned());
         // Lock before acquiring the snapshot, so that a transaction that starts here sees the
         // commit that it waited for.
-        self.lock_hashed(key, hash, strength, self.write_seq, written.is_none()).await?;
+        let handle = self.lock_hashed(key, hash, strength, self.write_seq, written.is_none()).await?;
         if let Some(value) = written {
-            self.snapshot().await?;
+            self.snapshot(handle).await?;
             return Ok(value);
         }
         let found = loop {
-            let at = self.next_read_ts().await?;
-            let TxnParts { participant, ctx, locks, scratch, .. } = self.parts();
+            let at = self.next_read_ts(handle).await?;
+            let TxnParts { participant, ctx, locks, scratch, .. } = self.parts(handle);
             let found = participant.read_locked(&ctx, locks, (key, hash), at, scratch).await?;
             if at.is_zero() {
-                self.adopt_snapshot(found.read_ts)?;
+                self.adopt_snapshot(handle, found.read_ts)?;
             }
             if found.newer {
-                self.advance_snapshot_past(key, found.ts, found.writer).await?;
+                self.advance_snapshot_past(handle, key, found.ts, found.writer).await?;
                 assert!(found.ts <= self.snapshot.read_ts, "the snapshot advanced past the version");
             }
             if found.is_recorded {
@@ -238,7 +239,7 @@ impl Txn {
                     slot_version: found.slot_version,
                     version: None,
                 };
-                self.participants.current_mut().locks.record_observed(key, hash, seen, value.as_ref());
+                self.participants[handle].locks.record_observed(key, hash, seen, value.as_ref());
             }
         }
         Ok(value)
@@ -250,13 +251,14 @@ impl Txn {
     #[boxed]
     async fn advance_snapshot_past(
         &mut self,
+        handle: ParticipantHandle,
         key: &[u8],
         ts: Timestamp,
         writer: Option<u64>,
     ) -> Result<(), TxnError> {
         match self.options.isolation {
             Isolation::Serializable if !self.options.is_strict => {
-                let moved = self.advance_snapshot((!ts.is_zero()).then_some(ts)).await;
+                let moved = self.advance_snapshot(handle, (!ts.is_zero()).then_some(ts)).await;
                 moved.map_err(|error| {
                     let is_same_key =
                         matches!(&error, TxnError::Retry { key: Some(changed), .. } if changed == key);
@@ -265,7 +267,7 @@ impl Txn {
             }
             Isolation::ReadCommitted if !self.statement.has_read => {
                 self.snapshot.is_pending = true;
-                self.snapshot().await.map(|_| ())
+                self.snapshot(handle).await.map(|_| ())
             }
             _ => Err(concurrent_update_by(key, writer)),
         }
@@ -281,9 +283,7 @@ impl Txn {
         following_moves!(
             self,
             self.scan_once(scan, row).await,
-            !self
-                .participants
-                .current()
+            !self.participants[self.last_used()]
                 .participant
                 .as_local()
                 .is_some_and(|local| local.has_unconfirmed_rows)
@@ -304,14 +304,14 @@ impl Txn {
             }
             None => self.note_unleased_read(&scan.start),
         }
-        let part = self.route_scan(scan)?;
+        let (handle, part) = self.route_scan(scan)?;
         let shard_scan = part.as_ref().unwrap_or(scan);
-        let at = self.read_ts_for(&shard_scan.start, Some(&shard_scan.end)).await?;
-        let TxnParts { participant, ctx, buffer, .. } = self.parts();
+        let at = self.read_ts_for(handle, &shard_scan.start, Some(&shard_scan.end)).await?;
+        let TxnParts { participant, ctx, buffer, .. } = self.parts(handle);
         let ScanResult { rows, mut resume, read_ts } =
             participant.scan(&ctx, shard_scan, at, buffer, row).await?;
         if at.is_zero() {
-            self.adopt_snapshot(read_ts)?;
+            self.adopt_snapshot(handle, read_ts)?;
         }
         if let Some(part) = part.filter(|part| resume.is_none() && part != scan) {
             // Continue at the shard boundary.
@@ -324,10 +324,10 @@ impl Txn {
         self.statement.has_read = true;
         let (start, end) = scan.part_before(resume.as_ref());
         if self.tracks_reads() {
-            self.participants.current_mut().reads.add_span(start, end);
+            self.participants[handle].reads.add_span(start, end);
         } else if self.statement.validates_scans {
             let (at, seq) = (self.snapshot.read_ts, self.write_seq);
-            self.participants.current_mut().reads.add_checked_span(CheckedSpan {
+            self.participants[handle].reads.add_checked_span(CheckedSpan {
                 start: start.clone(),
                 end: end.clone(),
                 at,
@@ -352,20 +352,20 @@ impl Txn {
             }
             None => self.note_unleased_read(key),
         }
-        self.route_to_key(key)?;
-        if batch.len() > 1 && self.needs_fetch(key, self.current_snapshot()) {
-            Box::pin(self.prefetch_points(batch, None)).await?;
+        let mut handle = self.route_to_key(key)?;
+        if batch.len() > 1 && self.needs_fetch(handle, key, self.current_snapshot()) {
+            handle = Box::pin(self.prefetch_points(batch, None)).await?;
         }
-        let (hash, at) = (KeyHash::of(key), self.read_ts_for(key, None).await?);
-        let TxnParts { participant, ctx, scratch, .. } = self.parts();
+        let (hash, at) = (KeyHash::of(key), self.read_ts_for(handle, key, None).await?);
+        let TxnParts { participant, ctx, scratch, .. } = self.parts(handle);
         let found = participant.read(&ctx, (key, hash), at, scratch).await?;
         if at.is_zero() {
-            self.adopt_snapshot(found.read_ts)?;
+            self.adopt_snapshot(handle, found.read_ts)?;
         }
         if !found.is_own && !self.statement.reads_speculatively {
             self.statement.has_read = true;
             if self.tracks_reads() {
-                self.participants.current_mut().reads.add_point(key, hash, found.slot_version);
+                self.participants[handle].reads.add_point(key, hash, found.slot_version);
             }
         }
         Ok(found.exists)

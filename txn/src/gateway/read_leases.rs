@@ -212,20 +212,20 @@ impl Db {
 }
 
 impl Txn {
-    /// Returns the lease under which to read `key`, unless its shard is the current participant.
+    /// Returns the lease under which to read `key`, unless its shard is the last used one.
     #[inline]
     pub(crate) fn read_lease_for(&self, key: &[u8]) -> Option<Arc<ReadLease>> {
         let lease = self.db.read_lease_of(key)?;
         let is_plain =
             self.options.as_of.is_none() && !self.statement.validates_scans && !self.is_skip_locked_scan();
-        (is_plain && self.intents.is_none() && lease.shard_id != self.current_shard()).then_some(lease)
+        (is_plain && self.intents.is_none() && lease.shard_id != self.last_used().shard_id()).then_some(lease)
     }
 
     /// Returns whether `lease` covers the snapshot, which is acquired if necessary. The copy has
     /// every acknowledged commit, so the snapshot's scope does not matter.
     async fn may_read_copy(&mut self, lease: &ReadLease) -> Result<bool, TxnError> {
         if self.snapshot.is_pending {
-            self.snapshot().await?;
+            self.snapshot(self.last_used()).await?;
         }
         let is_valid = lease.is_valid_at(self.snapshot.read_ts);
         self.statement.has_read |= is_valid && !self.statement.reads_speculatively;
@@ -365,7 +365,8 @@ impl Txn {
 
     #[boxed]
     async fn surrender_lease(&mut self, position: usize) -> Result<(), TxnError> {
-        let (current, LeasedReads { lease, reads, .. }) = (self.current_shard(), &self.leased[position]);
+        let (previous, LeasedReads { lease, reads, .. }) =
+            (self.last_used().shard_id(), &self.leased[position]);
         let locks = lease.state.lock().locks.get(&self.id).map_or_else(Vec::new, |(_, keys)| keys.clone());
         let parts = reads
             .partition(|key| self.shard_of(key), |start, end| divide_span(&self.moves.ranges, start, end));
@@ -375,11 +376,11 @@ impl Txn {
             self.lock_by_shard(locks.into_iter().map(|key| (key, LockStrength::Share)).collect()).await?;
         }
         for (shard_id, mut part) in parts {
-            self.route_to_shard(shard_id)?;
-            self.participants.current_mut().earlier_reads.append(&mut part);
+            let handle = self.route_to_shard(shard_id)?;
+            self.participants[handle].earlier_reads.append(&mut part);
         }
         self.leased.swap_remove(position);
-        self.route_to_shard(current)
+        self.route_to_shard(previous).map(drop)
     }
 
     /// Surrenders the leases that a commit at only `shard_id` cannot rely on.

@@ -150,7 +150,7 @@ impl Txn {
         let now = if self.db.is_multi_shard() {
             self.lock_to_read_by_shard(locks, to_check).await?
         } else {
-            let TxnParts { participant, ctx, locks: held, .. } = self.parts();
+            let TxnParts { participant, ctx, locks: held, .. } = self.parts(self.last_used());
             participant.lock_to_read(&ctx, held, locks, to_check).await?
         };
         for (number, key) in to_check.iter().enumerate() {
@@ -160,11 +160,11 @@ impl Txn {
                 continue;
             }
             let (hash, seen) = (KeyHash::of(key), self.statement.read_seq);
-            self.route_to_key(key)?;
-            if number + 1 < to_check.len() && self.needs_fetch(key, Some(now)) {
-                Box::pin(self.prefetch_points(&to_check[number..], Some(now))).await?;
+            let mut handle = self.route_to_key(key)?;
+            if number + 1 < to_check.len() && self.needs_fetch(handle, key, Some(now)) {
+                handle = Box::pin(self.prefetch_points(&to_check[number..], Some(now))).await?;
             }
-            let TxnParts { participant, ctx, scratch, reads, .. } = self.parts();
+            let TxnParts { participant, ctx, scratch, reads, .. } = self.parts(handle);
             let read = participant.read(&ctx, (key, hash), now, scratch).await?;
             if read.exists && !read.is_own {
                 reads.add_referenced(key, hash, read.slot_version);
@@ -211,14 +211,14 @@ impl Txn {
         locks: Vec<(Bytes, LockStrength)>,
         keys: &[Bytes],
     ) -> Result<Timestamp, TxnError> {
-        self.route_to_key(&keys[0])?;
-        let current = self.participants.current();
-        let is_here = |key: &Bytes| self.shard_of(key) == current.shard_id;
+        let handle = self.route_to_key(&keys[0])?;
+        let state = &self.participants[handle];
+        let is_here = |key: &Bytes| self.shard_of(key) == state.shard_id;
         let is_new = |(key, _): &(Bytes, LockStrength)| {
-            is_here(key) && current.locks.find(key, KeyHash::of(key)).is_none()
+            is_here(key) && state.locks.find(key, KeyHash::of(key)).is_none()
         };
         if !locks.is_empty() && locks.iter().all(is_new) && keys.iter().all(is_here) {
-            let TxnParts { participant, ctx, locks: held, .. } = self.parts();
+            let TxnParts { participant, ctx, locks: held, .. } = self.parts(handle);
             let lock = participant.lock_to_read(&ctx, held, locks, keys);
             return with_deadlock_detection(ctx.db, ctx.options, lock).await;
         }
@@ -234,12 +234,11 @@ impl Txn {
         self.prefetch_existence_locks(&locks).await?;
         locks.sort_by_cached_key(|(key, _)| self.shard_of(key));
         while let Some((first, _)) = locks.first() {
-            self.route_to_key(first)?;
-            let is_other_shard =
-                |(key, _): &(Bytes, LockStrength)| self.shard_of(key) != self.current_shard();
+            let handle = self.route_to_key(first)?;
+            let is_other_shard = |(key, _): &(Bytes, LockStrength)| self.shard_of(key) != handle.shard_id();
             let others = locks.iter().position(is_other_shard).unwrap_or(locks.len());
             let rest = locks.split_off(others);
-            let TxnParts { participant, ctx, locks: held, .. } = self.parts();
+            let TxnParts { participant, ctx, locks: held, .. } = self.parts(handle);
             let lock = participant.lock_objects(&ctx, held, std::mem::replace(&mut locks, rest));
             with_deadlock_detection(ctx.db, ctx.options, lock).await?;
         }

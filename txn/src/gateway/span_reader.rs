@@ -21,6 +21,7 @@ use crate::gateway::moves::following_moves;
 use crate::leaseholder::commands::read::{RowCallback, ScanChunk};
 use crate::leaseholder::snapshot_registry::{SnapshotPin, SnapshotRegistry};
 use crate::leaseholder::{Leaseholder, OwnWrites};
+use crate::txn::ParticipantHandle;
 use crate::{CancelToken, Scan, Txn, TxnError};
 
 /// Reads a span at a transaction's snapshot.
@@ -70,14 +71,15 @@ impl Txn {
         if has_written || self.statement.validates_scans || self.read_lease_for(&scan.start).is_some() {
             return Ok(None);
         }
-        if self.route_scan(scan)?.is_some_and(|part| part != *scan) {
+        let (handle, part) = self.route_scan(scan)?;
+        if part.is_some_and(|part| part != *scan) {
             return Ok(None);
         }
-        let Some(source) = self.choose_read_source(scan).await? else { return Ok(None) };
+        let Some(source) = self.choose_read_source(handle, scan).await? else { return Ok(None) };
         let read_ts = self.snapshot.read_ts;
         self.statement.has_read = true;
         if self.tracks_reads() {
-            self.participants.current_mut().reads.add_span(&scan.start, &scan.end);
+            self.participants[handle].reads.add_span(&scan.start, &scan.end);
         }
         let pin = source.snapshot_registry().pin_at(read_ts);
         let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts, threshold })?;
@@ -85,23 +87,27 @@ impl Txn {
     }
 
     /// Chooses where a [`SpanReader`] can read `scan`, acquiring the snapshot if necessary.
-    async fn choose_read_source(&mut self, scan: &Scan) -> Result<Option<ReadSource>, TxnError> {
-        if let Some(local) = self.participants.current().participant.as_local() {
+    async fn choose_read_source(
+        &mut self,
+        handle: ParticipantHandle,
+        scan: &Scan,
+    ) -> Result<Option<ReadSource>, TxnError> {
+        if let Some(local) = self.participants[handle].participant.as_local() {
             if local.holder().is_some_and(|holder| holder.may_overlap(&scan.start, &scan.end)) {
                 return Ok(None);
             }
             let leaseholder = Arc::clone(&local.leaseholder);
-            let read_ts = self.snapshot_for(&scan.start, &scan.end).await?;
-            let TxnParts { participant, ctx, .. } = self.parts();
+            let read_ts = self.snapshot_for(handle, &scan.start, &scan.end).await?;
+            let TxnParts { participant, ctx, .. } = self.parts(handle);
             if let Participant::Local(local) = participant {
                 local.admit_scan(&ctx, scan, read_ts).await?;
             }
             return Ok(Some(ReadSource::Leaseholder(leaseholder)));
         }
-        if let Some(leaseholder) = self.direct_leaseholder().map(Cow::into_owned)
-            && !self.has_intents_at(self.current_shard())
+        if let Some(leaseholder) = self.direct_leaseholder(handle).map(Cow::into_owned)
+            && !self.has_intents_at(handle.shard_id())
         {
-            let read_ts = self.snapshot_for(&scan.start, &scan.end).await?;
+            let read_ts = self.snapshot_for(handle, &scan.start, &scan.end).await?;
             // The keys may have belonged to another shard at the snapshot, or may now. Leave that
             // to a normal request.
             if read_ts <= leaseholder.keys_gained_at
@@ -114,15 +120,15 @@ impl Txn {
                 .admit_scan(&scan.start, &scan.end, read_ts, OwnWrites::default(), cancel)
                 .await
             {
-                Err(_) if self.can_continue_without(&leaseholder) => Ok(None),
+                Err(_) if self.can_continue_without(handle, &leaseholder) => Ok(None),
                 admitted => admitted.map(|()| Some(ReadSource::Leaseholder(leaseholder))),
             };
         }
         if self.intents.is_some() || self.snapshot.is_pending || self.options.as_of.is_some() {
             return Ok(None);
         }
-        let read_ts = self.snapshot_for(&scan.start, &scan.end).await?;
-        let Some(remote) = self.participants.current_mut().participant.as_remote() else { return Ok(None) };
+        let read_ts = self.snapshot_for(handle, &scan.start, &scan.end).await?;
+        let Some(remote) = self.participants[handle].participant.as_remote() else { return Ok(None) };
         let local_scan = remote.take_local_scan(scan, read_ts)?;
         Ok(local_scan.map(|local_scan| ReadSource::LocalReplicas(Arc::clone(remote.client()), local_scan)))
     }

@@ -10,7 +10,7 @@ use cairn_raft::injected;
 use futures_util::future::join_all;
 
 use super::statement::Nesting;
-use super::{Savepoint, Txn};
+use super::{ParticipantHandle, Savepoint, Txn};
 use crate::gateway::commit::post_commit::PostCommit;
 use crate::gateway::moves::{following_moves, is_move};
 use crate::gateway::participant::{CommitWrites, Participant, TxnParts};
@@ -63,7 +63,7 @@ impl Txn {
             }
             Err(TxnError::Retry { .. }) if self.intents.is_none() => return result,
             // The leaseholder may be unreachable, so clean up in the background.
-            Err(TxnError::Ambiguous(_)) if self.participants.current().participant.is_remote() => {}
+            Err(TxnError::Ambiguous(_)) if self.participants[self.last_used()].participant.is_remote() => {}
             Err(_) => self.abort().await,
         }
         self.intents = None;
@@ -97,7 +97,7 @@ impl Txn {
     /// acknowledge it to the client and then promptly await the remaining work ([`PostCommit`]).
     #[boxed]
     pub async fn commit_with_early_ack(&mut self) -> Result<Option<PostCommit>, TxnError> {
-        if let Participant::Local(local) = &mut self.participants.current_mut().participant {
+        if let Participant::Local(local) = &mut self.participants.last_used_mut().participant {
             local.early_ack = true;
         }
         self.try_commit().await?;
@@ -111,21 +111,23 @@ impl Txn {
     /// Returns false if the locks are lost or the transaction has written intents. The caller then
     /// needs a new transaction.
     pub fn restart(&mut self) -> bool {
+        let handle = self.last_used();
         if self.finished
             || self.intents.is_some()
             || !self.moves.is_settled()
-            || !self.participants.current_mut().participant.restart()
+            || !self.participants[handle].participant.restart()
         {
             return false;
         }
         for rank in 1..self.participants.count() {
-            let state = self.participants.at_rank_mut(rank);
+            let other = self.participants.at_rank(rank);
+            let state = &mut self.participants[other];
             if !state.participant.restart() {
                 return false;
             }
             state.clear_reads();
         }
-        self.participants.current_mut().clear_reads();
+        self.participants[handle].clear_reads();
         self.leased.clear();
         self.statement.outer_read_seqs.clear();
         self.undo_writes(Savepoint::START);
@@ -173,43 +175,47 @@ impl Txn {
         if self.db.is_multi_shard() && !self.commits_with_locks() {
             return self.commit_multi_shard().await;
         }
+        // There is only one shard, or `Txn::defer_locks_to_commit` has chosen it.
+        let handle = self.last_used();
         if self.buffer.is_empty() {
             // A remote leaseholder serves reads even if it has lost the transaction's table locks,
             // so confirm those.
-            let has_tables = self.participants.current().participant.is_remote()
-                && self
-                    .participants
-                    .current()
+            let has_tables = self.participants[handle].participant.is_remote()
+                && self.participants[handle]
                     .locks
                     .iter()
                     .any(|lock| self.db.config.is_catalog_lock(&lock.key))
-                && !injected!(self.db.faults(), unconfirmed_table_locks, !self.has_locked_reads());
-            let confirm_at = if has_tables || self.has_locked_reads() {
+                && !injected!(self.db.faults(), unconfirmed_table_locks, !self.has_locked_reads(handle));
+            let confirm_at = if has_tables || self.has_locked_reads(handle) {
                 self.snapshot.highest_read_ts()
             } else {
                 Timestamp::ZERO
             };
-            let TxnParts { participant, ctx, locks, .. } = self.parts();
+            let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
             participant.end(&ctx, locks, confirm_at).await?;
             return Ok(self.snapshot.read_ts);
         }
         let entries = self.buffer.take();
-        let writes = self.build_key_writes(entries);
-        self.commit_single_shard(writes).await
+        let writes = self.build_key_writes(handle, entries);
+        self.commit_single_shard(handle, writes).await
     }
 
-    /// Commits `keys`, which are ascending and not empty, at the current participant only.
-    pub(crate) async fn commit_single_shard(&mut self, keys: Vec<KeyWrite>) -> Result<Timestamp, TxnError> {
+    /// Commits `keys`, which are ascending and not empty, at one participant only.
+    pub(crate) async fn commit_single_shard(
+        &mut self,
+        handle: ParticipantHandle,
+        keys: Vec<KeyWrite>,
+    ) -> Result<Timestamp, TxnError> {
         debug_assert!(keys.is_sorted_by(|a, b| a.key < b.key), "committed keys are ascending and distinct");
-        if self.participants.current().participant.is_remote() {
-            self.use_local_snapshot_if_unused().await?;
+        if self.participants[handle].participant.is_remote() {
+            self.use_local_snapshot_if_unused(handle).await?;
         }
-        let read_ts = self.snapshot().await?;
+        let read_ts = self.snapshot(handle).await?;
         let (identity, floor) = (self.new_identity(keys[0].key.clone()), self.commit_floor());
         let mut leased = self.begin_leased_commit()?;
         let writes = CommitWrites { identity, read_ts, floor, deadline: leased.deadline, keys };
-        self.participants.current_mut().end_statement();
-        let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts();
+        self.participants[handle].end_statement();
+        let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts(handle);
         let outcome = participant.commit(&ctx, locks, earlier_reads, writes).await;
         leased.is_decided = !matches!(outcome, Err(TxnError::Ambiguous(_)));
         outcome
@@ -218,24 +224,27 @@ impl Txn {
     /// Avoids a snapshot request at commit if the last READ COMMITTED statement read nothing.
     /// Nothing will be read at that snapshot and the commit does not depend on it, so the local
     /// clock is good enough.
-    pub(crate) async fn use_local_snapshot_if_unused(&mut self) -> Result<(), TxnError> {
+    pub(crate) async fn use_local_snapshot_if_unused(
+        &mut self,
+        handle: ParticipantHandle,
+    ) -> Result<(), TxnError> {
         let is_unused = self.options.isolation == Isolation::ReadCommitted && self.snapshot.is_pending;
         if !is_unused || self.snapshot.start_ts.is_zero() || self.snapshot.expected_catalog.is_some() {
             return Ok(());
         }
-        self.ensure_pinned().await?;
+        self.ensure_pinned(handle).await?;
         let now = self.db.now().await?;
-        self.adopt_snapshot(now)
+        self.adopt_snapshot(handle, now)
     }
 
-    /// Pairs the current participant's buffered writes with the versions observed under their
-    /// locks.
+    /// Pairs a participant's buffered writes with the versions observed under their locks.
     pub(crate) fn build_key_writes(
         &self,
+        handle: ParticipantHandle,
         entries: impl IntoIterator<Item = (Bytes, BufferEntry)>,
     ) -> Vec<KeyWrite> {
         let writes = entries.into_iter().map(|(key, entry)| {
-            let lock = self.participants.current().locks.find(&key, entry.hash);
+            let lock = self.participants[handle].locks.find(&key, entry.hash);
             KeyWrite {
                 hash: entry.hash,
                 locked: lock.is_some_and(|lock| lock.allows(&entry.values)),
@@ -258,7 +267,8 @@ impl Txn {
     /// Aborts the transaction at all participants.
     #[boxed]
     async fn abort(&mut self) {
-        let TxnParts { participant, ctx, .. } = self.parts();
+        let handle = self.last_used();
+        let TxnParts { participant, ctx, .. } = self.parts(handle);
         participant.abort(&ctx).await;
         if self.participants.has_others() {
             self.abort_other_participants().await;
@@ -273,22 +283,23 @@ impl Txn {
 
     /// Releases all in-memory state.
     pub(super) fn finish(&mut self) {
+        let handle = self.last_used();
         self.finished = true;
         self.db.open_txns.stripe(self.id).lock().remove(&self.id);
         self.strong_lock_activity = None;
-        let current = self.participants.current_mut();
-        self.post_commit = current.participant.close(&current.locks);
+        let state = &mut self.participants[handle];
+        self.post_commit = state.participant.close(&state.locks);
         for mut state in self.participants.drain_others() {
             drop(state.participant.close(&state.locks));
             state.unpin();
         }
-        let current = self.participants.current_mut();
-        current.locks.take();
+        let state = &mut self.participants[handle];
+        state.locks.take();
         self.write_candidates.clear();
         self.leased.clear();
         self.buffer.take();
-        current.clear_reads();
-        current.unpin();
+        state.clear_reads();
+        state.unpin();
     }
 }
 

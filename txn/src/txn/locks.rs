@@ -10,7 +10,7 @@ use cairn_kv::mvcc::SeqNum;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::injected;
 
-use super::Txn;
+use super::{ParticipantHandle, Txn};
 use crate::error::leaseholder_changed;
 use crate::gateway::deadlock::with_deadlock_detection;
 use crate::gateway::moves::following_moves;
@@ -38,7 +38,7 @@ impl Txn {
         {
             self.lock_catalog_object(key, strength).await
         } else {
-            self.lock_hashed(key, KeyHash::of(key), strength, 0, false).await
+            self.lock_hashed(key, KeyHash::of(key), strength, 0, false).await.map(drop)
         };
         if matches!(locked, Err(TxnError::LockTimeout)) {
             self.timed_out_lock = Some((Bytes::copy_from_slice(key), strength));
@@ -58,7 +58,7 @@ impl Txn {
 
     async fn lock_row_once(&mut self, key: &[u8], strength: LockStrength) -> Result<(), TxnError> {
         self.check_running()?;
-        self.lock_hashed(key, KeyHash::of(key), strength, self.write_seq, false).await
+        self.lock_hashed(key, KeyHash::of(key), strength, self.write_seq, false).await.map(drop)
     }
 
     /// Like [`Txn::lock`], but returns false instead of waiting.
@@ -100,14 +100,14 @@ impl Txn {
         let (mut found, mut at) = (Vec::new(), 0);
         while at < keys.len() && limit > 0 {
             self.check_running()?;
-            self.route_to_key(&keys[at])?;
-            let read_ts = self.snapshot().await?;
+            let handle = self.route_to_key(&keys[at])?;
+            let read_ts = self.snapshot(handle).await?;
             self.statement.has_read = true;
-            self.make_room_for_locks().await?;
-            let keys = self.prefix_in_shard(&keys[at..keys.len().min(at + BATCH_SIZE)], self.current_shard());
+            let handle = self.make_room_for_locks(handle).await?;
+            let keys = self.prefix_in_shard(&keys[at..keys.len().min(at + BATCH_SIZE)], handle.shard_id());
             let remaining = u32::try_from(limit - found.len()).unwrap_or(u32::MAX);
             let request = SkipLockedParams { strength, read_ts, limit: remaining, seq };
-            let TxnParts { participant, ctx, locks, .. } = self.parts();
+            let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
             let mut some = participant.lock_skip_locked(&ctx, locks, keys, request).await?;
             if strength == LockStrength::KEY_SHARE {
                 let chosen: Vec<Bytes> = some.iter().map(|at| keys[*at as usize].clone()).collect();
@@ -142,10 +142,10 @@ impl Txn {
     }
 
     async fn unlock_once(&mut self, key: &[u8], retained: Option<LockStrength>) -> Result<(), TxnError> {
-        self.route_to_key(key)?;
+        let handle = self.route_to_key(key)?;
         let (key, hash) = (Bytes::copy_from_slice(key), KeyHash::of(key));
         let retained = retained.map_or(StrengthSet::NONE, StrengthSet::of);
-        self.release_locks(&[LockRelease { key, hash, was_observed: false, retained }]).await
+        self.release_locks(handle, &[LockRelease { key, hash, was_observed: false, retained }]).await
     }
 
     /// Returns whether the transaction holds row locks, as opposed to object locks only.
@@ -185,7 +185,7 @@ impl Txn {
         if self.has_lost_locks() {
             return Err(leaseholder_changed());
         }
-        if self.db.store().is_alone() && !self.participants.current().participant.is_remote() {
+        if self.db.store().is_alone() && !self.participants[self.last_used()].participant.is_remote() {
             return Ok(());
         }
         let (ctx, participants) = self.all_participants();
@@ -205,8 +205,8 @@ impl Txn {
         Ok(())
     }
 
-    /// Locks `key` at the shard that owns it. `since` is the sequence number that the lock belongs
-    /// to, or zero for an object lock.
+    /// Locks `key` at the shard that owns it, and returns that participant. `since` is the sequence
+    /// number that the lock belongs to, or zero for an object lock.
     ///
     /// `reads` indicates that the caller reads the key's newest version next. If there is no
     /// snapshot yet, it is acquired after the lock is granted.
@@ -217,16 +217,16 @@ impl Txn {
         strength: LockStrength,
         since: SeqNum,
         reads: bool,
-    ) -> Result<(), TxnError> {
+    ) -> Result<ParticipantHandle, TxnError> {
         self.check_may_lock(strength, since)?;
-        self.route_to_key(key)?;
+        let mut handle = self.route_to_key(key)?;
         if self.deferred_locks.is_some() && since > 0 {
-            self.assign_deferred_locks(true).await?;
+            self.assign_deferred_locks(handle, true).await?;
         }
         if self.lock_prefetch.is_some() {
-            self.prefetch_for_lock((key, hash), strength, reads).await?;
+            handle = self.prefetch_for_lock(handle, (key, hash), strength, reads).await?;
         }
-        self.lock_at_participant(key, hash, strength, since, reads).await
+        self.lock_at_participant(handle, key, hash, strength, since, reads).await
     }
 
     #[inline]
@@ -240,31 +240,32 @@ impl Txn {
         Ok(())
     }
 
-    /// Like [`Txn::lock_hashed`], but at the current participant, whichever shard owns the key.
+    /// Like [`Txn::lock_hashed`], but at the given participant, whichever shard owns the key.
     #[boxed]
     pub(crate) async fn lock_at_participant(
         &mut self,
+        handle: ParticipantHandle,
         key: &[u8],
         hash: KeyHash,
         strength: LockStrength,
         since: SeqNum,
         reads: bool,
-    ) -> Result<(), TxnError> {
+    ) -> Result<ParticipantHandle, TxnError> {
         let is_multi_shard = self.db.is_multi_shard();
         // Deferred object locks must be awaited here, where distributed deadlock detection runs.
-        if self.participants.current().locks.covers(key, hash, strength)
-            && !(is_multi_shard && self.participants.current().participant.has_deferred_locks())
+        if self.participants[handle].locks.covers(key, hash, strength)
+            && !(is_multi_shard && self.participants[handle].participant.has_deferred_locks())
         {
-            return Ok(());
+            return Ok(handle);
         }
-        self.make_room_for_locks().await?;
-        let at = if reads && self.participants.current().participant.is_remote() {
-            Some(self.locking_read().await?)
+        let handle = self.make_room_for_locks(handle).await?;
+        let at = if reads && self.participants[handle].participant.is_remote() {
+            Some(self.locking_read(handle).await?)
         } else {
             None
         };
         let key = Bytes::copy_from_slice(key);
-        let TxnParts { participant, ctx, locks, .. } = self.parts();
+        let TxnParts { participant, ctx, locks, .. } = self.parts(handle);
         let ts = if is_multi_shard {
             let lock = participant.lock(&ctx, locks, (&key, hash), strength, at);
             Box::pin(with_deadlock_detection(ctx.db, ctx.options, lock)).await?
@@ -273,54 +274,62 @@ impl Txn {
         };
         locks.record_lock(key, hash, strength, since);
         match at {
-            Some(_) if self.snapshot.is_pending => return self.adopt_snapshot(ts),
+            Some(_) if self.snapshot.is_pending => self.adopt_snapshot(handle, ts)?,
             Some(LockingRead { at, .. }) => {
                 self.snapshot.read_ts = ts.max(self.snapshot.read_ts);
                 if at.is_zero() {
-                    self.snapshot.set_valid_at(self.current_shard());
+                    self.snapshot.set_valid_at(handle.shard_id());
                 }
             }
             None => {}
         }
-        Ok(())
+        Ok(handle)
     }
 
     /// Chooses how a remote leaseholder reads a key that it locks.
     ///
     /// A SERIALIZABLE transaction that has read only under locks can move its snapshot without a
     /// refresh. The leaseholder may then move it when needed, which saves a second request.
-    async fn locking_read(&mut self) -> Result<LockingRead, TxnError> {
+    async fn locking_read(&mut self, handle: ParticipantHandle) -> Result<LockingRead, TxnError> {
         let may_move = self.options.isolation == Isolation::Serializable
             && !self.options.is_strict
             && !self.snapshot.is_pending
             && self.snapshot.expected_catalog.is_none()
             && !self.has_read();
-        let at = if may_move && self.must_move_for(self.current_shard()) {
+        let at = if may_move && self.must_move_for(handle.shard_id()) {
             Timestamp::ZERO
         } else {
-            self.next_read_ts().await?
+            self.next_read_ts(handle).await?
         };
         Ok(LockingRead { at, may_move })
     }
 
-    /// Writes the row locks as intents if there are too many in memory.
+    /// Writes the row locks as intents if there are too many in memory. Returns the participant
+    /// with which to continue, because this may follow a move.
     #[inline]
-    pub(crate) async fn make_room_for_locks(&mut self) -> Result<(), TxnError> {
-        if self.participants.current().locks.row_lock_count() < self.db.config.max_locks {
-            return Ok(());
+    pub(crate) async fn make_room_for_locks(
+        &mut self,
+        handle: ParticipantHandle,
+    ) -> Result<ParticipantHandle, TxnError> {
+        if self.participants[handle].locks.row_lock_count() < self.db.config.max_locks {
+            return Ok(handle);
         }
         self.spill_locks().await
     }
 
-    /// Releases or downgrades locks at the current participant before the transaction ends.
-    pub(crate) async fn release_locks(&mut self, released: &[LockRelease]) -> Result<(), TxnError> {
+    /// Releases or downgrades locks at a participant before the transaction ends.
+    pub(crate) async fn release_locks(
+        &mut self,
+        handle: ParticipantHandle,
+        released: &[LockRelease],
+    ) -> Result<(), TxnError> {
         if released.is_empty() {
             return Ok(());
         }
         // Versions observed under the released locks become reads at `read_ts`. Zero skips this.
         let validate = self.tracks_reads() && !injected!(self.db.config.faults, forget_released);
         let read_ts = if validate { self.snapshot.read_ts } else { Timestamp::ZERO };
-        let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts();
+        let TxnParts { participant, ctx, locks, earlier_reads, .. } = self.parts(handle);
         participant.release_locks(&ctx, locks, released, read_ts, earlier_reads).await
     }
 }

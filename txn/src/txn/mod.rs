@@ -51,7 +51,7 @@ use crate::state::buffer::{ReadPoints, WriteBuffer};
 use crate::{CancelToken, Db, Isolation, LockStrength, TxnError, TxnOptions};
 pub use commit::SerialPosition;
 pub(crate) use commit::new_txn_id;
-pub(crate) use participants::{ParticipantState, Participants};
+pub(crate) use participants::{ParticipantHandle, ParticipantState, Participants};
 pub use savepoint::Savepoint;
 use savepoint::{DeferredItem, PRUNE_MARKS_THRESHOLD};
 pub(crate) use scope::ScopeKind;
@@ -197,26 +197,27 @@ impl Txn {
     /// Switches to the current leaseholder if the lease has moved and the transaction has no state
     /// yet.
     fn rebind(&mut self) {
-        let has_moved = match self.participants.current().participant.as_local() {
+        let handle = self.last_used();
+        let has_moved = match self.participants[handle].participant.as_local() {
             Some(local) => local.leaseholder.has_lost_lease(),
-            None => self.current_shard() == FIRST_SHARD && self.db.has_lease(),
+            None => handle.shard_id() == FIRST_SHARD && self.db.has_lease(),
         };
         if has_moved && !self.has_begun() {
-            let current = self.participants.current_mut();
-            current.shard_id = FIRST_SHARD;
-            current.participant = Participant::new(&self.db, &self.options, self.id);
+            let state = &mut self.participants[handle];
+            state.shard_id = FIRST_SHARD;
+            state.participant = Participant::new(&self.db, &self.options, self.id);
         }
     }
 
     /// Returns whether the transaction has read, locked or written anything.
     pub(crate) fn has_begun(&self) -> bool {
-        let current = self.participants.current();
-        current.pin.is_some()
+        let state = &self.participants[self.last_used()];
+        state.pin.is_some()
             || self.has_writes()
             || !self.moves.is_settled()
-            || current.has_locks()
+            || state.has_locks()
             || self.participants.has_others()
-            || current.participant.has_begun()
+            || state.participant.has_begun()
     }
 
     /// Returns the catalog version from the leaseholder's last response to this transaction. If one
@@ -226,7 +227,7 @@ impl Txn {
         if self.db.is_multi_shard() {
             self.combined_catalog_version()
         } else {
-            self.participants.current().participant.catalog_version(&self.db)
+            self.participants[self.last_used()].participant.catalog_version(&self.db)
         }
     }
 

@@ -1,9 +1,15 @@
 //! A transaction's state at each shard that it uses.
 //!
-//! Operations act on the *current participant*, which [`crate::gateway::multi_shard`] selects.
+//! An operation routes its key ([`crate::gateway::multi_shard`]), receives a [`ParticipantHandle`],
+//! and passes that to every step that concerns the shard. An operation without a key, such as a
+//! weak table lock or a request for a snapshot, can run at any shard. It takes the *last used*
+//! participant, so that it adds none to the commit.
+//!
 //! Requests to several shards are sent in *request order*: each participant has a rank, and the
-//! current one has rank zero. The order depends only on the transaction's own operations, so
+//! last used one has rank zero. The order depends only on the transaction's own operations, so
 //! simulations are reproducible.
+
+use std::ops::{Index, IndexMut};
 
 use cairn_raft::ShardId;
 use smallvec::SmallVec;
@@ -19,9 +25,17 @@ pub(crate) struct Participants {
     /// The first is stored inline, so a single-shard transaction does not allocate. The ranks are a
     /// permutation of the indexes.
     states: SmallVec<[ParticipantState; 1]>,
-    /// The index of the current participant.
-    current: usize,
+    /// The index of the participant with rank zero.
+    last_used: usize,
 }
+
+/// Names a participant of a transaction.
+///
+/// Routing to another shard removes the last used participant if it is idle, and following a move
+/// may do so. A function that takes a handle and does either must route back to that shard, or
+/// return the handle with which to continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ParticipantHandle(ShardId);
 
 /// A transaction's state at one shard.
 pub(crate) struct ParticipantState {
@@ -43,24 +57,25 @@ pub(crate) struct ParticipantState {
 impl Participants {
     #[inline]
     pub(super) fn new(first: ParticipantState) -> Participants {
-        Participants { states: SmallVec::from_buf([first]), current: 0 }
+        Participants { states: SmallVec::from_buf([first]), last_used: 0 }
+    }
+
+    /// Returns the participant to which the transaction routed last.
+    #[inline]
+    pub(crate) fn last_used(&self) -> ParticipantHandle {
+        ParticipantHandle(self.states[self.last_used].shard_id)
     }
 
     #[inline]
-    pub(crate) fn current(&self) -> &ParticipantState {
-        &self.states[self.current]
-    }
-
-    #[inline]
-    pub(crate) fn current_mut(&mut self) -> &mut ParticipantState {
-        &mut self.states[self.current]
+    pub(crate) fn last_used_mut(&mut self) -> &mut ParticipantState {
+        &mut self.states[self.last_used]
     }
 
     pub(crate) fn count(&self) -> usize {
         self.states.len()
     }
 
-    /// Returns whether there are participants besides the current one.
+    /// Returns whether there are several participants.
     pub(super) fn has_others(&self) -> bool {
         self.states.len() > 1
     }
@@ -75,9 +90,9 @@ impl Participants {
         self.states.iter_mut()
     }
 
-    /// Returns all participants except the current one, in no particular order.
-    pub(crate) fn others(&self) -> impl Iterator<Item = &ParticipantState> {
-        self.iter().filter(|state| state.rank > 0)
+    /// Returns all participants except one, in no particular order.
+    pub(crate) fn except(&self, handle: ParticipantHandle) -> impl Iterator<Item = &ParticipantState> {
+        self.iter().filter(move |state| state.shard_id != handle.0)
     }
 
     /// Returns the remote participants, in no particular order.
@@ -93,70 +108,103 @@ impl Participants {
     }
 
     /// Returns the participant at position `rank` in request order.
-    pub(crate) fn at_rank_mut(&mut self, rank: usize) -> &mut ParticipantState {
-        let index = self.index_of_rank(rank);
-        &mut self.states[index]
+    pub(crate) fn at_rank(&self, rank: usize) -> ParticipantHandle {
+        ParticipantHandle(self.states[self.index_of_rank(rank)].shard_id)
     }
 
-    /// Makes the participant for `shard_id` current, and removes the previous one if it is idle.
-    /// Returns false if the shard has no participant.
-    pub(crate) fn switch_to_shard(&mut self, shard_id: ShardId) -> bool {
-        let Some(index) = self.states.iter().position(|state| state.shard_id == shard_id) else {
-            return false;
-        };
-        let previous = self.current;
-        self.switch_to(index);
+    /// Returns the participant for `shard_id`, if there is one. It becomes the last used, and the
+    /// previous one is removed if it is idle.
+    pub(crate) fn use_shard(&mut self, shard_id: ShardId) -> Option<ParticipantHandle> {
+        let index = self.states.iter().position(|state| state.shard_id == shard_id)?;
+        let previous = self.last_used;
+        self.promote(index);
         if previous != index && self.states[previous].is_idle() {
             self.remove(previous);
         }
-        true
+        Some(ParticipantHandle(shard_id))
     }
 
-    /// Adds a participant for a shard that has none, and makes it current. It replaces the previous
+    /// Adds a participant for a shard that has none, as the last used. It replaces the previous
     /// one if that is idle.
-    pub(crate) fn switch_to_new(&mut self, state: ParticipantState) {
-        debug_assert!(self.iter().all(|other| other.shard_id != state.shard_id), "one participant per shard");
-        if self.current().is_idle() {
-            *self.current_mut() = state;
+    pub(crate) fn add(&mut self, state: ParticipantState) -> ParticipantHandle {
+        assert!(self.iter().all(|other| other.shard_id != state.shard_id), "one participant per shard");
+        if self.states[self.last_used].is_idle() {
+            *self.last_used_mut() = state;
         } else {
             let last = self.states.len();
             self.states.push(ParticipantState { rank: last, ..state });
-            self.switch_to(last);
+            self.promote(last);
         }
+        self.last_used()
     }
 
-    /// Makes the participant at position `rank` current. The previous one is kept, and takes that
-    /// position.
-    pub(super) fn switch_to_rank(&mut self, rank: usize) {
-        self.switch_to(self.index_of_rank(rank));
+    /// Returns the participant at position `rank`, which becomes the last used. The previous one is
+    /// kept, and takes that position.
+    pub(super) fn use_rank(&mut self, rank: usize) -> ParticipantHandle {
+        self.promote(self.index_of_rank(rank));
+        self.last_used()
     }
 
-    /// Removes all participants except the current one, and returns them in request order.
+    /// Removes all participants except the last used, and returns them in request order.
     pub(super) fn drain_others(&mut self) -> impl Iterator<Item = ParticipantState> {
         self.states.sort_unstable_by_key(|state| state.rank);
-        self.current = 0;
+        self.last_used = 0;
         self.states.drain(1..)
     }
 
-    /// Makes `states[index]` current. The previous participant takes over its rank.
-    fn switch_to(&mut self, index: usize) {
-        self.current_mut().rank = std::mem::take(&mut self.states[index].rank);
-        self.current = index;
+    /// Makes `states[index]` the last used. The previous participant takes over its rank.
+    fn promote(&mut self, index: usize) {
+        self.last_used_mut().rank = std::mem::take(&mut self.states[index].rank);
+        self.last_used = index;
     }
 
-    /// Removes `states[index]`, which is not current. The last participant in request order takes
-    /// over its rank.
+    /// Removes `states[index]`, which is not the last used. The last participant in request order
+    /// takes over its rank.
     fn remove(&mut self, index: usize) {
         let (last, rank) = (self.states.len() - 1, self.states[index].rank);
-        self.at_rank_mut(last).rank = rank;
+        let successor = self.index_of_rank(last);
+        self.states[successor].rank = rank;
         self.states.swap_remove(index);
-        if self.current == last {
-            self.current = index;
+        if self.last_used == last {
+            self.last_used = index;
         }
     }
 
     fn index_of_rank(&self, rank: usize) -> usize {
         self.states.iter().position(|state| state.rank == rank).expect("the ranks have no gaps")
+    }
+
+    #[inline]
+    fn index_of(&self, ParticipantHandle(shard_id): ParticipantHandle) -> usize {
+        if self.states[self.last_used].shard_id == shard_id {
+            return self.last_used;
+        }
+        let index = self.states.iter().position(|state| state.shard_id == shard_id);
+        index.expect("a participant exists while its handle is in use")
+    }
+}
+
+impl Index<ParticipantHandle> for Participants {
+    type Output = ParticipantState;
+
+    #[inline]
+    fn index(&self, handle: ParticipantHandle) -> &ParticipantState {
+        &self.states[self.index_of(handle)]
+    }
+}
+
+impl IndexMut<ParticipantHandle> for Participants {
+    #[inline]
+    fn index_mut(&mut self, handle: ParticipantHandle) -> &mut ParticipantState {
+        let index = self.index_of(handle);
+        &mut self.states[index]
+    }
+}
+
+impl ParticipantHandle {
+    #[inline]
+    pub(crate) fn shard_id(self) -> ShardId {
+        self.0
     }
 }
 

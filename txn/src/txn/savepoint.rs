@@ -117,11 +117,11 @@ impl Txn {
             return Err(crate::error::leaseholder_changed());
         }
         for rank in 0..self.participants.count() {
-            // A switch exchanges only this rank with rank zero, so each participant is visited
+            // This exchanges only this rank with rank zero, so each participant is visited
             // once.
-            self.participants.switch_to_rank(rank);
-            let released = self.participants.current().locks.taken_since(savepoint.0);
-            self.release_locks(&released).await?;
+            let handle = self.participants.use_rank(rank);
+            let released = self.participants[handle].locks.taken_since(savepoint.0);
+            self.release_locks(handle, &released).await?;
         }
         Ok(())
     }

@@ -14,8 +14,8 @@ use cairn_kv::{Timestamp, boxed};
 use cairn_raft::ShardId;
 use smallvec::SmallVec;
 
-use super::Txn;
 use super::statement::Nesting;
+use super::{ParticipantHandle, Txn};
 use crate::{Isolation, RetryReason, TxnError};
 
 /// Where one snapshot is valid.
@@ -116,32 +116,42 @@ impl Txn {
         }
     }
 
-    /// Like [`Txn::next_read_ts`], for a read without a lock at the current participant: of the key
-    /// `start`, or of `[start, end)`. Fails if that is outside the scope.
+    /// Like [`Txn::next_read_ts`], for a read without a lock at a participant: of the key `start`,
+    /// or of `[start, end)`. Fails if that is outside the scope.
     ///
     /// A locking read needs no such check, because it compares the newest version with the
     /// snapshot.
     #[inline]
     pub(crate) async fn read_ts_for(
         &mut self,
+        handle: ParticipantHandle,
         start: &[u8],
         end: Option<&[u8]>,
     ) -> Result<Timestamp, TxnError> {
-        let at = self.next_read_ts().await?;
-        if at.is_zero() || self.is_in_scope(start, end) { Ok(at) } else { self.leave_scope().await }
+        let at = self.next_read_ts(handle).await?;
+        if at.is_zero() || self.is_in_scope(handle, start, end) {
+            Ok(at)
+        } else {
+            self.leave_scope(handle).await
+        }
     }
 
     /// Like [`Txn::read_ts_for`], but acquires the snapshot.
-    pub(crate) async fn snapshot_for(&mut self, start: &[u8], end: &[u8]) -> Result<Timestamp, TxnError> {
-        let at = self.snapshot().await?;
-        if self.is_in_scope(start, Some(end)) { Ok(at) } else { self.leave_scope().await }
+    pub(crate) async fn snapshot_for(
+        &mut self,
+        handle: ParticipantHandle,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<Timestamp, TxnError> {
+        let at = self.snapshot(handle).await?;
+        if self.is_in_scope(handle, start, Some(end)) { Ok(at) } else { self.leave_scope(handle).await }
     }
 
     #[inline]
-    fn is_in_scope(&self, start: &[u8], end: Option<&[u8]>) -> bool {
+    fn is_in_scope(&self, handle: ParticipantHandle, start: &[u8], end: Option<&[u8]>) -> bool {
         let is_covered = match &self.snapshot.scope.kind {
             ScopeKind::Global => true,
-            ScopeKind::FirstRead => self.is_snapshot_valid_at(self.current_shard()),
+            ScopeKind::FirstRead => self.is_snapshot_valid_at(handle.shard_id()),
             ScopeKind::Spans(spans) => {
                 let before = &spans[..spans.partition_point(|(from, _)| *from <= start)];
                 before.last().is_some_and(|(_, to)| match end {
@@ -155,12 +165,12 @@ impl Txn {
 
     /// Handles a read outside the scope.
     #[boxed]
-    pub(crate) async fn leave_scope(&mut self) -> Result<Timestamp, TxnError> {
+    pub(crate) async fn leave_scope(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
         if !self.snapshot.scope.is_expired {
             return Err(self.scope_exceeded());
         }
         self.renew_snapshot();
-        self.snapshot().await
+        self.snapshot(handle).await
     }
 
     fn scope_exceeded(&mut self) -> TxnError {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_kv::{Timestamp, boxed};
 use cairn_raft::{ShardId, injected};
 
-use super::{ParticipantState, SnapshotScope, Txn};
+use super::{ParticipantHandle, ParticipantState, SnapshotScope, Txn};
 use crate::error::{concurrent_update, store_unavailable};
 use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
@@ -82,7 +82,7 @@ impl Txn {
     /// Returns the read timestamp of the transaction (under READ COMMITTED, of the statement),
     /// acquiring it if necessary.
     pub async fn read_ts(&mut self) -> Result<Timestamp, TxnError> {
-        following_moves!(self, self.snapshot().await)
+        following_moves!(self, self.snapshot(self.last_used()).await)
     }
 
     /// Like [`Txn::read_ts`], but returns `None` if the snapshot has not been acquired yet.
@@ -99,7 +99,8 @@ impl Txn {
     }
 
     async fn refresh_to_once(&mut self, ts: Timestamp) -> Result<(), TxnError> {
-        if self.snapshot().await? >= ts {
+        let handle = self.last_used();
+        if self.snapshot(handle).await? >= ts {
             return Ok(());
         }
         if self.options.as_of.is_some() {
@@ -109,28 +110,28 @@ impl Txn {
         match self.options.isolation {
             Isolation::ReadCommitted if !self.statement.has_read => {
                 self.snapshot.is_pending = true;
-                self.snapshot().await.map(|_| ())
+                self.snapshot(handle).await.map(|_| ())
             }
-            Isolation::Serializable => self.advance_snapshot(None).await,
+            Isolation::Serializable => self.advance_snapshot(handle, None).await,
             Isolation::ReadCommitted | Isolation::RepeatableRead => Err(concurrent_update(b"")),
         }
     }
 
     /// Returns the read timestamp, acquiring it if necessary. Under SERIALIZABLE, it is moved until
-    /// it is valid at the current participant.
+    /// it is valid at the given participant.
     #[inline]
-    pub(crate) async fn snapshot(&mut self) -> Result<Timestamp, TxnError> {
-        if !self.snapshot.is_pending && !self.must_move_for(self.current_shard()) {
+    pub(crate) async fn snapshot(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
+        if !self.snapshot.is_pending && !self.must_move_for(handle.shard_id()) {
             return Ok(self.snapshot.read_ts);
         }
-        self.acquire_snapshot().await
+        self.acquire_snapshot(handle).await
     }
 
     #[boxed]
-    async fn acquire_snapshot(&mut self) -> Result<Timestamp, TxnError> {
+    async fn acquire_snapshot(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
         self.check_running()?;
         if self.db.is_multi_shard() && self.options.as_of.is_none() {
-            return self.acquire_multi_shard_snapshot().await;
+            return self.acquire_multi_shard_snapshot(handle).await;
         }
         if let Some(as_of) = self.options.as_of {
             let now = self.db.now().await?;
@@ -138,21 +139,21 @@ impl Txn {
                 return Err(TxnError::Unavailable(UnavailableCause::FutureTimestamp { as_of, now }));
             }
             // This can run a second time after a cursor's first read ([`Txn::leave_view`]).
-            if self.participants.current().pin.is_none() && !self.options.is_unpinned {
-                let pin = self.snapshot_registry().pin_at(as_of);
+            if self.participants[handle].pin.is_none() && !self.options.is_unpinned {
+                let pin = self.snapshot_registry(handle).pin_at(as_of);
                 let pin = pin.map_err(|threshold| TxnError::SnapshotTooOld { read_ts: as_of, threshold })?;
-                self.participants.current_mut().pin = Some(pin);
+                self.participants[handle].pin = Some(pin);
             }
-            self.snapshot.set(as_of, self.current_shard());
-        } else if self.uses_remote_snapshot() {
-            self.ensure_pinned().await?;
-            let parts = self.parts();
+            self.snapshot.set(as_of, handle.shard_id());
+        } else if self.uses_remote_snapshot(handle) {
+            self.ensure_pinned(handle).await?;
+            let parts = self.parts(handle);
             let remote = parts.participant.as_remote().expect("the participant is remote");
             let ts = remote.acquire_snapshot(&parts.ctx).await?;
-            self.adopt_snapshot(ts)?;
+            self.adopt_snapshot(handle, ts)?;
         } else {
-            let ts = self.acquire_local_snapshot().await?;
-            if let Some(local) = self.participants.current().participant.as_local() {
+            let ts = self.acquire_local_snapshot(handle).await?;
+            if let Some(local) = self.participants[handle].participant.as_local() {
                 local.leaseholder.lease()?;
                 if self.needs_global_snapshot() {
                     // The first read may go to a shard that a later leaseholder has split off, so
@@ -161,17 +162,17 @@ impl Txn {
                 }
                 local.leaseholder.check_catalog_version(self.db.node, self.snapshot.expected_catalog)?;
             }
-            self.snapshot.set(ts, self.current_shard());
+            self.snapshot.set(ts, handle.shard_id());
         }
         Ok(self.snapshot.read_ts)
     }
 
     /// Returns whether the snapshot comes from a remote leaseholder, whose clock is above all
     /// commits that it has acknowledged.
-    fn uses_remote_snapshot(&self) -> bool {
+    fn uses_remote_snapshot(&self, handle: ParticipantHandle) -> bool {
         let is_from_clock =
             self.options.as_of.is_none() && !injected!(self.db.config.faults, gateway_snapshots);
-        self.participants.current().participant.is_remote()
+        self.participants[handle].participant.is_remote()
             && is_from_clock
             && (!self.db.is_multi_shard() || self.snapshot.is_pending && !self.needs_global_snapshot())
     }
@@ -179,37 +180,42 @@ impl Txn {
     /// Returns the timestamp for the next read. Zero means that the participant acquires the
     /// snapshot as part of that read; the caller must then call [`Txn::adopt_snapshot`].
     #[inline]
-    pub(crate) async fn next_read_ts(&mut self) -> Result<Timestamp, TxnError> {
-        if !self.snapshot.is_pending && !self.must_move_for(self.current_shard()) {
+    pub(crate) async fn next_read_ts(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
+        if !self.snapshot.is_pending && !self.must_move_for(handle.shard_id()) {
             return Ok(self.snapshot.read_ts);
         }
-        if !self.uses_remote_snapshot() {
-            return self.acquire_snapshot().await;
+        if !self.uses_remote_snapshot(handle) {
+            return self.acquire_snapshot(handle).await;
         }
         self.check_running()?;
-        self.ensure_pinned().await?;
+        self.ensure_pinned(handle).await?;
         Ok(Timestamp::ZERO)
     }
 
     /// Adopts a snapshot that a remote leaseholder acquired. The request reported an earlier
     /// timestamp that is pinned here, so nothing that the snapshot needs has been collected.
-    pub(crate) fn adopt_snapshot(&mut self, ts: Timestamp) -> Result<(), TxnError> {
-        let current = self.participants.current();
-        let pin = current.pin.as_ref().expect("a timestamp is pinned before a snapshot is requested");
-        if !self.keeps_pin() && !self.snapshot_registry().repin_above(pin, ts) || ts <= self.snapshot.read_ts
+    pub(crate) fn adopt_snapshot(
+        &mut self,
+        handle: ParticipantHandle,
+        ts: Timestamp,
+    ) -> Result<(), TxnError> {
+        let state = &self.participants[handle];
+        let pin = state.pin.as_ref().expect("a timestamp is pinned before a snapshot is requested");
+        if !self.keeps_pin(handle) && !self.snapshot_registry(handle).repin_above(pin, ts)
+            || ts <= self.snapshot.read_ts
         {
             return Err(malformed());
         }
-        self.snapshot.set(ts, self.current_shard());
+        self.snapshot.set(ts, handle.shard_id());
         Ok(())
     }
 
     /// Pins the current time, unless a timestamp is pinned already.
-    pub(crate) async fn ensure_pinned(&mut self) -> Result<(), TxnError> {
-        while self.participants.current().pin.is_none() {
+    pub(crate) async fn ensure_pinned(&mut self, handle: ParticipantHandle) -> Result<(), TxnError> {
+        while self.participants[handle].pin.is_none() {
             let hlc = self.db.store().hlc();
-            match self.snapshot_registry().pin_new(|| hlc.try_now()) {
-                Some((pin, _)) => self.participants.current_mut().pin = Some(pin),
+            match self.snapshot_registry(handle).pin_new(|| hlc.try_now()) {
+                Some((pin, _)) => self.participants[handle].pin = Some(pin),
                 None => {
                     self.db.store().now().await.map_err(store_unavailable)?;
                 }
@@ -219,18 +225,18 @@ impl Txn {
     }
 
     /// Takes a snapshot from this node's clock and pins it.
-    async fn acquire_local_snapshot(&mut self) -> Result<Timestamp, TxnError> {
+    async fn acquire_local_snapshot(&mut self, handle: ParticipantHandle) -> Result<Timestamp, TxnError> {
         let db = Arc::clone(&self.db);
         let hlc = db.store().hlc();
         loop {
-            let keeps_pin = self.keeps_pin();
-            let current = self.participants.current_mut();
-            let registry = current.participant.snapshot_registry();
-            let ts = match &current.pin {
+            let keeps_pin = self.keeps_pin(handle);
+            let state = &mut self.participants[handle];
+            let registry = state.participant.snapshot_registry();
+            let ts = match &state.pin {
                 Some(_) if keeps_pin => hlc.try_now(),
                 Some(pin) => registry.repin_new(pin, || hlc.try_now()),
                 None => registry.pin_new(|| hlc.try_now()).map(|(pin, ts)| {
-                    current.pin = Some(pin);
+                    state.pin = Some(pin);
                     ts
                 }),
             };
@@ -248,13 +254,17 @@ impl Txn {
     /// If there are reads to refresh, it goes no further than `min_ts`, so that later commits
     /// cannot cause a conflict.
     #[boxed]
-    pub(crate) async fn advance_snapshot(&mut self, min_ts: Option<Timestamp>) -> Result<(), TxnError> {
+    pub(crate) async fn advance_snapshot(
+        &mut self,
+        handle: ParticipantHandle,
+        min_ts: Option<Timestamp>,
+    ) -> Result<(), TxnError> {
         if self.snapshot.is_pending {
-            return self.acquire_snapshot().await.map(|_| ());
+            return self.acquire_snapshot(handle).await.map(|_| ());
         }
         let upto = match min_ts {
             _ if self.snapshot.expected_catalog.is_some() && self.db.is_multi_shard() => {
-                self.get_shard_timestamp(false).await?
+                self.get_shard_timestamp(handle, false).await?
             }
             Some(min_ts) if self.has_read() => min_ts,
             _ => self.db.now().await?,
@@ -263,25 +273,25 @@ impl Txn {
             return self.refresh_all_participants(upto).await;
         }
         let after = self.snapshot.read_ts;
-        let TxnParts { participant, ctx, earlier_reads, reads, .. } = self.parts();
+        let TxnParts { participant, ctx, earlier_reads, reads, .. } = self.parts(handle);
         participant.refresh(&ctx, [earlier_reads, reads], (after, upto)).await?;
-        if !self.has_locked_reads() {
-            let pin = self.participants.current().pin.as_ref().expect("a snapshot is pinned");
-            self.snapshot_registry().repin_at(pin, upto);
+        if !self.has_locked_reads(handle) {
+            let pin = self.participants[handle].pin.as_ref().expect("a snapshot is pinned");
+            self.snapshot_registry(handle).repin_at(pin, upto);
         }
         self.snapshot.read_ts = upto;
         Ok(())
     }
 
     /// Returns whether the pin must stay in place when the snapshot moves.
-    pub(crate) fn keeps_pin(&self) -> bool {
-        self.snapshot.has_view || self.has_locked_reads()
+    pub(crate) fn keeps_pin(&self, handle: ParticipantHandle) -> bool {
+        self.snapshot.has_view || self.has_locked_reads(handle)
     }
 
     /// Returns whether the commit will check for changes since some lock was taken. If so, the pin
     /// must not follow the snapshot, or that history could be collected.
-    pub(super) fn has_locked_reads(&self) -> bool {
-        self.participants.current().locks.iter().any(|lock| lock.observed.is_some())
+    pub(super) fn has_locked_reads(&self, handle: ParticipantHandle) -> bool {
+        self.participants[handle].locks.iter().any(|lock| lock.observed.is_some())
     }
 
     /// Returns whether any read must be refreshed when the snapshot moves.
@@ -289,9 +299,9 @@ impl Txn {
         self.participants.iter().any(ParticipantState::has_reads) || !self.leased.is_empty()
     }
 
-    /// Returns the current participant's registry of pinned snapshots.
+    /// Returns a participant's registry of pinned snapshots.
     #[inline]
-    pub(crate) fn snapshot_registry(&self) -> &SnapshotRegistry {
-        self.participants.current().participant.snapshot_registry()
+    pub(crate) fn snapshot_registry(&self, handle: ParticipantHandle) -> &SnapshotRegistry {
+        self.participants[handle].participant.snapshot_registry()
     }
 }

@@ -236,12 +236,17 @@ impl Txn {
     }
 
     async fn latest_timestamp_once(&mut self) -> Result<Timestamp, TxnError> {
+        let handle = self.last_used();
         if self.options.isolation == Isolation::Serializable {
-            self.advance_snapshot(None).await?;
+            self.advance_snapshot(handle, None).await?;
             return Ok(self.snapshot.read_ts);
         }
-        self.snapshot().await?;
-        if self.db.is_multi_shard() { self.get_shard_timestamp(true).await } else { self.db.now().await }
+        self.snapshot(handle).await?;
+        if self.db.is_multi_shard() {
+            self.get_shard_timestamp(handle, true).await
+        } else {
+            self.db.now().await
+        }
     }
 
     /// Makes reads see the commits up to `ts`, a result of [`Txn::latest_timestamp`], until
@@ -285,10 +290,11 @@ impl Txn {
             // Only the outermost statement can restart.
             return Err(concurrent_update(b""));
         }
-        if self.participants.others().any(|state| state.participant.is_lost()) {
+        let handle = self.last_used();
+        if self.participants.except(handle).any(|state| state.participant.is_lost()) {
             return Err(leaseholder_changed());
         }
-        match &self.participants.current().participant {
+        match &self.participants[handle].participant {
             Participant::Local(local) => local.leaseholder.check_lease()?,
             Participant::Remote(remote) if remote.is_lost() => return Err(leaseholder_changed()),
             Participant::Remote(_) => {}
@@ -309,7 +315,9 @@ impl Txn {
             }
             Isolation::RepeatableRead if self.snapshot.read_ts.is_zero() => Ok(()),
             Isolation::RepeatableRead => Err(concurrent_update(b"")),
-            Isolation::Serializable => following_moves!(self, self.advance_snapshot(None).await),
+            Isolation::Serializable => {
+                following_moves!(self, self.advance_snapshot(self.last_used(), None).await)
+            }
         }
     }
 

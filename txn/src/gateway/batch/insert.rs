@@ -49,19 +49,19 @@ impl Txn {
         {
             return Ok(false);
         }
-        self.route_to_shard(shard_id)?;
-        self.assign_deferred_locks(true).await?;
+        let handle = self.route_to_shard(shard_id)?;
+        self.assign_deferred_locks(handle, true).await?;
         let is_alone = self
             .participants
-            .others()
+            .except(handle)
             .all(|state| state.has_no_dependencies() && !state.participant.has_begun());
-        let remote = self.participants.current_mut().participant.as_remote();
+        let remote = self.participants[handle].participant.as_remote();
         Ok(is_alone && remote.is_some_and(|remote| remote.defer_locks_to_commit()))
     }
 
     /// Returns whether the commit will carry the deferred locks.
     pub fn commits_with_locks(&self) -> bool {
-        matches!(&self.participants.current().participant, Participant::Remote(remote) if remote.commits_with_locks())
+        matches!(&self.participants[self.last_used()].participant, Participant::Remote(remote) if remote.commits_with_locks())
     }
 
     /// Returns the key that a deferred uniqueness check has found taken, even after the commit has
@@ -74,9 +74,9 @@ impl Txn {
     #[boxed]
     pub(crate) async fn try_defer_unique_check(&mut self, key: &[u8]) -> Result<bool, TxnError> {
         self.check_writable()?;
-        self.route_to_key(key)?;
-        self.assign_deferred_locks(true).await?;
-        let remote = self.participants.current_mut().participant.as_remote();
+        let handle = self.route_to_key(key)?;
+        self.assign_deferred_locks(handle, true).await?;
+        let remote = self.participants[handle].participant.as_remote();
         if remote.is_some_and(|remote| remote.defer_unique_check(key)) {
             return Ok(true);
         }
@@ -90,9 +90,10 @@ impl Txn {
     /// READ COMMITTED does.
     #[boxed]
     pub(crate) async fn commit_without_snapshot(&mut self) -> Result<Timestamp, TxnError> {
-        self.ensure_pinned().await?;
+        let handle = self.last_used();
+        self.ensure_pinned(handle).await?;
         let now = self.db.now().await?;
-        self.adopt_snapshot(now)?;
+        self.adopt_snapshot(handle, now)?;
         let isolation = std::mem::replace(&mut self.options.isolation, Isolation::ReadCommitted);
         let outcome = self.commit_writes().await;
         self.options.isolation = isolation;

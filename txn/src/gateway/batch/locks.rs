@@ -26,7 +26,7 @@ use crate::gateway::participant::{Participant, RequestContext, TxnParts};
 use crate::state::held_locks::LockRelease;
 use crate::state::key_hash::KeyHash;
 use crate::strength::StrengthSet;
-use crate::txn::ParticipantState;
+use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{LockStrength, Txn, TxnError};
 
 /// The batch size shrinks by this factor whenever locks have to be requested a second time. This
@@ -156,20 +156,23 @@ impl Txn {
         &mut self,
         objects: Vec<(Bytes, LockStrength)>,
     ) -> Result<(), TxnError> {
+        let handle = self.last_used();
         self.check_running()?;
         let mut locks = Vec::new();
         for (key, strength) in objects {
             self.check_may_lock(strength, 0)?;
             if strength > LockStrength::RowExclusive
-                || self.shard_for_weak_lock(&key, KeyHash::of(&key)) != self.current_shard()
+                || self.shard_for_weak_lock(handle, &key, KeyHash::of(&key)) != handle.shard_id()
             {
                 break;
             }
             locks.push((locks.len(), ExpectedLock { key, strength, kind: LockKind::Object }));
         }
         if locks.len() > 1 {
-            let (ctx, mut participants) = self.batch_participants();
-            lock_batch(participants.swap_remove(0), &ctx, locks, Timestamp::ZERO).await?;
+            let (ctx, participants) = self.batch_participants(handle);
+            let state = participants.into_iter().find(|state| state.shard_id == handle.shard_id());
+            let state = state.expect("the handle names a participant");
+            lock_batch(state, &ctx, locks, Timestamp::ZERO).await?;
         }
         Ok(())
     }
@@ -190,8 +193,8 @@ impl Txn {
             return Ok(());
         }
         self.take_deferred_locks(true).await?;
-        self.open_participants(&batches.shard_ids()).await?;
-        let (ctx, participants) = self.batch_participants();
+        let handle = self.open_participants(&batches.shard_ids()).await?;
+        let (ctx, participants) = self.batch_participants(handle);
         let mut requests = Vec::new();
         for state in participants {
             if let Some(locks) = batches.groups.remove(&state.shard_id) {
@@ -201,9 +204,9 @@ impl Txn {
         join_all(requests).await.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
-    /// Returns whether the current participant has a lock on `key` that a statement has requested.
-    pub(crate) fn holds_used_lock(&self, key: &[u8]) -> bool {
-        self.participants.current().locks.find(key, KeyHash::of(key)).is_some()
+    /// Returns whether a participant has a lock on `key` that a statement has requested.
+    pub(crate) fn holds_used_lock(&self, handle: ParticipantHandle, key: &[u8]) -> bool {
+        self.participants[handle].locks.find(key, KeyHash::of(key)).is_some()
             && !self.lock_prefetch.as_ref().is_some_and(|prefetch| prefetch.unused.contains_key(key))
     }
 
@@ -215,42 +218,45 @@ impl Txn {
         true
     }
 
-    /// Prepares for a request to lock `key`, whose shard is current: sends a batch if the lock is
+    /// Prepares for a request to lock `key` at the given participant: sends a batch if the lock is
     /// expected, and releases the unused locks if the request may still have to wait. `reads`
-    /// indicates that the caller needs the value.
+    /// indicates that the caller needs the value. Returns the participant with which to continue.
     #[boxed]
     pub(crate) async fn prefetch_for_lock(
         &mut self,
+        mut handle: ParticipantHandle,
         (key, hash): (&[u8], KeyHash),
         strength: LockStrength,
         reads: bool,
-    ) -> Result<(), TxnError> {
-        let is_ready = self.participants.current().locks.covers(key, hash, strength)
-            && (!reads || self.has_locked_value(key));
+    ) -> Result<ParticipantHandle, TxnError> {
+        let is_ready = self.participants[handle].locks.covers(key, hash, strength)
+            && (!reads || self.has_locked_value(handle, key));
         if !is_ready && let Some(first) = self.prefetch_state().start_batch(key, strength) {
-            self.send_lock_batch(first).await?;
-            self.route_to_key(key)?;
+            self.send_lock_batch(handle, first).await?;
+            handle = self.route_to_key(key)?;
         }
-        if !self.participants.current().locks.covers(key, hash, strength) {
+        if !self.participants[handle].locks.covers(key, hash, strength) {
             self.release_unused_locks().await?;
+            // That may have followed a move.
+            handle = self.last_used();
         }
         self.prefetch_state().unused.remove(key);
-        Ok(())
+        Ok(handle)
     }
 
     fn prefetch_state(&mut self) -> &mut LockPrefetch {
         self.lock_prefetch.as_mut().expect("the statement expects locks")
     }
 
-    /// Returns whether the current participant can read a locked key without a request.
-    fn has_locked_value(&mut self, key: &[u8]) -> bool {
+    /// Returns whether a participant can read a locked key without a request.
+    fn has_locked_value(&mut self, handle: ParticipantHandle, key: &[u8]) -> bool {
         let at = self.current_snapshot().unwrap_or(Timestamp::ZERO);
-        let TxnParts { participant, ctx, .. } = self.parts();
+        let TxnParts { participant, ctx, .. } = self.parts(handle);
         participant.as_remote().is_none_or(|remote| remote.locked_value(&ctx, key, at).is_some())
     }
 
     /// Requests the expected locks from position `first` on.
-    async fn send_lock_batch(&mut self, first: usize) -> Result<(), TxnError> {
+    async fn send_lock_batch(&mut self, handle: ParticipantHandle, first: usize) -> Result<(), TxnError> {
         let (mut batches, end) = self.next_lock_batch(first);
         self.prefetch_state().last_batch = first..end;
         if batches.items < 2 {
@@ -258,18 +264,18 @@ impl Txn {
         }
         let shard_ids = batches.shard_ids();
         // Table locks may have to wait, so no other shard may grant row locks in the meantime.
-        if shard_ids != [self.current_shard()]
-            || self.participants.others().any(|state| state.participant.has_deferred_locks())
+        if shard_ids != [handle.shard_id()]
+            || self.participants.except(handle).any(|state| state.participant.has_deferred_locks())
         {
             self.take_deferred_locks(true).await?;
         }
         let reads = batches.groups.values().flatten().any(|(_, lock)| lock.kind == LockKind::RowWithValue);
-        let at = if reads { self.batch_read_ts(&shard_ids).await? } else { Timestamp::ZERO };
-        self.open_participants(&shard_ids).await?;
+        let at = if reads { self.batch_read_ts(&shard_ids).await?.1 } else { Timestamp::ZERO };
+        let handle = self.open_participants(&shard_ids).await?;
         // A key on which the transaction has no intent at the latest sequence number has none at
         // any, so its value serves every kind of locking read.
         let seq = self.write_seq;
-        let (ctx, participants) = self.batch_participants();
+        let (ctx, participants) = self.batch_participants(handle);
         let ctx = RequestContext { seq, ..ctx };
         let mut requests = Vec::new();
         for state in participants {
@@ -289,7 +295,7 @@ impl Txn {
             read_ts = read_ts.and(ts);
         }
         let read_ts = read_ts?;
-        if at.is_zero() && !read_ts.is_zero() { self.adopt_snapshot(read_ts) } else { Ok(()) }
+        if at.is_zero() && !read_ts.is_zero() { self.adopt_snapshot(handle, read_ts) } else { Ok(()) }
     }
 
     /// Returns the expected locks from `first` on that need a request, with their positions, and
@@ -328,9 +334,9 @@ impl Txn {
             .map(|(key, _)| key.clone())
             .collect();
         if self.tracks_reads() && !existing.is_empty() {
-            let current = self.current_shard();
+            let previous = self.last_used().shard_id();
             self.read_references(&existing, Vec::new()).await?;
-            self.route_to_shard(current)?;
+            self.route_to_shard(previous)?;
         }
         let (ctx, participants) = self.all_participants();
         let mut requests = Vec::new();

@@ -25,7 +25,7 @@ use cairn_raft::ShardId;
 
 use super::participant::RequestContext;
 use crate::shards::router::Target;
-use crate::txn::ParticipantState;
+use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{Txn, TxnError};
 
 /// Maximum number of keys or spans in one batch, over all shards.
@@ -63,7 +63,7 @@ impl Txn {
     /// Returns whether any leaseholder is reached by RPC. If not, the caller should not spend time
     /// on predicting keys.
     pub fn should_prefetch(&self) -> bool {
-        self.participants.current().participant.is_remote()
+        self.participants[self.last_used()].participant.is_remote()
             || self.db.is_multi_shard() && (self.options.is_resumable || !self.db.leads_all_shards())
     }
 
@@ -80,37 +80,43 @@ impl Txn {
         self.participants.iter().find(|state| state.shard_id == shard_id)
     }
 
-    /// Gives each of the shards a participant, and returns a snapshot that is valid at all of them.
-    /// As in [`Txn::next_read_ts`], zero means that the request acquires the snapshot; there is
-    /// then only one shard, which is current.
-    async fn batch_read_ts(&mut self, shard_ids: &[ShardId]) -> Result<Timestamp, TxnError> {
-        if self.db.is_multi_shard() {
-            self.route_for_access(shard_ids[0])?;
-        }
+    /// Gives each of the shards a participant, and returns the last one and a snapshot that is
+    /// valid at all of them. As in [`Txn::next_read_ts`], zero means that the request acquires the
+    /// snapshot; there is then only one shard.
+    async fn batch_read_ts(
+        &mut self,
+        shard_ids: &[ShardId],
+    ) -> Result<(ParticipantHandle, Timestamp), TxnError> {
+        let first =
+            if self.db.is_multi_shard() { self.route_for_access(shard_ids[0])? } else { self.last_used() };
         if shard_ids.len() == 1 {
-            return self.next_read_ts().await;
+            return Ok((first, self.next_read_ts(first).await?));
         }
-        self.open_participants(shard_ids).await?;
-        self.validate_snapshot_at(shard_ids).await?;
-        Ok(self.snapshot.read_ts)
+        let last = self.open_participants(shard_ids).await?;
+        self.validate_snapshot_at(last, shard_ids).await?;
+        Ok((last, self.snapshot.read_ts))
     }
 
-    /// Gives each of the shards a participant.
-    async fn open_participants(&mut self, shard_ids: &[ShardId]) -> Result<(), TxnError> {
+    /// Gives each of the shards a participant, and returns the last one.
+    async fn open_participants(&mut self, shard_ids: &[ShardId]) -> Result<ParticipantHandle, TxnError> {
+        let mut handle = self.last_used();
         if self.db.is_multi_shard() {
             for shard_id in shard_ids {
-                self.route_for_access(*shard_id)?;
+                handle = self.route_for_access(*shard_id)?;
                 // Routing to the next shard would remove a participant without any state.
-                self.ensure_pinned().await?;
+                self.ensure_pinned(handle).await?;
             }
         }
-        Ok(())
+        Ok(handle)
     }
 
     /// Like [`Txn::all_participants`], for requests on behalf of the running statement. Only a
-    /// request to the current participant may acquire a snapshot.
-    fn batch_participants(&mut self) -> (RequestContext<'_>, Vec<&mut ParticipantState>) {
-        let RequestContext { expected_catalog, is_skip_locked_scan, .. } = self.parts().ctx;
+    /// request to the given participant may acquire a snapshot.
+    fn batch_participants(
+        &mut self,
+        handle: ParticipantHandle,
+    ) -> (RequestContext<'_>, Vec<&mut ParticipantState>) {
+        let RequestContext { expected_catalog, is_skip_locked_scan, .. } = self.parts(handle).ctx;
         let (ctx, participants) = self.all_participants();
         (RequestContext { expected_catalog, is_skip_locked_scan, ..ctx }, participants)
     }

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use super::ShardBatches;
 use crate::gateway::moves::following_moves;
 use crate::gateway::participant::TxnParts;
+use crate::txn::ParticipantHandle;
 use crate::{Scan, Txn, TxnError};
 
 impl Txn {
@@ -30,7 +31,7 @@ impl Txn {
             let (shard_id, part) = if self.db.is_multi_shard() {
                 crate::shards::first_scan_part(&self.moves.ranges, scan)
             } else {
-                (self.current_shard(), scan.clone())
+                (self.last_used().shard_id(), scan.clone())
             };
             if !batches.push(shard_id, (position, part, *rows), scan.start.len() + scan.end.len()) {
                 handled = position + 1;
@@ -41,8 +42,8 @@ impl Txn {
         if !shard_ids.iter().any(|shard_id| self.is_remote_shard(*shard_id)) {
             return Ok(handled);
         }
-        let at = self.batch_read_ts(&shard_ids).await?;
-        let (ctx, participants) = self.batch_participants();
+        let (handle, at) = self.batch_read_ts(&shard_ids).await?;
+        let (ctx, participants) = self.batch_participants(handle);
         let mut requests = Vec::new();
         for state in participants {
             if let Some((remote, scans)) =
@@ -55,7 +56,7 @@ impl Txn {
         for response in responses {
             let (read_ts, first_missing) = response?;
             if at.is_zero() {
-                self.adopt_snapshot(read_ts)?;
+                self.adopt_snapshot(handle, read_ts)?;
             }
             handled = handled.min(first_missing.unwrap_or(handled));
         }
@@ -66,32 +67,37 @@ impl Txn {
     /// first request to a remote leaseholder asks for only a few.
     pub fn expect_scan_rows(&mut self, scan: &Scan, rows: u32) -> Result<(), TxnError> {
         if (scan.end.is_empty() || scan.start < scan.end) && self.read_lease_for(&scan.start).is_none() {
-            self.route_scan(scan)?;
-            if let Some(remote) = self.participants.current_mut().participant.as_remote() {
+            let (handle, _) = self.route_scan(scan)?;
+            if let Some(remote) = self.participants[handle].participant.as_remote() {
                 remote.expect_scan_rows(scan, rows, self.db.config.remote_scan_rows);
             }
         }
         Ok(())
     }
 
-    /// Returns whether reading `key` at the current participant would take a request. `at` is
-    /// `None` if there is no snapshot yet.
+    /// Returns whether reading `key` at a participant would take a request. `at` is `None` if there
+    /// is no snapshot yet.
     #[inline]
-    pub(crate) fn needs_fetch(&mut self, key: &[u8], at: Option<Timestamp>) -> bool {
-        if !self.participants.current().participant.is_remote() {
+    pub(crate) fn needs_fetch(
+        &mut self,
+        handle: ParticipantHandle,
+        key: &[u8],
+        at: Option<Timestamp>,
+    ) -> bool {
+        if !self.participants[handle].participant.is_remote() {
             return false;
         }
-        let TxnParts { participant, ctx, .. } = self.parts();
+        let TxnParts { participant, ctx, .. } = self.parts(handle);
         participant.as_remote().zip(at).is_none_or(|(remote, at)| !remote.has_point(&ctx, key, at))
     }
 
-    /// Fetches a prefix of `keys` at the timestamp `at`, or at the snapshot for `None`, and routes
-    /// to the first key. That key must not be in the write buffer.
+    /// Fetches a prefix of `keys` at the timestamp `at`, or at the snapshot for `None`, and returns
+    /// the participant of the first key. That key must not be in the write buffer.
     pub(crate) async fn prefetch_points(
         &mut self,
         keys: &[Bytes],
         at: Option<Timestamp>,
-    ) -> Result<(), TxnError> {
+    ) -> Result<ParticipantHandle, TxnError> {
         let mut batches = ShardBatches::new();
         for key in keys {
             if self.buffered(key).is_none() && !batches.push(self.shard_of(key), key.clone(), key.len()) {
@@ -99,11 +105,11 @@ impl Txn {
             }
         }
         let shard_ids = batches.shard_ids();
-        let at = match at {
-            Some(at) => self.open_participants(&shard_ids).await.map(|()| at)?,
+        let (handle, at) = match at {
+            Some(at) => (self.open_participants(&shard_ids).await?, at),
             None => self.batch_read_ts(&shard_ids).await?,
         };
-        let (ctx, participants) = self.batch_participants();
+        let (ctx, participants) = self.batch_participants(handle);
         let mut requests = Vec::new();
         for state in participants {
             if let Some((remote, keys)) =
@@ -116,7 +122,7 @@ impl Txn {
         for response in responses {
             let read_ts = response?;
             if at.is_zero() {
-                self.adopt_snapshot(read_ts)?;
+                self.adopt_snapshot(handle, read_ts)?;
             }
         }
         self.route_to_key(&keys[0])

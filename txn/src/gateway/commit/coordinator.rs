@@ -74,8 +74,8 @@ impl Txn {
         }
         let mut writes = WritesByShard::new();
         for (shard_id, entries) in entries {
-            self.route_to_shard(shard_id)?;
-            writes.insert(shard_id, self.build_key_writes(entries));
+            let handle = self.route_to_shard(shard_id)?;
+            writes.insert(shard_id, self.build_key_writes(handle, entries));
         }
         self.commit_by_shard(writes).await
     }
@@ -122,21 +122,21 @@ impl Txn {
     async fn commit_by_shard(&mut self, mut writes: WritesByShard) -> Result<Timestamp, TxnError> {
         let (anchor_shard, anchored) = writes.first_key_value().expect("there are writes");
         let (anchor_shard, identity_key) = (*anchor_shard, anchored[0].key.clone());
-        self.route_to_shard(anchor_shard)?;
+        let handle = self.route_to_shard(anchor_shard)?;
         let notification =
             self.catalog_notification(writes.values().map(|keys| (&keys[0].key, &keys[keys.len() - 1].key)))?;
         self.keep_leases_for(anchor_shard).await?;
         if writes.len() == 1
             && notification.is_empty()
-            && self.participants.others().all(ParticipantState::has_no_dependencies)
+            && self.participants.except(handle).all(ParticipantState::has_no_dependencies)
         {
             let (_, keys) = writes.pop_first().expect("there are writes");
-            return self.commit_single_shard(keys).await;
+            return self.commit_single_shard(handle, keys).await;
         }
         self.surrender_leases(|_| true).await?;
-        self.use_local_snapshot_if_unused().await?;
+        self.use_local_snapshot_if_unused(handle).await?;
         if self.snapshot.is_pending {
-            self.acquire_multi_shard_snapshot().await?;
+            self.acquire_multi_shard_snapshot(handle).await?;
         }
         // Once there is a snapshot, routing to a shard creates a lasting participant, even if the
         // shard only has writes.

@@ -31,13 +31,14 @@ impl Txn {
     /// Fails with [`TxnError::Retry`] if the writes so far are certain not to commit. Call it only
     /// if no savepoint could still undo them.
     pub async fn check_early_conflict(&mut self) -> Result<(), TxnError> {
-        let has_read = self.participants.current().has_reads();
+        let handle = self.last_used();
+        let has_read = self.participants[handle].has_reads();
         let is_small = self.buffer.iter().len() <= MAX_WRITES && self.intents.is_none();
         if !has_read || !is_small || self.early_conflict_checks == MAX_CHECKS || !self.tracks_reads() {
             return Ok(());
         }
         // The check is cheap only with a single, local leaseholder.
-        let Some(leaseholder) = self.direct_leaseholder().filter(|_| !self.db.is_multi_shard()) else {
+        let Some(leaseholder) = self.direct_leaseholder(handle).filter(|_| !self.db.is_multi_shard()) else {
             return Ok(());
         };
         let after = self.snapshot.read_ts;
@@ -50,10 +51,10 @@ impl Txn {
         }
         let leaseholder = leaseholder.into_owned();
         self.early_conflict_checks += 1;
-        let current = self.participants.current();
-        for reads in [&current.earlier_reads, &current.reads] {
+        let state = &self.participants[handle];
+        for reads in [&state.earlier_reads, &state.reads] {
             match Box::pin(leaseholder.check_unchanged(reads, (after, upto), &self.options.cancel)).await {
-                Err(_) if self.can_continue_without(&leaseholder) => return Ok(()),
+                Err(_) if self.can_continue_without(handle, &leaseholder) => return Ok(()),
                 checked => checked?,
             }
         }
@@ -64,21 +65,22 @@ impl Txn {
     /// one must serialize before a transaction that has already committed.
     #[boxed]
     pub(crate) async fn try_advance_to_now(&mut self) -> Result<(), TxnError> {
+        let handle = self.last_used();
         if !self.has_writes() || !self.tracks_reads() || self.snapshot.is_pending {
             return Ok(());
         }
-        let Some(leaseholder) = self.direct_leaseholder().filter(|_| !self.db.is_multi_shard()) else {
+        let Some(leaseholder) = self.direct_leaseholder(handle).filter(|_| !self.db.is_multi_shard()) else {
             return Ok(());
         };
         let (after, now) = (self.snapshot.read_ts, self.db.now().await?);
-        let current = self.participants.current();
-        for reads in [&current.earlier_reads, &current.reads] {
+        let state = &self.participants[handle];
+        for reads in [&state.earlier_reads, &state.reads] {
             match leaseholder.check_unchanged(reads, (after, now), &self.options.cancel).await {
                 Err(TxnError::Retry { .. }) => return Ok(()),
-                Err(_) if self.can_continue_without(&leaseholder) => return Ok(()),
+                Err(_) if self.can_continue_without(handle, &leaseholder) => return Ok(()),
                 checked => checked?,
             }
         }
-        self.advance_snapshot(Some(now)).await
+        self.advance_snapshot(handle, Some(now)).await
     }
 }

@@ -31,6 +31,7 @@ use crate::state::commit::{KeyWrite, TxnIdentity};
 use crate::state::held_locks::{HeldLocks, LockRelease};
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
+use crate::txn::ParticipantHandle;
 use crate::{Db, Isolation, LockStrength, Scan, Txn, TxnError, TxnOptions};
 use local::LocalParticipant;
 use remote::RemoteParticipant;
@@ -82,7 +83,7 @@ pub(crate) struct TxnParts<'a> {
 
 impl Txn {
     #[inline]
-    pub(crate) fn parts(&mut self) -> TxnParts<'_> {
+    pub(crate) fn parts(&mut self, handle: ParticipantHandle) -> TxnParts<'_> {
         let ctx = RequestContext {
             db: &self.db,
             options: &self.options,
@@ -91,19 +92,19 @@ impl Txn {
             expected_catalog: self
                 .snapshot
                 .expected_catalog
-                .map(|planned| self.db.expected_version_at(self.current_shard(), planned)),
+                .map(|planned| self.db.expected_version_at(handle.shard_id(), planned)),
             is_skip_locked_scan: self.is_skip_locked_scan(),
             needs_global_snapshot: self.needs_global_snapshot(),
         };
-        let current = self.participants.current_mut();
+        let state = &mut self.participants[handle];
         TxnParts {
-            participant: &mut current.participant,
+            participant: &mut state.participant,
             ctx,
             buffer: &self.buffer,
             read_points: &self.read_points,
-            locks: &mut current.locks,
-            earlier_reads: &mut current.earlier_reads,
-            reads: &mut current.reads,
+            locks: &mut state.locks,
+            earlier_reads: &mut state.earlier_reads,
+            reads: &mut state.reads,
             scratch: &mut self.scratch,
         }
     }

@@ -42,7 +42,7 @@ use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::leaseholder::snapshot_registry::SnapshotPin;
 use crate::rpc::{EmptyRequest, RequestBody, WireTxnIdentity};
 use crate::state::held_locks::HeldLocks;
-use crate::txn::ParticipantState;
+use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{CancelToken, Db, Txn, TxnOptions};
 
 /// How long to wait for the leaseholder's response. The client's next statement waits too, and
@@ -65,15 +65,15 @@ impl Txn {
         self.options.is_resumable = true;
         let mut is_done = true;
         for rank in 0..self.participants.count() {
-            is_done &= self.convert_participant(rank).await;
+            is_done &= self.convert_participant(self.participants.at_rank(rank)).await;
         }
         is_done
     }
 
-    /// Converts the participant at position `rank`, if it is local and can be converted. Returns
-    /// false if a later attempt may succeed.
-    pub(crate) async fn convert_participant(&mut self, rank: usize) -> bool {
-        let ParticipantState { shard_id, participant, pin, locks, .. } = self.participants.at_rank_mut(rank);
+    /// Converts a participant, if it is local and can be converted. Returns false if a later
+    /// attempt may succeed.
+    pub(crate) async fn convert_participant(&mut self, handle: ParticipantHandle) -> bool {
+        let ParticipantState { shard_id, participant, pin, locks, .. } = &mut self.participants[handle];
         let Some(local) = participant.as_local().filter(|local| !local.leaseholder.has_lost_lease()) else {
             return true;
         };
@@ -91,10 +91,10 @@ impl Txn {
         true
     }
 
-    /// Returns the current participant's leaseholder if it can be called directly: the transaction
+    /// Returns a participant's leaseholder if it can be called directly: the transaction
     /// is local, or was local before it became resumable and that leaseholder still serves.
-    pub(crate) fn direct_leaseholder(&self) -> Option<Cow<'_, Arc<Leaseholder>>> {
-        match &self.participants.current().participant {
+    pub(crate) fn direct_leaseholder(&self, handle: ParticipantHandle) -> Option<Cow<'_, Arc<Leaseholder>>> {
+        match &self.participants[handle].participant {
             Participant::Local(local) => Some(Cow::Borrowed(&local.leaseholder)),
             Participant::Remote(remote) => remote
                 .former_local
@@ -106,8 +106,8 @@ impl Txn {
 
     /// Returns whether the transaction can continue by RPC after a direct call to `leaseholder` has
     /// failed.
-    pub(crate) fn can_continue_without(&self, leaseholder: &Leaseholder) -> bool {
-        self.participants.current().participant.is_remote() && !has_valid_lease(leaseholder)
+    pub(crate) fn can_continue_without(&self, handle: ParticipantHandle, leaseholder: &Leaseholder) -> bool {
+        self.participants[handle].participant.is_remote() && !has_valid_lease(leaseholder)
     }
 }
 
