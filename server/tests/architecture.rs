@@ -105,18 +105,6 @@ const TXN_LAYERS: &[&[&str]] = &[
     &["proto"],
 ];
 
-/// The items of `txn/src/shards` that lower layers use. They belong in those layers.
-const TXN_MISPLACED: &[&str] = &[
-    "LoadSampler",
-    "SizeReport",
-    "SplitPolicy",
-    "TaskSlot",
-    "record_commit_load",
-    "record_read",
-    "record_remote_reads",
-    "split_by_shard",
-];
-
 /// The code of a file in `txn/src`, without comment lines and tests.
 struct TxnSource {
     path: PathBuf,
@@ -166,7 +154,7 @@ fn txn_imports_point_down() {
                 expand_paths("", tree, &mut paths);
             }
         }
-        for path in paths.iter().filter(|path| !TXN_MISPLACED.iter().any(|name| path.ends_with(name))) {
+        for path in paths {
             let first = path.split("::").next().unwrap();
             let module = origins.get(first).copied().unwrap_or(first);
             if !module.starts_with("cairn_") && txn_layer(module).is_none_or(|other| other < layer) {
@@ -198,7 +186,7 @@ fn txn_method_calls_point_down() {
     for file in &files {
         let usable = files.iter().filter(|other| other.layer >= file.layer);
         let usable: BTreeSet<&str> = usable.flat_map(|other| names_after(&other.code, "fn ")).collect();
-        for &(type_layer, layer, name) in methods.iter().filter(|(.., name)| !TXN_MISPLACED.contains(name)) {
+        for &(type_layer, layer, name) in &methods {
             if (layer + 1..=type_layer).contains(&file.layer)
                 && !usable.contains(name)
                 && file.code.contains(&format!(".{name}("))

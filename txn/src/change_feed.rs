@@ -101,7 +101,7 @@ impl ChangeReader {
 
     async fn read_first_shard(&mut self, query: ChangeQuery) -> Result<Bytes, TxnError> {
         let span = Scan { start: query.start.clone(), end: query.end.clone(), reverse: false };
-        let (shard_id, part) = crate::shards::first_scan_part(&self.db.store().cached_ranges(), &span);
+        let (shard_id, part) = crate::state::scan::first_scan_part(&self.db.store().cached_ranges(), &span);
         let request = ReadChangesRequest {
             start: part.start,
             end: part.end.clone(),

@@ -1,9 +1,11 @@
 //! The settings of the transaction layer, and its injected bugs.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
+use crate::LockStrength;
 use crate::cluster_version::{BINARY_VERSIONS, ClusterVersion};
-use crate::{LockStrength, SplitPolicy};
 
 /// Settings of the transaction layer.
 #[derive(Clone, Debug)]
@@ -124,6 +126,39 @@ impl DbConfig {
     /// Returns whether a lock conflicts with weak locks, which any shard may grant.
     pub(crate) fn is_strong_lock(&self, key: &[u8], strength: LockStrength) -> bool {
         strength >= LockStrength::Share && self.is_catalog_lock(key)
+    }
+}
+
+/// The policy for automatic splits and merges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SplitPolicy {
+    /// A range is split if its live rows exceed this size ([`cairn_kv::stats`]; default
+    /// 128 MiB).
+    pub max_bytes: u64,
+    /// Whether to split on a single-node cluster too (default false: a single node has only one
+    /// shard, so it gains nothing).
+    pub split_on_single_node: bool,
+    /// The reads and commits per second at which a shard counts as busy (default 10,000).
+    pub busy_operations_per_sec: u64,
+    /// If there are spare nodes, a shard is split if it exceeds this size (default 8 GiB).
+    pub shard_bytes: u64,
+    /// Whether a busy shard is split too, if that would help (default true). Set this only if
+    /// leases are rebalanced.
+    pub split_busy_shards: bool,
+    /// The interval between checks (default 1 s).
+    pub check_interval: Duration,
+}
+
+impl Default for SplitPolicy {
+    fn default() -> SplitPolicy {
+        SplitPolicy {
+            max_bytes: 128 << 20,
+            split_on_single_node: false,
+            busy_operations_per_sec: 10_000,
+            shard_bytes: 8 << 30,
+            split_busy_shards: true,
+            check_interval: Duration::from_secs(1),
+        }
     }
 }
 

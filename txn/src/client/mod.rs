@@ -6,6 +6,7 @@
 
 pub(crate) mod follower;
 pub(crate) mod open_txns;
+pub(crate) mod task_slot;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,6 +24,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::client::follower::LocalScan;
 use crate::client::open_txns::{OpenTxns, SentRequest};
+use crate::client::task_slot::TaskSlot;
 use crate::error::{clock_too_far_ahead, commit_abandoned, leaseholder_changed, store_unavailable};
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commit::propose::CANCEL_GRACE_PERIOD;
@@ -36,7 +38,6 @@ use crate::rpc::{
     ScanRequest, ScanResponse, Span, TxnKey, TxnRef, WIRE_VERSION, WireCatalogVersion, WireTxnIdentity,
     survives_failure,
 };
-use crate::shards::TaskSlot;
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
 use crate::{CancelToken, TxnError, UnavailableCause, unless_canceled};

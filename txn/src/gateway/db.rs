@@ -10,6 +10,7 @@ use bytes::Bytes;
 use cairn_raft::ShardId;
 use parking_lot::Mutex;
 
+use crate::client::task_slot::TaskSlot;
 use crate::cluster_version::ClusterVersion;
 use crate::gateway::catalog::CoveredVersions;
 use crate::gateway::contention_queue::ContentionQueues;
@@ -17,7 +18,6 @@ use crate::gateway::disk_full::DiskFullState;
 use crate::gateway::moves::OpenTxnIds;
 use crate::gateway::read_leases::ReadLeases;
 use crate::leaseholder::Leaseholder;
-use crate::shards::TaskSlot;
 use crate::shards::router::Router;
 use crate::{Txn, TxnOptions};
 

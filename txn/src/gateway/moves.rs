@@ -22,8 +22,8 @@ use super::participant::remote::RemoteParticipant;
 use super::participant::{Participant, TxnParts};
 use crate::error::leaseholder_changed;
 use crate::rpc::{ClaimRequest, OpenLock, Origin, Span, TxnKey, WireTxnIdentity};
-use crate::shards::split_by_shard;
 use crate::state::held_locks::HeldLock;
+use crate::state::scan::split_by_shard;
 use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{CatalogVersion, Db, RetryReason, Txn, TxnError};
 
@@ -188,8 +188,9 @@ impl Txn {
                 new.covering(start, end)
                     .is_some_and(|ranges| ranges.iter().any(|range| range.shard != shard_id))
             };
-            let has_moved =
-                |lock: &HeldLock| !db.is_object_key(&lock.key) && db.shard_in(&new, &lock.key) != shard_id;
+            let has_moved = |lock: &HeldLock| {
+                !db.config.is_object_key(&lock.key) && db.shard_in(&new, &lock.key) != shard_id
+            };
             // In these cases the next leaseholder has not resumed the transaction.
             let is_outdated = state.participant.has_ended()
                 || has_new_keys
@@ -338,7 +339,8 @@ impl Unclaimed {
         };
         let mut parts: BTreeMap<ShardId, Unclaimed> = BTreeMap::new();
         for lock in locks {
-            let shard_id = db.shard_in(ranges, if db.is_object_key(&lock.key) { &home } else { &lock.key });
+            let shard_id =
+                db.shard_in(ranges, if db.config.is_object_key(&lock.key) { &home } else { &lock.key });
             parts.entry(shard_id).or_insert_with(empty).locks.push(lock);
         }
         for (start, end) in &intents.spans {
@@ -350,7 +352,7 @@ impl Unclaimed {
     }
 
     fn requests(&self, db: &Db, identity: Option<WireTxnIdentity>, is_last: bool) -> Vec<ClaimRequest> {
-        let has_objects = self.locks.iter().any(|lock| db.is_object_key(&lock.key));
+        let has_objects = self.locks.iter().any(|lock| db.config.is_object_key(&lock.key));
         let empty = ClaimRequest {
             origin: self.origin,
             request_seq: self.request_seq,

@@ -52,8 +52,8 @@ use super::moves::following_moves;
 use super::participant::{Participant, RequestContext};
 use crate::leaseholder::lease::keys::coverage_of;
 use crate::rpc::NodeRequest;
-use crate::shards::first_scan_part;
 use crate::state::read_set::ReadSet;
+use crate::state::scan::first_scan_part;
 use crate::txn::{ParticipantHandle, ParticipantState, ScopeKind};
 use crate::{Isolation, Scan, Txn, TxnError, unless_canceled};
 

@@ -25,13 +25,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use super::moves::divide_span;
+use crate::client::task_slot::TaskSlot;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::commands::read::{RowCallback, merge, overlay_write};
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::rpc::{
     HandedTxn, KeyValue, OpenLock, ReadLeaseIds, ReadLeaseReturn, RequestBody, ResponseBody, Span,
 };
-use crate::shards::TaskSlot;
 use crate::state::key_hash::{KeyHash, SlotVersion};
 use crate::state::read_set::ReadSet;
 use crate::{CancelToken, Db, LockStrength, Scan, Txn, TxnError};

@@ -26,11 +26,13 @@ pub mod concurrency;
 pub mod gc;
 pub mod intents;
 pub mod lease;
+pub(crate) mod load_sampler;
 pub mod lock_waits;
 pub(crate) mod node;
 pub(crate) mod read_leases;
 pub mod remote_txn;
 pub mod serve;
+mod size_report;
 pub mod snapshot_registry;
 pub(crate) mod strong_locks;
 
@@ -50,9 +52,9 @@ use self::snapshot_registry::SnapshotRegistry;
 use self::strong_locks::WeakLockGate;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::gc::CompactionTracker;
+use crate::leaseholder::load_sampler::LoadSampler;
 use crate::leaseholder::node::{LocalGateway, NodeState, Routing};
-use crate::shards::remote_sizes::SizeReport;
-use crate::shards::sizing::load::LoadSampler;
+use crate::leaseholder::size_report::SizeReport;
 use crate::{CancelToken, TestingKnobs, TxnError, UnavailableCause};
 use commands::sequences::Sequences;
 use commands::subscription::SpanSubscription;
@@ -84,7 +86,7 @@ pub struct Leaseholder {
     pub committers: RecentCommitters,
     /// Counts and samples reads, locks and commits. Used only in a cluster.
     pub(crate) load_sampler: LoadSampler,
-    pub(crate) size_report: Mutex<SizeReport>,
+    size_report: Mutex<SizeReport>,
     /// The tombstone span cache.
     pub tombstone_spans: Arc<TombstoneCache>,
     /// The latches of in-flight writes.

@@ -14,7 +14,7 @@ use crate::client::RemoteTxnHandle;
 use crate::leaseholder::gc;
 use crate::rpc::{ClearSpanRequest, CollectGarbageRequest, RequestBody, Span, SplitAt};
 use crate::shards::router::Target;
-use crate::shards::split_by_shard;
+use crate::state::scan::split_by_shard;
 use crate::{CancelToken, Db, TxnError, UnavailableCause};
 
 impl Db {

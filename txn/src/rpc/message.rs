@@ -1,6 +1,8 @@
 //! The protobuf messages of the gateway-leaseholder protocol ([`crate::rpc`]).
 //! They are defined in `proto/rpc.proto`.
 
+use cairn_raft::Ranges;
+
 use crate::LockStrength;
 pub use crate::proto::request::Body as RequestBody;
 pub use crate::proto::response::Body as ResponseBody;
@@ -53,6 +55,12 @@ impl OpenLock {
             observed_ts,
         };
         lock.strengths().iter().map(entry)
+    }
+}
+
+impl Descriptors {
+    pub(crate) fn of(ranges: &Ranges) -> Descriptors {
+        Descriptors { ranges: ranges.iter().map(|range| (**range).clone()).collect() }
     }
 }
 

@@ -59,13 +59,14 @@ impl Router {
         hasher.finish()
     }
 
-    /// Sets the [`Router::bucket_placement`] in which this node has nothing to move, if there is one.
+    /// Sets the [`Router::bucket_placement`] in which this node has nothing to move, if there is
+    /// one.
     pub fn set_settled_placement(&self, placement: Option<u64>) {
         self.allocator_report.lock().settled_placement = placement;
     }
 
-    /// Calls [`Router::spread_buckets`], and waits until the replicas and leases of the bucket shards
-    /// have settled. This node's range cache and leaseholder hints then show that placement.
+    /// Calls [`Router::spread_buckets`], and waits until the replicas and leases of the bucket
+    /// shards have settled. This node's range cache and leaseholder hints then show that placement.
     /// Returns at once on a single node.
     ///
     /// Fails with [`TxnError::Unsupported`] if lease rebalancing is off, and with

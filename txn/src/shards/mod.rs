@@ -24,7 +24,7 @@ pub(crate) mod sizing;
 pub(crate) mod strong_lock_holders;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +34,7 @@ use cairn_raft::{Ranges, ShardId};
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
+use crate::client::task_slot::TaskSlot;
 use crate::client::{CommitStatus, LeaseholderClient};
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
@@ -43,7 +44,7 @@ use crate::rpc::convert::malformed;
 use crate::rpc::{NodeId, RequestBody, ResponseBody, Span, Spans};
 use crate::shards::router::{Router, Target};
 use crate::state::commit::TxnIdentity;
-use crate::{CancelToken, Scan, TxnError};
+use crate::{CancelToken, TxnError};
 
 /// Delay before asking again for the outcome of a commit whose anchor key is moving to another
 /// shard.
@@ -64,28 +65,6 @@ pub(crate) struct Shard {
     pub(crate) lease_task: TaskSlot,
     /// The newest lease for which this node has tried to start a leaseholder.
     pub(crate) attempted_lease: AtomicU64,
-}
-
-/// Ensures that exactly one task does a per-shard job. The task exits when the job ends, as
-/// when the shard is merged away. A new task starts if the job comes back.
-#[derive(Default)]
-pub(crate) struct TaskSlot(AtomicBool);
-
-impl TaskSlot {
-    /// Claims the slot. Returns false if another task holds it.
-    pub(crate) fn try_claim(&self) -> bool {
-        !self.0.swap(true, Ordering::SeqCst)
-    }
-
-    /// Releases the slot if the shard `has_ended`. Returns whether the calling task should exit.
-    pub(crate) fn release_if_ended(&self, has_ended: impl Fn() -> bool) -> bool {
-        if !has_ended() {
-            return false;
-        }
-        self.0.store(false, Ordering::SeqCst);
-        // The shard may have reappeared just now by a caller that still found the slot taken.
-        has_ended() || !self.try_claim()
-    }
 }
 
 impl Shard {
@@ -199,36 +178,6 @@ impl Shard {
     }
 }
 
-/// Splits `[start, end)` at shard boundaries, in key order. Returns `None` if `ranges` does not
-/// cover the whole span.
-pub(crate) fn split_by_shard(
-    ranges: &Ranges,
-    start: &Bytes,
-    end: &Bytes,
-) -> Option<Vec<(ShardId, Bytes, Bytes)>> {
-    let over = ranges.covering(start, end)?;
-    let mut parts: Vec<(ShardId, Bytes, Bytes)> = Vec::new();
-    for range in over {
-        match parts.last_mut() {
-            Some((shard_id, _, part_end)) if *shard_id == range.shard => *part_end = range.end.clone(),
-            _ => parts.push((range.shard, range.start.clone(), range.end.clone())),
-        }
-    }
-    parts.first_mut()?.1 = start.clone();
-    parts.last_mut()?.2 = end.clone();
-    Some(parts)
-}
-
-/// Returns the shard in which `scan` starts, and the leading part of the scan within that shard.
-pub(crate) fn first_scan_part(ranges: &Ranges, scan: &Scan) -> (ShardId, Scan) {
-    let Some(mut parts) = split_by_shard(ranges, &scan.start, &scan.end) else {
-        return (FIRST_SHARD, scan.clone());
-    };
-    let (shard_id, start, end) =
-        if scan.reverse { parts.pop().expect("a span has at least one part") } else { parts.swap_remove(0) };
-    (shard_id, Scan { start, end, reverse: scan.reverse })
-}
-
 impl Router {
     /// Returns whether this node has known of more than one shard since it started.
     #[inline]
@@ -243,17 +192,12 @@ impl Router {
 
     /// Returns the id of the shard that owns `key`, according to `ranges`.
     pub(crate) fn shard_in(&self, ranges: &Ranges, key: &[u8]) -> ShardId {
-        if self.is_object_key(key) {
+        if self.config.is_object_key(key) {
             return FIRST_SHARD;
         }
         ranges
             .find(routing_key(key, self.config.existence_lock_prefix))
             .map_or(FIRST_SHARD, |range| range.shard)
-    }
-
-    /// Returns whether `key` identifies a lockable object, which belongs to no range.
-    pub(crate) fn is_object_key(&self, key: &[u8]) -> bool {
-        self.config.is_object_key(key)
     }
 
     /// Returns the shard with the given id, creating its routing state on first use.

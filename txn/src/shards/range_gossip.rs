@@ -141,12 +141,6 @@ impl Router {
     }
 }
 
-impl Descriptors {
-    pub(crate) fn of(ranges: &Ranges) -> Descriptors {
-        Descriptors { ranges: ranges.iter().map(|range| (**range).clone()).collect() }
-    }
-}
-
 /// Background task that polls for range gossip. Started once a node lacks a replica of some range.
 #[boxed]
 pub(crate) async fn run_range_gossip(router: Weak<Router>) {

@@ -22,7 +22,7 @@ use crate::shards::Shard;
 use crate::shards::balance::AllocatorReport;
 use crate::shards::remote_sizes::RemoteSizes;
 use crate::shards::strong_lock_holders::StrongLockHolders;
-use crate::{CancelToken, DbConfig, TestingKnobs, TxnError};
+use crate::{CancelToken, DbConfig, ShardLoad, TestingKnobs, TxnError};
 
 /// Routes a node's requests to the leaseholders of the shards, and administers the shards.
 /// [`crate::Db`] dereferences to it.
@@ -176,6 +176,11 @@ impl Router {
             )
             .await?
             .catalog_version)
+    }
+
+    /// Returns the load of a shard, or `None` if this node is not its leaseholder.
+    pub fn shard_load(&self, shard_id: ShardId) -> Option<ShardLoad> {
+        Some(self.find_shard(shard_id)?.leaseholder()?.shard_load())
     }
 
     /// Fetches the lock table of one shard.

@@ -29,7 +29,7 @@ impl Txn {
                 continue;
             }
             let (shard_id, part) = if self.db.is_multi_shard() {
-                crate::shards::first_scan_part(&self.moves.ranges, scan)
+                crate::state::scan::first_scan_part(&self.moves.ranges, scan)
             } else {
                 (self.last_used().shard_id(), scan.clone())
             };

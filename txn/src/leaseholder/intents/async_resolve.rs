@@ -24,8 +24,8 @@ use crate::leaseholder::concurrency::admit::next_key;
 use crate::leaseholder::intents::cleanup_batch::{notify_all, split_into_commands};
 use crate::rpc::convert::malformed;
 use crate::rpc::{RequestBody, ResolveRequest, ResolveTxn, ResponseBody, Span};
-use crate::shards::split_by_shard;
 use crate::state::commit::TxnIdentity;
+use crate::state::scan::split_by_shard;
 
 /// How long resolve requests are batched.
 const RESOLVE_BATCH_DELAY: Duration = Duration::from_millis(50);

@@ -1,4 +1,5 @@
-//! Chooses where to split a busy shard, from a sample of its operations ([`super::load`]).
+//! Chooses where to split a busy shard, from a sample of its operations
+//! ([`crate::leaseholder::load_sampler`]).
 //!
 //! The first of these divisions that relieves the shard is used:
 //!
@@ -17,8 +18,8 @@ use bytes::Bytes;
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::version::in_span;
 
-use super::load::Footprint;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
+use crate::leaseholder::load_sampler::Footprint;
 
 /// Minimum number of samples for a decision.
 const MIN_SAMPLES: usize = 64;
@@ -114,7 +115,8 @@ impl KeyOrder<'_> {
     fn cuts(self, samples: &[Footprint], parts: usize) -> Vec<&[u8]> {
         let mut values: Vec<&[u8]> = samples.iter().flatten().filter_map(|key| self.value_of(key)).collect();
         values.sort_unstable();
-        // The number of samples that a cut before this position is the first, or the last, to divide.
+        // The number of samples that a cut before this position is the first, or the last, to
+        // divide.
         let (mut opened, mut closed) = (vec![0; values.len()], vec![0; values.len()]);
         for keys in samples {
             let own = || keys.iter().filter_map(|key| self.value_of(key));
@@ -170,7 +172,8 @@ mod tests {
         find_load_split(samples, (b"", b""), parts).into_iter().map(starts).collect()
     }
 
-    /// Returns the starts of the moving spans if each tenant's row and its 9 orders are read evenly.
+    /// Returns the starts of the moving spans if each tenant's row and its 9 orders are read
+    /// evenly.
     fn split_points(tenants: usize) -> Vec<Bytes> {
         let read = |number: usize| match (number / 10 % tenants, number % 10) {
             (tenant, 0) => vec![Bytes::from(format!("owner{tenant}"))],

@@ -2,23 +2,21 @@
 //! ([`shard_policy`]).
 //!
 //! While there is activity, a task of each leaseholder periodically checks how its ranges have
-//! grown ([`cairn_raft::Store::take_stats_deltas`]) and which keys are accessed ([`load`]). A
-//! [`planner::RangePlanner`] decides what to do, without side effects. Sizes are updated as
-//! commands are applied, so a range is scanned ([`size_scan`]) only to find its middle, or if its
-//! size matters and is uncertain.
+//! grown ([`cairn_raft::Store::take_stats_deltas`]) and which keys are accessed
+//! ([`crate::leaseholder::load_sampler`]). A [`planner::RangePlanner`] decides what to do, without
+//! side effects. Sizes are updated as commands are applied, so a range is scanned ([`size_scan`])
+//! only to find its middle, or if its size matters and is uncertain.
 //!
 //! Data safety does not depend on this module: the store performs splits and merges, and
 //! transactions do not notice them ([`crate::leaseholder`]). All state here is discarded with the
 //! lease.
 
-pub(crate) mod load;
 mod load_split;
 mod planner;
 pub(crate) mod shard_policy;
 mod size_scan;
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::engine::{BEYOND_ALL_KEYS, Cf};
@@ -33,40 +31,7 @@ use crate::error::store_unavailable;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::lease::lifecycle::next_tick;
 use crate::shards::router::Router;
-use crate::{DbConfig, TxnError};
-
-/// The policy for automatic splits and merges.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SplitPolicy {
-    /// A range is split if its live rows exceed this size ([`cairn_kv::stats`]; default
-    /// 128 MiB).
-    pub max_bytes: u64,
-    /// Whether to split on a single-node cluster too (default false: a single node has only one
-    /// shard, so it gains nothing).
-    pub split_on_single_node: bool,
-    /// The reads and commits per second at which a shard counts as busy (default 10,000).
-    pub busy_operations_per_sec: u64,
-    /// If there are spare nodes, a shard is split if it exceeds this size (default 8 GiB).
-    pub shard_bytes: u64,
-    /// Whether a busy shard is split too, if that would help (default true). Set this only if
-    /// leases are rebalanced.
-    pub split_busy_shards: bool,
-    /// The interval between checks (default 1 s).
-    pub check_interval: Duration,
-}
-
-impl Default for SplitPolicy {
-    fn default() -> SplitPolicy {
-        SplitPolicy {
-            max_bytes: 128 << 20,
-            split_on_single_node: false,
-            busy_operations_per_sec: 10_000,
-            shard_bytes: 8 << 30,
-            split_busy_shards: true,
-            check_interval: Duration::from_secs(1),
-        }
-    }
-}
+use crate::{DbConfig, SplitPolicy, TxnError};
 
 /// Returns the lowest key at which an automatic split is allowed. The catalog stays in one range
 /// (invariant `descriptors-are-hints`), and does not count towards its size.

@@ -14,8 +14,8 @@ use cairn_kv::stats::StatsDelta;
 use cairn_raft::command::RangeDescriptor;
 use cairn_raft::{RangeId, SplitReason};
 
-use super::SplitPolicy;
 use super::size_scan::SizeScan;
+use crate::SplitPolicy;
 
 /// Consecutive checks in which a range must hardly change before it is merged.
 const COLD_CHECKS: u32 = 3;

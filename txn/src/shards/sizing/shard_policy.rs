@@ -38,19 +38,18 @@ use cairn_raft::command::RangeDescriptor;
 use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, SplitReason};
 
-use super::SplitPolicy;
-use super::load::ShardLoad;
 use super::load_split::{Part, common_prefix_len, find_bucket_split, find_load_split};
 use super::planner::RangePlanner;
-use crate::TxnError;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::concurrency::last_write::INDEX_PREFIX_LEN;
 use crate::leaseholder::gc::has_versions;
+use crate::leaseholder::load_sampler::ShardLoad;
 use crate::rpc::Span;
 use crate::shards::balance::AllocatorReport;
 use crate::shards::buckets::bucket_start;
 use crate::shards::router::Router;
+use crate::{SplitPolicy, TxnError};
 
 /// Consecutive checks in which a shard must be busy before it is split. Also the number of checks
 /// under one lease before a shard can count as small.
@@ -298,7 +297,8 @@ fn is_small(sizes: &[(&RangeDescriptor, u64)], policy: &SplitPolicy) -> bool {
 }
 
 /// Returns the upper half of the ascending ranges if they exceed `max_bytes` in total. Only keys
-/// from `lowest` on move. The range that reaches `tables_end` stays, because new tables start there.
+/// from `lowest` on move. The range that reaches `tables_end` stays, because new tables start
+/// there.
 fn size_split_span(
     sizes: &[(&RangeDescriptor, u64)],
     max_bytes: u64,

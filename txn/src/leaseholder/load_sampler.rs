@@ -1,4 +1,4 @@
-//! Measures a shard's load, for splitting it ([`super::load_split`]) and for placing its lease.
+//! Measures a shard's load, for splitting it ([`crate::shards::sizing`]) and for placing its lease.
 //!
 //! The unit is an *operation*: the read of one key, with or without a lock, one chunk of a scan, or
 //! a commit. The leaseholder counts all operations and keeps a sample with their gateways and keys.
@@ -7,12 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use cairn_raft::ShardId;
 use parking_lot::Mutex;
 
 use crate::leaseholder::Leaseholder;
 use crate::rpc::{NodeId, RequestBody};
-use crate::shards::router::Router;
 use crate::state::commit::KeyWrite;
 use crate::state::held_locks::HeldLock;
 use crate::state::read_set::ReadSet;
@@ -40,7 +38,7 @@ pub struct ShardLoad {
 }
 
 /// The distinct keys of one sampled operation.
-pub(super) type Footprint = Vec<Bytes>;
+pub(crate) type Footprint = Vec<Bytes>;
 
 #[derive(Default)]
 pub(crate) struct LoadSampler {
@@ -55,15 +53,8 @@ struct Samples {
     footprints: Option<VecDeque<Footprint>>,
 }
 
-impl Router {
-    /// Returns the load of a shard, or `None` if this node is not its leaseholder.
-    pub fn shard_load(&self, shard_id: ShardId) -> Option<ShardLoad> {
-        Some(self.find_shard(shard_id)?.leaseholder()?.shard_load())
-    }
-}
-
 impl Leaseholder {
-    pub(super) fn shard_load(&self) -> ShardLoad {
+    pub(crate) fn shard_load(&self) -> ShardLoad {
         let LoadSampler { operations, samples, .. } = &self.load_sampler;
         let by_gateway = samples.lock().by_gateway.clone();
         ShardLoad { lease: self.lease.sequence, operations: operations.load(Ordering::Relaxed), by_gateway }
@@ -116,13 +107,13 @@ impl Leaseholder {
 
 impl LoadSampler {
     /// Starts or continues sampling keys, or stops and discards them.
-    pub(super) fn set_samples_keys(&self, is_enabled: bool) {
+    pub(crate) fn set_samples_keys(&self, is_enabled: bool) {
         let mut samples = self.samples.lock();
         samples.footprints = is_enabled.then(|| samples.footprints.take().unwrap_or_default());
     }
 
     /// Returns the sampled operations, oldest first.
-    pub(super) fn footprints(&self) -> Vec<Footprint> {
+    pub(crate) fn footprints(&self) -> Vec<Footprint> {
         self.samples.lock().footprints.iter().flatten().cloned().collect()
     }
 
