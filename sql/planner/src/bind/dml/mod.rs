@@ -406,6 +406,8 @@ impl Binder<'_> {
                 ),
             )
             .hint("You will need to rewrite or cast the expression.")
+            // postgres.js prepares the statement again if it sees this name.
+            .routine("transformAssignedExpr")
             .at(at)),
         }
     }
