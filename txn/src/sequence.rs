@@ -24,7 +24,7 @@ pub const MOVED: &[u8] = &[2];
 /// How long after sending a request a gateway may use cached values without asking again.
 /// [`Operation::Discard`] outwaits it, so `setval` also invalidates unreachable nodes' caches
 /// (invariant `setval-invalidates-caches`).
-pub const CACHE_LEASE: Duration = Duration::from_millis(200);
+pub const CACHE_LEASE: Duration = Duration::from_secs(1);
 
 impl Sequence {
     /// Builds a request about this sequence.
