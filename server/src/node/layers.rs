@@ -9,6 +9,7 @@ use cairn_kv::env::Env;
 use cairn_raft::{Store, StoreConfig, StoreError};
 use cairn_sql::session::SqlNode;
 use cairn_sql::{SqlError, SqlState};
+use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
 use cairn_sql_catalog::rowenc::{EXISTENCE_LOCK, key, large_object};
 use cairn_txn::{Db, DbConfig, TxnError};
 
@@ -57,6 +58,7 @@ pub fn db_config() -> DbConfig {
         catalog_span: Some(SqlNode::catalog_span()),
         subscribed_span: Some(SqlNode::notification_span()),
         history_pin_span: Some(SqlNode::history_pin_span()),
+        buckets: BUCKET_BYTES,
         existence_lock_prefix: Some(EXISTENCE_LOCK),
         // The large objects of the built-in databases precede all tables.
         user_data_start: Some(key::index_prefix(large_object::storage_index_id(0)).to_vec().into()),

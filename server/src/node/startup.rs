@@ -201,6 +201,12 @@ impl NodeStartup {
         state.sessions.set_node_id(node_identity.node);
         let _ = sql.max_connections.set(state.sessions.limit());
         let _ = sql.reserved_connections.set(state.sessions.reserved());
+        let cluster = Arc::downgrade(&state);
+        let _ = sql.sql_address.set(Box::new(move |node| {
+            let state = cluster.upgrade()?;
+            let mut peers = state.peers().into_iter().chain([state.peer()]);
+            peers.find(|peer| peer.node == node).map(|peer| peer.sql_address)
+        }));
         if let Some(keyring) = state.links.0.clone() {
             sql.on_reload(Box::new(move || keyring.reload()));
         }

@@ -9,6 +9,7 @@ use cairn_kv::engine::{Cf, Engine, WriteBatch};
 use cairn_kv::version::{self, HEADER_LEN};
 use cairn_kv::{Timestamp, mvcc};
 use cairn_sql_catalog::counter::counters;
+use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, index_of};
 use cairn_sql_catalog::rowenc::{DATA, ids, key};
 use cairn_sql_catalog::store::system_key;
 use cairn_sql_catalog::{FIRST_USER_OID, codec};
@@ -57,10 +58,14 @@ pub(super) fn advance(recovered: &dyn Engine, survivor: &dyn Engine, sequence_ga
 
 /// Returns the highest id of an index that has entries, or zero.
 fn highest_index(engine: &dyn Engine) -> Result<u32> {
-    let mut iter = engine.iter(Cf::Data, &[DATA], &[DATA + 1]).map_err(failure)?;
-    iter.seek_to_last();
-    iter.status().map_err(failure)?;
-    Ok(iter.entry().and_then(|(key, _)| key[1..].first_chunk().copied()).map_or(0, u32::from_be_bytes))
+    let mut highest = 0;
+    for first in BUCKET_BYTES.chain([DATA]) {
+        let mut iter = engine.iter(Cf::Data, &[first], &[first + 1]).map_err(failure)?;
+        iter.seek_to_last();
+        iter.status().map_err(failure)?;
+        highest = highest.max(iter.entry().and_then(|(key, _)| index_of(key)).unwrap_or(0));
+    }
+    Ok(highest)
 }
 
 fn read(engine: &dyn Engine, key: &[u8]) -> Result<Option<Vec<u8>>> {

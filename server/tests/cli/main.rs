@@ -292,7 +292,7 @@ fn debug_shows_a_store_and_changes_nothing() {
     for clean in [true, false] {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("s");
-        store::write(&path, &["apple", "pear"], clean);
+        store::write(&path, &["fig", "pear"], clean);
         let before = snapshot(&path);
         let (success, text) = debug(&["check"], &path);
         assert!(success && text.contains("log ") && text.contains("data "), "{text}");
@@ -300,10 +300,10 @@ fn debug_shows_a_store_and_changes_nothing() {
         assert!(success && text.contains("checkpoint") && text.contains("ends in "), "{text}");
         let (success, text) = debug(&["keys"], &path);
         assert!(success, "{text}");
-        assert!(text.contains("data     \"apple\"") && text.contains("history  \"pear\""), "{text}");
+        assert!(text.contains("data     \"fig\"") && text.contains("history  \"pear\""), "{text}");
         let (success, text) = debug(&["keys", "--raw"], &path);
         // A killed node's unflushed writes exist only in its log.
-        let flushed = text.contains("data  \"apple\"") && text.contains("history  \"pear\"");
+        let flushed = text.contains("data  \"fig\"") && text.contains("history  \"pear\"");
         assert!(success && (flushed || !clean), "{text}");
         let (success, text) = debug(&["keys", "--family", "data", "--limit", "1"], &path);
         assert!(success && text.lines().count() <= 1, "{text}");

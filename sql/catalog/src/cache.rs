@@ -155,7 +155,7 @@ impl Catalog {
 
     /// Finds a user-defined routine by OID.
     pub fn routine(&self, id: Oid) -> Option<&Arc<RoutineDesc>> {
-        self.get(id)?.as_routine()
+        self.get(id).map_or_else(|| crate::citus::routine_by_oid(id), Descriptor::as_routine)
     }
 
     /// Finds a user-defined operator by OID.
@@ -654,11 +654,14 @@ impl CatalogReader for CatalogView {
     }
 
     fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Arc<RoutineDesc>> {
+        let built_in =
+            crate::citus::routines_named(name).filter(|_| schema.is_none_or(|schema| schema == "pg_catalog"));
+        let mut found: Vec<Arc<RoutineDesc>> = built_in.cloned().collect();
         if let Some(schema) = schema {
             let schema = self.catalog.schema_named(schema);
-            return schema.into_iter().flat_map(|id| self.catalog.find_routines(id, name)).cloned().collect();
+            found.extend(schema.into_iter().flat_map(|id| self.catalog.find_routines(id, name)).cloned());
+            return found;
         }
-        let mut found: Vec<Arc<RoutineDesc>> = Vec::new();
         // As in PostgreSQL, a temporary routine can be called only by its qualified name.
         for schema in self.path().filter(|schema| *schema != oids::TEMPORARY) {
             for routine in self.catalog.find_routines(schema, name) {

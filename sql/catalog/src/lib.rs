@@ -14,6 +14,7 @@
 pub mod activity;
 mod bindings;
 pub mod cache;
+mod citus;
 pub mod codec;
 pub mod conversion;
 pub mod counter;
@@ -512,7 +513,7 @@ pub trait CatalogReader: Send + Sync {
     }
     /// Finds a routine by OID.
     fn routine(&self, id: Oid) -> Option<std::sync::Arc<RoutineDesc>> {
-        self.object(id)?.as_routine().cloned()
+        self.object(id).map_or_else(|| citus::routine_by_oid(id), Descriptor::as_routine).cloned()
     }
     /// Finds a relation by OID.
     fn relation(&self, id: Oid) -> Option<std::sync::Arc<TableDesc>> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use cairn_kv::boxed;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::role::{check_signal, permission_denied};
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::{large_object, object_lock};
 use cairn_sql_catalog::settings::{Settings, flatten};
 use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor};
@@ -210,7 +211,7 @@ impl Ddl<'_> {
         }
         crate::subscription::check_no_subscriptions(&database)?;
         self.await_sessions(name, drop.force).await?;
-        self.drop_index_data(large_object::storage_index_id(database.id)).await?;
+        self.drop_index_data(IndexStorage::plain(large_object::storage_index_id(database.id))).await?;
         let mut removed = BTreeSet::new();
         loop {
             // Sessions on other nodes may still be creating objects. Creating one locks its schema,

@@ -342,8 +342,8 @@ impl Ddl<'_> {
         self.check_no_pending_events(object)?;
         self.remove(object).await?;
         let Some(table) = object.as_table() else { return Ok(()) };
-        for index in &table.indexes {
-            self.drop_index_data(index.id).await?;
+        for index in table.index_storage() {
+            self.drop_index_data(index).await?;
         }
         Ok(())
     }
@@ -357,6 +357,15 @@ impl Ddl<'_> {
             self.check_no_pending_events(old)?;
         }
         let Some(old) = old.as_table() else { return self.put_object(without_parts(old, parts)).await };
+        if let Some(column) = old.distribution_column().map(|position| &old.columns[position])
+            && parts.contains(&Part::Column(column.attnum))
+        {
+            let message =
+                format!("cannot drop distribution column \"{}\" of table \"{}\"", column.name, old.name);
+            return Err(
+                SqlError::new(SqlState::DEPENDENT_OBJECTS, message).hint("Call undistribute_table first.")
+            );
+        }
         let (mut new, dropped) = relation_without_parts(old, parts);
         if drops_primary_index(old, parts) {
             let index = self.hidden_index(&mut new).await?;
@@ -365,7 +374,7 @@ impl Ddl<'_> {
             return Ok(());
         }
         for index in &dropped {
-            self.drop_index_data(index.id).await?;
+            self.drop_index_data(old.storage_of(index)).await?;
         }
         self.put(new).await?;
         Ok(())

@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::notify::queue;
-use cairn_sql_catalog::rowenc::{ids, key, object_lock};
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
+use cairn_sql_catalog::rowenc::{ids, object_lock};
 use cairn_sql_catalog::store::{scan_all, system_key};
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_types::{Oid, Result, SqlState};
@@ -46,8 +47,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 /// clearing the index too early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GarbageReason {
-    /// Dropped or truncated.
-    Dropped,
+    /// Dropped or truncated. If it may be bucketed, its keys are cleared in both layouts.
+    Dropped { is_bucketed: bool },
     /// Being built. It is garbage unless the build succeeds.
     Building,
     /// Belongs to a temporary relation. It is garbage as soon as the lock with this OID is free.
@@ -59,7 +60,8 @@ pub enum GarbageReason {
 impl GarbageReason {
     fn encode(self) -> Bytes {
         match self {
-            GarbageReason::Dropped => Bytes::from_static(&[1]),
+            GarbageReason::Dropped { is_bucketed: false } => Bytes::from_static(&[1]),
+            GarbageReason::Dropped { is_bucketed: true } => Bytes::from_static(&[4]),
             GarbageReason::Building => Bytes::from_static(&[2]),
             GarbageReason::Temporary(owner) => [&[3][..], &owner.to_be_bytes()].concat().into(),
         }
@@ -192,8 +194,10 @@ async fn remove(node: &Arc<ExecEnv>, collectable: &[(Oid, Bytes)]) -> Result<Vec
             list(&mut txn, *index, GarbageReason::Temporary(*index)).await?;
             claimed.push((*index, GarbageReason::Temporary(*index).encode()));
         } else {
-            let (start, end) = (key::index_prefix(*index), key::index_end(*index));
-            spans.push((Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end)));
+            spans.extend(IndexStorage::plain(*index).spans());
+            if owner.is_none() && *reason != (GarbageReason::Dropped { is_bucketed: false }).encode() {
+                spans.extend(IndexStorage { id: *index, is_bucketed: true }.spans());
+            }
             cleared.push((*index, owner.is_some()));
         }
     }
@@ -203,6 +207,7 @@ async fn remove(node: &Arc<ExecEnv>, collectable: &[(Oid, Bytes)]) -> Result<Vec
         // allows for clocks that run at different rates.
         store.env().runtime.sleep(cairn_txn::LOCK_CHECK_INTERVAL * 5 / 4).await;
     }
+    spans.sort_unstable();
     node.db().clear_spans(&spans).await?;
     for (index, is_temporary) in cleared {
         unlist(&mut txn, index).await?;

@@ -57,6 +57,7 @@ use cairn_sql_catalog::descriptor::namespace::is_built_in;
 use cairn_sql_catalog::descriptor::sequence::SuspensionGuard;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::{Role, SessionRoles};
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::{NAME_LOCK, object_lock};
 use cairn_sql_catalog::shared_map::SharedMap;
 use cairn_sql_catalog::{Catalog, Descriptor, DescriptorKind, ObjectHeader, TableDesc, oids, store, system};
@@ -362,8 +363,11 @@ impl Ddl<'_> {
         if let Some(table) = object.as_table_mut().filter(|table| table.is_partitioned()) {
             table.partition_fk_names = self.assign_partition_fk_names(table);
         }
-        if let Some(table) = object.as_table_mut().filter(|table| !table.options.is_empty()) {
-            self.check_row_ttl(table)?;
+        if let Some(table) = object.as_table_mut() {
+            self.check_placement(table)?;
+            if !table.options.is_empty() {
+                self.check_row_ttl(table)?;
+            }
         }
         if let Some(old) = self.catalog().get(object.id).filter(|old| old.owner != object.owner) {
             self.pause_jobs_that_use(old, object.owner).await?;
@@ -404,9 +408,10 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    async fn drop_index_data(&mut self, index: Oid) -> Result<()> {
+    async fn drop_index_data(&mut self, index: IndexStorage) -> Result<()> {
         self.changes.has_garbage = true;
-        garbage::list(self.txn, index, garbage::GarbageReason::Dropped).await
+        let reason = garbage::GarbageReason::Dropped { is_bucketed: index.is_bucketed };
+        garbage::list(self.txn, index.id, reason).await
     }
 
     /// Locks an object and all its ancestors against other changes, and returns its newest

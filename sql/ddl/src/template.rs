@@ -13,6 +13,7 @@ use cairn_kv::boxed;
 use cairn_sql_catalog::codec::Renumbering;
 use cairn_sql_catalog::descriptor::namespace::public;
 use cairn_sql_catalog::descriptor::sequence::copy_position;
+use cairn_sql_catalog::rowenc::bucket::{IndexStorage, continue_scan};
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_object;
 use cairn_sql_catalog::rowenc::large_value::StoredRow;
@@ -21,14 +22,14 @@ use cairn_sql_catalog::session::CatalogSession;
 use cairn_sql_catalog::{Catalog, DatabaseDesc, Descriptor, DescriptorKind, TableDesc, TypeForm, store};
 use cairn_sql_exec::dml::load::CHUNK_BYTES;
 use cairn_sql_types::{Datum, Oid, Repr, Result, SqlError, SqlState, TypeKind};
-use cairn_txn::{Isolation, Scan, Txn, TxnOptions};
+use cairn_txn::{Isolation, Txn, TxnOptions};
 
 use crate::Ddl;
 use crate::dependents::roles_in;
 
 /// An index whose entries are to be copied under new OIDs.
 pub(crate) struct TemplateIndex {
-    pub(crate) index: Oid,
+    pub(crate) index: IndexStorage,
     /// Set if the entries are rows that contain composite values, which must be re-encoded.
     rows: Option<RowLayout>,
 }
@@ -38,7 +39,7 @@ impl TemplateIndex {
     pub(crate) fn new(table: &TableDesc, copy: &TableDesc, position: usize) -> TemplateIndex {
         let has_records = table.columns.iter().any(|column| is_composite(column.ty.kind));
         let rows = (position == 0 && has_records).then(|| RowLayout::new(copy));
-        TemplateIndex { index: table.indexes[position].id, rows }
+        TemplateIndex { index: table.storage_of(&table.indexes[position]), rows }
     }
 
     /// Returns whether [`TemplateIndex::copy_value`] can change a value.
@@ -97,7 +98,10 @@ impl Ddl<'_> {
             renumbering.0.insert(oid, if oid == template { database.id } else { self.node.new_oid().await? });
         }
         let (id, mut roles) = (database.id, BTreeSet::new());
-        let large_objects = TemplateIndex { index: large_object::storage_index_id(template), rows: None };
+        let large_objects = TemplateIndex {
+            index: IndexStorage::plain(large_object::storage_index_id(template)),
+            rows: None,
+        };
         let mut indexes = BTreeMap::from([(large_object::storage_index_id(id), large_objects)]);
         for object in &objects {
             let copy = renumbering.copy(object)?;
@@ -140,7 +144,7 @@ impl Ddl<'_> {
     ) -> Result<()> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (to, from) in indexes {
-            let (prefix, mut rest) = (key::index_prefix(to), Some(index_scan(from.index)));
+            let (prefix, mut rest) = (key::index_prefix(to), Some(from.index.scan_entries()));
             while let Some(scan) = rest {
                 self.eval.session.check_cancel()?;
                 let mut failure = None;
@@ -149,7 +153,8 @@ impl Ddl<'_> {
                     match from.copy_value(key_suffix, value, renumbering) {
                         Ok(value) => {
                             bytes += key.len() + value.len();
-                            entries.push((Bytes::from([&prefix[..], key_suffix].concat()), value));
+                            entries
+                                .push((Bytes::from([&key[..1], &prefix[1..], key_suffix].concat()), value));
                         }
                         Err(error) => failure = Some(error),
                     }
@@ -157,34 +162,36 @@ impl Ddl<'_> {
                 };
                 let next = reader.scan(&scan, &mut take).await?;
                 failure.map_or(Ok(()), Err)?;
-                rest = next.map(|start| Scan { start, ..scan });
+                rest = continue_scan(scan, next);
                 if bytes >= CHUNK_BYTES {
-                    self.txn.insert_new(std::mem::take(&mut entries)).await?;
+                    insert_sorted(self.txn, std::mem::take(&mut entries)).await?;
                     bytes = 0;
                 }
             }
         }
-        Ok(self.txn.insert_new(entries).await?)
+        insert_sorted(self.txn, entries).await
     }
 }
 
-fn index_scan(index: Oid) -> Scan {
-    let (start, end) = (key::index_prefix(index), key::index_end(index));
-    Scan { start: Bytes::copy_from_slice(&start), end: Bytes::copy_from_slice(&end), reverse: false }
+/// Writes the entries of several indexes. Those of bucketed indexes interleave in key order.
+async fn insert_sorted(txn: &mut Txn, mut entries: Vec<(Bytes, Bytes)>) -> Result<()> {
+    entries.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(txn.insert_new(entries).await?)
 }
 
 /// Fails if a table stores values that would still refer to the template's objects in the copy.
 async fn check_copyable(reader: &mut Txn, catalog: &Catalog, table: &TableDesc) -> Result<()> {
     let has_oid_columns = rows_store_oids(catalog, table);
     let mut found_oids = bounds_store_oids(catalog, table);
-    let mut rest = table.indexes.first().filter(|_| has_oid_columns).map(|rows| index_scan(rows.id));
+    let mut rest =
+        table.indexes.first().filter(|_| has_oid_columns).map(|rows| table.storage_of(rows).scan_entries());
     while let Some(scan) = rest.take().filter(|_| !found_oids) {
         let mut on_row = |_: &[u8], _: &[u8]| {
             found_oids = true;
             false
         };
         let next = reader.scan(&scan, &mut on_row).await?;
-        rest = next.map(|start| Scan { start, ..scan });
+        rest = continue_scan(scan, next);
     }
     if !found_oids {
         return Ok(());

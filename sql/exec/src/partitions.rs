@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TreeMember};
-use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_prefix};
+use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
@@ -61,8 +61,7 @@ impl MemberWriters {
 
     /// Returns the member that stores the row with this encoded key.
     pub fn member_for_key(&self, key: &[u8]) -> Result<usize> {
-        let prefix = &key[..PREFIX_LEN];
-        let owns_key = |member: &TreeMember| index_prefix(member.table.indexes[0].id) == prefix;
+        let owns_key = |member: &TreeMember| Some(member.table.indexes[0].id) == index_of(key);
         self.tree.members.iter().position(owns_key).ok_or_else(|| {
             SqlError::new(
                 SqlState::INTERNAL,
@@ -99,7 +98,7 @@ impl<'w> WriteTarget<'w> {
             *row = member.to_member_row(std::mem::take(row));
         }
         if let Some(hidden) = self.writer.row_id_column {
-            row[hidden] = Datum::Int8(row_id as i64);
+            row[hidden] = Datum::Int8(self.writer.layout.new_row_id(row_id, |column| row[column].clone()));
         }
     }
 

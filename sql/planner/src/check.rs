@@ -10,6 +10,7 @@ use std::cell::OnceCell;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_kv::engine::{Cf, Engine};
 use cairn_kv::version::{self, HEADER_LEN};
 use cairn_kv::{Error, Result, encoding, mvcc};
@@ -153,7 +154,7 @@ pub fn check_table(
     let name = |position: usize| format!("index {} of table {}", table.indexes[position].name, table.name);
     let mut row = Vec::new();
     let primary = layout.primary();
-    for_each_latest(engine, &primary.prefix, &key::rows_end(primary.id), &mut |row_key, value| {
+    for_each_in(engine, primary.storage().row_spans(), &mut |row_key, value| {
         found.rows += 1;
         let primary_key = &row_key[key::PREFIX_LEN..];
         if let Err(error) = decode_row(engine, &layout, (row_key, value), &mut row)? {
@@ -192,7 +193,7 @@ pub fn check_table(
     })?;
     // A vector index has no entry per row, and may keep entries of deleted rows.
     for (position, index) in layout.indexes.iter().enumerate().skip(1).filter(|(_, index)| !index.is_vector) {
-        for_each_latest(engine, &index.prefix, &key::index_end(index.id), &mut |entry_key, value| {
+        for_each_in(engine, index.storage().spans(), &mut |entry_key, value| {
             found.entries += 1;
             let orphan = |reason: &str| format_problem(entry_key, &format!("{}: {reason}", name(position)));
             let primary_key = match index.primary_key(&entry_key[key::PREFIX_LEN..], value) {
@@ -202,7 +203,7 @@ pub fn check_table(
                     return Ok(());
                 }
             };
-            let row_key = [&primary.prefix[..], primary_key].concat();
+            let row_key = layout.key_of_row(primary_key);
             let reason = match latest_value(engine, &row_key)? {
                 None => "an entry without its row",
                 Some(value) => {
@@ -223,11 +224,11 @@ pub fn check_table(
             Ok(())
         })?;
     }
-    for_each_latest(engine, &key::rows_end(primary.id), &key::index_end(primary.id), &mut |chunk, _| {
+    for_each_in(engine, primary.storage().chunk_spans(), &mut |chunk, _| {
         let elements = &chunk[key::PREFIX_LEN + 1..];
         let mut rest = elements;
         primary.columns.iter().try_for_each(|_| encoding::skip(&mut rest))?;
-        let row_key = [&primary.prefix[..], &elements[..elements.len() - rest.len()]].concat();
+        let row_key = layout.key_of_row(&elements[..elements.len() - rest.len()]);
         let value = latest_value(engine, &row_key)?.unwrap_or_default();
         if !chunk_keys(&row_key, &value).any(|own| own == chunk)
             && !locked.contains_any(&[&row_key, chunk])?
@@ -291,12 +292,11 @@ impl LockedKeys<'_> {
         let hash = |key: &[u8]| BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         if self.hashes.get().is_none() {
             let mut found = HashSet::new();
-            for index in &self.layout.indexes {
-                let end = key::index_end(index.id);
+            for (start, end) in self.layout.indexes.iter().flat_map(|index| index.storage().spans()) {
                 let mut add = |key: &[u8]| {
                     found.insert(hash(key));
                 };
-                mvcc::block::for_each_locked(self.engine, &index.prefix, &end, &mut add)?;
+                mvcc::block::for_each_locked(self.engine, &start, &end, &mut add)?;
             }
             let _ = self.hashes.set(found);
         }
@@ -306,6 +306,15 @@ impl LockedKeys<'_> {
 
 /// A callback that receives a key and a value.
 type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
+
+/// Calls [`for_each_latest`] for each of several spans.
+fn for_each_in(
+    engine: &dyn Engine,
+    mut spans: impl Iterator<Item = (Bytes, Bytes)>,
+    visit: &mut Visitor<'_>,
+) -> Result<()> {
+    spans.try_for_each(|(start, end)| for_each_latest(engine, &start, &end, visit))
+}
 
 /// Visits the latest committed value of every key in a span.
 fn for_each_latest(engine: &dyn Engine, start: &[u8], end: &[u8], visit: &mut Visitor<'_>) -> Result<()> {

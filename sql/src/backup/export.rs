@@ -12,7 +12,6 @@ use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::counter::{self, counters};
-use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::rowenc::{ids, size};
 use cairn_sql_types::Oid;
 use prost::Message;
@@ -237,12 +236,18 @@ impl Export<'_> {
     fn estimate_fraction(&self, position: Option<(Oid, Bytes)>) -> f64 {
         let Some((current, key)) = position else { return 1.0 };
         let size = |start: &[u8], end: &[u8]| size::span_size(self.claim.node.db(), start, end).unwrap_or(0);
-        let prefix = index_prefix(current);
-        let (mut done, mut total) = (size(&prefix, &[&prefix[..], &key].concat()), 0);
-        for index in self.snapshot.indexes.keys() {
-            let bytes = 1 + size(&index_prefix(*index), &index_prefix(index + 1));
-            total += bytes;
-            done += if *index < current { bytes } else { 0 };
+        let (mut done, mut total) = (0, 1);
+        for (id, index) in &self.snapshot.indexes {
+            let position = (*id == current).then(|| index.stored_key(&key));
+            for (start, end) in index.storage.spans() {
+                let bytes = size(&start, &end);
+                total += bytes;
+                done += match &position {
+                    Some(position) if *position > start => size(&start, position.min(&end)),
+                    _ if *id < current => bytes,
+                    _ => 0,
+                };
+            }
         }
         (done as f64 / total as f64).min(1.0)
     }

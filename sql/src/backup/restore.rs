@@ -78,7 +78,7 @@ async fn resume(claim: &Claim, job: &JobRecord) -> Result<()> {
         row_indexes: source
             .all()
             .flat_map(indexes_of)
-            .filter_map(|(index, has_rows)| has_rows.then_some(index))
+            .filter_map(|(id, index)| index.has_rows.then_some(id))
             .collect(),
         selection: Arc::new(Selection::new(source, payload.scope())?),
         checkpoint: store::decode(&job.checkpoint)?,
@@ -139,7 +139,7 @@ impl<'a> Restore<'a> {
             counter::advance(&mut txn, counters::ROW_ID_FLOOR, self.point.contents.next_row_id, 0).await?;
         }
         for index in checkpoint.loading.start..checkpoint.loading.end {
-            garbage::list(&mut txn, index, GarbageReason::Dropped).await?;
+            garbage::list(&mut txn, index, GarbageReason::Dropped { is_bucketed: true }).await?;
         }
         checkpoint.loading = OidRange { start: end - remaining as Oid, end };
         self.claim.save_in(&mut txn, &*checkpoint, self.progress).await?;

@@ -4,6 +4,7 @@
 //! Copying the engine's files would miss both. Each read is its own transaction, so a lease change
 //! repeats only that read. The job's history pin keeps the versions.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,7 +13,9 @@ use cairn_kv::Timestamp;
 use cairn_sql_catalog::counter::{self, counters};
 use cairn_sql_catalog::descriptor::sequence::snapshot_position;
 use cairn_sql_catalog::role::Role;
-use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_end, index_prefix};
+use cairn_sql_catalog::rowenc::DATA;
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
+use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, index_prefix};
 use cairn_sql_catalog::rowenc::large_object;
 use cairn_sql_catalog::{Descriptor, SequenceDesc, codec};
 use cairn_sql_types::Oid;
@@ -30,8 +33,35 @@ pub struct Snapshot {
     pub timestamp: u64,
     objects: Vec<Descriptor>,
     roles: Vec<Bytes>,
-    /// The indexes to export, and whether each holds the rows of a table.
-    pub indexes: BTreeMap<Oid, bool>,
+    /// The indexes to export.
+    pub indexes: BTreeMap<Oid, ExportedIndex>,
+}
+
+/// An index of a [`Snapshot`].
+#[derive(Clone, Copy)]
+pub struct ExportedIndex {
+    pub storage: IndexStorage,
+    /// Whether it holds the rows of a table.
+    pub has_rows: bool,
+}
+
+impl ExportedIndex {
+    /// Returns the stored key for a key of a [`Segment`], or the index's first key for an empty one.
+    pub fn stored_key(self, key: &[u8]) -> Bytes {
+        let mut prefix = index_prefix(self.storage.id);
+        prefix[0] = self.storage.first_bytes().start;
+        let (bucket, rest) = key.split_at(usize::from(self.storage.is_bucketed).min(key.len()));
+        prefix[..bucket.len()].copy_from_slice(bucket);
+        [&prefix, rest].concat().into()
+    }
+}
+
+/// Returns a stored key as a [`Segment`] has it: without the index prefix, but with its bucket.
+pub fn segment_key(key: &[u8]) -> Cow<'_, [u8]> {
+    match key[0] {
+        DATA => Cow::Borrowed(&key[PREFIX_LEN..]),
+        bucket => Cow::Owned([&[bucket], &key[PREFIX_LEN..]].concat()),
+    }
 }
 
 impl Snapshot {
@@ -127,29 +157,28 @@ impl Snapshot {
     }
 
     async fn try_read_segment(&self, mut segment: Segment, max_bytes: usize) -> Result<(Segment, Vec<u8>)> {
-        let prefix = index_prefix(segment.index);
-        let start = [&prefix[..], &segment.start].concat().into();
-        let end = match segment.end.is_empty() {
-            true => index_end(segment.index).to_vec(),
-            false => [&prefix[..], &segment.end].concat(),
-        };
-        let (mut txn, mut scan) = (self.begin().await?, Scan { start, end: end.into(), reverse: false });
+        let index = self.indexes[&segment.index];
+        let (from, upto) = (index.stored_key(&segment.start), index.stored_key(&segment.end));
+        let mut txn = self.begin().await?;
         let (mut encoded, mut count, mut first_omitted) = (Vec::new(), 0, None);
-        while first_omitted.is_none() {
-            let mut on_entry = |key: &[u8], value: &[u8]| {
-                if encoded.len() >= max_bytes {
-                    first_omitted = Some(Bytes::copy_from_slice(&key[PREFIX_LEN..]));
-                    return false;
-                }
-                entries::push(&mut encoded, &key[PREFIX_LEN..], Some(value));
-                count += 1;
-                true
-            };
-            let Some(next) = txn.scan(&scan, &mut on_entry).await? else { break };
-            scan.start = next;
+        for (start, end) in index.storage.spans() {
+            let end = if segment.end.is_empty() { end } else { end.min(upto.clone()) };
+            let mut next = Some(start.max(from.clone())).filter(|start| *start < end);
+            while let Some(start) = next.filter(|_| first_omitted.is_none()) {
+                let mut on_entry = |key: &[u8], value: &[u8]| {
+                    if encoded.len() >= max_bytes {
+                        first_omitted = Some(Bytes::copy_from_slice(&segment_key(key)));
+                        return false;
+                    }
+                    entries::push(&mut encoded, &segment_key(key), Some(value));
+                    count += 1;
+                    true
+                };
+                next = txn.scan(&Scan { start, end: end.clone(), reverse: false }, &mut on_entry).await?;
+            }
         }
         segment.end = first_omitted.unwrap_or(segment.end);
-        segment.rows = if self.indexes[&segment.index] { count } else { 0 };
+        segment.rows = if index.has_rows { count } else { 0 };
         Ok((segment, encoded))
     }
 
@@ -162,10 +191,12 @@ impl Snapshot {
     }
 }
 
-/// Returns the indexes that store an object's data, and whether each holds the rows of a table.
-pub fn indexes_of(object: &Descriptor) -> impl Iterator<Item = (Oid, bool)> {
-    let own = object.as_table().into_iter().flat_map(|table| &table.indexes);
-    let large_objects =
-        object.as_database().map(|database| (large_object::storage_index_id(database.id), false));
-    own.enumerate().map(|(position, index)| (index.id, position == 0)).chain(large_objects)
+/// Returns the indexes that store an object's data, by OID.
+pub fn indexes_of(object: &Descriptor) -> impl Iterator<Item = (Oid, ExportedIndex)> {
+    let own = object.as_table().into_iter().flat_map(|table| table.index_storage()).enumerate();
+    let large_objects = object
+        .as_database()
+        .map(|database| (IndexStorage::plain(large_object::storage_index_id(database.id)), false));
+    let all = own.map(|(position, storage)| (storage, position == 0)).chain(large_objects);
+    all.map(|(storage, has_rows)| (storage.id, ExportedIndex { storage, has_rows }))
 }

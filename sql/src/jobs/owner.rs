@@ -187,7 +187,7 @@ impl Claim {
         let mut txn = store::begin(&self.node).await?;
         let mut job = self.lock_in_state(&mut txn, job.state()).await?;
         for index in indexes {
-            garbage::list(&mut txn, index, GarbageReason::Dropped).await?;
+            garbage::list(&mut txn, index, GarbageReason::Dropped { is_bucketed: true }).await?;
         }
         if job.state() == JobState::Failing {
             job.set_state(JobState::Failed);

@@ -126,6 +126,7 @@ impl AdvisoryLocks {
                 Ok(true)
             }
             AsyncOp::Sleep
+            | AsyncOp::Rebalance
             | AsyncOp::ExportSnapshot
             | AsyncOp::BlockingPids
             | AsyncOp::IsBlocked

@@ -18,6 +18,7 @@ use cairn_sql_catalog::descriptor::subscription::SubscriptionEntry;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::replication_slot::ReplicationSlot;
 use cairn_sql_catalog::role::{Roles, SessionRoles};
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::size;
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_catalog::system::database_stats::DatabaseStats;
@@ -441,11 +442,19 @@ impl CatalogSource for SessionCatalogSource {
         }
     }
 
-    fn index_size(&self, index: Oid) -> Option<u64> {
+    fn index_size(&self, index: IndexStorage) -> Option<u64> {
         self.size(size::index_size, index)
     }
 
-    fn size_in_files(&self, index: Oid) -> Option<u64> {
+    fn span_size(&self, start: &[u8], end: &[u8]) -> Option<u64> {
+        size::span_size(self.depend_on(DependencyLevel::Volatile).node.db(), start, end).ok()
+    }
+
+    fn leaseholder_address(&self, key: &[u8]) -> Option<String> {
+        self.depend_on(DependencyLevel::Volatile).node.leaseholder_address(key)
+    }
+
+    fn size_in_files(&self, index: IndexStorage) -> Option<u64> {
         self.size(size::index_size_in_files, index)
     }
 
@@ -474,9 +483,13 @@ impl CatalogSource for SessionCatalogSource {
 }
 
 impl SessionCatalogSource {
-    fn size(&self, of: fn(&Db, Oid) -> cairn_kv::Result<u64>, index: Oid) -> Option<u64> {
+    fn size(&self, of: fn(&Db, IndexStorage) -> cairn_kv::Result<u64>, index: IndexStorage) -> Option<u64> {
         let bytes = of(self.depend_on(DependencyLevel::Volatile).node.db(), index);
-        bytes.inspect_err(|error| tracing::warn!(index, %error, "could not read the size of an index")).ok()
+        bytes
+            .inspect_err(
+                |error| tracing::warn!(index = index.id, %error, "could not read the size of an index"),
+            )
+            .ok()
     }
 
     /// Returns the catalog with the session's search path, for name resolution.

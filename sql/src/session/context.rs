@@ -271,6 +271,12 @@ impl SessionContext {
         if let AsyncOp::Replication(op) = wait {
             return self.call_replication_function(op, args).await;
         }
+        if wait == AsyncOp::Rebalance {
+            if self.node.catalog().tables().any(|table| table.distribution_column().is_some()) {
+                self.node.db().wait_for_balance(&self.cancel).await?;
+            }
+            return Ok(Datum::text(""));
+        }
         if wait == AsyncOp::BlockingPids {
             let blockers = self.blockers(&args[0], true).await?;
             return Ok(Datum::array(TypeKind::Int4, blockers.into_iter().map(Datum::Int4).collect()));

@@ -149,6 +149,8 @@ static VIEWS: &[&SystemView] = &[
     &pg_catalog::pg_stat_database::VIEW,
     &pg_catalog::pg_stat_database::CONFLICTS,
     &pg_catalog::pg_stat_ssl::VIEW,
+    &pg_catalog::citus::PARTITION,
+    &pg_catalog::citus::SHARDS,
     &pg_catalog::pg_stat_statements::STATEMENTS,
     &pg_catalog::pg_stat_statements::INFO,
     &pg_catalog::pg_stat_relations::STATIO_ALL_INDEXES,

@@ -10,6 +10,7 @@ mod cluster_settings;
 mod collations;
 mod commit_timestamps;
 mod dependencies;
+mod distribution;
 mod estimates;
 mod expression;
 mod expressions_against_postgresql;

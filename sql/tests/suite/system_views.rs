@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::settings::{SettingContext, SettingInfo};
 use cairn_sql_catalog::system::{
     CatalogSource, Row, Rows, SequenceEntry, SessionEntry, SettingEntry, SystemView, all_views, lookup,
@@ -136,8 +137,8 @@ impl CatalogSource for SampleCatalog {
         vec![SettingEntry { info: zone, value: "UTC".into(), reset: "UTC".into(), source: "default" }]
     }
 
-    fn index_size(&self, index: u32) -> Option<u64> {
-        Some(u64::from(index) * 10)
+    fn index_size(&self, index: IndexStorage) -> Option<u64> {
+        Some(u64::from(index.id) * 10)
     }
 
     fn sequence(&self, _: u32) -> Option<SequenceEntry> {

@@ -324,6 +324,8 @@ impl Txn {
     pub(crate) fn note_unleased_read(&self, key: &[u8]) {
         if self.db.is_multi_shard()
             && self.db.config.user_data_start.as_ref().is_some_and(|start| *start <= key)
+            // A bucket has only a part of a table, and belongs with the transactions that write it.
+            && !self.db.config.buckets.contains(&key[0])
         {
             self.count_foreign_read(key);
         }

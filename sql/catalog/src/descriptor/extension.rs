@@ -43,7 +43,7 @@ pub static BUILT_IN: Extension = Extension {
 };
 
 /// The extensions that CREATE EXTENSION accepts.
-pub static AVAILABLE: [Extension; 11] = [
+pub static AVAILABLE: [Extension; 12] = [
     Extension {
         name: "btree_gin",
         version: "1.3",
@@ -64,6 +64,20 @@ pub static AVAILABLE: [Extension; 11] = [
         comment: "data type for case-insensitive character strings",
         functions: &["citext_"],
         views: &[],
+    },
+    Extension {
+        name: "citus",
+        version: "13.0-1",
+        comment: "functions that declare how tables are distributed",
+        functions: &[
+            "column_to_column_name",
+            "create_distributed_table",
+            "create_reference_table",
+            "get_shard_id_for_distribution_column",
+            "rebalance_table_shards",
+            "undistribute_table",
+        ],
+        views: &["citus_shards", "pg_dist_partition"],
     },
     Extension {
         name: "fuzzystrmatch",
@@ -177,11 +191,15 @@ pub static AVAILABLE: [Extension; 11] = [
 
 /// Functions that these extensions have in PostgreSQL but not in Cairn. An entry that ends in `_`
 /// is a prefix.
-const UNSUPPORTED_FUNCTIONS: [&str; 26] = [
+const UNSUPPORTED_FUNCTIONS: [&str; 32] = [
+    "alter_distributed_table",
     "armor",
     "array_to_halfvec",
     "array_to_sparsevec",
     "array_to_vector",
+    "citus_",
+    "create_distributed_function",
+    "create_distributed_table_concurrently",
     "dearmor",
     "decrypt",
     "decrypt_iv",
@@ -194,8 +212,10 @@ const UNSUPPORTED_FUNCTIONS: [&str; 26] = [
     "halfvec_combine",
     "halfvec_spherical_distance",
     "halfvec_to_",
+    "isolate_tenant_to_new_shard",
     "metaphone",
     "pgp_",
+    "run_command_on_",
     "set_limit",
     "show_limit",
     "sparsevec_to_",

@@ -4,6 +4,7 @@ pub mod aggregate;
 pub mod cast;
 pub mod collation;
 pub(crate) mod constraint;
+pub mod distribution;
 pub mod event_trigger;
 pub mod extension;
 pub mod function_ref;

@@ -2,7 +2,6 @@
 
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, Type, TypeKind, parse_text};
 
-use super::storage_option::apply_reset;
 use crate::settings::parse_bool;
 use crate::{ColumnDesc, DescriptorKind, TableDesc};
 
@@ -81,15 +80,6 @@ impl TableDesc {
             let name = self.columns[position].name.clone();
             self.set_option("ttl_column", &name);
         }
-    }
-
-    fn option(&self, name: &str) -> Option<&str> {
-        self.options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
-    }
-
-    fn set_option(&mut self, name: &str, value: &str) {
-        self.options = apply_reset(&self.options, &[name.to_owned()]);
-        self.options.push(format!("{name}={value}"));
     }
 }
 

@@ -1,8 +1,10 @@
 //! Storage parameters, such as `WITH (fillfactor = 70)`. PostgreSQL's cannot affect query results,
 //! so Cairn validates them, stores them and shows them in the system catalogs. [`super::row_ttl`]
-//! interprets Cairn's own.
+//! and [`super::distribution`] interpret Cairn's own.
 
 use cairn_sql_types::{Result, SqlError, SqlState};
+
+use crate::TableDesc;
 
 /// The kind of object on which parameters are set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ const FACTOR: OptionType = OptionType::Real(0.0, 100.0);
 /// The type of the `n_distinct` column options.
 const DISTINCT: OptionType = OptionType::Real(-1.0, f64::MAX);
 
-/// The storage parameters for tables: PostgreSQL's, and those of row TTL.
+/// The storage parameters for tables: PostgreSQL's, and those of placement and row TTL.
 const TABLE_OPTIONS: &[(&str, OptionType)] = &[
     ("autovacuum_analyze_scale_factor", FACTOR),
     ("autovacuum_analyze_threshold", OptionType::Integer(0, INT_MAX)),
@@ -45,9 +47,11 @@ const TABLE_OPTIONS: &[(&str, OptionType)] = &[
     ("autovacuum_vacuum_insert_threshold", OptionType::Integer(-1, INT_MAX)),
     ("autovacuum_vacuum_scale_factor", FACTOR),
     ("autovacuum_vacuum_threshold", OptionType::Integer(0, INT_MAX)),
+    ("distribution_column", OptionType::Text),
     ("fillfactor", OptionType::Integer(10, 100)),
     ("log_autovacuum_min_duration", OptionType::Integer(-1, INT_MAX)),
     ("parallel_workers", OptionType::Integer(0, 1024)),
+    ("reference_table", OptionType::Bool),
     ("toast_tuple_target", OptionType::Integer(128, 8160)),
     ("ttl_column", OptionType::Text),
     ("ttl_expire_after", OptionType::Text),
@@ -74,6 +78,21 @@ const INDEX_OPTIONS: &[(&str, &str, OptionType)] = &[
     ("hnsw", "ef_construction", OptionType::Integer(4, 1000)),
     ("ivfflat", "lists", OptionType::Integer(1, 32_768)),
 ];
+
+impl TableDesc {
+    pub(crate) fn option(&self, name: &str) -> Option<&str> {
+        self.options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    pub(crate) fn set_option(&mut self, name: &str, value: &str) {
+        self.reset_option(name);
+        self.options.push(format!("{name}={value}"));
+    }
+
+    pub(crate) fn reset_option(&mut self, name: &str) {
+        self.options = apply_reset(&self.options, &[name.to_owned()]);
+    }
+}
 
 fn option_type(target: OptionTarget, name: &str) -> Option<&'static OptionType> {
     match target {

@@ -194,10 +194,8 @@ impl EntryBatch {
 #[inline]
 fn abbreviate_key(key: &[u8]) -> [u64; 2] {
     let mut abbreviated = [0; 16];
-    // Skip the first byte, which is the same in all row and index keys.
-    let rest = &key[1..];
-    let len = rest.len().min(abbreviated.len());
-    abbreviated[..len].copy_from_slice(&rest[..len]);
+    let len = key.len().min(abbreviated.len());
+    abbreviated[..len].copy_from_slice(&key[..len]);
     let abbreviated = u128::from_be_bytes(abbreviated);
     [(abbreviated >> 64) as u64, abbreviated as u64]
 }

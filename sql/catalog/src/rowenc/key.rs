@@ -8,11 +8,13 @@ use cairn_sql_types::key::put_key;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TypeKind, interrupt};
 
 use super::DATA;
+use super::bucket::BUCKET_BYTES;
 
 /// Length of an index prefix in bytes.
 pub const PREFIX_LEN: usize = 5;
 
-/// Returns the prefix of all keys of an index.
+/// Returns the prefix of all keys of an index that is not bucketed. For any index of a table, use
+/// [`super::bucket::IndexStorage`].
 pub fn index_prefix(index: Oid) -> [u8; PREFIX_LEN] {
     let [a, b, c, d] = index.to_be_bytes();
     [DATA, a, b, c, d]
@@ -71,6 +73,13 @@ pub fn corrupt(error: cairn_kv::Error) -> SqlError {
 /// Formats a key for `cairn debug` and error messages, such as `/data/16385/1/"abc"`.
 pub fn describe_key(key: &[u8]) -> String {
     let mut out = String::new();
+    if let Some(first) = key.first().filter(|first| BUCKET_BYTES.contains(first)) {
+        let _ = write!(out, "/bucket/{}", first - BUCKET_BYTES.start);
+        if key.len() > 1 {
+            out.push_str(&describe_key(&super::bucket::with_first_byte(key, DATA)));
+        }
+        return out;
+    }
     let (Some((&space, rest)), true) = (key.split_first(), key.len() >= PREFIX_LEN) else {
         return format!("/{}", hex(key));
     };

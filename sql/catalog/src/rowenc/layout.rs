@@ -9,6 +9,7 @@ use cairn_kv::encoding::{self, Direction};
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, TextContext, TypeKind, interrupt};
 
+use super::bucket::{BUCKET_BYTES, BucketRule, IndexStorage, bucket_of_element, row_id_in_bucket};
 use super::inverted::{TermKind, extract_terms};
 use super::key::{self, PREFIX_LEN};
 use super::row::{KeyColumn, RowLayout};
@@ -23,14 +24,18 @@ pub struct TableLayout {
     pub row: RowLayout,
     /// In the order of `TableDesc::indexes`. The first is the primary index.
     pub indexes: Vec<IndexLayout>,
+    /// The distribution column as a key, if the table is distributed.
+    distribution: Option<KeyColumn>,
 }
 
 /// The storage layout of an index.
 #[derive(Clone, Debug)]
 pub struct IndexLayout {
     pub id: Oid,
-    /// The prefix of all keys of the index.
-    pub prefix: [u8; PREFIX_LEN],
+    /// Set if the index is bucketed.
+    bucket_rule: Option<BucketRule>,
+    /// The rule of the table's primary index.
+    row_rule: Option<BucketRule>,
     pub unique: bool,
     /// The leading elements of each key: the key columns and the INCLUDE columns that are stored in
     /// the key. The keys of a unique index have nothing else, unless they contain a NULL.
@@ -92,6 +97,7 @@ pub enum EntryKind {
 impl TableLayout {
     pub fn new(table: &TableDesc) -> TableLayout {
         let primary_columns = table.indexes.first().map_or(0, |i| i.columns.len());
+        let row_rule = table.indexes.first().and_then(|rows| table.bucket_rule(rows));
         let index = |index: &IndexDesc| {
             let mut columns: Vec<KeyColumn> =
                 index.columns.iter().map(|c| KeyColumn::new(c, table)).collect();
@@ -109,7 +115,8 @@ impl TableLayout {
             });
             IndexLayout {
                 id: index.id,
-                prefix: key::index_prefix(index.id),
+                bucket_rule: table.bucket_rule(index),
+                row_rule,
                 unique: index.unique,
                 columns,
                 equality_columns: index
@@ -124,7 +131,12 @@ impl TableLayout {
                 primary_columns,
             }
         };
-        TableLayout { row: RowLayout::new(table), indexes: table.indexes.iter().map(index).collect() }
+        let distribution = table.distribution_column().map(|position| distribution_key(table, position));
+        TableLayout {
+            row: RowLayout::new(table),
+            indexes: table.indexes.iter().map(index).collect(),
+            distribution,
+        }
     }
 
     /// Returns the layout of the primary index.
@@ -134,9 +146,24 @@ impl TableLayout {
 
     /// Appends the row's complete key: the index prefix and the encoded primary key.
     pub fn row_key(&self, row: &[Datum], out: &mut Vec<u8>) -> Result<()> {
-        out.extend_from_slice(&self.primary().prefix);
+        let start = self.primary().start_key(out);
         self.row.encode_key(row, out)?;
+        self.primary().set_bucket(&mut out[start..]);
         check_key(out)
+    }
+
+    /// Returns the complete key of the row with this encoded primary key.
+    pub fn key_of_row(&self, primary_key: &[u8]) -> Bytes {
+        let mut key = [&key::index_prefix(self.primary().id), primary_key].concat();
+        self.primary().set_bucket(&mut key);
+        key.into()
+    }
+
+    /// Returns the hidden row id for a new row. `number` is unique to the row. In a distributed
+    /// table, the id places the row by its present value, and it stays there if that changes.
+    pub fn new_row_id(&self, number: u64, value_at: impl FnOnce(usize) -> Datum) -> i64 {
+        let Some(column) = &self.distribution else { return number as i64 };
+        row_id_in_bucket(number, bucket_of_key(column, &value_at(column.position()))) as i64
     }
 
     /// Appends the row's encoded value, with all values inline. `xid` identifies the writing
@@ -148,6 +175,26 @@ impl TableLayout {
         self.row.encode(row, xid, out)?;
         check_size(out.len() - start)
     }
+}
+
+/// Returns the bucket for a value of the distribution column, which is at `position` in `table`.
+pub fn bucket_of_value(table: &TableDesc, position: usize, value: &Datum) -> u8 {
+    bucket_of_key(&distribution_key(table, position), value)
+}
+
+/// Returns the column as the table's indexes encode it, which for text depends on its collation.
+fn distribution_key(table: &TableDesc, position: usize) -> KeyColumn {
+    let mut parts = table.indexes.iter().flat_map(|index| &index.columns);
+    KeyColumn::new(
+        parts.find(|part| part.column() == Some(position)).unwrap_or(&IndexColumn::new(position)),
+        table,
+    )
+}
+
+fn bucket_of_key(column: &KeyColumn, value: &Datum) -> u8 {
+    let mut element = Vec::with_capacity(16);
+    key::put_datum(&mut element, value, column.kind, false, false);
+    bucket_of_element(&element)
 }
 
 fn check_size(bytes: usize) -> Result<()> {
@@ -191,6 +238,27 @@ impl IndexPrograms {
 }
 
 impl IndexLayout {
+    pub fn storage(&self) -> IndexStorage {
+        IndexStorage { id: self.id, is_bucketed: self.bucket_rule.is_some() }
+    }
+
+    /// Appends the prefix of a key, and returns its offset. Once the key columns follow it, the
+    /// caller must call [`IndexLayout::set_bucket`].
+    #[inline]
+    pub fn start_key(&self, out: &mut Vec<u8>) -> usize {
+        out.extend_from_slice(&key::index_prefix(self.id));
+        out.len() - PREFIX_LEN
+    }
+
+    /// Moves a key or key prefix to its bucket, if the index is bucketed. Returns the length of the
+    /// prefix that determines the bucket, or `None` if `key` is unchanged.
+    #[inline]
+    pub fn set_bucket(&self, key: &mut [u8]) -> Option<usize> {
+        let (bucket, len) = self.bucket_rule?.bucket(key.get(PREFIX_LEN..)?)?;
+        key[0] = BUCKET_BYTES.start + bucket;
+        Some(PREFIX_LEN + len)
+    }
+
     /// Appends the key of a row's entry in this index, which must be a secondary index and not
     /// inverted. `primary_key` is the row's encoded primary key without the prefix.
     pub fn encode_entry(&self, row: &[Datum], primary_key: &[u8], out: &mut Vec<u8>) -> Result<EntryKind> {
@@ -198,7 +266,13 @@ impl IndexLayout {
         if !has_entry(programs, row)? {
             return Ok(EntryKind::Absent);
         }
+        let start = out.len();
         let has_null = self.put_columns(&self.columns, row, programs, out)?;
+        if self.bucket_rule == Some(BucketRule::Row)
+            && let Some((bucket, _)) = self.row_rule.and_then(|rule| rule.bucket(primary_key))
+        {
+            out[start] = BUCKET_BYTES.start + bucket;
+        }
         let is_unique = self.unique && (!has_null || self.nulls_are_equal);
         let kind = if is_unique { EntryKind::Unique } else { EntryKind::Plain };
         if kind == EntryKind::Plain {
@@ -216,7 +290,7 @@ impl IndexLayout {
         programs: Option<&IndexPrograms>,
         out: &mut Vec<u8>,
     ) -> Result<bool> {
-        out.extend_from_slice(&self.prefix);
+        let key_start = self.start_key(out);
         let mut has_null = false;
         for (n, c) in columns.iter().enumerate() {
             let value;
@@ -232,6 +306,7 @@ impl IndexLayout {
             key::try_put_datum(out, datum, c.kind, c.descending, c.nulls_first)?;
             cairn_sql_types::memory::check_copy(out.len() - start)?;
         }
+        self.set_bucket(&mut out[key_start..]);
         Ok(has_null)
     }
 
@@ -280,7 +355,7 @@ impl IndexLayout {
                 continue;
             }
             for term in interrupt::catch(|| Ok(extract_terms(&value, part.term_kind)))? {
-                let mut key = self.prefix.to_vec();
+                let mut key = key::index_prefix(self.id).to_vec();
                 put_term(&mut key, n, &term);
                 key.extend_from_slice(primary_key);
                 check_key(&key)?;

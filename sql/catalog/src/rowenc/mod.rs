@@ -1,7 +1,7 @@
 //! The key-value encoding of rows and index entries.
 //!
 //! Every key of an index starts with [`DATA`] and the index's OID (4 bytes, big-endian), followed
-//! by the encoded key columns.
+//! by the encoded key columns. In a distributed table, the first byte is a [`bucket`] instead.
 //!
 //! - The entries of a table's primary index are its rows. Their values use the [`row`] format.
 //!   The chunks of their out-of-line values follow the last row ([`large_value`]).
@@ -13,6 +13,7 @@
 use bytes::Bytes;
 use cairn_sql_types::Oid;
 
+pub mod bucket;
 pub mod entry_batch;
 pub mod inverted;
 mod jsonpath_terms;
@@ -32,17 +33,17 @@ pub const DATA: u8 = 0x10;
 pub const EXISTENCE_LOCK: u8 = 0x1f;
 /// Prefix of lock table keys for catalog objects. Lock requests for keys from this prefix upward
 /// are queued ([`cairn_txn::DbConfig::object_keys_start`]).
-pub const OBJECT_LOCK: u8 = 0x20;
+pub const OBJECT_LOCK: u8 = 0xe0;
 /// Prefix of lock table keys that reserve names about to be created.
-pub const NAME_LOCK: u8 = 0x21;
+pub const NAME_LOCK: u8 = 0xe1;
 /// Prefix of lock table keys for advisory locks.
-pub const ADVISORY_LOCK: u8 = 0x23;
+pub const ADVISORY_LOCK: u8 = 0xe3;
 
 /// The lock table key taken by transactions that send notifications (NOTIFY).
-pub const NOTIFY_LOCK: u8 = 0x24;
+pub const NOTIFY_LOCK: u8 = 0xe4;
 
 /// Prefix of lock table keys that register exported snapshots.
-pub const SNAPSHOT_LOCK: u8 = 0x28;
+pub const SNAPSHOT_LOCK: u8 = 0xe8;
 
 /// Index IDs of the system's own data.
 pub mod ids {

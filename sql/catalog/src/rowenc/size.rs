@@ -4,10 +4,9 @@
 //! latest versions in its files.
 
 use cairn_kv::engine::Cf;
-use cairn_sql_types::Oid;
 use cairn_txn::Db;
 
-use super::key;
+use super::bucket::IndexStorage;
 
 /// Maximum number of entries to measure individually.
 const MAX_SCANNED_ENTRIES: usize = 20_000;
@@ -15,21 +14,23 @@ const MAX_SCANNED_ENTRIES: usize = 20_000;
 /// Returns the size of an index, including old versions. The engine reports only data in files. To
 /// include data that is still in memory, the first entries are also measured directly, which covers
 /// a small index and is negligible for a large one.
-pub fn index_size(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
-    let (start, end) = (key::index_prefix(index), key::index_end(index));
-    let in_files = span_size(db, &start, &end)?;
-    let mut iter = db.store().engine().iter(Cf::Data, &start, &end)?;
-    iter.seek_to_first();
-    let (mut count, mut bytes) = (0, 0);
-    while count < MAX_SCANNED_ENTRIES
-        && let Some((key, value)) = iter.entry()
-    {
-        bytes += (key.len() + value.len()) as u64;
-        count += 1;
-        iter.next();
+pub fn index_size(db: &Db, index: IndexStorage) -> cairn_kv::Result<u64> {
+    let (mut total, mut count) = (0, 0);
+    for (start, end) in index.spans() {
+        let mut iter = db.store().engine().iter(Cf::Data, &start, &end)?;
+        iter.seek_to_first();
+        let mut bytes = 0;
+        while count < MAX_SCANNED_ENTRIES
+            && let Some((key, value)) = iter.entry()
+        {
+            bytes += (key.len() + value.len()) as u64;
+            count += 1;
+            iter.next();
+        }
+        iter.status()?;
+        total += span_size(db, &start, &end)?.max(bytes);
     }
-    iter.status()?;
-    Ok(in_files.max(bytes))
+    Ok(total)
 }
 
 /// Returns the size of a span, including old versions but not data that is still in memory.
@@ -40,8 +41,8 @@ pub fn span_size(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {
 
 /// Returns the size of the latest versions of an index, excluding data that is still in memory.
 /// Needs no scan.
-pub fn index_size_in_files(db: &Db, index: Oid) -> cairn_kv::Result<u64> {
-    latest_versions_size(db, &key::index_prefix(index), &key::index_end(index))
+pub fn index_size_in_files(db: &Db, index: IndexStorage) -> cairn_kv::Result<u64> {
+    index.spans().map(|(start, end)| latest_versions_size(db, &start, &end)).sum()
 }
 
 fn latest_versions_size(db: &Db, start: &[u8], end: &[u8]) -> cairn_kv::Result<u64> {

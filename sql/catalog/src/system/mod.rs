@@ -27,6 +27,7 @@ use crate::descriptor::subscription::SubscriptionEntry;
 use crate::privilege::Privileges;
 use crate::replication_slot::ReplicationSlot;
 use crate::role::{Roles, permission_denied};
+use crate::rowenc::bucket::IndexStorage;
 use crate::settings::SettingInfo;
 use crate::{
     CastDesc, ColumnDesc, DatabaseDesc, DescriptorKind, ExtensionDesc, ObjectHeader, OperatorDesc,
@@ -473,13 +474,21 @@ pub trait CatalogSource: Send + Sync {
         Activity::default()
     }
     /// Returns the approximate size of an index in bytes. The primary index holds the table's rows.
-    fn index_size(&self, index: Oid) -> Option<u64> {
+    fn index_size(&self, index: IndexStorage) -> Option<u64> {
         let _ = index;
+        None
+    }
+    /// Returns the approximate size of a span in bytes, without data that is still in memory.
+    fn span_size(&self, _start: &[u8], _end: &[u8]) -> Option<u64> {
+        None
+    }
+    /// Returns the SQL address of the leaseholder of a key, as `HOST:PORT`, if this node knows it.
+    fn leaseholder_address(&self, _key: &[u8]) -> Option<String> {
         None
     }
     /// Returns the bytes that the latest versions of an index's entries occupy in on-disk files.
     /// This is available without a scan.
-    fn size_in_files(&self, index: Oid) -> Option<u64> {
+    fn size_in_files(&self, index: IndexStorage) -> Option<u64> {
         let _ = index;
         None
     }

@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_kv::boxed;
-use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
+use cairn_sql_catalog::rowenc::bucket::continue_scan;
+use cairn_sql_catalog::rowenc::key::PREFIX_LEN;
 use cairn_sql_catalog::rowenc::large_value::{decode_columns, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::object_lock;
@@ -105,8 +106,8 @@ impl Ddl<'_> {
         if let Some(old) = pending.replaces {
             table.indexes.remove(position);
             position = pending.index_position(&table, old)?;
+            self.drop_index_data(table.storage_of(&table.indexes[position])).await?;
             table.renumber_index(position, pending.index);
-            self.drop_index_data(old).await?;
         }
         table.indexes[position].is_incomplete = false;
         self.put(table).await?;
@@ -163,12 +164,7 @@ pub async fn backfill(
     cancel: &CancelToken,
     text: &TextContext,
 ) -> Result<()> {
-    let (runtime, primary_index) = (&node.db().store().env().runtime, pending.table.indexes[0].id);
-    let mut rest = Scan {
-        start: Bytes::copy_from_slice(&key::index_prefix(primary_index)),
-        end: Bytes::copy_from_slice(&key::rows_end(primary_index)),
-        reverse: false,
-    };
+    let (runtime, mut rest) = (&node.db().store().env().runtime, pending.table.row_storage().scan_rows());
     let mut rows = BATCH_ROWS;
     loop {
         let options =
@@ -183,13 +179,13 @@ pub async fn backfill(
         };
         // A batch is idempotent, so it can also be retried if the outcome of its commit is unknown.
         let retry_states = [SqlState::LOCK_NOT_AVAILABLE, SqlState::COMPLETION_UNKNOWN];
-        match written {
+        match written.map(|next| continue_scan(rest.clone(), next)) {
             // The backfill of a vector index has written only pending entries.
             Ok(None) => {
                 return maintain(node, pending.table.id, MergeOptions::FOREGROUND, cancel).await.map(drop);
             }
             Ok(Some(next)) => {
-                rest.start = next;
+                rest = next;
                 rows = (2 * rows).min(BATCH_ROWS);
             }
             Err(error) if error.fields().retryable || retry_states.contains(&error.state()) => {
@@ -260,7 +256,7 @@ impl BackfillBatch<'_> {
         let index = &self.table.indexes[self.position];
         let message = format!("could not create unique index \"{}\"", index.name);
         let mut error = SqlError::new(SqlState::UNIQUE_VIOLATION, message);
-        let key = [&self.layout.primary().prefix[..], primary_key].concat();
+        let key = self.layout.key_of_row(primary_key);
         let mut row = Vec::new();
         if let Some(value) = txn.get(&key).await? {
             decode_row(txn, &self.layout.row, &key, &value, &mut row).await?;

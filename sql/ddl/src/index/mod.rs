@@ -24,6 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
+use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{ColumnDesc, IndexDesc, TableDesc};
 use cairn_sql_exec::ExecEnv;
@@ -95,7 +96,8 @@ impl Ddl<'_> {
     /// change. Also checks the NOT NULL constraints of the columns that it reads.
     ///
     /// Columns are matched by attribute number, except those that `values` computes. Such values
-    /// require all indexes to be rebuilt. Rows get new hidden row ids if `old` has none.
+    /// require all indexes to be rebuilt. Rows get new hidden row ids if `old` has none, or if a
+    /// table is rewritten that is or was distributed.
     #[boxed]
     pub(crate) async fn build_indexes(
         &mut self,
@@ -105,6 +107,7 @@ impl Ddl<'_> {
         values: &RewriteValues,
     ) -> Result<()> {
         self.bind(|binder| binder.bind_table_expressions(new))?;
+        new.check_distribution()?;
         if new.is_partitioned() {
             return Ok(());
         }
@@ -143,7 +146,10 @@ impl Ddl<'_> {
         let from: Vec<Option<usize>> =
             new.columns.iter().map(|c| old.columns.iter().position(|o| o.attnum == c.attnum)).collect();
         let hidden = new.columns.iter().position(|c| c.hidden);
-        let hidden = hidden.filter(|c| from[*c].is_none() || values.order.is_some());
+        let changes_buckets =
+            positions.contains(&0) && old.distribution_column().or(new.distribution_column()).is_some();
+        let hidden = hidden.filter(|c| from[*c].is_none() || values.order.is_some() || changes_buckets);
+        let layout = TableLayout::new(new);
         let needed = needed_columns(old, new, positions);
         let read: Vec<usize> = needed.iter().filter_map(|c| from[*c]).collect();
         let targets = (positions, &needed[..]);
@@ -174,6 +180,18 @@ impl Ddl<'_> {
             let mut new_batch = Batch::new(needed.iter().map(column).collect(), batch.rows);
             if !values.is_empty() {
                 new_batch = values.apply(self, (old, &read, &batch), (new, &needed, &new_batch)).await?;
+            }
+            if let Some(hidden) = hidden.filter(|_| new.distribution_column().is_some()) {
+                let at =
+                    |column: usize| needed.iter().position(|c| *c == column).expect("rows need all columns");
+                let id = |row: usize| {
+                    layout.new_row_id(row_id as u64 + row as u64, |column| {
+                        new_batch.columns[at(column)].get(row)
+                    })
+                };
+                let ids = ColumnValues::I64((0..batch.rows).map(id).collect());
+                new_batch.columns[at(hidden)] =
+                    Arc::new(Column::from_values(new.columns[hidden].ty.kind, ids, None));
             }
             check_nulls(new, &needed, &new_batch, &self.eval.text)?;
             builder.add(self.txn, new_batch).await?;
@@ -209,7 +227,7 @@ impl Ddl<'_> {
         }
         self.build_indexes(table, &unique_copy, positions, &RewriteValues::default()).await?;
         for position in positions {
-            self.drop_index_data(unique_copy.indexes[*position].id).await?;
+            self.drop_index_data(unique_copy.storage_of(&unique_copy.indexes[*position])).await?;
         }
         Ok(())
     }
@@ -299,7 +317,7 @@ impl Ddl<'_> {
         }
         self.build_indexes(old, &new, positions, &RewriteValues::default()).await?;
         for position in positions {
-            self.drop_index_data(old.indexes[*position].id).await?;
+            self.drop_index_data(old.storage_of(&old.indexes[*position])).await?;
         }
         self.put(new).await?;
         Ok(())

@@ -304,7 +304,7 @@ impl RestorePlan {
             for (position, to) in copy.indexes.iter().enumerate() {
                 let (from, renumbering) =
                     (TemplateIndex::new(table, copy, position), self.renumbering.clone());
-                rewriters.insert(from.index, Arc::new(IndexRewriter { from, to: to.id, renumbering }));
+                rewriters.insert(from.index.id, Arc::new(IndexRewriter { from, to: to.id, renumbering }));
             }
         }
         Ok(rewriters)
@@ -313,10 +313,12 @@ impl RestorePlan {
 
 impl IndexRewriter {
     /// Appends an entry to `load`, in the format of [`BulkLoad::pack`]. `key` has no index prefix,
-    /// and `scratch` is a buffer to reuse between calls.
+    /// but starts with its bucket if it has one. `scratch` is a buffer to reuse between calls.
     pub fn pack(&self, key: &[u8], value: &[u8], scratch: &mut Vec<u8>, load: &mut Vec<u8>) -> Result<()> {
         scratch.clear();
         scratch.extend_from_slice(&index_prefix(self.to));
+        let (bucket, key) = key.split_at(usize::from(self.from.index.is_bucketed).min(key.len()));
+        scratch[..bucket.len()].copy_from_slice(bucket);
         scratch.extend_from_slice(key);
         if self.from.changes_values() {
             BulkLoad::pack(load, scratch, &self.from.copy_value(key, value, &self.renumbering)?);

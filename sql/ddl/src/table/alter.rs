@@ -271,11 +271,11 @@ impl Ddl<'_> {
             }
             AlterAction::SetOptions(options) => {
                 let options = apply_set(OptionTarget::Table, &table.options, options)?;
-                self.put(TableDesc { options, ..(*table).clone() }).await.map(|_| ())
+                self.set_table_options(&table, options).await
             }
             AlterAction::ResetOptions(names) => {
                 let options = apply_reset(&table.options, names);
-                self.put(TableDesc { options, ..(*table).clone() }).await.map(|_| ())
+                self.set_table_options(&table, options).await
             }
             AlterAction::ClusterOn(index) => self.cluster_on(&table, index.as_ref()).await,
             AlterAction::Cluster(index) => self.cluster(&table, index.as_ref()).await,
@@ -532,7 +532,7 @@ impl Ddl<'_> {
         if key.deferrable {
             // A deferrable key needs a non-unique index, whose entries are encoded differently.
             (index.unique, index.deferred_key) = (false, deferred_key(key));
-            self.drop_index_data(index.id).await?;
+            self.drop_index_data(table.storage_of(&table.indexes[position])).await?;
             self.assign_new_index_id(&mut new, position).await?;
         } else if !key.primary_key {
             return self.put(new).await.map(|_| ());

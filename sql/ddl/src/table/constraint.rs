@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::rowenc::key;
+use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::large_value::{decode_inline, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::{Catalog, CheckDesc, ObjectHeader, TableDesc};
@@ -36,11 +36,7 @@ impl LatestRowScan {
     /// Starts a scan of the whole table.
     pub async fn new(table: &TableDesc, txn: &mut Txn) -> Result<LatestRowScan> {
         let layout = TableLayout::new(table);
-        let remaining = Some(Scan {
-            start: Bytes::copy_from_slice(&layout.primary().prefix),
-            end: Bytes::copy_from_slice(&key::rows_end(layout.primary().id)),
-            reverse: false,
-        });
+        let remaining = Some(table.row_storage().scan_rows());
         Ok(LatestRowScan { layout, remaining, read_ts: txn.latest_timestamp().await? })
     }
 
@@ -78,7 +74,7 @@ impl LatestRowScan {
                 })
                 .await;
             txn.end_latest_read(before);
-            self.remaining = next?.map(|start| Scan { start, ..scan });
+            self.remaining = continue_scan(scan, next?);
         }
         Ok(buffer.pop_front())
     }
@@ -96,7 +92,7 @@ impl LatestRowScan {
                 })
                 .await;
             txn.end_latest_read(before);
-            self.remaining = next?.map(|start| Scan { start, ..scan });
+            self.remaining = continue_scan(scan, next?);
         }
         Ok(has_any)
     }
@@ -131,7 +127,7 @@ impl LatestRowScan {
         for (at, key, value) in incomplete {
             decode_row(txn, &self.layout.row, &key, &value, &mut rows[at]).await?;
         }
-        self.remaining = next.map(|start| Scan { start, ..scan });
+        self.remaining = continue_scan(scan, next);
         Ok(rows)
     }
 }

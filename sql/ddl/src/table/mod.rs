@@ -3,6 +3,7 @@
 pub(crate) mod alter;
 pub(crate) mod column;
 pub(crate) mod constraint;
+mod distribution;
 pub(crate) mod foreign_key;
 pub(crate) mod identity;
 pub(crate) mod inheritance;
@@ -140,6 +141,7 @@ impl Ddl<'_> {
         for check in &new.checks {
             self.push_check(&mut table, check).await?;
         }
+        self.distribute_new_table(&mut table).await?;
         let mut table = self.put(table).await?;
         for key in &new.foreign_keys {
             self.add_foreign_key(&table, key, true).await?;
@@ -356,7 +358,7 @@ impl Ddl<'_> {
             // A partitioned table stores no rows itself.
             let indexes = if table.is_partitioned() { 0 } else { table.indexes.len() };
             for position in 0..indexes {
-                self.drop_index_data(table.indexes[position].id).await?;
+                self.drop_index_data(table.storage_of(&table.indexes[position])).await?;
                 self.assign_new_index_id(&mut table, position).await?;
             }
             let count = table.truncations.unwrap_or_default().count + 1;

@@ -404,7 +404,7 @@ impl Ddl<'_> {
             return Err(not_in_state(message)
                 .detail("ROW triggers with transition tables are not supported on partitions."));
         }
-        let mut changed = (*child).clone();
+        let mut changed = (*self.adopt_distribution(child.clone(), parent).await?).clone();
         changed.bound = Some(self.bind(|binder| binder.bind_partition_bound(values, parent))?);
         add_parent(&mut changed, parent)?;
         self.check_bound(&changed, values)?;

@@ -181,8 +181,8 @@ impl Ddl<'_> {
             }
             let positions: Vec<usize> = (0..new.indexes.len()).collect();
             self.build_indexes(old, &new, &positions, values).await?;
-            for index in &old.indexes {
-                self.drop_index_data(index.id).await?;
+            for index in old.index_storage() {
+                self.drop_index_data(index).await?;
             }
         }
         // Every stored row now contains all columns.

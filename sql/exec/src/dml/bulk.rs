@@ -240,7 +240,7 @@ impl PendingChanges {
             let table = &writer.table;
             self.has_chunks = (!table.dropped.is_empty()
                 || table.columns.iter().any(|c| is_eligible(c.ty.kind)))
-                && has_chunks(cx.txn, writer.layout.primary().id).await?;
+                && has_chunks(cx.txn, writer.layout.primary().storage()).await?;
         }
         if !self.has_chunks && !std::mem::replace(&mut self.is_bulk, true) {
             for (old, key, new) in std::mem::take(&mut self.queued) {

@@ -315,7 +315,7 @@ async fn find_conflicts(txn: &mut Txn, inserts: &mut [ExpectedInsert<'_>]) -> Re
         if let Some(value) = value.filter(|_| insert.conflict.is_none()) {
             insert.conflict = Some(match &insert.keys[arbiter] {
                 (0, row_key) => row_key.clone(),
-                _ => [&insert.writer.layout.primary().prefix, value].concat().into(),
+                _ => insert.writer.layout.key_of_row(value),
             });
             insert.keys.truncate(arbiter + 1);
         }

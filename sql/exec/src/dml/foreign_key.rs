@@ -26,6 +26,7 @@ use cairn_kv::env::BoxFuture;
 use cairn_kv::{Timestamp, boxed, encoding};
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
 use cairn_sql_catalog::rowenc::EXISTENCE_LOCK;
+use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::large_value::decode_columns;
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
@@ -351,7 +352,8 @@ fn is_identical(a: &Datum, b: &Datum, kind: TypeKind) -> bool {
 
 /// Encodes a row's key in a unique index. Returns `None` if a key column is NULL.
 fn unique_key(index: &IndexLayout, row: &[Datum]) -> Option<Bytes> {
-    let mut out = index.prefix.to_vec();
+    let mut out = Vec::with_capacity(24);
+    index.start_key(&mut out);
     for c in &index.columns {
         let value = &row[c.position()];
         if value.is_null() {
@@ -359,6 +361,7 @@ fn unique_key(index: &IndexLayout, row: &[Datum]) -> Option<Bytes> {
         }
         key::put_datum(&mut out, value, c.kind, c.descending, c.nulls_first);
     }
+    index.set_bucket(&mut out);
     Some(out.into())
 }
 
@@ -638,10 +641,10 @@ impl OutboundForeignKey {
     /// Returns true if `key` belongs to an index of the referenced table as this plan knows it.
     fn is_current_key(&self, key: &[u8]) -> bool {
         match &self.partitions {
-            None => key.starts_with(&self.layout.indexes[self.access.index].prefix),
+            None => index_of(key) == Some(self.layout.indexes[self.access.index].id),
             Some((tree, _)) => {
                 let mut indexes = tree.members.iter().flat_map(|member| &member.table.indexes);
-                indexes.any(|index| key.starts_with(&key::index_prefix(index.id)))
+                indexes.any(|index| index_of(key) == Some(index.id))
             }
         }
     }
@@ -1252,7 +1255,7 @@ impl TableWriter {
                             has_own_entry = true
                         }
                         Ok(other) => {
-                            let row = [&self.layout.primary().prefix, other].concat();
+                            let row = self.layout.key_of_row(other);
                             others.push((Bytes::copy_from_slice(key), row));
                         }
                         Err(error) => failure = Some(error),

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_kv::env::BoxFuture;
 use cairn_sql_catalog::rowenc::row::xid_of;
 use cairn_sql_expr::{Program, SequenceRef};
@@ -481,7 +480,7 @@ async fn insert_on_conflict(
     if !is_do_update {
         return Ok(None);
     }
-    let key: Bytes = [&writer.layout.primary().prefix, &primary_key[..]].concat().into();
+    let key = writer.layout.key_of_row(&primary_key);
     if state.has_changed(&key) {
         return Err(affected_twice_error());
     }

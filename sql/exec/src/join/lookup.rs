@@ -197,7 +197,6 @@ impl LookupBatch {
     /// Collects the primary keys of the next matches.
     async fn find_matches(&mut self, plan: &LookupJoinPlan, cx: &mut Context<'_>) -> Result<()> {
         let index = &plan.layout.indexes[plan.access.index];
-        let primary = plan.layout.primary().prefix;
         let (mut left, mut keys) = (std::mem::take(&mut self.left), std::mem::take(&mut self.keys));
         left.clear();
         keys.clear();
@@ -227,7 +226,7 @@ impl LookupBatch {
             let mut error_slot = None;
             let mut find = |key: &[u8], value: &[u8]| {
                 match index.primary_key(&key[PREFIX_LEN..], value) {
-                    Ok(primary_key) => keys.push([&primary, primary_key].concat().into()),
+                    Ok(primary_key) => keys.push(plan.layout.key_of_row(primary_key)),
                     Err(error) => error_slot = Some(error),
                 }
                 error_slot.is_none() && keys.len() < MAX_PENDING_MATCHES
@@ -243,7 +242,7 @@ impl LookupBatch {
                 .get_many(&entries, &mut |position, value| {
                     if let Some(primary_key) = value {
                         left.push(points[position].0);
-                        keys.push([&primary, primary_key].concat().into());
+                        keys.push(plan.layout.key_of_row(primary_key));
                     }
                     true
                 })

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::func::aggregate::AggregateKind;
 use cairn_sql_expr::func::{Aggregate, CastMethod, cast, lookup_aggregate, operator_between};
@@ -185,12 +184,14 @@ impl TwoStagePlan {
     /// Returns `None` if pushdown does not apply to this execution.
     fn first_stage(&self, cx: &Context<'_>) -> Option<FirstStage> {
         let table = &self.fragment.table;
-        let index = table.indexes[self.access.index].id;
-        if !cx.txn.may_send_fragments(&index_prefix(index), &index_end(index)) {
+        let (start, end) = table.storage_of(&table.indexes[self.access.index]).bounds();
+        if !cx.txn.may_send_fragments(&start, &end) {
             return None;
         }
         let cursor = IndexCursor::open(&self.access, &TableLayout::new(table), cx.eval, &[]).ok()?;
-        remote_span(&cursor, cx.txn)?;
+        if cursor.entries_in_buckets().is_none() {
+            remote_span(&cursor, cx.txn)?;
+        }
         let client = FragmentClient::new(&self.fragment, cx.eval)?;
         let evaluator = Evaluator::new(&self.fragment, cx.eval)?;
         Some(FirstStage { cursor, client, evaluator, counter: ScanCounter::new(table, &self.access) })

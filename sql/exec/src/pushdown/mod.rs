@@ -28,6 +28,9 @@ use crate::Context;
 use crate::scan::index_cursor::IndexCursor;
 use crate::statistics::scans::ScanCounter;
 
+/// A scan of all buckets sends a fragment for each once it has read this many entries.
+const MIN_ENTRIES_IN_BUCKETS: usize = 4_096;
+
 /// Sends one fragment for consecutive parts of a span, and decodes the results.
 struct FragmentClient {
     /// `None` once a leaseholder has declined it.
@@ -75,10 +78,15 @@ impl FragmentClient {
 }
 
 /// Returns the rest of a scan if pushdown may apply to it. Single keys and lists of spans are left
-/// to request batching, which needs fewer round trips for them.
+/// to request batching, which needs fewer round trips for them. So are the parts of a span in all
+/// buckets, until the scan has proved to be large.
 fn remote_span(cursor: &IndexCursor, txn: &Txn) -> Option<Scan> {
     cursor.current_span().filter(|span| txn.may_send_fragments(&span.start, &span.end))?;
     let mut spans = cursor.upcoming();
     let (scan, is_point) = spans.next()?;
-    (!is_point && !scan.reverse && spans.next().is_none()).then_some(scan)
+    let is_worth_a_request = match cursor.entries_in_buckets() {
+        Some(entries) => entries >= MIN_ENTRIES_IN_BUCKETS,
+        None => spans.next().is_none(),
+    };
+    (!is_point && !scan.reverse && is_worth_a_request).then_some(scan)
 }

@@ -2,11 +2,15 @@
 //!
 //! Consecutive spans that each identify one key are fetched with a batched point lookup. Other
 //! spans are scanned, after a batched request for their first entries.
+//!
+//! A span of a bucketed index can have a part in every bucket. The parts are read one after the
+//! other, or merged if the order matters.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use cairn_kv::encoding;
+use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, with_first_byte};
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
@@ -14,6 +18,7 @@ use cairn_sql_planner::plan::access::{AccessPlan, Span};
 use cairn_sql_types::{Datum, Result, TypeKind};
 use cairn_txn::Scan;
 
+use super::bucket_merge::BucketMerge;
 use crate::Context;
 
 /// Maximum number of keys or spans in one batched lookup.
@@ -30,6 +35,20 @@ pub struct IndexCursor {
     expected_entries: u32,
     /// Number of leading spans that a prefetch has handled.
     prefetched_spans: usize,
+    /// Set if any span is in all buckets. Its spans follow `spans` in scan order.
+    fan_out: Option<Box<FanOut>>,
+}
+
+/// The spans of a cursor that have yet to be divided by bucket. There may be too many parts to list
+/// them all at once.
+struct FanOut {
+    /// In scan order, each with whether it is in all buckets.
+    pending: VecDeque<(Span, bool)>,
+    is_ordered: bool,
+    /// The span that precedes `pending`, if it is being merged.
+    merge: Option<BucketMerge>,
+    /// The number of entries read so far.
+    entries: usize,
 }
 
 impl IndexCursor {
@@ -41,18 +60,64 @@ impl IndexCursor {
         row: &[Datum],
     ) -> Result<IndexCursor> {
         let index = &layout.indexes[access.index];
-        Ok(IndexCursor {
-            spans: access.spans(layout, eval, row)?.into(),
+        let (mut spans, mut fan_out) = (access.spans(layout, eval, row)?, None);
+        if spans.iter().any(|span| span.is_in_all_buckets(index)) {
+            if access.reverse {
+                spans.reverse();
+            }
+            let marked = |span: Span| (span.clone(), span.is_in_all_buckets(index));
+            let pending = spans.drain(..).map(marked).collect();
+            fan_out =
+                Some(Box::new(FanOut { pending, is_ordered: !access.is_unordered, merge: None, entries: 0 }));
+        }
+        let mut cursor = IndexCursor {
+            spans: spans.into(),
             reverse: access.reverse,
             key_columns: if index.unique { index.columns.len() } else { 0 },
             expected_entries: 0,
             prefetched_spans: 0,
-        })
+            fan_out,
+        };
+        cursor.divide_spans();
+        Ok(cursor)
     }
 
-    /// Splits the cursor into one cursor per span.
+    /// Moves the next spans of `fan_out` to `spans`, enough for a batched request, or starts to
+    /// merge the next one.
+    fn divide_spans(&mut self) {
+        let Some(fan_out) = &mut self.fan_out else { return };
+        fan_out.merge.take_if(|merge| merge.is_done());
+        while self.spans.len() < MAX_LOOKUP_KEYS
+            && fan_out.merge.is_none()
+            && let Some((span, is_in_all)) = fan_out.pending.pop_front()
+        {
+            let mut push =
+                |span| if self.reverse { self.spans.push_front(span) } else { self.spans.push_back(span) };
+            match is_in_all {
+                false => push(span),
+                true if fan_out.is_ordered => fan_out.merge = Some(BucketMerge::new(&span, self.reverse)),
+                true => BUCKET_BYTES.for_each(|first| {
+                    push(Span {
+                        start: with_first_byte(&span.start, first),
+                        end: with_first_byte(&span.end, first),
+                    })
+                }),
+            }
+        }
+    }
+
+    /// Returns the number of entries read so far if the cursor reads all buckets, and otherwise
+    /// `None`.
+    pub fn entries_in_buckets(&self) -> Option<usize> {
+        self.fan_out.as_ref().map(|fan_out| fan_out.entries)
+    }
+
+    /// Splits the cursor of an index that is not bucketed into one cursor per span.
     pub fn split(self) -> Vec<IndexCursor> {
-        self.spans.iter().map(|span| IndexCursor { spans: [span.clone()].into(), ..self }).collect()
+        self.spans
+            .iter()
+            .map(|span| IndexCursor { spans: [span.clone()].into(), fan_out: None, ..self })
+            .collect()
     }
 
     /// Hints that the caller will read up to `entries` entries, so that requests to other nodes
@@ -61,7 +126,8 @@ impl IndexCursor {
         self.expected_entries = entries;
     }
 
-    /// Returns the remaining spans in scan order, each with whether it is a single key.
+    /// Returns the remaining spans in scan order, each with whether it is a single key. If the
+    /// cursor reads all buckets, more may follow them.
     pub fn upcoming(&self) -> impl Iterator<Item = (Scan, bool)> {
         (0..self.spans.len()).map(|i| {
             let span = &self.spans[if self.reverse { self.spans.len() - 1 - i } else { i }];
@@ -71,13 +137,51 @@ impl IndexCursor {
     }
 
     pub fn is_done(&self) -> bool {
-        self.spans.is_empty()
+        self.spans.is_empty() && self.fan_out.as_ref().is_none_or(|fan_out| fan_out.merge.is_none())
     }
 
     /// Calls `row` with the key and value of the next entries until it returns false. May return
     /// earlier; use [`IndexCursor::is_done`] to detect the end. Only the visited entries and the
     /// gaps between them are recorded as read.
     pub async fn visit(
+        &mut self,
+        cx: &mut Context<'_>,
+        row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
+    ) -> Result<()> {
+        if self.fan_out.is_none() {
+            return self.visit_spans(cx, row).await;
+        }
+        Box::pin(self.visit_buckets(cx, row)).await
+    }
+
+    async fn visit_buckets(
+        &mut self,
+        cx: &mut Context<'_>,
+        row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
+    ) -> Result<()> {
+        let mut entries = 0;
+        let mut count = |key: &[u8], value: &[u8]| {
+            entries += 1;
+            row(key, value)
+        };
+        match self.fan_out.as_mut().and_then(|fan_out| fan_out.merge.as_mut()) {
+            Some(merge) if self.spans.is_empty() => {
+                merge.visit(cx, self.expected_entries, &mut count).await?
+            }
+            _ => {
+                // Without a prefetch, each bucket would cost a round trip.
+                if self.expected_entries == 0 {
+                    self.expected_entries = MAX_LOOKUP_KEYS as u32;
+                }
+                self.visit_spans(cx, &mut count).await?;
+            }
+        }
+        self.fan_out.as_mut().expect("the cursor reads all buckets").entries += entries;
+        self.divide_spans();
+        Ok(())
+    }
+
+    async fn visit_spans(
         &mut self,
         cx: &mut Context<'_>,
         row: &mut (dyn FnMut(&[u8], &[u8]) -> bool + Send),
@@ -137,6 +241,8 @@ impl IndexCursor {
     /// Removes [`IndexCursor::current_span`], because the caller reads it by other means.
     pub fn skip_current_span(&mut self) {
         self.spans.pop_front();
+        self.prefetched_spans = self.prefetched_spans.saturating_sub(1);
+        self.divide_spans();
     }
 
     /// Puts back the unread part of a span removed by [`IndexCursor::skip_current_span`].

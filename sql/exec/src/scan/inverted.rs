@@ -52,7 +52,6 @@ impl InvertedIndexScan {
         let terms = self.terms.as_mut().expect("the cursors were opened above");
         let needs_all = plan.access.search().is_some_and(|search| search.needs_all());
         let index = &plan.layout.indexes[plan.access.index];
-        let prefix = plan.layout.primary().prefix;
         while self.matches.len() < LOOKUP_ROWS {
             for term in terms.iter_mut() {
                 term.read_ahead(cx, index).await?;
@@ -76,7 +75,7 @@ impl InvertedIndexScan {
             for term in terms.iter_mut().filter(|term| term.buffered.front() == Some(&next)) {
                 term.buffered.pop_front();
             }
-            self.matches.push([&prefix, &next[..]].concat().into());
+            self.matches.push(plan.layout.key_of_row(&next));
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! secondary index and fetches each row from the primary index. Once a scan turns out to be large,
 //! it enables the prefilter and may hand the rest of its span to parallel workers.
 
+mod bucket_merge;
 pub(crate) mod decode;
 pub(crate) mod filter;
 pub(crate) mod function;
@@ -268,7 +269,10 @@ async fn start_parallel_scan(
         return Ok(None);
     }
     let workers = crate::parallel::max_workers(cx.eval);
-    let Some(rest) = cursor.current_span().filter(|_| workers > 0) else { return Ok(None) };
+    // The sample says nothing about the keys of another bucket.
+    let Some(rest) = cursor.current_span().filter(|rest| workers > 0 && rest.start[0] == first[0]) else {
+        return Ok(None);
+    };
     let sample = KeySample { first, last: rest.start.clone(), rows };
     let parallel = ParallelScan::start((cx.txn, cx.node), cx.eval, pipeline, rest, sample, workers).await?;
     if parallel.is_some() {
@@ -392,14 +396,13 @@ impl PendingLookups {
     ) -> Result<()> {
         let wanted = (wanted as usize).min(LOOKUP_ROWS);
         let index = &plan.layout.indexes[plan.access.index];
-        let prefix = plan.layout.primary().prefix;
         let keys = &mut self.keys;
         keys.clear();
         self.fetched = 0;
         let mut failure = None;
         let mut find = |key: &[u8], value: &[u8]| match index.primary_key(&key[PREFIX_LEN..], value) {
             Ok(primary_key) => {
-                keys.push([&prefix, primary_key].concat().into());
+                keys.push(plan.layout.key_of_row(primary_key));
                 keys.len() < wanted
             }
             Err(error) => {

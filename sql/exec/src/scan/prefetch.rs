@@ -123,7 +123,7 @@ impl IndexLookup {
         }
         let primary_key =
             self.layout.indexes[self.access.index].primary_key(&entry_key[PREFIX_LEN..], value).ok()?;
-        Some([&self.layout.primary().prefix, primary_key].concat().into())
+        Some(self.layout.key_of_row(primary_key))
     }
 }
 

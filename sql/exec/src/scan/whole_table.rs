@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
 use cairn_sql_catalog::TableDesc;
+use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::key;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
@@ -21,7 +22,7 @@ use crate::ExecEnv;
 
 const PARALLEL_WORKERS: usize = 1;
 
-/// Reads all rows of a table in primary key order. It reads the latest committed data instead of
+/// Reads all rows of a table in primary key order, or else bucket by bucket. It reads the latest committed data instead of
 /// the snapshot, because the same statement may just have rewritten the table.
 pub struct FullTableReader {
     decoder: Arc<BatchDecoder>,
@@ -52,16 +53,18 @@ impl FullTableReader {
     ) -> Result<FullTableReader> {
         let layout = Arc::new(TableLayout::new(table));
         let decoder = Arc::new(BatchDecoder::for_rows(table, &layout, columns));
-        let start = Bytes::copy_from_slice(&layout.primary().prefix);
-        let end = Bytes::copy_from_slice(&key::rows_end(layout.primary().id));
+        let storage = table.row_storage();
+        let Scan { start, end, .. } = storage.scan_rows();
         let pipeline = ScanPipeline { decoder: decoder.clone(), filter: ScanFilter::default() };
         let sample = KeySample { first: start.clone(), last: start.clone(), rows: 0 };
         let span = Span { start: start.clone(), end: end.clone() };
         let eval = EvalContext::constant();
         let read_ts = txn.latest_timestamp().await?;
         let saved_view = txn.begin_latest_read(read_ts, false);
-        let parallel =
-            ParallelScan::start((txn, node), &eval, pipeline, &span, sample, PARALLEL_WORKERS).await;
+        let parallel = match storage.is_bucketed {
+            true => Ok(None),
+            false => ParallelScan::start((txn, node), &eval, pipeline, &span, sample, PARALLEL_WORKERS).await,
+        };
         txn.end_latest_read(saved_view);
         let parallel = parallel?;
         let remaining = parallel.is_none().then_some(Scan { start, end, reverse: false });
@@ -77,10 +80,8 @@ impl FullTableReader {
     ) -> Result<FullTableReader> {
         let layout = Arc::new(TableLayout::new(table));
         let decoder = Arc::new(BatchDecoder::for_rows(table, &layout, columns));
-        let start = Bytes::copy_from_slice(&layout.indexes[index].prefix);
-        let end = Bytes::copy_from_slice(&key::index_end(layout.indexes[index].id));
-        let (remaining, order) =
-            (Some(Scan { start, end, reverse: false }), IndexOrderReader { layout, index, keys: Vec::new() });
+        let remaining = Some(layout.indexes[index].storage().scan_entries());
+        let order = IndexOrderReader { layout, index, keys: Vec::new() };
         Ok(FullTableReader {
             decoder,
             remaining,
@@ -116,7 +117,7 @@ impl FullTableReader {
         let loaded = if next.is_ok() { chunk.load(txn, &EvalContext::constant()).await } else { Ok(()) };
         txn.end_latest_read(saved_view);
         loaded?;
-        self.remaining = next?.map(|start| Scan { start, ..scan });
+        self.remaining = continue_scan(scan, next?);
         chunk.finish(&EvalContext::constant()).map(Some)
     }
 }
@@ -135,16 +136,14 @@ impl IndexOrderReader {
             let index = &layout.indexes[self.index];
             let mut add = |entry: &[u8], value: &[u8]| {
                 match index.primary_key(&entry[key::PREFIX_LEN..], value) {
-                    Ok(primary_key) => {
-                        keys.push(Bytes::from([&layout.primary().prefix[..], primary_key].concat()))
-                    }
+                    Ok(primary_key) => keys.push(layout.key_of_row(primary_key)),
                     Err(error) => failure = Some(error),
                 }
                 failure.is_none()
             };
             let next = txn.scan(&scan, &mut add).await?;
             failure.map_or(Ok(()), Err)?;
-            *rest = next.map(|start| Scan { start, ..scan });
+            *rest = continue_scan(scan, next);
         }
         let (filter, keys) = (ScanFilter::default(), &self.keys);
         let mut chunk = ScanChunk::new(decoder, &filter, usize::MAX);

@@ -13,7 +13,8 @@ pub(super) async fn analyze_all(reader: &mut Txn, table: &TableDesc) -> Result<V
     let mut counts = Vec::new();
     for index in &table.indexes {
         let has_all_rows = index.predicate.is_none() && !index.is_incomplete && !index.is_inverted();
-        if has_all_rows && index.columns[0].expression().is_some() {
+        // In a bucketed index, equal values are not adjacent.
+        if has_all_rows && !table.storage_of(index).is_bucketed && index.columns[0].expression().is_some() {
             counts.push((index.id, count_leading_values(reader, index.id).await?));
         }
     }

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use cairn_kv::env::Rng;
-use cairn_sql_catalog::rowenc::key;
+use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::large_value::{StoredRow, decode_inline};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::row::RowLayout;
@@ -12,7 +11,7 @@ use cairn_sql_catalog::statistics::StatsValues;
 use cairn_sql_catalog::{ColumnDesc, ColumnStats, TableDesc, TableStats};
 use cairn_sql_types::jsonb::Jsonb;
 use cairn_sql_types::{Datum, Oid, Result, Type, compare, interrupt, is_equal};
-use cairn_txn::{Scan, Txn, TxnError};
+use cairn_txn::{Txn, TxnError};
 
 /// Sampled rows per unit of the statistics target, as in PostgreSQL.
 const ROWS_PER_TARGET: usize = 300;
@@ -75,9 +74,7 @@ impl Sample {
         let visible = table.columns.iter().filter(|column| !column.hidden);
         let position = |column: &ColumnDesc| part.columns.iter().position(|own| own.name == column.name);
         let positions: Vec<usize> = visible.filter_map(position).collect();
-        let start = Bytes::copy_from_slice(&layout.primary().prefix);
-        let end = Bytes::copy_from_slice(&key::rows_end(layout.primary().id));
-        let mut rest = Some(Scan { start, end, reverse: false });
+        let mut rest = Some(part.row_storage().scan_rows());
         while let Some(scan) = rest {
             if reader.cancel_token().is_canceled() {
                 return Err(TxnError::Canceled.into());
@@ -89,7 +86,7 @@ impl Sample {
             };
             let next = reader.scan(&scan, &mut visit).await?;
             failure.map_or(Ok(()), Err)?;
-            rest = next.map(|start| Scan { start, ..scan });
+            rest = continue_scan(scan, next);
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ impl IndexReader {
     }
 
     pub fn row_key(&self, primary_key: &[u8]) -> Bytes {
-        [&self.layout.primary().prefix[..], primary_key].concat().into()
+        self.layout.key_of_row(primary_key)
     }
 
     /// Returns the ID and header of each segment, in order of ID.

@@ -31,6 +31,8 @@ pub enum AsyncOp {
     UnlockAll,
     /// Sleeps for a number of seconds, for an interval, or until a timestamp.
     Sleep,
+    /// `rebalance_table_shards`: waits until the buckets are spread evenly over the nodes.
+    Rebalance,
     /// `pg_export_snapshot`: acquires a snapshot from the leaseholder and returns its identifier.
     ExportSnapshot,
     /// `pg_blocking_pids`: asks the leaseholder which sessions block a given session.
@@ -97,6 +99,8 @@ static OTHERS: &[Builtin] = &[
     async_builtin("pg_sleep", &[Float8], Void, AsyncOp::Sleep),
     async_builtin("pg_sleep_for", &[Interval], Void, AsyncOp::Sleep),
     async_builtin("pg_sleep_until", &[TimestampTz], Void, AsyncOp::Sleep),
+    async_builtin("rebalance_table_shards", &[], Void, AsyncOp::Rebalance),
+    async_builtin("rebalance_table_shards", &[TypeKind::Regclass], Void, AsyncOp::Rebalance),
     async_builtin("pg_export_snapshot", &[], Text, AsyncOp::ExportSnapshot),
     async_builtin("pg_blocking_pids", &[Int4], Int4Array, AsyncOp::BlockingPids),
     async_builtin("pg_cancel_backend", &[Int4], Bool, AsyncOp::Signal { terminates: false }),

@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use cairn_kv::encoding;
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, extract_query_terms};
-use cairn_sql_catalog::rowenc::key;
-use cairn_sql_catalog::rowenc::layout::{TableLayout, put_term};
+use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout, put_term};
 use cairn_sql_catalog::rowenc::row::KeyColumn;
+use cairn_sql_catalog::rowenc::{DATA, key};
 use cairn_sql_expr::func::{Comparison, like_prefix};
 use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_types::neighbors::{Neighbors, is_key_compatible, local_time_bounds, neighbors};
@@ -37,6 +37,8 @@ pub struct AccessPlan {
     pub reverse: bool,
     /// Whether at most one row can match.
     pub unique: bool,
+    /// Whether the entries may be read in any order.
+    pub is_unordered: bool,
 }
 
 /// A compiled [`KeyCondition`].
@@ -61,6 +63,13 @@ pub struct Span {
     pub end: Bytes,
 }
 
+impl Span {
+    /// Returns whether this span of `index` stands for one in each bucket.
+    pub fn is_in_all_buckets(&self, index: &IndexLayout) -> bool {
+        self.start[0] == DATA && index.storage().is_bucketed
+    }
+}
+
 impl AccessPlan {
     pub fn new(access: &AccessPath) -> Result<AccessPlan> {
         if access.conditions.iter().any(|condition| condition.column_range().0 < access.prefix.len()) {
@@ -78,6 +87,7 @@ impl AccessPlan {
             may_widen: access.may_widen,
             reverse: access.reverse,
             unique: access.unique,
+            is_unordered: access.is_unordered,
         })
     }
 
@@ -106,8 +116,10 @@ impl AccessPlan {
         out: &mut Vec<u8>,
     ) -> Result<bool> {
         let index = &layout.indexes[self.index];
-        out.extend_from_slice(&index.prefix);
-        self.encode_prefix(&index.columns, eval, row, out)
+        let start = index.start_key(out);
+        let can_match = self.encode_prefix(&index.columns, eval, row, out)?;
+        index.set_bucket(&mut out[start..]);
+        Ok(can_match)
     }
 
     /// Returns the equality values for all columns of an index, converted to the column types.
@@ -168,11 +180,14 @@ impl AccessPlan {
         Ok(true)
     }
 
-    /// Evaluates the conditions and returns sorted, disjoint spans. An empty result means that
-    /// nothing can match.
+    /// Evaluates the conditions and returns disjoint spans in index order. An empty result means
+    /// that nothing can match.
+    ///
+    /// In a bucketed index, a span that is not confined to one bucket starts with [`DATA`], and
+    /// stands for its parts in all of them ([`Span::is_in_all_buckets`]).
     pub fn spans(&self, layout: &TableLayout, eval: &EvalContext, row: &[Datum]) -> Result<Vec<Span>> {
         let index = &layout.indexes[self.index];
-        let mut ranges = self.spans_with_prefix(&index.prefix, &index.columns, eval, row)?;
+        let mut ranges = self.separate_spans(&key::index_prefix(index.id), &index.columns, eval, row)?;
         // The chunks of large values follow the rows.
         if let Some((_, end)) = ranges.last_mut()
             && self.index == 0
@@ -180,11 +195,33 @@ impl AccessPlan {
         {
             *end = key::rows_end(index.id).to_vec();
         }
+        if index.storage().is_bucketed {
+            for (start, end) in &mut ranges {
+                let Some(len) = index.set_bucket(start) else { continue };
+                end[0] = start[0];
+                if *end > encoding::prefix_end(&start[..len]) {
+                    (start[0], end[0]) = (DATA, DATA);
+                }
+            }
+        }
+        spans::join_adjacent(&mut ranges);
         Ok(ranges.into_iter().map(|(start, end)| Span { start: start.into(), end: end.into() }).collect())
     }
 
     /// Like [`AccessPlan::spans`], for keys that consist of `prefix` followed by `columns`.
     pub fn spans_with_prefix(
+        &self,
+        prefix: &[u8],
+        columns: &[KeyColumn],
+        eval: &EvalContext,
+        row: &[Datum],
+    ) -> Result<KeyRanges> {
+        let mut ranges = self.separate_spans(prefix, columns, eval, row)?;
+        spans::join_adjacent(&mut ranges);
+        Ok(ranges)
+    }
+
+    fn separate_spans(
         &self,
         prefix: &[u8],
         columns: &[KeyColumn],

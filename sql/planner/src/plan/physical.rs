@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
+use cairn_sql_catalog::rowenc::bucket::BucketRule;
 use cairn_sql_catalog::rowenc::inverted::SearchStrategy;
 use cairn_sql_expr::func::Comparison;
 use cairn_sql_expr::{ResolvedRoutine, Scalar};
@@ -47,9 +48,21 @@ pub struct AccessPath {
     pub reverse: bool,
     /// At most one row can match (all columns of a unique index are fixed).
     pub unique: bool,
+    /// The rows may come in any order, so the buckets of a distributed table need no merge.
+    pub is_unordered: bool,
 }
 
 impl AccessPath {
+    /// Returns whether the equality prefix leaves the bucket of a distributed table open.
+    pub fn spans_buckets(&self, table: &TableDesc) -> bool {
+        match table.bucket_rule(&table.indexes[self.index]) {
+            None => false,
+            Some(BucketRule::Element(position)) => self.prefix.len() <= position,
+            Some(BucketRule::RowId) => self.prefix.is_empty(),
+            Some(BucketRule::Row) => true,
+        }
+    }
+
     /// Returns the vector to search for, if this is a scan of a vector index.
     pub fn nearest_to(&self) -> Option<&Scalar> {
         match self.conditions.as_slice() {

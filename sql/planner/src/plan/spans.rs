@@ -156,6 +156,17 @@ fn intersection(a: &KeyRanges, b: &KeyRanges) -> KeyRanges {
     out
 }
 
+/// Joins sorted spans where one ends at the start of the next.
+pub fn join_adjacent(spans: &mut KeyRanges) {
+    spans.dedup_by(|(start, end), (_, last)| {
+        let is_adjacent = start == last;
+        if is_adjacent {
+            std::mem::swap(last, end);
+        }
+        is_adjacent
+    });
+}
+
 /// Returns true if the interval contains exactly one key element.
 fn is_single_value(start: &[u8], end: &[u8]) -> bool {
     let mut rest = start;
@@ -164,7 +175,7 @@ fn is_single_value(start: &[u8], end: &[u8]) -> bool {
 
 /// Appends to `out` the spans that satisfy `condition`. `base` is the key prefix before `column`.
 /// Once `out` has `max_spans` spans, later columns are ignored, so further spans may contain
-/// non-matching keys.
+/// non-matching keys. Adjacent spans stay separate, because they may be in different buckets.
 pub fn build_spans(
     condition: &RangeCondition,
     column: usize,
@@ -173,14 +184,10 @@ pub fn build_spans(
     out: &mut KeyRanges,
 ) {
     let key = |element: &[u8]| [base, element].concat();
-    let push = |out: &mut KeyRanges, start: Vec<u8>, end: Vec<u8>| match out.last_mut() {
-        Some((_, last)) if *last == start => *last = end,
-        _ => out.push((start, end)),
-    };
     if let RangeCondition::Column(n, values) = condition
         && *n == column
     {
-        values.iter().for_each(|(start, end)| push(out, key(start), key(end)));
+        out.extend(values.iter().map(|(start, end)| (key(start), key(end))));
         return;
     }
     if let RangeCondition::Any(items) = condition {
@@ -190,7 +197,7 @@ pub fn build_spans(
         for item in items {
             build_spans(item, column, base, max_spans, &mut disjunct_spans);
         }
-        union(disjunct_spans).into_iter().for_each(|(start, end)| push(out, start, end));
+        out.extend(union(disjunct_spans));
         return;
     }
     let mut boundaries = vec![Vec::new(), vec![ELEMENT_UPPER_BOUND]];
@@ -205,7 +212,7 @@ pub fn build_spans(
                 build_spans(&rest, column + 1, &key(start), max_spans, out);
             }
             ResidualCondition::Remaining(_) | ResidualCondition::AlwaysTrue => {
-                push(out, key(start), key(end))
+                out.push((key(start), key(end)));
             }
         }
     }

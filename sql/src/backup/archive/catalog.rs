@@ -141,9 +141,9 @@ impl CatalogTracker {
         let mut snapshot = Snapshot::empty(&self.node, ts.0);
         for object in &new {
             change.written.descriptors.push(codec::encode(object)?.into());
-            for (index, has_rows) in indexes_of(object) {
+            for (index, exported) in indexes_of(object) {
                 if !removed.contains(&index) {
-                    snapshot.indexes.insert(index, has_rows);
+                    snapshot.indexes.insert(index, exported);
                 }
                 self.indexes.insert(index);
             }

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::backup::snapshot::segment_key;
 use bytes::Bytes;
 use cairn_kv::Timestamp;
+use cairn_kv::changes::Change;
 use cairn_kv::changes::ChangeQuery;
+use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
 use cairn_sql_catalog::rowenc::key::index_prefix;
 use cairn_sql_catalog::rowenc::large_object::storage_index_id;
 use cairn_sql_types::Oid;
@@ -74,8 +77,8 @@ impl Exporter {
     async fn export_changes(&self, interval: &Interval) -> Result<Vec<ChangeFile>> {
         let Interval { after, upto, .. } = *interval;
         // The large objects of the initial databases are the first user data.
-        let [start, end] =
-            [storage_index_id(0), Oid::MAX].map(|index| Bytes::copy_from_slice(&index_prefix(index)));
+        let start = Bytes::copy_from_slice(&index_prefix(storage_index_id(0)));
+        let end = Bytes::from_static(&[BUCKET_BYTES.end]);
         let query = ChangeQuery { start, end, after, upto, ..ChangeQuery::default() };
         let mut reader = self.db.read_changes(query);
         let (mut pipeline, mut files) = (Pipeline::new(&self.repository.runtime), Vec::new());
@@ -106,26 +109,31 @@ impl Exporter {
 }
 
 impl Interval {
+    /// Adds changes to a file. Each key is written as its index's plain prefix followed by its
+    /// [`segment_key`], so that a restore finds all keys of a bucketed index in one span.
     fn add_page(&self, mut page: &[u8], file: &mut ChangeFile, changes: &mut Vec<u8>) -> Result<()> {
-        let mut last_key = None;
+        let (mut key, mut first, mut last) = (Vec::new(), file.first_key.to_vec(), file.last_key.to_vec());
         changes.reserve(page.len());
         while let Some((index, change)) = take_change(&mut page)? {
             if self.indexes.get(&index).is_none_or(|since| change.ts <= *since) {
                 continue;
             }
-            if changes.is_empty() {
-                file.first_key = Bytes::copy_from_slice(change.key);
+            key.clear();
+            key.extend_from_slice(&index_prefix(index));
+            key.extend_from_slice(&segment_key(change.key));
+            if changes.is_empty() || key < first {
+                first.clone_from(&key);
             }
-            if file.indexes.last() != Some(&index) {
-                file.indexes.push(index);
+            if key > last {
+                last.clone_from(&key);
             }
-            change.encode(changes);
-            last_key = Some(change.key);
+            if let Err(position) = file.indexes.binary_search(&index) {
+                file.indexes.insert(position, index);
+            }
+            Change { key: &key, ..change }.encode(changes);
             file.count += 1;
         }
-        if let Some(key) = last_key {
-            file.last_key = Bytes::copy_from_slice(key);
-        }
+        (file.first_key, file.last_key) = (first.into(), last.into());
         Ok(())
     }
 }

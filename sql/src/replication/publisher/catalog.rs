@@ -88,6 +88,12 @@ impl<'a> CatalogHistory<'a> {
         groups
     }
 
+    /// Returns whether a published index is bucketed.
+    pub fn is_bucketed(&self, index: Oid) -> bool {
+        let mut tables = self.tables[&index].iter().filter_map(|(_, table)| table.as_ref());
+        tables.any(|table| table.layout.primary().storage().is_bucketed)
+    }
+
     /// Returns the table that publishes a change of `index` at `ts`.
     pub fn table_at(&self, index: Oid, ts: Timestamp) -> Option<&Arc<PublishedTable>> {
         version_at(self.tables.get(&index)?, ts)?.as_ref()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_kv::changes::ChangeQuery;
 use cairn_kv::{Timestamp, boxed};
-use cairn_sql_catalog::rowenc::key::{index_prefix, rows_end};
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::large_value::is_chunk_key;
 use cairn_sql_types::Oid;
 use cairn_txn::unless_canceled;
@@ -47,7 +47,12 @@ async fn decode(cx: &StreamContext, mut after: Timestamp, mut writer: Transactio
         // A new index has its own query. The feed lacks its loaded rows, so the old values must be
         // read at the commit that published them.
         for (start, indexes) in history.indexes_by_start() {
-            for span in split_at_gaps(&indexes) {
+            let (bucketed, plain): (Vec<Oid>, Vec<Oid>) =
+                indexes.iter().partition(|index| history.is_bucketed(**index));
+            // One query covers all buckets.
+            for span in
+                split_at_gaps(&plain).into_iter().chain([&bucketed[..]]).filter(|span| !span.is_empty())
+            {
                 read_rows(cx, &history, span, (start, upto), &mut changes).await?;
             }
         }
@@ -92,8 +97,8 @@ async fn read_rows(
     (after, upto): (Timestamp, Timestamp),
     changes: &mut ChangeSet<'_>,
 ) -> Result<()> {
-    let start = Bytes::copy_from_slice(&index_prefix(indexes[0]));
-    let end = Bytes::copy_from_slice(&rows_end(indexes[indexes.len() - 1]));
+    let bounds = |id: Oid| IndexStorage { id, is_bucketed: history.is_bucketed(id) }.bounds();
+    let ((start, _), (_, end)) = (bounds(indexes[0]), bounds(indexes[indexes.len() - 1]));
     let query = ChangeQuery { start, end, after, upto, with_old_values: true, ..ChangeQuery::default() };
     let mut reader = cx.node.db().read_changes(query);
     // Each change is followed by the version that it replaced, possibly on the next page.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_kv::Timestamp;
-use cairn_sql_catalog::rowenc::key::{index_prefix, rows_end};
+use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::row::RowLayout;
 use cairn_sql_catalog::{ReplicaIdentity, TableDesc};
 use cairn_sql_types::{Datum, TextContext, parse_text, text_of};
@@ -191,10 +191,7 @@ struct RowScan {
 
 impl RowScan {
     fn new(table: &TableDesc, ts: Timestamp) -> RowScan {
-        let index = table.indexes[0].id;
-        let (start, end) =
-            (Bytes::copy_from_slice(&index_prefix(index)), Bytes::copy_from_slice(&rows_end(index)));
-        RowScan { ts, remaining: Some(Scan { start, end, reverse: false }), page: Default::default() }
+        RowScan { ts, remaining: Some(table.row_storage().scan_rows()), page: Default::default() }
     }
 
     async fn next(&mut self, cx: &StreamContext) -> Result<Option<(Bytes, Bytes)>> {
@@ -217,7 +214,7 @@ impl RowScan {
                 Ok((rows, first_omitted.or(next)))
             };
             let (rows, next) = unless_canceled(&cx.stop, retry_conflicts(&cx.node, read)).await??;
-            (self.page, self.remaining) = (rows.into_iter(), next.map(|start| Scan { start, ..scan }));
+            (self.page, self.remaining) = (rows.into_iter(), continue_scan(scan, next));
         }
         Ok(self.page.next())
     }

@@ -4,15 +4,15 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_sql_catalog::activity::{Activity, TableKey};
-use cairn_sql_catalog::rowenc::{key, object_lock};
+use cairn_sql_catalog::rowenc::bucket::continue_scan;
+use cairn_sql_catalog::rowenc::object_lock;
 use cairn_sql_catalog::{Descriptor, TableDesc, TableStats, store};
 use cairn_sql_ddl::{TempRelations, column_position};
 use cairn_sql_exec::statistics::sample::Sample;
 use cairn_sql_parser::ast::Ident;
 use cairn_sql_types::Oid;
-use cairn_txn::{Isolation, LockStrength, Scan, Txn, TxnOptions};
+use cairn_txn::{Isolation, LockStrength, Txn, TxnOptions};
 use parking_lot::Mutex;
 
 use super::context::CommandContext;
@@ -197,10 +197,7 @@ async fn sample_table(cx: &mut CommandContext<'_>, table: &Arc<TableDesc>) -> Re
 }
 
 async fn count_rows(txn: &mut Txn, table: &TableDesc) -> Result<u64> {
-    let primary = table.indexes[0].id;
-    let start = Bytes::copy_from_slice(&key::index_prefix(primary));
-    let end = Bytes::copy_from_slice(&key::rows_end(primary));
-    let (mut rest, mut rows) = (Some(Scan { start, end, reverse: false }), 0_u64);
+    let (mut rest, mut rows) = (Some(table.row_storage().scan_rows()), 0_u64);
     txn.begin_statement().await?;
     while let Some(scan) = rest {
         let mut count = |_: &[u8], _: &[u8]| {
@@ -208,7 +205,7 @@ async fn count_rows(txn: &mut Txn, table: &TableDesc) -> Result<u64> {
             true
         };
         let next = txn.scan(&scan, &mut count).await?;
-        rest = next.map(|start| Scan { start, ..scan });
+        rest = continue_scan(scan, next);
     }
     Ok(rows)
 }

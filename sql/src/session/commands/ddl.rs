@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::descriptor::distribution::DISTRIBUTION_COLUMN;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{CatalogReader, DescriptorKind, TriggerDesc};
 use cairn_sql_ddl::{Ddl, SchemaChanges};
@@ -456,6 +457,13 @@ fn ddl_lock_strength(utility: &Utility) -> LockStrength {
     let of_action = |action: &AlterAction| match action {
         AlterAction::AddConstraint(Constraint::ForeignKey(_)) | AlterAction::SetTriggerState(_) => {
             LockStrength::ShareRowExclusive
+        }
+        // These rewrite the table.
+        AlterAction::SetOptions(options) if options.iter().any(|(name, _)| name == DISTRIBUTION_COLUMN) => {
+            LockStrength::SchemaChange
+        }
+        AlterAction::ResetOptions(names) if names.iter().any(|name| name == DISTRIBUTION_COLUMN) => {
+            LockStrength::SchemaChange
         }
         AlterAction::ValidateConstraint(_)
         | AlterAction::SetColumnStorage { storage: ColumnStorage::Statistics(_), .. }

@@ -70,7 +70,9 @@ pub(crate) async fn fill_table(
         let mut row_id = session.node.new_row_ids(batch.len() as u64).await?;
         for i in 0..batch.len() {
             let mut row = batch.row(i);
-            row.extend(writer.row_id_column.map(|_| Datum::Int8(row_id as i64)));
+            let hidden =
+                writer.row_id_column.map(|_| writer.layout.new_row_id(row_id, |column| row[column].clone()));
+            row.extend(hidden.map(Datum::Int8));
             row_id += 1;
             count += 1;
             bulk.add(&writer, &mut state, &row, &eval, count)?;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_sql_catalog::activity::Activity;
-use cairn_sql_catalog::rowenc::{key, object_lock};
-use cairn_sql_catalog::{CatalogReader, IndexDesc, TableDesc};
+use cairn_sql_catalog::rowenc::object_lock;
+use cairn_sql_catalog::{CatalogReader, TableDesc};
 use cairn_sql_ddl::garbage;
 use cairn_sql_exec::vector_index::maintenance::{MergeOptions, maintain};
 use cairn_sql_parser::ast::{Analyze, Ident, Vacuum, VacuumRelation};
@@ -177,11 +177,7 @@ async fn vacuum_table(
     if opts.verbose {
         report_verbose(cx, "vacuuming", &table, sink);
     }
-    let span = |index: &IndexDesc| {
-        let (start, end) = (key::index_prefix(index.id), key::index_end(index.id));
-        (Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end))
-    };
-    let spans: Vec<_> = table.indexes.iter().map(span).collect();
+    let spans: Vec<_> = table.index_storage().flat_map(|index| index.spans()).collect();
     cx.node().db().vacuum(&spans, cx.cancel()).await?;
     // Dropped indexes are not part of the table, but may be due for removal now.
     cx.node().wake_collector();

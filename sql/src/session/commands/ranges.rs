@@ -13,6 +13,7 @@ use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::descriptor::policy::RlsStatus;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::permission_denied;
+use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::rowenc::{key, object_lock, size};
 use cairn_sql_catalog::{IndexColumn, TableDesc, oids};
@@ -61,8 +62,8 @@ fn split_reason(boundary: SplitReason) -> &'static str {
 /// shard, as new ones are. If it has keys that could collide with existing ones (`has_keys`), this
 /// node must hold those leases.
 pub(crate) fn can_bulk_load(db: &Db, table: &TableDesc, has_keys: bool) -> bool {
-    table.indexes.iter().all(|index| {
-        let (start, end) = (key::index_prefix(index.id), key::index_end(index.id));
+    table.index_storage().all(|index| {
+        let (start, end) = index.bounds();
         db.has_lease_of(&start, &end) || !has_keys && db.is_in_one_shard(&start, &end)
     })
 }
@@ -74,10 +75,9 @@ pub(crate) fn may_span_shards(db: &Db, executable: &Executable) -> bool {
         return false;
     }
     let mut shard_id = None;
-    for index in executable.tables.iter().flat_map(|table| &table.indexes) {
-        for range in
-            range_cache.covering(&key::index_prefix(index.id), &key::index_end(index.id)).unwrap_or_default()
-        {
+    for index in executable.tables.iter().flat_map(|table| table.index_storage()) {
+        let (start, end) = index.bounds();
+        for range in range_cache.covering(&start, &end).unwrap_or_default() {
             if *shard_id.get_or_insert(range.shard) != range.shard {
                 return true;
             }
@@ -165,6 +165,10 @@ pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Re
     }
     let layout = TableLayout::new(&table);
     let index = &layout.indexes[position];
+    if index.storage().is_bucketed {
+        return Err(SqlError::unsupported(format!("{clause} in a distributed table"))
+            .detail("Its buckets are divided among shards automatically."));
+    }
     let elements = &table.indexes[position].columns;
     let mut keys = Vec::with_capacity(split.rows.len());
     for row in &split.rows {
@@ -177,7 +181,7 @@ pub(crate) async fn split_at(cx: &mut CommandContext<'_>, split: &SplitAt) -> Re
         let types: Vec<Type> = elements.iter().take(row.len()).map(|column| column.ty(&table)).collect();
         let name = Ident { name: split.target.name.name.clone(), position: 0 };
         let values = cx.evaluate_arguments(&Execute { name, args: row.clone() }, &types).await?;
-        let mut key = index.prefix.to_vec();
+        let mut key = key::index_prefix(index.id).to_vec();
         for (value, column) in values.iter().zip(columns) {
             key::put_datum(&mut key, value, column.kind, column.descending, column.nulls_first);
         }
@@ -328,8 +332,8 @@ fn send_ranges(
         let hint = "Query cairn_internal.ranges to list the ranges of the store.";
         return Err(SqlError::unsupported("SHOW RANGES on a stopped node").hint(hint));
     }
-    let id = table.indexes[position].id;
-    let (first, index_end) = (key::index_prefix(id), key::index_end(id));
+    let storage = table.storage_of(&table.indexes[position]);
+    let (first, index_end) = storage.bounds();
     let objects = StoreObjects::from_catalog(&cx.view().catalog);
     let store = cx.node().db().store();
     let ranges = store.cached_ranges();
@@ -340,6 +344,9 @@ fn send_ranges(
     let bound = |key: &[u8]| {
         if key <= &first[..] || key >= &index_end[..] {
             Datum::Null
+        } else if storage.is_bucketed {
+            // A bound within a bucket may be a key of another table.
+            Datum::text(format!("bucket {}", key[0] - BUCKET_BYTES.start))
         } else if shows_keys {
             Datum::text(objects.describe_key(key).key)
         } else {
@@ -352,8 +359,16 @@ fn send_ranges(
         }
         let holder = store.leaseholder_hint(range.shard);
         // Like the bounds, the size covers only the requested table or index.
-        let end = if range.end.is_empty() { &index_end[..] } else { (&range.end[..]).min(&index_end[..]) };
-        let bytes = size::span_size(cx.node().db(), (&range.start[..]).max(&first[..]), end);
+        let parts = storage.spans().map(|(start, end)| {
+            (
+                start.max(range.start.clone()),
+                if range.end.is_empty() { end } else { end.min(range.end.clone()) },
+            )
+        });
+        let sizes = parts
+            .filter(|(start, end)| start < end)
+            .map(|(start, end)| size::span_size(cx.node().db(), &start, &end));
+        let bytes: cairn_kv::Result<u64> = sizes.sum();
         let bytes = bytes.map_err(cairn_txn::TxnError::from)?;
         let stores: Vec<String> = range.members().keys().map(NodeId::to_string).collect();
         let row = [

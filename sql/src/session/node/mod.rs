@@ -13,6 +13,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use cairn_kv::env::NodeId;
 use cairn_kv::{Timestamp, boxed};
 use cairn_sql_catalog::rowenc::key::{index_end, index_prefix};
 use cairn_sql_catalog::rowenc::{OBJECT_LOCK, ids};
@@ -45,6 +46,8 @@ pub struct SqlNode {
     pub statement_stats: StatementStats,
     /// Set if the node serves a stopped store read-only: the notice that sessions send at startup.
     offline_notice: Option<SqlError>,
+    /// Looks up the address at which a node accepts SQL connections, as `HOST:PORT`.
+    pub sql_address: OnceLock<Box<dyn Fn(NodeId) -> Option<String> + Send + Sync>>,
     /// Callback that reloads the configuration.
     reload: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The connection limit, if the server enforces one.
@@ -148,6 +151,7 @@ impl SqlNode {
             metrics: SqlMetrics::default(),
             statement_stats: StatementStats::default(),
             offline_notice,
+            sql_address: OnceLock::new(),
             reload: OnceLock::new(),
             max_connections: OnceLock::new(),
             reserved_connections: OnceLock::new(),
@@ -191,6 +195,13 @@ impl SqlNode {
     /// Returns the key span whose commits the leaseholder counts for the catalog version check.
     pub fn catalog_span() -> (Bytes, Bytes) {
         store::cached_span()
+    }
+
+    /// Returns the SQL address of the leaseholder of `key`, according to the range cache.
+    pub(crate) fn leaseholder_address(&self, key: &[u8]) -> Option<String> {
+        let store = self.db().store();
+        let node = store.leaseholder_hint(store.cached_ranges().find(key)?.shard)?;
+        self.sql_address.get()?(node)
     }
 
     /// Returns the first lock table key used for object locks.

@@ -148,7 +148,16 @@ impl FootprintPlan {
     pub fn evaluate(&self, eval: &EvalContext) -> Footprint<'_> {
         let bounds =
             self.keyed.iter().filter_map(|(layout, access, whole)| match access.spans(layout, eval, &[]) {
-                Ok(spans) => Some((spans.first()?.start.clone(), spans.last()?.end.clone())),
+                Ok(spans)
+                    if spans.iter().any(|span| span.is_in_all_buckets(&layout.indexes[access.index])) =>
+                {
+                    Some(whole.clone())
+                }
+                // Buckets are not in index order.
+                Ok(spans) => {
+                    let start = spans.iter().map(|span| &span.start).min()?;
+                    Some((start.clone(), spans.iter().map(|span| &span.end).max()?.clone()))
+                }
                 // The executor reports the error if it gets there.
                 Err(_) => Some(whole.clone()),
             });
@@ -221,12 +230,19 @@ fn has_part(ranges: &Ranges, shard: ShardId, (start, end): &Span) -> bool {
 }
 
 fn index_span(table: &TableDesc, position: usize) -> Span {
-    let id = table.indexes[position].id;
-    (Bytes::copy_from_slice(&key::index_prefix(id)), Bytes::copy_from_slice(&key::index_end(id)))
+    table.storage_of(&table.indexes[position]).bounds()
 }
 
 fn prefix_access(index: usize, prefix: Vec<Scalar>) -> AccessPath {
-    AccessPath { index, prefix, conditions: Vec::new(), may_widen: true, reverse: false, unique: false }
+    AccessPath {
+        index,
+        prefix,
+        conditions: Vec::new(),
+        may_widen: true,
+        reverse: false,
+        unique: false,
+        is_unordered: true,
+    }
 }
 
 /// Replaces the columns in a chain of casts with their values in `row`.

@@ -12,11 +12,10 @@ use cairn_sql_catalog::descriptor::policy::RlsStatus;
 use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::role::Role;
+use cairn_sql_catalog::rowenc::bucket::index_of;
 use cairn_sql_catalog::rowenc::key::{PREFIX_LEN, take_datum};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_catalog::rowenc::{
-    ADVISORY_LOCK, DATA, EXISTENCE_LOCK, NAME_LOCK, NOTIFY_LOCK, OBJECT_LOCK, ids,
-};
+use cairn_sql_catalog::rowenc::{ADVISORY_LOCK, EXISTENCE_LOCK, NAME_LOCK, NOTIFY_LOCK, OBJECT_LOCK, ids};
 use cairn_sql_catalog::{Catalog, IndexColumn, TableDesc};
 use cairn_sql_parser::parse;
 use cairn_sql_types::error::Conflict;
@@ -140,9 +139,7 @@ impl KeyDescriber {
     /// read them.
     fn describe_row(&self, key: &[u8]) -> Option<(Arc<TableDesc>, Option<String>)> {
         let KeyDescriber { catalog, text, current } = self;
-        let (prefix, rest) = key.split_first_chunk::<PREFIX_LEN>()?;
-        let [DATA, id @ ..] = *prefix else { return None };
-        let index = Oid::from_be_bytes(id);
+        let (index, rest) = (index_of(key)?, &key[PREFIX_LEN..]);
         let locate = |table: &Arc<TableDesc>| {
             table.indexes.iter().position(|own| own.id == index).map(|position| (table.clone(), position))
         };

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cairn_kv::encoding::{prefix_end, skip, take_i64};
 use cairn_kv::engine::Engine;
 use cairn_kv::{mvcc, version};
+use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, with_first_byte};
 use cairn_sql_catalog::rowenc::large_value::{StoredRow, decode_chunk};
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout};
 use cairn_sql_catalog::rowenc::row::KeyColumn;
@@ -205,7 +206,7 @@ impl StoreObjects {
                 None => {
                     let table =
                         SYSTEM.iter().find(|(system, _)| *system == id).map(|(_, name)| (*name).to_owned());
-                    let key = key::describe_key(key);
+                    let key = key::describe_key(&with_first_byte(key, DATA));
                     let columns = key.splitn(4, '/').nth(3).unwrap_or_default().to_owned();
                     KeyDescription {
                         table: Some(table.unwrap_or_else(|| id.to_string())),
@@ -225,8 +226,17 @@ impl StoreObjects {
 
     /// Formats a range bound: `accounts/7` in a primary index, and `accounts@by_owner/smith` in a
     /// secondary one. The start of an index has no column values. A bound between two indexes is
-    /// `after accounts@by_owner`.
+    /// `after accounts@by_owner`. A bound within the buckets starts with `bucket 5`.
     pub fn format_bound(&self, key: &[u8]) -> String {
+        if let Some(first) =
+            key.first().filter(|first| (BUCKET_BYTES.start..=BUCKET_BYTES.end).contains(first))
+        {
+            let bucket = format!("bucket {}", first - BUCKET_BYTES.start);
+            return match key.len() {
+                1 => bucket,
+                _ => format!("{bucket} {}", self.format_bound(&with_first_byte(key, DATA))),
+            };
+        }
         if let Some((DATA, id, rest)) = split(key)
             && let Some((found, index)) = self.indexes.range(..=id).next_back()
         {
@@ -259,7 +269,7 @@ impl StoreObjects {
     pub fn spans(&self, filters: &ColumnFilters) -> Vec<(Bytes, Bytes)> {
         let (table, index) = (filters.text("table_name"), filters.text("index_name"));
         if table.is_none() && index.is_none() {
-            return vec![(Bytes::from_static(&[DATA]), prefix_end(&[DATA]).into())];
+            return vec![(Bytes::from_static(&[DATA]), Bytes::from_static(&[BUCKET_BYTES.end]))];
         }
         let system = SYSTEM.iter().filter(|(_, name)| table == Some(*name) && index.is_none());
         let mut spans: Vec<(Bytes, Bytes)> = system.map(|(id, _)| span(&key::index_prefix(*id))).collect();
@@ -269,9 +279,11 @@ impl StoreObjects {
                 && index.is_none_or(|name| found.table.indexes[found.position].name == name);
             if fits {
                 let key = filters.text("key").and_then(|key| found.prefix_of(key, &self.context));
-                spans.push(span(key.as_deref().unwrap_or(&layout.prefix)));
+                let key = key.unwrap_or_else(|| key::index_prefix(layout.id).to_vec());
+                spans.extend(layout.storage().first_bytes().map(|first| span(&with_first_byte(&key, first))));
             }
         }
+        spans.sort_unstable();
         spans
     }
 
@@ -377,7 +389,7 @@ impl StoreIndex {
         if values.len() != columns.len() {
             return None;
         }
-        let mut prefix = self.index().prefix.to_vec();
+        let mut prefix = key::index_prefix(self.index().id).to_vec();
         for (column, value) in columns.iter().zip(values) {
             let value = match value {
                 Some(text) => parse_text(&text, self.type_of(column), context).ok()?,
@@ -399,6 +411,7 @@ fn describe_chunk(mut rest: &[u8]) -> Option<String> {
 fn split(key: &[u8]) -> Option<(u8, Oid, &[u8])> {
     let (&space, rest) = key.split_first()?;
     let (id, rest) = rest.split_first_chunk()?;
+    let space = if BUCKET_BYTES.contains(&space) { DATA } else { space };
     matches!(space, DATA | OBJECT_LOCK | NAME_LOCK).then_some((space, u32::from_be_bytes(*id), rest))
 }
 

@@ -121,15 +121,15 @@ fn storage_size(
     with_data: bool,
     with_indexes: bool,
 ) -> Option<i64> {
-    let size = |index: u32| source.index_size(index).unwrap_or(0) as i64;
+    let size = |index| source.index_size(index).unwrap_or(0) as i64;
     Some(match relation {
         Relation::Table(t) => {
-            let primary = if with_data { size(t.indexes[0].id) } else { 0 };
-            primary + if with_indexes { t.indexes.iter().skip(1).map(|i| size(i.id)).sum() } else { 0 }
+            let primary = if with_data { size(t.row_storage()) } else { 0 };
+            primary + if with_indexes { t.index_storage().skip(1).map(size).sum() } else { 0 }
         }
         Relation::Index(t, at) => {
             // The primary index stores the table's rows, so its size is reported for the table.
-            if *at == 0 || !with_data { 0 } else { size(t.indexes[*at].id) }
+            if *at == 0 || !with_data { 0 } else { size(t.storage_of(&t.indexes[*at])) }
         }
         _ => 0,
     })
@@ -149,8 +149,8 @@ const PG_GLOBAL: u32 = 1664;
 /// Returns the total size of all tables and indexes of a database, in bytes.
 fn size_of_tables(source: &dyn CatalogSource, database: u32) -> i64 {
     let tables = source.relations_in(database);
-    let indexes = tables.iter().flat_map(|t| &t.indexes);
-    indexes.map(|i| source.index_size(i.id).unwrap_or(0) as i64).sum()
+    let indexes = tables.iter().flat_map(|t| t.index_storage());
+    indexes.map(|index| source.index_size(index).unwrap_or(0) as i64).sum()
 }
 
 /// `pg_database_size`. Returns NULL if no database has this OID.

@@ -1,6 +1,7 @@
 //! Built-in functions that read the catalog or the state of the session.
 
 mod catalog;
+mod citus;
 mod collation;
 mod index_property;
 mod information_schema;
@@ -15,6 +16,7 @@ use cairn_sql_expr::func::RoutineList;
 pub(crate) static ROUTINES: &[RoutineList] = &[
     RoutineList::Scalar(session::LISTS),
     RoutineList::Scalar(catalog::LISTS),
+    RoutineList::Scalar(citus::LISTS),
     RoutineList::Scalar(collation::LISTS),
     RoutineList::Scalar(privileges::LISTS),
     RoutineList::Scalar(replication::LISTS),

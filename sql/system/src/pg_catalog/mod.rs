@@ -1,6 +1,7 @@
 //! The tables and views of `pg_catalog` (PostgreSQL manual, "System Catalogs" and "System Views"),
 //! one file for each.
 
+pub(crate) mod citus;
 pub(crate) mod pg_aggregate;
 pub(crate) mod pg_am;
 pub(crate) mod pg_attrdef;

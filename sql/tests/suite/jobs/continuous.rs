@@ -49,6 +49,8 @@ fn every_statement_can_be_restored() {
         "TRUNCATE t; INSERT INTO t (v) SELECT generate_series(1, 5000); DELETE FROM t WHERE v % 100 = 0",
         "UPDATE t SET v = -v; CREATE TEMP TABLE scratch AS SELECT 1",
         "DELETE FROM t WHERE v < -20; ALTER TABLE t ALTER v TYPE bigint, ADD w text DEFAULT 'w'",
+        "SELECT create_distributed_table('t', 'id'); INSERT INTO t (v) SELECT generate_series(1, 3000)",
+        "UPDATE t SET v = v + 1, w = repeat('x', 400); DELETE FROM t WHERE v % 3 = 0",
         "ALTER SEQUENCE t_id_seq RESTART 90000; INSERT INTO t (v) VALUES (4)",
         "DROP TABLE t; CREATE TABLE t (id serial, v int); INSERT INTO t (v) VALUES (1), (2)",
     ];

@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
+use crate::rowenc::bucket::IndexStorage;
 use cairn_kv::boxed;
-use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, memory};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState, memory};
 use cairn_txn::{Scan, Txn, TxnError};
 
 use super::{CHUNK_BYTES, LZ4, Reference, StoredRow, UNCOMPRESSED};
-use crate::rowenc::key::{PREFIX_LEN, index_end, rows_end};
+use crate::rowenc::key::PREFIX_LEN;
 use crate::rowenc::row::RowLayout;
 use crate::rowenc::value::decode_datum;
 
@@ -134,17 +134,21 @@ async fn read_chunks(txn: &mut Txn, values: &[(&[u8], Reference)]) -> Result<Vec
 
 /// Returns whether any row of a primary index has an out-of-line value.
 #[boxed]
-pub async fn has_chunks(txn: &mut Txn, index: Oid) -> Result<bool> {
-    let (mut next, mut found) = (Some(Bytes::copy_from_slice(&rows_end(index))), false);
-    while let Some(start) = next.filter(|_| !found) {
-        let scan = Scan { start, end: Bytes::copy_from_slice(&index_end(index)), reverse: false };
-        let mut stop = |_: &[u8], _: &[u8]| {
-            found = true;
-            false
-        };
-        next = txn.scan(&scan, &mut stop).await?;
+pub async fn has_chunks(txn: &mut Txn, index: IndexStorage) -> Result<bool> {
+    for (start, end) in index.chunk_spans() {
+        let (mut next, mut found) = (Some(start), false);
+        while let Some(start) = next {
+            let mut stop = |_: &[u8], _: &[u8]| {
+                found = true;
+                false
+            };
+            next = txn.scan(&Scan { start, end: end.clone(), reverse: false }, &mut stop).await?;
+            if found {
+                return Ok(true);
+            }
+        }
     }
-    Ok(found)
+    Ok(false)
 }
 
 /// Returns the part of a value that a stored chunk holds, or `None` if the chunk is malformed.

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use cairn_kv::boxed;
 use cairn_sql_catalog::ReferentialAction::{Cascade, NoAction};
+use cairn_sql_catalog::rowenc::bucket::with_first_byte;
 use cairn_sql_catalog::rowenc::key::rows_end;
 use cairn_sql_catalog::rowenc::large_value::has_references;
 use cairn_sql_types::{Datum, Result};
@@ -128,7 +129,7 @@ async fn read_following_rows(
     let primary = writer.layout.primary();
     let scan = Scan {
         start: removed.key.clone(),
-        end: Bytes::copy_from_slice(&rows_end(primary.id)),
+        end: with_first_byte(&rows_end(primary.id), removed.key[0]),
         reverse: false,
     };
     let now = cx.txn.latest_timestamp().await?;

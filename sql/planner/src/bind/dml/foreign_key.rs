@@ -286,6 +286,7 @@ impl Binder<'_> {
             may_widen: false,
             reverse: false,
             unique: true,
+            is_unordered: true,
         };
         let tree = if parent.is_partitioned() { self.load_inheritance_tree(&parent)? } else { None };
         Ok(OutgoingForeignKey { key: key.clone(), parent, access, tree })

@@ -9,6 +9,7 @@ pub(crate) mod index_union;
 
 use std::sync::Arc;
 
+use cairn_sql_catalog::rowenc::bucket::BUCKETS;
 use cairn_sql_catalog::{IndexColumn, IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Comparison;
@@ -179,6 +180,7 @@ pub fn match_index(
             may_widen: false,
             reverse: false,
             unique: false,
+            is_unordered: true,
         };
         return Some(IndexMatch {
             access,
@@ -196,6 +198,7 @@ pub fn match_index(
         may_widen: false,
         reverse: false,
         unique: false,
+        is_unordered: true,
     };
     let mut equalities = Vec::new();
     for n in 0..desc.columns.len() {
@@ -323,6 +326,9 @@ pub fn covers(table: &TableDesc, index: &IndexDesc, columns: &[usize]) -> bool {
         })
 }
 
+/// The cost of opening a span in every bucket of a distributed table.
+pub const BUCKET_SEARCH_COST: f64 = 0.3 * BUCKETS as f64;
+
 /// Returns the cheapest scan of a table. The predicates refer to the scan's output columns.
 pub fn best_scan(
     table: &Arc<TableDesc>,
@@ -383,6 +389,10 @@ pub fn best_scan(
         if is_keyed {
             cost += 0.3;
         }
+        let spans_buckets = m.access.spans_buckets(table);
+        if spans_buckets {
+            cost += BUCKET_SEARCH_COST;
+        }
         if !covering {
             cost += visited * (ROW_FETCH_COST + cache_miss_cost(rows));
         }
@@ -393,6 +403,10 @@ pub fn best_scan(
         let out = if m.access.unique { 1.0_f64.min(rows) } else { (rows * total).max(1.0) };
         let mut access = m.access;
         access.reverse = reversed;
+        access.is_unordered = !ordered && !reversed;
+        if spans_buckets && access.is_unordered {
+            full.clear();
+        }
         let order = if reversed { reverse(&full) } else { full };
         // The effective cost includes a sort if one is needed, or covers only the rows up to the
         // limit.

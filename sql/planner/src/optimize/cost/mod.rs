@@ -13,6 +13,7 @@ mod unseen_values;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use cairn_sql_catalog::rowenc::bucket::IndexStorage;
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, searches_all_rows};
 use cairn_sql_catalog::statistics::{ColumnStats, StatsValues};
 use cairn_sql_catalog::system::{CatalogSource, Rows, SystemView};
@@ -22,7 +23,7 @@ use cairn_sql_expr::program::evaluate_constant;
 use cairn_sql_expr::{EvalContext, Scalar};
 use cairn_sql_types::order::compare_f64;
 use cairn_sql_types::regexp::regex_engine::regex_prefix;
-use cairn_sql_types::{Datum, Oid, Type, TypeKind, compare};
+use cairn_sql_types::{Datum, Type, TypeKind, compare};
 
 use super::access::index_conditions::comparison_column;
 use super::access::{TableColumns, is_same_sort_key};
@@ -543,14 +544,18 @@ fn value_width(ty: Type) -> usize {
 /// Installs `stats` as the table's current statistics, and estimates its row count from its size on
 /// disk. `size` returns the size of an index. The result is an underestimate, because files are
 /// compressed and lack the most recent writes.
-pub fn refresh_table_estimate(table: &TableDesc, stats: Option<Arc<TableStats>>, size: &dyn Fn(Oid) -> u64) {
+pub fn refresh_table_estimate(
+    table: &TableDesc,
+    stats: Option<Arc<TableStats>>,
+    size: &dyn Fn(IndexStorage) -> u64,
+) {
     table.planner_stats.set(stats);
     let row = match usable_stats(table) {
         None => table.columns.iter().map(|column| value_width(column.ty)).sum::<usize>() + ROW_OVERHEAD_BYTES,
         Some(stats) => stats.row_bytes as usize,
     };
     if let (Some(rows), 1..) = (table.indexes.first(), row) {
-        table.estimated_rows.set(size(rows.id) / row as u64);
+        table.estimated_rows.set(size(table.storage_of(rows)) / row as u64);
     }
 }
 

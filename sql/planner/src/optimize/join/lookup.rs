@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::optimize::access::BUCKET_SEARCH_COST;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::Scalar;
 
@@ -52,9 +53,13 @@ impl Lookup {
                 !m.access.prefix.iter().all(Scalar::is_row_independent)
                     || !m.access.conditions.iter().all(|c| c.all_operands(&Scalar::is_row_independent))
             });
-        let m = prefer_longest(table, matches.collect())
-            .into_iter()
-            .min_by(|a, b| a.fraction.total_cmp(&b.fraction))?;
+        let bucket_cost =
+            |access: &AccessPath| if access.spans_buckets(table) { BUCKET_SEARCH_COST } else { 0.0 };
+        let m = prefer_longest(table, matches.collect()).into_iter().min_by(|a, b| {
+            let [a, b] = [a, b]
+                .map(|m| m.fraction + bucket_cost(&m.access) / ROW_FETCH_COST / table_rows(table).max(1.0));
+            a.total_cmp(&b)
+        })?;
         // The table's own filters come first: the join conditions must not be evaluated on rows
         // that they reject.
         let in_order = (on.len()..predicates.len()).chain(0..on.len());
@@ -75,7 +80,7 @@ impl Lookup {
         let fetches = index > 0 && (m.access.unique || !covers(table, &table.indexes[index], columns));
         Some(Lookup {
             entries: (table_rows(table) * m.fraction).max(if m.access.unique { 1.0 } else { 0.1 }),
-            probe_cost,
+            probe_cost: probe_cost + bucket_cost(&m.access),
             entry_cost: 3.0 * CPU_TUPLE_COST
                 + CPU_OPERATOR_COST * residual.len() as f64
                 + if fetches { fetch_cost } else { 0.0 },

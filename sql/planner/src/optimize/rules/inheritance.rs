@@ -48,6 +48,7 @@ fn partition_key_conditions(
         may_widen: true,
         reverse: false,
         unique: false,
+        is_unordered: true,
     }));
     for part in &partitions.parts {
         if let PartitionNode::Partitions(subpartitions) = part {

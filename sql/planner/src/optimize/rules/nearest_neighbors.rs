@@ -109,6 +109,7 @@ impl PhysicalPlanner<'_> {
             may_widen: false,
             reverse: false,
             unique: false,
+            is_unordered: false,
         };
         let (filter, limit) = (conjunction(predicates), required.limit.map(|rows| rows.ceil() as u64));
         let op = Op::TableScan { table: table.clone(), access, columns: columns.to_vec(), filter, limit };

@@ -134,6 +134,8 @@ fn schema_changes_lose_no_rows() {
          ALTER TABLE t ALTER v TYPE text USING id - 2 => update t 3|1
          ALTER TABLE t DROP CONSTRAINT t_pkey, ADD k serial PRIMARY KEY => truncate t; insert t 2|0|1; insert t 3|1|2
          REINDEX TABLE t
+         ALTER TABLE t SET (distribution_column = k); UPDATE t SET v = 'y' WHERE k = 1 => update t 2|y|1
+         DELETE FROM t WHERE k = 2 => delete t NULL|NULL|2
          TRUNCATE t; INSERT INTO t VALUES (4, 'x') => truncate t; insert t 4|x|3
          CREATE TYPE e AS ENUM ('old'); ALTER TABLE t DROP v, ADD e e DEFAULT 'old', ADD g int GENERATED ALWAYS AS (1) STORED => type e; update t 4|3|old
          ALTER TYPE e RENAME VALUE 'old' TO 'new'; ALTER TABLE t RENAME TO u

@@ -1,0 +1,285 @@
+//! Distributed tables on a simulated three-node cluster: they behave like other tables, and a
+//! transaction within one value of the distribution column stays in one shard.
+//!
+//! Set `CAIRN_SEEDS=100` to run the randomized test with more seeds.
+
+use bytes::Bytes;
+use cairn_kv::engine::Cf;
+use cairn_sql::SqlState;
+use cairn_sql::session::{ClientInfo, Session, SqlNode};
+use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
+use cairn_sql_catalog::rowenc::{key, large_object};
+use cairn_txn::DbConfig;
+
+use crate::cluster::{Cluster, NODES};
+use crate::nodes::{Client, config, with_node};
+use crate::world::SeededRng;
+
+/// Has an index of each rule: with the distribution column first or later, without it, and global.
+/// `log` has no primary key.
+const SCHEMA: &str = "
+    CREATE TABLE owner (t int, id int, name text, code int UNIQUE, PRIMARY KEY (t, id));
+    CREATE INDEX ON owner (name DESC);
+    CREATE TABLE item (id int, t bigint, owner int, v int, tags int[], body text, PRIMARY KEY (id, t),
+        FOREIGN KEY (t, owner) REFERENCES owner ON DELETE CASCADE ON UPDATE CASCADE,
+        UNIQUE (t, v, owner) DEFERRABLE);
+    CREATE INDEX ON item (t DESC, owner);
+    CREATE INDEX ON item (v) INCLUDE (owner);
+    CREATE INDEX ON item USING gin (tags);
+    CREATE TABLE log (t int, n int, note text);
+    CREATE INDEX ON log (n);
+    CREATE TABLE part (t int, n int, PRIMARY KEY (t, n)) PARTITION BY RANGE (n);
+    CREATE TABLE low PARTITION OF part FOR VALUES FROM (MINVALUE) TO (10);
+    CREATE TABLE high (n int NOT NULL, t int NOT NULL);
+    INSERT INTO owner SELECT t, id, 'n' || t * id % 7, t * 100 + id
+        FROM generate_series(0, 19) t, generate_series(0, 4) id;
+    INSERT INTO item SELECT g, g % 20, g % 5, g, ARRAY[g % 3, g % 7] FROM generate_series(0, 299) g;
+    INSERT INTO log SELECT nullif(g % 20, 3), g % 9 FROM generate_series(0, 99) g;
+    INSERT INTO high SELECT 10 + g, g % 20 FROM generate_series(0, 49) g";
+
+const TABLES: [&str; 4] = ["owner", "item", "log", "part"];
+
+/// Each `?` is a random number below 20. Results are sorted unless the statement orders them.
+const STATEMENTS: &[&str] = &[
+    "SELECT * FROM owner WHERE t = ? AND id = ? % 5",
+    "SELECT * FROM owner WHERE t IN (?, ?, 4, 5) ORDER BY t DESC, id DESC",
+    "SELECT * FROM owner WHERE t = ? OR t BETWEEN ? AND ? OR t = 19 ORDER BY t, id",
+    "SELECT * FROM owner WHERE (t, id) > (?, 2) ORDER BY t, id LIMIT 1 + ?",
+    "SELECT * FROM owner ORDER BY t DESC, id DESC LIMIT 3 * ?",
+    "SELECT name FROM owner WHERE name > 'n' || ? % 7 ORDER BY name",
+    "SELECT * FROM owner WHERE code = ? * 100 + 1",
+    "SELECT id, t, v FROM item WHERE id IN (?, ?, ?) ORDER BY id, t",
+    "SELECT id, t FROM item WHERE t = ? ORDER BY owner, id",
+    "SELECT v, owner FROM item WHERE v >= 10 * ? ORDER BY v, owner LIMIT 1 + ?",
+    "SELECT id, md5(body) FROM item WHERE tags @> ARRAY[? % 7] OR v = ?",
+    "SELECT min(v), max(v), min(id), max(t) FROM item",
+    "SELECT t, count(*), sum(v) FROM item GROUP BY t",
+    "SELECT DISTINCT t FROM owner",
+    "SELECT id, row_number() OVER (ORDER BY id, t) FROM item WHERE id < ?",
+    "SELECT o.name, i.v FROM owner o JOIN item i ON (i.t, i.owner) = (o.t, o.id) WHERE o.t = ?",
+    "SELECT o.code, i.id FROM owner o JOIN item i ON i.v = o.id WHERE o.code = ? * 100 + 2",
+    "SELECT * FROM log WHERE t = ? OR n = ? OR t IS NULL",
+    "SELECT count(DISTINCT ctid) = count(*) FROM log",
+    "SELECT * FROM part ORDER BY t, n LIMIT 5 * ?",
+    "SELECT id FROM item ORDER BY id, t LIMIT 3 FOR UPDATE SKIP LOCKED",
+    "INSERT INTO owner VALUES (?, ?, 'new', ? * 100 + ?)",
+    "INSERT INTO owner VALUES (?, ? % 5, 'again', NULL) ON CONFLICT (t, id) DO UPDATE SET name = 'x'",
+    "INSERT INTO owner VALUES (?, 30 + ?, 'c', ? * 100) ON CONFLICT (code) DO UPDATE SET name = 'y'",
+    "INSERT INTO item VALUES (300 + ?, ?, ? % 6, ?, '{1}')",
+    "INSERT INTO log SELECT ?, g FROM generate_series(1, ?) g",
+    "INSERT INTO part VALUES (?, ?)",
+    "UPDATE owner SET t = ? WHERE t = ? AND id = ? % 5 RETURNING *",
+    "UPDATE item SET v = v + ? WHERE t = ? RETURNING id",
+    "UPDATE item SET body = (SELECT string_agg(md5(g || '?'), '') FROM generate_series(1, 3000) g) WHERE id = ?",
+    "UPDATE log SET t = ?, n = n + 1 WHERE n = ?",
+    "UPDATE part SET n = n + 100, t = ? WHERE t = ?",
+    "DELETE FROM owner WHERE t = ? AND id = ? % 5",
+    "DELETE FROM log WHERE ctid IN (SELECT ctid FROM log WHERE t = ?) RETURNING *",
+    "MERGE INTO log l USING owner o ON l.t = o.t AND l.n = o.id AND o.t = ?
+        WHEN MATCHED THEN UPDATE SET note = o.name WHEN NOT MATCHED AND o.t = ? THEN INSERT VALUES (o.t, o.id)",
+    "CREATE UNIQUE INDEX once ON item (v, id)",
+    "CREATE INDEX CONCURRENTLY once ON log (n, t)",
+    "DROP INDEX once",
+    "REINDEX TABLE item",
+    "ALTER TABLE log ALTER t TYPE bigint USING t + ?",
+    "ALTER TABLE log ADD CHECK (n < ?)",
+    "TRUNCATE low",
+    "ANALYZE",
+];
+
+fn cluster(seed: u64) -> Cluster {
+    let user_data_start = Some(Bytes::copy_from_slice(&key::index_prefix(large_object::storage_index_id(0))));
+    Cluster::new(seed, DbConfig { user_data_start, buckets: BUCKET_BYTES, ..config() })
+}
+
+async fn connect(cluster: &Cluster, node: usize, session: u32) -> Client {
+    Client::new(&SqlNode::open(cluster.db(node).expect("node is running")).await.expect("opens"), session)
+}
+
+async fn outcome(client: &mut Client, statement: &str) -> Result<Vec<String>, SqlState> {
+    let mut rows = client.run(statement).await.map_err(|error| error.state())?;
+    if !statement.contains("ORDER BY") || statement.contains("OVER") {
+        rows.sort();
+    }
+    Ok(rows)
+}
+
+#[test]
+fn distributed_tables_behave_like_others() {
+    let seeds = std::env::var("CAIRN_SEEDS").map_or(2, |seeds| seeds.parse().expect("a number"));
+    for seed in 0..seeds {
+        let (cluster, rng) = (cluster(seed), SeededRng::new(seed));
+        cluster.run(async {
+            let node = (cluster.start_all().await + seed as usize) % NODES;
+            let (mut plain, mut distributed) =
+                (connect(&cluster, node, 1).await, connect(&cluster, node, 2).await);
+            let level = ["read committed", "serializable", "repeatable read"][seed as usize % 3];
+            for (client, schema) in [(&mut plain, "plain"), (&mut distributed, "distributed")] {
+                client.sql(&format!("CREATE SCHEMA {schema}; SET search_path = {schema}; {SCHEMA}")).await;
+                client.sql(&format!("SET default_transaction_isolation = '{level}'")).await;
+            }
+            for table in TABLES {
+                distributed.sql(&format!("SELECT create_distributed_table('{table}', 't')")).await;
+            }
+            for client in [&mut plain, &mut distributed] {
+                client.sql("ALTER TABLE part ATTACH PARTITION high FOR VALUES FROM (10) TO (MAXVALUE)").await;
+            }
+            let random = (0..100).map(|_| STATEMENTS[rng.below(STATEMENTS.len() as u64) as usize]);
+            let contents = TABLES.map(|table| format!("SELECT * FROM {table}"));
+            let all: Vec<&str> = STATEMENTS.iter().copied().chain(random).collect();
+            for template in all.into_iter().chain(contents.iter().map(String::as_str)) {
+                let number = |part: &str| part.replace('?', &rng.below(20).to_string());
+                let statement: String = template.split_inclusive('?').map(number).collect();
+                let expected = outcome(&mut plain, &statement).await;
+                assert!(expected.is_ok() || !statement.starts_with("SELECT"), "{statement}: {expected:?}");
+                assert_eq!(outcome(&mut distributed, &statement).await, expected, "seed {seed}: {statement}");
+            }
+            for (table, query) in TABLES.iter().zip(&contents) {
+                distributed.sql(&format!("SELECT undistribute_table('{table}')")).await;
+                assert_eq!(outcome(&mut distributed, query).await, outcome(&mut plain, query).await);
+            }
+        });
+    }
+}
+
+const SHOP: &str = "
+    CREATE TABLE product (id int PRIMARY KEY, price int);
+    CREATE TABLE customer (tenant int, id int, spent int, PRIMARY KEY (tenant, id));
+    CREATE TABLE sale (tenant bigint, id bigserial, customer int, product int REFERENCES product,
+        PRIMARY KEY (tenant, id), FOREIGN KEY (tenant, customer) REFERENCES customer);
+    CREATE TABLE history (tenant int, note text);
+    CREATE TABLE event (id bigserial PRIMARY KEY, account int);
+    INSERT INTO product SELECT g, g FROM generate_series(1, 50) g;
+    INSERT INTO customer SELECT t, c, 0 FROM generate_series(1, 20) t, generate_series(1, 5) c;
+    SELECT create_reference_table('product');
+    SELECT create_distributed_table('customer', 'tenant');
+    SELECT create_distributed_table('sale', 'tenant', colocate_with => 'customer');
+    SELECT create_distributed_table('history', 'tenant');
+    SELECT create_distributed_table('event', 'id');
+    CREATE INDEX ON sale (customer);
+    CREATE INDEX ON event (account);
+    TRUNCATE history";
+
+/// Runs a transaction, and returns the number of entries that it adds to the logs of all shards.
+async fn log_entries(cluster: &Cluster, client: &mut Client, statements: &[String]) -> u64 {
+    let db = cluster.db(0).expect("node is running");
+    let store = db.store();
+    let entries = || -> u64 {
+        store.ranges().shard_ids().iter().map(|shard| store.applied(*shard).unwrap().unwrap()).sum()
+    };
+    cluster.sleep_ms(100).await;
+    let before = entries();
+    for statement in statements {
+        client.sql(statement).await;
+    }
+    cluster.sleep_ms(100).await;
+    entries() - before
+}
+
+#[test]
+fn a_tenants_transaction_writes_one_log_entry() {
+    let purchase = |tenant: u64| {
+        vec![
+            "BEGIN".to_owned(),
+            format!("SELECT spent FROM customer WHERE tenant = {tenant} AND id = 1"),
+            "SELECT price FROM product WHERE id = 7".to_owned(),
+            format!("INSERT INTO sale (tenant, customer, product) VALUES ({tenant}, 1, 7)"),
+            format!("INSERT INTO history VALUES ({tenant}, 'bought')"),
+            format!("UPDATE customer SET spent = spent + 7 WHERE tenant = {tenant} AND id = 1"),
+            format!("SELECT price FROM sale s JOIN product p ON p.id = product WHERE tenant = {tenant}"),
+            "COMMIT".to_owned(),
+        ]
+    };
+    let event = |account: u64| vec![format!("INSERT INTO event (account) VALUES ({account})")];
+    let cluster = cluster(0);
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        let mut client = connect(&cluster, (first + 1) % NODES, 1).await;
+        client.sql(SHOP).await;
+        assert!(cluster.db(first).expect("node is running").store().ranges().shard_ids().len() > NODES);
+        for level in ["read committed", "serializable"] {
+            client.sql(&format!("SET default_transaction_isolation = '{level}'")).await;
+            for transaction in [&purchase as &dyn Fn(u64) -> Vec<String>, &event] {
+                // The first round reserves sequence values and row ids, and copies `product`.
+                for is_warm in [false, true] {
+                    for tenant in 1..=20 {
+                        let statements = transaction(tenant);
+                        let entries = log_entries(&cluster, &mut client, &statements).await;
+                        assert!(entries == 1 || !is_warm, "{level}: {entries} entries for {statements:?}");
+                    }
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_template_is_copied_with_its_buckets() {
+    with_node(0, |_, node| async move {
+        let connect = |database: &str| {
+            let info =
+                ClientInfo { user: "postgres".into(), database: database.into(), ..ClientInfo::default() };
+            Client(Session::new(&node, 2, info).expect("the database exists"))
+        };
+        let mut admin = Client::new(&node, 1);
+        admin.sql("CREATE DATABASE source").await;
+        let mut source = connect("source");
+        source.sql("CREATE TABLE t (id int PRIMARY KEY, v int) WITH (distribution_column = id)").await;
+        source.sql("CREATE INDEX ON t (v); INSERT INTO t SELECT g, -g FROM generate_series(1, 9) g").await;
+        source.0.close().await;
+        drop(source);
+        admin.sql("CREATE DATABASE target TEMPLATE source").await;
+        assert_eq!(connect("target").sql("SELECT id FROM t WHERE v < -7 ORDER BY v").await, ["9", "8"]);
+    });
+}
+
+#[test]
+fn declarations_are_checked_and_follow_their_table() {
+    with_node(0, |_, node| async move {
+        let mut client = Client::new(&node, 1);
+        client
+            .sql(
+                "CREATE TABLE t (a int, b numeric, j json, PRIMARY KEY (b, a)); CREATE TABLE u (a text);
+                 CREATE TABLE p (a int) PARTITION BY LIST (a); CREATE TABLE p1 PARTITION OF p DEFAULT;
+                 CREATE TEMP TABLE tmp (a int); CREATE TABLE k (id int PRIMARY KEY, a int); CREATE ROLE guest;
+                 INSERT INTO t VALUES (1, 1.0); SELECT create_distributed_table('t', 'b')",
+            )
+            .await;
+        for (statement, state) in [
+            ("SELECT create_distributed_table('t', 'a')", SqlState::INVALID_TABLE_DEFINITION),
+            ("SELECT create_distributed_table('u', 'b')", SqlState::UNDEFINED_COLUMN),
+            ("SELECT create_distributed_table('u', 'a', 'range')", SqlState::FEATURE_NOT_SUPPORTED),
+            ("SELECT create_distributed_table('u', 'a', shard_count => 4)", SqlState::FEATURE_NOT_SUPPORTED),
+            ("SELECT create_distributed_table('u', 'a', colocate_with => 't')", SqlState::DATATYPE_MISMATCH),
+            ("SELECT create_distributed_table('k', 'a')", SqlState::FEATURE_NOT_SUPPORTED),
+            ("SELECT create_distributed_table('tmp', 'a')", SqlState::FEATURE_NOT_SUPPORTED),
+            ("SELECT create_distributed_table('p1', 'a')", SqlState::INVALID_TABLE_DEFINITION),
+            ("SET ROLE guest; SELECT create_distributed_table('u', 'a')", SqlState::INSUFFICIENT_PRIVILEGE),
+            ("SELECT undistribute_table('u')", SqlState::INVALID_TABLE_DEFINITION),
+            ("SELECT citus_schema_distribute('public')", SqlState::FEATURE_NOT_SUPPORTED),
+            ("ALTER TABLE t SET (distribution_column = j)", SqlState::FEATURE_NOT_SUPPORTED),
+            ("ALTER TABLE t SET (reference_table = true)", SqlState::INVALID_TABLE_DEFINITION),
+            ("ALTER TABLE t DROP COLUMN b", SqlState::DEPENDENT_OBJECTS),
+            ("ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (a)", SqlState::FEATURE_NOT_SUPPORTED),
+        ] {
+            assert_eq!(client.run(statement).await.map_err(|error| error.state()), Err(state), "{statement}");
+        }
+        client.sql("ALTER TABLE t RENAME b TO c; SELECT create_distributed_table('p', 'a')").await;
+        let declared = "SELECT logicalrelid || '.' || column_to_column_name(logicalrelid, partkey)
+            FROM pg_dist_partition ORDER BY 1";
+        assert_eq!(client.sql(declared).await, ["p.a", "p1.a", "t.c"]);
+        assert_eq!(client.sql("SELECT a FROM t WHERE c = 1.00 AND a = 1").await, ["1"]);
+
+        client.sql("CREATE VIEW v AS SELECT column_to_column_name('t', ':varattno 1')").await;
+        assert_eq!(client.sql("TABLE v").await, ["a"]);
+        client.sql("CREATE TABLE r (a int) WITH (reference_table); ALTER TABLE p ATTACH PARTITION r FOR VALUES IN (1)").await;
+
+        // The function names the bucket that has the row.
+        let bucket: u8 =
+            client.sql("SELECT get_shard_id_for_distribution_column('t', 1)").await[0].parse().unwrap();
+        let first = BUCKET_BYTES.start + bucket;
+        let mut keys = node.db().store().engine().iter(Cf::Data, &[first], &[first + 1]).unwrap();
+        keys.seek_to_first();
+        assert!(keys.valid());
+    });
+}
