@@ -92,7 +92,7 @@ suite: setup
 		echo "Cairn was compared with the recordings. Tests that need that server were skipped."
 
 # Uses the test suite's binaries, because a release build takes longer than it would save.
-simulation: suite ## simulate 500 single-node seeds and 148 cluster seeds
+simulation: suite ## simulate 500 single-node seeds and 152 cluster seeds
 	$(BUILT)/cairn-jepsen sim --seed 1 --seeds 500 --twice 50 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 40 --twice 4 --quiet
 	$(BUILT)/cairn-jepsen cluster --seed 1 --seeds 13 --nodes 5 --twice 1 --quiet
@@ -104,6 +104,7 @@ simulation: suite ## simulate 500 single-node seeds and 148 cluster seeds
 	$(BUILT)/cairn-jepsen cluster $(CATCH) --seed 1 --seeds 4 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster $(CATCH) --multi-shard --seed 1 --seeds 6 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster $(STATEMENTS) --multi-shard --seed 1 --seeds 2 --seconds 3 --twice 1 --quiet
+	$(BUILT)/cairn-jepsen cluster --multi-shard --distributed --seed 1 --seeds 4 --twice 1 --quiet
 	$(BUILT)/cairn-jepsen cluster --mixed --seed 21 --seeds 6 --twice 2 --quiet
 
 jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS, GAP_MS); writes jepsen-out
@@ -125,9 +126,11 @@ jepsen: setup ## run long simulations (SEED, SEEDS), then real clusters (FAULTS,
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster $(STATEMENTS) --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --random-sql --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --random-sql --multi-shard --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --multi-shard --distributed --seed $(SEED) --seeds $(CLUSTER_SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen cluster --mixed --seed $(SEED) --seeds $(SEEDS) --quiet
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --single-shard --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/single-shard
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/multi-shard
+	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --distributed --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/distributed
 	$(CARGO_TARGET_DIR)/release/cairn-jepsen real --nodes 5 --seed $(SEED) --faults $(FAULTS) --max-gap-ms $(GAP_MS) --out jepsen-out/five
 
 jepsen-smoke: suite ## run a real three-node cluster with a few kills and pauses

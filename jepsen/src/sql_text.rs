@@ -13,6 +13,17 @@ pub fn create_tables() -> Vec<String> {
     Table::STANDARD.into_iter().flat_map(table).collect()
 }
 
+/// Distributes about three quarters of the tables, each by its first key column or else its first
+/// column. The others stay in place, so that foreign keys and joins also cross between the two
+/// kinds. The tables of the availability probe stay too.
+pub const DISTRIBUTE_TABLES: &str = "
+    DO $$BEGIN PERFORM create_distributed_table(c.oid, attname) FROM pg_class c
+    LEFT JOIN pg_index ON indrelid = c.oid AND indisprimary
+    JOIN pg_attribute ON attrelid = c.oid AND attnum = coalesce(indkey[0], 1)
+    WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p') AND NOT relispartition
+        AND relname NOT LIKE 'probe\\_%' AND hashtext(relname) & 3 > 0
+    ORDER BY c.oid; END$$";
+
 /// Returns the statement that creates a table, without its index.
 pub fn create_table(table: Table) -> String {
     let key = if table.has_key() { "PRIMARY KEY" } else { "NOT NULL" };

@@ -34,6 +34,9 @@ pub struct ClusterArgs {
     /// Split ranges into several shards, which different nodes lead.
     #[arg(long)]
     multi_shard: bool,
+    /// Distribute most tables by hash.
+    #[arg(long, requires = "multi_shard")]
+    distributed: bool,
     /// Let ranges split and merge automatically at tiny sizes, and also merge them manually.
     #[arg(long)]
     resize: bool,
@@ -180,6 +183,7 @@ impl ClusterArgs {
             ClusterConfig {
                 spares: self.spares as usize,
                 multi_shard: self.multi_shard,
+                distributed: self.distributed,
                 resizes: self.resize,
                 stragglers: self.stragglers,
                 swarm: self.swarm || base.swarm,
@@ -206,6 +210,7 @@ impl ClusterArgs {
         options.extend(self.seconds.map(|seconds| format!("--seconds {seconds}")));
         let flags = [
             (self.multi_shard, "--multi-shard"),
+            (self.distributed, "--distributed"),
             (self.resize, "--resize"),
             (self.stragglers, "--stragglers"),
             (self.swarm, "--swarm"),

@@ -17,6 +17,9 @@ pub struct RealArgs {
     /// that different nodes lead.
     #[arg(long)]
     single_shard: bool,
+    /// Distribute most tables by hash.
+    #[arg(long, conflicts_with = "single_shard")]
+    distributed: bool,
     /// Number of faults, injected one at a time.
     #[arg(long, default_value_t = 20)]
     faults: usize,
@@ -61,6 +64,7 @@ pub fn run(args: &RealArgs) -> ExitCode {
     let plan = RealConfig {
         nodes: args.nodes,
         multi_shard: !args.single_shard && args.nodes > 1,
+        distributed: args.distributed,
         faults: args.faults,
         kinds: args.kinds.clone(),
         workloads: if args.probe_only { Vec::new() } else { args.workloads.clone() },

@@ -109,7 +109,11 @@ impl RangeChanges {
         if let Some(sql) = splits.front().filter(|_| !self.rng.one_in(3)).cloned() {
             // A split that fails is retried after the others.
             splits.rotate_left(1);
-            connection.run(&sql).await?;
+            match connection.run(&sql).await {
+                // A distributed table cannot be split by hand.
+                Err(OpError::Unexpected(message)) if message.contains("in a distributed table") => {}
+                outcome => drop(outcome?),
+            }
             splits.pop_back();
             *done += 1;
             return Ok(sql);

@@ -30,6 +30,8 @@ pub struct RealConfig {
     pub nodes: usize,
     /// Split tables into shards that different nodes lead.
     pub multi_shard: bool,
+    /// Distribute most tables by hash. Requires `multi_shard`.
+    pub distributed: bool,
     /// Number of faults, injected one at a time.
     pub faults: usize,
     /// Kinds of faults to choose from.
@@ -187,7 +189,12 @@ async fn set_up(config: &RealConfig, lanes: &[Lane], node: SocketAddr) -> Result
         return Ok(());
     }
     let created = workload::set_up(&mut connection, &config.workloads, true).await;
-    created.map_err(|failure| format!("the workloads' tables: {failure}"))
+    created.map_err(|failure| format!("the workloads' tables: {failure}"))?;
+    if config.distributed {
+        let distributed = connection.run(crate::sql_text::DISTRIBUTE_TABLES).await;
+        distributed.map_err(|failure| format!("distributing the tables: {failure}"))?;
+    }
+    Ok(())
 }
 
 /// Connects to any node that accepts a connection.

@@ -52,6 +52,7 @@ use crate::client::{Client, Op, OpError};
 use crate::history::{RealTimeOrder, Recorder};
 use crate::sim::on_own_thread;
 use crate::sim::traced_client::TracedClient;
+use crate::sql_text;
 use crate::workload::{self, ClientContext, SplitPoint, Workload};
 
 /// A deliberate bug in all nodes, injected to verify that the checkers detect it.
@@ -141,6 +142,8 @@ pub struct ClusterConfig {
     pub spares: usize,
     /// Split ranges into several shards, which different nodes lead.
     pub multi_shard: bool,
+    /// Distribute most tables by hash. Requires `multi_shard`.
+    pub distributed: bool,
     /// Give the workloads' indexes their own shards from the start, and make the queue and bank
     /// workloads use them.
     pub by_index: bool,
@@ -183,6 +186,7 @@ impl ClusterConfig {
             nodes,
             spares: 0,
             multi_shard: false,
+            distributed: false,
             by_index: false,
             resizes: false,
             stragglers: false,
@@ -598,6 +602,12 @@ impl ClusterRun<'_> {
         }
         if let Some(random_sql) = &self.random_sql {
             random_sql.set_up(&mut client).await?;
+        }
+        if self.plan.distributed {
+            let distributed = client.execute(&Op::Sql(sql_text::DISTRIBUTE_TABLES.into())).await;
+            distributed.map_err(|failure| format!("distributing the tables: {failure}"))?;
+        }
+        if let Some(random_sql) = &self.random_sql {
             self.start_sessions(random_sql);
         }
         drop(client);
