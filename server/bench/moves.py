@@ -72,8 +72,6 @@ def run(cluster, count):
     cluster.sql("CREATE TABLE accounts (id int PRIMARY KEY, balance int); CREATE TABLE events (id int PRIMARY KEY)")
     cluster.sql(f"INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS - 1}), 0")
     cluster.sql(f"INSERT INTO events SELECT generate_series(0, {COPY_ROWS - 1})")
-    while cluster.sql("SELECT count(*) FROM cairn_internal.replicas WHERE role = 'voter'") != [(3,)]:
-        time.sleep(0.5)
     is_done, outcomes = threading.Event(), []
 
     def attempt(name, action, argument):

@@ -1,16 +1,29 @@
 -- The five transactions of TPC-C 5.11 (clauses 2.4 to 2.8) for sysbench, without think times.
 -- Each statement is one round trip. tpcc.sql has the schema.
 
+local ffi = require("ffi")
+
+ffi.cdef [[
+  typedef struct { long seconds, nanoseconds; } tpcc_timespec;
+  int clock_gettime(int clock, tpcc_timespec *time);
+  int nanosleep(const tpcc_timespec *duration, tpcc_timespec *remaining);
+]]
+
 sysbench.cmdline.options = {
-  warehouses = {"Number of warehouses", 2},
-  home = {"The warehouse of all clients, or 0 for a random one per transaction", 0},
+  warehouses = {"Ids of all warehouses, separated by commas", "1,2"},
+  homes = {"Id of each client's warehouse; by default, a random one per transaction", ""},
   items = {"Number of items", 100000},
   customers = {"Customers per district", 3000},
+  interval = {"Seconds between the starts of a client's transactions, or 0 for no pause", 0},
+  log_prefix = {"Log transactions in pgbench's format, to this path plus the client's number", ""},
 }
 
 local DISTRICTS = 10
+local CLOCK_REALTIME = 0
 local uniform = sysbench.rand.uniform
-local connection
+-- The state of one client. `start` is the scheduled time of its transaction.
+local connection, warehouses, home_warehouse, start, log
+local cards = {}
 
 local function run(sql, ...)
   return connection:query(sql:format(...))
@@ -31,11 +44,11 @@ end
 
 -- Returns another warehouse in `percent` of the calls, otherwise `home`.
 local function maybe_remote(home, percent)
-  local count = sysbench.opt.warehouses
-  if count == 1 or uniform(1, 100) > percent then
+  if #warehouses == 1 or uniform(1, 100) > percent then
     return home
   end
-  return (home - 1 + uniform(1, count - 1)) % count + 1
+  local other = warehouses[uniform(1, #warehouses - 1)]
+  return other ~= home and other or warehouses[#warehouses]
 end
 
 -- Chooses a customer by number (40 %), or as the middle one of those with some last name.
@@ -148,22 +161,76 @@ local function stock_level(w, d)
     AND s_w_id = %d AND s_quantity < %d]], w, d, next_order - 20, next_order, w, uniform(10, 20))
 end
 
--- Cumulative percentages of the mix of clause 5.2.3.
-local MIX = {{45, new_order}, {88, payment}, {92, order_status}, {96, delivery}, {100, stock_level}}
+-- The deck of clause 5.2.4.2, which keeps the mix close to that of clause 5.2.3 even in a short run.
+local DECK = {order_status, delivery, stock_level}
+for _ = 1, 10 do
+  table.insert(DECK, new_order)
+  table.insert(DECK, payment)
+end
+
+local function draw_transaction()
+  if #cards == 0 then
+    cards = {unpack(DECK)}
+  end
+  return table.remove(cards, uniform(1, #cards))
+end
+
+local function parse_ids(text)
+  local ids = {}
+  for id in text:gmatch("%d+") do
+    ids[#ids + 1] = tonumber(id)
+  end
+  return ids
+end
+
+-- Returns the seconds since 1970.
+local function now()
+  local time = ffi.new("tpcc_timespec")
+  ffi.C.clock_gettime(CLOCK_REALTIME, time)
+  return tonumber(time.seconds) + tonumber(time.nanoseconds) / 1e9
+end
+
+-- Waits for the client's next transaction. sysbench's --rate takes only whole numbers, and its
+-- random arrivals would load the nodes of a cluster unequally during a short run.
+local function wait_for_next_start()
+  local interval = sysbench.opt.interval
+  start = start and start + interval or now() + interval * sysbench.rand.uniform_double()
+  local seconds, fraction = math.modf(math.max(0, start - now()))
+  ffi.C.nanosleep(ffi.new("tpcc_timespec", seconds, fraction * 1e9), nil)
+end
+
+-- Logs the end of a transaction, with its latency in microseconds or the word "failed".
+local function log_transaction(is_failed)
+  if log then
+    local time = now()
+    local latency = is_failed and "failed" or ("%d"):format((time - (start or time)) * 1e6)
+    local seconds, fraction = math.modf(time)
+    log:write(("%d 0 %s 0 %d %d\n"):format(sysbench.tid, latency, seconds, fraction * 1e6))
+    log:flush()
+  end
+end
 
 function thread_init()
+  warehouses = parse_ids(sysbench.opt.warehouses)
+  home_warehouse = parse_ids(sysbench.opt.homes)[sysbench.tid + 1]
+  if sysbench.opt.log_prefix ~= "" then
+    log = assert(io.open(sysbench.opt.log_prefix .. "." .. sysbench.tid, "w"))
+  end
   connection = sysbench.sql.driver():connect()
   run("SET search_path = tpcc")
 end
 
+-- sysbench calls this after a deadlock, a serialization failure or a duplicate key.
+function sysbench.hooks.before_restart_event()
+  log_transaction(true)
+end
+
 function event()
-  local draw = uniform(1, 100)
-  for _, entry in ipairs(MIX) do
-    if draw <= entry[1] then
-      run("BEGIN ISOLATION LEVEL READ COMMITTED")
-      local home = sysbench.opt.home > 0 and sysbench.opt.home or uniform(1, sysbench.opt.warehouses)
-      run(entry[2](home, uniform(1, DISTRICTS)) or "COMMIT")
-      return
-    end
+  if sysbench.opt.interval > 0 then
+    wait_for_next_start()
   end
+  local home = home_warehouse or warehouses[uniform(1, #warehouses)]
+  run("BEGIN ISOLATION LEVEL READ COMMITTED")
+  run(draw_transaction()(home, uniform(1, DISTRICTS)) or "COMMIT")
+  log_transaction(false)
 end

@@ -12,6 +12,7 @@ import sys
 from peers import run_in_parallel, progress
 
 HERE = pathlib.Path(__file__).resolve().parent
+TABLES, LOAD = HERE / "tpcc.sql", HERE / "tpcc_load.sql"
 WAREHOUSES = 2
 CLIENTS = 8
 
@@ -27,8 +28,9 @@ CHECKS = [
 def measure(args, peers, compare):
     """Returns the result row, in transactions per second. Exits if a database is inconsistent."""
     items, customers = (1_000, 30) if args.smoke else (100_000, 3_000)
-    sizes = [f"warehouses={WAREHOUSES}", f"items={items}", f"customers={customers}"]
-    run_in_parallel(peers, lambda peer: peer.psql_with(*(f"--set={size}" for size in sizes), "-f", str(HERE / "tpcc.sql")))
+    sizes = size_options(range(1, WAREHOUSES + 1), items, customers)
+    arguments = [*(f"--set={size}" for size in sizes), f"--file={TABLES}", f"--file={LOAD}"]
+    run_in_parallel(peers, lambda peer: peer.psql_with(*arguments))
     rates = {peer.name: [] for peer in peers}
     for _ in range(args.runs):
         for peer in peers:
@@ -43,11 +45,21 @@ def measure(args, peers, compare):
     return compare(name, rates, less_is_better=False)
 
 
-def run(peer, sizes, seconds, clients=CLIENTS):
-    """Returns the transactions per second of one run."""
+def size_options(warehouses, items, customers):
+    """Returns the NAME=VALUE pairs that the load and the clients need. `warehouses` are ids."""
+    return [f"warehouses={','.join(map(str, warehouses))}", f"items={items}", f"customers={customers}"]
+
+
+def client_command(port, options, clients, seconds):
+    """Returns the sysbench command. `options` are NAME=VALUE pairs for sysbench or tpcc.lua."""
     command = ["sysbench", str(HERE / "tpcc.lua"), "--db-driver=pgsql", "--pgsql-host=127.0.0.1"]
-    command += [f"--pgsql-port={peer.port}", "--pgsql-user=postgres", "--pgsql-db=postgres"]
-    command += [*(f"--{size}" for size in sizes), f"--threads={clients}", f"--time={seconds}", "run"]
+    command += [f"--pgsql-port={port}", "--pgsql-user=postgres", "--pgsql-db=postgres"]
+    return command + [*(f"--{option}" for option in options), f"--threads={clients}", f"--time={seconds}", "run"]
+
+
+def run(peer, sizes, seconds):
+    """Returns the transactions per second of one run."""
+    command = client_command(peer.port, sizes, CLIENTS, seconds)
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode != 0:
         sys.exit(f"{peer.name}: TPC-C: {done.stdout}{done.stderr}")
