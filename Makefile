@@ -153,6 +153,13 @@ bench: setup postgresql release ## compare with PostgreSQL 18; writes docs/bench
 cliffs: setup postgresql $(if $(CAIRN),,release) ## find queries that are far slower than on PostgreSQL; CAIRN is a binary to use; for CLIFFS options see server/bench/cliffs.py --help
 	python3 server/bench/cliffs.py --cairn $(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) $(CLIFFS)
 
+.PHONY: scaling
+scaling: setup postgresql $(if $(CAIRN),,release) ## measure the capacity of 1, 3 and 9 nodes; writes docs/benchmarks; CAIRN is a binary to use; for SCALING options see server/bench/scaling.py --help
+	PATH=$$(.ci/postgresql 18):$$PATH $$(.ci/clients suite)/py/bin/python server/bench/scaling.py \
+		$(or $(CAIRN),$(CARGO_TARGET_DIR)/release/cairn) --clusters 3 1 3:declared 9:declared \
+		--load 0.3 --runs 3 --json docs/benchmarks/scaling.json $(SCALING)
+	python3 server/bench/scaling_chart.py
+
 bench-smoke: postgresql suite
 	python3 server/bench/cliffs.py --cairn $(BUILT)/cairn --smoke
 	python3 server/bench/bench.py --cairn $(BUILT)/cairn --smoke

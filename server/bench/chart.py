@@ -90,15 +90,19 @@ def draw():
         x = x_of(ratio)
         grid.append(f'<path d="M{x:.0f} {TOP}V{y + 8}" stroke="{GRID}"/>')
         grid.append(text(x, TOP - 6, label, "middle"))
-    size = f'width="{WIDTH}" height="{y + 20}"'
+    return svg(title, y + 20, grid + body)
+
+
+def svg(title, height, elements):
+    """Returns the lines of an SVG file that has the elements below a title."""
+    size = f'width="{WIDTH}" height="{height}"'
     style = f'font-family="sans-serif" font-size="13" fill="{TEXT}"'
     return [
         f'<svg xmlns="http://www.w3.org/2000/svg" {size} {style} role="img">',
         f"<title>{title}</title>",
         f'<rect {size} fill="white"/>',
         text(12, 24, title, weight="bold"),
-        *grid,
-        *body,
+        *elements,
         "</svg>",
     ]
 
