@@ -170,6 +170,7 @@ clients: setup postgresql build ## run the client compatibility tests, or those 
 	python3 server/clients/run.py $(CARGO_TARGET_DIR)/bin/cairn $(CLIENTS)
 
 check: export CAIRN_POSTGRESQL = required
+check: override export CAIRN_ROCKSDB = bundled
 check: postgresql fmt deny clippy doc test simulation bench-smoke jepsen-smoke drill-smoke ## everything that CI runs
 
 crash: setup ## run the process crash tests for 1,000 rounds
