@@ -621,8 +621,8 @@ impl LeaseholderClient {
         not_leaseholder_response(&self.store, leaseholder)
     }
 
-    /// Sends a request until it is answered or [`RETRY_TIMEOUT`] expires. `sent` describes it if it
-    /// is sequenced.
+    /// Sends a request until it is answered, or no lease has begun for [`RETRY_TIMEOUT`]. `step`
+    /// describes it if it is sequenced.
     ///
     /// A sequenced request keeps its gateway incarnation even if the gateway starts a new one,
     /// because the leaseholder has no record of the transaction's earlier requests under the new
@@ -720,6 +720,10 @@ impl LeaseholderClient {
             // about to serve, and sends no notification when it does.
             let fence = self.open_txns.lock().fence();
             let routing_state = Some((self.hint(), fence));
+            if known.is_some_and(|(_, before)| before != fence) {
+                // A new lease has begun, so the shard is available.
+                failing_since = None;
+            }
             if known != routing_state {
                 (known, backoff) = (routing_state, INITIAL_BACKOFF);
             }

@@ -27,8 +27,8 @@ use crate::state::scan::split_by_shard;
 use crate::txn::{ParticipantHandle, ParticipantState};
 use crate::{CatalogVersion, Db, RetryReason, Txn, TxnError};
 
-/// An operation is repeated at most this often, and so are the claims after one failure.
-pub(crate) const MAX_ATTEMPTS: u32 = 20;
+/// An operation or a claim is attempted at most this often while no new lease begins.
+const MAX_ATTEMPTS: u32 = 20;
 
 /// Bytes of locks in one claim.
 const MAX_CLAIM_BYTES: usize = 1 << 20;
@@ -43,7 +43,7 @@ macro_rules! following_moves {
         $crate::gateway::moves::following_moves!($txn, $operation, true)
     };
     ($txn:ident, $operation:expr, $may_repeat:expr) => {{
-        let mut attempts = 0;
+        let mut attempts = $crate::gateway::moves::Attempts::default();
         loop {
             let followed = $txn.moves.count;
             match $operation {
@@ -52,11 +52,10 @@ macro_rules! following_moves {
                         && !$txn.defers_unique_checks()
                         && $may_repeat =>
                 {
-                    attempts += 1;
                     if let Err(error) = $txn.follow_moves().await {
                         break Err(error);
                     }
-                    if $txn.moves.count == followed || attempts == $crate::gateway::moves::MAX_ATTEMPTS {
+                    if $txn.moves.count == followed || !attempts.may_try(&$txn.db) {
                         break Err(error);
                     }
                 }
@@ -88,6 +87,24 @@ pub(crate) struct Unclaimed {
     home: Bytes,
     locks: Vec<HeldLock>,
     intents: IntentSpans,
+}
+
+/// Limits the repetitions that no move explains. Any number of moves may interrupt a request.
+#[derive(Default)]
+pub(crate) struct Attempts {
+    count: u32,
+    /// The sum of the sequence numbers of all known leases, when the count began.
+    leases: u64,
+}
+
+impl Attempts {
+    /// Counts an attempt, and returns whether it is allowed.
+    pub(crate) fn may_try(&mut self, db: &Db) -> bool {
+        let leases = db.shards().iter().map(|shard| shard.client.newest_lease()).sum();
+        let count = if leases == self.leases { self.count + 1 } else { 1 };
+        *self = Attempts { count, leases };
+        count <= MAX_ATTEMPTS
+    }
 }
 
 /// The ids of a gateway's open transactions.
@@ -154,10 +171,8 @@ impl Txn {
             return Ok(());
         }
         let home = start_of(&self.moves.ranges, self.last_used().shard_id());
-        for _ in 0..MAX_ATTEMPTS {
-            if self.moves.is_lost {
-                break;
-            }
+        let mut attempts = Attempts::default();
+        while !self.moves.is_lost {
             let count = self.moves.count;
             self.detach_moved()?;
             match self.claim_all().await {
@@ -168,8 +183,8 @@ impl Txn {
                 Err(error) if is_move(&error) => {}
                 Err(error) => return Err(error),
             }
+            self.moves.is_lost |= !attempts.may_try(&self.db);
         }
-        self.moves.is_lost = true;
         Err(leaseholder_changed())
     }
 

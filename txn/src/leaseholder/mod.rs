@@ -119,6 +119,10 @@ pub struct Leaseholder {
     large_commits: Gate,
     /// Admits the chunks of local scans.
     pub(crate) local_scans: Gate,
+    /// Admits the requests that write intents.
+    intent_batches: Gate,
+    /// Admits the prepare steps that a separate vote follows.
+    prepares: Gate,
     /// The transactions of earlier leases that have been handed over.
     reservations: Reservations,
     read_leases: GrantedLeases,
@@ -208,6 +212,8 @@ impl Leaseholder {
             prepared: PreparedTxns::default(),
             large_commits: Gate::default(),
             local_scans: Gate::default(),
+            intent_batches: Gate::default(),
+            prepares: Gate::default(),
             reservations: Reservations::default(),
             read_leases: GrantedLeases::default(),
             existence_lock_prefix: config.existence_lock_prefix,

@@ -613,7 +613,7 @@ impl Leaseholder {
             RequestBody::LockSkipLocked(some) => self.handle_lock_skip_locked(ctx, some).await,
             RequestBody::Release(release) => self.handle_release(ctx, release).await,
             RequestBody::Claim(claim) => {
-                self.claim(ctx.txn, &mut ctx.state.locks, &claim).map(ResponseBody::Claimed)
+                self.claim(ctx.txn, txn, &mut ctx.state.locks, &claim).map(ResponseBody::Claimed)
             }
             RequestBody::AddReads(stage) => {
                 self.add_reads(&mut ctx.state.reads, &stage.reads);

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_raft::FaultPoint;
 use cairn_txn::{
     CancelToken, Db, DbConfig, Isolation, LockStrength, Scan, TestingKnobs, Txn, TxnError, TxnOptions,
 };
 use futures_util::future::{join, join_all};
 
 use super::bytes;
-use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, id};
+use super::nodes::{Cluster, MAX_CLOCK_SKEW_MICROS, NODES, delayed, id};
+use super::shards::on_fault_point;
 
 #[derive(Clone, Copy, Debug)]
 enum Move {
@@ -279,6 +281,107 @@ fn moves_abort_no_bulk_write() {
                 sums(&mut begin(&cluster.db(0).unwrap(), Isolation::Serializable)).await.unwrap(),
                 [20; 2]
             );
+        });
+    }
+}
+
+/// Performs `count` moves through `db`, or fewer if `is_done` is set first. Returns their number.
+async fn move_until(cluster: &Cluster, db: &Db, count: u64, pause_ms: u64, is_done: &Cell<bool>) -> u64 {
+    let cycle = [Move::Split, Move::Transfer, Move::Merge, Move::Transfer];
+    for (round, kind) in (0..count).zip(cycle.into_iter().cycle()) {
+        if is_done.get() {
+            return round;
+        }
+        perform(cluster, db, kind).await;
+        cluster.sleep_ms(pause_ms).await;
+    }
+    count
+}
+
+/// Makes `point` take `ms` on every node.
+fn slow_down(cluster: &Cluster, point: FaultPoint, ms: u64) {
+    for db in (0..NODES).filter_map(|node| cluster.db(node)) {
+        let runtime = Arc::clone(&db.store().env().runtime);
+        on_fault_point(&db, point, move || runtime.sleep(Duration::from_millis(ms)));
+    }
+}
+
+/// A move waits for the shorter batch. The longer one is interrupted by every move.
+#[test]
+fn slow_batch_of_intents_outlasts_any_number_of_moves() {
+    for (batch_ms, max_moves) in [(300, 12), (2_500, 60)] {
+        let cluster = Cluster::new(1, DbConfig { max_buffer_bytes: 1_000, ..DbConfig::default() });
+        cluster.run(async {
+            let db = cluster.db(cluster.start_all().await).unwrap();
+            slow_down(&cluster, FaultPoint::IntentsValidated, batch_ms);
+            let is_done = Cell::new(false);
+            let client = async {
+                let mut txn = begin(&db, Isolation::ReadCommitted);
+                txn.begin_statement().await.unwrap();
+                txn.put(bytes("p"), vec![0; 2_000].into()).await.unwrap();
+                txn.put(bytes("q"), bytes("1")).await.expect("the full buffer is written as intents");
+                txn.commit().await.expect("it commits");
+                is_done.set(true);
+            };
+            let ((), moves) = join(client, move_until(&cluster, &db, 60, 20, &is_done)).await;
+            assert!(moves <= max_moves, "{moves} moves");
+        });
+    }
+}
+
+/// The gateway is so far away that a lease often ends before a claim arrives or is answered.
+#[test]
+fn claim_outlasts_any_number_of_moves() {
+    for pause_ms in [0, 10, 20, 30, 40] {
+        let cluster = Cluster::new(pause_ms, DbConfig::default());
+        cluster.run(async {
+            let first = cluster.start_all().await;
+            let (near, far) = (cluster.db(first).unwrap(), (first + 1) % NODES);
+            for other in [first, (first + 2) % NODES] {
+                cluster.network.set_link(id(far), id(other), delayed(15));
+                cluster.network.set_link(id(other), id(far), delayed(15));
+            }
+            cluster.sleep_ms(2_000).await;
+            let (keys, is_done) = (keys("", 1), Cell::new(false));
+            let mut txn = begin(&cluster.db(far).unwrap(), Isolation::ReadCommitted);
+            increment(&mut txn, &keys).await.unwrap();
+            let client = async {
+                while !is_done.get() {
+                    txn.verify_locks().await.unwrap_or_else(|error| panic!("{pause_ms} ms: {error}"));
+                }
+                txn.commit().await.unwrap_or_else(|error| panic!("{pause_ms} ms: {error}"));
+            };
+            let mover = async {
+                for kind in [Move::Split, Move::Merge].into_iter().cycle().take(40) {
+                    perform(&cluster, &near, kind).await;
+                    cluster.sleep_ms(pause_ms).await;
+                }
+                is_done.set(true);
+            };
+            join(client, mover).await;
+        });
+    }
+}
+
+/// A large transaction cannot repeat its commit once a participant has voted.
+#[test]
+fn move_waits_for_the_votes_of_a_large_commit() {
+    // The shard that moves has intents, or only a lock.
+    for written in [&["c", "p"][..], &["c"]] {
+        let cluster = Cluster::new(1, DbConfig::default());
+        cluster.run(async {
+            let db = cluster.db(cluster.start_all().await).unwrap();
+            perform(&cluster, &db, Move::Split).await;
+            slow_down(&cluster, FaultPoint::TimestampChosen, 500);
+            let mut txn = begin(&db, Isolation::ReadCommitted);
+            txn.begin_statement().await.unwrap();
+            txn.get_for_update(b"q").await.unwrap();
+            txn.insert_new(written.iter().map(|key| (bytes(key), bytes("1"))).collect()).await.unwrap();
+            let mover = async {
+                cluster.sleep_ms(50).await;
+                perform(&cluster, &db, Move::Transfer).await;
+            };
+            join(txn.commit(), mover).await.0.unwrap_or_else(|error| panic!("{written:?}: {error}"));
         });
     }
 }

@@ -67,6 +67,7 @@ impl Leaseholder {
         if holder.has_written(first, last) || !self.owns_span(first, &next_key(last)) {
             return Ok(false);
         }
+        let _admitted = self.enter(&self.intent_batches, wait_policy.cancel).await?;
         unless_canceled(wait_policy.cancel, self.wait_for_write_capacity()).await??;
         let blocks = block::pack(rows, seq);
         let Some(latch) = self.latch_span(first, last, wait_policy).await? else { return Ok(false) };

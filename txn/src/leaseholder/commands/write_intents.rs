@@ -76,6 +76,7 @@ impl Leaseholder {
         request: WriteIntentsArgs<'_>,
     ) -> Result<(), TxnError> {
         let (holder, cancel) = (request.holder, request.wait_policy.cancel);
+        let _admitted = self.enter(&self.intent_batches, cancel).await?;
         let is_first = holder.will_write(&request.writes);
         let result = self.propose_intents(request, is_first).await;
         if is_first && !matches!(result, Ok(()) | Err(TxnError::Ambiguous(_))) {

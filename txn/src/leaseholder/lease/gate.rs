@@ -1,10 +1,15 @@
 //! Holds back the few operations that a planned end of the lease must not interrupt.
 //!
-//! Most requests can be repeated at the next leaseholder ([`super::handover`]). Two cannot: a local
-//! scan that has passed rows to its caller, and the commit of a large transaction, whose failure
-//! removes its intents. A transfer, split or merge therefore lets those in progress finish, and
-//! makes new ones wait until the lease has ended or the move is abandoned. It also recalls the
-//! shard's read leases.
+//! Most requests can be repeated at the next leaseholder ([`super::handover`]). These cannot:
+//!
+//! - A local scan that has passed rows to its caller.
+//! - The commit of a large transaction, whose failure removes its intents. A participant without
+//!   intents does not know that the transaction is large, so this applies to every commit between
+//!   its prepare step and its vote.
+//! - A batch of intents can be repeated, but might never finish if leases are short.
+//!
+//! A transfer, split or merge therefore lets those in progress finish, and makes new ones wait
+//! until the lease has ended or the move is abandoned. It also recalls the shard's read leases.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -19,8 +24,11 @@ use crate::{CancelToken, TxnError, UnavailableCause};
 /// How long a split or merge waits for large commits to be resolved.
 const RESOLUTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a move waits for operations that it would only abort.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a move waits for each kind of write that it would only interrupt.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a move waits for scans.
+const SCAN_TIMEOUT: Duration = Duration::from_millis(200);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -115,11 +123,11 @@ impl Leaseholder {
     /// The record of a large transaction that has committed in one shard does not list its keys, so
     /// keys cannot move until its intents are resolved. Fails if that takes too long.
     #[boxed]
-    pub(crate) async fn prepare_move<'a>(&'a self, kind: Move) -> Result<[Closed<'a>; 2], TxnError> {
+    pub(crate) async fn prepare_move<'a>(&'a self, kind: Move) -> Result<[Closed<'a>; 4], TxnError> {
         let commits = self.large_commits.close();
         let is_settled =
             |holder: &IntentHolder| holder.is_pending() || kind == Move::Transfer && holder.is_committed();
-        let timeout = if kind == Move::Keys { RESOLUTION_TIMEOUT } else { DRAIN_TIMEOUT };
+        let timeout = if kind == Move::Keys { RESOLUTION_TIMEOUT } else { WRITE_TIMEOUT };
         let is_drained = || {
             self.large_commits.is_empty()
                 && self.intent_holders.list().iter().all(|holder| is_settled(holder))
@@ -130,12 +138,16 @@ impl Leaseholder {
                 timeout_ms: timeout.as_millis() as u64,
             }));
         }
+        let batches = self.intent_batches.close();
+        self.poll_until(WRITE_TIMEOUT, || self.intent_batches.is_empty()).await;
+        let prepares = self.prepares.close();
+        self.poll_until(WRITE_TIMEOUT, || !self.prepared.is_any_before_vote()).await;
         while let Some(start) = self.read_leases.find(|_, _| true) {
             self.recall_read_lease(start, &CancelToken::default()).await?;
         }
         let scans = self.local_scans.close();
-        self.poll_until(DRAIN_TIMEOUT, || self.local_scans.is_empty()).await;
-        Ok([commits, scans])
+        self.poll_until(SCAN_TIMEOUT, || self.local_scans.is_empty()).await;
+        Ok([commits, batches, prepares, scans])
     }
 
     /// Returns whether `condition` has become true within `timeout`.

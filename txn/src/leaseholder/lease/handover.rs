@@ -17,8 +17,8 @@
 //!   that the descriptor names after a split or merge. No other lease has served the keys.
 //! - Each entry names its [`Origin`], the participant that built it, and the spans for which it has
 //!   that participant's whole state. A claim names the origin, so it cannot mistake a later
-//!   participant of the same transaction for one that was lost. An entry that is not claimed is
-//!   handed over again with its origin.
+//!   participant of the same transaction for one that was lost. An entry is handed over again with
+//!   its origin until the gateway has shown that it received the response to its claim.
 //! - A transaction whose intents are being committed or aborted is left out. Recovery finishes it.
 //!
 //! A reservation can be dropped at any time, because its transaction cannot commit without a claim.
@@ -49,7 +49,7 @@ use crate::leaseholder::intents::holder::IntentHolder;
 use crate::leaseholder::node::NodeState;
 use crate::leaseholder::remote_txn::RemoteTxn;
 use crate::rpc::convert::malformed;
-use crate::rpc::{ClaimRequest, HandedTxn, NodeId, OpenLock, Origin, Span, TxnKey, WireTxnIdentity};
+use crate::rpc::{ClaimRequest, HandedTxn, NodeId, OpenLock, Origin, Span, TxnKey, TxnRef, WireTxnIdentity};
 use crate::state::commit::TxnIdentity;
 use crate::state::held_locks::HeldLocks;
 use crate::state::key_hash::KeyHash;
@@ -123,12 +123,18 @@ impl Leaseholder {
         // The owners that are no local participants.
         let mut others: BTreeSet<LockOwner> =
             remote_txns.iter().map(|(_, txn)| txn.requester.owner).collect();
+        let origin = Origin { shard: self.shard_id, lease: 0, number: 0 };
+        // A claim is repeated if its response is lost. A later request shows that it was not.
+        let is_spent = |entry: &HandedTxn| {
+            remote_txns.iter().any(|(number, claimant)| {
+                (claimant.txn, Some(Origin { number: *number, ..origin })) == (entry.txn, entry.claimed_by)
+                    && claimant.request_seq() > entry.claim_seq
+            })
+        };
         for Reservation { requester, entries: reserved, has_local, .. } in
             self.reservations.by_txn.lock().values()
         {
-            // A claim is repeated if its response is lost, so a claimed entry serves one more
-            // lease.
-            let unspent = reserved.iter().filter(|entry| !entry.is_spent);
+            let unspent = reserved.iter().filter(|entry| !is_spent(entry));
             entries.extend(unspent.map(|entry| (requester.owner, entry.clone())));
             others.extend((!has_local).then_some(requester.owner));
         }
@@ -144,7 +150,6 @@ impl Leaseholder {
             state.2 = Some(holder);
         }
         let own = self.whole_shard_entry();
-        let origin = Origin { shard: self.shard_id, lease: 0, number: 0 };
         for (number, remote_txn) in &remote_txns {
             let (txn, request_seq) = (remote_txn.txn, remote_txn.request_seq());
             let entry =
@@ -213,7 +218,6 @@ impl Leaseholder {
                     reservation.holder = Some(self.pending_holder(identity, requester, unfinished));
                 }
             }
-            entry.is_spent = entry.is_claimed;
             match reservation.entries.iter_mut().find(|other| other.origin == entry.origin) {
                 _ if !is_complete => {}
                 // A merge has brought back what a split divided.
@@ -342,6 +346,7 @@ impl Leaseholder {
     pub(crate) fn claim(
         &self,
         remote_txn: &RemoteTxn,
+        request: TxnRef,
         locks: &mut HeldLocks,
         claim: &ClaimRequest,
     ) -> Result<bool, TxnError> {
@@ -362,7 +367,17 @@ impl Leaseholder {
         if !is_complete || !self.relock(remote_txn.requester, &claim.locks, locks)? {
             return Ok(false);
         }
-        entry.is_claimed = true;
+        (entry.is_claimed, entry.claimed_by) = (true, None);
+        if let Some(Reservation { entries, .. }) = &mut reservation {
+            // The gateway has the responses up to `claim.request_seq` of the origin's own claims.
+            entries.retain(|entry| {
+                entry.claimed_by != Some(claim.origin) || entry.claim_seq > claim.request_seq
+            });
+            let claimant = Origin { shard: self.shard_id, lease: 0, number: request.number };
+            for entry in entries.iter_mut().filter(|entry| entry.is_claimed && claim.is_last) {
+                (entry.claimed_by, entry.claim_seq) = (Some(claimant), request.request_seq);
+            }
+        }
         if let Some(identity) = &claim.intent_identity {
             let identity = TxnIdentity::try_from(identity)?;
             let reserved =
@@ -418,8 +433,10 @@ impl HandedTxn {
             is_adjacent
         });
         self.intent_identity = self.intent_identity.take().or(other.intent_identity);
-        (self.is_claimed, self.is_spent) =
-            (self.is_claimed && other.is_claimed, self.is_spent && other.is_spent);
+        self.is_claimed &= other.is_claimed;
+        if (self.claimed_by, self.claim_seq) != (other.claimed_by, other.claim_seq) {
+            self.claimed_by = None;
+        }
     }
 }
 

@@ -145,6 +145,11 @@ impl PreparedTxns {
         self.0.lock().get(txn_id).map(Arc::clone)
     }
 
+    /// Returns whether a transaction is prepared and has neither voted nor ended.
+    pub(crate) fn is_any_before_vote(&self) -> bool {
+        self.0.lock().values().any(|prepared| prepared.state.lock().stage == Stage::Prepared)
+    }
+
     /// Describes each transaction in one line, for tests and debugging.
     pub fn describe(&self) -> String {
         let line = |prepared: &Arc<PreparedTxn>| {

@@ -98,6 +98,9 @@ impl Leaseholder {
             self.advance_clock(ts, Some(requester.node)).await?;
             self.confirm_read(ts, wait_policy.cancel).await?;
         }
+        if mode == PrepareMode::Wait {
+            drop(self.enter(&self.prepares, wait_policy.cancel).await?);
+        }
         let mut guards = PreparedGuards::default();
         if let Some(holder) = &holder {
             guards.counted = self.fix_commit_timestamp(holder, requester.node, wait_policy.cancel).await?.1;
@@ -141,6 +144,12 @@ impl Leaseholder {
         {
             self.end_prepared(&prepared, Outcome::Unknown);
             return Err(leaseholder_changed());
+        }
+        // A move that has closed the gate may have missed the registration. The coordinator waits
+        // for it as for a conflict, with nothing prepared elsewhere that another move could await.
+        if !matches!(mode, PrepareMode::At(_)) && self.prepares.try_enter().is_none() {
+            self.end_prepared(&prepared, Outcome::Aborted);
+            return Ok(None);
         }
         Ok(Some((prepared, lowest)))
     }
