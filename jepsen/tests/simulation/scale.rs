@@ -203,6 +203,51 @@ fn reads_split_tables_with_a_common_leading_key_at_the_same_value() {
 }
 
 #[test]
+fn tenants_spread_over_all_nodes_and_their_lookup_table_stays_whole() {
+    const SCHEMA: &str = "CREATE TABLE products (id int PRIMARY KEY, price int);
+        CREATE TABLE customers (tenant int, id int, spent int, PRIMARY KEY (tenant, id));
+        CREATE TABLE orders (tenant int, id bigint, customer int, product int REFERENCES products,
+            PRIMARY KEY (tenant, id), FOREIGN KEY (tenant, customer) REFERENCES customers);
+        CREATE INDEX by_customer ON orders (tenant, customer);
+        INSERT INTO products SELECT p, p FROM generate_series(0, 299) p;
+        INSERT INTO customers SELECT t, c, 0 FROM generate_series(0, 299) t, generate_series(0, 1) c;
+        INSERT INTO orders SELECT tenant, id - 2, id, 1 FROM customers";
+    let split_policy = SplitPolicy { busy_operations_per_sec: 100, ..SplitPolicy::default() };
+    ScaleCluster::run(8, Topology { split_policy, ..Topology::local(6) }, async |cluster| {
+        cluster.start_spare_nodes().await;
+        cluster.sql(0, SCHEMA).await;
+        cluster.sleep(30_000).await;
+        for node in 0..6 {
+            let (mut session, world) = (cluster.connect(node), Arc::clone(cluster));
+            cluster.spawn(node, async move {
+                loop {
+                    let order = world.db(node).store().env().rng.next_u64() >> 1;
+                    let (tenant, customer, product) = (order % 300, order / 300 % 2, order / 600 % 300);
+                    let key = format!("tenant = {tenant} AND id = {customer}");
+                    let purchase = format!(
+                        "BEGIN; SELECT spent FROM customers WHERE {key};
+                        SELECT price FROM products WHERE id = {product};
+                        INSERT INTO orders VALUES ({tenant}, {order}, {customer}, {product});
+                        UPDATE customers SET spent = spent + 1 WHERE {key}; COMMIT"
+                    );
+                    session.query(&purchase).await.unwrap();
+                    world.sleep(60).await;
+                }
+            });
+        }
+        cluster.sleep(45_000).await;
+        let customers = shards_of(cluster, 0, "TABLE customers").await;
+        assert_eq!(shards_of(cluster, 0, "TABLE products").await.len(), 1);
+        assert_eq!(shards_of(cluster, 0, "TABLE orders").await, customers);
+        assert_eq!(shards_of(cluster, 0, "INDEX by_customer").await, customers);
+        for node in 0..6 {
+            let led = customers.iter().filter(|(_, shard)| cluster.db(node).store().lease(*shard).is_some());
+            assert_eq!(led.count(), 1, "node {node}: {customers:?}");
+        }
+    });
+}
+
+#[test]
 fn lease_follows_its_clients() {
     ScaleCluster::run(4, Topology::local(3), async |cluster| {
         cluster.create_tables(1, 1).await;

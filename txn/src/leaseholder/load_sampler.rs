@@ -4,7 +4,7 @@
 //! a commit. The leaseholder counts all operations and keeps a sample with their gateways and keys.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -15,10 +15,11 @@ use crate::state::commit::KeyWrite;
 use crate::state::held_locks::HeldLock;
 use crate::state::read_set::ReadSet;
 
-/// One operation in 2 to this power is sampled.
+/// At least one operation in 2 to this power is sampled.
 const SAMPLE_SHIFT: u32 = 5;
 
-const MAX_SAMPLES: usize = 2048;
+/// Enough to divide a shard into 9 parts that differ by about 10%.
+const MAX_SAMPLES: usize = 4096;
 
 /// A sample keeps about this many of a commit's written keys, and as many of its other keys.
 const MAX_SAMPLED_KEYS: usize = 32;
@@ -43,6 +44,8 @@ pub(crate) type Footprint = Vec<Bytes>;
 #[derive(Default)]
 pub(crate) struct LoadSampler {
     operations: AtomicU64,
+    /// Reduces [`SAMPLE_SHIFT`] while keys are sampled.
+    speedup: AtomicU32,
     samples: Mutex<Samples>,
 }
 
@@ -106,10 +109,13 @@ impl Leaseholder {
 }
 
 impl LoadSampler {
-    /// Starts or continues sampling keys, or stops and discards them.
-    pub(crate) fn set_samples_keys(&self, is_enabled: bool) {
+    /// Starts or continues sampling keys, densely enough that the `expected` number of operations
+    /// about fills the sample. If it is `None`, stops and discards them.
+    pub(crate) fn sample_keys(&self, expected: Option<u64>) {
+        let shift = expected.map_or(SAMPLE_SHIFT, |count| (count / MAX_SAMPLES as u64).max(1).ilog2());
+        self.speedup.store(SAMPLE_SHIFT.saturating_sub(shift), Ordering::Relaxed);
         let mut samples = self.samples.lock();
-        samples.footprints = is_enabled.then(|| samples.footprints.take().unwrap_or_default());
+        samples.footprints = expected.map(|_| samples.footprints.take().unwrap_or_default());
     }
 
     /// Returns the sampled operations, oldest first.
@@ -122,13 +128,18 @@ impl LoadSampler {
     fn count(&self) -> bool {
         let number = self.operations.fetch_add(1, Ordering::Relaxed) + 1;
         // Hash by the golden ratio. A fixed stride could stay in step with clients that take turns.
-        number.wrapping_mul(0x9e37_79b9_7f4a_7c15).leading_zeros() >= SAMPLE_SHIFT
+        number.wrapping_mul(0x9e37_79b9_7f4a_7c15).leading_zeros() >= self.shift()
+    }
+
+    #[inline]
+    fn shift(&self) -> u32 {
+        SAMPLE_SHIFT - self.speedup.load(Ordering::Relaxed)
     }
 
     #[cold]
     fn add_sample(&self, gateway: NodeId, keys: &mut dyn Iterator<Item = &[u8]>) {
         let mut samples = self.samples.lock();
-        *samples.by_gateway.entry(gateway).or_default() += 1 << SAMPLE_SHIFT;
+        *samples.by_gateway.entry(gateway).or_default() += 1 << self.shift();
         let Some(footprints) = &mut samples.footprints else { return };
         // Copy the keys, which share their buffer with the whole request.
         let mut keys: Footprint =

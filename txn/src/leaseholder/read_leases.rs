@@ -33,7 +33,7 @@ use crate::state::commit::KeyWrite;
 use crate::{CancelToken, LockStrength, TxnError};
 
 /// A span is leased only if it has at most this many rows, and they fit in one response (1 MiB).
-const MAX_ROWS: u32 = 20_000;
+pub(crate) const MAX_ROWS: u32 = 20_000;
 
 /// A span is leased only if it has not been written for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);

@@ -28,6 +28,8 @@ pub(crate) struct AllocatorReport {
     pub(super) has_spare_nodes: Option<bool>,
     /// The number of nodes, and the monotonic time since which it has been that.
     pub(super) nodes: Option<(usize, u64)>,
+    /// The operations per second of this node's leases, and the mean of all nodes.
+    pub(super) node_loads: Option<(u64, u64)>,
     pub(super) settled_placement: Option<u64>,
 }
 
@@ -45,6 +47,12 @@ impl Router {
         if report.nodes.is_none_or(|(before, _)| before != count) {
             report.nodes = Some((count, self.store().env().clock.monotonic_nanos()));
         }
+    }
+
+    /// Sets the operations per second of the leases that will stay on this node, and the mean of all
+    /// nodes. A busy shard is split only if moving whole leases cannot even out the load.
+    pub fn set_node_loads(&self, own: u64, mean: u64) {
+        self.allocator_report.lock().node_loads = Some((own, mean));
     }
 
     /// Returns a digest of this node's view of the bucket shards: their keys, replicas and

@@ -305,6 +305,11 @@ impl ReplicaReconciler {
             }
         }
         let transfers = plan_transfers(&shards, accepting.len() + 1);
+        let staying = shards
+            .iter()
+            .filter(|shard| shard.leaseholder == own_id && !transfers.contains_key(&shard.shard_id));
+        let total: u64 = shards.iter().map(|shard| shard.load).sum();
+        self.db.set_node_loads(staying.map(|shard| shard.load).sum(), total / (accepting.len() as u64 + 1));
 
         // A node that has just started will soon take leases.
         let is_ready = |node: NodeId| {

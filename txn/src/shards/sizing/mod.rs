@@ -12,6 +12,7 @@
 //! lease.
 
 mod load_split;
+mod lookup_tables;
 mod planner;
 pub(crate) mod shard_policy;
 mod size_scan;

@@ -9,9 +9,10 @@
 //!
 //! - **The first shard** gives all user data to a new shard, so that logins and schema changes do
 //!   not depend on that data's size or load. It takes that shard back if the spare nodes leave.
-//! - **A busy shard** is split where that relieves it ([`super::load_split`]), if at least half of
-//!   its load comes from other nodes. Otherwise the clients on the leaseholder's node would lose
-//!   more than the others gain.
+//! - **A busy shard** on an overloaded node is split where that relieves it
+//!   ([`super::load_split`]), in one step, into parts of about the mean load of a node. At least half
+//!   of its load must come from other nodes. Otherwise the clients on the leaseholder's node would
+//!   lose more than the others gain.
 //! - **A large shard** is split in the middle.
 //!
 //! A bucket shard is split between buckets, unless it has only one and is too large.
@@ -22,8 +23,8 @@
 //! split leaves it. A bucket shard is merged only at a surplus boundary.
 //!
 //! The policy converges. A split leaves a non-empty shard, and a split for size at least 1/4 of the
-//! size limit, while a merge requires an empty shard or at most 1/8. A split for load leaves 1/4
-//! of the load, while a merge requires 1/16.
+//! size limit, while a merge requires an empty shard or at most 1/8. A split for load aims at 1/4
+//! of the load limit or more, while a merge requires 1/16.
 //!
 //! **Transactions** survive both operations ([`crate::leaseholder::lease::handover`]). Only a bulk
 //! load can fail, so they wait for active schema changes.
@@ -32,6 +33,7 @@ use std::collections::BTreeSet;
 use std::sync::Weak;
 
 use bytes::Bytes;
+use cairn_kv::Timestamp;
 use cairn_kv::encoding::prefix_end;
 use cairn_kv::engine::Cf;
 use cairn_raft::command::RangeDescriptor;
@@ -39,6 +41,7 @@ use cairn_raft::store::FIRST_SHARD;
 use cairn_raft::{ShardId, SplitReason};
 
 use super::load_split::{Part, common_prefix_len, find_bucket_split, find_load_split};
+use super::lookup_tables::remove_lookup_tables;
 use super::planner::RangePlanner;
 use crate::error::leaseholder_changed;
 use crate::leaseholder::Leaseholder;
@@ -51,13 +54,19 @@ use crate::shards::buckets::bucket_start;
 use crate::shards::router::Router;
 use crate::{SplitPolicy, TxnError};
 
-/// Consecutive checks in which a shard must be busy before it is split. Also the number of checks
-/// under one lease before a shard can count as small.
-const BUSY_CHECKS: u32 = 30;
+/// Consecutive checks in which a shard must be busy before it is split. The allocator needs about
+/// as long to notice the load of the other nodes.
+const BUSY_CHECKS: u32 = 15;
+
+/// Checks under one lease before a shard can count as small.
+const SIZE_CHECKS: u32 = 30;
+
+/// A node is overloaded above this percentage of the mean load.
+const OVERLOAD_PERCENT: u64 = 125;
 
 /// Consecutive checks in which a shard created for load must be cold before it is merged. A pause
 /// of its clients should not undo the split.
-const COLD_CHECKS: u32 = 20 * BUSY_CHECKS;
+const COLD_CHECKS: u32 = 600;
 
 /// Consecutive checks with spare nodes before user data leaves the first shard, and with the same
 /// number of nodes before buckets follow it. A node that joins to replace another is spare only
@@ -88,6 +97,8 @@ pub(super) struct ShardPolicy {
     last_check: Option<(u64, u64)>,
     /// The load before the current run of busy checks.
     before_busy: ShardLoad,
+    /// The monotonic time and the timestamp of that reading.
+    busy_since: (u64, Timestamp),
 }
 
 /// The new shards of a split, in the order of their creation, and its reason.
@@ -107,9 +118,10 @@ impl ShardPolicy {
         self.busy = count(self.busy, is_busy);
         self.cold = count(self.cold, per_second <= policy.busy_operations_per_sec / 16);
         self.spare = count(self.spare, has_spare_nodes);
-        leaseholder.load_sampler.set_samples_keys(is_busy);
+        let expected = per_second as f64 * (policy.check_interval * BUSY_CHECKS).as_secs_f64();
+        leaseholder.load_sampler.sample_keys(is_busy.then_some(expected as u64));
         if self.busy <= 1 {
-            self.before_busy = load;
+            (self.before_busy, self.busy_since) = (load, (nanos, leaseholder.store.hlc().reading()));
         }
     }
 
@@ -145,7 +157,7 @@ impl ShardPolicy {
         }
         let is_cold = self.cold >= COLD_CHECKS;
         // Sizes are only estimates at the start of a lease.
-        let is_small = self.checks >= BUSY_CHECKS && is_small(&planner.sizes(), policy);
+        let is_small = self.checks >= SIZE_CHECKS && is_small(&planner.sizes(), policy);
         let target = match &router.config.user_data_start {
             Some(start) if *start == descriptor.start => {
                 (has_spare_nodes == Some(false) && self.checks >= SPARE_CHECKS).then_some(FIRST_SHARD)
@@ -216,18 +228,23 @@ impl ShardPolicy {
         let (before, now) = (&self.before_busy, &leaseholder.shard_load());
         let local = |load: &ShardLoad| load.by_gateway.get(&router.node).copied().unwrap_or(0);
         let is_mostly_remote = 2 * (local(now) - local(before)) <= now.operations - before.operations;
-        self.busy = 0;
-        if !is_mostly_remote {
-            return Ok(None);
-        }
-        let (samples, count) = (leaseholder.load_sampler.footprints(), 2);
-        let parts = if has_buckets {
+        let nanos = leaseholder.store.env().clock.monotonic_nanos() - self.busy_since.0;
+        let per_second = (now.operations - before.operations).saturating_mul(1_000_000_000) / nanos.max(1);
+        let count = load_split_parts(per_second, policy, *router.allocator_report.lock());
+        let mut samples = leaseholder.load_sampler.footprints();
+        let parts: Vec<Part> = if !is_mostly_remote || count < 2 {
+            Vec::new()
+        } else if has_buckets {
             let starts = find_bucket_split(&samples, count).into_iter().rev().map(bucket_start);
             starts.map(|start| vec![(start, router.buckets_end())]).collect()
         } else {
+            remove_lookup_tables(leaseholder, &mut samples, self.busy_since.1)?;
             let parts = find_load_split(&samples, (lowest, &tables_end), count);
             parts.iter().map(|part| own_spans(leaseholder, &shard.start, part)).collect::<Result<_, _>>()?
         };
+        if parts.iter().all(Vec::is_empty) {
+            self.busy = 0;
+        }
         planned(parts, SplitReason::Load)
     }
 
@@ -261,6 +278,17 @@ impl ShardPolicy {
         self.idle_locks = if are_idle { self.idle_locks.saturating_add(1) } else { 0 };
         !nodes.is_empty() && self.idle_locks <= MAX_IDLE_LOCK_CHECKS
     }
+}
+
+/// Returns into how many shards to divide one with `load` operations per second: 1 if its node is
+/// not overloaded. The reported loads may be older than `load`.
+fn load_split_parts(load: u64, policy: &SplitPolicy, report: AllocatorReport) -> usize {
+    let Some(((own, mean), (nodes, _))) = report.node_loads.zip(report.nodes) else { return 2 };
+    if own.max(load) * 100 <= mean * OVERLOAD_PERCENT {
+        return 1;
+    }
+    let even = (load + mean / 2) / mean.max(1);
+    (even.min(4 * load / policy.busy_operations_per_sec.max(1)) as usize).min(nodes).max(2)
 }
 
 /// Returns the preceding shard if this one should be merged into it.
@@ -388,6 +416,20 @@ mod tests {
         assert_eq!(cut(&[0, 0, 200], false), None);
         assert_eq!(cut(&[60, 60], true), None);
         assert_eq!(cut(&[20; 8], false), Some((b'e', b'h')), "new tables start before the buckets");
+    }
+
+    #[test]
+    fn busy_shard_is_divided_into_parts_of_the_mean_load() {
+        let parts = |load, node_loads| {
+            let report =
+                AllocatorReport { node_loads: Some(node_loads), nodes: Some((9, 0)), ..Default::default() };
+            load_split_parts(load, &SplitPolicy::default(), report)
+        };
+        assert_eq!(parts(90_000, (90_000, 10_000)), 9);
+        assert_eq!(parts(90_000, (0, 0)), 9, "the report is old");
+        assert_eq!(parts(10_000, (10_000, 1_111)), 4, "smaller parts would be merged again");
+        assert_eq!(parts(12_000, (12_000, 11_000)), 1, "all nodes are busy");
+        assert_eq!(parts(12_000, (24_000, 14_000)), 2);
     }
 
     #[test]
