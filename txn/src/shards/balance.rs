@@ -49,8 +49,8 @@ impl Router {
         }
     }
 
-    /// Sets the operations per second of the leases that will stay on this node, and the mean of all
-    /// nodes. A busy shard is split only if moving whole leases cannot even out the load.
+    /// Sets the operations per second of the leases that will stay on this node, and the mean of
+    /// all nodes. A busy shard is split only if moving whole leases cannot even out the load.
     pub fn set_node_loads(&self, own: u64, mean: u64) {
         self.allocator_report.lock().node_loads = Some((own, mean));
     }

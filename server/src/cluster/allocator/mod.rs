@@ -16,16 +16,16 @@
 //! A node's *load* is the sum, over its voting replicas, of [`VOTER_BASE_LOAD`] plus the shard's
 //! weight ([`weights`]). For small, idle shards this reduces to the replica count: the
 //! source must have at least 2 more replicas than the target. Such shards move only to even out the
-//! count, because moving them would not relieve any node. A bucket shard is expected to get its share
-//! of the load, so its base load counts several times, in proportion to its buckets.
+//! count, because moving them would not relieve any node. A bucket shard is expected to get its
+//! share of the load, so its base load counts several times, in proportion to its buckets.
 //!
 //! # Convergence
 //!
-//! No move reduces diversity unless a voter must leave, so moves of the third kind end. Each move of
-//! the second kind precedes a lease transfer. Those end too, because each improves a measure that
-//! does not depend on the replicas, and no move of the fourth kind displaces a lease. A move of the
-//! fourth kind reduces the sum of the squared node loads by twice the replica's load times the load
-//! difference, which is at least half the square of [`VOTER_BASE_LOAD`].
+//! No move reduces diversity unless a voter must leave, so moves of the third kind end. Each move
+//! of the second kind precedes a lease transfer. Those end too, because each improves a measure
+//! that does not depend on the replicas, and no move of the fourth kind displaces a lease. A move
+//! of the fourth kind reduces the sum of the squared node loads by twice the replica's load times
+//! the load difference, which is at least half the square of [`VOTER_BASE_LOAD`].
 //!
 //! - *Weights are noisy*, and leaseholders know different values. The difference must therefore
 //!   hold with the source's weights reduced by 5% and the target's increased by 5%. As long as no

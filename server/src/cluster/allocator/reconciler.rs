@@ -281,7 +281,8 @@ impl ReplicaReconciler {
         }
     }
 
-    /// Decides where the leases of this node should go. [`ReplicaReconciler::reconcile`] moves them.
+    /// Decides where the leases of this node should go. [`ReplicaReconciler::reconcile`] moves
+    /// them.
     pub fn plan_leases(&mut self, members: &[Peer], others: &[NodeStatus]) {
         let (placement, own_id, nodes) =
             (self.db.bucket_placement(), self.store.identity().store, self.view(members));

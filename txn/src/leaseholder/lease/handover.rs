@@ -391,10 +391,19 @@ impl Leaseholder {
                 return Ok(false);
             }
         }
-        // Requests that the gateway saw fail may have left further locks.
-        for lock in reservation.filter(|_| claim.is_last).map_or_else(Vec::new, |found| found.locks.take()) {
-            if locks.find(&lock.key, lock.hash).is_none() {
-                self.locks.release(remote_txn.requester.owner, &lock.key, lock.hash);
+        // Requests that the gateway saw fail may have left further locks. But after a merge that it
+        // has not noticed yet, it will come back for those of another entry.
+        if let Some(Reservation { entries, locks: reserved, .. }) = reservation.filter(|_| claim.is_last) {
+            for lock in reserved.take().into_iter().filter(|lock| locks.find(&lock.key, lock.hash).is_none())
+            {
+                if entries
+                    .iter()
+                    .any(|entry| !entry.is_claimed && covers_lock(&self.node.config, entry, &lock.key))
+                {
+                    reserved.absorb(lock);
+                } else {
+                    self.locks.release(remote_txn.requester.owner, &lock.key, lock.hash);
+                }
             }
         }
         Ok(true)

@@ -10,9 +10,9 @@
 //! - **The first shard** gives all user data to a new shard, so that logins and schema changes do
 //!   not depend on that data's size or load. It takes that shard back if the spare nodes leave.
 //! - **A busy shard** on an overloaded node is split where that relieves it
-//!   ([`super::load_split`]), in one step, into parts of about the mean load of a node. At least half
-//!   of its load must come from other nodes. Otherwise the clients on the leaseholder's node would
-//!   lose more than the others gain.
+//!   ([`super::load_split`]), in one step, into parts of about the mean load of a node. At least
+//!   half of its load must come from other nodes. Otherwise the clients on the leaseholder's node
+//!   would lose more than the others gain.
 //! - **A large shard** is split in the middle.
 //!
 //! A bucket shard is split between buckets, unless it has only one and is too large.
