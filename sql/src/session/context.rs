@@ -30,7 +30,7 @@ use cairn_sql_types::datetime::EPOCH_UNIX_MICROS;
 use cairn_sql_types::interval::add_to_timestamp;
 use cairn_sql_types::{Datum, Oid, TypeKind};
 use cairn_txn::sequence::Sequence;
-use cairn_txn::{CancelToken, LockEntry, Txn, TxnError, TxnOptions};
+use cairn_txn::{CancelToken, LockEntry, LockStrength, Txn, TxnError, TxnOptions};
 use parking_lot::Mutex;
 
 use super::advisory::AdvisoryLocks;
@@ -265,6 +265,32 @@ impl SessionContext {
         Ok(blockers.into_iter().collect())
     }
 
+    /// Executes `rebalance_table_shards`.
+    #[boxed]
+    async fn wait_for_balance(&self) -> Result<()> {
+        let db = self.node.db();
+        if db.store().is_alone() {
+            return Ok(());
+        }
+        // Leases stay on a node while it changes a schema, so the session would wait for itself.
+        let (session, (first, end)) = (self.aux_txn_options().session, SqlNode::object_lock_span());
+        let is_own_table_lock = |lock: &LockEntry| {
+            lock.requester.session == session
+                && lock.strength >= LockStrength::Share
+                && first <= lock.key
+                && lock.key < end
+        };
+        if db.all_locks(&self.cancel).await?.iter().any(is_own_table_lock) {
+            let message =
+                "rebalance_table_shards cannot run in a transaction that has changed or locked a table";
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message).hint("Commit first."));
+        }
+        if self.node.catalog().tables().any(|table| table.distribution_column().is_some()) {
+            db.wait_for_balance(&self.cancel).await?;
+        }
+        Ok(())
+    }
+
     /// Executes a built-in function that may have to wait.
     #[boxed]
     async fn call_async_function(&self, wait: AsyncOp, args: &[Datum]) -> Result<Datum> {
@@ -272,10 +298,7 @@ impl SessionContext {
             return self.call_replication_function(op, args).await;
         }
         if wait == AsyncOp::Rebalance {
-            if self.node.catalog().tables().any(|table| table.distribution_column().is_some()) {
-                self.node.db().wait_for_balance(&self.cancel).await?;
-            }
-            return Ok(Datum::text(""));
+            return self.wait_for_balance().await.map(|()| Datum::text(""));
         }
         if wait == AsyncOp::BlockingPids {
             let blockers = self.blockers(&args[0], true).await?;

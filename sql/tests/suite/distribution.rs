@@ -89,7 +89,10 @@ const STATEMENTS: &[&str] = &[
 
 fn cluster(seed: u64) -> Cluster {
     let user_data_start = Some(Bytes::copy_from_slice(&key::index_prefix(large_object::storage_index_id(0))));
-    Cluster::new(seed, DbConfig { user_data_start, buckets: BUCKET_BYTES, ..config() })
+    // Garbage collection would write log entries of its own.
+    let (tombstone_lag_micros, marker_lag_micros) = (600_000_000, 600_000_000);
+    let (buckets, base) = (BUCKET_BYTES, config());
+    Cluster::new(seed, DbConfig { user_data_start, buckets, tombstone_lag_micros, marker_lag_micros, ..base })
 }
 
 async fn connect(cluster: &Cluster, node: usize, session: u32) -> Client {
@@ -160,12 +163,13 @@ const SHOP: &str = "
     CREATE INDEX ON event (account);
     TRUNCATE history";
 
-/// Runs a transaction, and returns the number of entries that it adds to the logs of all shards.
+/// Runs a transaction, and returns the number of entries that it adds to the logs of the bucket
+/// shards. A two-phase commit adds at least two. The first shard also logs background work.
 async fn log_entries(cluster: &Cluster, client: &mut Client, statements: &[String]) -> u64 {
     let db = cluster.db(0).expect("node is running");
     let store = db.store();
     let entries = || -> u64 {
-        store.ranges().shard_ids().iter().map(|shard| store.applied(*shard).unwrap().unwrap()).sum()
+        db.bucket_shares().into_keys().map(|shard| store.applied(shard).unwrap().unwrap()).sum()
     };
     cluster.sleep_ms(100).await;
     let before = entries();
@@ -196,6 +200,8 @@ fn a_tenants_transaction_writes_one_log_entry() {
         let first = cluster.start_all().await;
         let mut client = connect(&cluster, (first + 1) % NODES, 1).await;
         client.sql(SHOP).await;
+        let refused = client.run("TRUNCATE history; SELECT rebalance_table_shards()").await;
+        assert_eq!(refused.map_err(|error| error.state()), Err(SqlState::OBJECT_NOT_IN_STATE));
         assert!(cluster.db(first).expect("node is running").store().ranges().shard_ids().len() > NODES);
         for level in ["read committed", "serializable"] {
             client.sql(&format!("SET default_transaction_isolation = '{level}'")).await;

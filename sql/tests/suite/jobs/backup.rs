@@ -28,8 +28,11 @@ fn incremental_backups_restore_each_state() {
             (fill("2001, 2200").as_str(), "incremental", 70),
             ("DELETE FROM t WHERE id < 200000", "incremental", 50),
             (fill("5, 200000, 9000").as_str(), "incremental", 50),
-            ("SELECT create_distributed_table('t', 'id')", "full", 100),
-            (fill("7, 300000, 1500").as_str(), "incremental", 100),
+            (
+                &format!("SELECT create_distributed_table('t', 'id'); {}", fill("7, 300000, 1500")),
+                "full",
+                100,
+            ),
             ("UPDATE t SET v = 'x' WHERE id = 7", "incremental", 5),
             ("TRUNCATE t; INSERT INTO t VALUES (1, 'new')", "full", 100),
         ] {
