@@ -112,7 +112,7 @@ pub(super) fn attach(world: &Arc<SimCluster>, node: usize, store: &Store) {
             PointFault::Crash => env.crash_after_polls(1),
             PointFault::MoveLease => {
                 let to = (event.node + usize::from(event.node == node)) % world.machines.len();
-                world.transfer_lease(shard_id, to, || {});
+                world.transfer_lease(shard_id, to);
             }
             PointFault::MergeShard => {
                 // In its own task, because the paused one may hold a mutex of the store.

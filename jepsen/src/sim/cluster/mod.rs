@@ -975,7 +975,7 @@ impl ClusterRun<'_> {
             ClusterFault::TakeLease(shard) => {
                 let shard_ids: Vec<ShardId> = world.shard_ids().into_iter().collect();
                 if let Some(shard_id) = shard_ids.get(shard as usize % shard_ids.len().max(1)) {
-                    world.transfer_lease(*shard_id, node, || {});
+                    world.transfer_lease(*shard_id, node);
                 }
             }
             ClusterFault::Targeted(blow, step) => world.interceptor.arm(Some((blow, step))),

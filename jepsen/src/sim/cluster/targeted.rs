@@ -177,7 +177,7 @@ impl CommitInterceptor {
                 let to = (victim + 1 + rng.below(nodes as u64 - 1) as usize) % nodes;
                 let (interceptor, runtime) = (Arc::clone(self), world.harness.executor.runtime());
                 let pause = Duration::from_micros(rng.below(MAX_PAUSE_MICROS));
-                return world.transfer_lease(shard_id, to, move || {
+                return world.transfer_leadership(shard_id, to, move || {
                     interceptor.count(fault);
                     let pause_elapsed = runtime.sleep(pause);
                     let resumed = async move {

@@ -365,17 +365,25 @@ impl SimCluster {
         self.serving_for(shard_id).first().map(|(node, _)| *node)
     }
 
-    /// Starts a transfer of a shard's lease to node `to`. Calls `then` only if it succeeds.
-    pub fn transfer_lease(&self, shard_id: ShardId, to: usize, then: impl FnOnce() + Send + 'static) {
-        let Some(node) = self.leaseholder(shard_id) else { return };
-        let (Some(store), layers) = (self.store(node), self.layers(node)) else { return };
+    /// Starts a transfer of a shard's lease to node `to`.
+    pub fn transfer_lease(&self, shard_id: ShardId, to: usize) {
+        let Some(layers) = self.leaseholder(shard_id).and_then(|node| self.layers(node)) else {
+            return self.transfer_leadership(shard_id, to, || {});
+        };
+        let (runtime, to) = (Arc::clone(&layers.store.env().runtime), self.id(to));
+        runtime.spawn(
+            "lease transfer",
+            Box::pin(async move { drop(layers.db.transfer_lease(shard_id, to).await) }),
+        );
+    }
+
+    /// Like [`Self::transfer_lease`], but does not wait for the commits in progress, as a transfer
+    /// does after its timeout. Calls `then` only if it succeeds.
+    pub fn transfer_leadership(&self, shard_id: ShardId, to: usize, then: impl FnOnce() + Send + 'static) {
+        let Some(store) = self.leaseholder(shard_id).and_then(|node| self.store(node)) else { return };
         let (runtime, to) = (Arc::clone(&store.env().runtime), self.id(to));
         let transfer = async move {
-            let transferred = match layers {
-                Some(layers) => layers.db.transfer_lease(shard_id, to).await,
-                None => store.transfer_leadership(shard_id, to).await,
-            };
-            if transferred.is_ok() {
+            if store.transfer_leadership(shard_id, to).await.is_ok() {
                 then();
             }
         };
