@@ -46,7 +46,7 @@ pub struct ExportedIndex {
 }
 
 impl ExportedIndex {
-    /// Returns the stored key for a key of a [`Segment`], or the index's first key for an empty one.
+    /// Returns the stored key for a key of a [`Segment`], or the index's first key if it is empty.
     pub fn stored_key(self, key: &[u8]) -> Bytes {
         let mut prefix = index_prefix(self.storage.id);
         prefix[0] = self.storage.first_bytes().start;

@@ -22,8 +22,9 @@ use crate::ExecEnv;
 
 const PARALLEL_WORKERS: usize = 1;
 
-/// Reads all rows of a table in primary key order, or else bucket by bucket. It reads the latest committed data instead of
-/// the snapshot, because the same statement may just have rewritten the table.
+/// Reads all rows of a table in primary key order, or bucket by bucket if it is distributed. It
+/// reads the latest committed data instead of the snapshot, because the same statement may just
+/// have rewritten the table.
 pub struct FullTableReader {
     decoder: Arc<BatchDecoder>,
     /// The remaining span, if it is read through the transaction and not by `parallel`.
