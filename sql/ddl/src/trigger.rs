@@ -271,12 +271,13 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Executes ENABLE TRIGGER or DISABLE TRIGGER.
+    /// Executes ENABLE TRIGGER or DISABLE TRIGGER. `tables` holds `table` and then the partitions
+    /// whose clones change too, each after its parent.
     pub(crate) async fn set_trigger_states(
         &mut self,
         table: &TableDesc,
         switch: &SetTriggerState,
-        only: bool,
+        tables: &[Oid],
     ) -> Result<()> {
         let is_target = |trigger: &&TriggerDesc| match &switch.triggers {
             TriggerSelection::All | TriggerSelection::User => true,
@@ -295,11 +296,8 @@ impl Ddl<'_> {
                 undefined_trigger_message(&name.name, &table.name),
             ));
         }
-        // Also change the clones in partitions.
-        let descendants =
-            if only || !table.is_partitioned() { Vec::new() } else { self.catalog().descendants(table.id) };
-        for table in [table.id].into_iter().chain(descendants) {
-            let mut changed = (*self.locked(table)).clone();
+        for table in tables {
+            let mut changed = (*self.locked(*table)).clone();
             let count_before = trigger_ids.len();
             let outgoing = changed.foreign_keys.iter().map(|key| key.id);
             let keys: Vec<Oid> = match &referencing {

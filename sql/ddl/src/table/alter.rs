@@ -3,7 +3,12 @@
 //! As in PostgreSQL's `tablecmds.c`, a statement's actions run in passes instead of in the order
 //! written: drops, type changes, new columns, NOT NULL, constraints, defaults, and then the rest.
 //! Each action sees the effects of the earlier ones.
+//!
+//! An action is expanded into checked steps, one per table that it reaches ([`super::recursion`]).
+//! The steps change the descriptors, and rewrite rows or build indexes if the new descriptor needs
+//! it. Existing rows are validated against new constraints last ([`super::validation`]).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_kv::boxed;
@@ -17,9 +22,11 @@ use cairn_sql_planner::bind::check_column_name;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use super::column::{column_position, duplicate_column, remove_column};
-use super::inheritance::{applies_to_child, changes_child};
+use super::inheritance::{self, invalid};
 use super::partition::FINALIZE_HINT;
+use super::recursion::{Effect, Step};
 use super::rewrite::RewriteValues;
+use super::validation::ValidationQueue;
 use super::{deferred_key, multiple_primary_keys};
 use crate::{Ddl, wrong_object_type};
 
@@ -74,11 +81,6 @@ fn pass(action: &AlterAction) -> AlterPass {
     }
 }
 
-/// Returns whether an action removes a field from the row type or changes a field's type.
-fn changes_row_type(action: &AlterAction) -> bool {
-    matches!(action, AlterAction::DropColumn { .. } | AlterAction::SetType { .. })
-}
-
 impl Ddl<'_> {
     /// Executes ALTER TABLE or ALTER INDEX.
     #[boxed]
@@ -127,87 +129,99 @@ impl Ddl<'_> {
         let alter = super::not_null::resolve_drops(alter, &table);
         // CLUSTER itself locks the partitions that it rewrites.
         let only = alter.name.only || alter.object_kind == AlterObjectKind::Cluster;
-        for action in &alter.actions {
-            self.check_inheritance_rules(&table, action, only)?;
+        if !only {
+            self.lock_descendants(table.id).await?;
         }
-        let table = table.id;
-        let descendants = if only { None } else { Some(self.lock_descendants(table).await?) };
-        let descendants = descendants.as_deref();
-        for child in descendants.unwrap_or_default() {
-            let child = self.locked(*child);
-            if alter.actions.iter().any(|action| changes_child(action, &child)) {
-                self.check_owner(&child)?;
-            }
-        }
-        if alter.actions.iter().any(changes_row_type) {
-            for table in [table].iter().chain(descendants.unwrap_or_default()) {
-                self.check_row_type_unused(&self.locked(*table))?;
-            }
-        }
-        let actions_in =
-            |current: AlterPass| alter.actions.iter().filter(move |action| pass(action) == current);
-        for action in actions_in(AlterPass::Drops) {
-            self.alter_recursive(table, action, descendants).await?;
-        }
-        let types = actions_in(AlterPass::Types).filter_map(|action| match action {
-            AlterAction::SetType { column, ty, collation, using } => {
-                Some((column, ty, collation.as_ref(), using.as_ref()))
-            }
-            _ => None,
-        });
-        let types: Vec<_> = types.collect();
-        if !types.is_empty() {
-            let mut keys = Vec::new();
-            for table in [table].iter().chain(descendants.unwrap_or_default()) {
-                keys.extend(self.change_types(*table, &types).await?);
-            }
-            self.revalidate_foreign_keys(keys).await?;
-        }
-        let columns = actions_in(AlterPass::Columns).filter_map(|action| match action {
-            AlterAction::AddColumn { column, if_not_exists } => Some((&**column, *if_not_exists)),
-            _ => None,
-        });
-        let columns: Vec<_> = columns.collect();
-        let mut constraints = match columns.as_slice() {
-            [] => Vec::new(),
-            columns => self.add_columns(table, columns).await?,
-        };
-        for action in actions_in(AlterPass::NotNull) {
-            self.alter_recursive(table, action, descendants).await?;
-        }
-        constraints.extend(actions_in(AlterPass::Constraints).filter_map(|action| match action {
-            AlterAction::AddConstraint(constraint) => Some(constraint),
-            _ => None,
-        }));
-        // Add keys first, because foreign keys in the same statement may reference them.
-        constraints.sort_by_key(|constraint| !matches!(constraint, Constraint::Key(_)));
-        for constraint in constraints {
-            self.add_constraint(&self.locked(table), constraint, only).await?;
-            if !only && matches!(constraint, Constraint::Key(key) if key.primary_key) {
-                self.propagate_key_not_null(table).await?;
-            }
-        }
-        for action in actions_in(AlterPass::Defaults).chain(actions_in(AlterPass::Misc)) {
-            self.alter_recursive(table, action, descendants).await?;
-        }
-        Ok(())
+        self.run_passes(table.id, &alter.actions, only).await
     }
 
-    /// Executes an action on a table and, where it applies, on the descendants `descendants`.
-    /// `None` means ONLY.
-    pub(super) async fn alter_recursive(
+    /// Executes the actions of a statement on a locked table.
+    #[boxed]
+    async fn run_passes(&mut self, table: Oid, actions: &[AlterAction], only: bool) -> Result<()> {
+        let actions_in = |current: AlterPass| actions.iter().filter(move |action| pass(action) == current);
+        let mut queue = ValidationQueue::default();
+        for action in actions_in(AlterPass::Drops) {
+            self.run_action(table, action, only, &mut queue).await?;
+        }
+        // All type changes share one rewrite of each table, and so do all new columns.
+        let (mut retyped, mut positions) = (Vec::new(), BTreeMap::new());
+        for action in actions_in(AlterPass::Types) {
+            let AlterAction::SetType { column, ty, collation, using } = action else { continue };
+            for step in self.plan_steps(table, action, only).await? {
+                let position = *positions.entry(step.table).or_insert_with(|| {
+                    retyped.push((step.table, Vec::new()));
+                    retyped.len() - 1
+                });
+                retyped[position].1.push((column, ty, collation.as_ref(), using.as_ref()));
+            }
+        }
+        for (table, changes) in retyped {
+            self.change_types(table, &changes, &mut queue).await?;
+        }
+        let mut columns = Vec::new();
+        for action in actions_in(AlterPass::Columns) {
+            let AlterAction::AddColumn { column, if_not_exists } = action else { continue };
+            columns.push((&**column, *if_not_exists, self.plan_steps(table, action, only).await?));
+        }
+        let of_columns =
+            if columns.is_empty() { Vec::new() } else { self.add_columns(table, &columns).await? };
+        for action in actions_in(AlterPass::NotNull) {
+            self.run_action(table, action, only, &mut queue).await?;
+        }
+        let mut constraints: Vec<_> =
+            of_columns.into_iter().cloned().map(AlterAction::AddConstraint).collect();
+        constraints.extend(actions_in(AlterPass::Constraints).cloned());
+        // Add keys first, because foreign keys in the same statement may reference them.
+        constraints.sort_by_key(|action| !matches!(action, AlterAction::AddConstraint(Constraint::Key(_))));
+        for mut action in constraints {
+            if let AlterAction::AddConstraint(Constraint::Check(check)) = &mut action {
+                self.name_check(&self.locked(table), check)?;
+            }
+            self.run_action(table, &action, only, &mut queue).await?;
+        }
+        for action in actions_in(AlterPass::Defaults).chain(actions_in(AlterPass::Misc)) {
+            self.run_action(table, action, only, &mut queue).await?;
+        }
+        self.validate_rows(queue).await
+    }
+
+    /// Executes an action on all tables that it reaches.
+    #[boxed]
+    async fn run_action(
         &mut self,
         table: Oid,
         action: &AlterAction,
-        descendants: Option<&[Oid]>,
+        only: bool,
+        queue: &mut ValidationQueue,
     ) -> Result<()> {
-        self.alter_one(table, action, descendants.is_none()).await?;
-        for child in descendants.unwrap_or_default() {
-            if applies_to_child(action, &self.locked(*child)) {
-                self.alter_one(*child, action, true).await?;
+        let steps = self.plan_steps(table, action, only).await?;
+        let (named, children) = (self.locked(table), &steps[1..]);
+        match action {
+            // The steps of a drop run together, so that dependent objects are reported once.
+            AlterAction::DropColumn { name, if_exists, cascade } => {
+                self.drop_column(&named, &name.name, *if_exists, *cascade, children).await
+            }
+            AlterAction::DropConstraint { name, if_exists, cascade } => {
+                self.drop_constraint(&named, &name.name, *if_exists, *cascade, children).await
+            }
+            AlterAction::SetTriggerState(switch) => {
+                let tables: Vec<Oid> = steps.iter().map(|step| step.table).collect();
+                self.set_trigger_states(&named, switch, &tables).await
+            }
+            AlterAction::AddConstraint(constraint) => {
+                self.add_constraint(&named, constraint, only, queue).await?;
+                for step in children {
+                    self.inherit_constraint(&self.locked(table), constraint, *step, queue).await?;
+                }
+                Ok(())
+            }
+            _ => {
+                for step in steps {
+                    self.run_step(step, action, queue).await?;
+                }
+                Ok(())
             }
         }
-        Ok(())
     }
 
     /// Returns the newest descriptor of an object that this transaction has locked.
@@ -215,29 +229,31 @@ impl Ddl<'_> {
         self.catalog().table(id).expect("a locked object exists").clone()
     }
 
-    /// Executes an action on one table. Actions that are batched by `alter_table` must not be
-    /// passed.
+    /// Executes an action on one table. Actions whose steps run together must not be passed.
     #[boxed]
-    async fn alter_one(&mut self, table: Oid, action: &AlterAction, only: bool) -> Result<()> {
-        let table = self.locked(table);
+    async fn run_step(
+        &mut self,
+        step: Step,
+        action: &AlterAction,
+        queue: &mut ValidationQueue,
+    ) -> Result<()> {
+        let table = self.locked(step.table);
         match action {
-            AlterAction::DropColumn { name, if_exists, cascade } => {
-                self.drop_column(&table, &name.name, *if_exists, (*cascade, only)).await
-            }
-            AlterAction::DropConstraint { name, if_exists, cascade } => {
-                self.drop_constraint(&table, &name.name, *if_exists, (*cascade, only)).await
-            }
             AlterAction::DropIdentity { column, if_exists } => {
                 self.drop_identity(&table, column, *if_exists).await
             }
             AlterAction::DropExpression { column, if_exists } => {
+                let found = inheritance::column(&table, &column.name);
+                if step.effect == Effect::Named && found.is_some_and(|found| found.inherited.is_inherited()) {
+                    return Err(invalid("cannot drop generation expression from inherited column"));
+                }
                 self.drop_expression(&table, column, *if_exists).await
             }
             AlterAction::SetDefault { column, default } => {
                 self.set_default(&table, column, default.as_ref()).await
             }
             AlterAction::SetNotNull { column, not_null } => {
-                self.set_not_null(&table, column, *not_null).await
+                self.set_not_null(&table, column, *not_null, queue).await
             }
             AlterAction::AddIdentity { column, identity } => {
                 self.add_identity(&table, column, identity).await
@@ -248,10 +264,16 @@ impl Ddl<'_> {
             AlterAction::SetColumnStorage { column, storage } => {
                 self.set_column_storage(&table, column, storage).await
             }
-            AlterAction::ValidateConstraint(name) => self.validate_constraint(&table, &name.name).await,
-            AlterAction::AlterConstraint { name, deferrable, deferred } => {
-                self.alter_constraint(&table, &name.name, *deferrable, *deferred).await
-            }
+            AlterAction::ValidateConstraint(name) => match step.effect {
+                Effect::RepeatOnClone(key) => self.validate_foreign_key(&table, key, queue).await,
+                _ => self.validate_constraint(&table, &name.name, queue).await,
+            },
+            AlterAction::AlterConstraint { name, deferrable, deferred } => match step.effect {
+                Effect::RepeatOnClone(key) => {
+                    self.set_deferrability(&table, key, *deferrable, *deferred).await
+                }
+                _ => self.alter_constraint(&table, &name.name, *deferrable, *deferred).await,
+            },
             AlterAction::RenameTable(to) => {
                 self.claim_new_name(&table, &to.name).await?;
                 self.put(table.renamed(&to.name)).await.map(|_| ())
@@ -280,7 +302,6 @@ impl Ddl<'_> {
             AlterAction::ClusterOn(index) => self.cluster_on(&table, index.as_ref()).await,
             AlterAction::Cluster(index) => self.cluster(&table, index.as_ref()).await,
             AlterAction::SetUnlogged(unlogged) => self.set_unlogged(&table, *unlogged).await,
-            AlterAction::SetTriggerState(switch) => self.set_trigger_states(&table, switch, only).await,
             AlterAction::RowSecurity(change) => self.set_row_security(&table, *change).await,
             AlterAction::ReplicaIdentity(identity) => self.set_replica_identity(&table, identity).await,
             AlterAction::OwnerTo(role) => self.set_owner(&table, role).await,
@@ -293,9 +314,12 @@ impl Ddl<'_> {
             AlterAction::DetachPartition { name, concurrently, finalize } => {
                 self.detach_partition(&table, name, *concurrently, *finalize).await
             }
-            AlterAction::SetType { .. } | AlterAction::AddColumn { .. } | AlterAction::AddConstraint(_) => {
-                unreachable!("alter_table executes these actions in batches")
-            }
+            AlterAction::SetType { .. }
+            | AlterAction::AddColumn { .. }
+            | AlterAction::AddConstraint(_)
+            | AlterAction::DropColumn { .. }
+            | AlterAction::DropConstraint { .. }
+            | AlterAction::SetTriggerState(_) => unreachable!("the steps of these actions run together"),
             AlterAction::AttachIndex(_) => unreachable!("only ALTER INDEX has this action"),
         }
     }
@@ -386,33 +410,86 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Executes ADD CONSTRAINT. With `only`, no indexes are created on the partitions.
+    /// Executes ADD CONSTRAINT on the named table. With `only`, no indexes are created on the
+    /// partitions.
     #[boxed]
-    pub(crate) async fn add_constraint(
+    async fn add_constraint(
         &mut self,
         table: &Arc<TableDesc>,
         constraint: &Constraint,
         only: bool,
+        queue: &mut ValidationQueue,
     ) -> Result<()> {
-        let key = match constraint {
-            Constraint::Key(key) => key,
+        match constraint {
+            Constraint::Key(key) => self.add_key_constraint(table, key, only).await,
             Constraint::NotNull { name, column } => {
-                return self.add_not_null(table, name.as_ref(), column, only).await;
+                self.set_not_null(table, column, true, queue).await?;
+                let Some(name) = name else { return Ok(()) };
+                self.name_not_null(table.id, column_position(table, &column.name)?, &name.name).await
             }
             Constraint::Check(check) => {
                 let check = self.bind(|binder| binder.bind_new_check(check, &table.name, &table.columns))?;
-                return self.add_check(table, &check).await;
+                self.add_check(table, &check, queue).await
             }
-            Constraint::ForeignKey(key) => return self.add_foreign_key(table, key, false).await,
+            Constraint::ForeignKey(key) => {
+                let key = self.add_foreign_key(table, key).await?;
+                if key.validated {
+                    queue.add_foreign_key(table.id, key.id);
+                }
+                Ok(())
+            }
             Constraint::Exclusion(exclusion) => {
                 if let Some(name) = &exclusion.index.name {
                     self.check_constraint_name(table, &name.name)?;
                 }
                 let index = self.exclusion_index(table, exclusion).await?;
                 self.check_partitioned_unique(table, &index)?;
-                return self.add_index(table, index).await;
+                self.add_index(table, index).await
             }
-        };
+        }
+    }
+
+    /// Executes ADD CONSTRAINT on a descendant of `named`, which already has the constraint.
+    #[boxed]
+    async fn inherit_constraint(
+        &mut self,
+        named: &TableDesc,
+        constraint: &Constraint,
+        step: Step,
+        queue: &mut ValidationQueue,
+    ) -> Result<()> {
+        match constraint {
+            Constraint::Check(check) => {
+                let name = check.name.as_ref().expect("the constraint was given a name");
+                self.inherit_check(named, &name.name, step, queue).await
+            }
+            Constraint::NotNull { column, .. } => {
+                self.set_not_null(&self.locked(step.table), column, true, queue).await
+            }
+            Constraint::Key(_) => {
+                let key = named.indexes.iter().find(|index| index.primary_key);
+                let positions: Vec<usize> = key.into_iter().flat_map(|key| key.positions()).collect();
+                for position in positions {
+                    let column = Ident { name: named.columns[position].name.clone(), position: 0 };
+                    self.set_not_null(&self.locked(step.table), &column, true, queue).await?;
+                }
+                Ok(())
+            }
+            Constraint::ForeignKey(_) | Constraint::Exclusion(_) => {
+                unreachable!("these constraints have no steps for descendants")
+            }
+        }
+    }
+
+    /// Adds a primary key or unique constraint. With `only`, no indexes are created on the
+    /// partitions.
+    #[boxed]
+    pub(crate) async fn add_key_constraint(
+        &mut self,
+        table: &Arc<TableDesc>,
+        key: &KeyConstraint,
+        only: bool,
+    ) -> Result<()> {
         if key.primary_key && table.indexes.iter().any(|index| index.primary_key) {
             return Err(multiple_primary_keys(&table.name));
         }

@@ -1,5 +1,6 @@
 //! ALTER TABLE actions on columns: ADD COLUMN, DROP COLUMN and ALTER COLUMN.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_sql_catalog::dependency::{ObjectRef, Part};
@@ -12,26 +13,33 @@ use cairn_sql_system::default_storage;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, Type, TypeKind};
 
 use super::check_column_count;
+use super::inheritance::{self, invalid, wrong_type};
+use super::recursion::{Effect, Step, foreign_key_clones};
 use super::rewrite::RewriteValues;
+use super::validation::ValidationQueue;
 use crate::Ddl;
 
 /// Maximum target for SET STATISTICS.
 const MAX_STATISTICS: i64 = 10_000;
 
 impl Ddl<'_> {
-    /// Executes all ADD COLUMN actions of a statement together, so that the table is rewritten at
-    /// most once. Returns the columns' constraints, which the caller must add.
-    pub(crate) async fn add_columns<'a>(
+    /// Executes all ADD COLUMN actions of a statement together, so that each table is rewritten at
+    /// most once. `added` holds each column with its IF NOT EXISTS flag and its steps. Returns the
+    /// columns' constraints, which the caller must add.
+    pub(super) async fn add_columns<'a>(
         &mut self,
         table: Oid,
-        added: &[(&'a ColumnDef, bool)],
+        added: &[(&'a ColumnDef, bool, Vec<Step>)],
     ) -> Result<Vec<&'a Constraint>> {
         let old = self.locked(table);
         if old.of_type.is_some() {
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, "cannot add column to typed table"));
         }
-        let (mut defined, mut constraints) = (Vec::<ColumnDef>::new(), Vec::new());
-        for (column, if_not_exists) in added {
+        if old.is_partition() {
+            return Err(wrong_type("cannot add column to a partition"));
+        }
+        let (mut defined, mut constraints, mut inherited) = (Vec::<ColumnDef>::new(), Vec::new(), Vec::new());
+        for (column, if_not_exists, steps) in added {
             let name = &column.name.name;
             let exists = old.columns.iter().any(|other| other.name == *name);
             if exists && *if_not_exists {
@@ -44,6 +52,10 @@ impl Ddl<'_> {
                 return Err(duplicate_column(name, &old.name));
             }
             check_column_name(name)?;
+            if column.identity.is_some() && steps.len() > 1 {
+                return Err(invalid("cannot recursively add identity column to table that has child tables"));
+            }
+            inherited.extend(steps[1..].iter().map(|step| (old.columns.len() + defined.len(), *step)));
             defined.push((*column).clone());
             constraints.extend(&column.constraints);
         }
@@ -63,17 +75,42 @@ impl Ddl<'_> {
             let sequence = self.push_column(&mut new, column).await?;
             sequences.extend(sequence.map(|sequence| (column.name.clone(), sequence)));
         }
+        let children = self.inherit_columns(&new, &inherited)?;
         self.put_columns(&old, new, &sequences).await?;
-        let names: Vec<String> = columns.into_iter().map(|column| column.name).collect();
-        self.propagate_columns(table, &names, &sequences).await?;
+        for child in children {
+            self.put_columns(&self.locked(child.id), child, &sequences).await?;
+        }
         Ok(constraints)
+    }
+
+    /// Returns the new descriptors of the descendants of `parent`. Each step comes with the
+    /// position of its column in `parent`.
+    fn inherit_columns(&mut self, parent: &TableDesc, steps: &[(usize, Step)]) -> Result<Vec<TableDesc>> {
+        let (mut children, mut positions) = (Vec::new(), BTreeMap::new());
+        for (column, step) in steps {
+            let position = *positions.entry(step.table).or_insert_with(|| {
+                children.push((*self.locked(step.table)).clone());
+                children.len() - 1
+            });
+            self.inherit_column(&mut children[position], &parent.columns[*column], step.effect)?;
+        }
+        for child in &mut children {
+            check_column_count(child.columns.len())?;
+            for position in self.locked(child.id).columns.len()..child.columns.len() {
+                let number = |attnum: i16| child.matching_attnum(parent, attnum);
+                let generated =
+                    child.columns[position].generated.as_ref().map(|generated| generated.remap(&number));
+                child.columns[position].generated = generated;
+            }
+        }
+        Ok(children)
     }
 
     /// Stores a descriptor that has new columns at the end, and gives existing rows their values.
     ///
     /// `sequences` maps column names to newly created sequences that supply their values.
     /// Expressions cannot use those sequences yet.
-    pub(crate) async fn put_columns(
+    async fn put_columns(
         &mut self,
         old: &TableDesc,
         mut new: TableDesc,
@@ -139,13 +176,14 @@ impl Ddl<'_> {
         values.compute(position, &value)
     }
 
-    /// Executes all ALTER COLUMN … TYPE actions of a statement together. Returns the foreign keys,
-    /// as (table, constraint), that the caller must validate once all partitions are rewritten.
-    pub(crate) async fn change_types(
+    /// Executes all ALTER COLUMN … TYPE actions of a statement on one table, and queues the
+    /// constraints on the columns for validation.
+    pub(super) async fn change_types(
         &mut self,
         table: Oid,
         changes: &[(&Ident, &TypeName, Option<&ast::ObjectName>, Option<&Expr>)],
-    ) -> Result<Vec<(Oid, Oid)>> {
+        queue: &mut ValidationQueue,
+    ) -> Result<()> {
         let old = self.locked(table);
         let mut retypes = Vec::with_capacity(changes.len());
         for &(column, ty, collation, using) in changes {
@@ -181,7 +219,7 @@ impl Ddl<'_> {
         }
         if values.is_empty() {
             self.put(new).await?;
-            return Ok(Vec::new());
+            return Ok(());
         }
         new.stats = None;
         let mut converted = RewriteValues::default();
@@ -190,7 +228,7 @@ impl Ddl<'_> {
         }
         let new = self.rewrite(&old, new, &converted).await?;
         for check in new.checks.iter().filter(|check| check.validated && uses_changed(&check.columns)) {
-            self.check_rows(&new, &check.name).await?;
+            queue.add_check(new.id, &check.name);
         }
         for ColumnTypeChange { column, .. } in &retypes {
             if let Some(sequence) = self.identity_sequence(&new, *column).await? {
@@ -198,11 +236,16 @@ impl Ddl<'_> {
                 self.change_sequence(&sequence, ty, &ast::SequenceOptions::default()).await?;
             }
         }
-        Ok(keys
-            .into_iter()
-            .filter(|(_, key)| key.parent.is_none())
-            .map(|(child, key)| (child, key.id))
-            .collect())
+        for (child, key) in keys.iter().filter(|(_, key)| key.parent.is_none()) {
+            let clones = foreign_key_clones(&self.catalog(), *child, key.id);
+            for (child, id) in [(*child, key.id)].into_iter().chain(clones) {
+                let Some(child) = self.lock(child).await? else { continue };
+                if child.foreign_keys.iter().any(|key| key.id == id && key.validated) {
+                    queue.add_foreign_key(child.id, id);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a view, rule, trigger, policy or routine uses a column whose type is to change.
@@ -235,13 +278,14 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Executes DROP COLUMN.
-    pub(crate) async fn drop_column(
+    /// Executes DROP COLUMN. `children` holds the steps for the descendants.
+    pub(super) async fn drop_column(
         &mut self,
         table: &TableDesc,
         name: &str,
         if_exists: bool,
-        (cascade, only): (bool, bool),
+        cascade: bool,
+        children: &[Step],
     ) -> Result<()> {
         let position = match column_position(table, name) {
             Ok(position) => position,
@@ -253,23 +297,19 @@ impl Ddl<'_> {
             }
             Err(error) => return Err(error),
         };
-        let found = |child: &TableDesc| {
-            let inherited = child.columns[column_position(child, name).ok()?].inherited;
-            Some(inherited).filter(|inherited| inherited.is_inherited())
-        };
-        let (dropping, retained) = self.plan_inherited_drop(table.id, only, &found);
-        for (child, inherited) in retained {
-            let mut child = (*self.locked(child)).clone();
-            let position = column_position(&child, name)?;
-            child.columns[position].inherited = inherited;
-            self.put(child).await?;
-        }
         let mut dropped =
             vec![ObjectRef { object: table.id, part: Part::Column(table.columns[position].attnum) }];
-        for object in dropping {
-            let child = self.locked(object);
-            let attnum = child.columns[column_position(&child, name)?].attnum;
-            dropped.push(ObjectRef { object, part: Part::Column(attnum) });
+        for step in children {
+            let child = self.locked(step.table);
+            let position = column_position(&child, name)?;
+            if let Effect::Keep(inherited) = step.effect {
+                let mut child = (*child).clone();
+                child.columns[position].inherited = inherited;
+                self.put(child).await?;
+            } else {
+                dropped
+                    .push(ObjectRef { object: child.id, part: Part::Column(child.columns[position].attnum) });
+            }
         }
         self.drop_objects(&dropped, cascade).await
     }
@@ -305,11 +345,12 @@ impl Ddl<'_> {
     }
 
     /// Executes SET NOT NULL or DROP NOT NULL.
-    pub(crate) async fn set_not_null(
+    pub(super) async fn set_not_null(
         &mut self,
         table: &TableDesc,
         column: &Ident,
         not_null: bool,
+        queue: &mut ValidationQueue,
     ) -> Result<()> {
         let position = column_position(table, &column.name)?;
         if !not_null && table.columns[position].identity.is_some() {
@@ -328,12 +369,16 @@ impl Ddl<'_> {
             let message = format!("column \"{}\" is in index used as replica identity", column.name);
             return Err(SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message));
         }
+        let parent = table.partition_of().map(|parent| self.locked(parent));
+        let in_parent = parent.as_ref().and_then(|parent| inheritance::column(parent, &column.name));
+        if !not_null && in_parent.is_some_and(|column| column.not_null) {
+            return Err(invalid(format!("column \"{}\" is marked NOT NULL in parent table", column.name)));
+        }
         let mut changed = table.clone();
         changed.columns[position].not_null = not_null;
         changed.columns[position].not_null_name.take_if(|_| !not_null);
         if not_null && !table.columns[position].not_null {
-            // Validate every row without building any index.
-            self.build_indexes(table, &changed, &[], &RewriteValues::default()).await?;
+            queue.add_not_null(table.id);
         }
         self.put(changed).await?;
         Ok(())

@@ -12,15 +12,18 @@ use cairn_sql_catalog::rowenc::large_value::{decode_inline, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_catalog::{Catalog, CheckDesc, ObjectHeader, TableDesc};
 use cairn_sql_expr::Program;
+use cairn_sql_parser::ast::{CheckConstraint, Ident};
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_planner::plan::{NewCheck, PlanSettings};
 use cairn_sql_types::batch::BATCH_BYTES;
-use cairn_sql_types::{Datum, Result, SqlError, SqlState};
+use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState};
 use cairn_txn::{Scan, Txn};
 
-use super::inheritance::check_mergeable;
+use super::inheritance::{check_mergeable, invalid};
 use super::not_null::find_not_null;
+use super::recursion::{Effect, Step};
+use super::validation::ValidationQueue;
 use crate::Ddl;
 
 /// A chunked scan of a locked table. It reads the latest committed rows, regardless of the
@@ -159,13 +162,7 @@ impl Ddl<'_> {
                 self.check_constraint_name(table, name)?;
                 name.clone()
             }
-            None => {
-                let column = match new.columns.as_slice() {
-                    [(_, column)] => std::slice::from_ref(column),
-                    _ => &[],
-                };
-                self.choose_constraint_name(table, column, "check")
-            }
+            None => self.choose_check_name(table, new),
         };
         table.checks.push(CheckDesc {
             id: self.node.new_oid().await?,
@@ -180,8 +177,35 @@ impl Ddl<'_> {
         Ok(name)
     }
 
-    /// Executes ALTER TABLE … ADD CHECK.
-    pub(crate) async fn add_check(&mut self, table: &TableDesc, new: &NewCheck) -> Result<()> {
+    fn choose_check_name(&self, table: &TableDesc, new: &NewCheck) -> String {
+        let column = match new.columns.as_slice() {
+            [(_, column)] => std::slice::from_ref(column),
+            _ => &[],
+        };
+        self.choose_constraint_name(table, column, "check")
+    }
+
+    /// Gives a name to a new CHECK constraint that has none. The name decides which children merge
+    /// the constraint.
+    pub(super) fn name_check(&self, table: &TableDesc, check: &mut CheckConstraint) -> Result<()> {
+        if check.name.is_none() {
+            let new = self.bind(|binder| binder.bind_new_check(check, &table.name, &table.columns))?;
+            check.name = Some(Ident { name: self.choose_check_name(table, &new), position: check.position });
+        }
+        Ok(())
+    }
+
+    /// Executes ALTER TABLE … ADD CHECK on the named table.
+    pub(super) async fn add_check(
+        &mut self,
+        table: &TableDesc,
+        new: &NewCheck,
+        queue: &mut ValidationQueue,
+    ) -> Result<()> {
+        if new.no_inherit && table.is_partitioned() {
+            let name = &table.name;
+            return Err(invalid(format!("cannot add NO INHERIT constraint to partitioned table \"{name}\"")));
+        }
         let mut changed = table.clone();
         // An identical inherited constraint is merged with the new local definition.
         let same = changed.checks.iter_mut().find(|existing| {
@@ -200,14 +224,18 @@ impl Ddl<'_> {
         }
         let name = self.push_check(&mut changed, new).await?;
         if new.validated {
-            self.check_rows(&changed, &name).await?;
+            queue.add_check(table.id, &name);
         }
-        self.put(changed).await?;
-        if new.no_inherit { Ok(()) } else { self.propagate_check(table.id, &name).await }
+        self.put(changed).await.map(drop)
     }
 
-    /// Executes ALTER TABLE … VALIDATE CONSTRAINT.
-    pub(crate) async fn validate_constraint(&mut self, table: &Arc<TableDesc>, name: &str) -> Result<()> {
+    /// Executes ALTER TABLE … VALIDATE CONSTRAINT on one table.
+    pub(super) async fn validate_constraint(
+        &mut self,
+        table: &TableDesc,
+        name: &str,
+        queue: &mut ValidationQueue,
+    ) -> Result<()> {
         if find_not_null(table, name).is_some() {
             return Ok(());
         }
@@ -217,33 +245,12 @@ impl Ddl<'_> {
                 "cannot validate NOT ENFORCED constraint",
             ));
         }
-        if let Some(position) = table.foreign_keys.iter().position(|key| key.name == name) {
-            let key = &table.foreign_keys[position];
-            if key.validated {
-                return Ok(());
-            }
+        if let Some(key) = table.foreign_keys.iter().find(|key| key.name == name) {
             // Lock the referenced table, so that its rows cannot change during validation.
-            if key.table != table.id {
+            if !key.validated && key.table != table.id {
                 self.lock(key.table).await?;
             }
-            // The rows are in the partitions, so their clones are validated even with ONLY.
-            let mut pending = vec![(table.id, key.id)];
-            while let Some((member, id)) = pending.pop() {
-                let Some(member) = self.lock(member).await? else { continue };
-                let Some(at) = member.foreign_keys.iter().position(|key| key.id == id) else { continue };
-                if !member.foreign_keys[at].validated {
-                    self.check_references(&member, id, None).await?;
-                    let mut changed = (*member).clone();
-                    changed.foreign_keys[at].validated = true;
-                    self.put(changed).await?;
-                }
-                let catalog = self.catalog();
-                for child in catalog.children(member.id) {
-                    let clones = child.foreign_keys.iter().filter(|key| key.parent == Some(id));
-                    pending.extend(clones.map(|key| (child.id, key.id)));
-                }
-            }
-            return Ok(());
+            return self.validate_foreign_key(table, key.id, queue).await;
         }
         let Some(position) = table.checks.iter().position(|check| check.name == name) else {
             if table.has_constraint(name) {
@@ -258,11 +265,28 @@ impl Ddl<'_> {
         if table.checks[position].validated {
             return Ok(());
         }
-        self.check_rows(table, name).await?;
-        let mut changed = (**table).clone();
+        queue.add_check(table.id, name);
+        let mut changed = table.clone();
         changed.checks[position].validated = true;
         self.put(changed).await?;
         Ok(())
+    }
+
+    /// Marks a foreign key as valid and queues its validation, unless it is valid already. The
+    /// referenced table must be locked.
+    pub(super) async fn validate_foreign_key(
+        &mut self,
+        table: &TableDesc,
+        id: Oid,
+        queue: &mut ValidationQueue,
+    ) -> Result<()> {
+        let mut changed = table.clone();
+        let Some(key) = changed.foreign_keys.iter_mut().find(|key| key.id == id && !key.validated) else {
+            return Ok(());
+        };
+        key.validated = true;
+        queue.add_foreign_key(table.id, id);
+        self.put(changed).await.map(drop)
     }
 
     /// Runs `bind` with a binder for this transaction's catalog.
@@ -315,36 +339,28 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Executes ALTER TABLE … DROP CONSTRAINT.
-    pub(crate) async fn drop_constraint(
+    /// Executes ALTER TABLE … DROP CONSTRAINT. `children` holds the steps for the descendants.
+    pub(super) async fn drop_constraint(
         &mut self,
         table: &TableDesc,
         name: &str,
         if_exists: bool,
-        (cascade, only): (bool, bool),
+        cascade: bool,
+        children: &[Step],
     ) -> Result<()> {
         match table.find_constraint(name) {
             Some(id) => {
-                let check_position =
-                    |table: &TableDesc| table.checks.iter().position(|check| check.name == name);
-                let is_inherited =
-                    check_position(table).is_some_and(|position| !table.checks[position].no_inherit);
-                let found = |child: &TableDesc| {
-                    let inherited = child.checks[check_position(child)?].inherited;
-                    Some(inherited).filter(|inherited| is_inherited && inherited.is_inherited())
-                };
-                let (dropping, retained) = self.plan_inherited_drop(table.id, only, &found);
-                for (child, inherited) in retained {
-                    let mut child = (*self.locked(child)).clone();
-                    let position = check_position(&child).expect("the child has the constraint");
-                    child.checks[position].inherited = inherited;
-                    self.put(child).await?;
-                }
                 let mut dropped = vec![ObjectRef { object: table.id, part: Part::Constraint(id) }];
-                for object in dropping {
-                    let child = self.locked(object);
-                    let check = &child.checks[check_position(&child).expect("the child has the constraint")];
-                    dropped.push(ObjectRef { object, part: Part::Constraint(check.id) });
+                for step in children {
+                    let mut child = (*self.locked(step.table)).clone();
+                    let check = child.checks.iter_mut().find(|check| check.name == name);
+                    let check = check.expect("the child inherits the constraint");
+                    if let Effect::Keep(inherited) = step.effect {
+                        check.inherited = inherited;
+                        self.put(child).await?;
+                    } else {
+                        dropped.push(ObjectRef { object: step.table, part: Part::Constraint(check.id) });
+                    }
                 }
                 self.drop_objects(&dropped, cascade).await
             }

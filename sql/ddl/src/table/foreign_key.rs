@@ -3,7 +3,6 @@
 //! A referenced table records the tables that reference it. Adding or dropping a foreign key
 //! therefore changes both descriptors, which invalidates the cached plans for both tables.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use cairn_kv::boxed;
@@ -46,13 +45,13 @@ fn attnums(table: &TableDesc, names: &[Ident]) -> Result<Vec<i16>> {
 }
 
 impl Ddl<'_> {
-    /// Adds a foreign key to a locked table. `is_new` means that the table has no rows to validate.
+    /// Adds a foreign key to a locked table and clones it to the partitions. The caller must
+    /// validate the table's own rows.
     pub(crate) async fn add_foreign_key(
         &mut self,
         table: &Arc<TableDesc>,
         new: &ForeignKey,
-        is_new: bool,
-    ) -> Result<()> {
+    ) -> Result<ForeignKeyDesc> {
         let columns = attnums(table, &new.columns)?;
         let missing =
             || SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{}\" does not exist", new.table));
@@ -96,7 +95,7 @@ impl Ddl<'_> {
         if key.table == table.id && !changed.referenced_by.contains(&table.id) {
             changed.referenced_by.push(table.id);
         }
-        let changed = self.put(changed).await?;
+        self.put(changed).await?;
         if key.table != table.id {
             // Write a new version even if `referenced_by` is unchanged, to invalidate plans that
             // lack this foreign key.
@@ -106,14 +105,12 @@ impl Ddl<'_> {
             }
             self.put(parent).await?;
         }
-        if key.validated && !is_new {
-            self.check_references(&changed, key.id, None).await?;
-        }
-        self.clone_to_partitions(table.id, key.id).await
+        self.clone_to_partitions(table.id, key.id).await?;
+        Ok(key)
     }
 
-    /// Executes ALTER CONSTRAINT, which changes the deferrability of a foreign key and of its
-    /// clones in partitions.
+    /// Executes ALTER CONSTRAINT, which changes the deferrability of a foreign key, on the named
+    /// table.
     pub(crate) async fn alter_constraint(
         &mut self,
         table: &TableDesc,
@@ -147,25 +144,27 @@ impl Ddl<'_> {
                 None => error,
             });
         }
-        let (mut key_ids, referenced) = (vec![key.id], key.table);
-        let descendants = self.lock_descendants(table.id).await?;
-        for id in [table.id].into_iter().chain(descendants) {
-            let mut changed = (*self.locked(id)).clone();
-            for key in &mut changed.foreign_keys {
-                if key_ids.contains(&key.id)
-                    || key.parent.is_some_and(|parent_key| key_ids.contains(&parent_key))
-                {
-                    (key.deferrable, key.deferred) = (deferrable, deferred);
-                    key_ids.push(key.id);
-                }
-            }
-            self.put(changed).await?;
-        }
+        self.set_deferrability(table, key.id, deferrable, deferred).await?;
         // Invalidate plans that modify the referenced table, because they have the old definition.
-        if let Some(referenced) = self.lock(referenced).await? {
+        if let Some(referenced) = self.lock(key.table).await? {
             self.put((*referenced).clone()).await?;
         }
         Ok(())
+    }
+
+    /// Sets the deferrability of the foreign key `id` of a locked table.
+    pub(super) async fn set_deferrability(
+        &mut self,
+        table: &TableDesc,
+        id: Oid,
+        deferrable: bool,
+        deferred: bool,
+    ) -> Result<()> {
+        let mut changed = table.clone();
+        for key in changed.foreign_keys.iter_mut().filter(|key| key.id == id) {
+            (key.deferrable, key.deferred) = (deferrable, deferred);
+        }
+        self.put(changed).await.map(drop)
     }
 
     async fn build_foreign_key(
@@ -349,25 +348,6 @@ impl Ddl<'_> {
             if !is_violation(&checked) {
                 checked?;
                 current.check_rows(table, self.txn, row, self.eval).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Verifies foreign keys, given as (table, constraint), and their clones in partitions. Skips
-    /// those that are NOT VALID. The referenced tables must be locked.
-    #[boxed]
-    pub(crate) async fn revalidate_foreign_keys(&mut self, keys: Vec<(Oid, Oid)>) -> Result<()> {
-        let mut pending = VecDeque::from(keys);
-        while let Some((table, id)) = pending.pop_front() {
-            let Some(table) = self.lock(table).await? else { continue };
-            if table.foreign_keys.iter().any(|key| key.id == id && key.validated) {
-                self.check_references(&table, id, None).await?;
-            }
-            let catalog = self.catalog();
-            for child in catalog.children(table.id) {
-                let clones = child.foreign_keys.iter().filter(|key| key.parent == Some(id));
-                pending.extend(clones.map(|key| (child.id, key.id)));
             }
         }
         Ok(())

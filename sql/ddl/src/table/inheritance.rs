@@ -1,25 +1,24 @@
-//! DDL for table inheritance: INHERIT and NO INHERIT, and the propagation of ALTER TABLE to
-//! descendants. Most of it also applies to partitions.
+//! DDL for table inheritance: INHERIT and NO INHERIT, and the columns and constraints that
+//! descendants receive from ALTER TABLE. Most of it also applies to partitions.
 //!
 //! A query locks only the table that it names, not that table's descendants. A schema change to a
 //! table therefore locks all its ancestors ([`Ddl::lock`]) and writes new versions of them
 //! ([`Ddl::put`]), which invalidates their cached plans.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_sql_catalog::{CheckDesc, ColumnDesc, Inherited, TableDesc};
-use cairn_sql_parser::ast::{AlterAction, ColumnStorage, Constraint, CreateTable, Ident, ObjectName};
+use cairn_sql_parser::ast::{CreateTable, ObjectName};
 use cairn_sql_planner::bind::is_same_expression;
 use cairn_sql_planner::plan::{NewCheck, NewTable};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use super::column::column_position;
+use super::recursion::{Effect, Step};
+use super::validation::ValidationQueue;
 use crate::{Ddl, is_table};
 
-const NO_ONLY_HINT: &str = "Do not specify the ONLY keyword.";
-
-fn invalid(message: impl Into<String>) -> SqlError {
+pub(super) fn invalid(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_TABLE_DEFINITION, message.into())
 }
 
@@ -31,11 +30,13 @@ fn mismatch(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::DATATYPE_MISMATCH, message.into())
 }
 
-fn column<'t>(table: &'t TableDesc, name: &str) -> Option<&'t ColumnDesc> {
+/// Finds a column by name, as parents and children match them.
+pub(crate) fn column<'t>(table: &'t TableDesc, name: &str) -> Option<&'t ColumnDesc> {
     table.columns.iter().find(|column| column.name == name && !column.hidden)
 }
 
-fn check<'t>(table: &'t TableDesc, name: &str) -> Option<&'t CheckDesc> {
+/// Finds a CHECK constraint by name.
+pub(crate) fn check<'t>(table: &'t TableDesc, name: &str) -> Option<&'t CheckDesc> {
     table.checks.iter().find(|check| check.name == name)
 }
 
@@ -144,215 +145,35 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Checks an ALTER TABLE action against the inheritance rules. Fails if the action must also
-    /// apply to the children but ONLY was given, or if it changes something inherited or part of
-    /// the partition key.
-    pub(crate) fn check_inheritance_rules(
-        &self,
-        table: &TableDesc,
-        action: &AlterAction,
-        only: bool,
+    /// Gives a descendant the new CHECK constraint `name` of its ancestor `parent`.
+    pub(super) async fn inherit_check(
+        &mut self,
+        parent: &TableDesc,
+        name: &str,
+        step: Step,
+        queue: &mut ValidationQueue,
     ) -> Result<()> {
-        use AlterAction as A;
-        let catalog = self.catalog();
-        let children: Vec<&Arc<TableDesc>> = catalog.children(table.id).collect();
-        let only = only && !children.is_empty();
-        let (table_name, is_partitioned) = (&table.name, table.is_partitioned());
-        let is_inherited =
-            |name: &Ident| column(table, &name.name).is_some_and(|column| column.inherited.is_inherited());
-        let partitioned_by = |name: &Ident| {
-            let descendants = if only { Vec::new() } else { catalog.descendants(table.id) };
-            let mut tree = [table.id].into_iter().chain(descendants).filter_map(|id| catalog.table(id));
-            tree.find(|member| is_in_partition_key(member, &name.name)).map(|member| member.name.clone())
-        };
-        let key_error = |verb: &str, name: &Ident| {
-            let table_name = partitioned_by(name).unwrap_or_default();
-            let name = &name.name;
-            format!(
-                "cannot {verb} column \"{name}\" because it is part of the partition key of relation \"{table_name}\""
-            )
-        };
-        let error = match action {
-            A::AddColumn { .. } if table.is_partition() => wrong_type("cannot add column to a partition"),
-            A::AddColumn { .. } if only => invalid("column must be added to child tables too"),
-            A::AddColumn { column, .. } if column.identity.is_some() && !children.is_empty() => {
-                invalid("cannot recursively add identity column to table that has child tables")
+        let new = check(parent, name).expect("the constraint was just added");
+        let mut child = (*self.locked(step.table)).clone();
+        let new = NewCheck::inherited(new, parent, &|attnum| child.matching_attnum(parent, attnum));
+        let existing = child.checks.iter_mut().find(|in_child| in_child.name == name);
+        if let Some(in_child) = existing.filter(|_| step.effect == Effect::Merge) {
+            if in_child.condition != new.condition || in_child.not_enforced && !new.not_enforced {
+                let message = format!("constraint \"{name}\" for relation \"{}\" already exists", child.name);
+                return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
-            A::DropColumn { name, .. } if is_inherited(name) => {
-                invalid(format!("cannot drop inherited column \"{}\"", name.name))
-            }
-            A::DropColumn { name, .. } if partitioned_by(name).is_some() => invalid(key_error("drop", name)),
-            A::DropColumn { .. } if only && is_partitioned => {
-                invalid("cannot drop column from only the partitioned table when partitions exist")
-                    .hint(NO_ONLY_HINT)
-            }
-            A::DropExpression { .. } if only => SqlError::new(
-                SqlState::FEATURE_NOT_SUPPORTED,
-                "ALTER TABLE / DROP EXPRESSION must be applied to child tables too",
-            ),
-            A::DropExpression { column, .. } if is_inherited(column) => {
-                invalid("cannot drop generation expression from inherited column")
-            }
-            A::RenameColumn { from, .. } if is_inherited(from) => {
-                invalid(format!("cannot rename inherited column \"{}\"", from.name))
-            }
-            A::RenameColumn { from, .. } if self.child_with_other_parent(table, &from.name).is_some() => {
-                invalid(format!("cannot rename inherited column \"{}\"", from.name))
-            }
-            A::RenameColumn { from, .. } if only => {
-                invalid(format!("inherited column \"{}\" must be renamed in child tables too", from.name))
-            }
-            A::SetType { column, .. } if is_inherited(column) => {
-                invalid(format!("cannot alter inherited column \"{}\"", column.name))
-            }
-            A::SetType { column, .. } if partitioned_by(column).is_some() => {
-                invalid(key_error("alter", column))
-            }
-            A::SetType { column, .. } if self.child_with_other_parent(table, &column.name).is_some() => {
-                let child = self.child_with_other_parent(table, &column.name).unwrap_or_default();
-                invalid(format!("cannot alter inherited column \"{}\" of relation \"{child}\"", column.name))
-            }
-            A::SetType { column, .. } if only => invalid(format!(
-                "type of inherited column \"{}\" must be changed in child tables too",
-                column.name
-            )),
-            A::AddConstraint(Constraint::Check(check)) if check.no_inherit && is_partitioned => {
-                invalid(format!("cannot add NO INHERIT constraint to partitioned table \"{table_name}\""))
-            }
-            A::AddConstraint(Constraint::Check(check)) if only && !check.no_inherit => {
-                invalid("constraint must be added to child tables too")
-            }
-            A::AddConstraint(Constraint::Key(key)) if only && is_partitioned && key.primary_key => {
-                let lacks = |child: &&Arc<TableDesc>| {
-                    let mut columns = key.columns.iter().filter_map(|name| column(child, &name.name));
-                    columns.any(|column| !column.not_null)
-                };
-                if !children.iter().any(lacks) {
-                    return Ok(());
-                }
-                invalid("constraint must be added to child tables too").hint(NO_ONLY_HINT)
-            }
-            A::ValidateConstraint(name)
-                if only
-                    && check(table, &name.name)
-                        .is_some_and(|check| !check.validated && !check.no_inherit) =>
-            {
-                invalid("constraint must be validated on child tables too")
-            }
-            A::DropConstraint { name, .. } if is_inherited_constraint(table, &name.name) => {
-                let name = &name.name;
-                invalid(format!("cannot drop inherited constraint \"{name}\" of relation \"{table_name}\""))
-            }
-            A::DropConstraint { .. } | A::SetNotNull { not_null: false, .. } if only && is_partitioned => {
-                invalid("cannot remove constraint from only the partitioned table when partitions exist")
-                    .hint(NO_ONLY_HINT)
-            }
-            A::SetNotNull { column: name, not_null: false } if table.is_partition() => {
-                let parent = table.partition_of().and_then(|parent| catalog.table(parent));
-                let parents = parent.and_then(|parent| column(parent, &name.name));
-                if !parents.is_some_and(|column| column.not_null) {
-                    return Ok(());
-                }
-                invalid(format!("column \"{}\" is marked NOT NULL in parent table", name.name))
-            }
-            A::SetNotNull { column: name, not_null: true } if only && is_partitioned => {
-                let lacks = |child: &&Arc<TableDesc>| column(child, &name.name).is_some_and(|c| !c.not_null);
-                let Some(child) = children.into_iter().find(lacks) else { return Ok(()) };
-                let (name, child) = (&name.name, &child.name);
-                invalid("constraint must be added to child tables too")
-                    .detail(format!("Column \"{name}\" of relation \"{child}\" is not already NOT NULL."))
-                    .hint(NO_ONLY_HINT)
-            }
-            A::RenameConstraint { from, .. }
-                if check(table, &from.name).is_some_and(|check| check.inherited.is_inherited()) =>
-            {
-                invalid(format!("cannot rename inherited constraint \"{}\"", from.name))
-            }
-            A::RenameConstraint { from, .. }
-                if only && check(table, &from.name).is_some_and(|check| !check.no_inherit) =>
-            {
-                invalid(format!("inherited constraint \"{}\" must be renamed in child tables too", from.name))
-            }
-            _ => return Ok(()),
-        };
-        Err(error)
-    }
-
-    /// Returns the name of a descendant that also inherits the column from a parent outside this
-    /// table's inheritance tree.
-    fn child_with_other_parent(&self, table: &TableDesc, name: &str) -> Option<String> {
-        let catalog = self.catalog();
-        let mut all = catalog.descendants(table.id);
-        all.push(table.id);
-        let children = all.iter().filter(|id| **id != table.id).filter_map(|id| catalog.table(*id));
-        let mut others = children.filter(|child| {
-            let within = child.parents.iter().filter(|parent| all.contains(parent)).count();
-            column(child, name).is_some_and(|column| usize::from(column.inherited.parents) > within)
-        });
-        others.next().map(|child| child.name.clone())
-    }
-
-    /// Works out the effect on the descendants of dropping a column or constraint from `table`.
-    ///
-    /// `status_in` returns its inheritance status in a given table. The result holds the
-    /// descendants that lose it too, and the new status for those that keep it.
-    pub(crate) fn plan_inherited_drop(
-        &self,
-        table: Oid,
-        only: bool,
-        status_in: &dyn Fn(&TableDesc) -> Option<Inherited>,
-    ) -> (Vec<Oid>, BTreeMap<Oid, Inherited>) {
-        let catalog = self.catalog();
-        let (mut dropping, mut index, mut retained) = (vec![table], 0, BTreeMap::new());
-        while let Some(parent) = dropping.get(index).copied() {
-            index += 1;
-            for child in catalog.children(parent) {
-                let Some(in_child) = status_in(child) else { continue };
-                let inherited: &mut Inherited = retained.entry(child.id).or_insert(in_child);
-                inherited.parents = inherited.parents.saturating_sub(1);
-                if inherited.parents == 0 && inherited.inherited_only && !only {
-                    dropping.push(child.id);
-                } else if inherited.parents == 0 {
-                    inherited.inherited_only = false;
-                }
+            check_mergeable(in_child, &new, &child.header.name)?;
+            in_child.inherited.parents += 1;
+            in_child.inherited.inherited_only |= child.bound.is_some();
+            self.notice_merged(name);
+        } else {
+            // This fails if a constraint of another kind has the name.
+            self.push_check(&mut child, &new).await?;
+            if new.validated {
+                queue.add_check(child.id, name);
             }
         }
-        retained.retain(|id, _| !dropping.contains(id));
-        dropping.remove(0);
-        (dropping, retained)
-    }
-
-    /// Propagates a new CHECK constraint to the descendants.
-    pub(crate) async fn propagate_check(&mut self, table: Oid, name: &str) -> Result<()> {
-        let mut parents = vec![table];
-        while let Some(parent) = parents.pop() {
-            let parent = self.locked(parent);
-            let Some(new) = check(&parent, name) else { continue };
-            let children: Vec<Oid> = self.catalog().children(parent.id).map(|child| child.id).collect();
-            for child in children {
-                let mut child = (*self.locked(child)).clone();
-                let new = NewCheck::inherited(new, &parent, &|attnum| child.matching_attnum(&parent, attnum));
-                if let Some(in_child) = child.checks.iter_mut().find(|in_child| in_child.name == name) {
-                    if in_child.condition != new.condition || in_child.not_enforced && !new.not_enforced {
-                        let message =
-                            format!("constraint \"{name}\" for relation \"{}\" already exists", child.name);
-                        return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
-                    }
-                    check_mergeable(in_child, &new, &child.header.name)?;
-                    in_child.inherited.parents += 1;
-                    in_child.inherited.inherited_only |= child.bound.is_some();
-                    self.notice_merged(name);
-                } else {
-                    self.push_check(&mut child, &new).await?;
-                    if new.validated {
-                        self.check_rows(&child, name).await?;
-                    }
-                    parents.push(child.id);
-                }
-                self.put(child).await?;
-            }
-        }
-        Ok(())
+        self.put(child).await.map(drop)
     }
 
     pub(crate) fn notice_merged(&mut self, constraint: &str) {
@@ -360,101 +181,41 @@ impl Ddl<'_> {
         self.notice(SqlState::SUCCESS, message);
     }
 
-    /// Propagates new columns to the descendants. `sequences` maps column names to newly created
-    /// sequences that supply their values.
-    pub(crate) async fn propagate_columns(
+    /// Adds the new column `new` of an ancestor to the descriptor of `child`, or merges it with the
+    /// child's column. A generation expression still has the ancestor's attribute numbers.
+    pub(super) fn inherit_column(
         &mut self,
-        table: Oid,
-        names: &[String],
-        sequences: &[(String, Arc<TableDesc>)],
+        child: &mut TableDesc,
+        new: &ColumnDesc,
+        effect: Effect,
     ) -> Result<()> {
-        let mut parents = vec![(table, names.to_vec())];
-        while let Some((parent, names)) = parents.pop() {
-            let parent = self.locked(parent);
-            let children: Vec<Oid> = self.catalog().children(parent.id).map(|child| child.id).collect();
-            for child in children {
-                let old = self.locked(child);
-                let mut child = (*old).clone();
-                for new in parent.columns.iter().filter(|column| names.contains(&column.name)) {
-                    let name = &new.name;
-                    let Some(in_child) =
-                        child.columns.iter_mut().find(|in_child| in_child.name == *name && !in_child.hidden)
-                    else {
-                        child.columns.push(ColumnDesc {
-                            attnum: child.next_attnum,
-                            missing: None,
-                            inherited: Inherited::ONCE,
-                            ..new.clone()
-                        });
-                        child.next_attnum += 1;
-                        continue;
-                    };
-                    if in_child.ty != new.ty {
-                        let message = format!(
-                            "child table \"{}\" has different type for column \"{name}\"",
-                            child.name
-                        );
-                        return Err(mismatch(message));
-                    }
-                    if in_child.ty.collation_oid() != new.ty.collation_oid() {
-                        return Err(different_collation(&child.name, name));
-                    }
-                    in_child.inherited.parents += 1;
-                    let message =
-                        format!("merging definition of column \"{name}\" for child \"{}\"", child.name);
-                    self.notice(SqlState::SUCCESS, message);
-                }
-                let generated: Vec<_> = child.columns[old.columns.len()..]
-                    .iter()
-                    .map(|column| {
-                        let number = |attnum: i16| child.matching_attnum(&parent, attnum);
-                        column.generated.as_ref().map(|generated| generated.remap(&number))
-                    })
-                    .collect();
-                for (column, generated) in child.columns[old.columns.len()..].iter_mut().zip(generated) {
-                    column.generated = generated;
-                }
-                if child.columns.len() > old.columns.len() {
-                    let added = &child.columns[old.columns.len()..];
-                    parents.push((child.id, added.iter().map(|column| column.name.clone()).collect()));
-                }
-                self.put_columns(&old, child, sequences).await?;
-            }
+        let name = &new.name;
+        if effect != Effect::Merge {
+            child.columns.push(ColumnDesc {
+                attnum: child.next_attnum,
+                missing: None,
+                inherited: Inherited::ONCE,
+                ..new.clone()
+            });
+            child.next_attnum += 1;
+            return Ok(());
         }
+        let position = column_position(child, name)?;
+        let (in_child, table) = (&mut child.columns[position], &child.header.name);
+        if in_child.ty != new.ty {
+            return Err(mismatch(format!(
+                "child table \"{table}\" has different type for column \"{name}\""
+            )));
+        }
+        if in_child.ty.collation_oid() != new.ty.collation_oid() {
+            return Err(different_collation(table, name));
+        }
+        in_child.inherited.parents += 1;
+        self.notice(
+            SqlState::SUCCESS,
+            format!("merging definition of column \"{name}\" for child \"{table}\""),
+        );
         Ok(())
-    }
-}
-
-/// Returns whether an ALTER TABLE action changes the columns or inherited constraints of the
-/// descendant `child`, which requires ownership of it.
-pub(crate) fn changes_child(action: &AlterAction, child: &TableDesc) -> bool {
-    use AlterAction as A;
-    match action {
-        A::AddColumn { .. } | A::SetType { .. } | A::AddConstraint(Constraint::NotNull { .. }) => true,
-        A::AddConstraint(Constraint::Check(new)) => !new.no_inherit,
-        A::DropColumn { name, .. } => column(child, &name.name).is_some(),
-        A::DropConstraint { name, .. } => is_inherited_constraint(child, &name.name),
-        _ => applies_to_child(action, child),
-    }
-}
-
-/// Returns whether an ALTER TABLE action must be repeated on the descendant `child`.
-pub(crate) fn applies_to_child(action: &AlterAction, child: &TableDesc) -> bool {
-    use AlterAction as A;
-    match action {
-        A::SetDefault { column, .. }
-        | A::SetNotNull { column, .. }
-        | A::DropExpression { column, .. }
-        | A::RenameColumn { from: column, .. }
-        | A::SetColumnStorage { column, storage: ColumnStorage::Statistics(_) | ColumnStorage::Storage(_) } => {
-            column_position(child, &column.name).is_ok()
-        }
-        A::RenameConstraint { from: name, .. } | A::ValidateConstraint(name) => {
-            let mut keys = child.foreign_keys.iter();
-            check(child, &name.name).is_some_and(|check| check.inherited.is_inherited())
-                || keys.any(|key| key.name == name.name && key.parent.is_some())
-        }
-        _ => false,
     }
 }
 
@@ -471,13 +232,6 @@ pub(crate) fn check_mergeable(existing: &CheckDesc, new: &NewCheck, table: &str)
     let message =
         format!("constraint \"{name}\" conflicts with {conflict} constraint on relation \"{table}\"");
     Err(SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message))
-}
-
-/// Returns whether a constraint is inherited, so that it can be dropped only with the parent's.
-fn is_inherited_constraint(table: &TableDesc, name: &str) -> bool {
-    check(table, name).is_some_and(|check| check.inherited.is_inherited())
-        || table.indexes.iter().any(|index| index.name == name && index.parent.is_some())
-        || table.foreign_keys.iter().any(|key| key.name == name && key.parent.is_some())
 }
 
 /// Makes `child` inherit from `parent`. Fails unless it already has all of the parent's columns and

@@ -10,8 +10,10 @@ pub(crate) mod inheritance;
 pub(crate) mod not_null;
 pub(crate) mod partition;
 pub(crate) mod persistence;
+mod recursion;
 pub(crate) mod rewrite;
 pub(crate) mod temporary;
+mod validation;
 
 use std::sync::Arc;
 
@@ -144,7 +146,7 @@ impl Ddl<'_> {
         self.distribute_new_table(&mut table).await?;
         let mut table = self.put(table).await?;
         for key in &new.foreign_keys {
-            self.add_foreign_key(&table, key, true).await?;
+            self.add_foreign_key(&table, key).await?;
             table = self.catalog().table(table.id).expect("the table was just stored").clone();
         }
         for index in &new.indexes {

@@ -5,51 +5,13 @@
 
 use std::borrow::Cow;
 
-use cairn_kv::boxed;
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_parser::ast::{AlterAction, AlterTable, Ident};
 use cairn_sql_types::{Oid, Result};
 
-use super::column::column_position;
 use crate::Ddl;
 
 impl Ddl<'_> {
-    /// Executes `ADD [CONSTRAINT name] NOT NULL column`.
-    #[boxed]
-    pub(crate) async fn add_not_null(
-        &mut self,
-        table: &TableDesc,
-        name: Option<&Ident>,
-        column: &Ident,
-        only: bool,
-    ) -> Result<()> {
-        let action = AlterAction::SetNotNull { column: column.clone(), not_null: true };
-        self.check_inheritance_rules(table, &action, only)?;
-        let descendants = (!only).then(|| self.catalog().descendants(table.id));
-        self.alter_recursive(table.id, &action, descendants.as_deref()).await?;
-        let Some(name) = name else { return Ok(()) };
-        self.name_not_null(table.id, column_position(table, &column.name)?, &name.name).await
-    }
-
-    /// Marks the columns of a table's primary key NOT NULL in its locked descendants.
-    #[boxed]
-    pub(crate) async fn propagate_key_not_null(&mut self, table: Oid) -> Result<()> {
-        let table = self.locked(table);
-        let Some(key) = table.indexes.iter().find(|index| index.primary_key) else { return Ok(()) };
-        let positions: Vec<usize> = key.positions().collect();
-        for position in positions {
-            let column = Ident { name: table.columns[position].name.clone(), position: 0 };
-            for child in self.catalog().descendants(table.id) {
-                let child = self.locked(child);
-                if !child.columns[column_position(&child, &column.name)?].not_null {
-                    self.check_owner(&child)?;
-                    self.set_not_null(&child, &column, true).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Sets the name of the NOT NULL constraint on the column at `position`.
     pub(crate) async fn name_not_null(&mut self, table: Oid, position: usize, name: &str) -> Result<()> {
         let mut table = (*self.locked(table)).clone();

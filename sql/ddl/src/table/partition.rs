@@ -12,7 +12,7 @@ use cairn_sql_catalog::inheritance_tree::spans_of;
 use cairn_sql_catalog::{
     Catalog, ForeignKeyDesc, IndexColumn, IndexDesc, PartitionBound, TableDesc, TriggerDesc,
 };
-use cairn_sql_parser::ast::{ObjectName, PartitionBoundSpec};
+use cairn_sql_parser::ast::{Constraint, ObjectName, PartitionBoundSpec};
 use cairn_sql_system::deparse::partition::format_range_bound;
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::LockStrength;
@@ -247,7 +247,10 @@ impl Ddl<'_> {
         if find_attachable_index(&own, parent, index).is_none() {
             let (constraints, indexes) = self.bind(|binder| binder.clone_index_definition(parent, index))?;
             for constraint in &constraints {
-                self.add_constraint(&own, constraint, false).await?;
+                let Constraint::Key(key) = constraint else {
+                    unreachable!("a partitioned table has no exclusion constraints")
+                };
+                self.add_key_constraint(&own, key, false).await?;
             }
             for mut new in indexes {
                 new.table.schema = Some(self.catalog().schema_name(own.schema).to_owned());
