@@ -23,6 +23,7 @@ use cairn_sql_parser::ast::{Drop, ObjectName};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 use cairn_txn::LockStrength;
 
+use crate::consistency::has_part;
 use crate::table::column::remove_column;
 use crate::table::inheritance::is_in_partition_key;
 use crate::table::rewrite::RewriteValues;
@@ -259,6 +260,12 @@ impl Ddl<'_> {
                 self.remove_object(object).await?;
             } else {
                 self.remove_parts(object, parts).await?;
+            }
+        }
+        for (id, parts) in &parts {
+            let mut checks = before.table(*id).into_iter().flat_map(|table| &table.checks);
+            if checks.any(|check| parts.contains(&Part::Constraint(check.id))) {
+                self.recount_inherited_checks(*id).await?;
             }
         }
         // This comes last because the same statement may drop the tables that store the row type.
@@ -545,9 +552,7 @@ fn by_object(targets: &[DropTarget]) -> BTreeMap<Oid, Vec<Part>> {
 pub(crate) fn remove_orphans(catalog: &mut Catalog, temporary: &TempRelations) {
     let is_dropped = |on: ObjectRef| match (catalog.get(on.object), on.part) {
         (None, _) => on.object >= FIRST_USER_OID,
-        (Some(object), Part::Column(attnum @ 1..)) => {
-            object.as_table().and_then(|table| table.position_of(attnum)).is_none()
-        }
+        (Some(object), Part::Column(_)) => !has_part(object, on.part),
         (Some(_), _) => false,
     };
     let mut roots = Vec::new();
@@ -581,8 +586,10 @@ fn article(word: &str) -> &'static str {
 /// reference, and its ancestors.
 fn affected_tables(catalog: &Catalog, object: ObjectRef) -> Vec<Oid> {
     let Some(table) = catalog.table(object.object) else { return Vec::new() };
+    // A partition is also listed if ATTACH PARTITION turned its own foreign key into a clone.
+    let is_listed = |id: Oid| catalog.table(id).is_some_and(|other| other.referenced_by.contains(&table.id));
     let dropped_keys = table.foreign_keys.iter().filter(|key| match object.part {
-        Part::Whole => key.parent.is_none(),
+        Part::Whole => is_listed(key.table),
         Part::Constraint(id) => key.id == id,
         _ => false,
     });

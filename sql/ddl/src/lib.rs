@@ -12,6 +12,7 @@
 mod call;
 mod cast;
 mod collation;
+mod consistency;
 mod database;
 mod dependents;
 mod event_trigger;

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use cairn_kv::boxed;
 use cairn_sql_catalog::{CheckDesc, ColumnDesc, Inherited, TableDesc};
 use cairn_sql_parser::ast::{CreateTable, ObjectName};
 use cairn_sql_planner::bind::is_same_expression;
@@ -174,6 +175,31 @@ impl Ddl<'_> {
             }
         }
         self.put(child).await.map(drop)
+    }
+
+    /// Corrects the inheritance status of the CHECK constraints in the children of a table that has
+    /// lost some. A child keeps a constraint if it keeps the column with which the parent's was
+    /// dropped. PostgreSQL leaves such a constraint marked as inherited, so it cannot be dropped.
+    #[boxed]
+    pub(crate) async fn recount_inherited_checks(&mut self, table: Oid) -> Result<()> {
+        let catalog = self.catalog();
+        for child in catalog.children(table) {
+            let count = |name: &str| {
+                let checks = child.parents.iter().filter_map(|id| check(catalog.table(*id)?, name));
+                checks.filter(|check| !check.no_inherit).count() as u16
+            };
+            if child.checks.iter().all(|own| own.inherited.parents == count(&own.name)) {
+                continue;
+            }
+            let Some(child) = self.lock(child.id).await? else { continue };
+            let mut changed = (*child).clone();
+            for own in &mut changed.checks {
+                own.inherited.parents = count(&own.name);
+                own.inherited.inherited_only &= own.inherited.is_inherited();
+            }
+            self.put(changed).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn notice_merged(&mut self, constraint: &str) {

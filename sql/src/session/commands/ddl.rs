@@ -360,6 +360,8 @@ async fn try_schema_change(
         Utility::AlterTable(alter) => ddl.alter_table(alter).await,
         _ => Err(SqlError::new(SqlState::INTERNAL, "not a schema change")),
     };
+    let outcome =
+        outcome.and_then(|()| if cfg!(debug_assertions) { ddl.check_consistency(&saved) } else { Ok(()) });
     let notices = ddl.notices;
     session.swap_txn_and_changes(&mut borrowed_txn, &mut changes);
     let txn = session.txn.as_deref_mut().expect("the statement ran in a transaction");
