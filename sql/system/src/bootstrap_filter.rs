@@ -13,7 +13,7 @@ use cairn_sql_expr::func::{
     BuiltinRoutine, all_aggregates, all_routines, cast, length_coercion, lookup_operator, support,
 };
 use cairn_sql_types::bootstrap::{
-    BootstrapEntry, BootstrapRow, FUNCTIONS, OPERATORS, aggregate_facts, cast_facts,
+    BootstrapEntry, BootstrapRow, FUNCTIONS, OPERATORS, TYPES, aggregate_facts, cast_facts,
 };
 use cairn_sql_types::{Oid, TypeKind};
 
@@ -39,6 +39,13 @@ const UNLISTED: [&str; 18] = [
     "not_distinct",
     "user",
 ];
+
+/// Types that have no values in Cairn, but that the signatures of listed functions name:
+/// `pg_ddl_command`, `table_am_handler`, `index_am_handler`, `cstring[]` and `internal`.
+pub const SIGNATURE_TYPES: [Oid; 5] = [32, 269, 325, CSTRING_ARRAY, 2281];
+
+/// OID of the type `cstring[]`.
+pub const CSTRING_ARRAY: Oid = 1263;
 
 /// Returns whether a Cairn built-in needs a `pg_proc` row of its own. If PostgreSQL has a function
 /// with the same name, its rows are used instead, since they may accept the arguments through
@@ -98,6 +105,9 @@ pub fn functions() -> impl Iterator<Item = &'static BootstrapEntry> {
         operators()
             .flat_map(|operator| ["oprcode", "oprrest", "oprjoin"].map(|column| operator.row.oid(column))),
     );
+    // Skip the type's OID and name.
+    let type_io = SIGNATURE_TYPES.iter().flat_map(|id| TYPES[id].cells().skip(2));
+    listed.extend(type_io.filter_map(|(_, oid)| oid?.parse::<Oid>().ok()));
     listed.extend(casts().map(|row| row.oid("castfunc")));
     let parts = aggregates().flat_map(BootstrapRow::cells).filter(|(column, _)| column.ends_with("fn"));
     listed.extend(parts.filter_map(|(_, oid)| oid?.parse::<Oid>().ok()));

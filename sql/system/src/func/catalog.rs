@@ -19,6 +19,7 @@ use cairn_sql_types::{
     Datum, Result, SqlError, SqlState, Type, TypeKind, bare_name, bootstrap, parse_text, text as names,
 };
 
+use crate::bootstrap_filter::SIGNATURE_TYPES;
 use crate::deparse::{self, partition, routine};
 use crate::pg_catalog::{pg_rules, pg_statistic_ext};
 use crate::{Relation, find_relation, is_visible};
@@ -103,6 +104,7 @@ fn format_type(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     };
     text_or_null(Some(match (oid(&args[0]), c.text.type_of(oid(&args[0])), modifier) {
         (0, ..) => "-".to_owned(),
+        (id, None, _) if SIGNATURE_TYPES.contains(&id) => cairn_sql_types::bootstrap::type_name(id),
         (_, None, _) => "???".to_owned(),
         (_, Some(ty), _) if ty.domain().is_some() => c.text.type_name(ty),
         // A NULL modifier selects the plain SQL name of the type.

@@ -12,6 +12,7 @@ use cairn_sql_types::builtin::TYPES;
 use cairn_sql_types::domain::array_oid;
 use cairn_sql_types::{Category, Repr, bootstrap};
 
+use crate::bootstrap_filter::{CSTRING_ARRAY, SIGNATURE_TYPES};
 use crate::cell::*;
 use crate::deparse::expression;
 use crate::key_filter::KeyFilter;
@@ -53,6 +54,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             },
             relation: 0,
         }));
+    }
+    for id in SIGNATURE_TYPES {
+        if by_oid.accepts_oid(id) && by_name.accepts_name(bootstrap::TYPES[&id].text("typname")) {
+            rows.push(signature_type_row(id));
+        }
     }
     for ty in source.types().iter().map(|ty| &**ty).chain(crate::STANDARD_DOMAINS.iter()) {
         let kind = ty.type_kind();
@@ -138,6 +144,26 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
     rows
 }
 
+/// Builds the row for one of [`SIGNATURE_TYPES`], from that of a type with the same storage.
+fn signature_type_row(id: u32) -> Row {
+    let bootstrap_row = bootstrap::TYPES[&id];
+    let name = bootstrap_row.text("typname");
+    let (kind, class, category, element) = match name {
+        "_cstring" => (TypeKind::TextArray, b'b', b'A', TypeKind::Cstring.oid()),
+        "internal" | "pg_ddl_command" => (TypeKind::Int8, b'p', b'P', 0),
+        _ => (TypeKind::Int4, b'p', b'P', 0),
+    };
+    let mut row = row(&TypeRow { kind, name, schema: PG_CATALOG_OID, owner: OWNER, class, relation: 0 });
+    let cells = [
+        ("typcategory", letter(category)),
+        ("typelem", oid(element)),
+        ("typarray", oid(0)),
+        ("typcollation", oid(0)),
+    ];
+    VIEW.set(&mut row, &cells);
+    with_bootstrap_row(&VIEW, row, bootstrap_row)
+}
+
 fn row(entry: &TypeRow<'_>) -> Row {
     let TypeRow { kind, .. } = *entry;
     let info = kind.info();
@@ -155,7 +181,7 @@ fn row(entry: &TypeRow<'_>) -> Row {
         ("typdelim", letter(delimiter(kind.element().unwrap_or(kind)))),
         ("typrelid", oid(entry.relation)),
         ("typelem", oid(element(kind))),
-        ("typarray", oid(kind.array().map_or(0, TypeKind::oid))),
+        ("typarray", oid(array_type(kind))),
         ("typalign", letter(alignment(kind))),
         ("typstorage", letter(default_storage(kind))),
         ("typnotnull", flag(false)),
@@ -206,6 +232,11 @@ fn functions(kind: TypeKind) -> &'static [(&'static str, Datum)] {
 
 fn function(name: &str) -> Datum {
     oid(proc_oid(name).unwrap_or(0))
+}
+
+/// Returns `typarray`.
+fn array_type(kind: TypeKind) -> u32 {
+    if kind == TypeKind::Cstring { CSTRING_ARRAY } else { kind.array().map_or(0, TypeKind::oid) }
 }
 
 /// Returns `typelem`. As in PostgreSQL, `name` has the element type `"char"`.
