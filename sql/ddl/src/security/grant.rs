@@ -475,6 +475,14 @@ impl Ddl<'_> {
             let message = format!("comment on a database exceeds {MAX_VALUE_BYTES} bytes");
             return Err(SqlError::new(SqlState::PROGRAM_LIMIT, message));
         }
+        // Fields are identified by position, which may have changed during the lock wait.
+        let part = match (changed.kind, part) {
+            (DescriptorKind::Type, Part::Column(_)) => match self.comment_target(&comment.target)? {
+                current if current.object == object => current.part,
+                _ => return Ok(()),
+            },
+            _ => part,
+        };
         let comments = &mut changed.header_mut().comments;
         match &comment.text {
             Some(text) => comments.insert(part, text.clone()),
@@ -508,6 +516,14 @@ impl Ddl<'_> {
                 Ok(ObjectRef::whole(object.id))
             }
             CommentTarget::Column(table, Ident { name, .. }) => {
+                if self.find(table).is_none()
+                    && let Ok(ty) = self.find_object(ObjectKind::Type, table)
+                    && let Some(fields) = ty.as_type().and_then(|ty| ty.fields())
+                {
+                    let found = (1..).zip(fields).find(|(_, field)| field.name == *name);
+                    let (position, _) = found.ok_or_else(|| undefined_column(name, &ty.name))?;
+                    return Ok(ObjectRef { object: ty.id, part: Part::Column(position) });
+                }
                 let table = self.find_object(ObjectKind::Table, table)?;
                 Ok(ObjectRef { object: table.id, part: column_part(&table, name)? })
             }

@@ -108,6 +108,15 @@ impl Ddl<'_> {
                 },
             }
         }
+        // Comments on fields are stored by position.
+        let comments = &mut found.header.comments;
+        let of_fields: Vec<_> =
+            (1..).zip(&before).map(|(at, _)| comments.remove(&Part::Column(at))).collect();
+        for (position, old) in (1..).zip(&old_positions) {
+            comments.extend(
+                old.and_then(|old| of_fields[old].clone()).map(|text| (Part::Column(position), text)),
+            );
+        }
         let keeps_layout = old_positions == before;
         let fields = fields.iter().map(|field| field.ty.kind).zip(old_positions).collect();
         let mapping = Arc::new(FieldMapping { ty: found.id, fields });
