@@ -257,6 +257,12 @@ impl Ddl<'_> {
                     .ok_or_else(|| cairn_sql_catalog::settings::unknown_setting(name))?,
             };
             Settings::check_for_routine(name, &value)?;
+            // Other errors, such as a missing object, are reported when the routine is called.
+            if let Err(error) = Settings::new("").preview(name, Some(&value))
+                && error.state() == SqlState::INVALID_PARAMETER_VALUE
+            {
+                return Err(error);
+            }
             routine.settings.push((name.clone(), value));
         }
         Ok(())
