@@ -1,8 +1,7 @@
-//! Name bindings of stored statements: SQL-standard routine bodies and rules.
+//! The name bindings of routine bodies and rules in catalogs that predate cluster version 3.
 //!
-//! These statements are stored like the query of a view ([`crate::descriptor::view`]): as text that
-//! refers to relations, routines, operators and types by OID. [`Bindings`] holds the rest of what
-//! the binder needs to give the text the same meaning in every session.
+//! Those hold SQL text that refers to relations, routines, operators and types by OID. [`Bindings`]
+//! has the rest of what the binder needs to convert it to a tree; see [`crate::conversion`].
 
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ use crate::{Catalog, Descriptor, ViewRelation, oids};
 pub struct Bindings {
     /// The relations in the statements, with the column names they had at creation.
     pub relations: Vec<ViewRelation>,
-    /// Fields and constraints that the text refers to by name. They cannot be renamed.
+    /// Fields and constraints that the text refers to by name.
     pub members: Vec<NamedMember>,
 }
 
@@ -70,7 +69,7 @@ impl Descriptor {
         let body = routine.flat_map(|routine| &routine.sql_body).map(|text| (Part::Whole, text));
         let rules =
             self.as_table().into_iter().flat_map(|table| &table.rules).filter(|rule| rule.bindings.is_some());
-        body.chain(rules.flat_map(|rule| rule.texts().map(move |text| (Part::Rule(rule.id), text))))
+        body.chain(rules.flat_map(|rule| rule.definitions().map(move |text| (Part::Rule(rule.id), text))))
     }
 }
 

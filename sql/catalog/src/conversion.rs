@@ -1,6 +1,7 @@
 //! Reads catalogs that predate cluster version 3.
 //!
-//! In those, the row of a database also holds its publications and the settings of roles. A node
+//! In those, the row of a database also holds its publications and the settings of roles, and
+//! definitions are SQL text instead of query trees. A node
 //! converts its store before it serves clients, but old rows remain in backups and in the history
 //! that replication slots and continuous backups have yet to read.
 

@@ -2,7 +2,7 @@
 //! stored.
 //!
 //! Each descriptor reports the dependencies of its parts ([`Descriptor::dependencies`]), and stored
-//! SQL text refers to objects by OID. There is thus no separate table to keep
+//! definitions refer to objects by OID. There is thus no separate table to keep
 //! consistent. A transaction that adds a reference to an object holds that object's lock until it
 //! commits, and DROP examines the descriptors while holding the same lock
 //! (`sql/ddl/src/dependents.rs`), so it cannot miss a new dependent.
@@ -13,6 +13,7 @@ use cairn_sql_parser::parse::lex::{self, Token, TokenKind};
 use cairn_sql_types::{Domain, Oid, Type, TypeKind};
 
 use crate::descriptor::cast::UserCastMethod;
+use crate::tree::{Definition, is_tree, objects_in};
 use crate::{
     CastDesc, Catalog, ColumnDesc, Descriptor, DescriptorKind, FunctionRef, IndexColumn, ObjectHeader,
     OperatorDesc, RoutineDesc, RowExpression, TableDesc, TypeDesc, TypeForm, ViewDesc, ViewRelation,
@@ -115,7 +116,17 @@ impl Descriptor {
         }
         let collations = self.declared_collations().into_iter();
         deps.extend(collations.map(|(part, oid)| Dependency::normal(part, ObjectRef::whole(oid))));
-        let named = self.bound_texts().flat_map(|(dependent, text)| text_deps(text, dependent));
+        let mut named: Vec<_> =
+            self.bound_texts().flat_map(|(dependent, text)| text_deps(text, dependent)).collect();
+        for (dependent, stored) in self.queries() {
+            let used = Definition::read(stored, |definition| {
+                definition.references(self.as_table().map(|table| table.id))
+            });
+            named.extend(used.into_iter().flatten().map(|used| Dependency::normal(dependent, used)));
+        }
+        // System views cannot be dropped.
+        named.retain(|needed| needed.referenced.object >= crate::FIRST_USER_OID);
+        let named = named.into_iter();
         deps.extend(named.filter(|needed| needed.referenced != self.part_ref(Part::Whole)));
         deps.extend(
             self.bindings().flat_map(|(dependent, bindings)| column_deps(&bindings.relations, dependent)),
@@ -412,6 +423,24 @@ impl Catalog {
                 Some((object.part_ref(dependent), Dependency::normal(dependent, referenced)))
             }));
         }
+        for (dependent, stored) in object.queries() {
+            let keys = Definition::read(stored, |mut definition| {
+                let grouped = definition.grouped_tables().into_iter();
+                let mut keys: Vec<_> =
+                    grouped.filter_map(|id| Some((id, self.table(id)?.indexes.first()?.id))).collect();
+                definition.for_each_constraint(&mut |id, name| {
+                    let index = self
+                        .table(id)
+                        .and_then(|table| table.indexes.iter().find(|index| index.name == *name));
+                    keys.extend(index.map(|index| (id, index.id)));
+                });
+                keys
+            });
+            deps.extend(keys.into_iter().flatten().map(|(table, key)| {
+                let referenced = ObjectRef { object: table, part: Part::Constraint(key) };
+                (object.part_ref(dependent), Dependency::normal(dependent, referenced))
+            }));
+        }
         for (dependent, bindings) in object.bindings() {
             deps.extend(bindings.members.iter().filter_map(|member| {
                 let referenced =
@@ -478,16 +507,16 @@ impl Catalog {
 
 /// Returns a reference to a user-defined type or to its array type. Returns `None` for a built-in
 /// type.
-fn type_ref(ty: impl Into<Type>) -> Option<ObjectRef> {
+pub(crate) fn type_ref(ty: impl Into<Type>) -> Option<ObjectRef> {
     let (object, is_array) = ty.into().named_oid();
     let part = if is_array { Part::Array } else { Part::Whole };
     TypeKind::from_oid(object).is_none().then_some(ObjectRef { object, part })
 }
 
-/// Returns the dependencies of a stored query: the objects that it names and the columns that it
-/// uses.
+/// Returns the dependencies of a query that is SQL text. [`Descriptor::queries`] has the trees.
 fn query_deps(query: &ViewDesc, dependent: Part) -> impl Iterator<Item = Dependency> {
-    text_deps(&query.query, dependent).chain(column_deps(&query.relations, dependent))
+    let text = if is_tree(&query.query) { "" } else { &query.query };
+    text_deps(text, dependent).chain(column_deps(&query.relations, dependent))
 }
 
 fn column_deps(relations: &[ViewRelation], dependent: Part) -> impl Iterator<Item = Dependency> {
@@ -499,22 +528,23 @@ fn column_deps(relations: &[ViewRelation], dependent: Part) -> impl Iterator<Ite
 }
 
 fn text_deps(text: &str, dependent: Part) -> impl Iterator<Item = Dependency> {
-    objects_in_text(text).into_iter().map(move |referenced| Dependency::normal(dependent, referenced))
+    objects_in(text).into_iter().map(move |referenced| Dependency::normal(dependent, referenced))
 }
 
 /// Returns the dependencies on the text search configurations that only function bodies name.
 fn configuration_deps(expression: &RowExpression, dependent: Part) -> Vec<Dependency> {
     let ids = expression.recorded_configurations.as_deref().unwrap_or_default();
     let mut ids: BTreeSet<Oid> = ids.iter().copied().collect();
-    ids.retain(|id| objects_in_text(&expression.text).iter().all(|named| named.object != *id));
+    ids.retain(|id| objects_in(&expression.text).iter().all(|named| named.object != *id));
     ids.into_iter().map(|id| Dependency::normal(dependent, ObjectRef::whole(id))).collect()
 }
 
-/// Pseudo-schemas by which stored SQL text refers to objects by OID, as in `pg_type."16390"`.
+/// Pseudo-schemas by which the SQL text of an old catalog refers to objects by OID, as in
+/// `pg_type."16390"`.
 const OID_SCHEMAS: [&str; 4] = ["pg_type", "pg_class", "pg_proc", "pg_collation"];
 
-/// Returns the objects to which a stored expression or query refers.
-pub fn objects_in_text(text: &str) -> Vec<ObjectRef> {
+/// Returns the objects to which the SQL text of an old catalog refers.
+pub(crate) fn objects_in_text(text: &str) -> Vec<ObjectRef> {
     // Fast path: most defaults and conditions refer to no objects.
     if ![":reg", "OPERATOR("].iter().chain(&OID_SCHEMAS).any(|word| text.contains(word)) {
         return Vec::new();
@@ -530,7 +560,7 @@ pub fn objects_in_text(text: &str) -> Vec<ObjectRef> {
 }
 
 /// Returns `text` with every object OID mapped by `renumber`.
-pub fn renumber_text(text: &str, renumber: &dyn Fn(&mut Oid)) -> String {
+pub(crate) fn renumber_text(text: &str, renumber: &dyn Fn(&mut Oid)) -> String {
     let (mut out, mut copied) = (String::with_capacity(text.len()), 0);
     for (token, _) in find_oid_tokens(text, |ty| ty.starts_with("reg")) {
         let written = &text[token.start..token.end];

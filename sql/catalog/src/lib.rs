@@ -38,6 +38,7 @@ pub mod shared_map;
 pub mod statistics;
 pub mod store;
 pub mod system;
+pub mod tree;
 pub mod unsupported;
 
 use std::collections::BTreeMap;

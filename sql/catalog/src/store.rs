@@ -12,7 +12,6 @@ use cairn_sql_types::text::split_name;
 use cairn_sql_types::{Oid, Result, SqlError};
 use cairn_txn::{Scan, Txn};
 
-use crate::descriptor::sequence::nextval;
 use crate::role::Role;
 use crate::rowenc::{ids, key};
 use crate::{Catalog, Descriptor, FIRST_USER_OID, ObjectHeader, codec};
@@ -50,7 +49,13 @@ pub async fn load(txn: &mut Txn) -> Result<Catalog> {
 fn upgrade_serial_defaults(catalog: &mut Catalog) {
     let mut changed = Vec::new();
     for table in catalog.tables() {
-        let by_oid = |text: &String| resolve_nextval_name(text, table.schema, catalog);
+        let by_oid = |text: &String| {
+            resolve_nextval_name(
+                Some(text).filter(|text| !crate::tree::is_tree(text))?,
+                table.schema,
+                catalog,
+            )
+        };
         let found: Vec<_> =
             table.columns.iter().map(|column| column.default.as_ref().and_then(by_oid)).collect();
         if found.iter().any(Option::is_some) {
@@ -72,7 +77,7 @@ fn resolve_nextval_name(text: &str, schema: Oid, catalog: &Catalog) -> Option<St
     let name = quoted.replace("''", "'");
     let named = |name: &str| catalog.find(schema, name).filter(|found| found.sequence.is_some());
     let found = named(&name).or_else(|| named(split_name(&name)?.last()?))?;
-    Some(format!("{before}{}{after}", nextval(found.id)))
+    Some(format!("{before}{}{after}", format_args!("nextval('{}'::regclass)", found.id)))
 }
 
 /// Reads one descriptor.

@@ -373,8 +373,7 @@ impl Ddl<'_> {
         if let Some(old) = self.catalog().get(object.id).filter(|old| old.owner != object.owner) {
             self.pause_jobs_that_use(old, object.owner).await?;
         }
-        self.check_names_in_rules(&object)?;
-        self.check_named_members(&object)?;
+
         self.check_type_usage(&object)?;
         self.lock_new_references(&object).await?;
         object.as_table().map_or(Ok(()), |table| self.check_search_configurations(table))?;

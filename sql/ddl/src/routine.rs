@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::dependency::{ObjectRef, Part, objects_in_text};
+use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::routine::find_by_signature;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::settings::Settings;
+use cairn_sql_catalog::tree::objects_in;
 use cairn_sql_catalog::{
     Descriptor, DescriptorKind, ObjectHeader, RoutineDefinition, RoutineDesc, TableDesc, oids,
 };
@@ -78,7 +79,7 @@ impl Ddl<'_> {
                 let id = self.node.new_oid().await?;
                 let mut header = ObjectHeader::new(DescriptorKind::Routine, id, schema, name);
                 let is_temporary = |of: Oid| catalog.get(of).is_some_and(|found| found.is_temporary());
-                let in_body = routine.sql_body.as_deref().map(objects_in_text).unwrap_or_default();
+                let in_body = routine.sql_body.as_deref().map(objects_in).unwrap_or_default();
                 header.uses_temp_objects = routine.inputs().any(|arg| is_temporary(arg.ty.oid()))
                     || in_body.iter().any(|used| is_temporary(used.object));
                 return self.put_object(RoutineDesc { header, definition: routine }).await;
@@ -89,9 +90,7 @@ impl Ddl<'_> {
             }
             let Some(old) = self.lock_owned_as(old.id, Descriptor::as_routine).await? else { continue };
             self.check_replacement(&old, &routine)?;
-            // Compare stored forms, so that a body without bindings can be replaced by itself.
-            let bound = self.bind(|binder| binder.with_bound_body(&old));
-            self.check_stored_results(bound.as_ref().unwrap_or(&*old), &routine)?;
+            self.check_stored_results(&old, &routine)?;
             return self.put_object(RoutineDesc { header: old.header.clone(), definition: routine }).await;
         }
     }

@@ -1,12 +1,12 @@
-//! CREATE RULE and DROP RULE, the renaming of rules and triggers, and checks for renames that would
-//! break a stored rule or routine body.
+//! CREATE RULE and DROP RULE, the renaming of rules and triggers, and changes that stored rules and
+//! routine bodies must follow.
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::dependency::{ObjectRef, Part};
-use cairn_sql_catalog::{Descriptor, DescriptorKind, NamedMember, RuleDesc, TableDesc};
+use cairn_sql_catalog::tree::Definition;
+use cairn_sql_catalog::{RuleDesc, TableDesc};
 use cairn_sql_parser::ast::{DropRule, RenameTriggerOrRule};
 use cairn_sql_planner::plan::NewRule;
-use cairn_sql_types::{Result, SqlError, SqlState};
+use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use crate::Ddl;
 use crate::trigger::supports_triggers;
@@ -52,88 +52,19 @@ impl Ddl<'_> {
         self.skip_member(&format!("rule \"{name}\""), &table, drop.if_exists, undefined_rule(name, &table))
     }
 
-    /// Fails if `new` renames a field or constraint that a rule or routine body refers to by name,
-    /// or drops or retypes such a field of a composite type. Dependencies cover the other drops.
-    pub(crate) fn check_named_members(&self, new: &Descriptor) -> Result<()> {
+    /// Applies `change` to the definitions of all other objects that depend on `object`.
+    pub(crate) async fn edit_dependents(
+        &mut self,
+        object: Oid,
+        change: &(dyn Fn(&mut Definition) + Sync),
+    ) -> Result<()> {
         let catalog = self.catalog();
-        let Some(old) = catalog.get(new.id) else { return Ok(()) };
-        let mut lost = Vec::new();
-        if let Some((old, new)) = old.as_type().zip(new.as_type()) {
-            for (position, field) in (1i16..).zip(old.fields().unwrap_or_default()) {
-                if !new.fields().unwrap_or_default().contains(field) {
-                    lost.push(Part::Column(position));
-                }
-            }
-        }
-        if let Some((old, new)) = old.as_table().zip(new.as_table()) {
-            let columns = old
-                .columns
-                .iter()
-                .zip(&new.columns)
-                .filter(|(old, new)| old.attnum == new.attnum && old.name != new.name);
-            lost.extend(columns.map(|(old, _)| Part::Column(old.attnum)));
-            let indexes = old
-                .indexes
-                .iter()
-                .zip(&new.indexes)
-                .filter(|(old, new)| old.id == new.id && old.name != new.name);
-            lost.extend(indexes.map(|(old, _)| Part::Constraint(old.id)));
-        }
-        if lost.is_empty() {
-            return Ok(());
-        }
-        let is_lost = |member: &&NamedMember| {
-            member.object == old.id && member.find(old).is_some_and(|part| lost.contains(&part))
-        };
-        for dependent in catalog.candidate_dependents(old).into_iter().filter_map(|id| catalog.get(id)) {
-            for (part, bindings) in dependent.bindings() {
-                let Some(member) = bindings.members.iter().find(is_lost) else { continue };
-                let dependent = self.catalog_view().describe(&ObjectRef { object: dependent.id, part });
-                let kind = if member.is_constraint { "constraint" } else { "column" };
-                let message = format!(
-                    "cannot alter {kind} \"{}\" of \"{}\" because {dependent} refers to it by name",
-                    member.name, old.name
-                );
-                return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-                    .hint(format!("Drop {dependent} first, and create it again afterwards.")));
-            }
-        }
-        Ok(())
-    }
-
-    /// Fails if `new` renames an object or column that a rule without bindings refers to. The rule
-    /// would fail, or use whichever object takes that name next.
-    pub(crate) fn check_names_in_rules(&self, new: &Descriptor) -> Result<()> {
-        let catalog = self.catalog();
-        let Some(old) = catalog.get(new.id) else { return Ok(()) };
-        let mut lost = Vec::new();
-        if (&old.name, old.schema) != (&new.name, new.schema) {
-            lost.push((Part::Whole, &old.name));
-        }
-        if let Some((old, new)) = old.as_table().zip(new.as_table()) {
-            for (column, new_column) in old.columns.iter().zip(&new.columns) {
-                if column.attnum == new_column.attnum && column.name != new_column.name {
-                    lost.push((Part::Column(column.attnum), &column.name));
-                }
-            }
-        }
-        for (part, name) in lost {
-            let renamed = ObjectRef { object: old.id, part };
-            let is_affected = |used: &ObjectRef| match old.kind {
-                DescriptorKind::Schema => catalog.get(used.object).is_some_and(|used| used.schema == old.id),
-                _ => *used == renamed,
-            };
-            let mut rules =
-                catalog.tables().flat_map(|table| table.rules.iter().map(move |rule| (table, rule)));
-            if let Some((table, rule)) =
-                rules.find(|(_, rule)| rule.uses.iter().any(is_affected) && rule.has_word(name))
+        let is_affected =
+            |id: &Oid| catalog.get(*id).is_some_and(|found| found.edit_definitions(change).is_some());
+        for id in catalog.dependents_of(object).into_iter().filter(is_affected) {
+            if let Some(edited) = self.lock_object(id).await?.and_then(|found| found.edit_definitions(change))
             {
-                let names = self.catalog_view();
-                let rule = names.describe(&ObjectRef { object: table.id, part: Part::Rule(rule.id) });
-                let feature =
-                    format!("renaming {} while {rule} refers to it by name", names.describe(&renamed));
-                return Err(SqlError::unsupported(feature)
-                    .hint("Drop the rule first, and create it again afterwards."));
+                self.put_object(edited).await?;
             }
         }
         Ok(())

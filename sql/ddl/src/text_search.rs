@@ -4,8 +4,9 @@
 //! change while an index expression uses it.
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::dependency::{ObjectRef, Part, objects_in_text};
+use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::descriptor::text_search::{SearchDefinition, TextSearchDesc};
+use cairn_sql_catalog::tree::objects_in;
 use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, RowExpression, TableDesc, oids};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::search_token_type;
@@ -283,7 +284,7 @@ fn may_use(expression: &RowExpression, table: &TableDesc, objects: &[Oid]) -> bo
                 || expression.search_configurations().iter().any(|(id, _)| objects.contains(id))
         }
     };
-    uses_configuration || objects_in_text(&expression.text).iter().any(|used| objects.contains(&used.object))
+    uses_configuration || objects_in(&expression.text).iter().any(|used| objects.contains(&used.object))
 }
 
 /// Returns the expressions of a table's indexes and partition key.

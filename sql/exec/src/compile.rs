@@ -134,12 +134,12 @@ fn merge_events(clauses: &[MergeClause]) -> &'static [TriggerOp] {
     }
 }
 
-fn merge_operation(clauses: &[MergeClause]) -> WriteOperation {
+fn merge_operation(clauses: &[MergeClause], checks: &std::ops::Range<usize>) -> WriteOperation {
     let assignments = clauses.iter().flat_map(|clause| match &clause.action {
         MergeAction::Update(assignments) => assignments.as_slice(),
         _ => &[],
     });
-    WriteOperation::new(&[], assignments)
+    WriteOperation::new(checks, assignments)
 }
 
 fn compile_merge_clause(clause: &MergeClause) -> Result<MergeWhenPlan> {
@@ -606,12 +606,11 @@ impl Compiler<'_> {
             Op::CteScan { number, columns, .. } => {
                 Arc::new(CteScanPlan { number: *number, columns: columns.as_slice().into() })
             }
-            Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
+            Op::Insert { table, input, values, on_conflict, returning, checks } => {
                 let sequences = sequences_used(values.iter().chain(returning.iter().flatten()));
                 let reads_own_table = !self.is_plain_insert || may_read_table(input, table);
                 let input = self.compile_write_input(input, Effects::of(values), returning)?;
-                let operation =
-                    WriteOperation::new(view_checks, on_conflict.iter().flat_map(|c| &c.assignments));
+                let operation = WriteOperation::new(checks, on_conflict.iter().flat_map(|c| &c.assignments));
                 let on_conflict = match on_conflict {
                     None => None,
                     Some(OnConflict { arbiters, assignments: a, filter, subqueries }) => {
@@ -641,9 +640,9 @@ impl Compiler<'_> {
                     sequences,
                 }))
             }
-            Op::Update { table, input, assignments: a, returning, view_checks } => {
+            Op::Update { table, input, assignments: a, returning, checks } => {
                 Arc::new(Arc::new(UpdatePlan {
-                    writer: self.compile_writer(node, table, WriteOperation::new(view_checks, a))?,
+                    writer: self.compile_writer(node, table, WriteOperation::new(checks, a))?,
                     foreign_keys: self.foreign_keys.clone(),
                     may_repeat: contains_join(input),
                     has_tableoid: has_table_oid_column(&input.schema, table),
@@ -670,8 +669,8 @@ impl Compiler<'_> {
                 input: self.compile_write_input(input, Effects::default(), returning)?,
                 returning: returning.as_ref().map(Program::compile_all).transpose()?,
             })),
-            Op::Merge { table, input, clauses } => Arc::new(Arc::new(MergePlan {
-                writer: self.compile_writer(node, table, merge_operation(clauses))?,
+            Op::Merge { table, input, clauses, checks } => Arc::new(Arc::new(MergePlan {
+                writer: self.compile_writer(node, table, merge_operation(clauses, checks))?,
                 events: merge_events(clauses),
                 foreign_keys: self.foreign_keys.clone(),
                 input: self.compile_node(input)?,

@@ -278,11 +278,11 @@ impl PointPlan {
     }
 
     fn compile_update(root: &Node, rules: &Arc<WriteConstraints>) -> Result<Option<PointPlan>> {
-        let Op::Update { table, input, assignments, returning, view_checks } = &root.op else {
+        let Op::Update { table, input, assignments, returning, checks } = &root.op else {
             return Ok(None);
         };
         let Some((access, filter)) = Self::compile_target(input)? else { return Ok(None) };
-        let operation = WriteOperation::new(view_checks, assignments);
+        let operation = WriteOperation::new(checks, assignments);
         let assignments = assignments
             .iter()
             .map(|a| Ok((a.column, Program::compile(&a.value)?)))
@@ -314,7 +314,7 @@ impl PointPlan {
     }
 
     fn compile_insert(root: &Node, rules: &Arc<WriteConstraints>) -> Result<Option<PointPlan>> {
-        let Op::Insert { table, input, values, on_conflict: None, returning, view_checks } = &root.op else {
+        let Op::Insert { table, input, values, on_conflict: None, returning, checks } = &root.op else {
             return Ok(None);
         };
         let Op::Values { rows } = &input.op else { return Ok(None) };
@@ -324,7 +324,7 @@ impl PointPlan {
             collect_sequences(scalar, &mut sequences);
         }
         Ok(Some(PointPlan::Insert(PointInsert {
-            writer: TableWriter::for_statement(table.clone(), rules, WriteOperation::new(view_checks, []))?,
+            writer: TableWriter::for_statement(table.clone(), rules, WriteOperation::new(checks, []))?,
             foreign_keys: ForeignKeyChecks::new(rules)?,
             source: Program::compile_all(source)?,
             values: Program::compile_all(values)?,

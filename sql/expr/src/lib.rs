@@ -23,6 +23,7 @@ use cairn_sql_types::{Datum, Type, TypeKind};
 pub use context::{ConnectionInfo, EvalContext, ServiceRequest, SessionView, TlsInfo};
 pub use evaluate::{fold_truth, truth, truth_datum};
 pub use program::Program;
+pub use rewrite::is_same_datum;
 pub use routine::ResolvedRoutine;
 pub use sequence::{SequenceRef, collect_sequences};
 

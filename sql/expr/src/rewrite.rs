@@ -210,14 +210,7 @@ impl Scalar {
     pub fn is_same(&self, other: &Scalar) -> bool {
         let same_node = match (self, other) {
             (Scalar::Const { value: a, ty: s }, Scalar::Const { value: b, ty: t }) => {
-                // Formatting hundreds of floats would dominate the planning of a vector search.
-                if let (Datum::Vector(a), Datum::Vector(b)) = (a, b) {
-                    let bits = |(index, value): (usize, f32)| (index, value.to_bits());
-                    return s.base() == t.base()
-                        && a.dimensions() == b.dimensions()
-                        && a.elements().map(bits).eq(b.elements().map(bits));
-                }
-                return s.base() == t.base() && format!("{a:?}") == format!("{b:?}");
+                return s.base() == t.base() && is_same_datum(a, b);
             }
             (Scalar::Column { index: a, ty: s }, Scalar::Column { index: b, ty: t })
             | (Scalar::Param { index: a, ty: s }, Scalar::Param { index: b, ty: t })
@@ -248,5 +241,19 @@ impl Scalar {
         };
         let (left, right) = (self.children(), other.children());
         same_node && left.len() == right.len() && left.iter().zip(right).all(|(a, b)| a.is_same(b))
+    }
+}
+
+/// Returns whether two values are identical. Unlike `=`, this tells 1.0 from 1.00.
+pub fn is_same_datum(a: &Datum, b: &Datum) -> bool {
+    match (a, b) {
+        (Datum::Int4(a), Datum::Int4(b)) => a == b,
+        (Datum::Text(a), Datum::Text(b)) => a == b,
+        // Formatting hundreds of floats would dominate the planning of a vector search.
+        (Datum::Vector(a), Datum::Vector(b)) => {
+            let bits = |(index, value): (usize, f32)| (index, value.to_bits());
+            a.dimensions() == b.dimensions() && a.elements().map(bits).eq(b.elements().map(bits))
+        }
+        _ => format!("{a:?}") == format!("{b:?}"),
     }
 }

@@ -32,7 +32,7 @@ use cairn_sql_catalog::{
     RoutineDesc, SchemaDesc, TableDesc, TableStats, TypeDesc, oids,
 };
 use cairn_sql_expr::EvalContext;
-use cairn_sql_planner::bind::check_domain;
+use cairn_sql_planner::lower::check_domain;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_system::STANDARD_DOMAINS;
 use cairn_sql_types::batch::Batch;

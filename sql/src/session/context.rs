@@ -645,10 +645,10 @@ impl SessionView for SessionContext {
     }
 
     fn lastval(&self) -> Result<i64> {
-        let effects = self.effects.lock();
-        effects.counters.last.and_then(|last| effects.counters.currval.get(&last).copied()).ok_or_else(|| {
+        let last = self.effects.lock().counters.last.filter(|last| self.sequence(*last).is_ok());
+        self.currval(last.ok_or_else(|| {
             SqlError::new(SqlState::OBJECT_NOT_IN_STATE, "lastval is not yet defined in this session")
-        })
+        })?)
     }
 
     fn setval(&self, sequence: Oid, value: i64, is_called: bool) -> Result<i64> {

@@ -1,4 +1,4 @@
-//! Tests that an expression stored as text in the catalog parses back to the same expression.
+//! Tests that a stored expression prints as text that parses back to the same expression.
 
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::deparse::deparse;
@@ -14,7 +14,7 @@ fn plan_sql(sql: &str) -> cairn_sql::Result<PlannedStatement> {
     plan(&parse(sql)?[0].statement, &TestCatalog::default(), &[], &PlanSettings::default())
 }
 
-/// Returns the text stored for a column default.
+/// Returns the text of a stored column default.
 fn stored_default(ty: &str, default: &str) -> cairn_sql::Result<Option<String>> {
     let PlannedStatement::Utility(utility) =
         plan_sql(&format!("CREATE TABLE t (a {ty} DEFAULT ({default}))"))?
@@ -22,7 +22,7 @@ fn stored_default(ty: &str, default: &str) -> cairn_sql::Result<Option<String>> 
         panic!("expected a utility statement")
     };
     let Utility::CreateTable(new) = *utility else { panic!("expected CREATE TABLE") };
-    Ok(new.columns[0].default.clone())
+    Ok(new.columns[0].default.as_ref().map(|stored| TestCatalog::default().deparse(stored)))
 }
 
 /// Column defaults that cover every form of expression, mostly with operands that constant folding
@@ -51,7 +51,7 @@ const DEFAULTS: &[&str] = &[
     "bool random() NOT BETWEEN 0.25 AND 0.75",
     "bool now() BETWEEN '2020-01-01' AND '2040-01-01'",
     "bool random() IN (0.1, 0.2, 0.3)",
-    "bool random() = ANY (ARRAY[0.1, 0.2])",
+    "bool random() = ANY (ARRAY[0.1::float8, 0.2])",
     "bool random() <> ALL (ARRAY[0.1::float8, random()])",
     "bool (CURRENT_USER, 1) = ('a', 1)",
     "bool (CURRENT_USER::text, 2) < ('a', 1)",
@@ -180,12 +180,7 @@ fn every_function_call_round_trips() {
 #[test]
 fn nested_subscripts_from_older_catalogs_are_merged() {
     cairn_sql_system::install();
-    let read = |expression: &str| {
-        let planned = plan_sql(&format!("SELECT {expression}"));
-        let Ok(PlannedStatement::Query(query)) = planned else { panic!("{expression}: {planned:?}") };
-        let Op::Values { rows } = &query.root.op else { panic!("{expression} is not planned as VALUES") };
-        deparse(&rows[0][0], &|_| unreachable!("there are no columns"))
-    };
+    let read = |text: &str| TestCatalog::default().deparse(text);
     let now = read("(string_to_array(version(), ' '))[1][2][3]");
     assert_eq!(read("(((string_to_array(version(), ' '))[1])[2])[3]"), now);
 }

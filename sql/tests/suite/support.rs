@@ -25,6 +25,15 @@ impl Default for TestCatalog {
 }
 
 impl TestCatalog {
+    /// Formats a stored default.
+    pub fn deparse(&self, stored: &str) -> String {
+        let settings = PlanSettings::default();
+        Binder::new(self, &settings, &[])
+            .deparse_row_expression(stored, &[], false)
+            .expect("the default loads")
+            .text
+    }
+
     /// Applies CREATE TABLE or CREATE INDEX and returns the output for a golden script. Returns
     /// `None` for any other statement.
     pub fn apply(&mut self, utility: &Utility) -> Option<String> {
@@ -86,7 +95,7 @@ impl TestCatalog {
                 }
                 let defaults: Vec<String> = columns
                     .iter()
-                    .filter_map(|c| Some(format!("{} default {}", c.name, c.default.as_ref()?)))
+                    .filter_map(|c| Some(format!("{} default {}", c.name, self.deparse(c.default.as_ref()?))))
                     .collect();
                 let table = TableDesc {
                     header: ObjectHeader {
@@ -127,6 +136,10 @@ impl TestCatalog {
 impl CatalogReader for TestCatalog {
     fn table(&self, schema: Option<&str>, name: &str) -> Option<Arc<TableDesc>> {
         schema.is_none_or(|s| s == "public").then(|| self.tables.get(name).cloned()).flatten()
+    }
+
+    fn relation(&self, id: u32) -> Option<Arc<TableDesc>> {
+        self.tables.values().find(|table| table.id == id).cloned()
     }
 
     fn system_view(&self, schema: Option<&str>, name: &str) -> Option<&'static SystemView> {

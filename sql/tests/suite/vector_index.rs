@@ -195,6 +195,7 @@ fn queries_of_many_shapes_use_the_index() {
             "EXECUTE q('[1,0,0,1]', 10, 5)",
             "SELECT id, at(9) <-> v AS distance FROM t ORDER BY distance LIMIT 10",
             "SELECT id FROM (SELECT id, v <-> '[1,0,0,1]' AS d FROM t) s WHERE d < 0.7 ORDER BY d LIMIT 99",
+            "SELECT id FROM t WHERE 1 - (v <-> '[1,0,0,1]') > 0.3 ORDER BY v <-> '[1,0,0,1]' LIMIT 99",
             "SELECT id FROM t WHERE id % 2 = 0 ORDER BY v <=> at(9) LIMIT 10",
             "SELECT id FROM p ORDER BY v <-> at(9) LIMIT 10",
             "SELECT (id, rank() OVER (ORDER BY v <-> '[1,0,0,1]')) FROM t ORDER BY v <-> '[1,0,0,1]' LIMIT 5",

@@ -42,7 +42,6 @@ SELECT pg_get_function_sqlbody(oid) FROM pg_proc WHERE proname IN ('work', 'more
 RESET search_path;
 SELECT * FROM u ORDER BY 1;
 BEGIN;
---! differs: a body refers to a constraint by name
 ALTER TABLE u RENAME CONSTRAINT t_pkey TO u_pkey;
 ROLLBACK;
 DROP TABLE log CASCADE;
@@ -52,7 +51,6 @@ CREATE FUNCTION spread(p pair, a int[]) RETURNS TABLE (l int, r text, first int)
 SELECT * FROM spread(ROW(1, 'a'), '{5}');
 ALTER TABLE pair DROP r;
 BEGIN;
---! differs: a body refers to a field of a row value by name
 ALTER TABLE pair RENAME l TO k;
 ROLLBACK;
 CREATE FUNCTION out_first(OUT result int, x int) BEGIN ATOMIC RETURN $1 + 2; END;

@@ -10,7 +10,6 @@ INSERT INTO c VALUES (2, '(5,"hello ""w"", \\z")', '{"(1,a)","(2,\"b c\")"}', '(
 INSERT INTO c VALUES (3, (7, NULL), NULL, NULL);
 INSERT INTO c VALUES (4, ROW(7));
 INSERT INTO c VALUES (4, ROW(7, 'a', 'b'));
---! differs: the position is that of the row
 INSERT INTO c VALUES (4, ROW('x', 'a'));
 INSERT INTO c VALUES (4, '(1)');
 INSERT INTO c VALUES (4, '(1,2,3)');

@@ -30,6 +30,17 @@ EXECUTE mine;
 SET shop.buyer = 8;
 EXECUTE mine;
 RESET ROLE;
+-- An array that a subquery computes, and operands that could leak but read no row.
+ALTER POLICY own ON sales USING (buyer = ANY (ARRAY(SELECT me() + g FROM generate_series(0, 1) g)));
+SET ROLE shopper;
+--! cairn: PostgreSQL prefers a sequential scan of so small a table
+SELECT plan_of('SELECT * FROM sales') ~ 'by_buyer';
+SELECT array_agg(DISTINCT buyer) FROM sales;
+RESET ROLE;
+ALTER POLICY own ON sales USING (cents >= 0);
+SET ROLE shopper;
+SELECT c, plan_of('SELECT * FROM sales WHERE ' || c) ~ 'by_buyer' FROM unnest(ARRAY['buyer = length(now()::text) / 2', 'buyer = (SELECT me() + 3)', 'buyer / 2 = 3']) c;
+RESET ROLE;
 DROP OWNED BY shopper;
 DROP ROLE shopper;
 

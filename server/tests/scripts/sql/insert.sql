@@ -16,11 +16,9 @@ INSERT INTO t VALUES (7, 'r', 99999.999);
 INSERT INTO t VALUES (7, 'r', 9999.994) RETURNING a * 2 AS twice, upper(b), c, t.c;
 INSERT INTO t VALUES (8) RETURNING *;
 INSERT INTO t AS x VALUES (9) RETURNING x.a;
---! differs: the message is worded differently
 INSERT INTO t AS x VALUES (10) RETURNING t.a;
 INSERT INTO t SELECT a + 100, b FROM t WHERE a < 3 ORDER BY a RETURNING a, b;
 INSERT INTO t (a) SELECT 'x';
---! differs: the error has a different position
 INSERT INTO t (a) SELECT b FROM t;
 INSERT INTO t (a, b) SELECT 200, 5;
 INSERT INTO t (b, a) SELECT true, 201;

@@ -46,7 +46,6 @@ CREATE FUNCTION number_of(color) RETURNS int LANGUAGE sql IMMUTABLE AS $$ SELECT
 CREATE CAST (color AS int) WITH FUNCTION number_of(color);
 CREATE INDEX t_number ON t ((c::int));
 BEGIN;
---! differs: PostgreSQL keeps the values computed by the old definition
 DROP CAST (color AS int);
 ROLLBACK;
 DROP INDEX t_number;

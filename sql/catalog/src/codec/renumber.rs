@@ -179,7 +179,13 @@ impl Renumbering {
     }
 
     pub(super) fn map_text(&self, text: &mut String) {
-        *text = dependency::renumber_text(text, &|oid| self.map_oid(oid));
+        let map = |oid: &mut Oid| self.map_oid(oid);
+        *text = match crate::tree::is_tree(text) {
+            true => crate::tree::Definition::edit(text, |definition| {
+                definition.renumber(&map, &|kind| self.map_kind(kind))
+            }),
+            false => dependency::renumber_text(text, &map),
+        };
     }
 
     pub(super) fn map_column(&self, column: &mut StoredColumn) {

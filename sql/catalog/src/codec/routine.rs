@@ -192,10 +192,9 @@ impl StoredRoutine {
     pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
         self.args.iter_mut().chain(&mut self.result).for_each(|value| renumbering.map_column(value));
         self.aggregate.iter_mut().for_each(|aggregate| aggregate.renumber(renumbering));
-        if let Some(bindings) = &mut self.bindings {
-            bindings.renumber(renumbering);
-            self.sql_body.iter_mut().for_each(|text| renumbering.map_text(text));
-        }
+        self.bindings.iter_mut().for_each(|bindings| bindings.renumber(renumbering));
+        let has_oids = |body: &&mut String| self.bindings.is_some() || crate::tree::is_tree(body);
+        self.sql_body.iter_mut().filter(has_oids).for_each(|body| renumbering.map_text(body));
     }
 }
 

@@ -50,9 +50,12 @@ impl StoredRule {
     pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
         renumbering.map_oid(&mut self.id);
         renumbering.map_oids(self.uses.iter_mut().map(|used| &mut used.object));
-        if let Some(bindings) = &mut self.bindings {
-            bindings.renumber(renumbering);
-            self.condition.iter_mut().chain(&mut self.actions).for_each(|text| renumbering.map_text(text));
-        }
+        self.bindings.iter_mut().for_each(|bindings| bindings.renumber(renumbering));
+        let has_oids = |stored: &&mut String| self.bindings.is_some() || crate::tree::is_tree(stored);
+        self.condition
+            .iter_mut()
+            .chain(&mut self.actions)
+            .filter(has_oids)
+            .for_each(|stored| renumbering.map_text(stored));
     }
 }

@@ -61,9 +61,7 @@ impl CheckDesc {
     /// Returns the condition with its attribute numbers mapped by `number`, for use on another
     /// table.
     pub fn remap_condition(&self, number: &dyn Fn(i16) -> Option<i16>) -> String {
-        super::row_expression::replace_columns(&self.condition, |attnum| {
-            number(attnum).map(|number| format!("\"${number}\""))
-        })
+        crate::tree::remap_columns(&self.condition, number)
     }
 }
 

@@ -7,10 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_sql_expr::func::routine_by_oid;
 use cairn_sql_parser::parse::lex;
 use cairn_sql_types::{Oid, Repr, TypeKind, type_by_name};
 
 use crate::dependency::{ObjectRef, Part};
+use crate::tree::{Definition, Expr, Form, Function};
 use crate::{Catalog, Descriptor, IndexColumn, IndexMethod, ObjectHeader, TableDesc};
 
 /// The descriptor of an installed extension. Its name identifies the [`Extension`].
@@ -259,7 +261,12 @@ impl Extension {
             }
             _ => {}
         }
-        used.extend(dependent.bound_texts().map(|(part, text)| (part, self.is_used_in(text))));
+        used.extend(
+            dependent
+                .bound_texts()
+                .chain(dependent.queries())
+                .map(|(part, text)| (part, self.is_used_in(text))),
+        );
         used.into_iter().filter_map(|(part, is_used)| is_used.then_some(part)).collect()
     }
 
@@ -320,13 +327,29 @@ impl Extension {
         }
     }
 
-    /// Returns whether stored SQL text calls one of the extension's functions or casts to its type.
+    /// Returns whether a stored definition calls one of the extension's functions or uses its type.
     fn is_used_in(&self, text: &str) -> bool {
+        // `gen_random_uuid` is also a core function of PostgreSQL.
+        let is_member = |name: &str| name != "gen_random_uuid" && matches_function(self.functions, name);
+        let mut uses = |expr: &Expr| match expr.form.call().map(|call| call.function) {
+            Some(Function::BuiltIn(oid)) => {
+                routine_by_oid(oid).is_some_and(|routine| is_member(routine.name()))
+            }
+            _ => {
+                matches!(expr.form, Form::Const(_) | Form::Cast(_))
+                    && expr.ty.domain().is_none()
+                    && self.has_type(expr.ty.kind)
+            }
+        };
+        if let Ok(is_used) =
+            Definition::read(text, |definition| definition.roots().any(|root| root.find(&mut uses).is_some()))
+        {
+            return is_used;
+        }
         let tokens = lex::tokens(text).unwrap_or_default();
         let words: Vec<&str> = tokens.iter().map(|token| &text[token.start..token.end]).collect();
         words.windows(2).any(|pair| match *pair {
-            // `gen_random_uuid` is also a core function of PostgreSQL.
-            [name, "("] => name != "gen_random_uuid" && matches_function(self.functions, name),
+            [name, "("] => is_member(name),
             ["::", name] => type_by_name(name).is_some_and(|kind| self.has_type(kind)),
             _ => false,
         })

@@ -50,9 +50,9 @@ pub struct RoutineDefinition {
     pub settings: Vec<(String, String)>,
     /// The body given after AS. Empty if `sql_body` is set.
     pub source: String,
-    /// The `BEGIN ATOMIC … END` or `RETURN` body in stored form (see [`Bindings`]).
+    /// The `BEGIN ATOMIC … END` or `RETURN` body as a stored tree.
     pub sql_body: Option<String>,
-    /// Bindings of `sql_body`. Earlier versions stored none, and kept the body as it was written.
+    /// Only if `sql_body` is SQL text; see [`crate::conversion`].
     pub bindings: Option<Arc<Bindings>>,
     /// Set if the routine is an aggregate, which has no body.
     pub aggregate: Option<AggregateDesc>,

@@ -1,10 +1,9 @@
 //! Expressions stored in a table descriptor: index and partition key expressions, partial index
 //! predicates and generation expressions.
 //!
-//! They are stored as SQL text that refers to columns as `"$n"`, where `n` is the attribute number,
-//! so renaming a column does not affect them. The binder binds the text once, before the planner or
-//! executor needs it (`Binder::bind_table_expressions`). All versions of the
-//! descriptor share the result.
+//! They are stored as query trees ([`crate::tree`]). The planner lowers each once, before it or the
+//! executor needs it (`Binder::bind_table_expressions`). All versions of the descriptor share the
+//! result.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,12 +13,13 @@ use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::regconfig::Configuration;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
+use crate::tree::{Definition, remap_columns};
 use crate::{Catalog, ColumnDesc, FIRST_USER_OID, TableDesc};
 
 /// An expression over the columns of one row.
 #[derive(Clone, Debug)]
 pub struct RowExpression {
-    /// SQL text.
+    /// The stored tree.
     pub text: String,
     /// The result type.
     pub ty: Type,
@@ -41,7 +41,7 @@ impl PartialEq for RowExpression {
     fn eq(&self, other: &RowExpression) -> bool {
         let is_same = match (self.bound.get(), other.bound.get()) {
             (Some(bound), Some(other)) => bound.is_same(other),
-            _ => self.text == other.text,
+            _ => Definition::is_same(&self.text, &other.text),
         };
         is_same && self.ty == other.ty
     }
@@ -104,15 +104,10 @@ impl RowExpression {
     /// Returns an unbound copy with its attribute numbers mapped by `number`. Unmapped numbers are
     /// unchanged.
     pub fn remap(&self, number: &dyn Fn(i16) -> Option<i16>) -> RowExpression {
-        let text = replace_columns(&self.text, |attnum| Some(format!("\"${}\"", number(attnum)?)));
+        let text = remap_columns(&self.text, number);
         let columns = self.columns.iter().map(|attnum| number(*attnum).unwrap_or(*attnum));
         let recorded_configurations = self.recorded_configurations.clone();
         RowExpression { recorded_configurations, ..RowExpression::new(text, self.ty, columns.collect()) }
-    }
-
-    /// Returns the SQL text with the current column names.
-    pub fn to_sql(&self, table: &TableDesc) -> String {
-        with_column_names(&self.text, table)
     }
 
     /// Deparses the expression for messages and EXPLAIN.
@@ -122,7 +117,7 @@ impl RowExpression {
             let name = quote_identifier(&column.name);
             if ty.kind == column.ty.kind { name } else { format!("({name})::{}", Type::new(ty.kind)) }
         };
-        self.to_scalar(table).map_or_else(|| self.to_sql(table), |value| deparse_typed(&value, &name))
+        self.to_scalar(table).map_or_else(|| "expression".to_owned(), |value| deparse_typed(&value, &name))
     }
 }
 
@@ -152,13 +147,8 @@ fn find_configurations(scalar: &Scalar, ids: &mut Vec<Oid>) {
     });
 }
 
-/// Returns stored SQL text with the current column names of `table`.
-pub fn with_column_names(text: &str, table: &TableDesc) -> String {
-    replace_columns(text, |attnum| Some(quote_identifier(&table.columns[table.position_of(attnum)?].name)))
-}
-
-/// Replaces each `"$n"` in stored SQL text by `column(n)`, unless that is `None`.
-pub fn replace_columns(text: &str, column: impl Fn(i16) -> Option<String>) -> String {
+/// Replaces each `"$n"` in the SQL text of an old catalog by `column(n)`, unless that is `None`.
+pub(crate) fn replace_columns(text: &str, column: impl Fn(i16) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     // Skip string literals, which may contain anything. Only quoted identifiers can be column

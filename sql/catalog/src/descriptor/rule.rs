@@ -17,33 +17,19 @@ pub struct RuleDesc {
     pub event: RuleEvent,
     /// INSTEAD rather than ALSO.
     pub is_instead: bool,
-    /// The WHERE condition in stored form (see [`Bindings`]).
+    /// The WHERE condition as a stored tree.
     pub condition: Option<String>,
-    /// The commands in stored form.
+    /// The commands as stored trees.
     pub actions: Vec<String>,
-    /// Bindings of these texts. Earlier versions stored none, and kept the texts as they were
-    /// written, with schema-qualified relations and routines.
+    /// Only for a rule that has SQL text in place of trees; see [`crate::conversion`].
     pub bindings: Option<Arc<Bindings>>,
-    /// Dependencies of a rule without `bindings`; otherwise empty.
+    /// Dependencies of such a rule without `bindings`; otherwise empty.
     pub uses: Vec<ObjectRef>,
 }
 
 impl RuleDesc {
     /// Returns the condition, if any, and then the commands.
-    pub fn texts(&self) -> impl Iterator<Item = &String> {
+    pub fn definitions(&self) -> impl Iterator<Item = &String> {
         self.condition.iter().chain(&self.actions)
-    }
-
-    /// Returns whether `name` occurs as a whole word in the rule's texts, regardless of what it
-    /// refers to there.
-    pub fn has_word(&self, name: &str) -> bool {
-        let name = name.to_lowercase().replace('"', "\"\"");
-        let is_letter = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-        self.texts().map(|text| text.to_lowercase()).any(|text| {
-            let is_whole_word = |(start, _): (usize, &str)| {
-                !text[..start].ends_with(is_letter) && !text[start + name.len()..].starts_with(is_letter)
-            };
-            text.match_indices(name.as_str()).any(is_whole_word)
-        })
     }
 }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use cairn_kv::boxed;
+use cairn_sql_expr::func::{BuiltinRoutine, lookup_function};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState, TypeKind};
 use cairn_txn::sequence::{Block, MOVED, Operation, Sequence, Version};
 use cairn_txn::{Db, Txn, TxnOptions};
@@ -19,6 +20,7 @@ use crate::SequenceDesc;
 use crate::counter::retry_after;
 use crate::rowenc::ids;
 use crate::store::system_key;
+use crate::tree::{Call, Constant, Definition, Expr, Form, Function};
 
 pub use cairn_txn::sequence::SequenceState;
 
@@ -174,7 +176,11 @@ pub async fn read_positions(
 
 /// Returns the stored form of a column default that calls `nextval` on the sequence.
 pub fn nextval(sequence: Oid) -> String {
-    format!("nextval('{sequence}'::regclass)")
+    let function = lookup_function("nextval").iter().find(|function| function.args == [TypeKind::Regclass]);
+    let call =
+        Call::new(Function::BuiltIn(BuiltinRoutine::Scalar(function.expect("nextval is built in")).oid()));
+    let argument = Expr::leaf(Form::Const(Constant::Text(sequence.to_string())), TypeKind::Regclass);
+    Definition::of_expr(Expr::new(Form::Call(call), vec![argument], TypeKind::Int8)).encode()
 }
 
 impl SequenceDesc {

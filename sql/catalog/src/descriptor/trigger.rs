@@ -19,8 +19,7 @@ pub struct TriggerDesc {
     pub on_truncate: bool,
     /// Attribute numbers of the UPDATE OF columns. Empty means any column.
     pub columns: Vec<i16>,
-    /// The WHEN condition as SQL text. As in `catalog::CheckDesc`, the columns of OLD and NEW are
-    /// written `"$n"`.
+    /// The WHEN condition as a stored tree.
     pub condition: Option<String>,
     /// The values of TG_ARGV.
     pub arguments: Vec<String>,
@@ -44,12 +43,11 @@ pub struct TriggerDesc {
 impl TriggerDesc {
     /// Returns the sorted attribute numbers of the columns in the WHEN condition.
     pub fn used_columns(&self) -> Vec<i16> {
-        let condition = self.condition.as_deref().unwrap_or_default();
-        let numbers = condition.split("\"$").skip(1).filter_map(|rest| rest.split('"').next()?.parse().ok());
-        let mut columns: Vec<i16> = numbers.collect();
-        columns.sort_unstable();
-        columns.dedup();
-        columns
+        self.condition
+            .iter()
+            .flat_map(|condition| crate::tree::columns_in(condition))
+            .filter(|attnum| *attnum > 0)
+            .collect()
     }
 
     pub fn has_transition_tables(&self) -> bool {

@@ -1,9 +1,6 @@
 //! Descriptors of views and materialized views.
 //!
-//! A view's query is stored as SQL text whose meaning is unaffected by renames: it refers to
-//! relations and types by OID, and its constants have explicit types. It refers to columns by the
-//! names that they had at creation, which [`ViewDesc::relations`] records. A column that is added
-//! to a table later therefore neither appears in `*` nor makes a name ambiguous.
+//! A view's query is stored as a query tree ([`crate::tree`]), whose meaning no rename affects.
 
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
@@ -12,9 +9,9 @@ use crate::{DescriptorKind, TableDesc};
 /// The view-specific part of a descriptor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewDesc {
-    /// The query in stored form (see `sql/planner/src/plan/print`).
+    /// The stored tree of the query, or of the condition of a policy.
     pub query: String,
-    /// The relations that the query uses.
+    /// Only if `query` is SQL text ([`crate::conversion`]): the relations that it uses.
     pub relations: Vec<ViewRelation>,
     /// The view's options, with their values as written. [`validate_option`] validates them.
     pub options: Vec<(String, String)>,
@@ -22,7 +19,7 @@ pub struct ViewDesc {
     pub is_unpopulated: bool,
 }
 
-/// A relation as it was when a stored query was bound.
+/// A relation as it was when the SQL text of an old catalog was stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewRelation {
     pub id: Oid,
@@ -78,11 +75,6 @@ impl ViewDesc {
             _ => Some(CheckOption::Cascaded),
         }
     }
-
-    /// Finds a relation that the query uses.
-    pub fn relation(&self, id: Oid) -> Option<&ViewRelation> {
-        self.relations.iter().find(|relation| relation.id == id)
-    }
 }
 
 fn parse_bool(value: &str) -> Option<bool> {
@@ -109,13 +101,6 @@ pub fn validate_option(name: &str, value: &str) -> Result<()> {
 }
 
 impl ViewRelation {
-    /// Records a relation with its columns, given as attribute numbers and names.
-    pub fn new<'a>(id: Oid, name: &str, columns: impl Iterator<Item = (i16, &'a str)>) -> ViewRelation {
-        let columns =
-            columns.map(|(attnum, name)| ViewColumn { attnum, name: name.to_owned(), is_used: false });
-        ViewRelation { id, name: name.to_owned(), columns: columns.collect(), grouped_by_key: false }
-    }
-
     /// Returns the name by which the query refers to a column, or `None` if the column was added
     /// later.
     pub fn name_of(&self, attnum: i16) -> Option<&str> {

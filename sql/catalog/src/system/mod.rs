@@ -97,6 +97,12 @@ pub fn all_views() -> impl Iterator<Item = &'static SystemView> {
     registry().listed.iter().copied()
 }
 
+/// Returns the system view with this OID, listed or not.
+pub fn by_oid(oid: Oid) -> Option<&'static SystemView> {
+    let views = || all_views().chain(registry().internal.iter().copied());
+    (oid < crate::FIRST_USER_OID).then(|| views().find(|view| view.oid == oid)).flatten()
+}
+
 /// Descriptors of all system views by OID. They provide the views' row types.
 pub static DESCRIPTORS: LazyLock<BTreeMap<Oid, TableDesc>> = LazyLock::new(|| {
     let describe = |view: &'static SystemView| {

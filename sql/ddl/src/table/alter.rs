@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, apply_reset, apply_set};
-use cairn_sql_catalog::{DescriptorKind, IndexDesc, IndexMethod, ReplicaIdentity, TableDesc};
+use cairn_sql_catalog::tree::Definition;
+use cairn_sql_catalog::{Descriptor, DescriptorKind, IndexDesc, IndexMethod, ReplicaIdentity, TableDesc};
 use cairn_sql_parser::ast::{
     self, AlterAction, AlterObjectKind, AlterSequence, AlterTable, Constraint, Ident, KeyConstraint,
     ObjectName, SequenceChange,
@@ -406,8 +407,17 @@ impl Ddl<'_> {
         self.claim_index_name(table, to).await?;
         let mut changed = table.clone();
         changed.indexes[position].name = to.to_owned();
-        self.put(changed).await?;
-        Ok(())
+        // ON CONFLICT ON CONSTRAINT is stored by name.
+        let rename = |definition: &mut Definition| {
+            definition.for_each_constraint(&mut |id, name| {
+                if id == table.id && name == from {
+                    to.clone_into(name);
+                }
+            });
+        };
+        self.edit_dependents(table.id, &rename).await?;
+        let changed = Descriptor::from(changed);
+        self.put_object(changed.edit_definitions(&rename).unwrap_or(changed)).await
     }
 
     /// Executes ADD CONSTRAINT on the named table. With `only`, no indexes are created on the

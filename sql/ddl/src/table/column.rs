@@ -160,7 +160,8 @@ impl Ddl<'_> {
         position: usize,
         values: &mut RewriteValues,
     ) -> Result<()> {
-        let value = self.bind(|binder| binder.default_value(table, position))?;
+        let value =
+            self.bind(|binder| binder.with_planner(|planner| planner.default_value(table, position)))?;
         if !value.is_volatile() {
             match self.evaluate(&Program::compile(&value)?, &[]).await {
                 Ok(value) => {
@@ -335,7 +336,7 @@ impl Ddl<'_> {
             return Err(if default.is_none() { error.hint(hint) } else { error });
         }
         let default = match default {
-            Some(expr) => self.bind(|binder| binder.default_text(column, found.ty, expr))?,
+            Some(expr) => self.bind(|binder| binder.define_default(column, found.ty, expr))?,
             None => None,
         };
         let mut changed = table.clone();

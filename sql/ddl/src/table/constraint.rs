@@ -10,6 +10,7 @@ use cairn_sql_catalog::dependency::{ObjectRef, Part};
 use cairn_sql_catalog::rowenc::bucket::continue_scan;
 use cairn_sql_catalog::rowenc::large_value::{decode_inline, decode_row};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
+use cairn_sql_catalog::tree::Definition;
 use cairn_sql_catalog::{Catalog, CheckDesc, ObjectHeader, TableDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::{CheckConstraint, Ident};
@@ -211,7 +212,7 @@ impl Ddl<'_> {
         let same = changed.checks.iter_mut().find(|existing| {
             existing.inherited.inherited_only
                 && Some(&existing.name) == new.name.as_ref()
-                && existing.condition == new.condition
+                && Definition::is_same(&existing.condition, &new.condition)
                 && existing.not_enforced == new.not_enforced
         });
         if let Some(existing) = same {

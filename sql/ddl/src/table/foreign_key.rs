@@ -10,7 +10,7 @@ use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::{Catalog, DescriptorKind, ForeignKeyDesc, IndexDesc, TableDesc};
 use cairn_sql_exec::dml::foreign_key::TableKeyConstraints;
 use cairn_sql_parser::ast::{ForeignKey, Ident, ReferentialAction};
-use cairn_sql_planner::bind::TableChanges;
+use cairn_sql_planner::lower::TableChanges;
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_planner::plan::privileges::RequiredPrivileges;
 use cairn_sql_types::{Datum, Oid, Result, SqlError, SqlState, Type};
@@ -273,7 +273,7 @@ impl Ddl<'_> {
             let position = table.position_of(*referencing).expect("the referencing column exists");
             let other = parent.position_of(*other).expect("the referenced column exists");
             let (referencing, other) = (&table.columns[position], &parent.columns[other]);
-            if self.bind(|binder| binder.reference_value(position, referencing, other))?.is_none() {
+            if self.bind(|binder| binder.planner().reference_value(position, referencing, other))?.is_none() {
                 let message = format!("foreign key constraint \"{name}\" cannot be implemented");
                 return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message).detail(format!(
                     "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
@@ -329,7 +329,7 @@ impl Ddl<'_> {
     ) -> Result<TableKeyConstraints> {
         let changes = TableChanges { inserts: true, ..TableChanges::default() };
         let mut rules: WriteConstraints =
-            self.bind_in(earlier, |binder| binder.bind_write_constraints([(table.clone(), changes)]))?;
+            self.bind_in(earlier, |binder| binder.planner().write_constraints([(table.clone(), changes)]))?;
         let referencing = rules.tables.get_mut(&table.id).expect("the table has a foreign key");
         referencing.outgoing_keys.retain(|reference| reference.key.id == constraint);
         Ok(TableKeyConstraints::new(table, &rules)?.expect("the table has a foreign key"))

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use cairn_kv::boxed;
+use cairn_sql_catalog::tree::Definition;
 use cairn_sql_catalog::{CheckDesc, ColumnDesc, Inherited, TableDesc};
 use cairn_sql_parser::ast::{CreateTable, ObjectName};
 use cairn_sql_planner::bind::is_same_expression;
@@ -159,7 +160,9 @@ impl Ddl<'_> {
         let new = NewCheck::inherited(new, parent, &|attnum| child.matching_attnum(parent, attnum));
         let existing = child.checks.iter_mut().find(|in_child| in_child.name == name);
         if let Some(in_child) = existing.filter(|_| step.effect == Effect::Merge) {
-            if in_child.condition != new.condition || in_child.not_enforced && !new.not_enforced {
+            if !Definition::is_same(&in_child.condition, &new.condition)
+                || in_child.not_enforced && !new.not_enforced
+            {
                 let message = format!("constraint \"{name}\" for relation \"{}\" already exists", child.name);
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
@@ -307,7 +310,7 @@ pub(crate) fn add_parent(child: &mut TableDesc, parent: &TableDesc) -> Result<()
         let Some(in_child) = child.checks.iter_mut().find(|in_child| in_child.name == *name) else {
             return Err(mismatch(format!("child table is missing constraint \"{name}\"")));
         };
-        if in_child.condition != condition {
+        if !Definition::is_same(&in_child.condition, &condition) {
             let message = format!(
                 "child table \"{table_name}\" has different definition for check constraint \"{name}\""
             );

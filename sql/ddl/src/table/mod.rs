@@ -255,7 +255,7 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         choose_name(table, columns, suffix, |name| {
             let taken = table.indexes.iter().any(|i| i.name == name) || table.name == name;
-            taken || catalog.name_taken(table.schema, name)
+            taken || suffix != "idx" && table.has_constraint(name) || catalog.name_taken(table.schema, name)
         })
     }
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::descriptor::row_expression::replace_columns;
 use cairn_sql_catalog::inheritance_tree::spans_of;
+use cairn_sql_catalog::tree::remap_columns;
 use cairn_sql_catalog::{
     Catalog, ForeignKeyDesc, IndexColumn, IndexDesc, PartitionBound, TableDesc, TriggerDesc,
 };
@@ -156,7 +156,9 @@ impl Ddl<'_> {
         let catalog = self.catalog();
         let descendants = catalog.descendants(partition).into_iter().chain([partition]);
         for table in descendants.filter_map(|id| catalog.table(id)).filter(|table| !table.is_partitioned()) {
-            let Some((tree, position)) = self.bind(|binder| binder.root_tree_of(table))? else { continue };
+            let Some((tree, position)) = self.bind(|binder| binder.planner().root_tree_of(table))? else {
+                continue;
+            };
             let mut rows = LatestRowScan::new(table, self.txn).await?;
             while let Some(chunk) = rows.next(self.txn).await? {
                 if chunk.iter().all(|row| tree.row_fits_partition(position, row, self.eval)) {
@@ -334,10 +336,7 @@ impl Ddl<'_> {
             return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
         }
         let number = |attnum: i16| own.matching_attnum(parent, attnum);
-        let condition = trigger
-            .condition
-            .as_ref()
-            .map(|condition| replace_columns(condition, |attnum| Some(format!("\"${}\"", number(attnum)?))));
+        let condition = trigger.condition.as_ref().map(|condition| remap_columns(condition, &number));
         let id = match position {
             Some(position) => own.triggers[position].id,
             None => self.node.new_oid().await?,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cairn_kv::boxed;
 use cairn_sql_catalog::dependency::{Dependency, ObjectRef, Part};
+use cairn_sql_catalog::tree::Definition;
 use cairn_sql_catalog::{Descriptor, DescriptorKind, TableDesc, TypeDesc, TypeForm};
 use cairn_sql_parser::ast::{FieldChange, Ident, TypeName};
 use cairn_sql_types::{Datum, Oid, Record, Result, SqlError, SqlState, TypeKind};
@@ -70,7 +71,7 @@ impl Ddl<'_> {
             return Err(wrong_object_type("composite type", &found.header.name));
         };
         let before: Vec<Option<usize>> = (0..fields.len()).map(Some).collect();
-        let mut old_positions = before.clone();
+        let (mut old_positions, old_fields) = (before.clone(), fields.clone());
         for change in changes {
             let place = |name: &Ident| fields.iter().position(|field| field.name == name.name);
             let existing =
@@ -117,9 +118,23 @@ impl Ddl<'_> {
                 old.and_then(|old| of_fields[old].clone()).map(|text| (Part::Column(position), text)),
             );
         }
+        let kept = |old: usize| {
+            old_positions.iter().position(|position| *position == Some(old)).map(|at| &fields[at])
+        };
+        let lost =
+            (0..before.len()).filter(|old| kept(*old).is_none_or(|field| field.ty != old_fields[*old].ty));
+        for old in lost {
+            self.check_field_unused(found.header.id, old, kept(old).is_none())?;
+        }
+        let dropped: Vec<_> = (0..before.len()).rev().filter(|old| kept(*old).is_none()).collect();
         let keeps_layout = old_positions == before;
         let fields = fields.iter().map(|field| field.ty.kind).zip(old_positions).collect();
         let mapping = Arc::new(FieldMapping { ty: found.id, fields });
+        let kind = found.ty().kind;
+        let renumber = |definition: &mut Definition| {
+            dropped.iter().for_each(|old| definition.drop_field(kind, *old as i16 + 1))
+        };
+        self.edit_dependents(found.id, &renumber).await?;
         self.put_object(found).await?;
         for table in tables {
             let Some(table) = self.lock(table).await? else { continue };
@@ -139,6 +154,27 @@ impl Ddl<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a definition selects the field with this index, which is dropped or changes its
+    /// type.
+    fn check_field_unused(&self, ty: Oid, index: usize, is_dropped: bool) -> Result<()> {
+        let (catalog, field) =
+            (self.catalog(), ObjectRef { object: ty, part: Part::Column(index as i16 + 1) });
+        let dependents = catalog.dependents_of(ty).into_iter().filter_map(|id| catalog.get(id));
+        let mut dependencies = dependents.flat_map(|object| catalog.dependencies_of(object));
+        let Some((dependent, _)) = dependencies.find(|(_, needed)| needed.referenced == field) else {
+            return Ok(());
+        };
+        let [dependent, field] = [dependent, field].map(|part| self.catalog_view().describe(&part));
+        let error = match is_dropped {
+            true => SqlError::new(
+                SqlState::DEPENDENT_OBJECTS,
+                format!("cannot drop {field} because other objects depend on it"),
+            ),
+            false => SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, format!("cannot alter type of {field}")),
+        };
+        Err(error.detail(format!("{dependent} depends on {field}")))
     }
 
     /// Returns whether `kind` is the composite type or contains it.
@@ -187,6 +223,13 @@ impl Ddl<'_> {
         let (mut tables, dependencies) = (BTreeSet::new(), self.catalog().dependencies());
         for TypeDependent { object, part, .. } in self.type_dependents(ty.id) {
             let reason = match (&object, part) {
+                // Definitions refer to fields by number.
+                _ if renames
+                    && !matches!(part, Part::Column(_))
+                    && (part != Part::Whole || object.kind != DescriptorKind::Table) =>
+                {
+                    continue;
+                }
                 // These store no values: they read their arguments when called.
                 (Descriptor::Routine(_) | Descriptor::Operator(_) | Descriptor::Cast(_), _) => continue,
                 (Descriptor::Relation(object), Part::Column(attnum)) => {
@@ -195,7 +238,10 @@ impl Ddl<'_> {
                     let is_plain = column.is_some_and(|column| {
                         column.generated.is_none() && (renames || !is_in_partition_key(object, &column.name))
                     });
-                    if !retypes && is_plain && (adds || !fields_may_be_used(&dependencies, object, attnum)) {
+                    if !retypes
+                        && is_plain
+                        && (adds || renames || !fields_may_be_used(&dependencies, object, attnum))
+                    {
                         if !renames {
                             self.check_not_in_row_type(ty, object)?;
                         }

@@ -76,8 +76,9 @@ impl Ddl<'_> {
                     continue;
                 }
                 let condition = |check: &DomainCheck| {
-                    let bound =
-                        self.bind(|binder| binder.bind_stored_domain_check(&check.condition, &definition))?;
+                    let bound = self.bind(|binder| {
+                        binder.with_planner(|planner| planner.domain_check(&check.condition, &definition))
+                    })?;
                     Program::compile(&bound.shifted(position))
                 };
                 conditions.push((position, check.map(condition).transpose()?));

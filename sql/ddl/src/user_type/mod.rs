@@ -142,7 +142,7 @@ impl Ddl<'_> {
                 domain.default = match default {
                     Some(default) => {
                         let (name, base) = (Ident { name: found.name.clone(), position: 0 }, domain.base);
-                        self.bind(|binder| binder.default_text(&name, base, default))?
+                        self.bind(|binder| binder.define_default(&name, base, default))?
                     }
                     None => None,
                 };

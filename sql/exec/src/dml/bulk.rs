@@ -61,7 +61,7 @@ impl InsertBuffer {
         tag: u64,
     ) -> Result<()> {
         writer.check_row(row, eval)?;
-        writer.check_views(row, eval)?;
+
         writer.assert_storable(row);
         writer.queue_bulk_checks(state, row, eval)?;
         self.rows += 1;
@@ -351,7 +351,7 @@ impl ChangeBuffer {
         eval: &EvalContext,
     ) -> Result<bool> {
         writer.check_row(new, eval)?;
-        writer.check_views(new, eval)?;
+
         let first_new = self.writes.len();
         let mut key = Vec::with_capacity(old_key.len());
         writer.layout.row_key(new, &mut key)?;

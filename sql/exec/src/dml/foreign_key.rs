@@ -702,7 +702,7 @@ impl InboundForeignKey {
             assignments.iter().map(|a| Ok((a.column, Program::compile(&a.value)?))).collect::<Result<_>>()
         };
         let writer = |assignments: &[Assignment]| {
-            TableWriter::with_members(inbound.child.clone(), rules, WriteOperation::new(&[], assignments))
+            TableWriter::with_members(inbound.child.clone(), rules, WriteOperation::new(&(0..0), assignments))
         };
         let updates = !inbound.on_update.is_empty() || !inbound.on_delete.is_empty();
         let mut triggers = rules.tables.values().flat_map(|rules| &rules.triggers);

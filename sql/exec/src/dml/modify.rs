@@ -352,7 +352,7 @@ fn table_kinds(writer: &TableWriter) -> Vec<TypeKind> {
 /// while the statement runs, which rules out buffering. A statement with triggers on any partition
 /// has a session.
 fn has_observers(writer: &TableWriter, state: &WriteState, cx: &Context<'_>) -> bool {
-    writer.triggers.is_some() || state.is_shared || cx.session.is_some()
+    writer.has_view_checks() || writer.triggers.is_some() || state.is_shared || cx.session.is_some()
 }
 
 /// Returns true if it is worth predicting the locks for writing `rows` rows.
@@ -574,7 +574,7 @@ async fn eval_do_update(
     {
         return Ok(None);
     }
-    root_writer.check_policies(cx, PolicyEvent::Conflict, None, existing).await?;
+    WriteTarget::table(root_writer).check_policies(cx, PolicyEvent::Conflict, existing).await?;
     let mut new = existing.to_vec();
     for (column, program) in &conflict.assignments {
         new[*column] = evaluate(program, subqueries, cached_results, &seen, exec_state, cx).await?;
@@ -760,12 +760,12 @@ async fn merge(
         let lock = RowLock::Locked { seen: seen.as_ref(), verb: "updated or deleted" };
         let is_written = match (action, &key) {
             (MergeActionPlan::Update(assignments), Some(key)) => {
-                writer.check_policies(cx, PolicyEvent::MergeUpdate, None, values).await?;
+                WriteTarget::table(writer).check_policies(cx, PolicyEvent::MergeUpdate, values).await?;
                 let mut new = apply_assignments(assignments, values, &input, cx).await?;
                 update_row(cx, state, writer, OldRow { key, values, lock }, &mut new).await?.is_some()
             }
             (MergeActionPlan::Delete, Some(key)) => {
-                writer.check_policies(cx, PolicyEvent::MergeDelete, None, values).await?;
+                WriteTarget::table(writer).check_policies(cx, PolicyEvent::MergeDelete, values).await?;
                 delete_row(cx, state, writer, OldRow { key, values, lock }).await?
             }
             (MergeActionPlan::Insert(programs), _) => {

@@ -43,7 +43,8 @@ impl TableWriter {
     fn find_omitted(&self, op: &Op, rules: &WriteConstraints) -> Option<Vec<usize>> {
         let table = &*self.table;
         let eligible = (0..table.columns.len()).filter(|at| is_eligible(table.columns[*at].ty.kind));
-        eligible.clone().next().filter(|_| !table.is_view())?;
+        // The error of a failed WITH CHECK OPTION shows the whole row.
+        eligible.clone().next().filter(|_| !table.is_view() && !self.has_view_checks())?;
         let assigned = self.assigned.iter().map(|at| &*table.columns[*at].name).collect();
         let mut used = ColumnUse { read: BTreeSet::new(), assigned, updates: true, deletes: false };
         used.add_operator(table, op)?;
@@ -81,15 +82,12 @@ impl WriteTarget<'_> {
 /// The methods return `None` if the write may need all columns.
 impl<'a> ColumnUse<'a> {
     fn add_operator(&mut self, table: &'a TableDesc, op: &Op) -> Option<()> {
-        // The error of a failed WITH CHECK OPTION shows the whole row.
         let returning = match op {
-            Op::Update { assignments, returning, view_checks, .. } if view_checks.is_empty() => {
+            Op::Update { assignments, returning, .. } => {
                 self.add_scalars(table, assignments.iter().map(|assignment| &assignment.value));
                 returning
             }
-            Op::Insert { on_conflict: Some(conflict), returning, view_checks, .. }
-                if view_checks.is_empty() =>
-            {
+            Op::Insert { on_conflict: Some(conflict), returning, .. } => {
                 self.add_scalars(table, conflict.assignments.iter().map(|assignment| &assignment.value));
                 self.add_scalars(table, slots_of(&conflict.subqueries).chain(&conflict.filter));
                 // For RETURNING, the old row follows the new row, `tableoid` and `xmax`.
@@ -104,7 +102,7 @@ impl<'a> ColumnUse<'a> {
                 (self.updates, self.deletes) = (false, true);
                 returning
             }
-            Op::Merge { table: _, input: _, clauses } => {
+            Op::Merge { clauses, .. } => {
                 self.deletes = clauses.iter().any(|clause| matches!(clause.action, MergeAction::Delete));
                 self.add_scalars(table, clauses.iter().flat_map(MergeClause::scalars));
                 // A column that one clause assigns keeps its value in another.

@@ -14,12 +14,12 @@
 //! 6. If a CHECK constraint calls a user-defined function, check NOT NULL and CHECK constraints.
 //! 7. Lock the old row, and fail if a routine of this statement has changed it ([`RowLock`]).
 //! 8. Write the row and its index entries ([`TableWriter`]). The writer checks the remaining
-//!    constraints and WITH CHECK OPTION, and queues the foreign key and deferrable key checks.
-//! 9. Queue the AFTER ROW triggers and the rows of transition tables.
+//!    constraints, and queues the foreign key and deferrable key checks.
+//! 9. Check WITH CHECK OPTION, and queue the AFTER ROW triggers and the rows of transition tables.
 //!
 //! A deletion has no new row and skips steps 3 to 6. A bulk write replaces steps 7 to 9 with a
-//! buffer ([`bulk`](super::bulk)), so it is allowed only for tables without triggers. A view stores
-//! no rows, and its INSTEAD OF triggers replace all steps.
+//! buffer ([`bulk`](super::bulk)), so it is allowed only for tables without triggers or check
+//! options. A view stores no rows, and its INSTEAD OF triggers replace all steps.
 
 use bytes::Bytes;
 use cairn_kv::boxed;
@@ -241,7 +241,7 @@ async fn check_new_row(
     policy: PolicyEvent,
     row: &[Datum],
 ) -> Result<()> {
-    target.root.check_policies(cx, policy, target.member(), row).await?;
+    target.check_policies(cx, policy, row).await?;
     target.writer.check_routine_constraints(cx, row).await
 }
 
@@ -284,6 +284,7 @@ async fn move_row<'w>(
         return Ok(None);
     }
     target.writer.insert(cx.txn, state, new, cx.eval).await?;
+    target.check_policies(cx, PolicyEvent::ViewCheck, new).await?;
     target.writer.queue_after_row(cx, &mut state.events, TriggerOp::Insert, None, Some(new)).await?;
     Ok(Some(target))
 }
@@ -334,6 +335,9 @@ async fn queue_after_events(
     old: Option<&[Datum]>,
     new: Option<&[Datum]>,
 ) -> Result<()> {
+    if let Some(new) = new {
+        target.check_policies(cx, PolicyEvent::ViewCheck, new).await?;
+    }
     target.writer.queue_after_row(cx, &mut state.events, event, old, new).await?;
     if let Some(member) = target.member() {
         target.root.queue_member_transition(&mut state.events, event, member, old, new);

@@ -1,18 +1,18 @@
-//! Enforces row-level security policies on the rows that a statement writes (PostgreSQL's
-//! `ExecWithCheckOptions`).
+//! Enforces row-level security policies and WITH CHECK OPTION on the rows that a statement writes
+//! (PostgreSQL's `ExecWithCheckOptions`).
 
 use std::fmt;
 
-use cairn_sql_catalog::inheritance_tree::TreeMember;
 use cairn_sql_catalog::role::permission_denied;
 use cairn_sql_expr::Program;
 use cairn_sql_planner::plan::physical::Node;
 use cairn_sql_planner::plan::{PolicyCheck, PolicyEvent};
-use cairn_sql_types::{Datum, Oid, Result, SqlError};
+use cairn_sql_types::{Datum, Result, SqlError, SqlState};
 
 use crate::compile::compile_subquery;
 use crate::operator::apply::{CachedSubqueryResult, Subquery};
 use crate::operator::conditional::evaluate;
+use crate::partitions::WriteTarget;
 use crate::{Context, ExecState};
 
 /// The compiled policy checks of a table.
@@ -32,9 +32,9 @@ impl fmt::Debug for PolicyChecks {
 }
 
 impl PolicyChecks {
-    /// Compiles the checks that apply to `table`. Returns `None` if there are none.
-    pub fn new(table: Oid, checks: &[PolicyCheck<Node>]) -> Result<Option<PolicyChecks>> {
-        let compiled = checks.iter().filter(|check| check.table == table).map(|check| {
+    /// Compiles the checks of an operation. Returns `None` if there are none.
+    pub fn new(checks: &[PolicyCheck<Node>]) -> Result<Option<PolicyChecks>> {
+        let compiled = checks.iter().map(|check| {
             Ok(CompiledPolicyCheck {
                 moment: check.event,
                 policy: check.policy.clone(),
@@ -46,33 +46,45 @@ impl PolicyChecks {
         Ok((!compiled.is_empty()).then_some(PolicyChecks(compiled)))
     }
 
-    /// Fails if a check for `moment` rejects the row. If `member` is set, `row` has that member's
-    /// layout. `table` is the name used in the error.
+    pub fn has_view_checks(&self) -> bool {
+        self.0.iter().any(|check| check.moment == PolicyEvent::ViewCheck)
+    }
+
+    /// Fails if a check for `moment` rejects a row of `target`.
     pub async fn check(
         &self,
-        table: &str,
+        target: WriteTarget<'_>,
         cx: &mut Context<'_>,
         moment: PolicyEvent,
-        member: Option<&TreeMember>,
         row: &[Datum],
     ) -> Result<()> {
-        let root_row = member.map(|member| member.to_root_row(row));
-        let row = root_row.as_deref().unwrap_or(row);
+        let root_row = target.root_row(row);
         for check in self.0.iter().filter(|check| check.moment == moment) {
             let mut cached: Vec<CachedSubqueryResult> = check.subqueries.iter().map(|_| None).collect();
             let exec_state = ExecState::default();
             let passes =
-                evaluate(&check.condition, &check.subqueries, &mut cached, row, &exec_state, cx).await?;
+                evaluate(&check.condition, &check.subqueries, &mut cached, &root_row, &exec_state, cx)
+                    .await?;
             if passes.as_bool() != Some(true) {
-                return Err(policy_violation(table, moment, check.policy.as_deref()));
+                let error = violation(&target.root.table.name, moment, check.policy.as_deref());
+                return Err(if moment == PolicyEvent::ViewCheck {
+                    target.writer.with_failing_row(error, row, &cx.eval.text)
+                } else {
+                    error
+                });
             }
         }
         Ok(())
     }
 }
 
-fn policy_violation(table: &str, moment: PolicyEvent, policy: Option<&str>) -> SqlError {
+fn violation(table: &str, moment: PolicyEvent, policy: Option<&str>) -> SqlError {
     let (which, how) = match moment {
+        PolicyEvent::ViewCheck => {
+            let message =
+                format!("new row violates check option for view \"{}\"", policy.unwrap_or_default());
+            return SqlError::new(SqlState::WITH_CHECK_OPTION, message);
+        }
         PolicyEvent::Insert | PolicyEvent::Update => ("new", ""),
         PolicyEvent::Conflict => ("new", " (USING expression)"),
         PolicyEvent::MergeUpdate | PolicyEvent::MergeDelete => ("target", " (USING expression)"),

@@ -14,7 +14,7 @@ use cairn_sql_catalog::inheritance_tree::TreeMember;
 use cairn_sql_catalog::{ColumnDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Program;
 use cairn_sql_parser::ast::TriggerTiming;
-use cairn_sql_planner::bind::TableChanges;
+use cairn_sql_planner::lower::TableChanges;
 use cairn_sql_planner::plan::variables::TransitionTableRef;
 use cairn_sql_planner::plan::{OutputColumn, TableConstraints};
 use cairn_sql_types::batch::Batch;

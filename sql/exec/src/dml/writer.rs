@@ -4,6 +4,7 @@
 //! CHECK, partition and unique constraints immediately, and queues foreign key and deferrable
 //! checks in the statement's [`WriteState`].
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use cairn_sql_catalog::rowenc::large_value::has_references;
 use cairn_sql_catalog::rowenc::layout::{EntryKind, IndexLayout, TableLayout};
 use cairn_sql_catalog::{ColumnDesc, IndexColumn, IndexDesc, TableDesc, conflict_operator};
 use cairn_sql_expr::readable::readable;
-use cairn_sql_expr::{EvalContext, Program, Scalar};
+use cairn_sql_expr::{EvalContext, Program};
 use cairn_sql_planner::plan::physical::Assignment;
 use cairn_sql_planner::plan::{PolicyEvent, WriteConstraints};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TextContext, TypeKind, is_equal, text_for_message};
@@ -28,7 +29,7 @@ use super::large_values::LockedRow;
 use super::policies::PolicyChecks;
 use super::triggers::{TableTriggers, TriggerOp, after_statement};
 use crate::Context;
-use crate::partitions::MemberWriters;
+use crate::partitions::{MemberWriters, WriteTarget};
 
 /// A table with its compiled constraints, ready for writing.
 #[derive(Debug)]
@@ -53,9 +54,8 @@ pub struct TableWriter {
     /// All CHECK constraints, if any of them calls a user-defined function. See
     /// [`TableWriter::check_routine_constraints`].
     routine_checks: Vec<(String, Program)>,
-    /// View name and condition of each WITH CHECK OPTION.
-    view_checks: Vec<(String, Program)>,
-    /// Row security checks. Set only for the table that the statement names.
+
+    /// The checks of policies and views. Set only for the table that the statement names.
     policies: Option<PolicyChecks>,
     /// Whether row security applies to the statement's target table, so that errors must not reveal
     /// row values.
@@ -76,20 +76,20 @@ pub struct TableWriter {
 /// table, through WITH, rules or foreign key actions.
 #[derive(Clone, Debug, Default)]
 pub struct WriteOperation {
-    /// WITH CHECK OPTION: view names and their conditions over the new row.
-    view_checks: Vec<(String, Scalar)>,
+    /// Its checks, as indexes into [`WriteConstraints::policies`].
+    checks: Range<usize>,
     /// Positions of the columns that SET assigns. They select the `UPDATE OF` triggers.
     assigned: Vec<usize>,
 }
 
 impl WriteOperation {
-    /// Describes an operation. Both arguments refer to the columns of the table that it names.
+    /// Describes an operation. The assignments refer to the columns of the table that it names.
     pub fn new<'a>(
-        view_checks: &[(String, Scalar)],
+        checks: &Range<usize>,
         assignments: impl IntoIterator<Item = &'a Assignment>,
     ) -> WriteOperation {
         let assigned = assignments.into_iter().map(|assignment| assignment.column).collect();
-        WriteOperation { view_checks: view_checks.to_vec(), assigned }
+        WriteOperation { checks: checks.clone(), assigned }
     }
 }
 
@@ -243,7 +243,7 @@ impl TableWriter {
             generated,
             checks,
             routine_checks,
-            view_checks: Vec::new(),
+
             policies: None,
             hides_values: false,
             key_constraints,
@@ -303,9 +303,7 @@ impl TableWriter {
         operation: WriteOperation,
     ) -> Result<TableWriter> {
         let mut writer = TableWriter::with_assigned(table, rules, &operation.assigned)?;
-        for (name, condition) in &operation.view_checks {
-            writer.view_checks.push((name.clone(), Program::compile(condition)?));
-        }
+
         writer.members = MemberWriters::new(writer.table.id, rules, operation);
         Ok(writer)
     }
@@ -316,9 +314,9 @@ impl TableWriter {
         rules: &Arc<WriteConstraints>,
         operation: WriteOperation,
     ) -> Result<TableWriter> {
+        let policies = PolicyChecks::new(&rules.policies[operation.checks.clone()])?;
         let mut writer = TableWriter::with_members(table, rules, operation)?;
-        writer.policies = PolicyChecks::new(writer.table.id, &rules.policies)?;
-        writer.hides_values = writer.policies.is_some();
+        (writer.policies, writer.hides_values) = (policies, rules.has_policies_on(writer.table.id));
         Ok(writer)
     }
 
@@ -334,19 +332,7 @@ impl TableWriter {
             operation.assigned.iter().filter_map(|column_index| columns[*column_index]).collect();
         let mut writer = TableWriter::with_assigned(table.clone(), rules, &assigned)?;
         writer.root = tree.table.clone();
-        writer.hides_values = rules.policies.iter().any(|check| check.table == tree.table.id);
-        let column = |(position, column): (&Option<usize>, &ColumnDesc)| match position {
-            Some(index) => Scalar::Column { index: *index, ty: column.ty },
-            // The member lacks this column: it is the root's hidden row ID, which `ctid` may refer
-            // to.
-            None => Scalar::Const { value: Datum::Null, ty: column.ty },
-        };
-        let columns: Vec<Scalar> = columns.iter().zip(&tree.table.columns).map(column).collect();
-        for (name, condition) in &operation.view_checks {
-            let mut condition = condition.clone();
-            condition.substitute(&columns);
-            writer.view_checks.push((name.clone(), Program::compile(&condition)?));
-        }
+        writer.hides_values = rules.has_policies_on(tree.table.id);
         Ok(writer)
     }
 
@@ -409,40 +395,32 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Checks the row security policies for `moment`. If `member` is set, `row` has that member's
-    /// layout.
+    /// Returns true if written rows are checked WITH CHECK OPTION.
+    pub fn has_view_checks(&self) -> bool {
+        self.policies.as_ref().is_some_and(PolicyChecks::has_view_checks)
+    }
+}
+
+impl WriteTarget<'_> {
+    /// Runs the checks of policies or views for `moment` on a row of this table.
     pub async fn check_policies(
-        &self,
+        self,
         cx: &mut Context<'_>,
         moment: PolicyEvent,
-        member: Option<&TreeMember>,
         row: &[Datum],
     ) -> Result<()> {
-        match &self.policies {
+        match &self.root.policies {
             // Box the future, so that writes without policies do not pay for its size.
-            Some(policies) => Box::pin(policies.check(&self.table.name, cx, moment, member, row)).await,
+            Some(policies) => Box::pin(policies.check(self, cx, moment, row)).await,
             None => Ok(()),
         }
     }
+}
 
-    /// Returns true if written rows are checked against row security policies.
+impl TableWriter {
+    /// Returns true if written rows are checked against policies or views.
     pub fn has_policies(&self) -> bool {
         self.policies.is_some()
-    }
-
-    /// Checks WITH CHECK OPTION. The SQL standard requires this to be the last check.
-    pub fn check_views(&self, row: &[Datum], eval: &EvalContext) -> Result<()> {
-        for (name, condition) in &self.view_checks {
-            if !condition.is_true(eval, row)? {
-                let message = format!("new row violates check option for view \"{name}\"");
-                return Err(self.with_failing_row(
-                    SqlError::new(SqlState::WITH_CHECK_OPTION, message),
-                    row,
-                    &eval.text,
-                ));
-            }
-        }
-        Ok(())
     }
 
     fn check_violation(&self, name: &str, row: &[Datum], text: &TextContext) -> SqlError {
@@ -473,7 +451,7 @@ impl TableWriter {
 
     /// Adds the "Failing row contains" detail to an error, limited to the columns that the role may
     /// read.
-    fn with_failing_row(&self, error: SqlError, row: &[Datum], text: &TextContext) -> SqlError {
+    pub(super) fn with_failing_row(&self, error: SqlError, row: &[Datum], text: &TextContext) -> SqlError {
         let shown = || self.table.columns.iter().zip(row).filter(|(column, _)| !column.hidden);
         let visible: Vec<_> = shown().filter(|(column, _)| self.may_see(column, text)).collect();
         let values = describe_row(&visible, text);
@@ -555,8 +533,7 @@ impl TableWriter {
         key.clear();
         let outcome = self.insert_with_key(txn, state, row, eval, &mut key).await;
         state.key = key;
-        outcome?;
-        self.check_views(row, eval)
+        outcome
     }
 
     async fn insert_with_key(
@@ -737,7 +714,7 @@ impl TableWriter {
         }
         txn.put(new_key, value.into()).await?;
         RowChange::Update.count(txn, TableKey::of(&self.table), 1);
-        self.check_views(new, eval)
+        Ok(())
     }
 
     /// Deletes a row, which the caller must have locked. `new` holds its new values if it is moving

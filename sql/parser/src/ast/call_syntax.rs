@@ -3,6 +3,8 @@
 //! Each construct is a [`FunctionCall`](super::FunctionCall). Every expression that can reference a
 //! column is among its arguments, so code that walks expressions need not know these clauses.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Expr, Ident, TypeName};
 
 /// The keyword clauses of a call.
@@ -51,7 +53,7 @@ pub enum CallForm {
 }
 
 /// The options of a JSON object or array constructor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JsonContainer {
     pub is_object: bool,
     pub is_aggregate: bool,
@@ -78,7 +80,7 @@ pub struct JsonQuery {
 }
 
 /// The three query functions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JsonQueryKind {
     Exists,
     Value,
@@ -86,7 +88,7 @@ pub enum JsonQueryKind {
 }
 
 /// When JSON_QUERY wraps the selected items in an array.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JsonWrapper {
     Without,
     /// If there are several.

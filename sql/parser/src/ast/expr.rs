@@ -1,5 +1,7 @@
 //! AST for value expressions, function calls and window specifications.
 
+use serde::{Deserialize, Serialize};
+
 use super::{CallSyntax, Ident, ObjectName, OrderItem, Query, TypeName};
 
 /// An expression.
@@ -13,6 +15,8 @@ pub struct Expr {
 /// Kinds of expressions.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ExprKind {
+    /// An expression that is copied from the catalog. The parser never produces it.
+    Stored(Box<StoredExpr>),
     /// A column, possibly qualified: `a`, `t.a`, `s.t.a`.
     Column(Vec<Ident>),
     /// A whole-row reference, `t.*`. Valid only in some contexts.
@@ -181,7 +185,8 @@ impl Expr {
     pub fn children(&self) -> Vec<&Expr> {
         use ExprKind as K;
         match &self.kind {
-            K::Column(_)
+            K::Stored(_)
+            | K::Column(_)
             | K::Wildcard(_)
             | K::Literal(_)
             | K::Param(_)
@@ -348,7 +353,7 @@ pub struct Window {
 }
 
 /// A window frame. `T` is the representation of the PRECEDING and FOLLOWING offsets.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Frame<T = Box<Expr>> {
     pub unit: FrameUnit,
     pub start: FrameBound<T>,
@@ -392,7 +397,7 @@ impl<T> Frame<T> {
 }
 
 /// The frame mode, which defines the unit of the offsets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrameUnit {
     /// Offsets count rows.
     Rows,
@@ -413,7 +418,7 @@ impl FrameUnit {
 }
 
 /// The start or end of a window frame.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum FrameBound<T = Box<Expr>> {
     /// UNBOUNDED PRECEDING as the start, or UNBOUNDED FOLLOWING as the end.
     Unbounded,
@@ -425,7 +430,7 @@ pub enum FrameBound<T = Box<Expr>> {
 }
 
 /// The EXCLUDE option of a window frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrameExclusion {
     /// Excludes nothing.
     NoOthers,
@@ -435,4 +440,14 @@ pub enum FrameExclusion {
     Group,
     /// Excludes the peers of the current row, but not the row itself.
     Ties,
+}
+
+/// The stored tree of an expression over the row of another table.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StoredExpr {
+    pub tree: String,
+    /// The attribute number and name of each of its columns.
+    pub columns: Vec<(i16, String)>,
+    /// The name that it gives to a column of an index.
+    pub name: String,
 }

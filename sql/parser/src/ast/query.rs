@@ -1,5 +1,7 @@
 //! AST for queries: SELECT, VALUES, set operations, FROM items, CTEs and locking clauses.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Expr, FunctionCall, Ident, ObjectName, Statement, TypeName, Window};
 
 /// A query body with its WITH, ORDER BY, LIMIT and locking clauses.
@@ -66,7 +68,7 @@ pub struct SetLink {
 }
 
 /// Set operators.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum SetOperator {
     Union,
@@ -204,7 +206,7 @@ pub struct JoinClause {
 }
 
 /// Kinds of joins in FROM.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum JoinType {
     Inner,
@@ -278,7 +280,7 @@ pub struct LockingClause {
 }
 
 /// Row-level lock modes, from weakest to strongest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RowLock {
     /// Blocks deletion of the row and updates of its key.
     KeyShare,
@@ -291,7 +293,7 @@ pub enum RowLock {
 }
 
 /// What a locking clause does when a row is already locked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum LockWait {
     Block,

@@ -2,6 +2,7 @@
 //! utility statements.
 
 use cairn_txn_types::LockStrength;
+use serde::{Deserialize, Serialize};
 
 use super::{
     Alias, AlterDatabase, AlterDefaultPrivileges, AlterExtension, AlterLargeObject, AlterOperator,
@@ -19,6 +20,9 @@ use super::{
 #[allow(missing_docs)]
 pub enum Statement {
     Query(Box<Query>),
+    /// A statement of a SQL-standard routine body, as the encoded query tree that the catalog
+    /// stores. The parser never produces it.
+    Stored(std::sync::Arc<str>),
     Insert(Box<Insert>),
     Update(Box<Update>),
     Delete(Box<Delete>),
@@ -158,7 +162,7 @@ pub struct Insert {
 }
 
 /// The OVERRIDING clause, which applies to identity columns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overriding {
     /// OVERRIDING SYSTEM VALUE: use the statement's values, even for GENERATED ALWAYS columns.
     System,
@@ -560,9 +564,6 @@ pub struct CreateIndex {
     pub options: StorageOptions,
     /// WHERE.
     pub filter: Option<Expr>,
-    /// True if the definition was copied from another index. Its expressions are then in the form
-    /// stored in the catalog.
-    pub is_copy: bool,
 }
 
 /// Storage parameters: names and values.

@@ -206,11 +206,11 @@ impl Parser<'_> {
         let parts = self.parenthesized(|p| {
             let item = p.index_item()?;
             p.expect_word("with")?;
-            let Some(conflict) = ExclusionOp::from_symbol(p.text()) else {
-                let what = format!("operator {} in an exclusion constraint", p.text());
-                return Err(SqlError::unsupported(what).at(p.token.start));
+            let (position, symbol) = (p.token.start, p.operator()?.symbol);
+            let Some(conflict) = ExclusionOp::from_symbol(&symbol) else {
+                let what = format!("operator {symbol} in an exclusion constraint");
+                return Err(SqlError::unsupported(what).at(position));
             };
-            p.advance()?;
             Ok((item, conflict))
         })?;
         let (columns, conflicts) = parts.into_iter().unzip();
@@ -245,7 +245,6 @@ impl Parser<'_> {
             nulls_not_distinct: false,
             options,
             filter,
-            is_copy: false,
         };
         let (deferrable, deferred) = (attributes.is_deferrable(), attributes.deferred == Some(true));
         Ok(Constraint::Exclusion(Box::new(ExclusionConstraint { index, conflicts, deferrable, deferred })))

@@ -499,7 +499,6 @@ impl Parser<'_> {
             nulls_not_distinct,
             options,
             filter,
-            is_copy: false,
         })))
     }
 

@@ -45,7 +45,6 @@ impl Parser<'_> {
             nulls_not_distinct: false,
             options: key.options,
             filter: None,
-            is_copy: false,
         };
         let exclusion = ExclusionConstraint { index, conflicts, deferrable, deferred };
         let mut constraints = vec![Constraint::Exclusion(Box::new(exclusion)), Constraint::Check(check)];

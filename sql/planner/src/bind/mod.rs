@@ -1,86 +1,77 @@
-//! The binder: semantic analysis from [`cairn_sql_parser::ast`] to [`crate::plan::logical`].
+//! The binder: resolves the names and types of a statement, and builds its query tree
+//! ([`cairn_sql_catalog::tree`]). It corresponds to PostgreSQL's parse analysis.
 //!
-//! It resolves names and types, makes casts explicit, fills in defaults, expands views, rules and
-//! row-level security policies, and turns subqueries in expressions into `Apply` operators. It
-//! corresponds to PostgreSQL's parse analysis and rewriter.
+//! It makes casts explicit and checks the rules of SQL, but it neither looks inside views nor
+//! evaluates anything. [`crate::rewrite`] and [`crate::lower`] follow it. It also binds the
+//! definitions in utility statements, for which it asks the planner whether an expression is valid.
 //!
 //! Errors use PostgreSQL's SQLSTATE codes, messages and positions.
 
-mod annotations;
 pub(crate) mod collation;
 pub(crate) mod ddl;
-mod dml;
+mod definition;
+pub(crate) mod dml;
 mod domain;
-mod expr;
-mod policy;
+pub(crate) mod expr;
 mod privileges;
 mod publication;
 pub(crate) mod query;
 mod scope;
 mod statement;
-mod stored_code;
 mod view;
 
-pub use annotations::{Annotations, ColumnAnnotation, RelationAnnotation};
+use std::sync::Arc;
+
+use cairn_sql_catalog::tree::{Expr, Id, NEW_ROW, NO_POSITION};
+use cairn_sql_catalog::{CatalogReader, ViewRelation, unsupported};
+use cairn_sql_parser::ast::{ObjectName, TypeName};
+use cairn_sql_types::error::{SqlError, SqlState};
+use cairn_sql_types::name::TYPES_BY_OID;
+use cairn_sql_types::{Oid, Result, StoredCode, Type, TypeKind, modifier, type_by_name};
+
+use self::scope::QueryLevel;
+use crate::lower::Planner;
+use crate::plan::PlanSettings;
+use crate::plan::privileges::RequiredPrivileges;
+use crate::plan::variables::Variables;
+
 pub use ddl::alter_column_type::{BoundTypeChanges, ColumnTypeChange};
 pub use ddl::create_aggregate::aggregate_warnings;
 pub use ddl::create_operator::{NewOperator, operator_warnings};
 pub use ddl::create_routine::INVALID_DEFINITION;
 pub use ddl::index::MAX_INDEX_COLUMNS;
 pub use ddl::inherit::{is_same_expression, not_partitioned};
-pub use ddl::sql_body::BoundBody;
-pub use dml::foreign_key::TableChanges;
-pub use dml::rule::RULE_ROWS;
-pub use domain::check_domain;
 pub use expr::equality_operator;
 pub use expr::system_column::{SYSTEM_COLUMNS, check_column_name};
 pub use query::figure_name;
 pub use statement::{BoundStatement, check_identity_type};
 pub use view::merge_view_options;
 
-use std::cell::RefCell;
-use std::sync::Arc;
-
-use cairn_sql_catalog::inheritance_tree::InheritanceTree;
-use cairn_sql_catalog::{CatalogReader, TableDesc, unsupported};
-use cairn_sql_expr::Scalar;
-use cairn_sql_parser::ast::{LockingClause, ObjectName, TypeName};
-use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::name::TYPES_BY_OID;
-use cairn_sql_types::{Type, TypeKind, modifier, type_by_name};
-
-use crate::plan::logical::{Op, Plan};
-use crate::plan::physical::SortKey;
-use crate::plan::privileges::RequiredPrivileges;
-use crate::plan::{CurrentOf, PlanSettings, PolicyCheck, RowLocator};
-use scope::{PENDING_BASE, PendingColumn, PendingSource, QueryLevel};
-
 /// Maximum number of relations, set operations and subqueries in a statement. Each can deepen the
-/// plan by a few operators, and the optimizer and the compiler recurse over the plan.
-const MAX_OPERATORS: usize = 200;
+/// plan by a few operators, and the optimizer and the compiler recurse over the plan. Rows of
+/// VALUES are planned side by side, so only the largest counts.
+pub(crate) const MAX_OPERATORS: usize = 200;
 
 /// Maximum depth of a bound expression. Compilation and evaluation recurse over it.
 const MAX_SCALAR_DEPTH: usize = 600;
 
 /// The state of binding one statement.
 pub struct Binder<'a> {
-    catalog: &'a dyn CatalogReader,
-    settings: &'a PlanSettings,
+    pub(crate) catalog: &'a dyn CatalogReader,
+    pub(crate) settings: &'a PlanSettings,
     /// Parameter types. `None` if a type has not been inferred yet.
     params: Vec<Option<Type>>,
     /// Index and text position of each use of a parameter whose type was unknown.
     param_positions: Vec<(usize, usize)>,
-    /// Number of slots allocated to pass outer values to correlated subqueries.
-    slots: usize,
     levels: Vec<QueryLevel>,
     /// Index of the first entry of `levels` that belongs to the FROM clause being bound.
     from_start: usize,
-    /// True while a subquery is bound only to find out which outer levels it references.
-    is_dry_run: bool,
+    /// The next free id in the current scope.
+    next_id: Id,
+    /// An id above all that the tree uses.
+    pub(crate) id_limit: Id,
     /// CTEs in scope, innermost last.
     ctes: Vec<query::cte::CteEntry>,
-    /// Number of CTEs bound so far. Used to assign CTE ids.
-    cte_count: usize,
     /// Set while binding a construct in which a recursive CTE must not reference itself. Describes
     /// the construct for the error message.
     recursion_forbidden_in: Option<&'static str>,
@@ -88,58 +79,34 @@ pub struct Binder<'a> {
     /// statements.
     is_outermost: bool,
     /// The AS OF SYSTEM TIME expression.
-    as_of: Option<Scalar>,
-    locks_rows: bool,
+    pub(crate) as_of: Option<Expr>,
     /// Number of relations, set operations and expression subqueries so far. See [`MAX_OPERATORS`].
-    operator_count: usize,
-    /// Number of plan steps so far that call user-defined functions.
-    routine_call_count: usize,
+    pub(crate) operator_count: usize,
+    /// Number of nodes that constructs such as BETWEEN have copied.
+    copied_nodes: usize,
+    /// Number of subqueries so far that assign several columns.
+    assigned_rows: u32,
     /// Depth of the expression tree being built upwards by an operator chain.
     chain_depth: usize,
     /// Number of set-returning function calls in the current query's expressions.
     srf_count: usize,
     /// Text position of the most recent set-returning function call.
     last_srf_position: usize,
-    /// True while binding text that is stored in the catalog.
-    is_stored: bool,
-    /// True while binding an expression whose results are stored, such as an index expression.
-    /// These are evaluated without running user-defined routines.
-    is_persisted_expr: bool,
-    /// True while binding the body of a function that such an expression calls. Its results must be
-    /// the same in every session, so unqualified names resolve only to built-in objects, regardless
-    /// of the search path.
-    is_persisted_body: bool,
-    /// True while binding a function body that is inlined at its call site.
-    is_inlined: bool,
-    /// Nesting depth of the domain constraints and argument defaults being bound.
-    nesting_depth: usize,
-    /// Resolved names and types by text position. `None` unless a caller collects them.
-    annotations: Option<RefCell<Annotations>>,
-    /// Views being expanded, outermost first. The text being bound belongs to the last one.
-    view_stack: Vec<Arc<TableDesc>>,
-    /// Sum of the syntactic nesting depths of the views in `view_stack`.
-    view_depth: usize,
-    /// Views that the statement uses, and tables whose row-level security policies apply to it.
-    views: Vec<Arc<TableDesc>>,
-    /// Name of an unpopulated materialized view that the statement reads.
-    unpopulated: Option<String>,
-    /// Locking clauses of the current FROM clause. They also apply to the tables under its views.
-    locking: Vec<LockingClause>,
-    /// Row-level security checks on the rows that the statement writes.
-    pub(crate) policy_checks: Vec<PolicyCheck<Plan>>,
-    /// True if the plan depends on row-level security policies, and therefore on the current role.
-    depends_on_role: bool,
-    /// Privileges that the statement requires.
+    /// True if the tree will be stored.
+    is_definition: bool,
+    /// True for SQL text that Cairn has generated, or that an earlier version has stored. It names
+    /// objects by OID, and ignores the search path.
+    is_generated: bool,
+    /// For text that an earlier version has stored: the names that its relations had then.
+    former_names: Vec<ViewRelation>,
+    /// True if the text may call internal functions.
+    allows_internal: bool,
+    /// True while binding the body of a function that an index or generated column calls. Its
+    /// results must be the same in every session, so unqualified names resolve only to built-in
+    /// objects, regardless of the search path.
+    pub(crate) is_persisted_body: bool,
+    /// The privileges that the statement requires. The binder adds those on schemas.
     pub required_privileges: RequiredPrivileges,
-    /// Inheritance trees that the statement reads or modifies.
-    inheritance_trees: Vec<Arc<InheritanceTree>>,
-    /// For a cursor's query: the output columns that identify the current row, for WHERE CURRENT
-    /// OF.
-    pub row_locators: Vec<RowLocator>,
-    /// Current rows of the cursors that WHERE CURRENT OF can reference.
-    pub cursor_rows: Vec<CurrentOf>,
-    /// State of rule expansion.
-    rule_state: dml::rule::RuleState,
 }
 
 impl<'a> Binder<'a> {
@@ -154,58 +121,40 @@ impl<'a> Binder<'a> {
             settings,
             params: params.to_vec(),
             param_positions: Vec::new(),
-            slots: 0,
             levels: Vec::new(),
             from_start: 0,
-            is_dry_run: false,
+            next_id: NEW_ROW + 1,
+            id_limit: NEW_ROW + 1,
             ctes: Vec::new(),
-            cte_count: 0,
             recursion_forbidden_in: None,
             is_outermost: false,
             as_of: None,
-            locks_rows: false,
             operator_count: 0,
-            routine_call_count: 0,
+            copied_nodes: 0,
+            assigned_rows: 0,
             chain_depth: 0,
             srf_count: 0,
             last_srf_position: 0,
-            is_stored: false,
-            is_persisted_expr: false,
+            is_definition: false,
+            is_generated: false,
+            former_names: Vec::new(),
+            allows_internal: false,
             is_persisted_body: false,
-            is_inlined: false,
-            nesting_depth: 0,
-            annotations: None,
-            view_stack: Vec::new(),
-            view_depth: 0,
-            views: Vec::new(),
-            unpopulated: None,
-            locking: Vec::new(),
-            policy_checks: Vec::new(),
-            depends_on_role: false,
             required_privileges: RequiredPrivileges::default(),
-            row_locators: Vec::new(),
-            cursor_rows: Vec::new(),
-            rule_state: dml::rule::RuleState::default(),
-            inheritance_trees: Vec::new(),
         }
     }
 
-    /// Takes the views that the statement uses and the tables whose policies apply to it.
-    pub fn take_views(&mut self) -> Vec<Arc<TableDesc>> {
-        std::mem::take(&mut self.views)
+    /// Creates a planner for trees that this binder has built or loaded.
+    pub fn planner(&self) -> Planner<'a> {
+        Planner::new(Binder::new(self.catalog, self.settings, &[]))
     }
 
-    /// Takes the inheritance trees that the statement reads or modifies.
-    pub fn take_inheritance_trees(&mut self) -> Vec<Arc<InheritanceTree>> {
-        std::mem::take(&mut self.inheritance_trees)
-    }
-
-    /// Fails if the statement reads a materialized view that has not been populated.
-    pub fn check_populated(&self) -> Result<()> {
-        let Some(name) = &self.unpopulated else { return Ok(()) };
-        let message = format!("materialized view \"{name}\" has not been populated");
-        Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
-            .hint("Use the REFRESH MATERIALIZED VIEW command."))
+    /// Runs `lower` with a new planner, and requires the privileges that it collects.
+    pub fn with_planner<T>(&mut self, lower: impl FnOnce(&mut Planner<'a>) -> Result<T>) -> Result<T> {
+        let mut planner = self.planner();
+        let lowered = lower(&mut planner);
+        self.required_privileges.extend(planner.binder.required_privileges);
+        lowered
     }
 
     /// Returns the parameter types. Fails if one of them could not be inferred.
@@ -232,12 +181,6 @@ impl<'a> Binder<'a> {
     /// Returns true if the statement has declared or inferred parameters.
     pub fn has_parameters(&self) -> bool {
         !self.params.is_empty()
-    }
-
-    /// Returns the number of slots, the AS OF SYSTEM TIME expression, and whether the statement
-    /// locks rows.
-    pub fn finish(self) -> (usize, Option<Scalar>, bool) {
-        (self.slots, self.as_of, self.locks_rows)
     }
 
     /// Resolves a type name. A domain has the modifier and collation of its definition.
@@ -276,14 +219,14 @@ impl<'a> Binder<'a> {
                 SqlError::unsupported(format!("an array of {element}")).at(name.position)
             })?;
         }
-        self.annotate(|notes| notes.types.insert(name.position, ty));
+
         Ok(ty)
     }
 
     /// Returns whether a user-defined type of the same name takes precedence over a built-in one.
     /// Names such as `vector` are free in PostgreSQL. Stored text has user-defined types by OID.
     fn can_shadow(&self, kind: TypeKind) -> bool {
-        kind.is_extension() && !self.is_stored && !self.is_persisted_body
+        kind.is_extension() && !self.is_generated && !self.is_persisted_body
     }
 
     /// Looks up a built-in or user-defined type by name.
@@ -311,24 +254,12 @@ impl<'a> Binder<'a> {
     }
 
     /// Counts one relation, set operation or subquery against [`MAX_OPERATORS`].
-    fn count_operator(&mut self, position: usize) -> Result<()> {
+    pub(crate) fn count_operator(&mut self, position: usize) -> Result<()> {
         self.operator_count += 1;
         if self.operator_count > MAX_OPERATORS {
             return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
                 .hint("The statement has too many tables, set operations or subqueries.")
-                .at(position));
-        }
-        Ok(())
-    }
-
-    /// Fails with 54001 if the expression being built is too deep to recurse over.
-    fn check_chain_depth(&mut self, position: usize) -> Result<()> {
-        // Only operator chains build trees that are deeper than the syntactic nesting, which the
-        // parser limits. Chains count their operators in `chain_depth`.
-        if self.chain_depth > MAX_SCALAR_DEPTH {
-            return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
-                .hint("The expression has too many operators in a row.")
-                .at(position));
+                .at_position(position));
         }
         Ok(())
     }
@@ -338,148 +269,62 @@ impl<'a> Binder<'a> {
         self.levels.last_mut().expect("an expression is bound within a level")
     }
 
-    /// Adds operators on top of `plan` that compute the pending columns: subqueries, window
-    /// functions and set-returning functions. Each appends one column. Returns the new plan and the
-    /// positions of these columns.
-    fn attach_pending(
-        &mut self,
-        mut plan: Plan,
-        pending_columns: Vec<PendingColumn>,
-    ) -> Result<(Plan, AttachedColumns)> {
-        let mut attached = AttachedColumns::default();
-        let mut waiting = pending_columns;
-        while !waiting.is_empty() {
-            // Each round attaches the columns whose inputs are available. Window functions come
-            // first, grouped by window. Set-returning functions follow and run in lockstep. A
-            // column that reads one of their results waits for a later round.
-            let (mut sets, mut windows, mut later) = (Vec::new(), Vec::new(), Vec::new());
-            let mut unknown = Vec::new();
-            for mut pending in waiting {
-                let mut waits = false;
-                for scalar in pending.scalars_mut() {
-                    scalar.for_each_column(&mut |i| waits |= unknown.contains(&i));
-                    attached.resolve(scalar);
-                }
-                let is_batched =
-                    matches!(pending.source, PendingSource::SetFunction(_) | PendingSource::Window { .. });
-                if waits || is_batched {
-                    unknown.push(PENDING_BASE + pending.number);
-                }
-                match pending.source {
-                    _ if waits => later.push(pending),
-                    PendingSource::SetFunction(_) => sets.push(pending),
-                    PendingSource::Window { .. } => windows.push(pending),
-                    _ => {
-                        attached.0.push((pending.number, plan.schema.len()));
-                        plan = check_plan_height(Binder::append_column(plan, pending))?;
-                    }
-                }
-            }
-            plan = attach_windows(plan, windows, &mut attached)?;
-            if !sets.is_empty() {
-                plan = self.attach_srfs(plan, sets, &mut attached)?;
-            }
-            waiting = later;
-        }
-        Ok((plan, attached))
+    /// Returns a new id, which stays in use until [`Binder::with_ids`] returns.
+    fn new_id(&mut self) -> Id {
+        self.next_id += 1;
+        self.id_limit = self.id_limit.max(self.next_id);
+        self.next_id - 1
     }
 
-    /// Adds the operator that computes one pending column.
-    fn append_column(plan: Plan, pending: PendingColumn) -> Plan {
-        let mut schema = plan.schema.clone();
-        schema.push(pending.column);
-        let below: Vec<Type> = plan.schema.iter().map(|c| c.ty).collect();
-        let input = Box::new(plan);
-        let op = match pending.source {
-            PendingSource::Subquery { subplan, slots, kind } => {
-                Op::Apply { input, subplan: Box::new(subplan), slots, kind }
-            }
-            PendingSource::Conditional { subqueries, value } => Op::Conditional { input, subqueries, value },
-            PendingSource::Value(value) => {
-                let columns = below.into_iter().enumerate();
-                let columns = columns.map(|(index, ty)| Scalar::Column { index, ty });
-                Op::Project { input, exprs: columns.chain([value]).collect() }
-            }
-            PendingSource::SetFunction(_) | PendingSource::Window { .. } => {
-                unreachable!("set-returning and window functions are attached in groups")
-            }
-        };
-        Plan { op, schema }
+    /// Runs `bind` for a query or statement, and then frees the ids and CTEs that it has declared.
+    fn with_ids<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let (next_id, ctes) = (self.next_id, self.ctes.len());
+        let bound = bind(self);
+        self.next_id = next_id;
+        self.ctes.truncate(ctes);
+        bound
+    }
+
+    /// Runs `bind` in a new level.
+    fn in_level<T>(&mut self, level: QueryLevel, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        self.levels.push(level);
+        let bound = bind(self);
+        self.levels.pop();
+        bound
+    }
+
+    /// Returns the variables of the enclosing routine.
+    pub(crate) fn variables(&self) -> Option<&'a Arc<Variables>> {
+        self.settings.variables.as_ref()
+    }
+
+    /// Returns true if an unqualified routine or operator name always means a built-in one.
+    pub(crate) fn ignores_search_path(&self) -> bool {
+        self.is_generated || self.is_persisted_body
+    }
+
+    /// Fails with 42501 if the session must not run code from the definition of `object`. A job
+    /// must not run one role's code with the privileges of another.
+    pub(crate) fn check_code_of(&self, object: Oid) -> Result<()> {
+        self.settings.text.check_code(StoredCode::Definition(object))
     }
 }
 
-/// Appends the columns of window functions. Calls with the same partitioning and ordering share one
-/// operator.
-fn attach_windows(
-    mut plan: Plan,
-    mut windows: Vec<PendingColumn>,
-    attached: &mut AttachedColumns,
-) -> Result<Plan> {
-    while !windows.is_empty() {
-        let (mut over, mut others) = (None::<query::window::WindowGroup>, Vec::new());
-        let mut schema = plan.schema.clone();
-        for PendingColumn { number, column, source, before_grouping } in windows {
-            let PendingSource::Window { partition, order, call } = source else {
-                unreachable!("expected a window function")
-            };
-            let is_same = over.as_ref().is_none_or(|over| {
-                let same = |(a, b): (&Scalar, &Scalar)| a.is_same(b) && !a.is_volatile();
-                let directions = |(a, b): (&SortKey, &SortKey)| {
-                    (a.descending, a.nulls_first) == (b.descending, b.nulls_first) && same((&a.expr, &b.expr))
-                };
-                (over.partition.len(), over.order.len()) == (partition.len(), order.len())
-                    && over.partition.iter().zip(&partition).all(same)
-                    && over.order.iter().zip(&order).all(directions)
-            });
-            if !is_same {
-                let source = PendingSource::Window { partition, order, call };
-                others.push(PendingColumn { number, column, source, before_grouping });
-                continue;
-            }
-            attached.0.push((number, schema.len()));
-            schema.push(column);
-            over.get_or_insert(query::window::WindowGroup { partition, order, calls: Vec::new() })
-                .calls
-                .push(call);
-        }
-        plan = check_plan_height(query::window::add_window_operator(
-            plan,
-            over.expect("the list of windows is not empty"),
-            schema,
-        ))?;
-        windows = others;
-    }
-    Ok(plan)
+/// Sets the position of an error, unless it is [`NO_POSITION`].
+pub(crate) trait AtPosition {
+    fn at_position(self, position: usize) -> SqlError;
 }
 
-/// Fails with 54001 if a flat list of expressions has stacked up too many operators to recurse
-/// over.
-fn check_plan_height(plan: Plan) -> Result<Plan> {
-    const MAX_HEIGHT: usize = 3 * MAX_OPERATORS;
-    if crate::optimize::height(&plan) > MAX_HEIGHT {
-        let hint = "The statement has too many windows, subqueries or set-returning functions.";
-        return Err(cairn_sql_types::json::too_deep().hint(hint));
+impl AtPosition for SqlError {
+    fn at_position(self, position: usize) -> SqlError {
+        if position == NO_POSITION { self } else { self.at(position) }
     }
-    Ok(plan)
 }
 
-/// Positions of the attached pending columns, as pairs of [`scope::PendingColumn`] number and
-/// position in the row.
-#[derive(Default)]
-pub(crate) struct AttachedColumns(Vec<(usize, usize)>);
-
-impl AttachedColumns {
-    /// Replaces the virtual positions of attached columns in `scalar` with real ones. Columns that
-    /// are not attached yet keep their virtual positions.
-    fn resolve(&self, scalar: &mut Scalar) {
-        if self.0.is_empty() {
-            return;
-        }
-        scalar.map_columns(&mut |i| {
-            let found = self.0.iter().find(|(number, _)| PENDING_BASE + number == i);
-            found.map_or(i, |(_, position)| *position)
-        });
-    }
+/// Removes an error's position, for errors that refer to a text other than the client's statement.
+pub(crate) fn without_position(mut error: SqlError) -> SqlError {
+    error.fields_mut().position = None;
+    error
 }
 
 /// Returns the integer type behind a serial pseudo-type, or `None` for any other name.

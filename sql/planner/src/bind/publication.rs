@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_sql_catalog::dependency::objects_in_text;
+use cairn_sql_catalog::tree::objects_in;
 use cairn_sql_catalog::{
     Catalog, FIRST_USER_OID, ReferentialAction, ReplicaIdentity, RowExpression, TableDesc,
 };
@@ -14,7 +14,7 @@ use cairn_sql_types::{Oid, Result, SqlError, SqlState};
 
 use super::Binder;
 use super::ddl::row_expression::RowExprKind;
-use super::dml::foreign_key::TableChanges;
+use crate::lower::{Planner, TableChanges};
 use crate::plan::WriteConstraints;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,8 +34,7 @@ impl Binder<'_> {
             || bound.any(&mut |scalar| scalar.ty().kind.oid() >= FIRST_USER_OID);
         let detail = if has_user_type {
             "User-defined types are not allowed."
-        } else if !bound.is_immutable() || bound.calls_routines() || !objects_in_text(&filter.text).is_empty()
-        {
+        } else if !bound.is_immutable() || bound.calls_routines() || !objects_in(&filter.text).is_empty() {
             "User-defined or built-in mutable functions are not allowed."
         } else {
             return Ok(filter);
@@ -46,9 +45,11 @@ impl Binder<'_> {
 
     /// Binds a stored row filter over the columns of `table`.
     pub fn bind_row_filter(&self, table: &TableDesc, filter: &RowExpression) -> Result<Scalar> {
-        self.bind_stored_over_row(&filter.text, &table.columns, RowExprKind::RowFilter)
+        self.lower_over_row(&filter.text, &table.columns, RowExprKind::RowFilter)
     }
+}
 
+impl Planner<'_> {
     /// Fails if a statement, or a referential action that it causes, updates or deletes rows of a
     /// published table whose replica identity is missing (55000) or does not suit the publication's
     /// row filter or column list (42P10).
@@ -57,7 +58,7 @@ impl Binder<'_> {
         changed: impl Iterator<Item = &'c (Arc<TableDesc>, TableChanges)>,
         constraints: &WriteConstraints,
     ) -> Result<()> {
-        let Some(catalog) = self.catalog.full_catalog() else { return Ok(()) };
+        let Some(catalog) = self.binder.catalog.full_catalog() else { return Ok(()) };
         let mut pending: Vec<(Oid, RowAction)> = Vec::new();
         for (table, changes) in changed {
             let tree = self.inheritance_trees.iter().find(|tree| tree.table.id == table.id);

@@ -1,5 +1,5 @@
-//! The binder's entry point for statements. Queries and data-modifying statements become logical
-//! plans; all others become a [`Utility`]. Also binds CREATE TABLE, COPY and the arguments of
+//! The binder's entry point for statements. Queries and data-modifying statements become query
+//! trees; all others become a [`Utility`]. Also binds CREATE TABLE, COPY and the arguments of
 //! EXECUTE.
 
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use cairn_sql_catalog::descriptor::routine::CalledRoutine;
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
 use cairn_sql_catalog::notify::NotifyMessage;
 use cairn_sql_catalog::operator_class::operator_class;
+use cairn_sql_catalog::tree::{self, NO_POSITION};
 use cairn_sql_catalog::{
     ColumnDesc, DescriptorKind, INVERTED_GIST_OPS, Identity, IndexMethod, Inherited, ObjectHeader, TableDesc,
 };
@@ -17,29 +18,24 @@ use cairn_sql_parser::ast::{
     SequenceOptions, Statement,
 };
 use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Category, Datum, Field, Type, TypeKind};
 
 use super::ddl::inherit::InheritedDefs;
 use super::ddl::like::CopiedDefs;
-use super::ddl::row_expression::{RowExprKind, visible_name};
+use super::ddl::row_expression::RowExprKind;
 use super::dml::column_position;
-use super::dml::foreign_key::TableChanges;
-use super::expr::coerce::NO_POSITION;
-use super::expr::reject_parameters;
-use super::view::without_position;
-use super::{Binder, serial_type};
-use crate::plan::logical::Plan;
+use super::{Binder, serial_type, without_position};
+use crate::lower::TableChanges;
 use crate::plan::{
-    BoundCopy, CopyTarget, ExplainOptions, NewColumn, NewTable, OutputColumn, PlannedStatement, QueryKind,
-    Utility, plan, print,
+    BoundCopy, CopyTarget, ExplainOptions, NewColumn, NewTable, OutputColumn, PlannedStatement, Utility, plan,
 };
+use crate::rewrite::Rewriter;
 
 /// A bound statement.
 #[allow(clippy::large_enum_variant)]
 pub enum BoundStatement {
     /// A query or a data-modifying statement.
-    Query(QueryKind, Plan),
+    Query(tree::Statement),
     /// Any other statement.
     Utility(Utility),
 }
@@ -48,20 +44,13 @@ impl Binder<'_> {
     pub fn bind_statement(&mut self, statement: &Statement) -> Result<BoundStatement> {
         self.is_outermost = true;
         let utility = match statement {
-            Statement::Query(query) => {
-                return Ok(BoundStatement::Query(QueryKind::Select, self.bind_query(query)?));
-            }
-            Statement::Insert(insert) => {
-                return Ok(BoundStatement::Query(QueryKind::Insert, self.bind_insert(insert)?));
-            }
-            Statement::Update(update) => {
-                return Ok(BoundStatement::Query(QueryKind::Update, self.bind_update(update)?));
-            }
-            Statement::Delete(delete) => {
-                return Ok(BoundStatement::Query(QueryKind::Delete, self.bind_delete(delete)?));
-            }
-            Statement::Merge(merge) => {
-                return Ok(BoundStatement::Query(QueryKind::Merge, self.bind_merge(merge)?));
+            Statement::Query(_)
+            | Statement::Stored(_)
+            | Statement::Insert(_)
+            | Statement::Update(_)
+            | Statement::Delete(_)
+            | Statement::Merge(_) => {
+                return self.bind_query_statement(statement).map(BoundStatement::Query);
             }
             Statement::CreateTable(table) if table.partition_of.is_some() || !table.inherits.is_empty() => {
                 // Binding is deferred until the parents are locked.
@@ -134,7 +123,8 @@ impl Binder<'_> {
             Statement::DropPolicy(drop) => Utility::DropPolicy(drop.clone()),
             Statement::Do(block) => Utility::Do(block.clone()),
             Statement::Call(call) => {
-                let (called, args) = self.bind_procedure_call(call)?;
+                let call = self.bind_procedure_call(call)?;
+                let (called, args) = self.with_planner(|planner| planner.procedure_arguments(&call))?;
                 let column =
                     |field: &Field| OutputColumn { name: field.name.clone(), ty: field.ty, source: (0, 0) };
                 let columns = match called.routine().outputs().next() {
@@ -484,7 +474,7 @@ impl Binder<'_> {
             None => serial.map(|_| SequenceOptions::default()),
         };
         let default = match &column.default {
-            Some(expr) => self.default_text(&column.name, ty, expr)?,
+            Some(expr) => self.define_default(&column.name, ty, expr)?,
             None => None,
         };
         Ok(NewColumn {
@@ -509,9 +499,9 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Binds a column default and returns the text to store. Returns `None` if the default is NULL,
+    /// Binds a column default and returns its stored form. Returns `None` if the default is NULL,
     /// unless the column's type is a domain: there, NULL overrides the default of the domain.
-    pub fn default_text(&mut self, column: &Ident, ty: Type, expr: &Expr) -> Result<Option<String>> {
+    pub fn define_default(&mut self, column: &Ident, ty: Type, expr: &Expr) -> Result<Option<String>> {
         if contains_column(expr) {
             return Err(SqlError::new(
                 SqlState::FEATURE_NOT_SUPPORTED,
@@ -521,22 +511,27 @@ impl Binder<'_> {
         }
         let (value, text) = self.bind_default(expr, ty)?;
         let column = ColumnDesc { name: column.name.clone(), ty: ty.base(), ..ColumnDesc::default() };
-        let value = self.coerce_default(value, &column, expr.position)?;
-        let is_null = matches!(value, Scalar::Const { value: Datum::Null, .. });
+        let value = self.coerce_default(value, &column)?;
+        let is_null = matches!(
+            self.with_planner(|planner| planner.standalone(&value))?,
+            Scalar::Const { value: Datum::Null, .. }
+        );
         Ok((!is_null || ty.domain().is_some()).then_some(text))
     }
 
-    /// Binds a default and returns it with the text to store. An unknown literal gets the type
+    /// Binds a default and returns it with its stored form. An unknown literal gets the type
     /// `ty`. Other values are cast each time the default is used.
-    pub(super) fn bind_default(&mut self, expr: &Expr, ty: Type) -> Result<(Scalar, String)> {
-        let (value, notes) = self.with_annotations(|binder| {
+    pub(super) fn bind_default(&mut self, expr: &Expr, ty: Type) -> Result<(tree::Expr, String)> {
+        let value = self.define(|binder| {
             let value = binder.bind_standalone_expr(expr, "DEFAULT expressions")?;
-            let is_unknown = value.ty().kind == TypeKind::Unknown && ty.kind.category() != Category::Pseudo;
-            let to = if is_unknown { Type::new(ty.kind) } else { value.ty() };
-            binder.coerce(value, to, CastContext::Assignment, expr.position)
+            let is_unknown = value.ty.kind == TypeKind::Unknown && ty.kind.category() != Category::Pseudo;
+            if is_unknown {
+                binder.coerce(value, Type::new(ty.kind), CastContext::Assignment)
+            } else {
+                Ok(value)
+            }
         })?;
-        reject_parameters(expr, &value)?;
-        Ok((value, print::stored_expression(expr, &notes, &|column| quote_identifier(&column.name))))
+        Ok((value.clone(), self.store_expr(value)?))
     }
 
     /// Checks a PRIMARY KEY or UNIQUE constraint against a table's columns. The table need not
@@ -610,11 +605,11 @@ impl Binder<'_> {
             columns = (0..table.columns.len()).filter(|i| is_copied(&table.columns[*i])).collect();
         }
         let target = if copy.from {
-            let mut defaults = Vec::new();
+            let (mut planner, mut defaults) = (self.planner(), Vec::new());
             for position in 0..table.columns.len() {
                 // The executor assigns the hidden row id.
                 if !columns.contains(&position) && !table.columns[position].hidden {
-                    defaults.push((position, self.default_value(&table, position)?));
+                    defaults.push((position, planner.default_value(&table, position)?));
                 }
             }
             let mut domain_checks = Vec::new();
@@ -622,17 +617,17 @@ impl Binder<'_> {
                 let column = &table.columns[*position];
                 if column.ty.domain().is_some() {
                     let value = Scalar::Column { index: *position, ty: column.ty };
-                    domain_checks.push((*position, self.constrain(value, column.ty)?));
+                    domain_checks.push((*position, planner.constrain(value, column.ty)?));
                 }
             }
             if table.is_partitioned() {
-                self.use_inheritance_tree(&table)?;
+                planner.use_inheritance_tree(&table)?;
             }
-            let rules = self.bind_write_constraints([(
+            let rules = planner.write_constraints([(
                 table.clone(),
                 TableChanges { inserts: true, ..TableChanges::default() },
             )])?;
-            let has_row_security = self.is_row_security_active(self.privilege_role(), &table)?;
+            let has_row_security = Rewriter::new(self).is_row_security_active(&table)?;
             let filter =
                 copy.filter.as_ref().map(|filter| self.bind_copy_filter(filter, &table)).transpose()?;
             CopyTarget::From {
@@ -657,8 +652,8 @@ impl Binder<'_> {
 
     /// Binds the WHERE clause of COPY FROM.
     fn bind_copy_filter(&mut self, filter: &Expr, table: &TableDesc) -> Result<Scalar> {
-        let condition =
-            self.bind_over_row(filter, &table.name, &table.columns, visible_name, RowExprKind::CopyWhere)?;
+        let condition = self.bind_over_row(filter, &table.name, &table.columns, RowExprKind::CopyWhere)?;
+        let condition = self.planner().over_rows(&condition, &table.columns, 1)?;
         let is_generated = |scalar: &Scalar| match scalar {
             Scalar::Column { index, .. } => {
                 table.columns.get(*index).is_some_and(|column| column.generated.is_some())
@@ -695,13 +690,18 @@ impl Binder<'_> {
                 )
                 .at(*position));
             }
-            match self.try_coerce(value.clone(), *ty, CastContext::Assignment, arg.position)? {
+            let mut planner = self.planner();
+            match self.try_coerce(value.clone(), *ty, CastContext::Assignment)? {
                 // Only a plan can call the functions in a domain's constraints, and it checks its
                 // parameters.
-                Ok(checked) if ty.domain().is_some() && checked.calls_routines() => {
-                    values.push(self.coerce(value, ty.base(), CastContext::Assignment, arg.position)?)
+                Ok(checked) if ty.domain().is_some() && planner.standalone(&checked)?.calls_routines() => {
+                    values.push(planner.standalone(&self.coerce(
+                        value,
+                        ty.base(),
+                        CastContext::Assignment,
+                    )?)?)
                 }
-                Ok(value) => values.push(value),
+                Ok(value) => values.push(planner.standalone(&value)?),
                 Err(from) => {
                     return Err(SqlError::new(
                         SqlState::DATATYPE_MISMATCH,

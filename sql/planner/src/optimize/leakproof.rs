@@ -10,7 +10,7 @@ use cairn_sql_types::{Repr, TypeKind};
 
 use super::access::index_conditions::comparison_column;
 use super::columns::IdPlan;
-use crate::plan::logical::Op;
+use crate::plan::logical::{Op, Plan};
 
 /// Returns true if a predicate may be pushed into `input`, the plan below an [`Op::Barrier`].
 ///
@@ -19,11 +19,16 @@ use crate::plan::logical::Op;
 /// either before it reads any row or after the barrier's own predicates. That does not hold inside
 /// an OR, because an index union evaluates the branches first.
 pub fn may_cross_barrier(predicate: &Scalar, input: &IdPlan) -> bool {
-    let has_branches = predicate.any(&mut |part| matches!(part, Scalar::And(_) | Scalar::Or(_)));
-    is_leakproof(predicate) && (cannot_fail(predicate) || !has_branches && is_filtered_scan(input))
+    is_leakproof(predicate) && (cannot_fail(predicate) || evaluates_operands_first(predicate, input))
 }
 
-fn is_filtered_scan(mut plan: &IdPlan) -> bool {
+/// Returns true if a predicate that is pushed into `input` has its row-independent operands
+/// evaluated without regard to hidden rows.
+pub fn evaluates_operands_first<C>(predicate: &Scalar, input: &Plan<C>) -> bool {
+    !predicate.any(&mut |part| matches!(part, Scalar::And(_) | Scalar::Or(_))) && is_filtered_scan(input)
+}
+
+fn is_filtered_scan<C>(mut plan: &Plan<C>) -> bool {
     while let Op::Project { input, .. } = &plan.op {
         plan = input;
     }
@@ -34,7 +39,7 @@ fn is_filtered_scan(mut plan: &IdPlan) -> bool {
 }
 
 /// Returns true if an expression is known to raise no error for any column or parameter values.
-fn cannot_fail(scalar: &Scalar) -> bool {
+pub fn cannot_fail(scalar: &Scalar) -> bool {
     let scalar = scalar.uncollated();
     let is_safe_operator = match scalar {
         Scalar::Call { function, .. } => {

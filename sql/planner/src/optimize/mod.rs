@@ -9,18 +9,20 @@
 //! 5. Physical planning ([`physical`]), which chooses access paths ([`access`]) and the order and
 //!    methods of joins ([`join`]) from the estimates in [`cost`].
 //!
-//! Constants have already been folded by the binder.
+//! Constants have already been folded by [`crate::lower`]. Builds with debug assertions check the
+//! plan after each pass ([`validate`]).
 
 mod access;
 mod columns;
 pub(crate) mod cost;
 mod explain;
 mod join;
-mod leakproof;
+pub(crate) mod leakproof;
 mod physical;
 mod point;
 mod properties;
 pub(crate) mod rules;
+mod validate;
 pub(crate) mod walk;
 
 pub(crate) use access::TableColumns;
@@ -36,6 +38,7 @@ pub use walk::height;
 
 use cairn_sql_catalog::session::CatalogSession;
 
+use self::validate::validated;
 use crate::plan::PlanSettings;
 use crate::plan::logical::Plan;
 use crate::plan::physical::{Node, Op};
@@ -60,10 +63,10 @@ pub fn optimize(plan: Plan, settings: &PlanSettings, first_free_slot: usize) -> 
     }
     let first_free_slot = walk::first_free_slot(&plan).max(first_free_slot);
     let cx = &columns::Context::new(settings);
-    let plan = columns::assign_ids(cx, plan);
+    let plan = validated("lowering", columns::assign_ids(cx, plan));
     let output = plan.schema.clone();
-    let plan = rules::pushdown::push_down(cx, plan, Vec::new());
-    let plan = rules::late_projection::apply(cx, plan);
-    let plan = rules::prune::prune_exactly(cx, plan, &output);
+    let plan = validated("pushdown", rules::pushdown::push_down(cx, plan, Vec::new()));
+    let plan = validated("late projection", rules::late_projection::apply(cx, plan));
+    let plan = validated("pruning", rules::prune::prune_exactly(cx, plan, &output));
     Node { schema, ..physical::PhysicalPlanner::new(cx, first_free_slot).build_node(&plan) }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_sql_catalog::inheritance_tree::InheritanceTree;
+use cairn_sql_catalog::tree::PolicyEvent;
 use cairn_sql_catalog::{ForeignKeyDesc, TableDesc, TriggerDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_types::Oid;
@@ -25,38 +26,23 @@ pub struct WriteConstraints {
     /// Partitions that the statement modifies directly, each with its root's tree and its member
     /// index. Used to check partition bounds.
     pub partition_roots: Vec<(Oid, Arc<InheritanceTree>, usize)>,
-    /// Row-level security checks on the rows that the statement itself writes.
+    /// The checks of policies and views on the rows that the statement itself writes.
     pub policies: Vec<PolicyCheck<Node>>,
 }
 
-/// A row-level security check: the condition of one restrictive policy, or the OR of the permissive
-/// ones.
+/// A check of written rows: the condition of one restrictive policy, the OR of the permissive ones,
+/// or the condition of a view WITH CHECK OPTION.
 #[derive(Clone, Debug)]
 pub struct PolicyCheck<P> {
     pub table: Oid,
     /// When the check runs.
     pub event: PolicyEvent,
-    /// The policy's name, if it is restrictive.
+    /// The name of the restrictive policy or of the view.
     pub policy: Option<String>,
     /// The condition, over the table's columns.
     pub condition: Scalar,
     /// The subqueries in `condition`.
     pub subqueries: Vec<LazySubquery<P>>,
-}
-
-/// The point at which a row is checked against policies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PolicyEvent {
-    /// A new row is about to be inserted.
-    Insert,
-    /// The new version of an updated row is about to be written.
-    Update,
-    /// ON CONFLICT DO UPDATE is about to update an existing row.
-    Conflict,
-    /// MERGE is about to update an existing row.
-    MergeUpdate,
-    /// MERGE is about to delete an existing row.
-    MergeDelete,
 }
 
 impl<P> PolicyCheck<P> {
@@ -118,6 +104,11 @@ pub struct IncomingForeignKey {
 }
 
 impl WriteConstraints {
+    /// Returns true if row-level security applies to the rows that are written to `table`.
+    pub fn has_policies_on(&self, table: Oid) -> bool {
+        self.policies.iter().any(|check| check.table == table && check.event != PolicyEvent::ViewCheck)
+    }
+
     /// Returns true if enforcing the constraints may run user-defined routines.
     pub fn calls_routines(&self) -> bool {
         let calls = |constraints: &TableConstraints| {

@@ -1,11 +1,12 @@
-//! Logical plans: the binder's output, which the optimizer rewrites.
+//! Logical plans: the output of [`crate::lower`], which the optimizer rewrites.
 //!
-//! In the binder's plans, the schema lists [`OutputColumn`]s, and expressions refer to columns by
+//! At first, the schema lists [`OutputColumn`]s, and expressions refer to columns by
 //! position in the input row. The optimizer replaces both with column ids (`optimize::columns`).
 //!
 //! A table scan returns all columns, then the row's key and `xmin`. The optimizer removes unused
 //! columns.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
@@ -189,14 +190,14 @@ pub enum Op<C = OutputColumn> {
         values: Vec<Scalar>,
         on_conflict: Option<OnConflict<Plan<C>>>,
         returning: Option<Vec<Scalar>>,
-        view_checks: Box<[(String, Scalar)]>,
+        checks: Range<usize>,
     },
     Update {
         table: Arc<TableDesc>,
         input: Box<Plan<C>>,
         assignments: Vec<Assignment>,
         returning: Option<Vec<Scalar>>,
-        view_checks: Box<[(String, Scalar)]>,
+        checks: Range<usize>,
     },
     Delete {
         table: Arc<TableDesc>,
@@ -207,6 +208,7 @@ pub enum Op<C = OutputColumn> {
         table: Arc<TableDesc>,
         input: Box<Plan<C>>,
         clauses: Vec<MergeClause>,
+        checks: Range<usize>,
     },
     LockRows {
         input: Box<Plan<C>>,

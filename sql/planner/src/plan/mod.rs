@@ -1,9 +1,10 @@
 //! Query plans and the entry point of the planner.
 //!
-//! [`plan`] binds a parsed statement and optimizes it. The result is immutable. Everything that
-//! varies per execution (parameter values, timestamps, slots of correlated subqueries) is in the
-//! execution context. A plan can therefore be cached and shared, keyed by its text or fingerprint,
-//! the parameter types, the search path, the planner settings and [`CatalogReader::version`].
+//! [`plan`] binds, rewrites, lowers and optimizes a statement. The result is immutable. Everything
+//! that varies per execution (parameter values, timestamps, slots of correlated subqueries) is in
+//! the execution context. A plan can therefore be cached and shared, keyed by its text or
+//! fingerprint, the parameter types, the search path, the planner settings and
+//! [`CatalogReader::version`].
 
 pub mod access;
 pub mod aggregate;
@@ -14,7 +15,7 @@ mod constraints;
 pub mod logical;
 pub(crate) mod parameter_folding;
 pub mod physical;
-pub mod print;
+
 pub mod privileges;
 pub mod spans;
 mod stable_calls;
@@ -27,20 +28,24 @@ use std::sync::Arc;
 use cairn_sql_catalog::inheritance_tree::{InheritanceTree, TABLE_OID_ATTNUM};
 use cairn_sql_catalog::role::Roles;
 use cairn_sql_catalog::settings::OptimizerRules;
-use cairn_sql_catalog::{CatalogReader, TableDesc};
+use cairn_sql_catalog::{CatalogReader, TableDesc, tree};
 use cairn_sql_expr::{EvalContext, Scalar, SequenceRef, collect_sequences};
 use cairn_sql_parser::ast::{Execute, Expr, Statement};
+use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::record::RecordTypes;
 use cairn_sql_types::{Oid, Result, TextContext, Type, interrupt};
 
-use crate::bind::{Binder, BoundStatement, TableChanges};
+use self::logical::{Op, Plan};
+use self::privileges::RequiredPrivileges;
+use crate::bind::{Binder, BoundStatement};
+use crate::lower::{Planner, TableChanges};
 use crate::optimize::{classify_point_plan, optimize, walk};
-use crate::plan::logical::{Op, Plan};
 use crate::plan::physical::{Assignment, MergeAction, Node};
-use privileges::RequiredPrivileges;
+use crate::rewrite::{Rewriter, Uses};
 
+pub use cairn_sql_catalog::tree::PolicyEvent;
 pub use constraints::{
-    IncomingForeignKey, OutgoingForeignKey, PolicyCheck, PolicyEvent, TableConstraints, WriteConstraints,
+    IncomingForeignKey, OutgoingForeignKey, PolicyCheck, TableConstraints, WriteConstraints,
 };
 pub use utility::{
     BoundCopy, CopyTarget, ExplainOptions, NewCheck, NewColumn, NewRoutine, NewRule, NewTable, NewTrigger,
@@ -302,18 +307,17 @@ pub fn plan(
 ) -> Result<PlannedStatement> {
     with_limits(|| {
         let mut binder = Binder::new(catalog, settings, parameter_types);
-        let (kind, plan) = match binder.bind_statement(statement)? {
-            BoundStatement::Query(kind, plan) => (kind, plan),
+        let tree = match binder.bind_statement(statement)? {
+            BoundStatement::Query(tree) => tree,
             BoundStatement::Utility(utility) => return Ok(PlannedStatement::Utility(Box::new(utility))),
         };
-        finish_plan(
-            binder,
-            catalog,
+        let kind = QueryKind::of(&tree);
+        let plan = finish_plan(
+            rewrite_and_lower(binder, tree)?,
             kind,
-            plan,
-            settings,
             catalog_independent::is_independent_query(statement),
-        )
+        )?;
+        Ok(PlannedStatement::Query(plan))
     })
 }
 
@@ -324,41 +328,82 @@ pub fn plan_view(
     settings: &PlanSettings,
 ) -> Result<Arc<QueryPlan>> {
     let mut binder = Binder::new(catalog, settings, &[]);
-    let plan = with_limits(|| binder.bind_view_query(view))?;
-    match with_limits(|| finish_plan(binder, catalog, QueryKind::Select, plan, settings, false))? {
-        PlannedStatement::Query(plan) => Ok(plan),
-        PlannedStatement::Utility(_) => unreachable!("a view always yields a query plan"),
+    with_limits(|| {
+        let mut rewriter = Rewriter::new(&mut binder);
+        let (query, uses) = (rewriter.view_query(view, &[])?, rewriter.uses);
+        let mut planner = Planner::new(binder);
+        let plan = planner.view(view, &query)?;
+        finish_plan(Lowered { planner, plan, uses }, QueryKind::Select, false)
+    })
+}
+
+/// A statement as a logical plan, with what the passes so far have collected.
+pub(crate) struct Lowered<'a> {
+    planner: Planner<'a>,
+    plan: Plan,
+    uses: Uses,
+}
+
+/// Rewrites and lowers the statement that `binder` has bound.
+pub(crate) fn rewrite_and_lower(
+    mut binder: Binder<'_>,
+    mut statement: tree::Statement,
+) -> Result<Lowered<'_>> {
+    let mut rewriter = Rewriter::new(&mut binder);
+    rewriter.statement(&mut statement)?;
+    let (uses, mut planner) = (rewriter.uses, Planner::new(binder));
+    Ok(Lowered { plan: planner.statement(&statement)?, planner, uses })
+}
+
+impl QueryKind {
+    fn of(statement: &tree::Statement) -> QueryKind {
+        let tree::Statement::Modify(modify) = statement else { return QueryKind::Select };
+        match modify.action {
+            tree::Action::Insert(..) => QueryKind::Insert,
+            tree::Action::Update(_) => QueryKind::Update,
+            tree::Action::Delete => QueryKind::Delete,
+            tree::Action::Merge(_) => QueryKind::Merge,
+        }
     }
 }
 
 fn finish_plan(
-    mut binder: Binder<'_>,
-    catalog: &dyn CatalogReader,
+    lowered: Lowered<'_>,
     kind: QueryKind,
-    mut plan: logical::Plan,
-    settings: &PlanSettings,
     is_catalog_independent: bool,
-) -> Result<PlannedStatement> {
-    binder.check_populated()?;
-    let parameter_types = binder.finish_parameters()?;
+) -> Result<Arc<QueryPlan>> {
+    let Lowered { mut planner, mut plan, uses: Uses { views, depends_on_role, unpopulated } } = lowered;
+    let (catalog, settings) = (planner.binder.catalog, planner.binder.settings);
+    if let Some(name) = unpopulated {
+        let message = format!("materialized view \"{name}\" has not been populated");
+        return Err(SqlError::new(SqlState::OBJECT_NOT_IN_STATE, message)
+            .hint("Use the REFRESH MATERIALIZED VIEW command."));
+    }
+    let as_of = planner.binder.as_of.take().map(|as_of| planner.standalone(&as_of)).transpose()?;
+    let parameter_types = planner.binder.finish_parameters()?;
     let is_catalog_independent = is_catalog_independent
         && parameter_types.iter().all(|ty| catalog_independent::is_independent_type(ty.kind));
     // Take the privileges now: the columns that constraints read require none. The functions that
     // they call do, and are added below.
-    let mut required_privileges = std::mem::take(&mut binder.required_privileges);
+    let mut required_privileges = std::mem::take(&mut planner.binder.required_privileges);
     let mut changes = BTreeMap::new();
     collect_changes(&plan, &mut changes);
     let changes_rows = !changes.is_empty();
     let changed: Vec<Arc<TableDesc>> = changes.values().map(|(table, _)| Arc::clone(table)).collect();
-    let mut constraints = binder.bind_write_constraints(changes.values().cloned())?;
-    binder.check_replica_identities(changes.values(), &constraints)?;
-    binder.check_relation_code(&required_privileges, &changed, &constraints)?;
+    let mut constraints = planner.write_constraints(changes.values().cloned())?;
+    planner.check_replica_identities(changes.values(), &constraints)?;
+    planner.check_relation_code(&required_privileges, &changed, &constraints)?;
     constraints.require_function_privileges(&changed, &mut required_privileges);
-    let (views, inheritance_trees) = (binder.take_views(), binder.take_inheritance_trees());
-    let (roles, policies) = (binder.policy_roles(), std::mem::take(&mut binder.policy_checks));
-    let (row_locators, current_of) =
-        (std::mem::take(&mut binder.row_locators), std::mem::take(&mut binder.cursor_rows));
-    let (slots, as_of, locks_rows) = binder.finish();
+    let roles = catalog.full_catalog().filter(|_| depends_on_role).map(|catalog| catalog.roles.clone());
+    let Planner {
+        inheritance_trees,
+        row_checks: policies,
+        row_locators,
+        cursor_rows: current_of,
+        slots,
+        locks_rows,
+        ..
+    } = planner;
     let (has_effects, returns_rows) = (walk::has_effects(&plan), returns_rows(&plan.op));
     let reads_with_side_effects = walk::reads_with_side_effects(&plan);
     let needs_fresh_privileges = has_effects && walk::needs_fresh_privileges(&plan);
@@ -374,7 +419,7 @@ fn finish_plan(
     let initial_slots = stable_calls::hoist_stable_calls(&mut plan, slots);
     let slots = slots + initial_slots.len();
     parameter_folding::fold_parameters(&mut plan, settings);
-    let root = optimize(plan, settings, slots);
+    let root = optimize(plan, &stable_calls::with_slot_values(settings, &initial_slots), slots);
     let mut slots = slots.max(crate::optimize::slot_count(&root));
     constraints.policies = Vec::with_capacity(policies.len());
     for check in policies {
@@ -392,7 +437,7 @@ fn finish_plan(
         // Drivers look up the numbers of RowDescription in pg_attribute.
         *attnum = catalog.relation(*table).map_or(*attnum, |table| table.client_attnum(*attnum));
     }
-    Ok(PlannedStatement::Query(Arc::new(QueryPlan {
+    Ok(Arc::new(QueryPlan {
         kind,
         returns_rows: returns_rows && (kind == QueryKind::Select || !root.schema.is_empty()),
         columns,
@@ -417,7 +462,7 @@ fn finish_plan(
         required_privileges,
         row_locators,
         current_of,
-    })))
+    }))
 }
 
 /// Returns true if a plan with this root operator produces rows for the client.
@@ -474,7 +519,7 @@ pub fn bind_as_of(
 ) -> Result<(Scalar, bool)> {
     let mut binder = Binder::new(catalog, settings, &[]);
     let value = binder.bind_as_of_expr(as_of)?;
-    Ok((value, binder.has_parameters()))
+    Ok((binder.planner().standalone(&value)?, binder.has_parameters()))
 }
 
 /// Binds the arguments of EXECUTE as expressions without columns, cast to the prepared statement's

@@ -4,6 +4,7 @@
 //! execution (parameters, timestamps) is in the execution context. In the comments, `a ++ b` is a
 //! row with the columns of `a` followed by those of `b`.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
@@ -546,8 +547,8 @@ pub enum Op {
         /// ON CONFLICT, if given.
         on_conflict: Option<OnConflict<Node>>,
         returning: Option<Vec<Scalar>>,
-        /// WITH CHECK OPTION: view names and their conditions over the new row.
-        view_checks: Box<[(String, Scalar)]>,
+        /// Its checks, as indexes into [`super::WriteConstraints::policies`].
+        checks: Range<usize>,
     },
     /// Updates the input's rows. Input: all table columns, then the row's key, then any
     /// columns of FROM.
@@ -559,8 +560,8 @@ pub enum Op {
         assignments: Vec<Assignment>,
         /// Over the new row (all table columns) ++ the input's further columns.
         returning: Option<Vec<Scalar>>,
-        /// WITH CHECK OPTION: view names and their conditions over the new row.
-        view_checks: Box<[(String, Scalar)]>,
+        /// Its checks, as indexes into [`super::WriteConstraints::policies`].
+        checks: Range<usize>,
     },
     /// Deletes the input's rows; columns as for `Update`.
     Delete {
@@ -578,6 +579,8 @@ pub enum Op {
         input: Box<Node>,
         /// The WHEN clauses, in order.
         clauses: Vec<MergeClause>,
+        /// As for `Update`.
+        checks: Range<usize>,
     },
     /// SELECT ... FOR UPDATE/SHARE: locks the table row behind each input row and passes the input
     /// row on.

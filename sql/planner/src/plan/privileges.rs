@@ -192,3 +192,16 @@ impl RequiredPrivileges {
 pub fn missing_privilege(kind: &str, name: &str) -> SqlError {
     permission_denied(format!("permission denied for {kind} {name}"))
 }
+
+impl RequiredPrivileges {
+    /// Adds all requirements of `other`, without their text positions.
+    pub fn extend(&mut self, other: RequiredPrivileges) {
+        for ((role, object), requirement) in other.0 {
+            self.add(role, object, requirement.privileges);
+            requirement
+                .columns
+                .into_iter()
+                .for_each(|(attnum, needed)| self.add_column(role, (object, attnum), needed));
+        }
+    }
+}

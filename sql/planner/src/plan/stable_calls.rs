@@ -1,19 +1,28 @@
 //! Evaluates calls of stable user-defined functions once, before the plan starts.
 //!
-//! The binder puts each call into an operator that runs for every row, so
+//! The planner puts each call into an operator that runs for every row, so
 //! `tenant = current_tenant()` cannot be an index condition. If a filter compares a row with such a
 //! call, and the call does not depend on the row, this pass replaces it with a slot of the
 //! execution context. Column pruning then removes the operator.
 //!
+//! An operand that may fail, such as `now() - $1`, also gets a slot if its comparison could not
+//! cross a security barrier otherwise. Its error then reveals nothing about the hidden rows.
+//!
 //! The function runs even if no row reaches the filter. It also does in PostgreSQL, which calls it
 //! to estimate the comparison. Calls inside CASE stay where they are.
 
-use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::Volatility;
-use cairn_sql_types::TypeKind;
+use std::borrow::Cow;
+use std::sync::Arc;
 
+use cairn_sql_expr::func::Volatility;
+use cairn_sql_expr::{EvalContext, Scalar};
+use cairn_sql_types::{Datum, TypeKind};
+
+use super::PlanSettings;
 use super::logical::{Op, Plan};
 use super::physical::{CteTiming, RowSource};
+use crate::optimize::cost::Estimator;
+use crate::optimize::leakproof::{cannot_fail, evaluates_operands_first, is_leakproof};
 use crate::optimize::walk;
 
 /// Rewrites the filters of a plan. Returns the new slots, numbered from `first_slot`, with the
@@ -28,9 +37,12 @@ pub(super) fn hoist_stable_calls(plan: &mut Plan, first_slot: usize) -> Vec<(usi
             _ => false,
         });
     });
-    let mut hoisted = HoistedCalls { first_slot, values: Vec::new() };
+    let mut hoisted = HoistedCalls { first_slot, values: Vec::new(), meets_barrier: false };
     // A statement that changes a setting may expect a stable function to see the change.
-    if has_calls && !changes_results && !runs_other_statements(plan) {
+    if (has_calls || walk::any_operator(plan, |op| matches!(op, Op::Barrier { .. })))
+        && !changes_results
+        && !runs_other_statements(plan)
+    {
         hoisted.rewrite_plan(plan);
     }
     (first_slot..).zip(hoisted.values).collect()
@@ -39,6 +51,8 @@ pub(super) fn hoist_stable_calls(plan: &mut Plan, first_slot: usize) -> Vec<(usi
 struct HoistedCalls {
     first_slot: usize,
     values: Vec<Scalar>,
+    /// True if a barrier stops the current predicate unless its operands cannot fail.
+    meets_barrier: bool,
 }
 
 impl HoistedCalls {
@@ -50,7 +64,8 @@ impl HoistedCalls {
             for predicate in predicates {
                 let (mut rewritten, count) = (predicate.clone(), self.values.len());
                 rewritten.substitute(&definitions);
-                if !rewritten.calls_routines() {
+                self.meets_barrier = is_leakproof(predicate) && meets_barrier(predicate, input);
+                if !rewritten.calls_routines() && !self.meets_barrier {
                     continue;
                 }
                 self.rewrite_condition(&mut rewritten);
@@ -82,11 +97,8 @@ impl HoistedCalls {
 
     fn rewrite_operand(&mut self, operand: &mut Scalar) {
         let is_correlated = operand.any(&mut |part| matches!(part, Scalar::Outer { .. }));
-        if !operand.calls_routines()
-            || !operand.is_row_independent()
-            || is_correlated
-            || operand.is_volatile()
-        {
+        let is_wanted = operand.calls_routines() || self.meets_barrier && !cannot_fail(operand);
+        if !is_wanted || !operand.is_row_independent() || is_correlated || operand.is_volatile() {
             return;
         }
         let known = self.values.iter().position(|value| value.is_same(operand));
@@ -96,6 +108,29 @@ impl HoistedCalls {
         });
         *operand = Scalar::Outer { slot: self.first_slot + position, ty: operand.ty() };
     }
+}
+
+fn meets_barrier(predicate: &Scalar, plan: &Plan) -> bool {
+    matches!(&plan.op, Op::Barrier { input } if !evaluates_operands_first(predicate, input))
+        || walk::inputs(plan).into_iter().any(|input| meets_barrier(predicate, input))
+}
+
+/// Returns settings in which estimates know the values of those `slots` that call no routine.
+pub(super) fn with_slot_values<'s>(
+    settings: &'s PlanSettings,
+    slots: &[(usize, Scalar)],
+) -> Cow<'s, PlanSettings> {
+    let (Some(values), Some((last, _))) = (&settings.values, slots.last()) else {
+        return Cow::Borrowed(settings);
+    };
+    let (mut outer, estimator) = (vec![Datum::Null; last + 1], Estimator { row: None, values: Some(values) });
+    for (slot, value) in slots.iter().filter(|(_, value)| !value.calls_routines()) {
+        outer[*slot] = estimator.value(value).unwrap_or(Datum::Null);
+    }
+    Cow::Owned(PlanSettings {
+        values: Some(Arc::new(EvalContext { outer, ..(**values).clone() })),
+        ..settings.clone()
+    })
 }
 
 /// Returns whether one operand of AND or OR can decide it for all rows, as in

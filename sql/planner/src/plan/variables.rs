@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::Bindings;
 use cairn_sql_types::{Field, Type};
 
 use super::OutputColumn;
@@ -23,8 +22,6 @@ pub struct Variables {
     pub columns_first: bool,
     /// Slot of the array whose first subscript is 0 (`TG_ARGV`).
     pub zero_based_slot: Option<usize>,
-    /// Bindings of a SQL-standard body, whose statements are in stored form.
-    pub bindings: Option<Arc<Bindings>>,
 }
 
 #[derive(Clone, Debug)]

@@ -17,15 +17,15 @@ pub mod sql;
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::routine::{ArgDesc, CalledRoutine, Language};
-use cairn_sql_catalog::{Bindings, RoutineDefinition, TableDesc};
+use cairn_sql_catalog::{RoutineDefinition, TableDesc};
 use cairn_sql_expr::ResolvedRoutine;
-use cairn_sql_parser::ast::{Expr, ExprKind, Statement};
-use cairn_sql_parser::parse::redact;
+use cairn_sql_parser::ast::{Distinct, Expr, ExprKind, Query, QueryBody, Select, SelectItem, Statement};
+use cairn_sql_parser::parse::{PlpgsqlExpr, parse_one, parse_plpgsql_expr, redact};
 use cairn_sql_types::{Datum, Field, Result, SqlError, SqlState, TextContext, Type, TypeKind};
-
-use crate::bind::Binder;
-use crate::plan::variables::{Variable, Variables};
 use parse::compile;
+
+use crate::bind::{Binder, without_position};
+use crate::plan::variables::{Variable, Variables};
 
 pub use conditions::condition_sqlstate;
 pub use loops::LoopState;
@@ -54,8 +54,6 @@ pub struct RoutineCode {
     pub columns_first: bool,
     /// Slot of FOUND.
     pub found: usize,
-    /// Bindings of a SQL-standard body, whose statements are in stored form.
-    pub bindings: Option<Arc<Bindings>>,
 }
 
 /// The declaration of a variable.
@@ -116,6 +114,8 @@ pub struct Fragment {
     pub text: Arc<str>,
     /// True for a statement, false for an expression.
     pub is_statement: bool,
+    /// True if `text` is the stored tree of a statement of a SQL-standard body.
+    pub is_stored: bool,
     /// The type to cast its value to.
     pub target_type: Option<Type>,
     /// Index of the scope that it appears in.
@@ -436,6 +436,7 @@ impl RoutineCode {
         self.fragments.push(Fragment {
             text: text.into(),
             is_statement,
+            is_stored: false,
             target_type,
             scope,
             assignment: None,
@@ -502,8 +503,8 @@ impl RoutineCode {
             }
         }
         let types = (0..self.slots.len()).map(|slot| Some(type_of(slot).0)).collect();
-        let (columns_first, bindings) = (self.columns_first, self.bindings.clone());
-        Variables { all, types, tables: Vec::new(), columns_first, zero_based_slot: None, bindings }
+
+        Variables { all, types, tables: Vec::new(), columns_first: self.columns_first, zero_based_slot: None }
     }
 
     /// Returns the initial values of the slots, all NULL.
@@ -614,9 +615,8 @@ pub fn compile_called(
         is_procedure: routine.is_procedure,
         is_trigger: routine.is_trigger(),
     };
-    if let Some(body) = binder.sql_body(called)? {
-        let code = sql::compile(&sql::statement_list(&body.text), &context)?;
-        return Ok(RoutineCode { bindings: Some(body.bindings), ..code });
+    if let Some(body) = binder.body_tree(&called.shared_descriptor())? {
+        return sql::compile_stored(&body, &context);
     }
     match routine.language {
         Language::Sql => sql::compile(&routine.source, &context),
@@ -648,10 +648,38 @@ pub fn compile_inline(binder: &Binder<'_>, source: &str) -> Result<RoutineCode> 
     )
 }
 
+/// Returns the statement of a SQL function that has only one, with the variables that it sees.
+pub(crate) fn single_statement(
+    binder: &Binder<'_>,
+    called: &ResolvedRoutine,
+) -> Option<(Statement, Arc<Variables>)> {
+    let code = compile_called(binder, called, Vec::new()).ok()?;
+    let [fragment] = &code.fragments[..] else { return None };
+    Some((fragment.statement().ok()?, Arc::new(argument_variables(binder, called))))
+}
+
 impl Fragment {
+    /// Returns its statement. An expression becomes a SELECT.
+    pub fn statement(&self) -> Result<Statement> {
+        if self.is_stored {
+            return Ok(Statement::Stored(self.text.clone()));
+        }
+        if self.is_statement {
+            let empty = || SqlError::new(SqlState::SYNTAX_ERROR, "syntax error at end of input");
+            return Ok(parse_one(&self.text)?.ok_or_else(empty)?.statement);
+        }
+        Ok(match parse_plpgsql_expr(&self.text)? {
+            PlpgsqlExpr::Expr(expr) => select(expr),
+            PlpgsqlExpr::Query(statement) => statement,
+        })
+    }
+
     /// Attaches the fragment to an error from preparing it: as the internal query if the error has
     /// a position, otherwise as context.
     pub fn annotate_error(&self, mut error: SqlError) -> SqlError {
+        if self.is_stored {
+            return without_position(error);
+        }
         let (whole, offset) =
             self.assignment.as_ref().map_or((&self.text, 0), |(whole, offset)| (whole, *offset));
         let whole = redact::quoted_statement(whole, &mut error);
@@ -673,4 +701,21 @@ impl Slot {
     pub fn is_row(&self) -> bool {
         self.is_record || self.fields.is_some()
     }
+}
+
+/// Builds `SELECT expr`.
+fn select(expr: Expr) -> Statement {
+    let position = expr.position;
+    let select = Select {
+        distinct: Distinct::All,
+        items: vec![SelectItem::Expr { expr, alias: None }],
+        from: Vec::new(),
+        filter: None,
+        group_by: Vec::new(),
+        group_distinct: false,
+        having: None,
+        windows: Vec::new(),
+        position,
+    };
+    Statement::Query(Box::new(Query::new(QueryBody::Select(Box::new(select)), position)))
 }

@@ -12,11 +12,9 @@ use cairn_sql_catalog::FIRST_USER_OID;
 use cairn_sql_catalog::descriptor::routine::CalledRoutine;
 use cairn_sql_expr::routine::{ComputedBody, EvaluateFn};
 use cairn_sql_expr::{EvalContext, ResolvedRoutine, Scalar};
-use cairn_sql_parser::ast::Expr;
-use cairn_sql_parser::parse;
+use cairn_sql_parser::ast::Statement;
 use cairn_sql_types::{Datum, Repr, Result, SqlError, SqlState, TextContext, Type, TypeKind, text_of};
 
-use super::sql::as_simple_expression;
 use super::{
     AssignTarget, LoopState, RaiseLevel, RoutineCode, RowTarget, Slot, Step, case_not_found,
     foreach_null_error, no_return, reraise,
@@ -41,7 +39,7 @@ pub struct PureBody {
 }
 
 /// Binds an expression over the given variables and casts it to the target type.
-pub type BindFn<'a> = &'a dyn Fn(&Expr, Variables, Option<Type>) -> Option<Scalar>;
+pub type BindFn<'a> = &'a dyn Fn(&Statement, Variables, Option<Type>) -> Option<Scalar>;
 
 /// The state of one call.
 struct PureCall<'a> {
@@ -111,12 +109,9 @@ impl PureBody {
         for step_index in 0..body.code.steps.len() {
             for (fragment, to) in body.step_fragments(step_index, result)? {
                 let (code, of) = (&body.code, &body.code.fragments[fragment]);
-                let expr = match of.is_statement {
-                    true => as_simple_expression(&parse::parse_one(&of.text).ok()??.statement)?.clone(),
-                    false => parse::parse_expression(&of.text).ok()?,
-                };
+
                 let shape = |slot: usize| (code.slots[slot].ty, code.slots[slot].fields.clone());
-                let value = bind(&expr, code.variables(of.scope, shape), to)?;
+                let value = bind(&of.statement().ok()?, code.variables(of.scope, shape), to)?;
                 body.values.insert(fragment, value);
             }
             // The operand variable of CASE takes the type of its value.

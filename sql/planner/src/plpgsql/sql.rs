@@ -1,6 +1,7 @@
 //! Compiles SQL-language functions. The body is a list of statements, and the last one produces the
 //! result.
 
+use cairn_sql_catalog::tree::{self, Definition};
 use cairn_sql_parser::ast::{Distinct, Expr, QueryBody, SelectItem, Statement};
 use cairn_sql_parser::parse;
 use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
@@ -18,11 +19,8 @@ pub(super) fn with_arguments(name: &str, slots: Vec<Slot>) -> RoutineCode {
 
 /// Compiles a list of statements.
 pub fn compile(text: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
-    let mut code = with_arguments(context.name, context.args.clone());
     let statements = parse::parse(text)?;
-    let has_result = context.result.is_some_and(|ty| ty.kind != TypeKind::Void);
-    let last = statements.len().wrapping_sub(1);
-    for (n, parsed) in statements.iter().enumerate() {
+    for parsed in &statements {
         let what = match &parsed.statement {
             Statement::Begin(_)
             | Statement::Commit { .. }
@@ -37,7 +35,45 @@ pub fn compile(text: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCo
                 format!("{what} is not allowed in an SQL function"),
             ));
         }
-        let fragment = code.add_fragment(&text[parsed.text.clone()], true, None, 0);
+    }
+    let texts: Vec<_> = statements.iter().map(|parsed| &text[parsed.text.clone()]).collect();
+    compile_statements(
+        &texts,
+        statements.last().is_some_and(|parsed| returns_rows(&parsed.statement)),
+        context,
+    )
+}
+
+/// Compiles the stored tree of a SQL-standard body.
+pub(super) fn compile_stored(body: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCode> {
+    let (stored, has_rows) = Definition::read(body, |mut body| {
+        let statements = std::mem::take(&mut body.statements);
+        let has_rows = statements
+            .last()
+            .is_some_and(|last| matches!(last, tree::Statement::Query(_)) || !last.columns().is_empty());
+        let alone = |statement| {
+            body.statements = vec![statement];
+            body.encode()
+        };
+        (statements.into_iter().map(alone).collect::<Vec<_>>(), has_rows)
+    })?;
+    let mut code =
+        compile_statements(&stored.iter().map(String::as_str).collect::<Vec<_>>(), has_rows, context)?;
+    code.fragments.iter_mut().for_each(|fragment| fragment.is_stored = true);
+    Ok(code)
+}
+
+/// Builds the steps for statements. `has_rows` is true if the last one returns rows.
+fn compile_statements(
+    statements: &[&str],
+    has_rows: bool,
+    context: &CompileContext<'_, '_>,
+) -> Result<RoutineCode> {
+    let mut code = with_arguments(context.name, context.args.clone());
+    let has_result = context.result.is_some_and(|ty| ty.kind != TypeKind::Void);
+    let last = statements.len().wrapping_sub(1);
+    for (n, text) in statements.iter().enumerate() {
+        let fragment = code.add_fragment(text, true, None, 0);
         code.steps.push(if n == last && has_result {
             Step::Result(fragment)
         } else {
@@ -45,7 +81,7 @@ pub fn compile(text: &str, context: &CompileContext<'_, '_>) -> Result<RoutineCo
         });
         code.lines.push((n as u32 + 1, "statement"));
     }
-    if has_result && !statements.last().is_some_and(|parsed| returns_rows(&parsed.statement)) {
+    if has_result && !has_rows {
         let message = "return type mismatch in function declared to return ";
         let shown = context.binder.display_type(context.result.expect("the function has a result type"));
         let detail = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.";

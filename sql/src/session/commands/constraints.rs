@@ -12,7 +12,8 @@ use cairn_sql_catalog::{Catalog, TableDesc, TriggerDesc};
 use cairn_sql_exec::dml::foreign_key::{DeferredEvent, ForeignKeyChecks, StatementEvents};
 use cairn_sql_exec::dml::triggers::{DeferredTrigger, TriggerCall};
 use cairn_sql_parser::ast::SetConstraints;
-use cairn_sql_planner::bind::{Binder, TableChanges};
+use cairn_sql_planner::bind::Binder;
+use cairn_sql_planner::lower::TableChanges;
 use cairn_sql_planner::plan::WriteConstraints;
 use cairn_sql_types::Oid;
 
@@ -203,7 +204,8 @@ fn build_foreign_key_checks(
     for id in tables {
         if let Some(table) = catalog.table(id).filter(|_| !rules.tables.contains_key(&id)) {
             let own = Binder::new(&view, &settings, &[])
-                .bind_write_constraints([(table.clone(), TableChanges::all(table))])?;
+                .planner()
+                .write_constraints([(table.clone(), TableChanges::all(table))])?;
             rules.tables.extend(own.tables);
             rules.inheritance_trees.extend(own.inheritance_trees);
         }

@@ -101,7 +101,7 @@ pub(super) async fn execute(
             let spec = unless_canceled(&cancel, prepared).await??;
             rows.push(run_job(session, &spec, is_detached, sink).await?);
             if !is_detached && node.refresh_catalog(&cancel).await.is_ok() {
-                node.convert_indexes().await;
+                node.convert_objects().await;
             }
         }
         JobStatement::ShowBackups { url, options } => {

@@ -142,8 +142,10 @@ async fn lock_relation(
     node.refresh_catalog_for(&txn.txn).await?;
     let Some(view) = relation.view.as_ref().filter(|_| relation.is_view()) else { return Ok(()) };
     let role = if view.runs_as_invoker() { role } else { relation.owner };
-    for base in &view.relations {
-        let found = cx.view().catalog.table(base.id).cloned();
+    for base in
+        cairn_sql_catalog::tree::objects_in(&view.query).into_iter().filter(|used| used.part == Part::Whole)
+    {
+        let found = cx.view().catalog.table(base.object).cloned();
         if let Some(found) = found.filter(|found| is_lockable(found)) {
             lock_relation(cx, &found, mode, role, depth + 1, done).await?;
         }

@@ -23,16 +23,16 @@ use cairn_sql_ddl::SchemaChanges;
 use cairn_sql_exec::ExecEnv;
 use cairn_sql_expr::ConnectionInfo;
 use cairn_txn::{CancelToken, Db, Txn};
+use cluster_sessions::ClusterSessions;
+use listeners::{Listeners, run_delivery_task};
+use metrics::SqlMetrics;
 use parking_lot::Mutex;
+use statement_stats::StatementStats;
 
 use super::prepared::plan_cache::PlanCache;
 use super::retry::conflict::RecentWrites;
 use super::wait_for_lockers::AwaitedTxns;
 use crate::{Result, SqlError};
-use cluster_sessions::ClusterSessions;
-use listeners::{Listeners, run_delivery_task};
-use metrics::SqlMetrics;
-use statement_stats::StatementStats;
 
 /// A node's SQL state, shared by its sessions: catalog cache, plan cache, registry of sessions.
 pub struct SqlNode {
@@ -176,7 +176,7 @@ impl SqlNode {
             weak_node.upgrade().map_or_else(Bytes::new, |node| node.handle_sessions_request(request))
         }));
         if node.offline_notice.is_none() {
-            node.convert_indexes().await;
+            node.convert_objects().await;
         }
         Ok(node)
     }

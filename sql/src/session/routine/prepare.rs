@@ -13,13 +13,13 @@ use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::descriptor::routine::{CalledRoutine, is_polymorphic_arg};
 use cairn_sql_catalog::{TableDesc, TriggerDesc};
 use cairn_sql_expr::func::Volatility;
-use cairn_sql_expr::{Program, ResolvedRoutine, Scalar};
-use cairn_sql_parser::ast::{Distinct, Expr, Query, QueryBody, Select, SelectItem, Statement};
-use cairn_sql_parser::parse::{self, PlpgsqlExpr};
+use cairn_sql_expr::{Program, ResolvedRoutine};
+use cairn_sql_parser::ast::Statement;
+use cairn_sql_parser::parse;
 use cairn_sql_planner::bind::Binder;
+use cairn_sql_planner::lower::Planner;
 use cairn_sql_planner::plan::variables::{TransitionTableRef, Variable, Variables};
 use cairn_sql_planner::plan::{self, with_limits};
-use cairn_sql_planner::plpgsql::sql::as_simple_expression;
 use cairn_sql_planner::plpgsql::{Slot, compile_called, compile_inline, trigger_variables};
 use cairn_sql_types::record::RecordTypes;
 use cairn_sql_types::{Datum, Type, TypeKind};
@@ -257,29 +257,19 @@ impl Session {
         }
         let (view, environment) = (self.catalog_view(), self.derived().environment.clone());
         let settings = self.plan_settings().with_variables(Some(variables.clone()));
-        let mut statement = if fragment.is_statement {
-            let parsed = parse::parse_one(&fragment.text)?;
-            parsed
-                .ok_or_else(|| SqlError::new(crate::SqlState::SYNTAX_ERROR, "syntax error at end of input"))?
-                .statement
-        } else {
-            match parse::parse_plpgsql_expr(&fragment.text)? {
-                PlpgsqlExpr::Expr(expr) => select(expr),
-                PlpgsqlExpr::Query(statement) => statement,
-            }
-        };
+        let mut statement = fragment.statement()?;
         if let Statement::Query(query) = &mut statement {
             query.is_cursor = code.is_cursor_query(number);
         }
         // A simple expression needs no plan.
         let is_value = !fragment.is_statement || frame.routine.code.is_sql && !frame.routine.returns_row();
-        if let Some(expr) = as_simple_expression(&statement).filter(|_| is_value) {
+        if is_value {
             // The last statement of a SQL function produces its result.
             let is_result = fragment.is_statement && number + 1 == code.fragments.len();
             let to = if is_result { Some(frame.routine.result) } else { fragment.target_type };
-            let mut binder = Binder::new(&view, &settings, &variables.types);
-            if let Some(value) = binder.bind_simple_expr(expr, to)? {
-                self.check_privileges(&binder.required_privileges)?;
+            let mut planner = Planner::new(Binder::new(&view, &settings, &variables.types));
+            if let Some(value) = planner.simple_statement(&statement, to)? {
+                self.check_privileges(planner.required_privileges())?;
                 let program = Some(Program::compile(&value)?);
                 return Ok(PreparedFragment {
                     text: fragment.text.clone(),
@@ -405,9 +395,9 @@ impl Session {
             return Ok(Some(cached.clone()));
         }
         let (view, settings) = (self.catalog_view(), self.plan_settings());
-        let mut binder = Binder::new(&view, &settings, &[]);
-        let value = binder.coerce_for_variable(Scalar::Column { index: 0, ty: from }, to)?;
-        self.check_privileges(&binder.required_privileges)?;
+        let mut planner = Planner::new(Binder::new(&view, &settings, &[]));
+        let value = planner.variable_cast(from, to)?;
+        self.check_privileges(planner.required_privileges())?;
         let program = Arc::new(Program::compile(&value)?);
         self.routines.casts.insert(key, program.clone());
         Ok(Some(program))
@@ -460,21 +450,4 @@ impl RoutineState {
         self.read_points.retain(|view| view.strong_count() > 0);
         self.read_points.iter().filter_map(|view| view.upgrade().map(|point| *point)).collect()
     }
-}
-
-/// Builds `SELECT expr`.
-fn select(expr: Expr) -> Statement {
-    let position = expr.position;
-    let select = Select {
-        distinct: Distinct::All,
-        items: vec![SelectItem::Expr { expr, alias: None }],
-        from: Vec::new(),
-        filter: None,
-        group_by: Vec::new(),
-        group_distinct: false,
-        having: None,
-        windows: Vec::new(),
-        position,
-    };
-    Statement::Query(Box::new(Query::new(QueryBody::Select(Box::new(select)), position)))
 }

@@ -7,13 +7,15 @@ use cairn_kv::engine::SharedEngine;
 use cairn_kv::mvcc::{self, Version};
 use cairn_kv::{Timestamp, encoding};
 use cairn_raft::wal::reader::{self, ReplicaInfo};
+use cairn_sql_catalog::cache::CatalogView;
 use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::rowenc::{ids, key};
 use cairn_sql_catalog::system::Row;
 use cairn_sql_catalog::system::inspect::{ColumnFilters, InspectedStore, StoreRows};
-use cairn_sql_catalog::{Descriptor, IndexDesc, TableDesc, TypeDesc, TypeForm, codec};
+use cairn_sql_catalog::{ColumnDesc, Descriptor, IndexDesc, TableDesc, TypeDesc, TypeForm, codec};
 use cairn_sql_expr::func::quote_literal;
-use cairn_sql_expr::readable::readable;
+use cairn_sql_planner::bind::Binder;
+use cairn_sql_planner::plan::PlanSettings;
 use cairn_sql_types::{Datum, Oid, Result, TextContext, format_type};
 
 use super::objects::{StoreObjects, storage_error};
@@ -118,9 +120,16 @@ fn type_definition(ty: &TypeDesc, context: &TextContext) -> String {
         }
         TypeForm::Domain(domain) => {
             parts.push(context.type_name(domain.base));
-            parts.extend(
-                domain.checks.iter().map(|check| format!("CHECK {}", readable(&check.condition, context))),
-            );
+            parts.extend(domain.checks.iter().map(|check| {
+                format!(
+                    "CHECK {}",
+                    expression(
+                        &check.condition,
+                        &[ColumnDesc { name: "value".into(), attnum: 1, ..ColumnDesc::default() }],
+                        context
+                    )
+                )
+            }));
         }
         TypeForm::Range { subtype: kind, .. } | TypeForm::Multirange(kind) => {
             parts.push(format_type((*kind).into()));
@@ -132,9 +141,10 @@ fn type_definition(ty: &TypeDesc, context: &TextContext) -> String {
 fn relation_definition(table: &TableDesc, context: &TextContext) -> String {
     let mut parts: Vec<String> = Vec::new();
     for column in table.columns.iter().filter(|column| !column.hidden) {
-        let default =
-            column.default.as_ref().map(|default| format!(" DEFAULT {}", readable(default, context)));
-        let default = default.unwrap_or_default();
+        let default = column
+            .default
+            .as_ref()
+            .map_or_else(String::new, |default| format!(" DEFAULT {}", expression(default, &[], context)));
         let not_null = if column.not_null { " NOT NULL" } else { "" };
         parts.push(format!("{} {}{default}{not_null}", column.name, context.type_name(column.ty)));
     }
@@ -149,4 +159,12 @@ fn relation_definition(table: &TableDesc, context: &TextContext) -> String {
         parts.push(format!("{kind} {} ({})", index.name, columns.join(", ")));
     }
     parts.join(", ")
+}
+
+/// Formats a stored expression. The objects that it uses may be gone, so it has no catalog.
+fn expression(stored: &str, columns: &[ColumnDesc], context: &TextContext) -> String {
+    let view = CatalogView { catalog: Arc::default(), search_path: Arc::new([]) };
+    let settings = PlanSettings { text: Arc::new(context.clone()), ..PlanSettings::default() };
+    let shown = Binder::new(&view, &settings, &[]).deparse_row_expression(stored, columns, false);
+    shown.map_or_else(|_| stored.to_owned(), |shown| shown.text)
 }

@@ -11,17 +11,15 @@ pub mod routine;
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::collation::display_collation;
-use cairn_sql_catalog::descriptor::row_expression;
 use cairn_sql_catalog::key_text::format_key_column;
 use cairn_sql_catalog::{
     CheckDesc, ColumnDesc, DeferredKey, ForeignKeyDesc, IndexColumn, IndexDesc, ReferentialAction, TableDesc,
     ViewDesc,
 };
 use cairn_sql_expr::func::quote_literal;
-use cairn_sql_expr::readable::readable;
 use cairn_sql_planner::bind::Binder;
 use cairn_sql_planner::plan::PlanSettings;
-use cairn_sql_planner::plan::print::{DisplayedExpr, Layout};
+use cairn_sql_planner::print::{DisplayedExpr, Layout};
 use cairn_sql_types::domain::Domain;
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Oid, Result, TextContext};
@@ -47,25 +45,20 @@ pub(crate) fn with_binder<T>(
     read.inspect_err(|error| tracing::debug!(%error, "failed to bind a stored definition")).ok()
 }
 
-/// Deparses a stored expression over a row with these columns. Falls back to the stored text, with
-/// names substituted, if it cannot be bound.
+/// Deparses a stored expression over a row with these columns. Returns other text as it is.
 pub fn expression(
     source: &dyn CatalogSource,
-    text: &str,
+    stored: &str,
     columns: &[ColumnDesc],
     pretty: bool,
 ) -> DisplayedExpr {
-    let context = source.text();
-    let shown = with_binder(source, &context, |binder| binder.deparse_row_expressions(text, columns, pretty));
-    shown.unwrap_or_else(|| {
-        let name = |attnum: i16| {
-            let column = columns.iter().find(|column| column.attnum == attnum)?;
-            Some(quote_identifier(&column.name))
-        };
-        let text = readable(&row_expression::replace_columns(text, name), &context);
-        DisplayedExpr { text, is_call: false }
-    })
+    let shown =
+        with_binder(source, &source.text(), |binder| binder.deparse_row_expression(stored, columns, pretty));
+    shown.unwrap_or_else(|| DisplayedExpr { text: stored.to_owned(), is_call: false })
 }
+
+/// Separates the trees in a `pg_node_tree` value that lists expressions. No tree contains it.
+pub(crate) const LIST_SEPARATOR: &str = "\n";
 
 /// Deparses the CHECK condition of a domain.
 pub(crate) fn domain_condition(
@@ -75,8 +68,8 @@ pub(crate) fn domain_condition(
     pretty: bool,
 ) -> String {
     let context = source.text();
-    let shown = with_binder(source, &context, |binder| binder.format_domain_check(text, domain.base, pretty));
-    shown.unwrap_or_else(|| readable(text, &context))
+    let shown = with_binder(source, &context, |binder| binder.deparse_domain_check(text, domain, pretty));
+    shown.unwrap_or_else(|| text.to_owned())
 }
 
 /// Deparses the WHEN condition of a trigger.
@@ -88,7 +81,7 @@ pub(crate) fn trigger_condition(
 ) -> String {
     let context = source.text();
     let shown = with_binder(source, &context, |binder| binder.deparse_trigger_condition(table, text, pretty));
-    shown.unwrap_or_else(|| readable(&row_expression::with_column_names(text, table), &context))
+    shown.unwrap_or_else(|| text.to_owned())
 }
 
 /// Deparses a key column for use as an operand in a condition.

@@ -10,7 +10,7 @@ use cairn_sql_expr::EvalContext;
 use cairn_sql_expr::func::args::*;
 use cairn_sql_expr::func::{Body, Builtin, TableFunction, function_by_oid};
 use cairn_sql_expr::readable::readable;
-use cairn_sql_planner::plan::print::Layout;
+use cairn_sql_planner::print::Layout;
 use cairn_sql_types::builtin::{Bool, Int2, Int4, Int8, Name, PgNodeTree, Regclass, Text};
 use cairn_sql_types::encoding::Encoding;
 use cairn_sql_types::keyword::quote_identifier;
@@ -90,7 +90,15 @@ fn pg_get_expr(c: &EvalContext, args: &[Datum]) -> Result<Datum> {
     let table = source.relation(oid(&args[1]));
     let columns = table.as_ref().map_or(&[][..], |table| &table.columns);
     let is_pretty = args.get(2).and_then(Datum::as_bool) == Some(true);
-    Ok(Datum::text(deparse::expression(&*source, text(&args[0]), columns, is_pretty).text))
+    let stored = text(&args[0]);
+    // The conditions of policies are deparsed already.
+    if !cairn_sql_catalog::tree::is_tree(stored) {
+        return Ok(args[0].clone());
+    }
+    let items = stored
+        .split(deparse::LIST_SEPARATOR)
+        .map(|item| deparse::expression(&*source, item, columns, is_pretty).text);
+    Ok(Datum::text(items.collect::<Vec<_>>().join(", ")))
 }
 
 /// `format_type(oid, typmod)`, which shows unknown types as `???`.

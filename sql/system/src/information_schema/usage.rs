@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::dependency::{Part, objects_in_text};
+use cairn_sql_catalog::dependency::Part;
 use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{DescriptorKind, RoutineDesc, ViewRelation};
+use cairn_sql_catalog::tree::objects_in;
+use cairn_sql_catalog::{DescriptorKind, RoutineDesc};
 
 use super::constraints::{self, TableConstraintKind};
 use crate::cell::*;
@@ -22,23 +23,28 @@ views! { INFORMATION_SCHEMA {
 } }
 
 /// Returns each user-defined view paired with each table or view that it uses and that the
-/// session's roles own.
-fn view_usages(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, Arc<TableDesc>, ViewRelation)> {
+/// session's roles own, and the columns that it uses.
+fn view_usages(source: &dyn CatalogSource) -> Vec<(Arc<TableDesc>, Arc<TableDesc>, Vec<i16>)> {
     let mut all = Vec::new();
     for view in crate::views(source) {
-        for used in view.view.iter().flat_map(|view| &view.relations) {
-            let found = source.relation(used.id).filter(|found| {
+        let used: Vec<_> = view.view.iter().flat_map(|view| objects_in(&view.query)).collect();
+        for whole in used.iter().filter(|used| used.part == Part::Whole) {
+            let columns = used.iter().filter_map(|used| match used.part {
+                Part::Column(attnum) if used.object == whole.object => Some(attnum),
+                _ => None,
+            });
+            let found = source.relation(whole.object).filter(|found| {
                 matches!(found.kind, DescriptorKind::Table | DescriptorKind::View)
                     && source.has_privs_of_role(found.owner)
             });
-            all.extend(found.map(|found| (Arc::clone(&view), found, used.clone())));
+            all.extend(found.map(|found| (Arc::clone(&view), found, columns.collect())));
         }
     }
     all
 }
 
 fn tables_of_views(source: &dyn CatalogSource) -> Vec<Row> {
-    let row = |(view, table, _): &(Arc<TableDesc>, Arc<TableDesc>, ViewRelation)| {
+    let row = |(view, table, _): &(Arc<TableDesc>, Arc<TableDesc>, Vec<i16>)| {
         let schemas = [view, table].map(|relation| crate::schema_name(source, relation.schema));
         TABLES_OF_VIEWS.row_of_names(&source.database(), &[&schemas[0], &view.name, &schemas[1], &table.name])
     };
@@ -49,8 +55,7 @@ fn columns_of_views(source: &dyn CatalogSource) -> Vec<Row> {
     let mut rows = Vec::new();
     for (view, table, used) in view_usages(source) {
         let schemas = [&view, &table].map(|relation| crate::schema_name(source, relation.schema));
-        for column in used.columns.iter().filter(|column| column.is_used) {
-            let Some(position) = table.position_of(column.attnum) else { continue };
+        for position in used.into_iter().filter_map(|attnum| table.position_of(attnum)) {
             let names = [&schemas[0], &view.name, &schemas[1], &table.name, &table.columns[position].name];
             rows.push(COLUMNS_OF_VIEWS.row_of_names(&source.database(), &names.map(String::as_str)));
         }
@@ -58,10 +63,10 @@ fn columns_of_views(source: &dyn CatalogSource) -> Vec<Row> {
     rows
 }
 
-/// Returns the schema and specific name of each routine that stored SQL text calls and that the
+/// Returns the schema and specific name of each routine that a stored definition calls and that the
 /// session's roles own.
 fn called_routines(source: &dyn CatalogSource, stored: &str) -> Vec<(String, String)> {
-    let called = objects_in_text(stored);
+    let called = objects_in(stored);
     let mut routines = source.routines();
     routines.retain(|routine| {
         called.iter().any(|called| called.object == routine.id) && source.has_privs_of_role(routine.owner)

@@ -2,7 +2,7 @@
 
 use cairn_sql_catalog::{CheckOption, TriggerDesc};
 use cairn_sql_parser::ast::TriggerTiming;
-use cairn_sql_planner::plan::print::Layout;
+use cairn_sql_planner::print::Layout;
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, all_views, can_see_table, deparse, views};

@@ -1,4 +1,4 @@
-//! `pg_attrdef`: column defaults. `adbin` holds the stored SQL text, which `pg_get_expr` deparses.
+//! `pg_attrdef`: column defaults. `adbin` holds the stored tree, which `pg_get_expr` deparses.
 
 use std::sync::Arc;
 

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_sql_catalog::dependency::{Dependency, DependencyType, Part, objects_in_text};
-use cairn_sql_catalog::{Descriptor, DescriptorKind, FIRST_USER_OID, RoutineDesc, TypeForm};
+use cairn_sql_catalog::dependency::{Dependency, DependencyType, Part};
+use cairn_sql_catalog::tree::objects_in;
+use cairn_sql_catalog::{Descriptor, DescriptorKind, TypeForm};
 use cairn_sql_types::Type;
 use cairn_sql_types::builtin::TYPES;
 use cairn_sql_types::domain::array_oid;
@@ -67,13 +68,13 @@ fn user_type_address(ty: Type) -> Option<(u32, u32)> {
 /// Maps the OID of each user-defined object to the OID of its system catalog.
 type ObjectClasses = BTreeMap<u32, u32>;
 
-/// Builds rows for the dependencies of `object` on the objects to which stored SQL text refers.
+/// Builds rows for the dependencies of `object` on the objects that a stored definition uses.
 fn text_dep_rows<'a>(
     object: (u32, u32),
     text: &str,
     classes: &'a ObjectClasses,
 ) -> impl Iterator<Item = Row> + use<'a> {
-    let used: BTreeSet<u32> = objects_in_text(text).into_iter().map(|used| used.object).collect();
+    let used: BTreeSet<u32> = objects_in(text).into_iter().map(|used| used.object).collect();
     used.into_iter().filter_map(move |id| Some(dep_row(object, (*classes.get(&id)?, id), 0, b'n')))
 }
 
@@ -133,7 +134,7 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
         let (object, routine) = ((FUNCTIONS, found.id), &found.definition);
         rows.push(dep_row(object, (SCHEMAS, found.schema), 0, b'n'));
         if routine.sql_body.is_some()
-            && let Some(all) = routine_with_body(source, &found, classes)
+            && let Some(all) = query_dep_rows(source, object, &Descriptor::from(&found), classes)
         {
             rows.extend(all);
             continue;
@@ -146,19 +147,19 @@ fn add_type_and_routine_rows(source: &dyn CatalogSource, classes: &ObjectClasses
     }
 }
 
-/// Returns the dependencies of a routine with a SQL-standard body, other than on its schema.
-///
-/// A body without bindings is bound here, because pg_dump must restore it after what it uses.
-fn routine_with_body(
+/// Returns the dependencies of the body of a routine or the query of a view, whose address is
+/// `object`. Those on the schema are omitted.
+fn query_dep_rows(
     source: &dyn CatalogSource,
-    desc: &Arc<RoutineDesc>,
+    object: (u32, u32),
+    desc: &Descriptor,
     classes: &ObjectClasses,
 ) -> Option<Vec<Row>> {
-    let bound = crate::deparse::with_binder(source, &source.text(), |binder| binder.with_bound_body(desc))?;
-    let all = source.reader()?.catalog.dependencies_of(&bound.into());
+    let mut all = source.reader()?.catalog.dependencies_of(desc);
+    all.retain(|(dependent, _)| dependent.part == Part::Whole);
     let all: BTreeSet<_> = all.into_iter().map(|(_, needed)| needed.referenced).collect();
     let uses_column = |id: u32| all.iter().any(|on| on.object == id && matches!(on.part, Part::Column(_)));
-    let object = (FUNCTIONS, desc.id);
+
     let rows = all.iter().filter_map(|on| match (on.part, *classes.get(&on.object)?) {
         (Part::Column(attnum), _) => Some(relation_dep_row(object, on.object, attnum, b'n')),
         (Part::Constraint(index), _) => Some(dep_row(object, (CONSTRAINTS, constraint_oid(index)), 0, b'n')),
@@ -313,22 +314,12 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let kind = if is_identity { b'i' } else { b'a' };
             rows.push(relation_dep_row((RELATIONS, relation.id), table, attnum, kind));
         }
-        if let Some(view) = &relation.view {
+        if relation.view.is_some() {
             let rule = (RULES, RULE_OIDS + relation.id);
             rows.push(relation_dep_row(rule, relation.id, 0, b'i'));
-            for used in view.relations.iter().filter(|used| used.id >= FIRST_USER_OID) {
-                // A dependency on a column implies one on its relation, so that row is omitted.
-                let columns = used.columns.iter().filter(|column| column.is_used);
-                let columns: Vec<i16> = columns.map(|column| column.attnum).collect();
-                let columns = if columns.is_empty() { &[0][..] } else { &columns };
-                rows.extend(columns.iter().map(|column| relation_dep_row(rule, used.id, *column, b'n')));
-            }
-            let by_key = view.relations.iter().filter(|used| used.grouped_by_key);
-            let keys = by_key.filter_map(|used| Some(source.relation(used.id)?.indexes.first()?.id));
-            rows.extend(keys.map(|key| dep_row(rule, (CONSTRAINTS, constraint_oid(key)), 0, b'n')));
-            let others = classes.iter().filter(|(_, class)| **class != RELATIONS);
-            let others = others.map(|(id, class)| (*id, *class)).collect();
-            rows.extend(text_dep_rows(rule, &view.query, &others));
+            rows.extend(
+                query_dep_rows(source, rule, &Descriptor::from(relation), &classes).into_iter().flatten(),
+            );
         }
     }
     for (id, table, attnum, default) in defaults(source) {

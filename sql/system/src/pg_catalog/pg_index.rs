@@ -28,8 +28,11 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             let class = |part: &IndexColumn| operator_class::opclass_of_column(index.method, part, &table);
             let expressions: Vec<String> =
                 index.columns.iter().filter_map(|part| Some(part.expression()?.text.clone())).collect();
-            let expressions =
-                if expressions.is_empty() { Datum::Null } else { text(&expressions.join(", ")) };
+            let expressions = if expressions.is_empty() {
+                Datum::Null
+            } else {
+                text(&expressions.join(crate::deparse::LIST_SEPARATOR))
+            };
             let predicate = index.predicate.as_ref().map_or(Datum::Null, |p| text(&p.text));
             rows.push(VIEW.row(&[
                 ("indexrelid", oid(index.id)),

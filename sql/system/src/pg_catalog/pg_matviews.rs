@@ -1,7 +1,7 @@
 //! `pg_matviews`: materialized views with their definitions.
 
 use cairn_sql_catalog::DescriptorKind;
-use cairn_sql_planner::plan::print::Layout;
+use cairn_sql_planner::print::Layout;
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, deparse};

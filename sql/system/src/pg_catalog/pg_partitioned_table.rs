@@ -36,7 +36,14 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
             ("partattrs", vector(Int2, key.columns.iter().map(|part| Datum::Int2(number(part))).collect())),
             ("partclass", vector(Oid, key.columns.iter().map(|part| oid(class(part))).collect())),
             ("partcollation", vector(Oid, collations.collect())),
-            ("partexprs", if expressions.is_empty() { Datum::Null } else { text(&expressions.join(", ")) }),
+            (
+                "partexprs",
+                if expressions.is_empty() {
+                    Datum::Null
+                } else {
+                    text(&expressions.join(crate::deparse::LIST_SEPARATOR))
+                },
+            ),
         ]));
     }
     rows

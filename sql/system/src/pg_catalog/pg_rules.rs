@@ -31,15 +31,15 @@ fn rows(source: &dyn CatalogSource) -> Vec<Row> {
 
 fn deparse_rule(source: &dyn CatalogSource, table: &Arc<TableDesc>, rule: &RuleDesc, pretty: bool) -> String {
     let deparsed = with_binder(source, &source.text(), |binder| binder.deparse_rule(table, rule, pretty));
-    let rule = deparsed.as_ref().unwrap_or(rule);
+    let (condition, actions) = deparsed.unwrap_or_else(|| (rule.condition.clone(), rule.actions.clone()));
     let short = relation_name(source, table.id).filter(|_| pretty);
     let relation = short.unwrap_or_else(|| {
         let schema = quote_identifier(&schema_name(source, table.schema));
         format!("{schema}.{}", quote_identifier(&table.name))
     });
-    let condition = rule.condition.as_ref().map_or(String::new(), |text| format!("\n   WHERE {text}"));
+    let condition = condition.map_or(String::new(), |text| format!("\n   WHERE {text}"));
     let instead = if rule.is_instead { " INSTEAD" } else { "" };
-    let actions = match rule.actions.as_slice() {
+    let actions = match actions.as_slice() {
         [] => "NOTHING;".to_owned(),
         [one] => format!("{one};"),
         all => format!("({};\n);", all.join(";\n")),

@@ -1,6 +1,6 @@
 //! `pg_views`: views with their definitions.
 
-use cairn_sql_planner::plan::print::Layout;
+use cairn_sql_planner::print::Layout;
 
 use crate::cell::*;
 use crate::{CatalogSource, Row, deparse, views};

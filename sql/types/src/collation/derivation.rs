@@ -34,6 +34,17 @@ impl Derivation {
         Derivation { oid, other: EXPLICIT }
     }
 
+    /// Returns the numbers that a stored expression keeps: the OID of the collation, and that of a
+    /// conflicting one or `Oid::MAX` if it is explicit.
+    pub const fn to_stored(self) -> [Oid; 2] {
+        [self.oid, self.other]
+    }
+
+    /// Reverses [`Derivation::to_stored`].
+    pub const fn from_stored([oid, other]: [Oid; 2]) -> Derivation {
+        Derivation { oid, other }
+    }
+
     /// Returns the collation, unless it is that of the type.
     pub fn declared(self) -> Option<Oid> {
         (self.oid != 0).then_some(self.oid)

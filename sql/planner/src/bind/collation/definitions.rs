@@ -5,9 +5,10 @@ use cairn_sql_parser::ast::ObjectName;
 use cairn_sql_types::collation::{Collator, Derivation};
 use cairn_sql_types::{Result, SqlError, SqlState, Type};
 
-use super::{COLLATION_MISMATCH, INDETERMINATE_COLLATION, SET_EXPLICITLY};
+use super::COLLATION_MISMATCH;
 use crate::bind::Binder;
 use crate::bind::expr::coerce::with_position;
+use crate::lower::collation::{INDETERMINATE_COLLATION, SET_EXPLICITLY};
 
 impl Binder<'_> {
     /// Applies the COLLATE clause of a declaration to its type.
@@ -31,7 +32,7 @@ impl Binder<'_> {
     /// 42P22 if its collation is indeterminate.
     pub(crate) fn derived_column_type(&self, name: &str, ty: Type, is_view: bool) -> Result<Type> {
         if is_view {
-            self.check_determinate(ty.collation, &format!("view column \"{name}\""))?;
+            self.planner().check_determinate(ty.collation, &format!("view column \"{name}\""))?;
         } else if ty.collation.conflict().is_some() {
             let shown = self.format_type(ty.kind);
             let message =
@@ -57,7 +58,7 @@ impl Binder<'_> {
     pub fn set_key_collator(&self, part: &mut IndexColumn, ty: Type, method: IndexMethod) -> Result<()> {
         let declared = match part.collation {
             Some(oid) => self.check_collatable(ty).map(|()| ty.with_collation(Derivation::implicit(oid)))?,
-            None => self.check_determinate(ty.collation, "index expression").map(|()| ty)?,
+            None => self.planner().check_determinate(ty.collation, "index expression").map(|()| ty)?,
         };
         part.collation.take_if(|oid| *oid == ty.collation_oid() && ty.collation.conflict().is_none());
         let collator = self.collator(declared);
@@ -67,7 +68,7 @@ impl Binder<'_> {
                 format!("nondeterministic collations are not supported for operator class \"{class}\"");
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
         }
-        if !ty.kind.is_collatable() && self.is_nondeterministic(ty) {
+        if !ty.kind.is_collatable() && self.planner().is_nondeterministic(ty) {
             return Err(SqlError::unsupported("a key on a row type with a nondeterministic collation"));
         }
         let is_needed = match method {

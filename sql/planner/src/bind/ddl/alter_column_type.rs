@@ -1,6 +1,7 @@
 //! Binds ALTER COLUMN ... TYPE: builds the new table descriptor and the expressions that convert
 //! the stored values.
 
+use cairn_sql_catalog::tree::{self, Form, NO_POSITION, ROW};
 use cairn_sql_catalog::{ColumnDesc, IndexKey, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{CastContext, Expr, Ident, ObjectName, TypeName};
@@ -8,13 +9,11 @@ use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::keyword::quote_identifier;
 use cairn_sql_types::{Type, modifier};
 
-use super::row_expression::{RowExprKind, visible_name};
-use crate::bind::Binder;
-use crate::bind::expr::coerce::NO_POSITION;
+use super::row_expression::RowExprKind;
 use crate::bind::statement::{
     check_identity_type, check_key_type, check_operator_class, default_operator_class,
 };
-use crate::bind::view::without_position;
+use crate::bind::{Binder, without_position};
 
 /// One ALTER COLUMN ... TYPE action.
 pub struct ColumnTypeChange<'a> {
@@ -103,13 +102,11 @@ impl Binder<'_> {
                 .detail(format!("Column \"{}\" is a generated column.", column.name)));
         }
         let value = match change.using {
-            None => Scalar::Column { index: change.column, ty: column.ty },
-            Some(using) => {
-                self.bind_over_row(using, &table.name, &table.columns, visible_name, RowExprKind::Transform)?
-            }
+            None => tree::Expr::leaf(Form::Column(ROW, column.attnum), column.ty),
+            Some(using) => self.bind_over_row(using, &table.name, &table.columns, RowExprKind::Transform)?,
         };
-        if let Ok(value) = self.try_coerce(value, ty, CastContext::Assignment, NO_POSITION)? {
-            return Ok(value);
+        if let Ok(value) = self.try_coerce(value, ty, CastContext::Assignment)? {
+            return self.with_planner(|planner| planner.over_rows(&value, &table.columns, 1));
         }
         let (name, to) = (&column.name, self.format_type(ty.unmodified()));
         Err(match change.using {
@@ -130,8 +127,8 @@ impl Binder<'_> {
     /// each time the default is used.
     fn check_default(&mut self, column: &ColumnDesc, ty: Type) -> Result<()> {
         let Some(text) = &column.default else { return Ok(()) };
-        let value = self.bind_stored_expr(text, "DEFAULT expressions").map_err(without_position)?;
-        match self.try_coerce(value, ty, CastContext::Assignment, NO_POSITION)? {
+        let value = self.load_default(text)?;
+        match self.try_coerce(value, ty, CastContext::Assignment)? {
             Ok(_) => Ok(()),
             Err(_) => Err(datatype_mismatch(format!(
                 "default for column \"{}\" cannot be cast automatically to type {}",
@@ -161,15 +158,14 @@ impl Binder<'_> {
                 continue;
             }
             let (name, ty, text) = (column.name.clone(), column.ty, generated.text.clone());
-            let value = self.bind_stored_over_row(&text, &old.columns, RowExprKind::Generation)?;
-            if self.try_coerce(value, ty, CastContext::Assignment, NO_POSITION)?.is_err() {
+            let value = self.load_over_row(&text, &old.columns)?;
+            if self.try_coerce(value, ty, CastContext::Assignment)?.is_err() {
                 let to = self.format_type(ty.unmodified());
                 return Err(datatype_mismatch(format!(
                     "generation expression for column \"{name}\" cannot be cast automatically to type {to}"
                 )));
             }
-            new.columns[position].generated =
-                Some(self.generation_from_text(text, &new.columns, position)?);
+            new.columns[position].generated = Some(self.stored_generation(text, &new.columns, position)?);
         }
         let TableDesc { columns, indexes, checks, .. } = new;
         for index in indexes {
@@ -206,9 +202,8 @@ impl Binder<'_> {
                 *predicate = self.retype_row_expression(predicate, columns, RowExprKind::IndexPredicate)?;
             }
         }
-        for check in checks.iter().filter(|check| check.columns.iter().any(&is_changed)) {
-            // The constraint must still bind with the new column types.
-            self.bind_stored_over_row(&check.condition, columns, RowExprKind::Check)?;
+        for check in checks.iter_mut().filter(|check| check.columns.iter().any(&is_changed)) {
+            check.condition = self.retype_over_row(&check.condition, columns, RowExprKind::Check)?;
         }
         Ok(())
     }

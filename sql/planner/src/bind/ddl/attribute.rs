@@ -4,7 +4,7 @@
 use cairn_sql_parser::ast::{DefElem, DefElemValue, ObjectName, OperatorName, TypeName};
 use cairn_sql_types::{Result, SqlError, SqlState};
 
-use crate::bind::INVALID_DEFINITION;
+use super::create_routine::INVALID_DEFINITION;
 
 /// The attributes of one definition. If a name is repeated, the last value wins.
 pub(crate) struct Attributes<'a>(Vec<&'a DefElem>);

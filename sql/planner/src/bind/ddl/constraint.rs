@@ -1,5 +1,4 @@
-//! CHECK constraints: converts a definition to the text that the catalog stores, and binds that
-//! text again for execution.
+//! Binds CHECK constraints.
 
 use cairn_sql_catalog::{ColumnDesc, Inherited, TableDesc};
 use cairn_sql_expr::Scalar;
@@ -33,23 +32,9 @@ impl Binder<'_> {
         })
     }
 
-    /// Returns the names and bound conditions of a table's CHECK constraints. They are sorted by
-    /// name, which is the order of evaluation.
-    pub(crate) fn bind_table_checks(&mut self, table: &TableDesc) -> Result<Vec<(String, Scalar)>> {
-        let mut checks = Vec::with_capacity(table.checks.len());
-        for check in table.checks.iter().filter(|check| !check.not_enforced) {
-            let condition =
-                self.bind_stored_over_row(&check.condition, &table.columns, RowExprKind::Check)?;
-            checks.push((check.name.clone(), condition));
-        }
-        checks.sort_by(|a, b| a.0.cmp(&b.0));
-        Ok(checks)
-    }
-
-    /// Binds the CHECK constraint `name`, which must exist.
+    /// Lowers the CHECK constraint `name`, which must exist.
     pub fn bind_table_check(&mut self, table: &TableDesc, name: &str) -> Result<Scalar> {
-        let checks = self.bind_table_checks(table)?;
-        let found = checks.into_iter().find(|(other, _)| other == name);
-        Ok(found.expect("the constraint exists").1)
+        let check = table.checks.iter().find(|check| check.name == name).expect("the constraint exists");
+        self.lower_over_row(&check.condition, &table.columns, RowExprKind::Check)
     }
 }

@@ -3,6 +3,7 @@
 
 use cairn_sql_catalog::descriptor::aggregate::{AggregateDesc, Transition};
 use cairn_sql_catalog::descriptor::routine::{ArgDesc, Language, ResultDesc, is_polymorphic_arg};
+use cairn_sql_catalog::tree::NO_POSITION;
 use cairn_sql_catalog::{FunctionRef, RoutineDefinition};
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::{
@@ -11,10 +12,9 @@ use cairn_sql_parser::ast::{
 use cairn_sql_types::{Category, Result, SqlError, SqlState, Type, parse_text};
 
 use super::attribute::{Attributes, unknown_attribute_warnings};
-use super::create_routine::check_polymorphic_result;
-use crate::bind::expr::coerce::NO_POSITION;
+use super::create_routine::{INVALID_DEFINITION, check_polymorphic_result};
+use crate::bind::Binder;
 use crate::bind::expr::support_function::{SupportFunction, is_binary_coercible};
-use crate::bind::{Binder, INVALID_DEFINITION};
 
 const KNOWN_ATTRIBUTES: &[&str] = &[
     "sfunc",

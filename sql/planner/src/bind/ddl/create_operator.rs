@@ -10,9 +10,9 @@ use cairn_sql_parser::ast::{
 use cairn_sql_types::{Category, Repr, Result, SqlError, SqlState, Type, TypeKind};
 
 use super::attribute::{Attributes, unknown_attribute_warnings};
+use super::create_routine::INVALID_DEFINITION;
 use crate::bind::expr::support_function::{SupportFunction, is_binary_coercible};
-use crate::bind::view::without_position;
-use crate::bind::{Binder, INVALID_DEFINITION};
+use crate::bind::{Binder, without_position};
 
 const KNOWN_ATTRIBUTES: &[&str] = &[
     "leftarg",

@@ -105,6 +105,10 @@ impl CatalogReader for CatalogWithRoutine<'_> {
         found
     }
 
+    fn routine(&self, id: Oid) -> Option<Arc<RoutineDesc>> {
+        if id == self.routine.id { Some(self.routine.clone()) } else { self.catalog.routine(id) }
+    }
+
     fn operators(&self, schema: Option<&str>, symbol: &str) -> Vec<Arc<OperatorDesc>> {
         self.catalog.operators(schema, symbol)
     }
@@ -263,8 +267,8 @@ impl Binder<'_> {
             return Err(invalid("only input parameters can have default values"));
         }
         let (value, text) = self.bind_default(expr, ty)?;
-        let to = if is_polymorphic_arg(ty.kind) { value.ty() } else { ty.base() };
-        match self.try_coerce(value, to, CastContext::Assignment, expr.position)? {
+        let to = if is_polymorphic_arg(ty.kind) { value.ty } else { ty.base() };
+        match self.try_coerce(value, to, CastContext::Assignment)? {
             Ok(_) => Ok(Some(text)),
             Err(from) => {
                 let (to, from) = (self.format_type(to), self.format_type(from));
@@ -356,13 +360,16 @@ impl Binder<'_> {
         start: Option<usize>,
     ) -> Result<Vec<(Oid, u64)>> {
         let Some(source) = &routine.sql_body else { return Ok(Vec::new()) };
-        let body = self.bind_body(&self.sample_call(name, routine)?, source).map_err(|mut error| {
-            let position = &mut error.fields_mut().position;
-            *position = position.zip(start).and_then(|(position, start)| position.checked_add(start));
-            error
-        })?;
-        (routine.sql_body, routine.bindings) = (Some(body.text), Some(body.bindings));
-        Ok(body.versions)
+        let body = self.bind_routine_body(&self.sample_call(name, routine)?, source, None).map_err(
+            |mut error| {
+                let position = &mut error.fields_mut().position;
+                *position = position.zip(start).and_then(|(position, start)| position.checked_add(start));
+                error
+            },
+        )?;
+        let uses = self.versions_used([&body], None);
+        routine.sql_body = Some(body);
+        Ok(uses)
     }
 
     /// Validates a routine's body. `body_offset` is the body's offset in the statement, if it
@@ -421,15 +428,15 @@ impl Binder<'_> {
         let routine = called.routine();
         let mut last = None;
         for fragment in &code.fragments {
-            let Some(parsed) = parse::parse_one(&fragment.text)? else { continue };
-            let planned =
-                plan(&parsed.statement, &catalog, &variables.types, &settings).map_err(|mut error| {
+            let planned = plan(&fragment.statement()?, &catalog, &variables.types, &settings).map_err(
+                |mut error| {
                     let start = routine.source.find(&*fragment.text);
                     let position =
                         error.fields().position.zip(start).map(|(position, start)| position + start);
                     error.fields_mut().position = position;
                     error
-                })?;
+                },
+            )?;
             last = Some(planned);
         }
         let (Some(PlannedStatement::Query(plan)), false) = (last, called.result.kind == TypeKind::Void)

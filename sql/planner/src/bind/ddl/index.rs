@@ -1,10 +1,10 @@
-//! Binds CREATE INDEX and exclusion constraints into index descriptors, and infers the arbiter
-//! indexes of ON CONFLICT.
+//! Binds CREATE INDEX and exclusion constraints into index descriptors.
 
 use cairn_sql_catalog::descriptor::storage_option::{OptionTarget, validate};
+use cairn_sql_catalog::tree::NO_POSITION;
 use cairn_sql_catalog::{
-    ColumnDesc, DeferredKey, INVERTED_GIST_OPS, IndexColumn, IndexDesc, IndexKey, IndexMethod, RowExpression,
-    TableDesc, conflict_operator,
+    DeferredKey, INVERTED_GIST_OPS, IndexColumn, IndexDesc, IndexKey, IndexMethod, RowExpression, TableDesc,
+    conflict_operator,
 };
 use cairn_sql_parser::ast::{
     CreateIndex, ExclusionConstraint, ExclusionOp, Expr, ExprKind, Ident, IndexItem, Literal,
@@ -12,13 +12,11 @@ use cairn_sql_parser::ast::{
 use cairn_sql_types::Type;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
-use super::row_expression::{INVALID_DEFINITION, RowExprKind, visible_name};
+use super::row_expression::{INVALID_DEFINITION, RowExprKind};
 use crate::bind::Binder;
-use crate::bind::expr::coerce::NO_POSITION;
 use crate::bind::expr::system_column::SYSTEM_COLUMNS;
 use crate::bind::query::figure_name;
 use crate::bind::statement::{check_key_type, check_operator_class, default_operator_class};
-use crate::optimize::implies;
 
 /// Maximum number of columns in an index, including INCLUDE columns.
 pub const MAX_INDEX_COLUMNS: usize = 32;
@@ -116,10 +114,6 @@ impl Binder<'_> {
         table: &TableDesc,
         new: &CreateIndex,
     ) -> Result<IndexDesc> {
-        // The names in a copied definition were resolved when the original index was created.
-        if new.is_copy && !self.is_stored {
-            return self.in_stored_text(|binder| binder.build_index_desc(method, table, new));
-        }
         if new.columns.len() + new.included.len() > MAX_INDEX_COLUMNS {
             let message = format!("cannot use more than {MAX_INDEX_COLUMNS} columns in an index");
             return Err(SqlError::new(SqlState(*b"54011"), message));
@@ -196,11 +190,7 @@ impl Binder<'_> {
                 let expression =
                     self.new_row_expression(without_collate(expr), &table.name, &table.columns, purpose)?;
                 check_immutable(&expression, table, purpose)?;
-                let name = figure_name(expr).unwrap_or_else(|| "expr".into());
-                // A copied definition refers to user-defined functions and types by OID.
-                let named =
-                    name.parse().ok().filter(|_| self.is_stored).and_then(|oid| self.catalog.object(oid));
-                IndexKey::Expression(named.map_or(name, |named| named.name.clone()), expression)
+                IndexKey::Expression(figure_name(expr).unwrap_or_else(|| "expr".into()), expression)
             }
         };
         self.build_index_column(table, key, item, method)
@@ -240,71 +230,6 @@ impl Binder<'_> {
         column.descending = item.order.descending;
         column.nulls_first = item.order.nulls_first.unwrap_or(column.descending);
         Ok(column)
-    }
-
-    /// Infers the arbiter indexes of ON CONFLICT: the unique indexes on exactly the listed columns
-    /// and expressions. A partial index qualifies if `filter` implies its predicate.
-    ///
-    /// `named` holds the table's columns under the names that the statement uses.
-    pub(crate) fn infer_arbiter_indexes(
-        &mut self,
-        table: &TableDesc,
-        named: &[ColumnDesc],
-        items: &[IndexItem],
-        filter: Option<&Expr>,
-    ) -> Result<Vec<usize>> {
-        let (mut columns, mut expressions, mut collations) = (Vec::new(), Vec::new(), Vec::new());
-        for item in items {
-            let rejected = match (item.order.descending, item.order.nulls_first) {
-                (true, _) => Some("ASC/DESC"),
-                (_, Some(_)) => Some("NULLS FIRST/LAST"),
-                _ => None,
-            };
-            if let Some(what) = rejected {
-                let message = format!("{what} is not allowed in ON CONFLICT clause");
-                let error = SqlError::new(SqlState::INVALID_COLUMN_REFERENCE, message);
-                return Err(error.at(item.order.expr.position));
-            }
-            let expr = &item.order.expr;
-            if self.annotations.is_some() {
-                // `new_row_expression` collects its annotations separately. Bind the expression
-                // here as well, so that the enclosing stored statement gets them too.
-                self.bind_over_row(expr, &table.name, named, visible_name, RowExprKind::IndexKey)?;
-            }
-            let bound = self.new_row_expression(expr, &table.name, named, RowExprKind::IndexKey)?;
-            if let Some(name) = &item.collation {
-                collations.push(self.resolve_collation(name, expr.position)?);
-            }
-            match as_column_name(expr, &table.name) {
-                Some(_) => columns.extend(table.position_of(bound.columns[0])),
-                None => expressions.push(bound),
-            }
-        }
-        let conditions = match filter {
-            Some(filter) => {
-                let purpose = RowExprKind::IndexPredicate;
-                vec![self.bind_over_row(filter, &table.name, named, visible_name, purpose)?]
-            }
-            None => Vec::new(),
-        };
-        let is_arbiter = |index: &IndexDesc| {
-            let own = || index.columns.iter().filter_map(IndexColumn::expression);
-            let has_collation = |oid: &u32| {
-                index.columns.iter().any(|part| part.declared_type(table).collation_oid() == *oid)
-            };
-            index.is_declared_unique()
-                && collations.iter().all(has_collation)
-                && !index.is_incomplete
-                && index.positions().all(|position| columns.contains(&position))
-                && columns.iter().all(|column| index.positions().any(|position| position == *column))
-                && own().all(|expression| expressions.contains(expression))
-                && expressions.iter().all(|expression| own().any(|other| other == expression))
-                && index.predicate.as_ref().is_none_or(|predicate| {
-                    predicate.to_scalar(table).is_some_and(|predicate| implies(&conditions, &predicate))
-                })
-        };
-        let all = (0..table.indexes.len()).filter(|at| is_arbiter(&table.indexes[*at]));
-        Ok(all.collect())
     }
 }
 

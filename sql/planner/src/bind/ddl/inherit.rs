@@ -3,15 +3,14 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::descriptor::row_expression::replace_columns;
+use cairn_sql_catalog::tree::{Definition, remap_columns};
 use cairn_sql_catalog::{ColumnDesc, DescriptorKind, Inherited, RowExpression, TableDesc};
 use cairn_sql_parser::ast::{ColumnDef, CreateTable, ObjectName};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 
 use super::like::{CopiedDefs, copy_index, with_type};
-use crate::bind::Binder;
 use crate::bind::statement::to_column_desc;
-use crate::bind::view::without_position;
+use crate::bind::{Binder, without_position};
 use crate::plan::{NewCheck, NewColumn};
 
 /// PostgreSQL's invalid_column_definition.
@@ -119,7 +118,9 @@ impl InheritedDefs {
                 continue;
             };
             let name = check.name.unwrap_or_default();
-            if other.condition != check.condition || check.not_enforced && !other.not_enforced {
+            if !Definition::is_same(&other.condition, &check.condition)
+                || check.not_enforced && !other.not_enforced
+            {
                 let message = format!("constraint \"{name}\" for relation \"{table}\" already exists");
                 return Err(SqlError::new(SqlState::DUPLICATE_OBJECT, message));
             }
@@ -222,7 +223,9 @@ impl Binder<'_> {
             own.inherited.parents += 1;
             match (&own.default, default) {
                 (None, default) => own.default = default,
-                (Some(own), Some(other)) if *own != other => defs.conflicting_defaults.push(name.clone()),
+                (Some(own), Some(other)) if !Definition::is_same(own, &other) => {
+                    defs.conflicting_defaults.push(name.clone())
+                }
                 _ => {}
             }
         }
@@ -244,7 +247,7 @@ impl Binder<'_> {
             let new = NewCheck::inherited(check, parent, &|attnum| defs.child_attnum(parent, attnum));
             match defs.checks.iter_mut().find(|other| other.name == new.name) {
                 None => defs.checks.push(new),
-                Some(other) if other.condition == new.condition => {
+                Some(other) if Definition::is_same(&other.condition, &new.condition) => {
                     other.inherited.parents += 1;
                     other.not_enforced &= new.not_enforced;
                 }
@@ -316,8 +319,7 @@ impl Binder<'_> {
             column.generated = column.generated.as_ref().map(|generated| generated.remap(&number));
         }
         for check in &mut copied.checks {
-            check.condition =
-                replace_columns(&check.condition, |attnum| Some(format!("\"${}\"", number(attnum)?)));
+            check.condition = remap_columns(&check.condition, &number);
             check.columns.iter_mut().for_each(|(attnum, _)| *attnum = number(*attnum).unwrap_or(*attnum));
         }
         self.bind_generated_columns(&mut columns, &table.name.name, written)?;
@@ -325,7 +327,7 @@ impl Binder<'_> {
             && defs.is_partition
         {
             for index in &parent.indexes {
-                copy_index(parent, index, table.name.position, copied)?;
+                copy_index(self, parent, index, table.name.position, copied)?;
             }
         }
         Ok(columns)

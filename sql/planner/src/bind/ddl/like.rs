@@ -3,25 +3,22 @@
 
 use std::sync::Arc;
 
-use cairn_sql_catalog::descriptor::row_expression;
+use cairn_sql_catalog::tree::{NO_POSITION, objects_in};
 use cairn_sql_catalog::{
     ColumnDesc, DeferredKey, DescriptorKind, IndexDesc, IndexKey, IndexMethod, Inherited, RowExpression,
     TableDesc,
 };
 use cairn_sql_parser::ast::{
-    ColumnDef, Constraint, CreateIndex, CreateTable, ExclusionConstraint, Expr, ExprKind, Ident, IndexItem,
-    KeyConstraint, ObjectName, OrderItem, SequenceOptions, TableLikeClause, TypeName,
+    self, ColumnDef, Constraint, CreateIndex, CreateTable, ExclusionConstraint, Expr, ExprKind, Ident,
+    IndexItem, KeyConstraint, ObjectName, OrderItem, SequenceOptions, TableLikeClause, TypeName,
 };
-use cairn_sql_parser::parse::parse_expression;
 use cairn_sql_types::collation::COLLATIONS_BY_OID;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::name::TYPES_BY_OID;
 use cairn_sql_types::{Oid, Repr, Type};
 
-use crate::bind::Binder;
-use crate::bind::expr::coerce::NO_POSITION;
 use crate::bind::statement::to_column_desc;
-use crate::bind::view::without_position;
+use crate::bind::{Binder, without_position};
 use crate::plan::{NewCheck, NewColumn};
 
 /// The OID of a composite type and the types of its fields.
@@ -124,14 +121,7 @@ impl Binder<'_> {
         if like.generated {
             let shown = source.columns.iter().filter(|column| !column.hidden);
             for (column, new) in shown.zip(&mut columns[first..]) {
-                let renumbered = |expression: &RowExpression| {
-                    let text = row_expression::replace_columns(&expression.text, |attnum| {
-                        number(attnum).map(|number| format!("\"${number}\""))
-                    });
-                    let used = expression.columns.iter().filter_map(|attnum| number(*attnum));
-                    RowExpression::new(text, expression.ty, used.collect())
-                };
-                new.generated = column.generated.as_ref().map(renumbered);
+                new.generated = column.generated.as_ref().map(|expression| expression.remap(&number));
             }
         }
         if like.constraints {
@@ -153,7 +143,7 @@ impl Binder<'_> {
         }
         if like.indexes {
             for index in &source.indexes {
-                copy_index(&source, index, name.position, copied)?;
+                copy_index(self, &source, index, name.position, copied)?;
             }
         }
         copied.likes.push((like.clone(), source));
@@ -167,14 +157,14 @@ impl Binder<'_> {
         index: &IndexDesc,
     ) -> Result<(Vec<Constraint>, Vec<CreateIndex>)> {
         let mut copied = CopiedDefs::default();
-        copy_index(table, index, NO_POSITION, &mut copied)?;
+        copy_index(self, table, index, NO_POSITION, &mut copied)?;
         let exclusions = copied.exclusions.into_iter().map(|new| Constraint::Exclusion(Box::new(new)));
         Ok((copied.keys.into_iter().map(Constraint::Key).chain(exclusions).collect(), copied.indexes))
     }
 
     /// Returns the options of an identity column's sequence.
     fn identity_sequence_options(&self, column: &ColumnDesc) -> SequenceOptions {
-        let oid = column.default.as_ref().and_then(|text| text.split('\'').nth(1)?.parse().ok());
+        let oid = column.default.as_ref().and_then(|stored| Some(objects_in(stored).first()?.object));
         let found = oid.and_then(|oid| self.catalog.relation(oid));
         let Some(found) = found.as_ref().and_then(|found| found.sequence.as_ref()) else {
             return SequenceOptions::default();
@@ -252,6 +242,7 @@ fn duplicate_column(column: &str) -> SqlError {
 }
 
 pub(crate) fn copy_index(
+    binder: &Binder<'_>,
     table: &TableDesc,
     index: &IndexDesc,
     position: usize,
@@ -283,13 +274,20 @@ pub(crate) fn copy_index(
         return Ok(());
     }
     let column = |at: usize| Expr { kind: ExprKind::Column(vec![name(at)]), position };
-    // Use the text with column names, which are the same in the new table.
-    let shown = |expression: &RowExpression| parse_expression(&expression.to_sql(table));
+    // The column names are the same in the new table.
+    let shown = |name: &str, expression: &RowExpression| -> Result<Expr> {
+        let tree = binder.row_tree(&expression.text, &table.columns)?.into_owned();
+        let columns = table.columns.iter().map(|column| (column.attnum, column.name.clone())).collect();
+        Ok(Expr {
+            kind: ExprKind::Stored(Box::new(ast::StoredExpr { tree, columns, name: name.to_owned() })),
+            position,
+        })
+    };
     let mut columns = Vec::with_capacity(index.columns.len());
     for part in &index.columns {
         let expr = match &part.key {
             IndexKey::Column(at) => column(*at),
-            IndexKey::Expression(_, expression) => shown(expression)?,
+            IndexKey::Expression(name, expression) => shown(name, expression)?,
         };
         // Only B-tree indexes accept NULLS FIRST and NULLS LAST.
         let nulls_first = Some(part.nulls_first).filter(|_| index.method == IndexMethod::default());
@@ -320,8 +318,7 @@ pub(crate) fn copy_index(
         included: index.included.iter().map(included).collect(),
         nulls_not_distinct: index.nulls_not_distinct,
         options,
-        filter: index.predicate.as_ref().map(shown).transpose()?,
-        is_copy: true,
+        filter: index.predicate.as_ref().map(|predicate| shown("", predicate)).transpose()?,
     };
     if is_exclusion {
         let conflicts = index.columns.iter().map(|part| part.exclusion_op).collect();

@@ -242,7 +242,7 @@ impl Binder<'_> {
         }
         let ty = key_column.ty(parent).base();
         let value = self.bind_standalone_expr(expr, "partition bound")?;
-        let value = self.try_coerce(value, ty, CastContext::Assignment, expr.position)?.map_err(|_| {
+        let value = self.try_coerce(value, ty, CastContext::Assignment)?.map_err(|_| {
             let name = readable(&format_key_column(parent, key_column, true), &self.settings.text);
             let message = format!(
                 "specified value cannot be cast to type {} for column \"{name}\"",
@@ -251,8 +251,9 @@ impl Binder<'_> {
             SqlError::new(SqlState::DATATYPE_MISMATCH, message).at(expr.position)
         })?;
         let eval = EvalContext { text: self.settings.text.clone(), ..EvalContext::constant() };
-        let value =
-            Program::compile(&value)?.eval_row(&eval, &[]).map_err(|error| error.at(expr.position))?;
+        let value = Program::compile(&self.planner().standalone(&value)?)?
+            .eval_row(&eval, &[])
+            .map_err(|error| error.at(expr.position))?;
         Ok(BoundValue { value, ty })
     }
 }

@@ -1,13 +1,10 @@
 //! Looks up and applies user-defined casts (CREATE CAST).
 
 use cairn_sql_catalog::descriptor::cast::UserCastMethod;
+use cairn_sql_catalog::tree::{Cast, CastBy, Expr, Form};
 use cairn_sql_catalog::{CastDefinition, Catalog, FunctionRef};
-use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::{FROM_TEXT, TO_TEXT};
-use cairn_sql_types::error::Result;
-use cairn_sql_types::{Category, Datum, Type, TypeKind};
+use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
-use super::coerce::NO_POSITION;
 use crate::bind::Binder;
 
 /// The user-defined casts of a catalog.
@@ -34,47 +31,25 @@ impl Binder<'_> {
     pub(crate) fn apply_user_cast(
         &mut self,
         cast: &CastDefinition,
-        value: Scalar,
+        value: Expr,
         to: Type,
-        explicit: bool,
-        position: usize,
-    ) -> Result<Scalar> {
-        let plain = Type::new(to.kind);
-        if !explicit {
-            self.annotate_cast(position, value.ty(), to);
-        }
-        let value = match &cast.method {
-            // The COALESCE wrapper keeps an index lookup from treating this as a value of the other
-            // type.
-            UserCastMethod::Relabel => Scalar::Coalesce { args: vec![value], ty: plain },
-            UserCastMethod::InOut => {
-                let text = match value.ty().kind.category() {
-                    Category::String => value,
-                    _ => self.build_call(&TO_TEXT, vec![value], Type::new(TypeKind::Text), position)?,
-                };
-                match to.kind.category() {
-                    Category::String => text.retyped(plain),
-                    _ => self.build_call(&FROM_TEXT, vec![text], plain, position)?,
-                }
-            }
+        is_explicit: bool,
+    ) -> Result<Expr> {
+        let position = value.position;
+        let (by, operand) = match &cast.method {
+            UserCastMethod::Relabel => (CastBy::Relabel, value),
+            UserCastMethod::InOut => (CastBy::InOut, value),
             UserCastMethod::Function(function) => {
-                let extra_args = [
-                    Scalar::constant(Datum::Int4(to.modifier), TypeKind::Int4),
-                    Scalar::constant(Datum::Bool(explicit), TypeKind::Bool),
+                let mut args = vec![
+                    value,
+                    Expr::constant(Datum::Int4(to.modifier), TypeKind::Int4),
+                    Expr::constant(Datum::Bool(is_explicit), TypeKind::Bool),
                 ];
-                let extra_count = self.argument_count(function).saturating_sub(1);
-                let extra_args = extra_args.into_iter().take(extra_count).map(|arg| (arg, NO_POSITION));
-                let args = std::iter::once((value, position)).chain(extra_args).collect();
-                self.require_execute(0, function);
-                let result = self.call_support_function(function, args, position)?.retyped(plain);
-                if extra_count > 0 {
-                    // The cast function received the type modifier and has applied it.
-                    return Ok(result);
-                }
-                result
+                args.truncate(self.argument_count(function));
+                (CastBy::Function, self.call_support_function(function, args, position)?)
             }
         };
-        self.apply_modifier(value, to, explicit, position)
+        Ok(Expr::new(Form::Cast(Cast { by, is_explicit }), vec![operand], to).at(position))
     }
 
     fn argument_count(&self, function: &FunctionRef) -> usize {

@@ -3,24 +3,20 @@
 
 use std::convert::identity;
 
+use cairn_sql_catalog::descriptor::extension::Extension;
+use cairn_sql_catalog::tree::{Call, CallStyle, Cast, CastBy, Constant, Expr, Form, Function, NO_POSITION};
 use cairn_sql_catalog::unsupported;
-use cairn_sql_expr::func::{
-    Body, Builtin, CastMethod, NAMED_ROW, ROW, Volatility, cast, depends_on_result_type, length_coercion,
-};
-use cairn_sql_expr::{EvalContext, Scalar};
+use cairn_sql_expr::func::{Builtin, BuiltinRoutine, cast, lookup_operator};
 use cairn_sql_parser::ast::CastContext;
-use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::{Category, Datum, Repr, Type, TypeKind, modifier, parse_text};
+use cairn_sql_types::error::{SqlError, SqlState};
+use cairn_sql_types::{Category, Datum, Repr, Result, Type, TypeKind, modifier, parse_text};
 
 use super::casts::UserCasts;
 use super::polymorphic::{
     infer_polymorphic, is_polymorphic_match, is_polymorphic_range, is_wider, resolve_polymorphic, result_type,
 };
 use crate::bind::Binder;
-use crate::bind::collation::with_collation;
-
-/// Text position of an expression that does not appear in the statement.
-pub const NO_POSITION: usize = usize::MAX;
+use crate::bind::collation::collated;
 
 pub(crate) fn with_position(error: SqlError, position: usize) -> SqlError {
     if position == NO_POSITION { error } else { error.at(position) }
@@ -45,8 +41,18 @@ pub(crate) fn signature_of(params: &[TypeKind]) -> Vec<Type> {
 }
 
 /// Returns the types of a call's arguments, for overload resolution.
-pub(crate) fn arg_types(args: &[(Scalar, usize)]) -> Vec<Type> {
-    args.iter().map(|(arg, _)| arg.ty().unmodified()).collect()
+pub(crate) fn arg_types(args: &[Expr]) -> Vec<Type> {
+    args.iter().map(|arg| arg.ty.unmodified()).collect()
+}
+
+/// Builds a built-in cast.
+pub(crate) fn cast_node(value: Expr, to: Type, is_explicit: bool) -> Expr {
+    Expr::new(Form::Cast(Cast { by: CastBy::BuiltIn, is_explicit }), vec![value], to)
+}
+
+/// Returns the call of a built-in routine in function notation.
+pub(crate) fn builtin_call(routine: BuiltinRoutine) -> Call {
+    Call::new(Function::BuiltIn(routine.oid()))
 }
 
 /// Returns true if `from` can be cast to `to` implicitly.
@@ -168,17 +174,12 @@ impl Binder<'_> {
         self.settings.text.type_name(ty)
     }
 
-    /// Casts `scalar` to the type `to`, and checks the constraints if that is a domain. Fails if no
+    /// Casts `value` to the type `to`, and checks the constraints if that is a domain. Fails if no
     /// cast is allowed in `context`.
-    pub(crate) fn coerce(
-        &mut self,
-        scalar: Scalar,
-        to: Type,
-        context: CastContext,
-        position: usize,
-    ) -> Result<Scalar> {
-        match self.try_coerce(scalar, to, context, position)? {
-            Ok(scalar) => Ok(scalar),
+    pub(crate) fn coerce(&mut self, value: Expr, to: Type, context: CastContext) -> Result<Expr> {
+        let position = value.position;
+        match self.try_coerce(value, to, context)? {
+            Ok(value) => Ok(value),
             Err(from) if unsupported::is_cast(from.kind, to.kind) => {
                 let what =
                     format!("a cast from {} to {}", self.format_type(from.kind), self.format_type(to.kind));
@@ -200,221 +201,138 @@ impl Binder<'_> {
         }
     }
 
-    /// Like [`Binder::coerce`], for an operand in a query. If the constraints of a domain call
-    /// user-defined functions, they get a plan step.
-    pub(crate) fn coerce_in_query(
-        &mut self,
-        scalar: Scalar,
-        to: Type,
-        context: CastContext,
-        position: usize,
-    ) -> Result<Scalar> {
-        let value = self.coerce(scalar, to, context, position)?;
-        if to.domain().is_some() { self.hoist_routine_calls(value, String::new()) } else { Ok(value) }
-    }
-
     /// Like [`Binder::coerce`], but if there is no cast, returns the source type as the inner
     /// error.
     pub(crate) fn try_coerce(
         &mut self,
-        scalar: Scalar,
+        value: Expr,
         to: Type,
         context: CastContext,
-        position: usize,
-    ) -> Result<std::result::Result<Scalar, Type>> {
+    ) -> Result<std::result::Result<Expr, Type>> {
         // A cast keeps the collation of its operand.
-        let (from, collation) = (scalar.ty(), scalar.ty().derivation());
-        let converted = if to.domain().is_some() {
-            self.coerce_to_domain(scalar, to, context, position)?
-        } else if from.domain().is_some() && to.kind.category() != Category::Pseudo {
-            if context == CastContext::Implicit {
-                self.annotate_cast(position, from, to);
-            }
-            self.convert_type(scalar.with_domain(None), to, context, position)?.map_err(|_| from)
-        } else {
-            self.convert_type(scalar, to, context, position)?
+        let (from, collation, is_explicit) =
+            (value.ty, value.ty.derivation(), context == CastContext::Explicit);
+        let Some(oid) = to.domain().map(|_| to.named_oid().0) else {
+            return Ok(self.convert_type(value, to, context)?.map(|value| collated(value, collation)));
         };
-        Ok(converted.map(|value| with_collation(value, collation)))
+        // As in PostgreSQL, a value that already has the domain is not checked again.
+        if from.domain() == to.domain() {
+            return Ok(Ok(value));
+        }
+        if let Form::Param(index) = value.form
+            && self.params[index].is_none_or(|known| known.kind == TypeKind::Unknown)
+        {
+            self.params[index] = Some(to.unmodified());
+        }
+        // The types in a signature lack the modifier.
+        let modifier = self.domain(oid).map_or(to.modifier, |domain| domain.base.modifier);
+        let base = Type::with_modifier(to.kind, modifier);
+        let Ok(mut value) = self.convert_type(value, base, context)? else { return Ok(Err(from)) };
+        // One node converts the value and checks it.
+        if from.kind != TypeKind::Unknown
+            && value.ty != from
+            && value.form == Form::Cast(Cast { by: CastBy::BuiltIn, is_explicit })
+        {
+            value = value.args.remove(0);
+        }
+        Ok(Ok(collated(cast_node(value, base.with_domain(to.domain()), is_explicit), collation)))
     }
 
+    /// Implements [`Binder::try_coerce`] for a type that is not a domain.
     fn convert_type(
         &mut self,
-        scalar: Scalar,
+        mut value: Expr,
         to: Type,
         context: CastContext,
-        position: usize,
-    ) -> Result<std::result::Result<Scalar, Type>> {
-        let from = scalar.ty();
-        let explicit = context == CastContext::Explicit;
-        match scalar {
-            Scalar::Const { value: Datum::Null, ty }
-                if ty.kind == TypeKind::Unknown
-                    || ty.kind == to.kind
-                    || cast(ty.kind, to.kind).is_some_and(|cast| cast.context <= context) =>
-            {
-                if ty.kind == TypeKind::Unknown {
-                    self.annotate_constant(position, &Datum::Null, to);
+    ) -> Result<std::result::Result<Expr, Type>> {
+        let (from, position, is_explicit) = (value.ty, value.position, context == CastContext::Explicit);
+        if from.kind == TypeKind::Unknown {
+            match &value.form {
+                Form::Const(Constant::Null) => return Ok(Ok(Expr { ty: to, ..value })),
+                Form::Const(Constant::Value(Datum::Text(text))) if to.kind != TypeKind::Unknown => {
+                    return self.parse_literal(text, to, is_explicit, position).map(Ok);
                 }
-                return Ok(Ok(Scalar::Const { value: Datum::Null, ty: to }));
+                Form::Collate(_) => {
+                    let operand = self.convert_type(value.args.remove(0), to, context)?;
+                    return Ok(operand.map(|operand| {
+                        if to.kind.is_collatable() { operand.wrap(value.form) } else { operand }
+                    }));
+                }
+                &Form::Param(index) if to.kind != TypeKind::Unknown => {
+                    // An earlier use in the same expression may have determined the type.
+                    let known = self.params[index].filter(|known| known.kind != TypeKind::Unknown);
+                    value.ty = self.params[index].insert(known.unwrap_or(Type::new(to.kind))).base();
+                    return self.convert_type(value, to, context);
+                }
+                _ => {}
             }
-            Scalar::Const { value: Datum::Text(text), ty } if ty.kind == TypeKind::Unknown => {
-                if to.kind == TypeKind::Unknown {
-                    return Ok(Ok(Scalar::Const { value: Datum::Text(text), ty: to }));
-                }
-                let fail = |error| with_position(error, position);
-                if self.annotations.is_none() && is_relative_time(&text, to.kind) {
-                    // The value depends on when the plan runs, so parse it at run time. An
-                    // expression that is being stored in the catalog uses the time of its
-                    // definition instead.
-                    let text = Scalar::constant(Datum::Text(text), TypeKind::Text);
-                    return self.try_coerce(text, to, CastContext::Explicit, position);
-                }
-                // The interval's field restriction determines the unit of a bare number.
-                let read = if to.kind == TypeKind::Interval { to } else { Type::new(to.kind) };
-                let value = parse_text(&text, read, &self.settings.text).map_err(fail)?;
-                let value = if to.modifier >= 0 {
-                    modifier::coerce(value, to, explicit).map_err(fail)?
-                } else {
-                    value
-                };
-                self.annotate_constant(position, &value, to);
-                return Ok(Ok(Scalar::Const { value, ty: to }));
-            }
-            Scalar::Array { items, .. } if from.kind != to.kind && to.kind.element().is_some() => {
-                let element = to.element().expect("the target is an array type");
-                let mut converted = Vec::with_capacity(items.len());
-                for item in items {
-                    // Nested arrays are subarrays and take the array type.
-                    let element = if item.ty().kind.is_array() { to } else { element };
-                    match self.try_coerce(item, element, context, position)? {
-                        Ok(item) => converted.push(item),
-                        Err(_) => return Ok(Err(from)),
-                    }
-                }
-                if !explicit {
-                    // Record the cast of the whole array, not that of its elements.
-                    self.annotate_cast(position, from, to);
-                }
-                return Ok(Ok(Scalar::Array { items: converted, ty: to }));
-            }
-            Scalar::Call { function, mut args, position: written_at, .. }
-                if (std::ptr::eq(function, &ROW) || std::ptr::eq(function, &NAMED_ROW))
-                    && from.kind == TypeKind::Record
-                    && to.kind.repr() == Repr::Record
-                    && to.kind != TypeKind::Record =>
-            {
-                if std::ptr::eq(function, &NAMED_ROW) {
-                    // The first argument of a whole-row value lists the field names.
-                    args.remove(0);
-                }
-                return self.coerce_row(args, written_at, to, context, position).map(Ok);
-            }
-            Scalar::Param { index, ty } if ty.kind == TypeKind::Unknown => {
-                let ty = Type::new(to.kind);
-                let ty = match self.params[index] {
-                    // An earlier use in the same expression has already determined the type.
-                    Some(known) if known.kind != TypeKind::Unknown => known.base(),
-                    _ => {
-                        self.params[index] = Some(ty);
-                        ty
-                    }
-                };
-                let param = Scalar::Param { index, ty };
-                if ty.kind != to.kind {
-                    return self.try_coerce(param, to, context, position);
-                }
-                return Ok(Ok(self.apply_modifier(param, to, explicit, position)?));
-            }
-            _ => {}
         }
         if to.kind.category() == Category::Pseudo {
-            return Ok(Ok(scalar));
+            return Ok(Ok(value));
         }
         if from.kind == to.kind {
-            return Ok(Ok(self.apply_modifier(scalar, to, explicit, position)?));
+            let keeps_modifier =
+                to.modifier == from.modifier || to.modifier < 0 && (!is_explicit || is_anonymous(to));
+            return Ok(Ok(match (keeps_modifier, from.domain()) {
+                (true, None) => value,
+                (true, Some(_)) => cast_node(value, from.base(), is_explicit),
+                (false, _) => cast_node(value, to, is_explicit),
+            }));
+        }
+        if from.kind == TypeKind::Record
+            && to.kind.repr() == Repr::Record
+            && let Some(fields) = self.row_values(&value)
+        {
+            return self.coerce_row(fields, to, context, position).map(Ok);
         }
         if let Some(defined) = self.user_casts().find(from.kind, to.kind) {
             return match defined.context <= context {
-                true => self.apply_user_cast(defined, scalar, to, explicit, position).map(Ok),
+                true => self.apply_user_cast(defined, value, to, is_explicit).map(Ok),
                 false => Ok(Err(from)),
             };
         }
-        let Some(cast) = cast(from.kind, to.kind).filter(|cast| cast.context <= context) else {
-            return Ok(Err(from));
+        let has_cast = cast(from.kind, to.kind).is_some_and(|cast| cast.context <= context);
+        let (Form::Array, Some(element)) = (&value.form, to.element()) else {
+            return Ok(if has_cast { Ok(cast_node(value, to, is_explicit)) } else { Err(from) });
         };
-        if !explicit {
-            self.annotate_cast(position, from, to);
-        }
-        let plain = Type::new(to.kind);
-        let keeps_type = matches!(&scalar, Scalar::Call { function, .. } if depends_on_result_type(function));
-        let scalar = match cast.method {
-            CastMethod::Relabel if keeps_type => Scalar::Coalesce { args: vec![scalar], ty: plain },
-            CastMethod::Relabel => scalar.retyped(plain),
-            CastMethod::Call(function) if function.args.len() == 2 => {
-                let modifier = Scalar::constant(Datum::Int4(to.modifier), TypeKind::Int4);
-                return Ok(Ok(self.build_call(function, vec![scalar, modifier], to, position)?));
-            }
-            CastMethod::Call(function) => self.build_call(function, vec![scalar], plain, position)?,
+        let is_builtin = |item: &Expr| {
+            item.ty.kind.repr() != Repr::Record
+                && self.user_casts().find(item.ty.kind, element.kind).is_none()
         };
-        Ok(Ok(self.apply_modifier(scalar, to, explicit, position)?))
-    }
-
-    /// Applies the type modifier (length or precision) of `to` to a value that already has that
-    /// type.
-    pub(crate) fn apply_modifier(
-        &mut self,
-        scalar: Scalar,
-        to: Type,
-        explicit: bool,
-        position: usize,
-    ) -> Result<Scalar> {
-        if to.modifier < 0 || scalar.ty() == to {
-            return Ok(scalar);
+        if has_cast && value.args.iter().all(is_builtin) {
+            return Ok(Ok(cast_node(value, to, is_explicit)));
         }
-        let Some(function) = length_coercion(to.kind) else { return Ok(scalar.retyped(to)) };
-        let args = vec![
-            scalar,
-            Scalar::constant(Datum::Int4(to.modifier), TypeKind::Int4),
-            Scalar::constant(Datum::Bool(explicit), TypeKind::Bool),
-        ];
-        self.build_call(function, args, to, position)
-    }
-
-    /// Builds a call of a built-in function. Folds it to a constant if the function is immutable
-    /// and all arguments are constants.
-    pub(crate) fn build_call(
-        &mut self,
-        function: &'static Builtin,
-        args: Vec<Scalar>,
-        ty: Type,
-        position: usize,
-    ) -> Result<Scalar> {
-        if function.is_internal() && self.view_stack.last().is_none_or(|view| view.sequence.is_none()) {
-            return Err(crate::plan::privileges::missing_privilege("function", function.name));
-        }
-        if let Body::Async(_) = function.body {
-            return Ok(self.bind_blocking_call(function, args, ty));
-        }
-        let constant = function.volatility == Volatility::Immutable
-            && args.iter().all(|arg| matches!(arg, Scalar::Const { .. }));
-        if constant {
-            let (mut types, values): (Vec<Type>, Vec<Datum>) = args
-                .iter()
-                .map(|arg| match arg {
-                    Scalar::Const { value, ty } => (*ty, value.clone()),
-                    _ => unreachable!("all arguments are constants"),
-                })
-                .unzip();
-            types.push(ty);
-            let mut context = EvalContext::planning();
-            context.text = self.settings.text.clone();
-            // Defer errors to execution, because the call may never be evaluated.
-            if let Ok(value) = function.call(&context, &types, &values) {
-                return Ok(Scalar::Const { value, ty });
+        for item in &mut value.args {
+            // Nested arrays are subarrays and take the array type.
+            let element = if item.ty.kind.is_array() { to } else { element };
+            match self.try_coerce(item.take(), element, context)? {
+                Ok(converted) => *item = converted,
+                Err(_) => return Ok(Err(from)),
             }
         }
-        self.check_chain_depth(position)?;
-        Ok(Scalar::Call { function, args, ty, position })
+        Ok(Ok(Expr { ty: to, ..value }))
+    }
+
+    /// Converts a string literal to a constant of the type `to`.
+    fn parse_literal(&self, text: &str, to: Type, is_explicit: bool, position: usize) -> Result<Expr> {
+        // These values are known only when the plan runs. A definition uses the time of its
+        // creation instead.
+        let lacks_names = is_explicit && to.kind.is_oid_alias() && self.settings.text.names.is_none();
+        if lacks_names || !self.is_definition && is_relative_time(text, to.kind) {
+            return Ok(cast_node(Expr::constant(Datum::text(text), TypeKind::Text).at(position), to, true));
+        }
+        let fail = |error| with_position(error, position);
+        // The interval's field restriction determines the unit of a bare number.
+        let read = if to.kind == TypeKind::Interval { to } else { Type::new(to.kind) };
+        let value = parse_text(text, read, &self.settings.text).map_err(fail)?;
+        let value =
+            if to.modifier >= 0 { modifier::coerce(value, to, is_explicit).map_err(fail)? } else { value };
+        Ok(Expr::constant(value, to).at(position))
+    }
+
+    /// Casts `value` implicitly.
+    pub(crate) fn implicit(&mut self, value: Expr, to: impl Into<Type>) -> Result<Expr> {
+        self.coerce(value, to.into(), CastContext::Implicit)
     }
 
     /// Selects the common type of several expressions, as for UNION, CASE or VALUES.
@@ -464,23 +382,52 @@ impl Binder<'_> {
         Ok(best.with_collation(self.common_collation(items.iter().copied())?))
     }
 
+    /// Casts values to their common type, and returns that.
+    pub(crate) fn unify(&mut self, mut values: Vec<&mut Expr>, construct: &str) -> Result<Type> {
+        let types: Vec<_> = values.iter().map(|value| (value.ty, value.position)).collect();
+        let ty = self.common_type(&types, construct)?;
+        for value in &mut values {
+            **value = self.implicit(value.take(), ty)?;
+        }
+        Ok(ty)
+    }
+
     /// Resolves an operator and builds its call. `operands` has one element for a prefix operator.
     pub(crate) fn bind_operator(
         &mut self,
         schema: Option<&str>,
         symbol: &str,
-        operands: Vec<(Scalar, usize)>,
+        operands: Vec<Expr>,
         position: usize,
-    ) -> Result<Scalar> {
+    ) -> Result<Expr> {
         let given = arg_types(&operands);
-        if let Some(defined) = self.resolve_user_operator(schema, symbol, &given, position)? {
-            return self.call_user_operator(&defined, operands, position);
+        let (mut value, style) = match self.resolve_user_operator(schema, symbol, &given, position)? {
+            Some(defined) => {
+                let value = self.call_support_function(&defined.definition.function, operands, position)?;
+                (value, CallStyle::UserOperator(defined.id))
+            }
+            None => {
+                let builtin = self.find_operator(schema, symbol, &given, position)?;
+                (self.call_builtin(builtin, operands, position)?, CallStyle::Operator)
+            }
+        };
+        if let Form::Call(call) = &mut value.form {
+            call.style = style;
         }
-        let builtin = self.find_operator(schema, symbol, &given, position)?;
-        if let [_, (_, right)] = operands.as_slice() {
-            self.annotate_uncast_operator(builtin, given[0].kind, position, *right);
-        }
-        self.call_builtin(builtin, operands, position)
+        Ok(value)
+    }
+
+    /// Returns the built-in operators with `count` operands that `schema.symbol` can refer to.
+    pub(crate) fn builtin_operators(
+        &self,
+        schema: Option<&str>,
+        symbol: &str,
+        count: usize,
+    ) -> Vec<&'static Builtin> {
+        let all = lookup_operator(symbol).iter().copied().filter(|operator| operator.args.len() == count);
+        let Some(schema) = schema.filter(|schema| *schema != "pg_catalog") else { return all.collect() };
+        let is_in_schema = |extension: &str| self.is_extension_in(extension, schema);
+        all.filter(|operator| extension_of(operator).is_some_and(is_in_schema)).collect()
     }
 
     /// Resolves a built-in operator. Fails with 0A000 if a user-defined one should be used.
@@ -512,7 +459,7 @@ impl Binder<'_> {
             let kinds = if known.is_array() { &arrays[..] } else { &[known][..] };
             for kind in kinds {
                 if let Some(found) = candidates.iter().find(|b| b.args == [*kind, *kind]) {
-                    return Ok(self.annotate_operator(found, position));
+                    return Ok(found);
                 }
             }
         }
@@ -526,7 +473,7 @@ impl Binder<'_> {
             {
                 self.find_operator(schema, symbol, &[TypeKind::Text.into(); 2], position)
             }
-            Ok(Some(i)) => Ok(self.annotate_operator(candidates[i], position)),
+            Ok(Some(i)) => Ok(candidates[i]),
             outcome => {
                 if outcome.is_ok() {
                     reject_user_operator()?;
@@ -562,25 +509,13 @@ impl Binder<'_> {
     pub(crate) fn call_builtin(
         &mut self,
         builtin: &'static Builtin,
-        operands: Vec<(Scalar, usize)>,
+        operands: Vec<Expr>,
         position: usize,
-    ) -> Result<Scalar> {
-        let collation = self.input_collation(&operands)?;
-        let (args, ty) = self.coerce_arguments(builtin, operands, position)?;
-        if let ([TypeKind::Record, TypeKind::Record], [left, right]) = (builtin.args, args.as_slice()) {
-            self.check_comparable_records(left, right)?;
+    ) -> Result<Expr> {
+        if builtin.is_internal() && !self.allows_internal {
+            return Err(crate::plan::privileges::missing_privilege("function", builtin.name));
         }
-        self.build_collated_call(builtin, args, ty, collation, position)
-    }
-
-    /// Coerces the arguments to a built-in's parameter types. Returns them with the result type.
-    pub(crate) fn coerce_arguments(
-        &mut self,
-        builtin: &'static Builtin,
-        operands: Vec<(Scalar, usize)>,
-        position: usize,
-    ) -> Result<(Vec<Scalar>, Type)> {
-        let given = arg_types(&operands);
+        let (collation, given) = (self.input_collation(&operands)?, arg_types(&operands));
         let declared = expand_signature(builtin.args, builtin.variadic, operands.len())
             .expect("overload resolution checked the argument count");
         let element = infer_polymorphic(&declared, &given);
@@ -589,36 +524,51 @@ impl Binder<'_> {
             return Err(with_position(SqlError::new(SqlState::DATATYPE_MISMATCH, message), position));
         }
         let mut args = Vec::with_capacity(operands.len());
-        for ((operand, at), to) in operands.into_iter().zip(&declared) {
-            let to = resolve_polymorphic(*to, element);
-            // `"any"` accepts the argument's own type. An unknown literal still goes through
-            // coercion.
-            let is_unknown = operand.ty().kind == TypeKind::Unknown;
-            let to = match to.kind {
-                TypeKind::Any => operand.ty(),
-                TypeKind::AnyElement | TypeKind::AnyArray if !is_unknown => operand.ty(),
-                // A literal must satisfy a domain only if it can become part of the result.
-                _ if is_unknown && !builtin.result.is_polymorphic() => to.base(),
-                _ => to,
-            };
-            let any = [TypeKind::Any, TypeKind::AnyNonArray];
-            let keep = param_is_one_of(builtin, args.len(), &any) && !is_unknown;
+        for (operand, declared) in operands.into_iter().zip(&declared) {
+            let (to, is_unknown) =
+                (resolve_polymorphic(*declared, element), operand.ty.kind == TypeKind::Unknown);
+            let takes_any = matches!(to.kind, TypeKind::Any | TypeKind::AnyElement | TypeKind::AnyArray)
+                || matches!(*declared, TypeKind::Any | TypeKind::AnyNonArray);
             // A function that accepts a NULL row can learn the fields only from its type.
-            let keep = keep
-                || !builtin.strict && to.kind == TypeKind::Record && operand.ty().kind.repr() == Repr::Record;
-            let operand =
-                if keep { operand } else { self.coerce_in_query(operand, to, CastContext::Implicit, at)? };
-            if !keep && param_is_one_of(builtin, args.len(), &[TypeKind::Any]) {
-                self.annotate_untyped(at);
-            }
-            args.push(operand);
+            let takes_row =
+                !builtin.strict && to.kind == TypeKind::Record && operand.ty.kind.repr() == Repr::Record;
+            args.push(match is_unknown {
+                false if takes_any || takes_row => operand,
+                true if to.kind == TypeKind::Any
+                    || *declared == TypeKind::Any && operand.value().is_some() =>
+                {
+                    operand
+                }
+                // A literal must satisfy a domain only if it can become part of the result.
+                true if !builtin.result.is_polymorphic() => self.implicit(operand, to.base())?,
+                _ => self.implicit(operand, to)?,
+            });
+        }
+        if let ([TypeKind::Record, TypeKind::Record], [left, right]) = (builtin.args, args.as_slice()) {
+            self.check_comparable_records(left, right)?;
         }
         let mut ty = result_type(builtin.result, element, position)?;
         if ty.kind == TypeKind::Numeric || !builtin.symbol.is_empty() {
             ty.modifier = -1;
         }
-        Ok((args, ty))
+        let call = builtin_call(BuiltinRoutine::Scalar(builtin));
+        Ok(Expr::new(Form::Call(call), args, ty.with_collation(collation)).at(position))
     }
+}
+
+/// Returns true for `record` and `record[]`, whose modifier identifies the fields.
+pub(crate) fn is_anonymous(ty: Type) -> bool {
+    matches!(ty.kind, TypeKind::Record | TypeKind::RecordArray)
+}
+
+/// Returns the name of the extension that provides an operator in PostgreSQL.
+pub(crate) fn extension_of(operator: &Builtin) -> Option<&'static str> {
+    // These take `text`, and their functions are not among those that the extension lists.
+    if operator.name.contains("similarity_") {
+        return Some("pg_trgm");
+    }
+    let by_type = operator.args.iter().find_map(|kind| kind.extension());
+    by_type.or_else(|| Extension::of_function(operator.name).map(|extension| extension.name))
 }
 
 /// Returns true if `text` is a date or time literal relative to the current time, such as `now` or
@@ -633,10 +583,4 @@ fn is_relative_time(text: &str, kind: TypeKind) -> bool {
         && text
             .split(|c: char| !c.is_ascii_alphabetic())
             .any(|w| words.iter().any(|n| w.eq_ignore_ascii_case(n)))
-}
-
-/// Returns true if parameter `n` is declared with one of `kinds`.
-fn param_is_one_of(builtin: &Builtin, n: usize, kinds: &[TypeKind]) -> bool {
-    let last = builtin.args.len().saturating_sub(1);
-    builtin.args.get(n.min(last)).is_some_and(|kind| kinds.contains(kind))
 }

@@ -2,26 +2,42 @@
 //! constructors of user-defined range types.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::{FIELD_SELECT, MAKE_MULTIRANGE, MAKE_RANGE, ROW};
-use cairn_sql_parser::ast::{CastContext, Expr, ExprKind, Ident, TypeDefinition, TypeName};
-use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::range::{self, Multirange};
+use cairn_sql_catalog::CatalogReader;
+use cairn_sql_catalog::tree::{Expr, Form};
+use cairn_sql_parser::ast::{self, CastContext, ExprKind, Ident, TypeDefinition, TypeName};
+use cairn_sql_types::error::{SqlError, SqlState};
 use cairn_sql_types::record::{different_field_counts, dissimilar_fields};
-use cairn_sql_types::{Category, Datum, Field, Repr, Type, TypeKind};
+use cairn_sql_types::{Category, Field, Repr, Result, TextContext, Type, TypeKind, range};
 
-use super::coerce::NO_POSITION;
-use crate::bind::Binder;
 use crate::bind::statement::check_key_type;
+use crate::bind::{AtPosition, Binder, without_position};
 
 /// Returns the fields of `ROW(...)`, named `f1`, `f2` and so on.
-fn fields_of_row(args: &[Scalar]) -> Vec<Field> {
+fn fields_of_row(args: &[Expr]) -> Vec<Field> {
     let known = |ty: Type| {
         if ty.kind == TypeKind::Unknown { Type::new(TypeKind::Text).with_collation(ty.collation) } else { ty }
     };
-    (1..).zip(args).map(|(n, arg)| Field::new(format!("f{n}"), known(arg.ty()))).collect()
+    (1..).zip(args).map(|(n, arg)| Field::new(format!("f{n}"), known(arg.ty))).collect()
+}
+
+/// Returns the fields of a named row type with their numbers, or `None` for other types.
+pub(crate) fn numbered_fields(
+    catalog: &dyn CatalogReader,
+    text: &TextContext,
+    ty: Type,
+) -> Option<Vec<(i16, Field)>> {
+    let fields = text.fields(ty.kind).filter(|_| !ty.kind.is_array())?.iter().cloned();
+    Some(match catalog.relation(ty.kind.oid()) {
+        Some(table) => table
+            .columns
+            .iter()
+            .filter(|column| !column.hidden)
+            .map(|column| column.attnum)
+            .zip(fields)
+            .collect(),
+        None => (1..).zip(fields).collect(),
+    })
 }
 
 impl Binder<'_> {
@@ -61,46 +77,51 @@ impl Binder<'_> {
         Ok(Field { name: name.name.clone(), ty })
     }
 
+    /// Returns the fields of a named row type with their numbers, or `None` for other types.
+    pub(crate) fn named_fields(&self, ty: Type) -> Option<Vec<(i16, Field)>> {
+        numbered_fields(self.catalog, &self.settings.text, ty)
+    }
+
     /// Binds a call of the constructor of a user-defined range or multirange type. Returns
     /// `missing` if an argument has the wrong type.
     pub(crate) fn bind_range_constructor(
         &mut self,
         kind: TypeKind,
-        args: Vec<(Scalar, usize)>,
+        mut args: Vec<Expr>,
         missing: SqlError,
-        position: usize,
-    ) -> Result<Scalar> {
+    ) -> Result<Expr> {
         let [subtype, range, _] = range::related_types(kind).expect("the caller checked for a range type");
-        let is_range = kind == range;
-        let (function, kinds) = match is_range {
-            true => (&MAKE_RANGE, vec![subtype, subtype, TypeKind::Text]),
-            false => (&MAKE_MULTIRANGE, vec![range; args.len()]),
-        };
-        if args.is_empty() {
-            let value = Datum::Multirange(Arc::new(Multirange { subtype, ranges: Vec::new() }));
-            return Ok(Scalar::Const { value, ty: Type::new(kind) });
+        let kinds =
+            if kind == range { vec![subtype, subtype, TypeKind::Text] } else { vec![range; args.len()] };
+        for (arg, to) in args.iter_mut().zip(kinds) {
+            let Ok(value) = self.try_coerce(arg.take(), Type::new(to), CastContext::Implicit)? else {
+                return Err(missing);
+            };
+            *arg = value;
         }
-        let mut coerced = Vec::with_capacity(args.len());
-        for ((arg, at), to) in args.into_iter().zip(kinds) {
-            match self.try_coerce(arg, Type::new(to), CastContext::Implicit, at)? {
-                Ok(arg) => coerced.push(arg),
-                Err(_) => return Err(missing),
+        Ok(Expr::new(Form::MakeRange, args, kind))
+    }
+
+    /// Builds an anonymous row.
+    pub(crate) fn make_row(&self, fields: Vec<Expr>) -> Expr {
+        let ty = self.settings.record_types.register(&fields_of_row(&fields));
+        Expr::new(Form::Row(Vec::new()), fields, ty)
+    }
+
+    /// Binds the fields of a row constructor, expanding `*`.
+    pub(crate) fn bind_row_fields(&mut self, items: &[ast::Expr]) -> Result<Vec<Expr>> {
+        let mut fields = Vec::with_capacity(items.len());
+        for item in items {
+            match self.expand_row_item(item)? {
+                Some(expanded) => fields.extend(expanded.into_iter().map(|(_, value)| value)),
+                None => fields.push(self.bind_expr(item)?),
             }
         }
-        self.build_call(function, coerced, Type::new(kind), position)
+        Ok(fields)
     }
 
-    /// Binds a `ROW(...)` constructor.
-    pub(crate) fn bind_row_constructor(&mut self, items: &[Expr], position: usize) -> Result<Scalar> {
-        let (args, positions): (Vec<Scalar>, Vec<usize>) = self.bind_row_fields(items)?.into_iter().unzip();
-        self.annotate(|notes| notes.row_fields.insert(position, positions));
-        let ty = self.settings.record_types.register(&fields_of_row(&args));
-        self.build_call(&ROW, args, ty, position)
-    }
-
-    /// Expands a `t.*` or `(x).*` item of a ROW constructor into named values. Returns `None` for
-    /// other items.
-    pub(crate) fn expand_row_item(&mut self, item: &Expr) -> Result<Option<Vec<(String, Scalar)>>> {
+    /// Expands `t.*` or `(x).*` into named values. Returns `None` for other items.
+    pub(crate) fn expand_row_item(&mut self, item: &ast::Expr) -> Result<Option<Vec<(String, Expr)>>> {
         match &item.kind {
             ExprKind::Fields(operand) => self.expand_fields(operand, item.position).map(Some),
             ExprKind::Wildcard(parts) => match self.expand_relation_columns(parts, item.position)? {
@@ -111,66 +132,63 @@ impl Binder<'_> {
         }
     }
 
-    /// Casts a row to a composite type, field by field. `written_at` is the position of its
-    /// constructor.
+    /// Returns the fields of a row constructor or a whole-row reference.
+    pub(crate) fn row_values(&self, row: &Expr) -> Option<Vec<Expr>> {
+        match row.form {
+            Form::Row(_) | Form::JoinRow(..) => Some(row.args.clone()),
+            Form::WholeRow(id) => Some(
+                self.relation_by_id(id)?.1.visible().map(|column| column.reference(row.position)).collect(),
+            ),
+            _ => None,
+        }
+    }
+
+    /// Casts the fields of a row to a composite type.
     pub(crate) fn coerce_row(
         &mut self,
-        args: Vec<Scalar>,
-        written_at: usize,
+        mut args: Vec<Expr>,
         to: Type,
         context: CastContext,
         position: usize,
-    ) -> Result<Scalar> {
-        let fields = self.settings.text.fields(to.kind).unwrap_or_default().to_vec();
+    ) -> Result<Expr> {
+        let fields = self.named_fields(to).unwrap_or_default();
+        let fail = |binder: &Self, detail: String| {
+            let message = format!("cannot cast type record to {}", binder.format_type(to.kind));
+            SqlError::new(SqlState::CANNOT_COERCE, message).detail(detail).at_position(position)
+        };
         if args.len() != fields.len() {
             let many = if args.len() < fields.len() { "few" } else { "many" };
-            let message = format!("cannot cast type record to {}", self.format_type(to.kind));
-            let error = SqlError::new(SqlState::CANNOT_COERCE, message)
-                .detail(format!("Input has too {many} columns."));
-            return Err(if position == NO_POSITION { error } else { error.at(position) });
+            return Err(fail(self, format!("Input has too {many} columns.")));
         }
-        // Stored text must record each constant and cast at its field, not at the row.
-        let positions = self
-            .annotations
-            .as_ref()
-            .map(|notes| notes.borrow().row_fields.get(&written_at).cloned().unwrap_or_default());
-        let args = args.into_iter().zip(&fields).enumerate().map(|(n, (arg, field))| {
-            let at = positions.as_ref().map_or(position, |all| all.get(n).copied().unwrap_or(NO_POSITION));
-            self.try_coerce(arg, field.ty, context, at)?.map_err(|from| {
-                let message = format!("cannot cast type record to {}", self.format_type(to.kind));
+        for (n, (arg, (_, field))) in args.iter_mut().zip(&fields).enumerate() {
+            *arg = self.try_coerce(arg.take(), field.ty, context)?.map_err(|from| {
                 let (from, to) =
                     (self.format_type(from.unmodified()), self.format_type(field.ty.unmodified()));
-                let detail = format!("Cannot cast type {from} to {to} in column {}.", n + 1);
-                super::coerce::with_position(
-                    SqlError::new(SqlState::CANNOT_COERCE, message).detail(detail),
-                    position,
-                )
-            })
-        });
-        let args = args.collect::<Result<Vec<_>>>()?;
-        self.build_call(&ROW, args, to, position)
+                fail(self, format!("Cannot cast type {from} to {to} in column {}.", n + 1))
+            })?;
+        }
+        Ok(Expr::new(Form::Row(fields.iter().map(|(number, _)| *number).collect()), args, to).at(position))
     }
 
     /// Binds `(value).name`.
     pub(crate) fn bind_field_select(
         &mut self,
-        operand: &Expr,
+        operand: &ast::Expr,
         name: &Ident,
         position: usize,
-    ) -> Result<Scalar> {
+    ) -> Result<Expr> {
         if let ExprKind::Column(parts) = &operand.kind
             && self.is_whole_row(parts)
         {
             let path: Vec<Ident> = parts.iter().chain([name]).cloned().collect();
-            return self.bind_column_ref(&path, position).map_err(|mut error| {
-                error.fields_mut().position = None;
-                error.at(operand.position)
-            });
+            return self
+                .bind_column_ref(&path, position)
+                .map_err(|error| without_position(error).at(operand.position));
         }
         let value = self.bind_expr(operand)?;
-        let fields = self.fields_of(&value, &name.name, operand.position)?;
-        let Some(at) = fields.iter().position(|field| field.name == name.name) else {
-            let message = match value.ty().kind {
+        let fields = self.fields_of(&value, &name.name)?;
+        let Some(field) = fields.iter().find(|(_, field)| field.name == name.name) else {
+            let message = match value.ty.kind {
                 TypeKind::Record => {
                     format!("could not identify column \"{}\" in record data type", name.name)
                 }
@@ -178,11 +196,11 @@ impl Binder<'_> {
             };
             return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(operand.position));
         };
-        self.field_at(value, &fields, at, position)
+        Ok(select_field(value, field))
     }
 
     /// Expands `(value).*` into field names and values.
-    pub(crate) fn expand_fields(&mut self, operand: &Expr, position: usize) -> Result<Vec<(String, Scalar)>> {
+    fn expand_fields(&mut self, operand: &ast::Expr, position: usize) -> Result<Vec<(String, Expr)>> {
         if let ExprKind::Column(parts) = &operand.kind
             && self.is_whole_row(parts)
             && let Some(columns) = self.expand_relation_columns(parts, position)?
@@ -190,71 +208,48 @@ impl Binder<'_> {
             return Ok(columns);
         }
         let value = self.bind_expr(operand)?;
-        let fields = self.fields_of(&value, "*", operand.position)?;
-        let mut all = Vec::with_capacity(fields.len());
-        for (at, field) in fields.iter().enumerate() {
-            all.push((field.name.clone(), self.field_at(value.clone(), &fields, at, position)?));
-        }
-        Ok(all)
+        let fields = self.fields_of(&value, "*")?;
+        fields
+            .iter()
+            .map(|field| Ok((field.1.name.clone(), select_field(self.copy(&value)?, field).at(position))))
+            .collect()
     }
 
-    fn fields_of(&self, value: &Scalar, name: &str, position: usize) -> Result<Vec<Field>> {
-        let kind = value.ty().kind;
-        if let Some(fields) = self.settings.text.fields(kind) {
-            return Ok(fields.to_vec());
+    /// Returns the fields of a row with their numbers. `name` is the one that is wanted.
+    fn fields_of(&self, value: &Expr, name: &str) -> Result<Vec<(i16, Field)>> {
+        if let Some(fields) = self.named_fields(value.ty) {
+            return Ok(fields);
         }
-        let of_variable = match value {
-            Scalar::Param { index, .. } => {
-                self.settings.variables.as_ref().and_then(|all| all.fields_of(*index))
-            }
-            Scalar::Routine { called, .. } if called.returns_row() => Some(&called.columns),
-            Scalar::Column { index, .. } => self.columns_of_call(*index),
+        let of_variable = match value.form {
+            Form::Param(index) => self.variables().and_then(|all| all.fields_of(index).cloned()),
             _ => None,
         };
-        if let Some(fields) = of_variable {
-            return Ok(fields.to_vec());
+        if let Some(fields) = of_variable.or_else(|| self.settings.record_types.fields(value.ty)) {
+            return Ok((1..).zip(fields.iter().cloned()).collect());
         }
-        if let Some(fields) = self.settings.record_types.fields(value.ty()) {
-            return Ok(fields.to_vec());
-        }
-        Err(match (value, kind.repr()) {
-            (Scalar::Call { function, args, .. }, _) if std::ptr::eq(*function, &ROW) => {
-                return Ok(fields_of_row(args));
-            }
-            (_, Repr::Record) if name == "*" => {
+        let kind = value.ty.kind;
+        Err(match kind.repr() {
+            Repr::Record if name == "*" => {
                 SqlError::new(SqlState::WRONG_OBJECT_TYPE, "record type has not been registered")
             }
-            (_, Repr::Record) => {
+            Repr::Record => {
                 let message = format!("could not identify column \"{name}\" in record data type");
                 SqlError::new(SqlState::UNDEFINED_COLUMN, message)
             }
-            _ => SqlError::new(
-                SqlState::WRONG_OBJECT_TYPE,
-                format!(
+            _ => {
+                let message = format!(
                     "column notation .{name} applied to type {}, which is not a composite type",
                     self.format_type(kind)
-                ),
-            ),
+                );
+                SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+            }
         }
-        .at(position))
-    }
-
-    pub(crate) fn field_at(
-        &mut self,
-        value: Scalar,
-        fields: &[Field],
-        at: usize,
-        position: usize,
-    ) -> Result<Scalar> {
-        self.annotate_field(value.ty(), &fields[at].name);
-        let number = Scalar::constant(Datum::Int4(at as i32), TypeKind::Int4);
-        let name = Scalar::constant(Datum::text(fields[at].name.as_str()), TypeKind::Text);
-        self.build_call(&FIELD_SELECT, vec![value, number, name], fields[at].ty, position)
+        .at_position(value.position))
     }
 
     /// Fails if two composite values that are being compared have different field types.
     /// Execution checks this too, but a hash join does not compare every pair of values.
-    pub(crate) fn check_comparable_records(&self, left: &Scalar, right: &Scalar) -> Result<()> {
+    pub(crate) fn check_comparable_records(&self, left: &Expr, right: &Expr) -> Result<()> {
         self.check_comparable_fields(
             self.compared_types(left, right),
             self.compared_types(right, left),
@@ -290,19 +285,18 @@ impl Binder<'_> {
 
     /// Returns the field types of a composite value that is compared with `other`, if they are
     /// known.
-    fn compared_types(&self, value: &Scalar, other: &Scalar) -> Option<Vec<Type>> {
-        match value {
-            Scalar::Call { function, args, .. }
-                if std::ptr::eq(*function, &ROW) && value.ty().kind == TypeKind::Record =>
-            {
+    fn compared_types(&self, value: &Expr, other: &Expr) -> Option<Vec<Type>> {
+        let args = &value.args;
+        match value.form {
+            Form::Row(_) if value.ty.kind == TypeKind::Record => {
                 // An anonymous record type lists an unknown literal as `text`.
-                Some(if other.ty().kind == TypeKind::Record {
+                Some(if other.ty.kind == TypeKind::Record {
                     fields_of_row(args).iter().map(|field| field.ty).collect()
                 } else {
-                    args.iter().map(Scalar::ty).collect()
+                    args.iter().map(|arg| arg.ty).collect()
                 })
             }
-            _ => self.record_field_types(value.ty()),
+            _ => self.record_field_types(value.ty),
         }
     }
 
@@ -313,4 +307,10 @@ impl Binder<'_> {
         }
         self.settings.record_types.fields(ty).map(|fields| fields.iter().map(|field| field.ty).collect())
     }
+}
+
+/// Builds the selection of a field, which is given with its number.
+pub(crate) fn select_field(row: Expr, (number, field): &(i16, Field)) -> Expr {
+    let name = (row.ty.kind == TypeKind::Record).then(|| field.name.clone());
+    Expr::new(Form::Field(*number, name), vec![row], field.ty)
 }

@@ -4,18 +4,17 @@
 //! parameter types show that such a function belongs to an extension.
 
 use cairn_sql_catalog::descriptor::extension::has_function;
-use cairn_sql_expr::Scalar;
+use cairn_sql_catalog::tree::Expr;
 use cairn_sql_expr::func::{Aggregate, lookup_aggregate, lookup_function, lookup_table_function};
-use cairn_sql_parser::ast::{CastContext, FunctionCall};
-use cairn_sql_types::error::Result;
-use cairn_sql_types::{Type, TypeKind};
+use cairn_sql_parser::ast::FunctionCall;
+use cairn_sql_types::{Result, TypeKind};
 
 use super::coerce::{arg_types, select_candidate};
 use crate::bind::Binder;
 
 impl Binder<'_> {
     /// Returns true if the extension is installed in `schema`.
-    pub(super) fn is_extension_in(&self, extension: &str, schema: &str) -> bool {
+    pub(crate) fn is_extension_in(&self, extension: &str, schema: &str) -> bool {
         self.catalog.full_catalog().is_some_and(|catalog| {
             catalog
                 .extensions()
@@ -25,9 +24,10 @@ impl Binder<'_> {
 
     /// Returns true if the call names the schema of the extension that has the overload with these
     /// parameter types.
-    pub(super) fn names_overload(&self, call: &FunctionCall, params: &[TypeKind]) -> bool {
+    pub(crate) fn names_overload(&self, call: &FunctionCall, params: &[TypeKind]) -> bool {
         let Some(schema) = call.name.schema.as_deref() else { return false };
-        extension_of(&call.name.name, params).is_some_and(|extension| self.is_extension_in(extension, schema))
+        extension_of_overload(&call.name.name, params)
+            .is_some_and(|extension| self.is_extension_in(extension, schema))
     }
 
     /// Returns the built-in aggregates called `name` that are in the schema of the call.
@@ -39,11 +39,7 @@ impl Binder<'_> {
 
     /// Returns true if a qualified call matches a scalar or set-returning overload in its schema.
     /// Unknown arguments then get the extension's types, so that the name alone selects it.
-    pub(crate) fn select_overload(
-        &mut self,
-        call: &FunctionCall,
-        args: &mut [(Scalar, usize)],
-    ) -> Result<bool> {
+    pub(crate) fn select_overload(&mut self, call: &FunctionCall, args: &mut [Expr]) -> Result<bool> {
         let given = arg_types(args);
         let scalars = lookup_function(&call.name.name).iter().map(|function| function.args.to_vec());
         let sets = lookup_table_function(&call.name.name).iter().map(|function| function.args.to_vec());
@@ -54,23 +50,16 @@ impl Binder<'_> {
         let Ok(Some(chosen)) = select_candidate(&signatures, &given, self.user_casts()) else {
             return Ok(false);
         };
-        for ((arg, position), to) in args.iter_mut().zip(&signatures[chosen]) {
-            if arg.ty().kind == TypeKind::Unknown && to.is_extension() {
-                *arg = self.coerce(arg.clone(), Type::new(*to), CastContext::Implicit, *position)?;
+        for (arg, to) in args.iter_mut().zip(&signatures[chosen]) {
+            if arg.ty.kind == TypeKind::Unknown && to.is_extension() {
+                *arg = self.implicit(arg.take(), *to)?;
             }
         }
         Ok(true)
     }
-
-    /// Records the extension of the built-in function called at `position`, if it is an overload.
-    pub(crate) fn annotate_overload(&self, name: &str, params: &[TypeKind], position: usize) {
-        if let Some(extension) = extension_of(name, params) {
-            self.annotate(|notes| notes.overloads.insert(position, extension));
-        }
-    }
 }
 
 /// Returns the extension that has an overload, unless the name alone identifies the extension.
-fn extension_of(name: &str, params: &[TypeKind]) -> Option<&'static str> {
+pub(crate) fn extension_of_overload(name: &str, params: &[TypeKind]) -> Option<&'static str> {
     params.iter().find_map(|kind| kind.extension()).filter(|_| !has_function(name))
 }

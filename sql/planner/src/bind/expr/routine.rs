@@ -1,31 +1,26 @@
 //! Calls of user-defined functions and procedures, and references to the variables of the routine
 //! that contains a statement.
-//!
-//! A call is bound in one of three ways. A simple SQL function is inlined. A pure function that an
-//! index or generated column uses gets a precompiled body. Any other call in a query becomes a plan
-//! step of its own, because only such a step can run a routine.
 
 use std::sync::Arc;
 
 use cairn_sql_catalog::descriptor::extension::has_function;
-use cairn_sql_catalog::descriptor::routine::{ArgDesc, CalledRoutine, Language, is_polymorphic_arg};
-use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_catalog::{RoutineDefinition, RoutineDesc, TableDesc};
-use cairn_sql_expr::func::{FIELD_SELECT, Volatility, lookup_function, reads_clock};
-use cairn_sql_expr::{ResolvedRoutine, Scalar};
-use cairn_sql_parser::ast::{ArgMode, CastContext, Expr, FunctionCall, Ident, ObjectName};
-use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::name::{ROUTINES_BY_OID, routine_by_oid};
-use cairn_sql_types::{Datum, Field, Oid, Repr, TextContext, Type, TypeKind};
+use cairn_sql_catalog::descriptor::routine::{ArgDesc, is_polymorphic_arg};
+use cairn_sql_catalog::tree::{Call, Expr, Form, Function, NO_POSITION, Select, Statement};
+use cairn_sql_catalog::{RoutineDefinition, RoutineDesc};
+use cairn_sql_expr::ResolvedRoutine;
+use cairn_sql_expr::func::lookup_function;
+use cairn_sql_parser::ast::{self, ArgMode, CastContext, FunctionCall, Ident, ObjectName};
+use cairn_sql_types::error::{SqlError, SqlState};
+use cairn_sql_types::name::ROUTINES_BY_OID;
+use cairn_sql_types::{Field, Oid, Repr, Result, Type, TypeKind};
 
-use super::coerce::{NO_POSITION, arg_types, expand_signature, select_candidate, signature_of};
+use super::coerce::{arg_types, expand_signature, select_candidate, signature_of};
+use super::composite::select_field;
 use super::polymorphic::{PolymorphicTypes, array_of, infer_polymorphic, resolve_polymorphic, result_type};
+use super::subquery::reject_subqueries;
 use crate::bind::Binder;
-use crate::bind::scope::{Clause, PENDING_BASE, PendingSource, QueryLevel, Scope};
-use crate::plan::physical::RowSource;
-use crate::plan::{OutputColumn, PlanSettings, Variables};
-use crate::plpgsql::compile_called;
-use crate::plpgsql::pure::PureBody;
+use crate::bind::query::set_function::returns_set;
+use crate::bind::scope::{Clause, QueryLevel, Scope};
 use crate::plpgsql::sql::as_simple_expression;
 
 /// A routine that matches a call's argument count and names.
@@ -101,26 +96,6 @@ impl CallMatch {
     }
 }
 
-/// Maximum number of plan steps that call user-defined functions. Each is stacked on the previous
-/// one, and the executor recurses over the plan.
-const MAX_CALLS: usize = 300;
-
-/// Maximum depth of an inlined function body. Calls nest, and the expression compiler recurses.
-const MAX_INLINED_DEPTH: usize = 5;
-
-fn is_shallow(scalar: &Scalar, depth: usize) -> bool {
-    depth > 0 && scalar.children().into_iter().all(|child| is_shallow(child, depth - 1))
-}
-
-/// Replaces parameters with the arguments of a call.
-fn substitute_arguments(scalar: &mut Scalar, args: &[Scalar]) {
-    if let Scalar::Param { index, ty } = scalar {
-        *scalar = args[*index].clone().with_domain(ty.domain());
-        return;
-    }
-    scalar.children_mut().into_iter().for_each(|child| substitute_arguments(child, args));
-}
-
 /// Returns, for each argument of a CALL, whether it is an OUT argument. Returns `None` if the
 /// procedure has no OUT parameters or the call omits some.
 fn out_argument_mask(routine: &RoutineDefinition, call: &FunctionCall) -> Option<Vec<bool>> {
@@ -135,12 +110,6 @@ fn out_argument_mask(routine: &RoutineDefinition, call: &FunctionCall) -> Option
     (expected > 0 && out.iter().filter(|out| **out).count() == expected).then_some(out)
 }
 
-/// A resolved call, with arguments coerced to the parameter types.
-pub(crate) struct RoutineCall {
-    pub called: Arc<ResolvedRoutine>,
-    pub args: Vec<Scalar>,
-}
-
 impl Binder<'_> {
     /// Returns the user-defined routines that have the call's name.
     pub(crate) fn routines_named(&self, call: &FunctionCall) -> Vec<Arc<RoutineDesc>> {
@@ -150,8 +119,7 @@ impl Binder<'_> {
         }
         // Stored text keeps the schema of an extension's function. A routine that is created there
         // later must not capture the call.
-        let is_extension =
-            || (self.is_stored || self.body_bindings().is_some()) && has_function(&call.name.name);
+        let is_extension = || self.is_generated && has_function(&call.name.name);
         if self.ignores_search_path() && call.name.schema.is_none() || is_extension() {
             // In stored text, an unqualified name always means a built-in function, regardless of
             // the search path.
@@ -165,9 +133,9 @@ impl Binder<'_> {
     pub(crate) fn find_routine(
         &mut self,
         call: &FunctionCall,
-        args: &mut Vec<(Scalar, usize)>,
+        args: &mut Vec<Expr>,
         position: usize,
-    ) -> Result<Option<RoutineCall>> {
+    ) -> Result<Option<Expr>> {
         let mut routines = self.routines_named(call);
         routines.retain(|desc| desc.definition.aggregate.is_none());
         if routines.is_empty() {
@@ -199,10 +167,8 @@ impl Binder<'_> {
             Ok(Some(n)) => {
                 let candidate = matches.swap_remove(n - builtin_count);
                 self.require_schema_usage(&call.name, candidate.desc.schema)?;
-                self.annotate(|notes| notes.routines.insert(call.name.position, candidate.desc.id));
-                // EXECUTE is checked for the role that runs the statement, even inside a view.
-                self.required_privileges.add(0, candidate.desc.id, Privileges::EXECUTE);
-                self.build_routine_call(candidate, std::mem::take(args), position).map(Some)
+
+                self.build_routine_call(candidate, std::mem::take(args), &call.names, position).map(Some)
             }
             Ok(None) => Ok(None),
             Err(()) => {
@@ -215,53 +181,73 @@ impl Binder<'_> {
         }
     }
 
-    /// Coerces the arguments to the routine's parameter types, packs variadic arguments and fills
-    /// in defaults.
+    /// Coerces the arguments to the routine's parameter types, puts them in order, and packs
+    /// variadic ones. The last arguments have `names`.
     pub(crate) fn build_routine_call(
         &mut self,
         candidate: CallMatch,
-        args: Vec<(Scalar, usize)>,
+        mut args: Vec<Expr>,
+        names: &[Ident],
         position: usize,
-    ) -> Result<RoutineCall> {
-        let desc = candidate.desc;
-        let routine = &desc.definition;
-        let given = arg_types(&args);
-        let element = infer_polymorphic(&candidate.param_types, &given);
-        let mut args: Vec<Option<(Scalar, usize)>> = args.into_iter().map(Some).collect();
+    ) -> Result<Expr> {
+        let (desc, positional) = (candidate.desc, args.len() - names.len());
+        let element = infer_polymorphic(&candidate.param_types, &arg_types(&args));
+        let mut call = Call::new(Function::Routine(desc.id));
         let mut coerced = Vec::with_capacity(candidate.inputs.len());
-        for (input, arg) in candidate.inputs.iter().zip(routine.inputs()) {
+        for (input, arg) in candidate.inputs.iter().zip(desc.definition.inputs()) {
             let to = resolve_polymorphic(arg.ty, element);
-            let value = match input {
+            call.variadic = arg.mode == ArgMode::Variadic && *input != ArgSource::Default;
+            coerced.push(match *input {
                 ArgSource::Given(n) => {
-                    let (value, at) = args[*n].take().expect("each argument is used once");
+                    let value = args[n].take();
                     // `"any"` accepts the argument's own type. An unknown literal is still coerced.
-                    let is_any = arg.ty.kind == TypeKind::Any && value.ty().kind != TypeKind::Unknown;
-                    let to = if is_any { value.ty() } else { to };
-                    self.coerce(value, to, CastContext::Implicit, at)?
+                    let is_any = arg.ty.kind == TypeKind::Any && value.ty.kind != TypeKind::Unknown;
+                    let value = if is_any { value } else { self.implicit(value, to)? };
+                    match n.checked_sub(positional) {
+                        Some(named) => value.wrap(Form::Named(names[named].name.clone(), n)),
+                        None => value,
+                    }
                 }
                 ArgSource::Variadic(first) => {
                     let item = to.element().unwrap_or(TypeKind::Text.into());
-                    let rest = args.split_off(*first).into_iter().flatten();
-                    let items = rest.map(|(value, at)| self.coerce(value, item, CastContext::Implicit, at));
-                    let items = items.collect::<Result<Vec<_>>>()?;
-                    let collation =
-                        self.common_collation(items.iter().map(|value| (value.ty(), position)))?;
-                    Scalar::Array { items, ty: array_of(item, position)?.with_collation(collation) }
+                    let items = args
+                        .split_off(first)
+                        .into_iter()
+                        .map(|value| self.implicit(value, item))
+                        .collect::<Result<Vec<_>>>()?;
+                    let ty = array_of(item, position)?.with_collation(self.input_collation(&items)?);
+                    Expr::new(Form::Array, items, ty)
                 }
-                ArgSource::Default => {
-                    self.check_code_of(desc.id)?;
-                    let text =
-                        arg.default.as_deref().expect("a matched call omits only arguments with defaults");
-                    let value = self
-                        .with_nesting_limit(|binder| binder.bind_stored_expr(text, "DEFAULT expressions"))?;
-                    self.coerce(value, to, CastContext::Assignment, NO_POSITION)?
-                }
-            };
-            coerced.push(value);
+                ArgSource::Default => Expr::leaf(Form::Omitted, to),
+            });
         }
-        let called =
-            self.instantiate_routine(&desc, coerced.iter().map(Scalar::ty).collect(), element, position)?;
-        Ok(RoutineCall { called: Arc::new(called), args: coerced })
+        let called = self.resolve_routine(&desc, &coerced, position)?;
+        let ty = match called.result.kind {
+            TypeKind::Record if !called.columns.is_empty() => {
+                self.settings.record_types.register(&called.columns)
+            }
+            _ => called.result,
+        };
+        let form = if desc.definition.result.is_set { Form::SetFunction(call) } else { Form::Call(call) };
+        Ok(Expr::new(form, coerced, ty).at(position))
+    }
+
+    /// Returns the descriptor of a routine that a tree calls.
+    pub(crate) fn routine(&self, id: Oid) -> Result<Arc<RoutineDesc>> {
+        let missing =
+            || SqlError::new(SqlState::UNDEFINED_FUNCTION, format!("function with OID {id} does not exist"));
+        self.catalog.routine(id).ok_or_else(missing)
+    }
+
+    /// Resolves the polymorphic types of a routine for a call with these arguments.
+    pub(crate) fn resolve_routine(
+        &self,
+        desc: &Arc<RoutineDesc>,
+        args: &[Expr],
+        position: usize,
+    ) -> Result<ResolvedRoutine> {
+        let element = infer_polymorphic(&desc.definition.signature(), &given_types(args));
+        self.instantiate_routine(desc, args.iter().map(|arg| arg.ty).collect(), element, position)
     }
 
     /// Builds a call of the routine with the OID `id`. Variadic arguments must already be an array.
@@ -269,12 +255,12 @@ impl Binder<'_> {
     pub(crate) fn routine_by_id(
         &mut self,
         id: Oid,
-        args: Vec<(Scalar, usize)>,
+        args: Vec<Expr>,
         position: usize,
-    ) -> Result<Option<RoutineCall>> {
-        let desc = self.catalog.routine(id);
-        let candidate = desc.and_then(|desc| CallMatch::new(&desc, args.len(), &[], true));
-        candidate.map(|candidate| self.build_routine_call(candidate, args, position)).transpose()
+    ) -> Result<Option<Expr>> {
+        let candidate =
+            self.catalog.routine(id).and_then(|desc| CallMatch::new(&desc, args.len(), &[], true));
+        candidate.map(|candidate| self.build_routine_call(candidate, args, &[], position)).transpose()
     }
 
     /// Resolves a routine's result type and output columns for the given argument types.
@@ -324,263 +310,76 @@ impl Binder<'_> {
         })
     }
 
-    /// Binds a routine call that appears in an expression.
-    pub(crate) fn bind_routine_expr(&mut self, call: RoutineCall, position: usize) -> Result<Scalar> {
-        let RoutineCall { called, args } = call;
-        let (name, ty) = (called.desc.name().to_owned(), called.result);
-        let routine = called.routine();
-        if routine.is_procedure {
-            let message = format!("{} is a procedure", self.format_routine_signature(called.descriptor()));
-            let hint = "To call a procedure, use CALL.";
-            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint).at(position));
+    /// Fails unless an expression may contain this call of a routine.
+    pub(crate) fn check_function(&mut self, call: Expr) -> Result<Expr> {
+        let desc = self.called_routine(&call)?;
+        if desc.definition.is_procedure {
+            let message = format!("{} is a procedure", self.format_routine_signature(&desc));
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+                .hint("To call a procedure, use CALL.")
+                .at(call.position));
         }
-        if routine.is_trigger() || routine.is_event_trigger() {
-            let message = "trigger functions can only be called as triggers";
-            let place = format!("compilation of PL/pgSQL function \"{name}\" near line 1");
-            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).context(place));
+        if desc.definition.is_trigger() || desc.definition.is_event_trigger() {
+            let place = format!("compilation of PL/pgSQL function \"{}\" near line 1", desc.name);
+            return Err(SqlError::new(
+                SqlState::FEATURE_NOT_SUPPORTED,
+                "trigger functions can only be called as triggers",
+            )
+            .context(place));
         }
-        if routine.result.is_set {
-            return self.add_srf_column(
-                RowSource::Routine { called, args, expands: false },
-                name,
-                ty,
-                position,
-            );
+        if desc.definition.result.is_set {
+            self.count_srf(call.position)?;
         }
-        if let Some(body) = self.compile_pure_body(&called) {
-            let called = Arc::new(ResolvedRoutine { body: Some(Arc::new(body)), ..(*called).clone() });
-            return Ok(Scalar::Routine { called, args, ty });
-        }
-        let in_query = self.levels.last().is_some_and(|level| !level.is_standalone);
-        if in_query && let Some(value) = self.try_inline(&called, &args) {
-            return Ok(crate::bind::collation::with_collation(value, ty.collation));
-        }
-        self.hoist_routine_calls(Scalar::Routine { called, args, ty }, name)
+        Ok(call)
     }
 
-    /// Moves an expression that calls user-defined routines into a plan step of its own, and
-    /// returns a reference to its column. Other expressions, and those of a standalone level, are
-    /// returned unchanged.
-    pub(crate) fn hoist_routine_calls(&mut self, value: Scalar, name: String) -> Result<Scalar> {
-        let needs_step = |level: &&QueryLevel| !level.is_standalone && value.calls_routines();
-        let Some(level) = self.levels.last().filter(needs_step) else { return Ok(value) };
-        // Reuse an identical earlier call if it is not volatile, or if grouping or sorting requires
-        // both to agree.
-        let is_shared = level.shares_calls || !value.is_volatile();
-        let known = level.pending.iter().find(|pending| match &pending.source {
-            PendingSource::Conditional { subqueries, value: other } => {
-                is_shared && subqueries.is_empty() && other.is_same(&value)
-            }
-            _ => false,
-        });
-        if let Some(known) = known {
-            return Ok(known.value());
-        }
-        self.routine_call_count += 1;
-        if self.routine_call_count > MAX_CALLS {
-            return Err(SqlError::new(SqlState::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
-                .hint("The statement has too many calls of user-defined functions."));
-        }
-        let ty = value.ty();
-        Ok(self.add_pending(PendingSource::Conditional { subqueries: Vec::new(), value }, name, ty))
-    }
-
-    /// Compiles the body of a pure function, so that it can be evaluated without a plan step. This
-    /// is done for expressions of indexes and generated columns, and for queries on tables that
-    /// have such an expression with this function. Returns `None` otherwise.
-    fn compile_pure_body(&self, called: &ResolvedRoutine) -> Option<PureBody> {
-        let routine = called.routine();
-        let is_plain = !self.is_persisted_body
-            && (routine.volatility == Volatility::Immutable || routine.language == Language::Sql)
-            && !routine.is_definer
-            && routine.settings.iter().all(|(name, _)| name == "search_path")
-            && routine.outputs().next().is_none()
-            && !called.returns_row()
-            && called.result.kind != TypeKind::Void;
-        let name = routine_by_oid(called.desc.id());
-        let uses_function =
-            |table: &TableDesc| table.row_expressions().any(|expression| expression.text.contains(&name));
-        let is_used_by_table = || {
-            let relations = self.levels.last().into_iter().flat_map(|level| &level.scope.relations);
-            relations.filter_map(|relation| relation.table.as_ref()).any(|(table, _)| uses_function(table))
-        };
-        if !is_plain || !self.is_persisted_expr && !is_used_by_table() {
-            return None;
-        }
-        // Errors in the body are reported when the function is called.
-        let code = compile_called(self, called, Vec::new()).ok()?;
-        let text =
-            Arc::new(TextContext { names: self.settings.text.names.clone(), ..TextContext::default() });
-        let bind = |expr: &Expr, variables: Variables, to: Option<Type>| -> Option<Scalar> {
-            let variables = Arc::new(variables);
-            let settings = PlanSettings {
-                variables: Some(variables.clone()),
-                values: None,
-                text: text.clone(),
-                ..self.settings.clone()
-            };
-            let mut binder = Binder::new(self.catalog, &settings, &variables.types);
-            binder.is_persisted_body = true;
-            let value = binder.bind_simple_expr(expr, to).ok()??;
-            let is_impure = value.any(&mut |scalar| match scalar {
-                Scalar::Param { index, .. } => *index >= variables.types.len(),
-                Scalar::Routine { .. } | Scalar::Subquery { .. } | Scalar::Outer { .. } => true,
-                // The clock differs between the writer of an index entry and its readers.
-                Scalar::Call { function, .. } => reads_clock(function),
-                _ => false,
-            });
-            // For a SQL function, the volatility of the body counts, even if it is not declared
-            // IMMUTABLE.
-            let is_immutable = || {
-                let mut value = value.clone();
-                let column = |(index, ty): (usize, &Type)| Scalar::Column { index, ty: *ty };
-                substitute_arguments(
-                    &mut value,
-                    &called.args.iter().enumerate().map(column).collect::<Vec<_>>(),
-                );
-                value.is_immutable()
-            };
-            let is_pure = !is_impure
-                && !value.is_volatile()
-                && (routine.volatility == Volatility::Immutable || is_immutable());
-            is_pure.then_some(value)
-        };
-        let body = PureBody::new(code, called, &text, &bind)?;
-        // Stored values are computed with the default settings. If the session's settings could
-        // give another result, a query calls the function normally and does not use the index.
-        let differs = |value: &Scalar| depends_on_changed_settings(value, &self.settings.text);
-        (self.is_persisted_expr || !body.values.values().any(differs)).then_some(body)
-    }
-
-    /// Returns the body of a SQL function with the arguments substituted, if it is one small
-    /// expression and inlining preserves its meaning.
-    pub(crate) fn try_inline(&self, called: &ResolvedRoutine, args: &[Scalar]) -> Option<Scalar> {
-        let routine = called.routine();
-        let is_plain = routine.language == Language::Sql
-            && !routine.strict
-            && !routine.is_definer
-            && routine.settings.is_empty()
-            && routine.outputs().next().is_none()
-            && !called.returns_row()
-            && called.result.kind != TypeKind::Void;
-        // Routine calls in the arguments come from defaults and would not get a plan step. Nested
-        // inlining is excluded because an aggregate can be used in its own support function.
-        if !is_plain || self.is_inlined || args.iter().any(Scalar::calls_routines) {
-            return None;
-        }
-        // The call reports a refusal, if it is reached.
-        self.check_code_of(called.desc.id()).ok()?;
-        // Errors in the body are reported when the function is called.
-        let code = compile_called(self, called, Vec::new()).ok()?;
-        let [fragment] = code.fragments.as_slice() else { return None };
-        let parsed = cairn_sql_parser::parse::parse_one(&fragment.text).ok()??;
-        let expr = as_simple_expression(&parsed.statement)?;
-        let variables =
-            Arc::new(code.variables(0, |slot| (code.slots[slot].ty, code.slots[slot].fields.clone())));
-        let settings =
-            PlanSettings { values: None, ..self.settings.clone() }.with_variables(Some(variables.clone()));
-        let mut binder = Binder::new(self.catalog, &settings, &variables.types);
-        binder.is_inlined = true;
-        let mut value = binder.bind_simple_expr(expr, Some(called.result)).ok()??;
-        let mut uses = vec![0; args.len()];
-        let mut is_too_volatile = false;
-        value.any(&mut |scalar| {
-            match scalar {
-                Scalar::Param { index, .. } => uses[*index] += 1,
-                Scalar::Call { function, .. } => is_too_volatile |= function.volatility > routine.volatility,
-                Scalar::Routine { .. } => is_too_volatile = true,
-                _ => {}
-            }
-            false
-        });
-        let once = |(arg, uses): (&Scalar, &usize)| *uses == 1 || !arg.is_volatile();
-        if is_too_volatile || !is_shallow(&value, MAX_INLINED_DEPTH) || !args.iter().zip(&uses).all(once) {
-            return None;
-        }
-        substitute_arguments(&mut value, args);
-        Some(value)
-    }
-
-    /// Returns the fields of the row that a routine returns, if the pending column at the virtual
-    /// position `index` is such a call.
-    pub(crate) fn columns_of_call(&self, index: usize) -> Option<&Arc<[Field]>> {
-        let applies = &self.levels.last()?.pending;
-        let pending = applies.iter().find(|pending| PENDING_BASE + pending.number == index)?;
-        match &pending.source {
-            PendingSource::Conditional { value: Scalar::Routine { called, .. }, .. }
-            | PendingSource::SetFunction(RowSource::Routine { called, .. })
-                if called.returns_row() =>
-            {
-                Some(&called.columns)
-            }
-            _ => None,
+    fn called_routine(&self, call: &Expr) -> Result<Arc<RoutineDesc>> {
+        match call.form.call() {
+            Some(Call { function: Function::Routine(id), .. }) => self.routine(*id),
+            _ => unreachable!("expected a call of a routine"),
         }
     }
 
-    /// Returns the row source and output columns for a routine call in FROM.
-    pub(crate) fn routine_in_from(&self, call: RoutineCall) -> (RowSource, Vec<OutputColumn>) {
-        let RoutineCall { called, args } = call;
-        let column = |field: &Field| OutputColumn { name: field.name.clone(), ty: field.ty, source: (0, 0) };
-        let columns = called.columns.iter().map(column).collect();
-        (RowSource::Routine { called, args, expands: true }, columns)
-    }
-
-    /// Binds CALL and returns the procedure with its input arguments. OUT arguments must be
-    /// written, but their values are ignored.
-    pub fn bind_procedure_call(
-        &mut self,
-        call: &FunctionCall,
-    ) -> Result<(Arc<ResolvedRoutine>, Vec<Scalar>)> {
+    /// Binds CALL. OUT arguments must be written, but their values are ignored.
+    pub(crate) fn bind_procedure_call(&mut self, call: &FunctionCall) -> Result<Expr> {
         let position = call.name.position;
-        self.levels.push(QueryLevel {
-            is_standalone: true,
-            ..QueryLevel::new(Scope::default(), Clause::Other("CALL arguments"))
-        });
-        let bound = self.bind_call_arguments(call);
-        let level = self.levels.pop().expect("the level was pushed above");
-        let mut args = bound?;
-        if !level.pending.is_empty() {
-            let message = "cannot use subquery in CALL argument";
-            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(position));
-        }
-        let mut all = self.routines_named(call);
-        all.retain(|desc| desc.definition.is_procedure);
+        let mut args = self
+            .in_level(QueryLevel::of_clause("CALL arguments"), |binder| binder.bind_call_arguments(call))?;
+        args.iter().try_for_each(|arg| reject_subqueries(arg, "CALL argument"))?;
         let given = arg_types(&args);
-        for desc in &all {
-            let routine = &desc.definition;
+        for desc in self.routines_named(call).iter().filter(|desc| desc.definition.is_procedure) {
             // OUT arguments appear in the call but not in the signature.
-            let Some(out) = out_argument_mask(routine, call) else { continue };
+            let Some(out) = out_argument_mask(&desc.definition, call) else { continue };
             let positional = args.len() - call.names.len();
             let is_input = |n: &usize| !out[*n];
-            let inputs: Vec<(Scalar, usize)> =
-                (0..args.len()).filter(is_input).map(|n| args[n].clone()).collect();
+            let inputs: Vec<Expr> = (0..args.len()).filter(is_input).map(|n| args[n].clone()).collect();
             let names: Vec<Ident> = (positional..args.len())
                 .filter(is_input)
                 .map(|n| call.names[n - positional].clone())
                 .collect();
-            let types = arg_types(&inputs);
             if let Some(candidate) = CallMatch::new(desc, inputs.len(), &names, call.variadic)
-                && matches!(
-                    select_candidate(std::slice::from_ref(&candidate.param_types), &types, self.user_casts()),
-                    Ok(Some(_))
+                && let Ok(Some(_)) = select_candidate(
+                    std::slice::from_ref(&candidate.param_types),
+                    &arg_types(&inputs),
+                    self.user_casts(),
                 )
             {
                 self.require_schema_usage(&call.name, desc.schema)?;
-                let call = self.build_routine_call(candidate, inputs, position)?;
-                return Ok((call.called, call.args));
+                return self.build_routine_call(candidate, inputs, &names, position);
             }
         }
         if let Some(found) = self.find_routine(call, &mut args, position)? {
-            if found.called.routine().is_procedure {
-                return Ok((found.called, found.args));
+            let desc = self.called_routine(&found)?;
+            if desc.definition.is_procedure {
+                return Ok(found);
             }
-            let message =
-                format!("{} is not a procedure", self.format_routine_signature(found.called.descriptor()));
-            let hint = "To call a function, use SELECT.";
-            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).hint(hint).at(position));
+            let message = format!("{} is not a procedure", self.format_routine_signature(&desc));
+            return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message)
+                .hint("To call a function, use SELECT.")
+                .at(position));
         }
-        let types: Vec<String> = given.iter().map(|ty| self.format_type(*ty)).collect();
-        let message = format!("procedure {}({}) does not exist", call.name, types.join(", "));
+        let message =
+            format!("procedure {} does not exist", self.format_signature(&call.name.to_string(), &given));
         let hint = "No procedure matches the given name and argument types. You might need to add explicit type casts.";
         Err(SqlError::new(SqlState::UNDEFINED_FUNCTION, message).hint(hint).at(position))
     }
@@ -592,25 +391,13 @@ impl Binder<'_> {
         format!("{}({})", desc.name, types.join(", "))
     }
 
-    /// Returns the variables of the enclosing routine. They are not visible in stored text.
-    pub(crate) fn variables(&self) -> Option<&Arc<Variables>> {
-        self.settings.variables.as_ref().filter(|_| !self.is_stored)
-    }
-
-    /// Returns true if `value` is an array whose first subscript is 0, which is the case for
-    /// `TG_ARGV`.
-    pub(crate) fn is_zero_based(&self, value: &Scalar) -> bool {
-        let Scalar::Param { index, .. } = value else { return false };
-        self.variables().is_some_and(|all| all.zero_based_slot == Some(*index))
-    }
-
     /// Resolves a name to a variable of the enclosing routine, or to a field of one. Returns `None`
     /// if there is no such variable.
-    pub(crate) fn resolve_variable(&self, parts: &[Ident], position: usize) -> Result<Option<Scalar>> {
+    pub(crate) fn resolve_variable(&self, parts: &[Ident], position: usize) -> Result<Option<Expr>> {
         let Some(variables) = self.variables() else { return Ok(None) };
         let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
         let Some((variable, used)) = variables.find(&names) else { return Ok(None) };
-        let value = Scalar::Param { index: variable.slot, ty: variable.ty };
+        let value = Expr::leaf(Form::Param(variable.slot), variable.ty).at(position);
         let (owner, field) = match &names[used..] {
             [] => return Ok(Some(value)),
             [field] => (variable, *field),
@@ -628,14 +415,17 @@ impl Binder<'_> {
             let message = format!("record \"{}\" has no field \"{field}\"", owner.name);
             return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message).at(position));
         };
-        let number = Scalar::constant(Datum::Int4(at as i32), TypeKind::Int4);
-        let name = Scalar::constant(Datum::text(field), TypeKind::Text);
-        let args = vec![value, number, name];
-        Ok(Some(Scalar::Call { function: &FIELD_SELECT, args, ty: fields[at].ty, position }))
+        let named = self
+            .named_fields(owner.ty)
+            .and_then(|all| all.into_iter().find(|(_, other)| other.name == field));
+        Ok(Some(match named {
+            Some(named) => select_field(value, &named),
+            None => Expr::new(Form::Field(at as i16 + 1, Some(field.to_owned())), vec![value], fields[at].ty),
+        }))
     }
 
     /// Expands a record variable into its fields and their values, as in `new.*`.
-    pub(crate) fn variable_fields(&self, parts: &[Ident]) -> Result<Option<Vec<(String, Scalar)>>> {
+    pub(crate) fn variable_fields(&self, parts: &[Ident]) -> Result<Option<Vec<(String, Expr)>>> {
         let Some(variables) = self.variables() else { return Ok(None) };
         let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
         let Some((variable, used)) = variables.find(&names) else { return Ok(None) };
@@ -652,39 +442,60 @@ impl Binder<'_> {
     /// Binds a routine's expression so that it can be evaluated without a plan, and coerces it to
     /// `to` if given. Returns `None` if it needs a plan, because it has subqueries, aggregates or
     /// set-returning functions.
-    pub fn bind_simple_expr(&mut self, expr: &Expr, to: Option<Type>) -> Result<Option<Scalar>> {
-        let mut level = QueryLevel::new(Scope::default(), Clause::Grouped);
-        (level.is_standalone, level.allows_srfs) = (true, true);
-        self.levels.push(level);
-        let value = self.bind_expr(expr);
-        let level = self.levels.pop().expect("the level was pushed above");
-        let value = value?;
-        if !level.pending.is_empty() || !level.aggregates.is_empty() {
-            return Ok(None);
+    pub(crate) fn bind_simple_expr(&mut self, expr: &ast::Expr, to: Option<Type>) -> Result<Option<Expr>> {
+        let level = QueryLevel { allows_srfs: true, ..QueryLevel::new(Scope::default(), Clause::Grouped) };
+        let value = self.in_level(level, |binder| binder.bind_expr(expr))?;
+        self.as_simple_value(value, to)
+    }
+
+    /// Like [`Binder::bind_simple_expr`], for a statement that is a bare `SELECT expression`.
+    /// Returns `None` for other statements.
+    pub(crate) fn bind_simple_statement(
+        &mut self,
+        statement: &ast::Statement,
+        to: Option<Type>,
+    ) -> Result<Option<Expr>> {
+        let ast::Statement::Stored(stored) = statement else {
+            return as_simple_expression(statement).map_or(Ok(None), |expr| self.bind_simple_expr(expr, to));
+        };
+        let Statement::Query(query) = self.load_statement(stored)? else { return Ok(None) };
+        match query.select() {
+            Some(select @ Select { items, .. })
+                if items.len() == 1
+                    && !query.has_clauses()
+                    && *select == (Select { items: items.clone(), ..Select::default() }) =>
+            {
+                self.as_simple_value(items[0].clone(), to)
+            }
+            _ => Ok(None),
         }
+    }
+
+    fn as_simple_value(&mut self, value: Expr, to: Option<Type>) -> Result<Option<Expr>> {
+        let needs_plan = |part: &Expr| {
+            matches!(
+                part.form,
+                Form::Subquery(_) | Form::Aggregate { .. } | Form::Grouping(_) | Form::Window { .. }
+            ) || returns_set(part)
+        };
         match to {
+            _ if value.find(&needs_plan).is_some() => Ok(None),
             Some(to) => self.coerce_for_variable(value, to).map(Some),
-            None => self.unknown_to_text(value, expr.position).map(Some),
+            None => self.unknown_to_text(value).map(Some),
         }
     }
 
     /// Coerces a value for assignment to a variable: with an assignment cast if there is one,
     /// otherwise through text.
-    pub fn coerce_for_variable(&mut self, value: Scalar, to: Type) -> Result<Scalar> {
-        let text = value.clone();
-        match self.try_coerce(value, to, CastContext::Assignment, NO_POSITION)? {
-            Ok(value) => Ok(value),
-            Err(_) => {
-                let text =
-                    self.coerce(text, Type::new(TypeKind::Text), CastContext::Explicit, NO_POSITION)?;
-                self.coerce(text, to, CastContext::Explicit, NO_POSITION)
-            }
+    pub(crate) fn coerce_for_variable(&mut self, value: Expr, to: Type) -> Result<Expr> {
+        let value = value.at(NO_POSITION);
+        if let Ok(value) = self.try_coerce(value.clone(), to, CastContext::Assignment)? {
+            return Ok(value);
         }
+        let text = self.coerce(value, Type::new(TypeKind::Text), CastContext::Explicit)?;
+        self.coerce(text, to, CastContext::Explicit)
     }
-}
 
-/// Type lookups for the declarations in a routine's body.
-impl Binder<'_> {
     /// Formats a type name for messages.
     pub fn display_type(&self, ty: Type) -> String {
         self.format_type(ty)
@@ -722,13 +533,9 @@ impl Binder<'_> {
     }
 }
 
-/// Returns true if `value` may evaluate differently under `text` than under the default settings.
-fn depends_on_changed_settings(value: &Scalar, text: &TextContext) -> bool {
-    value.any(&mut |scalar| match scalar {
-        Scalar::Const { ty, .. } => text.changes_input_of(ty.kind),
-        Scalar::Call { function, args, ty, .. } if function.volatility != Volatility::Immutable => {
-            text.changes_input_of(ty.kind) || args.iter().any(|arg| text.changes_output_of(arg.ty().kind))
-        }
-        _ => false,
-    })
+/// Returns the types that determine the polymorphic types of a call. Defaults do not.
+pub(crate) fn given_types(args: &[Expr]) -> Vec<Type> {
+    args.iter()
+        .map(|arg| if arg.form == Form::Omitted { TypeKind::Unknown.into() } else { arg.ty.unmodified() })
+        .collect()
 }

@@ -4,17 +4,15 @@
 
 use cairn_sql_catalog::FunctionRef;
 use cairn_sql_catalog::descriptor::routine::is_polymorphic_arg;
-use cairn_sql_catalog::privilege::Privileges;
-use cairn_sql_expr::Scalar;
+use cairn_sql_catalog::tree::Expr;
 use cairn_sql_expr::func::{CastMethod, cast, lookup_function};
 use cairn_sql_parser::ast::{CastContext, ObjectName};
 use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::{Oid, Type, TypeKind};
+use cairn_sql_types::{Type, TypeKind};
 
 use super::coerce::{select_candidate, signature_of};
 use super::polymorphic::{infer_polymorphic, resolve_polymorphic};
 use crate::bind::Binder;
-use crate::bind::scope::{Clause, QueryLevel, Scope};
 
 /// A resolved support function.
 pub(crate) struct SupportFunction {
@@ -140,46 +138,19 @@ impl Binder<'_> {
     pub(crate) fn call_support_function(
         &mut self,
         function: &FunctionRef,
-        args: Vec<(Scalar, usize)>,
+        args: Vec<Expr>,
         position: usize,
-    ) -> Result<Scalar> {
+    ) -> Result<Expr> {
         let missing = || SqlError::new(SqlState::UNDEFINED_FUNCTION, "support function does not exist");
         match function {
             FunctionRef::Defined(oid) => {
                 let call = self.routine_by_id(*oid, args, position)?.ok_or_else(missing)?;
-                self.bind_routine_expr(call, position)
+                self.check_function(call)
             }
             FunctionRef::BuiltIn(..) => {
                 let function = function.builtin().ok_or_else(missing)?;
                 self.call_builtin(function, args, position)
             }
-        }
-    }
-
-    /// Binds an expression that is compiled on its own, outside a plan. It calls user-defined
-    /// functions directly and cannot contain subqueries.
-    pub(crate) fn bind_standalone(
-        &mut self,
-        bind: impl FnOnce(&mut Self) -> Result<Scalar>,
-    ) -> Result<Scalar> {
-        self.levels.push(QueryLevel {
-            is_standalone: true,
-            ..QueryLevel::new(Scope::default(), Clause::Other("functions"))
-        });
-        let value = bind(self);
-        let level = self.levels.pop().expect("the level was pushed above");
-        let value = value?;
-        match level.pending.is_empty() {
-            true => Ok(value),
-            false => Err(SqlError::unsupported("a blocking or set-returning function here")),
-        }
-    }
-
-    /// Requires the EXECUTE privilege on a support function for the role `owner` (0 for the current
-    /// role).
-    pub(crate) fn require_execute(&mut self, owner: Oid, function: &FunctionRef) {
-        if let FunctionRef::Defined(oid) = function {
-            self.required_privileges.add(owner, *oid, Privileges::EXECUTE);
         }
     }
 

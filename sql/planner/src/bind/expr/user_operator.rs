@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cairn_sql_catalog::OperatorDesc;
-use cairn_sql_expr::Scalar;
 use cairn_sql_types::error::{Result, SqlError, SqlState};
 use cairn_sql_types::{Type, TypeKind};
 
@@ -74,17 +73,5 @@ impl Binder<'_> {
                 Err(with_position(SqlError::new(SqlState::AMBIGUOUS_FUNCTION, message).hint(hint), position))
             }
         }
-    }
-
-    pub(crate) fn call_user_operator(
-        &mut self,
-        desc: &OperatorDesc,
-        operands: Vec<(Scalar, usize)>,
-        position: usize,
-    ) -> Result<Scalar> {
-        let operator = &desc.definition;
-        self.annotate(|notes| notes.operators.insert(position, desc.id));
-        self.require_execute(0, &operator.function);
-        self.call_support_function(&operator.function, operands, position)
     }
 }

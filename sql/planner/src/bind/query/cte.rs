@@ -1,153 +1,167 @@
-//! Common table expressions (WITH).
-//!
-//! As in PostgreSQL, a CTE that is referenced once and calls no volatile function is inlined. Any
-//! other CTE is computed once for all references, and no conditions are pushed into it.
-//! MATERIALIZED and NOT MATERIALIZED override this choice. A data-modifying CTE is never inlined.
+//! Binds common table expressions (WITH), with their SEARCH and CYCLE clauses.
 
-use std::sync::Arc;
+use cairn_sql_catalog::tree::{
+    Body, Column, Cte, Cycle, Expr, Id, Query, ROW, Search, SetLink, Source, Statement, relations,
+};
+use cairn_sql_parser::ast::{self, Ident, QueryBody, SetOperator};
+use cairn_sql_types::error::{SqlError, SqlState};
+use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
-use cairn_sql_parser::ast::{self, Ident, QueryBody, SetOperator, Statement};
-use cairn_sql_types::Type;
-use cairn_sql_types::error::{Result, SqlError, SqlState};
-
-use super::item_position;
-use super::search_cycle::not_a_select;
-use crate::bind::Binder;
 use crate::bind::collation::COLLATION_MISMATCH;
-use crate::optimize::walk;
-use crate::plan::logical::{LogicalCte, Op, Plan};
-use crate::plan::physical::CteTiming;
-use crate::plan::{OutputColumn, returns_rows};
-
-/// Maximum number of operators that inlining one CTE may copy. Beyond it, NOT MATERIALIZED is
-/// ignored: a chain of CTEs that each read the previous one twice would grow exponentially.
-const MAX_INLINED_OPERATORS: usize = 200;
+use crate::bind::{AtPosition, Binder};
 
 /// A CTE that is in scope.
 pub(crate) struct CteEntry {
-    pub name: Arc<str>,
-    number: usize,
-    schema: Vec<OutputColumn>,
+    pub name: String,
+    pub id: Id,
+    pub columns: Vec<Column>,
     /// Number of trailing columns that `*` excludes.
     pub hidden: usize,
     /// If set, any reference to the CTE fails with this error.
     reference_error: Option<SqlError>,
     /// True while its recursive term is being bound, which may reference it once.
     is_recursive: bool,
-    pub references: usize,
+    references: usize,
     /// Depth of the level of the query whose WITH clause defines it.
     pub depth: usize,
 }
 
 impl CteEntry {
-    fn new(name: &str, number: usize, schema: Vec<OutputColumn>) -> CteEntry {
-        let (hidden, reference_error, is_recursive, references) = (0, None, false, 0);
+    fn new(name: &str, id: Id, columns: Vec<Column>) -> CteEntry {
         CteEntry {
             name: name.into(),
-            number,
-            schema,
-            hidden,
-            reference_error,
-            is_recursive,
-            references,
+            id,
+            columns,
+            hidden: 0,
+            reference_error: None,
+            is_recursive: false,
+            references: 0,
             depth: 0,
         }
     }
 
-    fn forbidden(name: &str, error: SqlError) -> CteEntry {
-        CteEntry { reference_error: Some(error), ..CteEntry::new(name, 0, Vec::new()) }
-    }
-
-    /// Builds the scan for a reference at `position`. `within` names the enclosing construct if it
-    /// does not allow recursive references.
-    pub fn scan(&mut self, position: usize, within: Option<&str>) -> Result<Plan> {
+    /// Counts a reference at `position`. `within` names the enclosing construct if it does not
+    /// allow recursive references.
+    pub fn reference(&mut self, position: usize, within: Option<&str>) -> Result<()> {
         self.references += 1;
         if let Some(error) = &self.reference_error {
             return Err(error.clone().at(position));
         }
-        let rejection = match within {
-            Some(within) => Some(format!("within {within}")),
-            None => (self.references > 1).then(|| "more than once".to_owned()),
+        let rest = match within {
+            _ if !self.is_recursive => return Ok(()),
+            Some(within) => format!("within {within}"),
+            None if self.references > 1 => "more than once".to_owned(),
+            None => return Ok(()),
         };
-        if let Some(rest) = rejection.filter(|_| self.is_recursive) {
-            let message = format!("recursive reference to query \"{}\" must not appear {rest}", self.name);
-            return Err(SqlError::new(SqlState::INVALID_RECURSION, message).at(position));
-        }
-        let columns = (0..self.schema.len()).collect();
-        let op = Op::CteScan { number: self.number, name: self.name.clone(), columns };
-        Ok(Plan { op, schema: self.schema.clone() })
+        let message = format!("recursive reference to query \"{}\" must not appear {rest}", self.name);
+        Err(SqlError::new(SqlState::INVALID_RECURSION, message).at(position))
     }
 }
 
-/// A bound CTE definition, which [`attach_ctes`] inlines or materializes.
-pub(crate) struct BoundCte {
-    table: LogicalCte,
-    materialized: Option<bool>,
+/// Returns the columns that the SEARCH and CYCLE clauses add to a CTE.
+pub(crate) fn added_columns(cte: &Cte) -> Vec<Column> {
+    let column = |name: &String, ty: Type| Column { name: name.clone(), ty };
+    let (row, path) = (Type::new(TypeKind::Record), Type::new(TypeKind::RecordArray));
+    let sequence = cte
+        .search
+        .iter()
+        .map(|search| column(&search.sequence, if search.breadth_first { row } else { path }));
+    sequence
+        .chain(
+            cte.cycle
+                .iter()
+                .flat_map(|cycle| [column(&cycle.mark, cycle.values[0].ty), column(&cycle.path, path)]),
+        )
+        .collect()
 }
 
 impl Binder<'_> {
     /// Binds the CTEs of a WITH clause and brings them into scope.
-    pub(crate) fn bind_with_clause(&mut self, ctes: &[ast::CommonTableExpr]) -> Result<Vec<BoundCte>> {
+    pub(crate) fn bind_with_clause(&mut self, ctes: &[ast::CommonTableExpr]) -> Result<Vec<Cte>> {
         let is_outermost = std::mem::take(&mut self.is_outermost);
         let mut defined = Vec::with_capacity(ctes.len());
-        for (n, table) in ctes.iter().enumerate() {
-            let name = &table.alias.name;
-            if ctes[..n].iter().any(|earlier| earlier.alias.name.name == name.name) {
-                return Err(SqlError::new(
+        for (n, written) in ctes.iter().enumerate() {
+            let (Ident { name, position }, aliases) = (&written.alias.name, &written.alias.columns);
+            let fail = |state, message: String| SqlError::new(state, message).at(*position);
+            if ctes[..n].iter().any(|earlier| earlier.alias.name.name == *name) {
+                return Err(fail(
                     SqlState::DUPLICATE_ALIAS,
-                    format!("WITH query name \"{}\" specified more than once", name.name),
-                )
-                .at(name.position));
+                    format!("WITH query name \"{name}\" specified more than once"),
+                ));
             }
-            if !table.recursive {
-                reject_search_cycle(table)?;
-            }
-            let mut plan = match &*table.statement {
-                Statement::Query(query) if table.recursive => self.bind_recursive_cte(table, query)?,
-                Statement::Query(query) => self.bind_query(query)?,
-                Statement::Merge(_) => {
-                    let message = "MERGE not supported in WITH query";
-                    return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(name.position));
+            match &*written.statement {
+                ast::Statement::Query(_) => {}
+                ast::Statement::Merge(_) => {
+                    return Err(fail(
+                        SqlState::FEATURE_NOT_SUPPORTED,
+                        "MERGE not supported in WITH query".into(),
+                    ));
                 }
-                _ if !is_outermost => {
+                _ if is_outermost => {}
+                _ => {
                     let message =
                         "WITH clause containing a data-modifying statement must be at the top level";
-                    return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(name.position));
+                    return Err(fail(SqlState::FEATURE_NOT_SUPPORTED, message.into()));
                 }
-                change => self.bind_modifying_cte(table, change)?,
-            };
-            let names = &table.alias.columns;
-            if names.len() > plan.schema.len() {
-                return Err(SqlError::new(
-                    SqlState::INVALID_COLUMN_REFERENCE,
-                    format!(
-                        "WITH query \"{}\" has {} columns available but {} columns specified",
-                        name.name,
-                        plan.schema.len(),
-                        names.len()
-                    ),
-                )
-                .at(name.position));
             }
-            for (column, name) in plan.schema.iter_mut().zip(names) {
-                column.name = name.name.clone();
+            let cte = self.bind_cte(written)?;
+            let mut columns = cte.statement.columns().to_vec();
+            if aliases.len() > columns.len() {
+                let message = format!(
+                    "WITH query \"{name}\" has {} columns available but {} columns specified",
+                    columns.len(),
+                    aliases.len()
+                );
+                return Err(fail(SqlState::INVALID_COLUMN_REFERENCE, message));
             }
-            let number = self.cte_count;
-            self.cte_count += 1;
-            let mut entry = CteEntry::new(&name.name, number, plan.schema.clone());
-            if !returns_rows(&plan.op) {
-                let message = format!("WITH query \"{}\" does not have a RETURNING clause", name.name);
+            columns.iter_mut().zip(aliases).for_each(|(column, alias)| column.name.clone_from(&alias.name));
+            columns.extend(added_columns(&cte));
+            let mut entry = CteEntry { depth: self.levels.len(), ..CteEntry::new(name, cte.id, columns) };
+            if matches!(&cte.statement, Statement::Modify(modify) if modify.returning.is_empty()) {
+                let message = format!("WITH query \"{name}\" does not have a RETURNING clause");
                 entry.reference_error = Some(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
             }
-            let is_query = matches!(*table.statement, Statement::Query(_));
-            let timing = if is_query { CteTiming::OnDemand } else { CteTiming::WithStatement };
-            defined.push(BoundCte {
-                table: LogicalCte { number, name: entry.name.clone(), plan, timing },
-                materialized: table.materialized,
-            });
-            self.ctes.push(CteEntry { depth: self.levels.len(), ..entry });
+            self.ctes.push(entry);
+            defined.push(cte);
         }
         Ok(defined)
+    }
+
+    fn bind_cte(&mut self, written: &ast::CommonTableExpr) -> Result<Cte> {
+        let Ident { name, position } = &written.alias.name;
+        let mut cte = Cte {
+            id: self.new_id(),
+            name: name.clone(),
+            column_aliases: written.alias.columns.iter().map(|alias| alias.name.clone()).collect(),
+            materialized: written.materialized,
+            allows_recursion: written.recursive,
+            is_recursive: false,
+            statement: Statement::Sequence { steps: Vec::new(), result: None },
+            search: None,
+            cycle: None,
+        };
+        let problem = match &*written.statement {
+            ast::Statement::Query(query) => {
+                if written.recursive
+                    && self.with_ids(|binder| binder.bind_recursive_union(&mut cte, written, query))?
+                {
+                    return Ok(cte);
+                }
+                "does not have the form non-recursive-term UNION [ALL] recursive-term"
+            }
+            _ => "must not contain data-modifying statements",
+        };
+        let bind = |binder: &mut Self| binder.bind_query_statement(&written.statement);
+        let rejection = || {
+            SqlError::new(SqlState::INVALID_RECURSION, format!("recursive query \"{name}\" {problem}"))
+                .at(*position)
+        };
+        cte.statement =
+            if written.recursive { self.with_forbidden_cte(name, rejection(), bind)? } else { bind(self)? };
+        if written.search.is_some() || written.cycle.is_some() {
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, "WITH query is not recursive").at(*position));
+        }
+        Ok(Cte { search: None, cycle: None, ..cte })
     }
 
     /// Returns the number of recursive references so far to the CTEs being defined.
@@ -168,108 +182,63 @@ impl Binder<'_> {
         bound
     }
 
-    /// Binds a data-modifying CTE.
-    fn bind_modifying_cte(&mut self, table: &ast::CommonTableExpr, change: &Statement) -> Result<Plan> {
-        let name = &table.alias.name;
-        let message = format!("recursive query \"{}\" must not contain data-modifying statements", name.name);
-        let rejection = SqlError::new(SqlState::INVALID_RECURSION, message).at(name.position);
-        let bind = |binder: &mut Self| match change {
-            Statement::Insert(insert) => binder.bind_insert(insert),
-            Statement::Update(update) => binder.bind_update(update),
-            Statement::Delete(delete) => binder.bind_delete(delete),
-            _ => Err(SqlError::unsupported("this statement in WITH").at(name.position)),
-        };
-        let outer = std::mem::replace(&mut self.rule_state.is_in_with, true);
-        let bound = if table.recursive { self.with_forbidden_cte(name, rejection, bind) } else { bind(self) };
-        self.rule_state.is_in_with = outer;
-        bound
-    }
-
     /// Runs `bind` such that a reference to the CTE `name` fails with `error`.
     fn with_forbidden_cte<T>(
         &mut self,
-        name: &Ident,
+        name: &str,
         error: SqlError,
         bind: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
         let ctes = self.ctes.len();
-        self.ctes.push(CteEntry::forbidden(&name.name, error));
+        self.ctes.push(CteEntry { reference_error: Some(error), ..CteEntry::new(name, ROW, Vec::new()) });
         let bound = bind(self);
         self.ctes.truncate(ctes);
         bound
     }
 
-    /// Binds a CTE of WITH RECURSIVE, which may reference itself.
-    fn bind_recursive_cte(&mut self, table: &ast::CommonTableExpr, query: &ast::Query) -> Result<Plan> {
-        let name = &table.alias.name;
-        if let QueryBody::Set { first, rest } = &query.body
-            && let Some((link, before)) = rest.split_last()
-            && link.operator == SetOperator::Union
-        {
-            let ctes = self.ctes.len();
-            let plan = self.bind_recursive_union(table, query, first, before, link);
-            self.ctes.truncate(ctes);
-            if let Some(plan) = plan? {
-                return Ok(plan);
-            }
-        }
-        let message = format!(
-            "recursive query \"{}\" does not have the form non-recursive-term UNION [ALL] recursive-term",
-            name.name
-        );
-        let rejection = SqlError::new(SqlState::INVALID_RECURSION, message).at(name.position);
-        let plan = self.with_forbidden_cte(name, rejection, |binder| binder.bind_query(query))?;
-        reject_search_cycle(table)?;
-        Ok(plan)
-    }
-
-    /// Binds `first UNION next` as a recursive union. Returns `None` if `next` does not reference
-    /// the CTE.
+    /// Binds `first UNION next` as the recursive query of `cte`. Returns false if the query has
+    /// another form, or if `next` does not reference the CTE.
     fn bind_recursive_union(
         &mut self,
-        table: &ast::CommonTableExpr,
+        cte: &mut Cte,
+        written: &ast::CommonTableExpr,
         query: &ast::Query,
-        first: &QueryBody,
-        before: &[ast::SetLink],
-        link: &ast::SetLink,
-    ) -> Result<Option<Plan>> {
-        let name = &table.alias.name;
-        let ctes = self.bind_with_clause(&query.with)?;
-        let message = format!(
-            "recursive reference to query \"{}\" must not appear within its non-recursive term",
-            name.name
-        );
-        let rejection = SqlError::new(SqlState::INVALID_RECURSION, message);
-        let mut first = self.with_forbidden_cte(name, rejection, |binder| match before {
-            [] => binder.bind_query_body(first, None),
-            _ => {
-                let body = QueryBody::Set { first: Box::new(first.clone()), rest: before.to_vec() };
-                binder.bind_query_body(&body, None)
-            }
-        })?;
-        for (column, name) in first.schema.iter_mut().zip(&table.alias.columns) {
-            column.name.clone_from(&name.name);
-        }
-        let search = self.bind_search_cycle(table, &first.schema)?;
-        let (mut hidden, mut extended) = (0, None);
-        if let Some(search) = &search {
-            if !before.is_empty() {
-                return Err(not_a_select("left", SqlState::FEATURE_NOT_SUPPORTED));
-            }
-            first = self.add_search_cycle_columns(first, search, true)?;
-            (hidden, extended) = (search.count(), Some(search.extend_recursive_term(&link.body, name)?));
-        }
-        let number = self.cte_count;
-        self.cte_count += 1;
-        let entry = CteEntry::new(&name.name, number, first.schema.clone());
-        self.ctes.push(CteEntry { is_recursive: true, hidden, ..entry });
+    ) -> Result<bool> {
+        let QueryBody::Set { first, rest } = &query.body else { return Ok(false) };
+        let Some((link, before)) = rest.split_last().filter(|(link, _)| link.operator == SetOperator::Union)
+        else {
+            return Ok(false);
+        };
+        let (id, name) = (self.new_id(), cte.name.clone());
+        let with = self.bind_with_clause(&query.with)?;
+        let message =
+            format!("recursive reference to query \"{name}\" must not appear within its non-recursive term");
+        let first =
+            self.with_forbidden_cte(&name, SqlError::new(SqlState::INVALID_RECURSION, message), |binder| {
+                match before {
+                    [] => binder.bind_set_operand(first, false),
+                    _ => binder.bind_set_operand(
+                        &QueryBody::Set { first: first.clone(), rest: before.to_vec() },
+                        false,
+                    ),
+                }
+            })?;
+        let mut columns = first.columns.clone();
+        columns.iter_mut().zip(&cte.column_aliases).for_each(|(column, alias)| column.name.clone_from(alias));
+        self.bind_search_cycle(cte, written, &columns)?;
+        let added = added_columns(cte);
+        let hidden = added.len();
+        columns.extend(added);
+        self.ctes.push(CteEntry { is_recursive: true, hidden, ..CteEntry::new(&name, cte.id, columns) });
         let within = self.recursion_forbidden_in.take();
-        let next = self.bind_set_operand(extended.as_ref().unwrap_or(&link.body));
+        let next = self.bind_set_operand(&link.body, true);
         self.recursion_forbidden_in = within;
-        let entry = self.ctes.pop().expect("the CTE was pushed above");
-        let mut next = next?;
+        let (entry, mut next) = (self.ctes.pop().expect("the CTE was pushed above"), next?);
         if entry.references == 0 {
-            return Ok(None);
+            return Ok(false);
+        }
+        if hidden > 0 {
+            check_search_terms(cte, &first, &next)?;
         }
         let clauses = [
             ("ORDER BY", !query.order_by.is_empty()),
@@ -278,118 +247,154 @@ impl Binder<'_> {
             ("FOR UPDATE/SHARE", !query.locking.is_empty()),
         ];
         if let Some((clause, _)) = clauses.iter().find(|(_, given)| *given) {
-            let message = format!("{clause} in a recursive query is not implemented");
-            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
+            return Err(SqlError::new(
+                SqlState::FEATURE_NOT_SUPPORTED,
+                format!("{clause} in a recursive query is not implemented"),
+            ));
         }
-        let types = self.recursive_union_types(&first, &next, &name.name, query, &link.body)?;
-        if !link.all && types.iter().any(|ty| self.is_nondeterministic(*ty)) {
-            return Err(SqlError::unsupported("a recursive UNION with a nondeterministic collation")
-                .at(link.position));
-        }
-        self.resolve_unknown(&mut next, &types, &|_| link.position)?;
-        let mut next = self.coerce_plan_output(next, &types, link.position)?;
-        if let Some(search) = &search {
-            next = self.add_search_cycle_columns(next, search, false)?;
-        }
-        self.count_operator(link.position)?;
-        let schema = first.schema.iter().map(|c| OutputColumn { source: (0, 0), ..c.clone() }).collect();
-        let (first, next) = (Box::new(first), Box::new(next));
-        let plan = Plan { op: Op::Recursive { number, first, next, distinct: !link.all }, schema };
-        Ok(Some(attach_ctes(plan, ctes)))
+        self.check_recursive_types(&first, &next, &name)?;
+        let columns = first.columns.clone();
+        self.resolve_unknown(&mut next, &columns)?;
+        let link = SetLink { operator: link.operator, all: link.all, query: next, columns: columns.clone() };
+        cte.statement = Statement::Query(Box::new(Query {
+            with,
+            ..Query::new(id, Body::Set(Box::new(first), vec![link]), columns)
+        }));
+        cte.is_recursive = true;
+        Ok(true)
     }
 
-    /// Returns the column types of the non-recursive term. Fails if the recursive term would
-    /// require wider ones.
-    fn recursive_union_types(
-        &self,
-        first: &Plan,
-        next: &Plan,
-        name: &str,
-        query: &ast::Query,
-        link: &QueryBody,
-    ) -> Result<Vec<Type>> {
-        let item = |body: &QueryBody, n: usize| item_position(body, n).unwrap_or(query.position);
-        if first.schema.len() != next.schema.len() {
+    /// Fails if the recursive term would require wider column types than the non-recursive one has.
+    fn check_recursive_types(&self, first: &Query, next: &Query, name: &str) -> Result<()> {
+        if first.columns.len() != next.columns.len() {
             let message = "each UNION query must have the same number of columns";
-            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(item(link, 0)));
+            return Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at_position(next.item_position(0)));
         }
-        for (n, (first, next)) in first.schema.iter().zip(&next.schema).enumerate() {
-            let sides = [(first.ty, item(&query.body, n)), (next.ty, item(link, n))];
-            let overall = self.common_type(&sides, "UNION")?;
+        for (n, (own, other)) in first.columns.iter().zip(&next.columns).enumerate() {
+            let (own, position) = (own.ty, first.item_position(n));
+            let overall = self.common_type(&[(own, position), (other.ty, next.item_position(n))], "UNION")?;
+            let differs = |state, what: &str, [own, overall]: [String; 2]| {
+                let column = format!("recursive query \"{name}\" column {}", n + 1);
+                SqlError::new(
+                    state,
+                    format!("{column} has {what} {own} in non-recursive term but {what} {overall} overall"),
+                )
+                .at_position(position)
+            };
             // Earlier versions accepted a domain in the non-recursive term only, and stored such
             // queries.
-            let is_stored = self.is_stored || self.body_bindings().is_some();
-            if overall != first.ty && !(is_stored && overall == first.ty.base()) {
-                let message = format!(
-                    "recursive query \"{name}\" column {} has type {} in non-recursive term but type {} overall",
-                    n + 1,
-                    self.format_type(first.ty),
-                    self.format_type(overall)
-                );
-                return Err(SqlError::new(SqlState::DATATYPE_MISMATCH, message)
-                    .hint("Cast the output of the non-recursive term to the correct type.")
-                    .at(sides[0].1));
+            if overall != own && !(self.is_generated && overall == own.base()) {
+                return Err(differs(
+                    SqlState::DATATYPE_MISMATCH,
+                    "type",
+                    [own, overall].map(|ty| self.format_type(ty)),
+                )
+                .hint("Cast the output of the non-recursive term to the correct type."));
             }
-            if self.collator(overall) != self.collator(first.ty) {
-                let [own, overall] = [first.ty, overall].map(|ty| self.collation_name(ty.collation_oid()));
-                let message = format!(
-                    "recursive query \"{name}\" column {} has collation \"{own}\" in non-recursive term but collation \"{overall}\" overall",
-                    n + 1
-                );
-                return Err(SqlError::new(COLLATION_MISMATCH, message)
-                    .hint("Use the COLLATE clause to set the collation of the non-recursive term.")
-                    .at(sides[0].1));
+            if self.collator(overall) != self.collator(own) {
+                let names =
+                    [own, overall].map(|ty| format!("\"{}\"", self.collation_name(ty.collation_oid())));
+                return Err(differs(COLLATION_MISMATCH, "collation", names)
+                    .hint("Use the COLLATE clause to set the collation of the non-recursive term."));
             }
         }
-        Ok(first.schema.iter().map(|column| column.ty).collect())
+        Ok(())
     }
-}
 
-/// Fails if a non-recursive CTE has a SEARCH or CYCLE clause.
-fn reject_search_cycle(table: &ast::CommonTableExpr) -> Result<()> {
-    if table.search.is_none() && table.cycle.is_none() {
-        return Ok(());
-    }
-    let message = "WITH query is not recursive";
-    Err(SqlError::new(SqlState::SYNTAX_ERROR, message).at(table.alias.name.position))
-}
-
-/// Attaches CTEs to a query's plan: each is either inlined at its references or computed by a
-/// `With` operator on top.
-pub(crate) fn attach_ctes(mut query: Plan, ctes: Vec<BoundCte>) -> Plan {
-    let mut materialized_ctes: Vec<LogicalCte> = Vec::new();
-    // A CTE can be referenced only by later ones, so process them in reverse.
-    for BoundCte { table, materialized } in ctes.into_iter().rev() {
-        let mut readers: Vec<&mut Plan> = std::iter::once(&mut query).collect();
-        readers.extend(materialized_ctes.iter_mut().map(|later| &mut later.plan));
-        let mut references = 0;
-        for reader in &mut readers {
-            walk::for_each_cte_scan(reader, table.number, &mut |_| references += 1);
-        }
-        if references == 0 && table.timing == CteTiming::OnDemand {
-            continue;
-        }
-        let inline = match materialized {
-            Some(materialize) => {
-                !materialize && walk::count(&table.plan) * references <= MAX_INLINED_OPERATORS
-            }
-            None => references == 1,
-        };
-        if !inline || walk::has_effects(&table.plan) {
-            materialized_ctes.push(table);
-            continue;
-        }
-        for reader in readers {
-            walk::for_each_cte_scan(reader, table.number, &mut |reference| {
-                let plan = table.plan.clone();
-                reference.op = plan.op;
+    /// Binds the SEARCH and CYCLE clauses of a CTE with these columns.
+    fn bind_search_cycle(
+        &mut self,
+        cte: &mut Cte,
+        written: &ast::CommonTableExpr,
+        columns: &[Column],
+    ) -> Result<()> {
+        let mut added = Vec::new();
+        if let Some(clause) = &written.search {
+            let columns = resolve_columns(&clause.columns, columns, "search", clause.position)?;
+            cte.search = Some(Search {
+                breadth_first: clause.breadth_first,
+                columns,
+                sequence: clause.sequence.name.clone(),
             });
+            added.push((&clause.sequence.name, "search sequence", clause.position));
         }
+        if let Some(clause) = &written.cycle {
+            let columns = resolve_columns(&clause.columns, columns, "cycle", clause.position)?;
+            let mut values = match &clause.values {
+                None => [true, false].map(|value| Expr::constant(Datum::Bool(value), TypeKind::Bool)),
+                Some((mark, default)) => {
+                    [self.bind_standalone_expr(mark, "CYCLE")?, self.bind_standalone_expr(default, "CYCLE")?]
+                }
+            };
+            self.unify(values.iter_mut().collect(), "CYCLE")?;
+            cte.cycle = Some(Cycle {
+                columns,
+                mark: clause.mark.name.clone(),
+                path: clause.path.name.clone(),
+                values,
+            });
+            added.extend([
+                (&clause.mark.name, "cycle mark", clause.position),
+                (&clause.path.name, "cycle path", clause.position),
+            ]);
+        }
+        for (n, (name, what, position)) in added.iter().enumerate() {
+            if columns.iter().any(|column| column.name == **name) {
+                return Err(syntax_error(
+                    format!("{what} column name \"{name}\" already used in WITH query column list"),
+                    *position,
+                ));
+            }
+            if let Some((_, other, _)) = added[..n].iter().find(|(other, ..)| other == name) {
+                return Err(syntax_error(
+                    format!("{other} column name and {what} column name are the same"),
+                    *position,
+                ));
+            }
+        }
+        Ok(())
     }
-    if materialized_ctes.is_empty() {
-        return query;
+}
+
+/// Fails unless the terms of a CTE with SEARCH or CYCLE have the form that these clauses need.
+fn check_search_terms(cte: &Cte, first: &Query, next: &Query) -> Result<()> {
+    let fail =
+        |state, rest: &str| Err(SqlError::new(state, format!("with a SEARCH or CYCLE clause, the {rest}")));
+    if matches!(first.body, Body::Set(..)) {
+        return fail(SqlState::FEATURE_NOT_SUPPORTED, "left side of the UNION must be a SELECT");
     }
-    materialized_ctes.reverse();
-    let schema = query.schema.clone();
-    Plan { op: Op::With { tables: materialized_ctes, input: Box::new(query) }, schema }
+    let Some(select) = next.select() else {
+        return fail(SqlState::SYNTAX_ERROR, "right side of the UNION must be a SELECT");
+    };
+    if relations(&select.from).iter().all(|relation| relation.source != Source::Cte(cte.id)) {
+        let rest = format!(
+            "recursive reference to WITH query \"{}\" must be at the top level of its right-hand SELECT",
+            cte.name
+        );
+        return fail(SqlState::FEATURE_NOT_SUPPORTED, &rest);
+    }
+    Ok(())
+}
+
+fn syntax_error(message: String, position: usize) -> SqlError {
+    SqlError::new(SqlState::SYNTAX_ERROR, message).at(position)
+}
+
+/// Resolves the column names of a clause to positions.
+fn resolve_columns(names: &[Ident], schema: &[Column], clause: &str, position: usize) -> Result<Vec<usize>> {
+    let mut indexes = Vec::with_capacity(names.len());
+    for Ident { name, .. } in names {
+        let Some(index) = schema.iter().position(|column| column.name == *name) else {
+            return Err(syntax_error(
+                format!("{clause} column \"{name}\" not in WITH query column list"),
+                position,
+            ));
+        };
+        if indexes.contains(&index) {
+            let message = format!("{clause} column \"{name}\" specified more than once");
+            return Err(SqlError::new(SqlState::DUPLICATE_COLUMN, message).at(position));
+        }
+        indexes.push(index);
+    }
+    Ok(indexes)
 }

@@ -1,83 +1,19 @@
 //! Binds window function calls, window definitions and frames.
-//!
-//! A call becomes a pending column. Calls with the same partitioning and ordering are later
-//! computed by one `Window` operator above a sort.
 
-use cairn_sql_expr::Scalar;
-use cairn_sql_expr::func::lookup_window_function;
-use cairn_sql_parser::ast::{
-    self, CastContext, Frame, FrameBound, FrameExclusion, FrameUnit, FunctionCall, Ident, Window,
-};
-use cairn_sql_types::error::{Result, SqlError, SqlState};
-use cairn_sql_types::{Repr, Type, TypeKind};
+use cairn_sql_catalog::tree::{Expr, Form, Node, Window};
+use cairn_sql_expr::func::{BuiltinRoutine, lookup_window_function};
+use cairn_sql_parser::ast::{self, CastContext, Frame, FrameUnit, FunctionCall, Ident};
+use cairn_sql_types::error::{SqlError, SqlState};
+use cairn_sql_types::{Repr, Result, Type, TypeKind};
 
+use super::set_function::LATERAL_HINT;
 use crate::bind::Binder;
-use crate::bind::collation::CollationUse;
-use crate::bind::expr::coerce::{arg_types, select_candidate};
+use crate::bind::expr::coerce::{arg_types, builtin_call, select_candidate};
 use crate::bind::expr::polymorphic::{infer_polymorphic, resolve_polymorphic, result_type};
-use crate::bind::scope::{Clause, PENDING_BASE, PendingSource};
-use crate::plan::aggregate::AggregateFunction;
-use crate::plan::logical::{Op, Plan};
-use crate::plan::physical::{SortKey, WindowCall, WindowCallee};
-
-/// Window function calls that share a partitioning and an ordering.
-pub(crate) struct WindowGroup {
-    pub partition: Vec<Scalar>,
-    pub order: Vec<SortKey>,
-    pub calls: Vec<WindowCall>,
-}
+use crate::bind::scope::Clause;
 
 fn windowing_error(message: String, position: usize) -> SqlError {
     SqlError::new(SqlState::WINDOWING_ERROR, message).at(position)
-}
-
-/// Resolves a WINDOW clause. Each window includes what it inherits from an earlier one.
-pub(crate) fn resolve_window_clause(windows: &[(Ident, Window)]) -> Result<Vec<(String, Window)>> {
-    let mut known: Vec<(String, Window)> = Vec::with_capacity(windows.len());
-    for (name, window) in windows {
-        if known.iter().any(|(other, _)| *other == name.name) {
-            return Err(windowing_error(
-                format!("window \"{}\" is already defined", name.name),
-                window.position,
-            ));
-        }
-        let window = resolve_window(window, &known)?;
-        known.push((name.name.clone(), window));
-    }
-    Ok(known)
-}
-
-/// Merges a window definition with the named window that it refers to.
-fn resolve_window(window: &Window, known: &[(String, Window)]) -> Result<Window> {
-    let Some(Ident { name, .. }) = &window.base else { return Ok(window.clone()) };
-    let Some((_, base)) = known.iter().find(|(other, _)| other == name) else {
-        let message = format!("window \"{name}\" does not exist");
-        return Err(SqlError::new(SqlState::UNDEFINED_OBJECT, message).at(window.position));
-    };
-    if window.is_base {
-        return Ok(base.clone());
-    }
-    let overridden = [
-        (!window.partition_by.is_empty(), "PARTITION BY"),
-        (!window.order_by.is_empty() && !base.order_by.is_empty(), "ORDER BY"),
-    ];
-    if let Some((_, clause)) = overridden.iter().find(|(is_given, _)| *is_given) {
-        let message = format!("cannot override {clause} clause of window \"{name}\"");
-        return Err(windowing_error(message, window.position));
-    }
-    if base.frame.is_some() {
-        let message = format!("cannot copy window \"{name}\" because it has a frame clause");
-        let error = windowing_error(message, window.position);
-        let is_copy = window.order_by.is_empty() && window.frame.is_none();
-        return Err(if is_copy { error.hint("Omit the parentheses in this OVER clause.") } else { error });
-    }
-    let mut window = window.clone();
-    window.partition_by.clone_from(&base.partition_by);
-    if window.order_by.is_empty() {
-        window.order_by.clone_from(&base.order_by);
-    }
-    window.base = None;
-    Ok(window)
 }
 
 /// Returns the type of a RANGE frame offset for a sort column of type `kind`, or `None` if offsets
@@ -93,13 +29,28 @@ fn range_offset_type(kind: TypeKind) -> Option<TypeKind> {
 }
 
 impl Binder<'_> {
-    /// Binds a call with OVER as a pending column, which is computed after filtering and grouping.
+    /// Binds a WINDOW clause into the windows of the current level.
+    pub(crate) fn bind_window_clause(&mut self, windows: &[(Ident, ast::Window)]) -> Result<()> {
+        for (Ident { name, .. }, written) in windows {
+            if self.level().windows.iter().any(|other| other.name.as_ref() == Some(name)) {
+                return Err(windowing_error(
+                    format!("window \"{name}\" is already defined"),
+                    written.position,
+                ));
+            }
+            let window = Window { name: Some(name.clone()), ..self.bind_window(written)? };
+            self.level().windows.push(window);
+        }
+        Ok(())
+    }
+
+    /// Binds a call with OVER.
     pub(crate) fn bind_window_call(
         &mut self,
         call: &FunctionCall,
-        window: &Window,
+        written: &ast::Window,
         position: usize,
-    ) -> Result<Scalar> {
+    ) -> Result<Expr> {
         self.check_window_allowed(position)?;
         let name = call.name.name.as_str();
         let is_builtin = call.name.schema.as_deref().is_none_or(|schema| schema == "pg_catalog");
@@ -112,29 +63,28 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message).at(position));
         }
         let srf_count = self.srf_count;
-        let args = self.inside_window("window function calls cannot be nested", |binder| {
+        let (args, filter) = self.inside_window("window function calls cannot be nested", |binder| {
             let args = binder.bind_call_arguments(call)?;
-            let filter = call.filter.as_ref().map(|f| binder.bind_condition(f, "FILTER")).transpose()?;
-            Ok((args, filter))
+            let clause = std::mem::replace(&mut binder.level().clause, Clause::Other("FILTER"));
+            let filter =
+                call.filter.as_ref().map(|filter| binder.bind_condition(filter, "FILTER")).transpose();
+            binder.level().clause = clause;
+            Ok((args, filter?))
         })?;
         if self.srf_count != srf_count {
             let message = "window function calls cannot contain set-returning function calls";
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message)
-                .hint("You might be able to move the set-returning function into a LATERAL FROM item.")
+                .hint(LATERAL_HINT)
                 .at(position));
         }
-        let (args, filter) = args;
-        let mut original = None;
-        let (function, args, ty) = if is_window && (args.is_empty() || !has_aggregate) {
+        let is_function = is_window && (args.is_empty() || !has_aggregate);
+        if is_function && !call.names.is_empty() {
+            return Err(self.undefined_call(call, &args, position));
+        }
+        let mut value = if is_function {
             self.resolve_window_function(name, args, position)?
         } else if has_aggregate {
-            let mut chosen = self.resolve_aggregate(call, args, position)?;
-            original = self.collate_aggregate(&mut chosen, false)?;
-            let function = match chosen.function {
-                AggregateFunction::BuiltIn(function) => WindowCallee::Aggregate(function),
-                AggregateFunction::UserDefined(function) => WindowCallee::UserAggregate(function),
-            };
-            (function, chosen.args, chosen.ty)
+            self.resolve_aggregate(call, args, position)?
         } else {
             // If the function does not exist at all, report that instead.
             self.call_by_name(name, args, position)?;
@@ -142,7 +92,6 @@ impl Binder<'_> {
                 format!("OVER specified, but {name} is not a window function nor an aggregate function");
             return Err(SqlError::new(SqlState::WRONG_OBJECT_TYPE, message).at(position));
         };
-        let is_function = matches!(function, WindowCallee::Function(_));
         let unsupported_clauses = [
             (call.distinct, "DISTINCT is not implemented for window functions"),
             (!call.order_by.is_empty(), "aggregate ORDER BY is not implemented for window functions"),
@@ -151,18 +100,20 @@ impl Binder<'_> {
         if let Some((_, message)) = unsupported_clauses.iter().find(|(given, _)| *given) {
             return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, *message).at(position));
         }
-        let window = resolve_window(window, &self.level().windows)?;
-        let (partition, order, frame) = self.bind_window(&window)?;
-        if let WindowCallee::UserAggregate(function) = &function
-            && function.final_modifies_state(!matches!(frame.start, FrameBound::Unbounded))
-        {
-            let shown = self.format_routine_signature(&function.desc);
-            let message = format!("aggregate function {shown} does not support use as a window function");
-            return Err(SqlError::new(SqlState::FEATURE_NOT_SUPPORTED, message));
-        }
-        let call = WindowCall { function, args, filter, frame, ty };
-        let value = self.add_pending(PendingSource::Window { partition, order, call }, name.to_owned(), ty);
-        Ok(self.aggregate_result(value, original))
+        let window = match self.base_window(written)?.filter(|_| written.is_base) {
+            Some(named) => named,
+            None => {
+                let window = self.bind_window(written)?;
+                let known = &mut self.level().windows;
+                known.iter().position(|other| *other == window).unwrap_or_else(|| {
+                    known.push(window);
+                    known.len() - 1
+                })
+            }
+        };
+        value.args.extend(filter.map(|filter| filter.wrap(Form::Filter)));
+        value.form = Form::Window { call: *value.form.call().expect("the function was resolved"), window };
+        Ok(value)
     }
 
     /// Fails if the current clause does not allow window functions.
@@ -175,11 +126,11 @@ impl Binder<'_> {
         }
         // They are allowed in the same places as set-returning functions, except GROUP BY.
         match level.clause {
-            Clause::Grouped if level.allows_srfs => Ok(()),
-            Clause::AggregateArgument => {
+            _ if level.in_aggregate => {
                 let message = "aggregate function calls cannot contain window function calls";
                 Err(SqlError::new(SqlState::GROUPING_ERROR, message).at(position))
             }
+            Clause::Grouped if level.allows_srfs => Ok(()),
             Clause::Grouped => {
                 Err(windowing_error("window functions are not allowed in HAVING".into(), position))
             }
@@ -203,12 +154,7 @@ impl Binder<'_> {
     }
 
     /// Resolves a window function that is not an aggregate.
-    fn resolve_window_function(
-        &mut self,
-        name: &str,
-        args: Vec<(Scalar, usize)>,
-        position: usize,
-    ) -> Result<(WindowCallee, Vec<Scalar>, Type)> {
+    fn resolve_window_function(&mut self, name: &str, mut args: Vec<Expr>, position: usize) -> Result<Expr> {
         let given = arg_types(&args);
         let mut candidates = lookup_window_function(name).to_vec();
         candidates.retain(|function| function.args.len() == given.len());
@@ -216,63 +162,85 @@ impl Binder<'_> {
         let Ok(Some(chosen)) = select_candidate(&signatures, &given, self.user_casts()) else {
             return Err(self.undefined_function(name, &args, position));
         };
-        let function = candidates[chosen];
-        let collation = self.input_collation(&args)?;
+        let (function, collation) = (candidates[chosen], self.input_collation(&args)?);
         let element = infer_polymorphic(function.args, &given);
-        let args = args.into_iter().zip(function.args).map(|((arg, at), to)| {
+        for (arg, to) in args.iter_mut().zip(function.args) {
             let to = resolve_polymorphic(*to, element);
-            let to = if to.kind == arg.ty().kind { arg.ty() } else { to };
-            self.coerce_in_query(arg, to, CastContext::Implicit, at)
-        });
-        let args = args.collect::<Result<Vec<_>>>()?;
+            if to.kind != arg.ty.kind {
+                *arg = self.implicit(arg.take(), to)?;
+            }
+        }
         let ty = result_type(function.result, element, position)?.with_collation(collation);
-        Ok((WindowCallee::Function(function), args, ty))
+        Ok(Expr::new(Form::Call(builtin_call(BuiltinRoutine::Window(function))), args, ty))
     }
 
-    /// Binds a window's partitioning, ordering and frame.
-    pub(crate) fn bind_window(
-        &mut self,
-        window: &Window,
-    ) -> Result<(Vec<Scalar>, Vec<SortKey>, Frame<Scalar>)> {
+    /// Returns the index of the named window that a definition refers to.
+    fn base_window(&mut self, written: &ast::Window) -> Result<Option<usize>> {
+        let Some(Ident { name, .. }) = &written.base else { return Ok(None) };
+        let found = self.level().windows.iter().position(|window| window.name.as_ref() == Some(name));
+        let missing = || {
+            SqlError::new(SqlState::UNDEFINED_OBJECT, format!("window \"{name}\" does not exist"))
+                .at(written.position)
+        };
+        found.ok_or_else(missing).map(Some)
+    }
+
+    /// Binds a window's partitioning, ordering and frame, including what it inherits.
+    fn bind_window(&mut self, written: &ast::Window) -> Result<Window> {
+        let base = self.base_window(written)?;
+        let mut window = Window { name: None, base, partition: Vec::new(), order: Vec::new(), frame: None };
+        if let (Some(base), Some(Ident { name, .. })) = (base, &written.base) {
+            let base = &self.level().windows[base];
+            let overridden = [
+                (!written.partition_by.is_empty(), "PARTITION BY"),
+                (!written.order_by.is_empty() && !base.order.is_empty(), "ORDER BY"),
+            ];
+            if let Some((_, clause)) = overridden.iter().find(|(is_given, _)| *is_given) {
+                return Err(windowing_error(
+                    format!("cannot override {clause} clause of window \"{name}\""),
+                    written.position,
+                ));
+            }
+            if base.frame.is_some() {
+                let error = windowing_error(
+                    format!("cannot copy window \"{name}\" because it has a frame clause"),
+                    written.position,
+                );
+                let is_copy = written.order_by.is_empty() && written.frame.is_none();
+                return Err(if is_copy {
+                    error.hint("Omit the parentheses in this OVER clause.")
+                } else {
+                    error
+                });
+            }
+            (window.partition, window.order) = (base.partition.clone(), base.order.clone());
+        }
         self.inside_window("window functions are not allowed in window definitions", |binder| {
-            let mut partition = Vec::with_capacity(window.partition_by.len());
-            for expr in &window.partition_by {
-                let value = binder.bind_expr(expr)?;
-                let value = binder.check_groupable(value, expr.position)?;
-                partition.push(binder.collate_key(value, CollationUse::Order, expr.position)?);
+            for expr in &written.partition_by {
+                let key = binder.bind_expr(expr)?;
+                window.partition.push(binder.check_groupable(key)?);
             }
-            let mut order = Vec::with_capacity(window.order_by.len());
-            for item in &window.order_by {
-                let value = binder.bind_expr(&item.expr)?;
-                order.push(binder.sort_key(value, item)?);
+            for item in &written.order_by {
+                let key = binder.bind_expr(&item.expr)?;
+                window.order.push(binder.sort_key(key, item)?);
             }
-            let frame = binder.bind_frame(window, &order)?;
-            Ok((partition, order, frame))
+            let Some(frame) = &written.frame else { return Ok(window) };
+            if frame.unit == FrameUnit::Groups && window.order.is_empty() {
+                return Err(windowing_error(
+                    "GROUPS mode requires an ORDER BY clause".into(),
+                    written.position,
+                ));
+            }
+            if frame.unit == FrameUnit::Range && window.order.len() != 1 && frame.offsets().next().is_some() {
+                let message = "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column";
+                return Err(windowing_error(message.into(), written.position));
+            }
+            let frame = frame.try_map(|expr| binder.bind_frame_offset(expr, frame.unit, &window.order))?;
+            Ok(Window { frame: Some(Frame { position: 0, ..frame }), ..window })
         })
     }
 
-    fn bind_frame(&mut self, window: &Window, order: &[SortKey]) -> Result<Frame<Scalar>> {
-        let Some(frame) = &window.frame else {
-            return Ok(Frame {
-                unit: FrameUnit::Range,
-                start: FrameBound::Unbounded,
-                end: FrameBound::CurrentRow,
-                exclusion: FrameExclusion::NoOthers,
-                is_between: false,
-                position: window.position,
-            });
-        };
-        if frame.unit == FrameUnit::Groups && order.is_empty() {
-            return Err(windowing_error("GROUPS mode requires an ORDER BY clause".into(), window.position));
-        }
-        if frame.unit == FrameUnit::Range && order.len() != 1 && frame.offsets().next().is_some() {
-            let message = "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column";
-            return Err(windowing_error(message.into(), window.position));
-        }
-        frame.try_map(|expr| self.bind_frame_offset(expr, frame.unit, order))
-    }
-
-    fn bind_frame_offset(&mut self, expr: &ast::Expr, unit: FrameUnit, order: &[SortKey]) -> Result<Scalar> {
+    fn bind_frame_offset(&mut self, expr: &ast::Expr, unit: FrameUnit, order: &[Expr]) -> Result<Expr> {
         let word = unit.keyword();
         let clause = match unit {
             FrameUnit::Rows => "window ROWS",
@@ -280,17 +248,22 @@ impl Binder<'_> {
             FrameUnit::Groups => "window GROUPS",
         };
         let before = std::mem::replace(&mut self.level().clause, Clause::Other(clause));
+        let allows_srfs = std::mem::take(&mut self.level().allows_srfs);
         let value = self.bind_expr(expr);
-        self.level().clause = before;
+        (self.level().clause, self.level().allows_srfs) = (before, allows_srfs);
         let value = value?;
-        if value.any(&mut |s| matches!(s, Scalar::Column { index, .. } if *index < PENDING_BASE)) {
+        let scope = &self.level().scope;
+        if Node::Expr(&value)
+            .find(&mut |part| part.form.relation().is_some_and(|id| scope.by_id(id).is_some()))
+            .is_some()
+        {
             let message = format!("argument of {word} must not contain variables");
             return Err(SqlError::new(SqlState::INVALID_COLUMN_REFERENCE, message).at(expr.position));
         }
         if unit != FrameUnit::Range {
-            return self.coerce_clause_argument(value, TypeKind::Int8, word, expr.position);
+            return self.coerce_clause_argument(value, TypeKind::Int8, word);
         }
-        let column = order[0].expr.ty().kind;
+        let column = order[0].ty.kind;
         let unsupported = |rest: String| {
             let message =
                 format!("RANGE with offset PRECEDING/FOLLOWING is not supported for column type {rest}");
@@ -301,12 +274,12 @@ impl Binder<'_> {
         };
         // For an integer column, an unknown literal is parsed as the column's type.
         let value = match offset_type {
-            TypeKind::Int8 if value.ty().kind == TypeKind::Unknown => {
-                self.coerce(value, Type::new(column), CastContext::Implicit, expr.position)?
+            TypeKind::Int8 if value.ty.kind == TypeKind::Unknown => {
+                self.coerce(value, Type::new(column), CastContext::Implicit)?
             }
             _ => value,
         };
-        match self.try_coerce(value, Type::new(offset_type), CastContext::Implicit, expr.position)? {
+        match self.try_coerce(value, Type::new(offset_type), CastContext::Implicit)? {
             Ok(value) => Ok(value),
             Err(given) => {
                 let types =
@@ -315,20 +288,4 @@ impl Binder<'_> {
             }
         }
     }
-}
-
-/// Adds the sort and the `Window` operator for a group of calls.
-pub(crate) fn add_window_operator(
-    plan: Plan,
-    over: WindowGroup,
-    schema: Vec<crate::plan::OutputColumn>,
-) -> Plan {
-    let WindowGroup { partition, order, calls } = over;
-    let ascending = |expr: &Scalar| SortKey { expr: expr.clone(), descending: false, nulls_first: false };
-    let keys: Vec<SortKey> = partition.iter().map(ascending).chain(order.iter().cloned()).collect();
-    let input = match keys.is_empty() {
-        true => plan,
-        false => super::sorted(plan, keys),
-    };
-    Plan { op: Op::Window { input: Box::new(input), partition, order, calls }, schema }
 }

@@ -119,11 +119,13 @@ fn convert_inputs(op: Op, convert: &mut dyn FnMut(Plan) -> IdPlan) -> Op<ColumnI
         Op::Recursive { number, first, next, distinct } => {
             Op::Recursive { number, first: boxed(first), next: boxed(next), distinct }
         }
-        Op::Update { table, input, assignments, returning, view_checks } => {
-            Op::Update { table, input: boxed(input), assignments, returning, view_checks }
+        Op::Update { table, input, assignments, returning, checks } => {
+            Op::Update { table, input: boxed(input), assignments, returning, checks }
         }
         Op::Delete { table, input, returning } => Op::Delete { table, input: boxed(input), returning },
-        Op::Merge { table, input, clauses } => Op::Merge { table, input: boxed(input), clauses },
+        Op::Merge { table, input, clauses, checks } => {
+            Op::Merge { table, input: boxed(input), clauses, checks }
+        }
         Op::LockRows { input, table, key_column, strength, wait } => {
             Op::LockRows { input: boxed(input), table, key_column, strength, wait }
         }
@@ -147,10 +149,10 @@ fn convert_inputs(op: Op, convert: &mut dyn FnMut(Plan) -> IdPlan) -> Op<ColumnI
             let tables = tables.into_iter().map(table).collect();
             Op::With { tables, input: Box::new(convert(*input)) }
         }
-        Op::Insert { table, input, values, on_conflict, returning, view_checks } => {
+        Op::Insert { table, input, values, on_conflict, returning, checks } => {
             let input = boxed(input);
             let on_conflict = on_conflict.map(|conflict| conflict.map_plans(convert));
-            Op::Insert { table, input, values, on_conflict, returning, view_checks }
+            Op::Insert { table, input, values, on_conflict, returning, checks }
         }
     }
 }

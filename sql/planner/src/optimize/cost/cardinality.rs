@@ -30,6 +30,12 @@ impl Context<'_> {
                 (Scalar::IsNull(_), _) => {
                     selectivity *= self.table_selectivity(&[predicate]).max(MIN_NULL_FRACTION)
                 }
+                (Scalar::AnyArray { left, operator, all: false, .. }, None)
+                    if operator.symbol == "="
+                        && let Some(values) = self.distinct_in_table(left) =>
+                {
+                    selectivity *= (super::DEFAULT_ARRAY_LENGTH / values).min(1.0)
+                }
                 (Scalar::And(items), None) => selectivity *= self.selectivity(items),
                 (Scalar::Or(items), None) => {
                     selectivity *=

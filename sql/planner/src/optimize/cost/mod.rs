@@ -231,7 +231,8 @@ impl<'a> Estimator<'a> {
         }
         let context = self.values?;
         let unknown = |s: &Scalar| match s {
-            Scalar::Column { .. } | Scalar::Outer { .. } => true,
+            Scalar::Column { .. } => true,
+            Scalar::Outer { slot, .. } => context.outer.get(*slot).is_none_or(Datum::is_null),
             Scalar::Param { index, .. } => *index >= context.params.len(),
             _ => false,
         };

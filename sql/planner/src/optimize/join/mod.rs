@@ -19,6 +19,9 @@ use std::rc::Rc;
 
 use cairn_sql_catalog::settings::OptimizerRule;
 use cairn_sql_types::batch::BATCH_ROWS;
+use cardinality::JoinCardinality;
+use graph::{InputSet, JoinGraph};
+use lookup::Lookup;
 
 use super::access::RequiredProperties;
 use super::columns::{ColumnId, IdPlan, columns_of, reads_only};
@@ -29,9 +32,6 @@ use super::rules::implied_conditions;
 use super::rules::parameterized_join::Parameterized;
 use crate::plan::logical::Op;
 use crate::plan::physical::JoinKind;
-use cardinality::JoinCardinality;
-use graph::{InputSet, JoinGraph};
-use lookup::Lookup;
 
 /// How many times more rows than estimated a plan is assumed to read before it reaches a limit, if
 /// its joins discard rows. The matches may be rarer than estimated, or come late in the order.
@@ -221,12 +221,18 @@ impl<'a> JoinPlanner<'a> {
     /// `safe`, if no row passes the conditions, than it can gain if its first rows pass.
     fn is_too_risky(&self, early: &Candidate, safe: &Candidate) -> bool {
         let safe = self.final_cost(safe, false);
-        self.costed_fraction > self.fraction && early.cost.total * early.cost.startup > safe * safe
+        self.is_gamble() && early.cost.total * early.cost.startup > safe * safe
+    }
+
+    /// Returns true if stopping early relies on where the matches are in the order. Users of a
+    /// vector index expect it to be used, and accept a long search for rare matches.
+    fn is_gamble(&self) -> bool {
+        self.costed_fraction > self.fraction && self.required.approximate_key().is_none()
     }
 
     fn final_cost(&self, candidate: &Candidate, has_order: bool) -> f64 {
         match has_order || self.required.order.is_empty() {
-            true if self.costed_fraction > self.fraction => {
+            true if self.is_gamble() => {
                 hedged_cost(candidate.cost.for_fraction(self.costed_fraction), candidate.cost.total)
             }
             true => candidate.cost.for_fraction(self.costed_fraction),

@@ -22,7 +22,7 @@ impl PhysicalPlanner<'_> {
             Some(exprs)
         };
         let op = match &plan.op {
-            Logical::Insert { table, values, on_conflict, returning, view_checks, .. } => Op::Insert {
+            Logical::Insert { table, values, on_conflict, returning, checks, .. } => Op::Insert {
                 table: table.clone(),
                 input,
                 values: all_to_positions(values, row),
@@ -30,9 +30,9 @@ impl PhysicalPlanner<'_> {
                     .clone()
                     .map(|conflict| conflict.map_plans(|plan| self.build_node(&plan))),
                 returning: returning.clone(),
-                view_checks: view_checks.clone(),
+                checks: checks.clone(),
             },
-            Logical::Update { table, assignments, returning, view_checks, .. } => Op::Update {
+            Logical::Update { table, assignments, returning, checks, .. } => Op::Update {
                 table: table.clone(),
                 input,
                 assignments: assignments
@@ -40,15 +40,15 @@ impl PhysicalPlanner<'_> {
                     .map(|a| Assignment { column: a.column, value: to_positions(&a.value, row) })
                     .collect(),
                 returning: without_key(returning, table),
-                view_checks: view_checks.clone(),
+                checks: checks.clone(),
             },
             Logical::Delete { table, returning, .. } => {
                 Op::Delete { table: table.clone(), input, returning: without_key(returning, table) }
             }
-            Logical::Merge { table, clauses, .. } => {
+            Logical::Merge { table, clauses, checks, .. } => {
                 let mut clauses = clauses.clone();
                 clauses.iter_mut().flat_map(|c| c.scalars_mut()).for_each(|s| *s = to_positions(s, row));
-                Op::Merge { table: table.clone(), input, clauses }
+                Op::Merge { table: table.clone(), input, clauses, checks: checks.clone() }
             }
             _ => unreachable!("the plan modifies rows"),
         };

@@ -4,20 +4,23 @@
 //! its input for the order `approximately(distance)`, takes the first n rows, and sorts them. The
 //! filters and joins run below that limit, so they cannot make the result too short. No other rule
 //! asks for this order, so nothing that needs a true order ever reads the index.
+//!
+//! A maximum distance is tested above the limit instead. The rows that it rejects come last, so the
+//! result is the same, and the scan does not go on if fewer than n rows are near enough.
 
 use std::sync::Arc;
 
 use cairn_sql_catalog::{IndexDesc, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::{Body, Builtin};
-use cairn_sql_types::TypeKind;
+use cairn_sql_types::{Datum, TypeKind};
 
 use crate::optimize::access::{
     RequiredProperties, TableColumns, conjunction, index_order, is_same_sort_key, satisfies_order,
     usable_rows,
 };
 use crate::optimize::columns::{
-    ColumnId, IdPlan, all_to_positions, reads_any, reads_only, substitute, to_positions,
+    ColumnId, IdPlan, all_to_positions, reads_any, reads_only, replace, substitute, to_positions,
 };
 use crate::optimize::cost::operators::cost_of_rows;
 use crate::optimize::cost::table_rows;
@@ -57,7 +60,9 @@ impl PhysicalPlanner<'_> {
         if let Some(rows) = ranked_input(input, keys) {
             return Some(self.add_window(input, self.nearest_neighbors(rows, keys, bound, estimate)?));
         }
-        let args = vec![first.expr.clone()];
+        let mut unlimited = input.clone();
+        let thresholds = take_thresholds(&mut unlimited, &first.expr, &first.expr);
+        let (input, args) = (&unlimited, vec![first.expr.clone()]);
         let expr = Scalar::Call { function: &APPROXIMATELY, args, ty, position: usize::MAX };
         // The limit reads one more row to look for ties.
         let required = RequiredProperties {
@@ -72,7 +77,11 @@ impl PhysicalPlanner<'_> {
             (estimate.min(path.node.rows), path.node.cost - cost_of_rows(&path.node, required.limit));
         let (limit, ties) = (Some(bound.clone()), vec![to_positions(&first.expr, &path.columns)]);
         let path = path.then(self.cx, &[], -saved, |input, _| Op::Limit { input, limit, offset: None, ties });
-        Some(self.add_sort(path.with_rows(rows), &order_of(keys), Some(estimate)))
+        Some(self.add_sort(
+            self.add_filter(path.with_rows(rows), &thresholds),
+            &order_of(keys),
+            Some(estimate),
+        ))
     }
 
     /// Plans a vector index scan in the required order, with the same rows and columns as `other`.
@@ -175,6 +184,61 @@ impl RequiredProperties {
             _ => None,
         }
     }
+}
+
+/// Removes the predicates that only set a maximum for `distance`, and returns them with `output` in
+/// its place. Those below a security barrier stay.
+fn take_thresholds(plan: &mut IdPlan, distance: &Scalar, output: &Scalar) -> Vec<Scalar> {
+    match &mut plan.op {
+        Logical::Project { input, exprs } => {
+            take_thresholds(input, &substitute(distance.clone(), &plan.schema, exprs), output)
+        }
+        Logical::Filter { input, predicates } => {
+            let mut taken: Vec<_> =
+                predicates.extract_if(.., |predicate| direction(predicate, distance) == Some(-1)).collect();
+            taken.iter_mut().for_each(|predicate| {
+                replace(predicate, &|part| part.is_same(distance).then(|| output.clone()))
+            });
+            taken.extend(take_thresholds(input, distance, output));
+            if predicates.is_empty() {
+                *plan = input.take();
+            }
+            taken
+        }
+        Logical::Join { kind: JoinKind::Inner, left, right, .. } => {
+            [left, right].into_iter().flat_map(|input| take_thresholds(input, distance, output)).collect()
+        }
+        Logical::Join { kind: JoinKind::Left | JoinKind::Semi | JoinKind::Anti, left, .. } => {
+            take_thresholds(left, distance, output)
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns 1 if an expression rises with `distance` and depends on no other column, and -1 if it
+/// falls. False counts as less than true.
+fn direction(scalar: &Scalar, distance: &Scalar) -> Option<i8> {
+    if scalar.is_same(distance) {
+        return Some(1);
+    }
+    let Scalar::Call { function, args, .. } = scalar else { return None };
+    let is_fixed = |operand: &Scalar| operand.is_row_independent() && !operand.is_volatile();
+    let (operand, other, side) = match &args[..] {
+        [operand] if function.symbol == "-" => return direction(operand, distance).map(|inner| -inner),
+        [left, right] if is_fixed(right) => (left, right, 1),
+        [left, right] if is_fixed(left) => (right, left, -1),
+        _ => return None,
+    };
+    let own = match (function.symbol, other) {
+        ("+", _) => 1,
+        ("-" | ">" | ">=", _) => side,
+        ("<" | "<=", _) => -side,
+        ("*", Scalar::Const { value: Datum::Float8(factor), .. }) if factor.is_normal() => {
+            factor.signum() as i8
+        }
+        _ => return None,
+    };
+    direction(operand, distance).map(|inner| inner * own)
 }
 
 /// Returns the unsorted input of a window that only ranks its rows by `keys`, as in hybrid search.
