@@ -19,6 +19,7 @@ mod catalogs;
 mod fields;
 mod fixture;
 mod grammar;
+mod matrix;
 mod postgresql;
 #[path = "../node/process.rs"]
 #[allow(dead_code, reason = "shared with tests that need more of it")]

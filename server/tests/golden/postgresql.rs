@@ -15,6 +15,7 @@ const REFERENCE_VERSION: u32 = 15;
 /// A server in a temporary directory. It is stopped and removed on drop.
 pub struct PostgreSql {
     child: Child,
+    bin: PathBuf,
     directory: PathBuf,
     port: u16,
 }
@@ -82,7 +83,12 @@ impl PostgreSql {
             );
             std::thread::sleep(Duration::from_millis(10));
         }
-        PostgreSql { child, directory, port }
+        PostgreSql { child, bin: bin.to_owned(), directory, port }
+    }
+
+    /// Returns a command that runs a client program of this release, such as `pg_dump`.
+    pub fn client(&self, program: &str) -> Command {
+        Command::new(self.bin.join(program))
     }
 
     pub fn address(&self) -> SocketAddr {

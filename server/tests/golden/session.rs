@@ -64,6 +64,15 @@ impl Session {
         self.read_response(false)
     }
 
+    /// Runs one query on several servers at the same time. With `sorted`, sorts the rows.
+    pub fn query_all<const N: usize>(sessions: &mut [Session; N], sql: &str, sorted: bool) -> [String; N] {
+        for session in sessions.iter_mut() {
+            session.last_query = sql.to_owned();
+            session.send(&[message(b'Q', &[sql.as_bytes(), b"\0"])]);
+        }
+        sessions.each_mut().map(|session| session.read_response(sorted))
+    }
+
     /// Sends Parse and Sync for all statements at once, without executing them. Returns one
     /// response per statement.
     pub fn parse(&mut self, statements: &[String]) -> Vec<String> {

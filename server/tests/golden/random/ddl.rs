@@ -5,7 +5,7 @@ use super::query::{Generator, Operand, ValueKind};
 use super::schema::Table;
 
 /// Column types, with the kind of their values.
-const TYPES: [(&str, ValueKind); 16] = [
+const TYPES: [(&str, ValueKind); 18] = [
     ("int", ValueKind::Int),
     ("int", ValueKind::Int),
     ("smallint", ValueKind::Int),
@@ -22,6 +22,8 @@ const TYPES: [(&str, ValueKind); 16] = [
     ("jsonb", ValueKind::Json),
     ("int[]", ValueKind::IntArray),
     ("mood", ValueKind::Mood),
+    ("small", ValueKind::Int),
+    ("label", ValueKind::Text),
 ];
 
 const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
@@ -40,6 +42,13 @@ pub const CATALOG_QUERY: &str = "SELECT * FROM (
     SELECT indexdef FROM pg_indexes WHERE schemaname = 'public'
     UNION ALL
     SELECT concat_ws(' ', tgrelid::regclass, pg_get_triggerdef(oid)) FROM pg_trigger WHERE NOT tgisinternal
+    UNION ALL
+    SELECT concat_ws(' ', relname, relowner::regrole, relacl, relrowsecurity, pg_get_expr(relpartbound, oid))
+    FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p', 'v', 'm')
+    UNION ALL
+    SELECT concat_ws(' ', inhrelid::regclass, inhparent::regclass) FROM pg_inherits
+    UNION ALL
+    SELECT concat_ws(' ', polrelid::regclass, polname, polcmd, polpermissive) FROM pg_policy
 ) q ORDER BY 1";
 
 impl Generator {
@@ -48,7 +57,7 @@ impl Generator {
         format!("t{}", self.rng.below(12))
     }
 
-    fn some_table(&mut self) -> Table {
+    pub fn some_table(&mut self) -> Table {
         let defined: Vec<&Table> = self.tables.iter().filter(|table| table.name != "log").collect();
         match defined.len() {
             0 => self.tables[0].clone(),
@@ -84,7 +93,7 @@ impl Generator {
         self.value(kind, operands, 1)
     }
 
-    fn simple_condition(&mut self, operands: &[Operand]) -> String {
+    pub fn simple_condition(&mut self, operands: &[Operand]) -> String {
         self.value(ValueKind::Bool, operands, 1)
     }
 
@@ -120,6 +129,7 @@ impl Generator {
         }
         match self.rng.below(6) {
             0 => items.push(format!("CHECK ({})", self.simple_condition(&operands))),
+            1 if self.rng.one_in(2) => return self.new_family(),
             1 => {
                 let parent = self.some_table().name;
                 return vec![format!("CREATE TABLE {name} (z int DEFAULT 7, a text) INHERITS ({parent})")];
@@ -150,7 +160,7 @@ impl Generator {
 
     /// Generates a CREATE, ALTER or DROP statement, followed by the catalog query.
     pub fn definition(&mut self) -> Vec<String> {
-        let mut statements = match self.rng.below(20) {
+        let mut statements = match self.rng.below(30) {
             // Only the log table exists, and it must not be altered.
             _ if self.tables.len() < 2 => self.new_table(),
             0 | 1 => self.new_table(),
@@ -165,7 +175,15 @@ impl Generator {
                 let create_as = format!("CREATE TABLE {name} AS {}", self.query(&kinds, &[], 1));
                 vec![if self.rng.one_in(2) { like } else { create_as }]
             }
-            _ => vec![self.alter()],
+            10 => vec![self.alter_domain()],
+            11 | 12 => self.inheritance(),
+            13..16 => self.partitioning(),
+            16..18 => self.view_over_renamed_columns(),
+            18 | 19 => self.access_control(),
+            _ => {
+                let table = self.some_table();
+                vec![self.alter(&table)]
+            }
         };
         statements.push(CATALOG_QUERY.to_owned());
         statements
@@ -182,6 +200,49 @@ impl Generator {
         let kinds: Vec<ValueKind> = (0..1 + self.rng.below(3)).map(|_| self.kind()).collect();
         let object_kind = self.rng.choose(&["VIEW", "VIEW", "MATERIALIZED VIEW"]);
         format!("CREATE {object_kind} {name} AS {}", self.query(&kinds, &[], 2))
+    }
+
+    /// Generates a view, swaps the names of two columns of its table, and reads the view.
+    fn view_over_renamed_columns(&mut self) -> Vec<String> {
+        let (view, table) = (self.new_name(), self.some_table());
+        let name = &table.name;
+        let [a, b] = [(); 2].map(|()| &table.columns[self.rng.below(table.columns.len())].name);
+        let mut statements = Vec::new();
+        let query = match self.rng.below(5) {
+            0 => format!("SELECT r.{a} AS c1, q.{b} AS c2 FROM {name} r JOIN {name} q USING ({a})"),
+            1 => format!("SELECT * FROM {name} r (c1)"),
+            2 => {
+                format!("SELECT {a} AS c1, (SELECT count(*) FROM {name} q WHERE q.{b} = r.{b}) FROM {name} r")
+            }
+            3 => {
+                let function = format!("rows_{}()", self.alias());
+                statements.push(format!(
+                    "CREATE FUNCTION {function} RETURNS SETOF {name} LANGUAGE sql STABLE AS 'TABLE public.{name}'"
+                ));
+                format!("SELECT {a} AS c1, {b} AS c2 FROM {function}")
+            }
+            _ => format!("SELECT {a} AS c1, (r).{b} AS c2 FROM {name} r"),
+        };
+        statements.push(format!("CREATE VIEW {view} AS {query}"));
+        for (from, to) in [(a.as_str(), "swapped"), (b, a), ("swapped", b)] {
+            statements.push(format!("ALTER TABLE {name} RENAME {from} TO {to}"));
+        }
+        statements.push(format!("SELECT * FROM {view}"));
+        statements
+    }
+
+    fn alter_domain(&mut self) -> String {
+        let (domain, kind) = self.rng.choose(&[("small", ValueKind::Int), ("label", ValueKind::Text)]);
+        let action = match self.rng.below(6) {
+            0..3 => {
+                let condition = self.simple_condition(&[Operand::column("VALUE", kind)]);
+                format!("ADD CONSTRAINT k CHECK ({condition}){}", self.rng.choose(&["", " NOT VALID"]))
+            }
+            3 => self.rng.choose(&["VALIDATE CONSTRAINT k", "DROP CONSTRAINT k"]).to_owned(),
+            4 => format!("{} NOT NULL", self.rng.choose(&["SET", "DROP"])),
+            _ => format!("SET DEFAULT {}", self.literal(kind)),
+        };
+        format!("ALTER DOMAIN {domain} {action}")
     }
 
     fn index(&mut self) -> String {
@@ -221,14 +282,13 @@ impl Generator {
         }
     }
 
-    fn alter(&mut self) -> String {
-        let table = self.some_table();
+    pub fn alter(&mut self, table: &Table) -> String {
         let column = table.columns[self.rng.below(table.columns.len())].clone();
         let (name, own) = (column.name.as_str(), [Operand::column(column.name.as_str(), column.kind)]);
         let operands = table.operands(&table.name);
         let cascade = self.rng.choose(&["", " CASCADE"]);
         let other = self.rng.choose(&NAMES);
-        let action = match self.rng.below(16) {
+        let action = match self.rng.below(17) {
             0 | 1 => format!("ADD COLUMN {}", self.column(other, &operands).0),
             2 => format!("DROP COLUMN {name}{cascade}"),
             3 | 4 => {
@@ -246,9 +306,11 @@ impl Generator {
             12 => self.rng.choose(&["VALIDATE CONSTRAINT k", "DROP CONSTRAINT k"]).to_owned(),
             13 => format!("ADD UNIQUE ({name})"),
             14 => format!("ADD FOREIGN KEY ({name}){}", self.references_clause()),
+            15 if !table.is_view => "RENAME CONSTRAINT k TO m".to_owned(),
             _ => format!("ADD COLUMN {}, DROP COLUMN {name}", self.column(other, &operands).0),
         };
-        let object_kind = if table.is_view { "VIEW" } else { "TABLE" };
+        let object_kind =
+            if table.is_view { "VIEW" } else { self.rng.choose(&["TABLE", "TABLE", "TABLE ONLY"]) };
         format!("ALTER {object_kind} {} {action}", table.name)
     }
 }

@@ -14,7 +14,7 @@ impl Generator {
 
     /// Generates the statements of the next step. The first two steps create tables and fill them.
     pub fn next_step(&mut self, step: usize) -> Vec<String> {
-        match (step, self.rng.below(14)) {
+        match (step, self.rng.below(16)) {
             (0, _) => (0..3).flat_map(|_| self.new_table()).collect(),
             (1, _) => {
                 let (tables, contents) = (self.tables.clone(), self.contents_query());
@@ -22,15 +22,16 @@ impl Generator {
                 let defined = tables.iter().filter(|table| table.name != "log" && !table.name.contains('_'));
                 defined.map(|table| self.insert(table)).chain([contents]).collect()
             }
-            (_, 0..2) => self.definition(),
-            (_, 2..4) => vec![self.write_statement(), self.contents_query()],
-            (_, 4) => self.transaction(),
+            (_, 0..4) => self.definition(),
+            (_, 4..6) => vec![self.write_statement(), self.contents_query()],
+            (_, 6) => self.transaction(),
+            (_, 7) => self.as_other_role(),
             _ => vec![self.sorted_query()],
         }
     }
 
     /// Returns a query for the contents of all tables.
-    fn contents_query(&self) -> String {
+    pub fn contents_query(&self) -> String {
         let tables = self.tables.iter().filter(|table| !table.is_view);
         let rows = tables.map(|table| format!("SELECT '{0}', {0}::text FROM {0}", table.name));
         rows.collect::<Vec<_>>().join(" UNION ALL ")
@@ -58,12 +59,16 @@ impl Generator {
 
     fn write_statement(&mut self) -> String {
         let table = self.table();
+        self.write_to(&table)
+    }
+
+    pub fn write_to(&mut self, table: &Table) -> String {
         match self.rng.below(12) {
-            0 | 1 => self.delete(&table),
-            2..5 => self.update(&table),
-            5 | 6 => self.merge(&table),
-            7 => format!("WITH w AS ({}) SELECT count(*) FROM w", self.insert(&table)),
-            _ => self.insert(&table),
+            0 | 1 => self.delete(table),
+            2..5 => self.update(table),
+            5 | 6 => self.merge(table),
+            7 => format!("WITH w AS ({}) SELECT count(*) FROM w", self.insert(table)),
+            _ => self.insert(table),
         }
     }
 
@@ -87,7 +92,7 @@ impl Generator {
         (names.join(", "), values.join(", "))
     }
 
-    fn insert(&mut self, table: &Table) -> String {
+    pub fn insert(&mut self, table: &Table) -> String {
         let (names, values) = self.row(table, "i");
         let name = &table.name;
         if names.is_empty() {

@@ -143,7 +143,7 @@ impl Generator {
         }
         let depth = depth - 1;
         let (a, b) = (self.value(kind, operands, depth), self.value(kind, operands, depth));
-        match self.rng.below(9) {
+        match self.rng.below(10) {
             0 => return format!("coalesce({a}, {b})"),
             1 => {
                 return format!(
@@ -156,9 +156,23 @@ impl Generator {
                 return format!("{}({a}, {b})", self.rng.choose(&["greatest", "least"]));
             }
             4 if depth > 0 => return self.scalar_subquery(kind, operands),
+            5 => return self.user_call(kind, &a, &b),
             _ => {}
         }
         self.call(kind, [a, b], operands, depth)
+    }
+
+    /// Generates a use of a function, operator or domain of `setup.sql`. None of them can fail.
+    fn user_call(&mut self, kind: ValueKind, a: &str, b: &str) -> String {
+        match (kind, self.rng.below(6)) {
+            (ValueKind::Int, 0) => format!("fixed.inlined({a})"),
+            (ValueKind::Int, 1) => format!("fixed.looked_up({a})"),
+            (ValueKind::Int, 2) => format!("({a} OPERATOR(fixed.<->) {b})"),
+            (ValueKind::Int, 3) => format!("({a})::fixed.whole"),
+            (ValueKind::Text, 0 | 1) => format!("fixed.initial({a})"),
+            (_, 4) => format!("fixed.sql_coalesce({a}, {b})"),
+            _ => format!("fixed.plpgsql_coalesce({a}, {b})"),
+        }
     }
 
     /// Generates a function call or operator specific to `kind`, using two operands of that kind.
@@ -313,12 +327,19 @@ impl Generator {
             // PostgreSQL supports FULL JOIN only on a condition that compares the two sides.
             let kind =
                 if left == "1" || right == "1" { kind.replace("FULL", "RIGHT") } else { kind.to_owned() };
+            let visible = match self.rng.below(4) {
+                0 => operands.clone(),
+                1 => columns.clone(),
+                _ => [&operands[..], &columns].concat(),
+            };
             operands.extend(columns);
             sql += &format!(" {kind} {other}");
             if kind != "CROSS JOIN" {
                 sql += &format!(" ON {left} = {right}");
-                if allows_lateral && self.rng.one_in(4) {
-                    sql += &format!(" AND {}", self.value(ValueKind::Bool, &operands, 1));
+                if self.rng.one_in(3) {
+                    // Only a query of some depth has subqueries here, so that the recursion ends.
+                    let condition = self.value(ValueKind::Bool, &visible, 2.min(depth + 1));
+                    sql += &format!(" AND {condition}");
                 }
             }
         }
@@ -360,6 +381,13 @@ impl Generator {
                 let function = self.rng.choose(&["rank()", "dense_rank()"]);
                 let sql = format!("{function} OVER ({partition}ORDER BY {ints}{direction})");
                 return Operand { sql, kind: ValueKind::Int, is_column: false };
+            }
+            4 => {
+                let (kind, call) = self.aggregate(operands);
+                // FILTER must not contain an aggregate.
+                let columns: Vec<Operand> =
+                    operands.iter().filter(|operand| operand.is_column).cloned().collect();
+                (kind, format!("{call} FILTER (WHERE {})", self.value(ValueKind::Bool, &columns, 1)))
             }
             _ => self.aggregate(operands),
         };
@@ -432,7 +460,7 @@ impl Generator {
         for _ in 0..3 {
             let (kind, call) = self.aggregate(operands);
             let sql = match self.rng.below(6) {
-                0 => format!("{call} FILTER (WHERE {})", self.value(ValueKind::Bool, operands, 1)),
+                0 | 2 => format!("{call} FILTER (WHERE {})", self.value(ValueKind::Bool, operands, 1)),
                 1 if !call.contains('*') => call.replacen('(', "(DISTINCT ", 1),
                 _ => call,
             };

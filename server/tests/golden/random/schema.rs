@@ -9,6 +9,10 @@ pub struct Table {
     pub name: String,
     pub columns: Vec<Column>,
     pub is_view: bool,
+    /// The first parent, by partitioning or inheritance.
+    pub parent: Option<String>,
+    /// The bound of a partition, such as `FOR VALUES IN (1)` or `DEFAULT`.
+    pub bound: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -23,7 +27,11 @@ pub struct Column {
     pub is_key: bool,
 }
 
-const COLUMNS_QUERY: &str = "SELECT c.relname, c.relkind, a.attname, t.typname,
+/// A column of a domain is listed with the base type.
+const COLUMNS_QUERY: &str = "SELECT c.relname, c.relkind,
+    (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno LIMIT 1),
+    pg_get_expr(c.relpartbound, c.oid), a.attname,
+    coalesce((SELECT typname FROM pg_type WHERE oid = t.typbasetype), t.typname),
     a.attgenerated = '' AND a.attidentity <> 'a',
     EXISTS (SELECT 1 FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND a.attnum = ANY (i.indkey))
 FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid JOIN pg_type t ON t.oid = a.atttypid
@@ -39,13 +47,17 @@ pub fn read(session: &mut Session) -> Option<Vec<Table>> {
     let mut tables: Vec<Table> = Vec::new();
     for line in response.lines() {
         let fields: Vec<&str> = line.split(" | ").collect();
-        let [table, relkind, name, type_name, is_writable, is_key] = fields[..] else { continue };
+        let [table, relkind, parent, bound, name, type_name, is_writable, is_key] = fields[..] else {
+            continue;
+        };
         let Some(kind) = ValueKind::from_type_name(type_name) else { continue };
         if tables.last().is_none_or(|last| last.name != table) {
             tables.push(Table {
                 name: table.to_owned(),
                 columns: Vec::new(),
                 is_view: matches!(relkind, "v" | "m"),
+                parent: (parent != "NULL").then(|| parent.to_owned()),
+                bound: (bound != "NULL").then(|| bound.replace('\'', "")),
             });
         }
         tables.last_mut().expect("just pushed").columns.push(Column {

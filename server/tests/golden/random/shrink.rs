@@ -35,13 +35,16 @@ pub fn shrink(servers: &mut ServerPair, statements: &[String]) -> String {
     script + &format_difference(&last, &responses)
 }
 
+/// Removes statements as long as `fails` stays true, and returns the remaining script.
+pub fn shrink_script(statements: &[String], fails: impl FnMut(&[String]) -> bool) -> String {
+    let remaining = minimize(statements, Instant::now() + TIME_LIMIT, fails);
+    remaining.iter().map(|sql| format!("{sql};\n")).collect()
+}
+
 impl ServerPair {
     /// Resets both servers, runs `before` and `last`, and returns the responses to `last`.
     fn run_from_start(&mut self, before: &[String], last: &str) -> [String; 2] {
-        self.reset();
-        for sql in before {
-            self.run(sql);
-        }
+        self.replay(before);
         self.run(last)
     }
 }
