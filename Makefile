@@ -179,3 +179,21 @@ crash: setup ## run the process crash tests for 1,000 rounds
 FUZZ_SECONDS ?= 600
 fuzz: tools ## run every fuzz target, or those in FUZZ_TARGETS, for FUZZ_SECONDS each
 	server/fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)
+
+.PHONY: random-sql sqlsmith
+
+# Each run of these searches takes a new seed, unless FIRST_SEED is given. The node's store is in
+# memory, because waiting for the disk would only slow the search.
+FIRST_SEED ?= $(shell date +%s)
+IN_MEMORY := $(if $(wildcard /dev/shm),TMPDIR=/dev/shm)
+
+random-sql: setup postgresql ## compare STATEMENT_COUNT random statements with PostgreSQL; CAIRN is a binary to use
+	.ci/cargo test --workspace --test golden --no-run
+	$(IN_MEMORY) $(if $(CAIRN),CAIRN_BINARY=$(abspath $(CAIRN))) CAIRN_POSTGRESQL=required RUST_BACKTRACE=0 \
+		CAIRN_RANDOM=$(FIRST_SEED):0:1000000 CAIRN_STATEMENTS=$(or $(STATEMENT_COUNT),50000) \
+		.ci/cargo test --workspace --test golden -- --nocapture random_statements_match_postgresql
+
+sqlsmith: $(if $(CAIRN),,build) ## run STATEMENT_COUNT statements of SQLsmith; CAIRN is a binary to use
+	@.ci/setup sqlsmith
+	$(IN_MEMORY) $$(.ci/clients suite)/py/bin/python server/fuzz/sqlsmith.py \
+		$(or $(CAIRN),$(CARGO_TARGET_DIR)/bin/cairn) --seed $(FIRST_SEED) --statements $(or $(STATEMENT_COUNT),100000)
