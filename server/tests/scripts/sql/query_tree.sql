@@ -120,3 +120,10 @@ CREATE TABLE circular (a int, b int GENERATED ALWAYS AS (num_nulls(circular)) ST
 ALTER TABLE numbered ADD CONSTRAINT numbered_id_key CHECK (id > 0), ADD CHECK (a > 0);
 ALTER TABLE numbered ADD UNIQUE (id);
 SELECT conname FROM pg_constraint WHERE conrelid = 'numbered'::regclass ORDER BY 1;
+-- The rows of a table without columns are empty lines.
+CREATE TABLE bare ();
+COPY bare FROM STDIN;
+
+
+\.
+SELECT count(*) FROM bare;

@@ -448,7 +448,8 @@ impl CopyIn {
 
     fn parse_fields(&mut self, line: Range<usize>, text: &TextContext) -> Result<()> {
         let table = &self.writer.table;
-        if self.fields.len() > self.columns.len() {
+        // An empty line is a row of a table without columns.
+        if self.fields.len() > self.columns.len() && !line.is_empty() {
             return Err(self.bad_line(line, "extra data after last expected column".into()));
         }
         for (i, position) in self.columns.iter().enumerate() {
