@@ -1,5 +1,11 @@
 //! In-memory row storage and hashing, shared by joins, aggregation, DISTINCT and set operations.
 
+use cairn_sql_types::{Datum, compare};
+use parking_lot::Mutex;
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
@@ -18,6 +24,7 @@ pub struct RowHashTable {
     table: HashTable<u32>,
     /// The row count and size in bytes at the last measurement.
     measured: (usize, usize),
+    record_keys: RecordKeyCheck,
 }
 
 impl RowHashTable {
@@ -27,6 +34,7 @@ impl RowHashTable {
             hashes: Vec::new(),
             table: HashTable::new(),
             measured: (0, 0),
+            record_keys: RecordKeyCheck::default(),
         }
     }
 
@@ -65,7 +73,7 @@ impl RowHashTable {
     }
 
     /// Finds or inserts rows, and returns their numbers. Like the other operations on many rows,
-    /// it fails if the statement is canceled or if [`check_record_keys`] does.
+    /// it fails if the statement is canceled or if [`RecordKeyCheck`] does.
     pub fn number_rows(&mut self, columns: &[&Column], hashes: &[u64]) -> Result<Vec<u32>> {
         let numbers = hashes.iter().enumerate().map(|(i, hash)| self.find_or_add(columns, i, *hash).0 as u32);
         let numbers = interrupt::catch(|| Ok(numbers.collect()))?;
@@ -87,9 +95,9 @@ impl RowHashTable {
         })
     }
 
-    /// Applies [`check_record_keys`] to rows that are looked up in this table.
+    /// Applies [`RecordKeyCheck`] to rows that are looked up in this table.
     fn check_records(&self, columns: &[&Column], hashes: &[u64]) -> Result<()> {
-        check_record_keys(&self.table, &|n| &self.columns[n], columns, hashes)
+        self.record_keys.check((&self.columns, self.len()), (columns, hashes.len()))
     }
 
     /// Returns the approximate memory usage in bytes. It is recomputed only after the row count has
@@ -109,28 +117,100 @@ pub fn has_anonymous_records(kind: TypeKind) -> bool {
     kind == TypeKind::Record || kind == TypeKind::RecordArray
 }
 
-/// Fails with 42804 if `keys` hold anonymous records that are not comparable with those of a hash
-/// table. `stored` returns the table's key column with a given number.
+/// Detects anonymous records in the keys of a hash table that cannot be compared.
 ///
-/// A lookup fails too, but values of different types rarely share a hash. This therefore compares
-/// each key with the table's first row.
-pub fn check_record_keys<'a>(
-    table: &HashTable<u32>,
-    stored: &dyn Fn(usize) -> &'a Column,
-    keys: &[&Column],
-    hashes: &[u64],
-) -> Result<()> {
-    if table.is_empty() || !keys.iter().any(|key| has_anonymous_records(key.kind())) {
-        return Ok(());
-    }
-    interrupt::catch(|| {
-        for i in 0..hashes.len() {
-            // Only a failure matters, not the result.
-            let _ = keys.iter().enumerate().all(|(n, key)| stored(n).rows_equal(0, key, i));
-        }
-        Ok(())
-    })
+/// PostgreSQL sorts such keys, and fails with 42804 if two are equal up to a field whose types
+/// differ. Values of different types rarely share a hash, so lookups would miss that. Once two keys
+/// differ in their field types, all keys are therefore sorted as well.
+#[derive(Default)]
+pub struct RecordKeyCheck(Mutex<RecordKeys>);
+
+#[derive(Default)]
+struct RecordKeys {
+    /// The field types of the first record of each key column.
+    shapes: BTreeMap<usize, Vec<TypeKind>>,
+    is_mixed: bool,
+    /// Number of rows of the table that have been examined, and that have been sorted.
+    examined: usize,
+    sorted_rows: usize,
+    sorted: BTreeSet<SortKey>,
 }
+
+struct SortKey(Vec<(TypeKind, Datum)>);
+
+impl RecordKeyCheck {
+    /// Fails with 42804 if the first `stored_rows` of `stored` cannot be compared with each other,
+    /// or with the first `rows` of `keys`. `stored` may only grow between calls.
+    pub fn check(
+        &self,
+        (stored, stored_rows): (&[impl Borrow<Column>], usize),
+        (keys, rows): (&[&Column], usize),
+    ) -> Result<()> {
+        if !keys.iter().any(|key| has_anonymous_records(key.kind())) {
+            return Ok(());
+        }
+        let stored: Vec<&Column> = stored.iter().map(Borrow::borrow).collect();
+        let state = &mut *self.0.lock();
+        let key = |columns: &[&Column], row| {
+            SortKey(columns.iter().map(|column| (column.kind(), column.get(row))).collect())
+        };
+        let first_new = std::mem::replace(&mut state.examined, stored_rows);
+        state.examine(&stored, first_new..stored_rows);
+        state.examine(keys, 0..rows);
+        if !state.is_mixed {
+            return Ok(());
+        }
+        let first_new = std::mem::replace(&mut state.sorted_rows, stored_rows);
+        interrupt::catch(|| {
+            (first_new..stored_rows).for_each(|row| _ = state.sorted.insert(key(&stored, row)));
+            // Only a failure matters, not the result.
+            (0..rows).for_each(|row| _ = state.sorted.contains(&key(keys, row)));
+            Ok(())
+        })
+    }
+}
+
+impl RecordKeys {
+    fn examine(&mut self, columns: &[&Column], rows: Range<usize>) {
+        for (number, column) in
+            columns.iter().enumerate().filter(|(_, column)| has_anonymous_records(column.kind()))
+        {
+            for row in rows.clone() {
+                self.is_mixed |= match column.get(row) {
+                    Datum::Null => false,
+                    Datum::Record(record) => {
+                        let kinds = || record.fields.iter().map(|(kind, _)| *kind);
+                        let shape = self.shapes.entry(number).or_insert_with(|| kinds().collect());
+                        !kinds().eq(shape.iter().copied()) || kinds().any(has_anonymous_records)
+                    }
+                    _ => true,
+                };
+            }
+        }
+    }
+}
+
+impl Ord for SortKey {
+    fn cmp(&self, other: &SortKey) -> Ordering {
+        interrupt::checkpoint();
+        let mut orders = self.0.iter().zip(&other.0).map(|((kind, a), (_, b))| compare(a, b, *kind));
+        orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+    }
+}
+
+impl PartialOrd for SortKey {
+    fn partial_cmp(&self, other: &SortKey) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for SortKey {
+    fn eq(&self, other: &SortKey) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for SortKey {}
 
 /// Returns the hash of each row of dense columns. Fails if the statement is canceled.
 pub fn hash_rows(columns: &[&Column], rows: usize) -> Result<Vec<u64>> {

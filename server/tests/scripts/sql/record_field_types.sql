@@ -24,6 +24,10 @@ SELECT outcome('SELECT ROW(1) UNION SELECT ROW(2.5)');
 SELECT outcome('SELECT ROW(1) INTERSECT SELECT ROW(1::bigint)');
 SELECT outcome('SELECT ROW(1) EXCEPT SELECT ROW(1, 2)');
 SELECT outcome('SELECT ROW(1, 1) UNION SELECT ROW(2, 1) UNION SELECT ROW(2, 1::bigint)');
+SELECT outcome('SELECT ROW(1, 1) UNION SELECT ROW(2, 1) UNION SELECT ROW(2, 1.0)');
+SELECT outcome('SELECT DISTINCT r FROM (VALUES (ROW(1, 1)), (ROW(2, 1)), (ROW(2, 1.0))) v(r)');
+SELECT outcome('SELECT count(*) FROM (VALUES (ROW(1, ROW(1))), (ROW(2, ROW(1))), (ROW(2, ROW(1.0)))) v(r) GROUP BY r');
+SELECT outcome('SELECT * FROM (VALUES (ROW(1, 1)), (ROW(2, 1))) v(r) JOIN (VALUES (ROW(2, 1.0)), (ROW(3, 1.0))) u(r) USING (r)');
 
 -- Fields that no comparison reaches may differ.
 SELECT ARRAY[ROW(1, 1)] < ARRAY[ROW(2, 1.5)] AS less;

@@ -13,7 +13,7 @@ use super::hash::{HashJoinPlan, NO_ROW, apply_join_kind, join_rows};
 use crate::Context;
 use crate::operator::limit::slice;
 use crate::parallel::morsel::MORSEL_BYTES;
-use crate::row_hash::{MaterializedRows, check_record_keys, count_fitting_pairs, hash_rows};
+use crate::row_hash::{MaterializedRows, RecordKeyCheck, count_fitting_pairs, hash_rows};
 
 /// Number of matching pairs at which probing of a batch pauses. Without a limit, duplicate keys
 /// could produce a quadratic number of pairs at once.
@@ -29,6 +29,7 @@ pub struct JoinHashTable {
     next: Vec<u32>,
     /// Whether each row has matched. Empty unless the join returns unmatched right rows.
     matched: Vec<AtomicBool>,
+    record_keys: RecordKeyCheck,
 }
 
 /// Matches of a probe batch, as parallel lists of left and right row numbers. [`NO_ROW`] on the
@@ -75,14 +76,15 @@ impl JoinHashTable {
             }
             Ok(())
         })?;
-        check_record_keys(&table, &|n| key_columns[n], &key_columns, &hashes)?;
+        let record_keys = RecordKeyCheck::default();
+        record_keys.check((&key_columns, rows.rows), (&key_columns, 0))?;
         let matched = match plan.kind {
             JoinKind::Right | JoinKind::Full => (0..rows.rows).map(|_| AtomicBool::new(false)).collect(),
             _ => Vec::new(),
         };
         drop(key_columns);
         rows.columns = batch.columns.into_iter().map(Arc::unwrap_or_clone).collect();
-        Ok(JoinHashTable { rows, keys, table, hashes, next, matched })
+        Ok(JoinHashTable { rows, keys, table, hashes, next, matched, record_keys })
     }
 
     /// Returns whether a build row has matched. Valid once all left rows have been probed.
@@ -134,7 +136,7 @@ impl JoinHashTable {
         let keys = plan.left_keys.iter().map(|p| p.eval(eval, &batch)).collect::<Result<Vec<_>>>()?;
         let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
         let hashes = hash_rows(&keys, batch.rows)?;
-        check_record_keys(&self.table, &|n| &*self.keys[n], &keys, &hashes)?;
+        self.record_keys.check((&self.keys, self.hashes.len()), (&keys, batch.rows))?;
         let (mut left, mut right) = (Vec::new(), Vec::new());
         let mut probed = batch.rows;
         interrupt::catch(|| {
