@@ -107,4 +107,20 @@ impl Catalog {
         });
         path.into()
     }
+
+    /// Returns the search path under which a routine runs if its result is stored: its own schema,
+    /// `public`, and the schemas of the extensions. It is the same in every session.
+    pub fn stored_call_search_path(&self, routine: &crate::RoutineDesc) -> Vec<String> {
+        let extensions = self.extensions().map(|extension| self.schema_name(extension.schema));
+        let mut path = Vec::new();
+        for schema in
+            [self.schema_name(routine.schema), "public"].into_iter().chain(extensions).chain(["pg_temp"])
+        {
+            // If `pg_catalog` is not listed, it comes first.
+            if schema != "pg_catalog" && !path.iter().any(|listed| listed == schema) {
+                path.push(schema.to_owned());
+            }
+        }
+        path
+    }
 }

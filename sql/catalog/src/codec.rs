@@ -653,8 +653,7 @@ impl From<&RowExpression> for StoredExpression {
             representation,
             array_or_element,
             collation_oid,
-            configurations: expression.recorded_configurations.as_deref().unwrap_or_default().to_vec(),
-            records_configurations: expression.recorded_configurations.is_some(),
+            body_objects: expression.body_objects.to_vec(),
         }
     }
 }
@@ -671,8 +670,7 @@ impl TryFrom<StoredExpression> for RowExpression {
             representation,
             array_or_element,
             collation_oid,
-            configurations,
-            records_configurations,
+            body_objects,
         } = stored;
         let ty = StoredColumn {
             type_oid,
@@ -683,7 +681,7 @@ impl TryFrom<StoredExpression> for RowExpression {
             ..StoredColumn::default()
         };
         let mut expression = RowExpression::new(text, decode_type(&ty)?, narrow_attnums(columns));
-        expression.recorded_configurations = records_configurations.then(|| configurations.into());
+        expression.body_objects = body_objects.into();
         Ok(expression)
     }
 }

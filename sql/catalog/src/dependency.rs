@@ -252,11 +252,11 @@ impl TableDesc {
             let columns = key_columns.chain(expr_columns).map(Part::Column);
             deps.extend(columns.map(|column| Dependency::auto(dependent, self.part_ref(column))));
             deps.extend(index.expressions().flat_map(|expression| text_deps(&expression.text, dependent)));
-            deps.extend(index.expressions().flat_map(|expression| configuration_deps(expression, dependent)));
+            deps.extend(index.expressions().flat_map(|expression| body_deps(expression, dependent)));
         }
         let partition_columns = self.partition_key.iter().flat_map(|key| &key.columns);
         for expression in partition_columns.filter_map(IndexColumn::expression) {
-            deps.extend(configuration_deps(expression, Part::Whole));
+            deps.extend(body_deps(expression, Part::Whole));
         }
         for check in &self.checks {
             let dependent = Part::Constraint(check.id);
@@ -531,10 +531,9 @@ fn text_deps(text: &str, dependent: Part) -> impl Iterator<Item = Dependency> {
     objects_in(text).into_iter().map(move |referenced| Dependency::normal(dependent, referenced))
 }
 
-/// Returns the dependencies on the text search configurations that only function bodies name.
-fn configuration_deps(expression: &RowExpression, dependent: Part) -> Vec<Dependency> {
-    let ids = expression.recorded_configurations.as_deref().unwrap_or_default();
-    let mut ids: BTreeSet<Oid> = ids.iter().copied().collect();
+/// Returns the dependencies on the objects that only the bodies of its functions name.
+fn body_deps(expression: &RowExpression, dependent: Part) -> Vec<Dependency> {
+    let mut ids: BTreeSet<Oid> = expression.body_objects.iter().copied().collect();
     ids.retain(|id| objects_in(&expression.text).iter().all(|named| named.object != *id));
     ids.into_iter().map(|id| Dependency::normal(dependent, ObjectRef::whole(id))).collect()
 }

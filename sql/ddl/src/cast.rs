@@ -133,7 +133,8 @@ impl Ddl<'_> {
         let after = CatalogView { catalog: Arc::new(after), search_path: before.search_path.clone() };
         let settings = PlanSettings { text: self.eval.text.clone(), ..PlanSettings::default() };
         let rebind = |view: &CatalogView, table: &TableDesc| {
-            Binder::new(view, &settings, &[]).rebind_table_expressions(table).ok()
+            let expressions = Binder::new(view, &settings, &[]).rebind_table_expressions(table).ok()?;
+            Some(expressions.into_iter().map(|bound| (bound.body_objects.clone(), bound)).collect::<Vec<_>>())
         };
         let changes = |table: &&Arc<TableDesc>| {
             table.row_expressions().next().is_some()

@@ -376,7 +376,7 @@ impl Ddl<'_> {
 
         self.check_type_usage(&object)?;
         self.lock_new_references(&object).await?;
-        object.as_table().map_or(Ok(()), |table| self.check_search_configurations(table))?;
+        object.as_table().map_or(Ok(()), |table| self.check_indexed_objects(table))?;
         self.check_nesting(&object).await?;
         let last = self.catalog().get(object.id).map_or(0, |last| last.version);
         object.header_mut().version = object.version.max(last) + 1;

@@ -8,10 +8,7 @@ use cairn_sql_catalog::descriptor::routine::find_by_signature;
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::settings::Settings;
 use cairn_sql_catalog::tree::objects_in;
-use cairn_sql_catalog::{
-    Descriptor, DescriptorKind, ObjectHeader, RoutineDefinition, RoutineDesc, TableDesc, oids,
-};
-use cairn_sql_expr::Scalar;
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, RoutineDefinition, RoutineDesc, oids};
 use cairn_sql_expr::func::Volatility;
 use cairn_sql_parser::ast::{
     AlterRoutine, CreateAggregate, DropRoutine, GrantObjects, ObjectName, RoutineChange, RoutineKind,
@@ -95,7 +92,7 @@ impl Ddl<'_> {
         }
     }
 
-    /// Fails if the change could alter the results of a function that an index, generated column or
+    /// Fails if the change could alter the results of a function that an index or a
     /// partition key uses. Their stored values would no longer match.
     fn check_stored_results(&self, old: &RoutineDesc, new: &RoutineDefinition) -> Result<()> {
         let before = &old.definition;
@@ -107,27 +104,7 @@ impl Ddl<'_> {
         if behavior(before) == behavior(new) {
             return Ok(());
         }
-        let catalog = self.catalog();
-        // Search the bound expressions, because the text does not name a function that is called
-        // through an operator or cast.
-        let stores_results = |table: &&Arc<TableDesc>| {
-            if table.row_expressions().next().is_none() {
-                return false;
-            }
-            // The expressions may not have been bound since the node started. Those that fail to
-            // bind cannot be in use.
-            let _ = self.bind(|binder| binder.bind_table_expressions(table));
-            let mut expressions =
-                table.row_expressions().filter_map(|expression| expression.to_scalar(table));
-            expressions.any(|value| {
-                value.any(&mut |s| matches!(s, Scalar::Routine { called, .. } if called.desc.id() == old.id))
-            })
-        };
-        let Some(table) = catalog.tables().find(stores_results) else { return Ok(()) };
-        let message =
-            format!("replacing function \"{}\" while table \"{}\" stores its results", old.name, table.name);
-        let hint = "Drop the indexes and generated columns that call it first.";
-        Err(SqlError::unsupported(message).hint(hint))
+        self.check_not_indexed(old, &[old.id])
     }
 
     /// Checks that CREATE OR REPLACE keeps the routine compatible with its existing callers.
@@ -305,6 +282,9 @@ impl Ddl<'_> {
                 Some(text) => drop(changed.comments.insert(Part::Whole, text.clone())),
                 None => drop(changed.comments.remove(&Part::Whole)),
             },
+        }
+        if (&changed.name, changed.schema) != (&found.name, found.schema) {
+            self.check_not_named_in_bodies(&found)?;
         }
         self.put_object(changed).await
     }

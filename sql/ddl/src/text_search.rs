@@ -4,11 +4,9 @@
 //! change while an index expression uses it.
 
 use cairn_kv::boxed;
-use cairn_sql_catalog::dependency::{ObjectRef, Part};
+use cairn_sql_catalog::dependency::ObjectRef;
 use cairn_sql_catalog::descriptor::text_search::{SearchDefinition, TextSearchDesc};
-use cairn_sql_catalog::tree::objects_in;
-use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, RowExpression, TableDesc, oids};
-use cairn_sql_expr::Scalar;
+use cairn_sql_catalog::{Descriptor, DescriptorKind, ObjectHeader, oids};
 use cairn_sql_expr::func::search_token_type;
 use cairn_sql_parser::ast::{
     DefElem, DefElemValue, Ident, MappingChange, ObjectName, TextSearchAction, TextSearchChange,
@@ -66,17 +64,6 @@ impl Ddl<'_> {
         let id = self.search_object(kind, name)?;
         let found = self.catalog().get(id).filter(|found| found.as_text_search().is_some()).cloned();
         found.ok_or_else(|| SqlError::unsupported(format!("changing the built-in {} {name}", kind.noun())))
-    }
-
-    /// Fails with 40001 if a configuration changed between the binding of a table's index
-    /// expressions and the locking of what they refer to.
-    pub(crate) fn check_search_configurations(&self, table: &TableDesc) -> Result<()> {
-        let mut used = key_expressions(table).flat_map(RowExpression::search_configurations);
-        if used.any(|(id, bound)| self.catalog().search_configuration(*id).is_some_and(|now| now != *bound)) {
-            let message = "a text search configuration was changed concurrently";
-            return Err(SqlError::new(SqlState::SERIALIZATION_FAILURE, message));
-        }
-        Ok(())
     }
 
     fn search_object(&self, kind: SearchKind, name: &ObjectName) -> Result<Oid> {
@@ -193,7 +180,10 @@ impl Ddl<'_> {
         }
         self.claim_search_name(kind, &new, SqlState::DUPLICATE_OBJECT).await?;
         if new.definition != old.definition {
-            self.check_not_indexed(&old).await?;
+            self.check_definition_change(&old).await?;
+        }
+        if (&new.name, new.schema) != (&old.name, old.schema) {
+            self.check_not_named_in_bodies(&old)?;
         }
         self.put_object(new).await
     }
@@ -241,7 +231,7 @@ impl Ddl<'_> {
 
     /// Fails if an index or partition key uses a locked object, directly or through a
     /// configuration.
-    async fn check_not_indexed(&mut self, object: &ObjectHeader) -> Result<()> {
+    async fn check_definition_change(&mut self, object: &ObjectHeader) -> Result<()> {
         let mut affected = self.catalog().dependents_of(object.id);
         affected.retain(|id| self.catalog().search_mapping(*id).is_some());
         for configuration in &affected {
@@ -249,61 +239,8 @@ impl Ddl<'_> {
             self.lock_object(*configuration).await?;
         }
         affected.push(object.id);
-        for table in self.catalog().tables() {
-            if key_expressions(table).any(|expression| expression.recorded_configurations.is_none()) {
-                // Only the bound form shows what the bodies of functions use. An error leaves
-                // expressions unbound, which `is_opaque` detects.
-                let _ = self.bind(|binder| binder.bind_table_expressions(table));
-            }
-            let is_affected = |expression: &RowExpression| may_use(expression, table, &affected);
-            if !key_expressions(table).any(is_affected) {
-                continue;
-            }
-            // If no index is affected, the partition key is.
-            let index = table.indexes.iter().find(|index| index.expressions().any(is_affected));
-            let part = index.map_or(Part::Whole, |index| Part::Index(index.id));
-            let dependent = self.catalog_view().describe(&ObjectRef { object: table.id, part });
-            let (noun, name) = (object.kind.noun(), &object.name);
-            let feature = format!("changing {noun} \"{name}\" while {dependent} depends on it");
-            let hint = format!(
-                "Have role \"{}\" drop {dependent} first, or change a copy of the {noun}.",
-                self.role(table.owner)?.name
-            );
-            return Err(SqlError::unsupported(feature).hint(hint));
-        }
-        Ok(())
+        self.check_not_indexed(object, &affected)
     }
-}
-
-/// Returns whether an expression's values may depend on one of these text search objects.
-fn may_use(expression: &RowExpression, table: &TableDesc, objects: &[Oid]) -> bool {
-    let uses_configuration = match &expression.recorded_configurations {
-        Some(ids) => ids.iter().any(|id| objects.contains(id)),
-        None => {
-            is_opaque(expression, table)
-                || expression.search_configurations().iter().any(|(id, _)| objects.contains(id))
-        }
-    };
-    uses_configuration || objects_in(&expression.text).iter().any(|used| objects.contains(&used.object))
-}
-
-/// Returns the expressions of a table's indexes and partition key.
-fn key_expressions(table: &TableDesc) -> impl Iterator<Item = &RowExpression> {
-    table.row_expressions().filter(|expression| {
-        !table
-            .columns
-            .iter()
-            .flat_map(|column| &column.generated)
-            .any(|other| std::ptr::eq(other, *expression))
-    })
-}
-
-/// Returns whether an expression, or the body of a function in it, has failed to bind, for example
-/// after a rename. It may then use any configuration.
-fn is_opaque(expression: &RowExpression, table: &TableDesc) -> bool {
-    expression.to_scalar(table).is_none_or(|value| {
-        value.any(&mut |part| matches!(part, Scalar::Routine { called, .. } if called.body.is_none()))
-    })
 }
 
 fn option_value(option: &DefElem) -> Result<ObjectName> {

@@ -4,6 +4,7 @@
 //! able to see and cancel it, and its panic must fail only the work itself: the runtime stops the
 //! node if a task panics.
 
+use cairn_sql_types::TextContext;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,7 +31,19 @@ pub struct MaintenanceTask {
 /// one of its indexes is dropped. Fails if the task cannot start.
 pub type Supervisor = Box<dyn Fn(MaintenanceTask) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
+/// Returns the context in which a task without a session computes the index entries of a table.
+pub type ContextSource = Box<dyn Fn(&TableDesc, &CancelToken) -> Result<Arc<TextContext>> + Send + Sync>;
+
 impl ExecEnv {
+    /// Calls the node's [`ContextSource`]. Without one, user-defined functions fail.
+    pub(crate) fn maintenance_context(
+        &self,
+        table: &TableDesc,
+        cancel: &CancelToken,
+    ) -> Result<Arc<TextContext>> {
+        self.context_source.get().map_or_else(|| Ok(Arc::default()), |source| source(table, cancel))
+    }
+
     /// Runs the future that `work` returns under the node's [`Supervisor`], if it has one. Fails
     /// with 57014 if it is canceled through the token, and with XX000 if it panics.
     pub async fn supervise<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(

@@ -89,7 +89,9 @@ impl Context<'_> {
     /// never waits otherwise.
     pub async fn yield_now(&self) -> Result<()> {
         self.check_cancel()?;
-        self.node.db().store().env().runtime.yield_now().await;
+        if self.eval.session.may_wait() {
+            self.node.db().store().env().runtime.yield_now().await;
+        }
         Ok(())
     }
 }

@@ -110,6 +110,8 @@ pub struct ExecEnv {
     secret: Bytes,
     /// Set on a node that runs jobs.
     pub supervisor: OnceLock<crate::background::Supervisor>,
+    /// Set by the session layer.
+    pub context_source: OnceLock<crate::background::ContextSource>,
 }
 
 impl ExecEnv {
@@ -160,6 +162,7 @@ impl ExecEnv {
             publishing: AtomicU32::new(0),
             publication: Arc::default(),
             supervisor: OnceLock::new(),
+            context_source: OnceLock::new(),
             oids: Counter::new(system_key(ids::COUNTERS, counters::OIDS), FIRST_USER_OID as u64, 64),
             row_ids: Counter::new(system_key(ids::COUNTERS, counters::ROW_IDS), 1, 1 << 20),
             sequences: Sequences::default(),

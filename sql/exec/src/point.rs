@@ -521,7 +521,8 @@ impl PointInsert {
         buffers: &PointBuffers,
         text: &TextContext,
     ) -> Option<SqlError> {
-        let (index, _) = self.writer.unique_keys(&buffers.row).into_iter().find(|(_, own)| own == key)?;
+        let (index, _) =
+            self.writer.unique_keys(&buffers.row, text).into_iter().find(|(_, own)| own == key)?;
         Some(self.writer.unique_violation(index, &buffers.row, text))
     }
 

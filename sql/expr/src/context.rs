@@ -47,6 +47,10 @@ pub trait SessionView: Send + Sync {
     fn check_cancel(&self) -> Result<()> {
         Ok(())
     }
+    /// Returns false in an isolated session, whose futures must never be pending.
+    fn may_wait(&self) -> bool {
+        true
+    }
     /// Queues a warning, which is sent to the client after the statement.
     fn warn(&self, message: String) {
         let _ = message;

@@ -4,15 +4,13 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use cairn_sql_types::{
-    Array, Datum, Result, SqlError, SqlState, TextContext, Type, TypeKind, compare, interrupt,
-};
+use cairn_sql_types::{Array, Datum, Result, SqlError, SqlState, Type, TypeKind, compare, interrupt};
 use smallvec::SmallVec;
 
 use crate::context::EvalContext;
 use crate::func::{Builtin, Comparison, Kernel};
 use crate::memo::EvalRequest;
-use crate::program::{AnyArray, Call, Node, PureRoutineCall};
+use crate::program::{AnyArray, Call, Node};
 use crate::vector::check_value;
 use crate::{ResolvedRoutine, integer};
 
@@ -72,35 +70,21 @@ pub(crate) fn eval<'a>(node: &'a Node, context: &'a EvalContext, row: &'a [Datum
         Node::MemoizedCall(call) => memoized_call(call, context, row),
         Node::Subquery { index, left, .. } => subquery(*index, left.as_deref(), context, row),
         Node::Routine(called, args) => routine(called, args, context, row),
-        Node::PureCall(call) => eval_pure_call(call, context, row),
     }
 }
 
-fn eval_pure_call<'a>(
-    call: &'a PureRoutineCall,
-    context: &'a EvalContext,
-    row: &'a [Datum],
-) -> Result<Cow<'a, Datum>> {
-    let args = call.args.iter().map(|arg| eval(arg, context, row).map(Cow::into_owned));
-    owned(call_pure(call, args.collect::<Result<_>>()?, context)?)
-}
-
-/// Calls a user-defined function that indexes or generated columns use. It runs with default
-/// settings, so that the stored result does not depend on the session.
-pub(crate) fn call_pure(call: &PureRoutineCall, args: Vec<Datum>, context: &EvalContext) -> Result<Datum> {
-    if call.strict && args.iter().any(Datum::is_null) {
-        return Ok(Datum::Null);
-    }
-    let text = TextContext {
-        names: context.text.names.clone(),
-        search_configurations: context.text.search_configurations.clone(),
-        ..TextContext::default()
-    };
-    let session = context.session.clone();
-    let inner = EvalContext { text: Arc::new(text), session, ..EvalContext::constant() };
-    let value =
-        |fragment: usize, inner: &EvalContext| eval(&call.values[&fragment], inner, &[]).map(Cow::into_owned);
-    call.body.execute(args, inner, &value)
+/// Calls a routine that does not suspend the evaluation.
+pub(crate) fn call_isolated(
+    called: &ResolvedRoutine,
+    args: Vec<Datum>,
+    context: &EvalContext,
+) -> Result<Datum> {
+    let no_session = || SqlError::unsupported("calling a user-defined function in this context");
+    context.text.names.as_ref().ok_or_else(no_session)?.call_isolated(
+        called,
+        args,
+        context.transaction_time(),
+    )
 }
 
 fn case<'a>(
@@ -209,6 +193,9 @@ fn routine<'a>(
 ) -> Result<Cow<'a, Datum>> {
     let args =
         args.iter().map(|arg| eval(arg, context, row).map(Cow::into_owned)).collect::<Result<Vec<_>>>()?;
+    if !called.suspends() {
+        return owned(call_isolated(called, args, context)?);
+    }
     if called.desc.is_strict() && args.iter().any(Datum::is_null) {
         return owned(Datum::Null);
     }

@@ -24,7 +24,7 @@ pub use context::{ConnectionInfo, EvalContext, ServiceRequest, SessionView, TlsI
 pub use evaluate::{fold_truth, truth, truth_datum};
 pub use program::Program;
 pub use rewrite::is_same_datum;
-pub use routine::ResolvedRoutine;
+pub use routine::{CallMode, ResolvedRoutine};
 pub use sequence::{SequenceRef, collect_sequences};
 
 /// A typed scalar expression over the columns of an input row.

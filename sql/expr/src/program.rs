@@ -7,7 +7,6 @@
 //! Both call the same builtins, and both short-circuit `CASE`, `COALESCE`, `AND` and `OR`.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_sql_types::batch::{Batch, Column};
@@ -16,7 +15,7 @@ use cairn_sql_types::{Datum, Result, SqlError, SqlState, Type, TypeKind, compare
 use crate::context::EvalContext;
 use crate::func::{Builtin, Kernel, Volatility};
 use crate::integer::{self, IntegerOp};
-use crate::routine::ComputedBody;
+
 use crate::{ResolvedRoutine, Scalar, evaluate, vector};
 
 /// Maximum nesting depth of an expression. It bounds the stack use of evaluation, which recurses.
@@ -86,20 +85,6 @@ pub(crate) enum Node {
         kind: TypeKind,
     },
     Routine(Arc<ResolvedRoutine>, Vec<Node>),
-    PureCall(Box<PureRoutineCall>),
-}
-
-/// A call of a user-defined function that only computes a value, and so runs without suspending the
-/// evaluation.
-#[derive(Debug)]
-pub(crate) struct PureRoutineCall {
-    pub args: Vec<Node>,
-    pub body: Arc<dyn ComputedBody>,
-    /// The compiled expressions of the body, by fragment number.
-    pub values: BTreeMap<usize, Node>,
-    /// The result is NULL if any argument is NULL.
-    pub strict: bool,
-    pub kind: TypeKind,
 }
 
 #[derive(Debug)]
@@ -296,32 +281,15 @@ fn compile(scalar: &Scalar, depth: usize, scope: CompileScope<'_>) -> Result<Nod
         Scalar::Outer { slot, ty } => Ok(Node::Outer(*slot, ty.kind)),
         Scalar::Local { index, ty } => Ok(Node::Local(scope.locals - index, ty.kind)),
         Scalar::Call { function, args, ty, .. } => compile_call(function, args, *ty, depth, scope),
-        Scalar::Routine { called, args, .. } => compile_routine(called, args, depth, scope),
+        Scalar::Routine { called, args, .. } => {
+            Ok(Node::Routine(called.clone(), compile_list(args, depth, scope)?))
+        }
         Scalar::And(items) => Ok(Node::And(compile_list(items, depth, scope)?)),
         Scalar::Or(items) => Ok(Node::Or(compile_list(items, depth, scope)?)),
         Scalar::Not(a) => Ok(Node::Not(compile_boxed(a, depth, scope)?)),
         Scalar::IsNull(a) => Ok(Node::IsNull(compile_boxed(a, depth, scope)?)),
         other => compile_construct(other, depth, scope),
     }
-}
-
-fn compile_routine(
-    called: &Arc<ResolvedRoutine>,
-    args: &[Scalar],
-    depth: usize,
-    scope: CompileScope<'_>,
-) -> Result<Node> {
-    let args = compile_list(args, depth, scope)?;
-    let Some(body) = &called.body else { return Ok(Node::Routine(called.clone(), args)) };
-    let mut values = BTreeMap::new();
-    for (fragment, value) in body.expressions() {
-        values.insert(
-            *fragment,
-            compile(value, depth + 1, CompileScope { locals: 0, may_suspend: false, ..scope })?,
-        );
-    }
-    let (strict, kind) = (called.desc.is_strict(), called.result.kind);
-    Ok(Node::PureCall(Box::new(PureRoutineCall { args, body: body.clone(), values, strict, kind })))
 }
 
 #[cold]

@@ -156,11 +156,16 @@ impl Scalar {
         self.any(&mut Scalar::is_volatile_call)
     }
 
+    /// Returns whether the expression calls a volatile built-in function.
+    pub fn calls_volatile_builtins(&self) -> bool {
+        self.any(&mut |s| matches!(s, Scalar::Call { .. }) && s.is_volatile_call())
+    }
+
     fn is_volatile_call(&self) -> bool {
         match self {
             Scalar::Call { function, .. } => function.volatility == Volatility::Volatile,
             Scalar::Routine { called, .. } => {
-                called.body.is_none() && called.volatility() == Volatility::Volatile
+                called.mode != crate::CallMode::Stored && called.volatility() == Volatility::Volatile
             }
             _ => false,
         }
@@ -168,12 +173,19 @@ impl Scalar {
 
     /// Returns whether the expression calls user-defined routines that suspend its evaluation.
     pub fn calls_routines(&self) -> bool {
-        self.any(&mut |s| matches!(s, Scalar::Routine { called, .. } if called.body.is_none()))
+        self.any(&mut |s| matches!(s, Scalar::Routine { called, .. } if called.suspends()))
     }
 
     /// Returns whether the result depends only on the input row.
     pub fn is_immutable(&self) -> bool {
-        !self.any(&mut |s| match s {
+        let is_variable =
+            |s: &Scalar| matches!(s, Scalar::Param { .. } | Scalar::Outer { .. } | Scalar::Subquery { .. });
+        !self.any(&mut |s| is_variable(s) || s.is_mutable_call())
+    }
+
+    /// Returns whether the root of the expression calls a function that is not immutable.
+    pub fn is_mutable_call(&self) -> bool {
+        match self {
             Scalar::Call { function, args, ty, .. } => {
                 let types = args.iter().map(|arg| arg.ty().kind);
                 function.volatility != Volatility::Immutable
@@ -183,11 +195,10 @@ impl Scalar {
                 function.volatility != Volatility::Immutable
             }
             Scalar::Routine { called, .. } => {
-                called.body.is_none() && called.volatility() != Volatility::Immutable
+                called.mode != crate::CallMode::Stored && called.volatility() != Volatility::Immutable
             }
-            Scalar::Param { .. } | Scalar::Outer { .. } | Scalar::Subquery { .. } => true,
             _ => false,
-        })
+        }
     }
 
     /// Returns whether the expression calls `nextval`.

@@ -5,15 +5,13 @@
 //! routine, and then restarts the evaluation.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use cairn_sql_types::record::RecordTypes;
-use cairn_sql_types::{Datum, Field, Oid, Result, Type};
+use cairn_sql_types::{Field, Oid, Type};
 
 use crate::func::Volatility;
-use crate::{EvalContext, Scalar};
 
 /// The part of a routine's catalog descriptor that expressions need.
 ///
@@ -27,15 +25,18 @@ pub trait RoutineDescriptor: Any + Debug + Send + Sync {
     fn is_strict(&self) -> bool;
 }
 
-/// Evaluates a fragment.
-pub type EvaluateFn<'a> = &'a dyn Fn(usize, &EvalContext) -> Result<Datum>;
-
-/// A routine body that runs synchronously, without a session or a transaction.
-pub trait ComputedBody: Debug + Send + Sync {
-    /// Returns the body's expressions by fragment number. Their parameters are its variables.
-    fn expressions(&self) -> &BTreeMap<usize, Scalar>;
-    /// Runs the body. `evaluate` computes the expression with a given fragment number.
-    fn execute(&self, args: Vec<Datum>, eval: EvalContext, evaluate: EvaluateFn<'_>) -> Result<Datum>;
+/// How a call of a routine is run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CallMode {
+    /// The evaluation suspends, and the statement's session runs the routine.
+    #[default]
+    Session,
+    /// An isolated session runs it without suspending the evaluation. That session has the caller's
+    /// role, catalog and settings, and cannot use tables.
+    Isolated,
+    /// Like `Isolated`, but with default settings, because the result is stored in or compared with
+    /// an index or a generated column. The call counts as immutable.
+    Stored,
 }
 
 /// A routine as resolved for one call, with its polymorphic types replaced by the actual ones.
@@ -50,12 +51,15 @@ pub struct ResolvedRoutine {
     pub result: Type,
     /// Output columns when called in `FROM`. A scalar result is a single column.
     pub columns: Arc<[Field]>,
-    /// The bound body, if the call is part of an index or a generated column. Such a call is
-    /// evaluated without suspending.
-    pub body: Option<Arc<dyn ComputedBody>>,
+    pub mode: CallMode,
 }
 
 impl ResolvedRoutine {
+    /// Returns whether the call suspends the evaluation of its expression.
+    pub fn suspends(&self) -> bool {
+        self.mode == CallMode::Session
+    }
+
     pub fn volatility(&self) -> Volatility {
         self.desc.volatility()
     }

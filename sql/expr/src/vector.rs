@@ -16,10 +16,10 @@ use smallvec::SmallVec;
 use self::decimal::DecimalOperand;
 use crate::context::EvalContext;
 use crate::evaluate::{
-    any_array, call_pure, fold_truth, in_set, is_better, outer, param, truth, truth_datum,
+    any_array, call_isolated, fold_truth, in_set, is_better, outer, param, truth, truth_datum,
 };
 use crate::func::{Comparison, Kernel};
-use crate::program::{AnyArray, Call, Node, PureRoutineCall};
+use crate::program::{AnyArray, Call, Node};
 
 mod decimal;
 
@@ -163,7 +163,7 @@ fn kind_of(node: &Node) -> TypeKind {
         Node::Const(_, kind) | Node::Column(_, kind) | Node::Param(_, kind) | Node::Outer(_, kind) => *kind,
         Node::Local(_, kind) | Node::Subquery { kind, .. } => *kind,
         Node::Routine(called, _) => called.result.kind,
-        Node::PureCall(call) => call.kind,
+
         Node::Let { body, .. } => kind_of(body),
         Node::Call(call) | Node::MemoizedCall(call) => call.kind,
         Node::Case { kind, .. } | Node::Coalesce { kind, .. } | Node::MinMax { kind, .. } => *kind,
@@ -203,7 +203,7 @@ fn evaluate(node: &Node, context: &EvalContext, batch: &Batch, rows: RowSelectio
         Node::Array { items, element } => evaluator.array(items, *element),
         Node::Let { values, body } => evaluator.eval_let(values, body),
         Node::Subquery { .. } => unreachable!("expressions with subqueries are evaluated row by row"),
-        Node::PureCall(call) => evaluator.pure_call(call),
+        Node::Routine(called, args) if !called.suspends() => evaluator.isolated_call(called, args),
         // Batch evaluation cannot be suspended.
         Node::MemoizedCall(_) | Node::Routine(..) => {
             Err(SqlError::unsupported("calling a user-defined function in this context"))
@@ -341,12 +341,12 @@ impl BatchEvaluator<'_> {
         Ok(Vector::Column(Arc::new(Column::from_values(kind, ColumnValues::Any(data), None))))
     }
 
-    fn pure_call(self, call: &PureRoutineCall) -> Result<Vector> {
-        let args = self.eval_all(&call.args)?;
-        let mut column = Column::new(call.kind, self.rows.len());
+    fn isolated_call(self, called: &crate::ResolvedRoutine, args: &[Node]) -> Result<Vector> {
+        let args = self.eval_all(args)?;
+        let mut column = Column::new(called.result.kind, self.rows.len());
         for i in 0..self.rows.len() {
             let args = args.iter().map(|arg| arg.get(i)).collect();
-            column.push(&call_pure(call, args, self.context)?);
+            column.push(&call_isolated(called, args, self.context)?);
         }
         Ok(Vector::Column(Arc::new(column)))
     }

@@ -64,7 +64,7 @@ pub fn check_tables(
     let mut checked = Vec::with_capacity(tables.len());
     for table in &tables {
         match bind_expressions(table, &catalog) {
-            Ok(()) => checked.push(check_table(engine, table, may_lag, problem)?),
+            Ok(()) => checked.push(check_table(engine, table, &stored_names(&catalog), may_lag, problem)?),
             Err(error) => problem(format!("expressions of table {}: {}", table.name, error.message())),
         }
     }
@@ -129,22 +129,34 @@ impl ObjectNames for StoredNames {
     }
 }
 
+fn stored_names(catalog: &Arc<Catalog>) -> TextContext {
+    TextContext { names: Some(Arc::new(StoredNames(catalog.clone()))), ..TextContext::default() }
+}
+
+/// Returns true if computing the entries of an index needs a session.
+fn calls_functions(table: &TableDesc, position: usize) -> bool {
+    let mut values =
+        table.indexes[position].expressions().filter_map(|expression| expression.to_scalar(table));
+    values.any(|value| value.any(&mut |part| matches!(part, cairn_sql_expr::Scalar::Routine { .. })))
+}
+
 /// Binds the expressions from which a table's index entries are computed.
 pub fn bind_expressions(table: &TableDesc, catalog: &Arc<Catalog>) -> cairn_sql_types::Result<()> {
     // The default collation is that of the table's database.
     let mut own = (**catalog).clone();
     own.database = catalog.database_of(table);
-    let names: Arc<dyn ObjectNames> = Arc::new(StoredNames(catalog.clone()));
-    let text = TextContext { names: Some(names), ..TextContext::default() };
+    let text = stored_names(catalog);
     let settings = PlanSettings { text: Arc::new(text), ..PlanSettings::default() };
     let view = CatalogView { catalog: Arc::new(own), search_path: Arc::new([]) };
     Binder::new(&view, &settings, &[]).bind_table_expressions(table)
 }
 
-/// Checks one table.
+/// Checks one table. Of an index that calls user-defined functions, it checks only that each entry
+/// has a row.
 pub fn check_table(
     engine: &dyn Engine,
     table: &TableDesc,
+    text: &TextContext,
     may_lag: &MayLag<'_>,
     problem: &mut dyn FnMut(String),
 ) -> Result<TableCheck> {
@@ -154,6 +166,8 @@ pub fn check_table(
     let name = |position: usize| format!("index {} of table {}", table.indexes[position].name, table.name);
     let mut row = Vec::new();
     let primary = layout.primary();
+    let is_opaque: Vec<bool> =
+        (0..table.indexes.len()).map(|position| calls_functions(table, position)).collect();
     for_each_in(engine, primary.storage().row_spans(), &mut |row_key, value| {
         found.rows += 1;
         let primary_key = &row_key[key::PREFIX_LEN..];
@@ -167,10 +181,10 @@ pub fn check_table(
             return Ok(());
         }
         for (position, index) in layout.indexes.iter().enumerate().skip(1) {
-            if table.indexes[position].is_incomplete || index.is_vector {
+            if table.indexes[position].is_incomplete || index.is_vector || is_opaque[position] {
                 continue;
             }
-            for (entry, value) in index.entries(&row, primary_key).map_err(corruption)? {
+            for (entry, value) in index.entries(&row, primary_key, text).map_err(corruption)? {
                 let stored = latest_value(engine, &entry)?;
                 if stored.as_deref() == Some(&value[..])
                     || locked.contains_any(&[row_key, &entry])?
@@ -206,12 +220,13 @@ pub fn check_table(
             let row_key = layout.key_of_row(primary_key);
             let reason = match latest_value(engine, &row_key)? {
                 None => "an entry without its row",
+                Some(_) if is_opaque[position] => return Ok(()),
                 Some(value) => {
                     // The scan of the rows has already reported this.
                     if decode_row(engine, &layout, (&row_key, &value), &mut row)?.is_err() {
                         return Ok(());
                     }
-                    let expected_entries = index.entries(&row, primary_key).map_err(corruption)?;
+                    let expected_entries = index.entries(&row, primary_key, text).map_err(corruption)?;
                     if expected_entries.iter().any(|(key, _)| key == entry_key) {
                         return Ok(());
                     }

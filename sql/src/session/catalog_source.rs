@@ -4,6 +4,7 @@
 //! The source tracks what each lookup depended on. That determines whether the rows of a system
 //! view can be cached, and whether other sessions can share them.
 
+use super::isolated::{Caller, IsolatedSessions};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -66,6 +67,7 @@ struct SourceState {
     effects: Arc<Mutex<SessionEffects>>,
     acting: SessionRoles,
     is_unattended: bool,
+    isolated: Arc<IsolatedSessions>,
     subscriptions: OnceLock<Vec<SubscriptionEntry>>,
     environment: Arc<str>,
     /// The highest [`DependencyLevel`] of all lookups so far.
@@ -117,6 +119,7 @@ impl SessionCatalogSource {
             effects: view.effects.clone(),
             acting: view.acting.clone(),
             is_unattended: view.is_unattended,
+            isolated: Arc::new(IsolatedSessions::new(view.id, view.login.clone(), view.cancel.clone())),
             subscriptions: OnceLock::new(),
             environment: view.environment.clone(),
             dependency: Arc::new(AtomicU8::new(DependencyLevel::Catalog as u8)),
@@ -539,6 +542,22 @@ impl ObjectNames for SessionCatalogSource {
             acting,
             ..(*self.0).clone()
         }))))
+    }
+
+    fn call_isolated(
+        &self,
+        called: &dyn std::any::Any,
+        args: Vec<Datum>,
+        transaction_time: i64,
+    ) -> Result<Datum> {
+        let SourceState { node, catalog, settings, acting, effects, is_unattended, isolated, .. } = &*self.0;
+        let (role, is_unattended) = (acting.current.id, *is_unattended);
+        let caller = Caller { node, catalog, settings, role, is_unattended, effects, transaction_time };
+        isolated.call(&caller, called.downcast_ref().expect("expressions pass a resolved routine"), args)
+    }
+
+    fn routine_version(&self, oid: u32) -> Option<u64> {
+        Some(self.0.catalog.routine(oid)?.version)
     }
 
     fn check_schema(&self, oid: u32) -> Result<()> {

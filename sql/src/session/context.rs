@@ -5,6 +5,7 @@
 //! effects in [`SessionEffects`]. The session applies those when the statement succeeds, and
 //! discards them when it is retried.
 
+use super::Severity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,8 +73,8 @@ pub struct SessionEffects {
     pub uses_advisory: bool,
     /// Whether the session may own temporary replication slots.
     pub has_temporary_slots: bool,
-    /// Warnings to send after the statement.
-    pub warnings: Vec<SqlError>,
+    /// Notices to send after the statement.
+    pub notices: Vec<(Severity, SqlError)>,
     /// Activity counters of the session's temporary tables.
     pub temporary_activity: ActivityDeltas,
     /// The SET CONSTRAINTS state.
@@ -159,7 +160,7 @@ impl SessionEffects {
         }
         self.setvals.clear();
         self.settings.clear();
-        self.warnings.clear();
+        self.notices.clear();
         self.notifications.clear();
         self.volatile_log.restart();
         self.objects.lock().rollback_statement();
@@ -189,6 +190,7 @@ pub struct SessionContext {
     pub(super) login: Arc<Role>,
     pub(super) acting: SessionRoles,
     pub(super) is_unattended: bool,
+    pub(super) is_isolated: bool,
     pub(super) database: String,
     pub(super) id: u32,
     pub(super) effects: Arc<Mutex<SessionEffects>>,
@@ -294,6 +296,9 @@ impl SessionContext {
     /// Executes a built-in function that may have to wait.
     #[boxed]
     async fn call_async_function(&self, wait: AsyncOp, args: &[Datum]) -> Result<Datum> {
+        if self.is_isolated {
+            return Err(super::isolated::not_allowed("waiting"));
+        }
         if let AsyncOp::Replication(op) = wait {
             return self.call_replication_function(op, args).await;
         }
@@ -350,7 +355,7 @@ impl SessionContext {
                 if !done {
                     let kind = if shared { "ShareLock" } else { "ExclusiveLock" };
                     let warning = format!("you don't own a lock of type {kind}");
-                    self.effects.lock().warnings.push(SqlError::new(SqlState::WARNING, warning));
+                    self.warn(warning);
                 }
                 Datum::Bool(done)
             }
@@ -402,8 +407,12 @@ impl SessionView for SessionContext {
         Ok(())
     }
 
+    fn may_wait(&self) -> bool {
+        !self.is_isolated
+    }
+
     fn warn(&self, message: String) {
-        self.effects.lock().warnings.push(SqlError::new(SqlState::WARNING, message));
+        self.effects.lock().notices.push((Severity::Warning, SqlError::new(SqlState::WARNING, message)));
     }
 
     fn trigger_depth(&self) -> i32 {

@@ -213,6 +213,11 @@ impl Session {
     /// Returns the latest cached catalog with the session's local changes applied. It is never
     /// historical.
     pub(crate) fn current_catalog(&self) -> Arc<Catalog> {
+        if self.is_isolated()
+            && let Some(callers) = self.txn.as_ref().and_then(|txn| txn.historical_catalog.as_ref())
+        {
+            return super::historical_read::catalog_for_privileges(&self.node, callers);
+        }
         let newest = self.node.catalog_of(self.database.id);
         self.local_changes().apply(&newest)
     }

@@ -20,6 +20,7 @@ mod function_call;
 mod historical_read;
 mod identity;
 mod invoker;
+mod isolated;
 mod monitoring;
 mod node;
 mod notice_queue;
@@ -82,6 +83,7 @@ use temporary::TempGuard;
 use transaction::Transaction;
 
 pub use identity::Credentials;
+
 pub use node::cluster_sessions::SessionSignal;
 pub use node::metrics::SqlMetrics;
 pub use node::{SessionEntry, SqlNode};
@@ -259,6 +261,8 @@ pub struct Session {
     definer: Option<Oid>,
     /// Whether a job issues the statements for the role. See [`unattended`].
     is_unattended: bool,
+    /// The calls that this session runs. Unless they are ordinary ones, see [`isolated`].
+    call_mode: cairn_sql_expr::CallMode,
     /// Set if the session belongs to a subscription: the settings that each statement starts with.
     apply_settings: Option<cairn_sql_catalog::settings::SavedSettings>,
     /// The input of the running INSERT or CREATE TABLE AS, if its query is a historical read.
@@ -414,6 +418,7 @@ impl Session {
             session_changes: SchemaChanges::default(),
             definer: None,
             is_unattended: false,
+            call_mode: cairn_sql_expr::CallMode::Session,
             apply_settings: None,
             historical_rows: None,
             saved_roles: Vec::new(),

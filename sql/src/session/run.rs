@@ -28,7 +28,7 @@ use super::prepared::footprint::Footprint;
 use super::prepared::plan_cache::{Compiled, Executable, PlanKey};
 use super::prepared::portal::{PortalState, Prepared, RunningQuery};
 use super::retry::{RecordedQuery, RetryAction};
-use super::{Outcome, ResultSink, Session, Severity, SqlNode};
+use super::{Outcome, ResultSink, Session, SqlNode};
 use crate::{Result, SqlError, SqlState};
 
 /// Maximum number of retries of a statement or transaction.
@@ -875,9 +875,10 @@ impl Session {
             if !self.routines.is_nested() {
                 effects.objects.lock().commit_statement();
             }
-            let warnings = std::mem::take(&mut effects.warnings);
-            for warning in warnings.into_iter().filter(|_| self.wants_notice(Severity::Warning)) {
-                self.routines.notices.push(Severity::Warning, warning);
+            for (severity, notice) in std::mem::take(&mut effects.notices) {
+                if self.wants_notice(severity) {
+                    self.routines.notices.push(severity, notice);
+                }
             }
             (std::mem::take(&mut effects.settings), std::mem::take(&mut effects.notifications))
         };
@@ -920,7 +921,7 @@ impl Session {
         {
             let mut effects = self.effects.lock();
             effects.settings.clear();
-            effects.warnings.clear();
+            effects.notices.clear();
             effects.notifications.clear();
             if !self.routines.is_nested() {
                 effects.objects.lock().rollback_statement();

@@ -773,6 +773,9 @@ impl Session {
         version: u64,
         ignore_unrelated: bool,
     ) -> Result<bool> {
+        if self.is_isolated() {
+            return Ok(true);
+        }
         let node = self.node.clone();
         let txn = self.txn.as_deref_mut().expect("statements run in transactions");
         if txn.historical_catalog.is_some() {

@@ -149,12 +149,18 @@ fn unique_entries_hold_the_primary_key_unless_a_column_is_null() {
     layout.row.encode_key(&row, &mut primary_key).unwrap();
     let unique = &layout.indexes[1];
     let mut key = Vec::new();
-    assert_eq!(unique.encode_entry(&row, &primary_key, &mut key).unwrap(), EntryKind::Unique);
+    assert_eq!(
+        unique.encode_entry(&row, &primary_key, &Default::default(), &mut key).unwrap(),
+        EntryKind::Unique
+    );
     assert_eq!(describe_key(&key), "/data/20002/9");
     assert_eq!(unique.primary_key(&key[PREFIX_LEN..], &primary_key).unwrap(), &primary_key[..]);
     row[5] = Datum::Null;
     key.clear();
-    assert_eq!(unique.encode_entry(&row, &primary_key, &mut key).unwrap(), EntryKind::Plain);
+    assert_eq!(
+        unique.encode_entry(&row, &primary_key, &Default::default(), &mut key).unwrap(),
+        EntryKind::Plain
+    );
     assert_eq!(describe_key(&key), "/data/20002/NULL/\"c\"/7");
     assert_eq!(unique.primary_key(&key[PREFIX_LEN..], &[]).unwrap(), &primary_key[..]);
 }

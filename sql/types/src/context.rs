@@ -1,6 +1,7 @@
 //! Context for type input and output: the session settings that affect formatting, and the catalog
 //! lookups that `regclass`, the other OID alias types and user-defined types need.
 
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 
@@ -119,6 +120,16 @@ pub trait ObjectNames: Send + Sync {
         let _ = (role, search_path);
         None
     }
+    /// Calls a user-defined function without suspending the caller. `called` is the
+    /// `ResolvedRoutine` of the expression crate, which this crate cannot name. `transaction_time`
+    /// is [`TextContext::transaction_time`].
+    fn call_isolated(&self, _called: &dyn Any, _args: Vec<Datum>, _transaction_time: i64) -> Result<Datum> {
+        Err(crate::SqlError::unsupported("calling a user-defined function in this context"))
+    }
+    /// Returns the version of a routine's descriptor.
+    fn routine_version(&self, _oid: u32) -> Option<u64> {
+        None
+    }
     /// Returns true if the current role may read the column in every row of the table.
     fn can_read_column(&self, table: u32, attnum: i16) -> bool {
         let _ = (table, attnum);
@@ -198,8 +209,6 @@ pub struct TextContext {
     /// True for stored expression text, which identifies an enum label by its sort position instead
     /// of its name (`sql/expr/src/readable.rs`).
     pub is_stored: bool,
-    /// The user-defined text search configurations of an index expression, which has no `names`.
-    pub search_configurations: Vec<(u32, Configuration)>,
 }
 
 impl Default for TextContext {
@@ -215,7 +224,6 @@ impl Default for TextContext {
             transaction_time: 0,
             names: None,
             is_stored: false,
-            search_configurations: Vec::new(),
         }
     }
 }

@@ -191,7 +191,7 @@ pub fn configuration(oid: Oid, context: &TextContext) -> Result<Configuration> {
         };
         SearchKind::Configuration.builtins().iter().map(|(oid, _)| (*oid, resolve(*oid))).collect()
     });
-    let found = match BUILTINS.iter().chain(&context.search_configurations).find(|(id, _)| *id == oid) {
+    let found = match BUILTINS.iter().find(|(id, _)| *id == oid) {
         Some((_, found)) => Some(found.clone()),
         None => context.names.as_ref().and_then(|names| names.search_configuration(oid)),
     };

@@ -207,7 +207,7 @@ impl Renumbering {
 
     fn map_expression(&self, expression: &mut StoredExpression) {
         self.map_text(&mut expression.text);
-        self.map_oids(&mut expression.configurations);
+        self.map_oids(&mut expression.body_objects);
         self.map_oid(&mut expression.collation_oid);
         self.map_oids([&mut expression.type_oid, &mut expression.array_or_element]);
     }

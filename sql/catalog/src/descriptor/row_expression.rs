@@ -10,11 +10,10 @@ use std::sync::{Arc, OnceLock};
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::deparse::deparse_typed;
 use cairn_sql_types::keyword::quote_identifier;
-use cairn_sql_types::regconfig::Configuration;
 use cairn_sql_types::{Datum, Oid, Type, TypeKind};
 
 use crate::tree::{Definition, remap_columns};
-use crate::{Catalog, ColumnDesc, FIRST_USER_OID, TableDesc};
+use crate::{ColumnDesc, FIRST_USER_OID, TableDesc};
 
 /// An expression over the columns of one row.
 #[derive(Clone, Debug)]
@@ -25,16 +24,12 @@ pub struct RowExpression {
     pub ty: Type,
     /// Attribute numbers of the columns that it uses.
     pub columns: Vec<i16>,
-    /// The result of [`configurations_in`] when the expression was defined. It is stored because
-    /// the body of a function names configurations by name, and may no longer bind. `None` for a
-    /// generation expression, and in a descriptor that an earlier version wrote.
-    pub recorded_configurations: Option<Arc<[Oid]>>,
+    /// The routines and text search configurations that the bodies of its functions used when it
+    /// was defined. Empty for a generation expression, which is never computed again for an old
+    /// row.
+    pub body_objects: Arc<[Oid]>,
     /// The bound expression. It also refers to columns by attribute number.
     bound: Arc<OnceLock<Scalar>>,
-    /// Used until `bound` is set. See [`RowExpression::bind_provisionally`].
-    provisional: Arc<OnceLock<Scalar>>,
-    /// Set before `bound`.
-    search_configurations: Arc<OnceLock<Vec<(Oid, Configuration)>>>,
 }
 
 impl PartialEq for RowExpression {
@@ -50,48 +45,30 @@ impl PartialEq for RowExpression {
 impl RowExpression {
     /// Creates an unbound expression.
     pub fn new(text: String, ty: Type, columns: Vec<i16>) -> RowExpression {
-        RowExpression {
-            text,
-            ty,
-            columns,
-            recorded_configurations: None,
-            bound: Arc::default(),
-            provisional: Arc::default(),
-            search_configurations: Arc::default(),
-        }
+        RowExpression { text, ty, columns, body_objects: Arc::default(), bound: Arc::default() }
     }
 
     pub fn is_bound(&self) -> bool {
         self.bound.get().is_some()
     }
 
-    /// Returns the user-defined text search configurations that the expression names, as they were
-    /// when it was bound. Index entries are computed with these, without a catalog.
-    pub fn search_configurations(&self) -> &[(Oid, Configuration)] {
-        self.search_configurations.get().map_or(&[], Vec::as_slice)
+    /// Returns the OIDs of all objects that its values depend on.
+    pub fn objects(&self) -> impl Iterator<Item = Oid> {
+        let named = crate::tree::objects_in(&self.text).into_iter().map(|named| named.object);
+        named.chain(self.body_objects.iter().copied())
     }
 
     /// Stores the bound form. `scalar` refers to `columns` by position.
-    pub fn bind(&self, columns: &[ColumnDesc], mut scalar: Scalar, catalog: Option<&Catalog>) {
-        let ids = configurations_in(&scalar);
-        let configurations = ids.into_iter().filter_map(|id| Some((id, catalog?.search_configuration(id)?)));
-        let _ = self.search_configurations.set(configurations.collect());
+    pub fn bind(&self, columns: &[ColumnDesc], mut scalar: Scalar) {
         scalar.map_columns(&mut |position| columns[position].attnum as usize);
         // If another session bound it first, its result is equivalent.
         let _ = self.bound.set(scalar);
     }
 
-    /// Stores a form in which the body of a function has failed to bind, so that the table stays
-    /// readable. The expression still counts as unbound, and the next statement tries again.
-    pub fn bind_provisionally(&self, columns: &[ColumnDesc], mut scalar: Scalar) {
-        scalar.map_columns(&mut |position| columns[position].attnum as usize);
-        let _ = self.provisional.set(scalar);
-    }
-
     /// Returns the bound expression with columns identified by their position in `table`. Returns
     /// `None` if it is not bound yet or a column is missing.
     pub fn to_scalar(&self, table: &TableDesc) -> Option<Scalar> {
-        let mut scalar = self.bound.get().or_else(|| self.provisional.get())?.clone();
+        let mut scalar = self.bound.get()?.clone();
         let mut all_found = true;
         scalar.map_columns(&mut |attnum| {
             let position = table.position_of(attnum as i16);
@@ -106,8 +83,10 @@ impl RowExpression {
     pub fn remap(&self, number: &dyn Fn(i16) -> Option<i16>) -> RowExpression {
         let text = remap_columns(&self.text, number);
         let columns = self.columns.iter().map(|attnum| number(*attnum).unwrap_or(*attnum));
-        let recorded_configurations = self.recorded_configurations.clone();
-        RowExpression { recorded_configurations, ..RowExpression::new(text, self.ty, columns.collect()) }
+        RowExpression {
+            body_objects: self.body_objects.clone(),
+            ..RowExpression::new(text, self.ty, columns.collect())
+        }
     }
 
     /// Deparses the expression for messages and EXPLAIN.
@@ -121,30 +100,18 @@ impl RowExpression {
     }
 }
 
-/// Returns the user-defined `regconfig` constants in an expression and the functions that it calls,
-/// in order of appearance.
+/// Returns the user-defined `regconfig` constants in an expression.
 pub fn configurations_in(scalar: &Scalar) -> Vec<Oid> {
     let mut ids = Vec::new();
-    find_configurations(scalar, &mut ids);
-    ids
-}
-
-fn find_configurations(scalar: &Scalar, ids: &mut Vec<Oid>) {
     scalar.any(&mut |part| {
-        match part {
-            Scalar::Const { value: Datum::Oid(id @ FIRST_USER_OID..), ty }
-                if ty.kind == TypeKind::Regconfig =>
-            {
-                ids.push(*id)
-            }
-            Scalar::Routine { called, .. } => {
-                let inner = called.body.iter().flat_map(|body| body.expressions().values());
-                inner.for_each(|inner| find_configurations(inner, ids));
-            }
-            _ => {}
+        if let Scalar::Const { value: Datum::Oid(id @ FIRST_USER_OID..), ty } = part
+            && ty.kind == TypeKind::Regconfig
+        {
+            ids.push(*id);
         }
         false
     });
+    ids
 }
 
 /// Replaces each `"$n"` in the SQL text of an old catalog by `column(n)`, unless that is `None`.

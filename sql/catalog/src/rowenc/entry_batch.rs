@@ -66,7 +66,7 @@ impl EntryBatch {
         layout: &TableLayout,
         positions: impl IntoIterator<Item = usize>,
         row: &[Datum],
-        xid: u32,
+        (xid, text): (u32, &cairn_sql_types::TextContext),
         tag: u64,
     ) -> Result<()> {
         let mut primary_key = None;
@@ -98,7 +98,7 @@ impl EntryBatch {
                     primary_key.insert(start..self.arena.len()).clone()
                 }
             };
-            if let Some(keys) = layout.indexes[index].inverted_keys(row, &self.arena[range.clone()])? {
+            if let Some(keys) = layout.indexes[index].inverted_keys(row, &self.arena[range.clone()], text)? {
                 for key in keys {
                     let start = self.arena.len();
                     self.arena.extend_from_slice(&key);
@@ -106,7 +106,8 @@ impl EntryBatch {
                 }
                 continue;
             }
-            let kind = layout.indexes[index].encode_entry(row, &self.arena[range.clone()], &mut self.key)?;
+            let kind =
+                layout.indexes[index].encode_entry(row, &self.arena[range.clone()], text, &mut self.key)?;
             if kind == EntryKind::Absent {
                 continue;
             }
@@ -385,7 +386,7 @@ mod tests {
         let (layout, mut entries) = (TableLayout::new(&table), EntryBatch::default());
         for (a, b) in rows {
             let row = [Datum::Int8(a), Datum::Int8(b)];
-            entries.add(&layout, [1], &row, 0, b as u64).expect("encodes");
+            entries.add(&layout, [1], &row, (0, &Default::default()), b as u64).expect("encodes");
         }
         entries.sort()
     }

@@ -1,5 +1,7 @@
 //! The storage layout of a table and its indexes, and the construction of index entries from rows.
 
+use crate::descriptor::row_expression::configurations_in;
+use cairn_sql_expr::Scalar;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +31,9 @@ pub struct TableLayout {
 }
 
 /// The storage layout of an index.
+///
+/// The methods that compute entries take the caller's text context, through which expressions reach
+/// user-defined functions and text search configurations. Its settings have no effect.
 #[derive(Clone, Debug)]
 pub struct IndexLayout {
     pub id: Oid,
@@ -78,8 +83,16 @@ struct IndexPrograms {
     values: Vec<Option<Program>>,
     /// The predicate of a partial index.
     predicate: Option<Program>,
-    /// Index expressions are immutable, so their context has no session.
+    /// Index expressions are immutable, so their context has no session and default settings.
     context: EvalContext,
+    /// True if they use user-defined functions or text search configurations.
+    needs_catalog: bool,
+}
+
+/// The programs of an index, with the context in which they run.
+struct ReadyPrograms<'a> {
+    programs: &'a IndexPrograms,
+    context: Cow<'a, EvalContext>,
 }
 
 /// The kind of entry that [`IndexLayout::encode_entry`] built.
@@ -216,17 +229,31 @@ impl IndexExpressions {
 }
 
 impl IndexPrograms {
+    fn ready(&self, text: &TextContext) -> ReadyPrograms<'_> {
+        let mut context = Cow::Borrowed(&self.context);
+        if self.needs_catalog {
+            context.to_mut().text =
+                Arc::new(TextContext { names: text.names.clone(), ..TextContext::default() });
+        }
+        ReadyPrograms { programs: self, context }
+    }
+
     /// Returns `None` if an expression is not bound or does not compile.
     fn new(index: &IndexDesc, table: &TableDesc) -> Option<IndexPrograms> {
         let compiled = |expression: Option<&RowExpression>| match expression {
             None => Some(None),
             Some(expression) => Program::compile(&expression.to_scalar(table)?).ok().map(Some),
         };
-        let search_configurations =
-            index.expressions().flat_map(RowExpression::search_configurations).cloned().collect();
-        let text = Arc::new(TextContext { search_configurations, ..TextContext::default() });
+        let uses_catalog = |value: Scalar| {
+            value.any(&mut |part| matches!(part, Scalar::Routine { .. }))
+                || !configurations_in(&value).is_empty()
+        };
         Some(IndexPrograms {
-            context: EvalContext { text, ..EvalContext::constant() },
+            context: EvalContext::constant(),
+            needs_catalog: index
+                .expressions()
+                .filter_map(|expression| expression.to_scalar(table))
+                .any(uses_catalog),
             values: index
                 .columns
                 .iter()
@@ -261,8 +288,15 @@ impl IndexLayout {
 
     /// Appends the key of a row's entry in this index, which must be a secondary index and not
     /// inverted. `primary_key` is the row's encoded primary key without the prefix.
-    pub fn encode_entry(&self, row: &[Datum], primary_key: &[u8], out: &mut Vec<u8>) -> Result<EntryKind> {
-        let programs = self.computed()?;
+    pub fn encode_entry(
+        &self,
+        row: &[Datum],
+        primary_key: &[u8],
+        text: &TextContext,
+        out: &mut Vec<u8>,
+    ) -> Result<EntryKind> {
+        let programs = self.computed(text)?;
+        let programs = programs.as_ref();
         if !has_entry(programs, row)? {
             return Ok(EntryKind::Absent);
         }
@@ -287,7 +321,7 @@ impl IndexLayout {
         &self,
         columns: &[KeyColumn],
         row: &[Datum],
-        programs: Option<&IndexPrograms>,
+        programs: Option<&ReadyPrograms<'_>>,
         out: &mut Vec<u8>,
     ) -> Result<bool> {
         let key_start = self.start_key(out);
@@ -311,16 +345,18 @@ impl IndexLayout {
     }
 
     /// Returns true if two versions of a row have the same entry.
-    pub fn is_unchanged(&self, old: &[Datum], new: &[Datum]) -> Result<bool> {
+    pub fn is_unchanged(&self, old: &[Datum], new: &[Datum], text: &TextContext) -> Result<bool> {
         let (mut before, mut after) = (Vec::new(), Vec::new());
-        Ok(self.encode_entry(old, &[], &mut before)? == self.encode_entry(new, &[], &mut after)?
+        Ok(self.encode_entry(old, &[], text, &mut before)?
+            == self.encode_entry(new, &[], text, &mut after)?
             && before == after)
     }
 
     /// Returns the key prefix shared by the entries of all rows that can conflict with this one.
     /// Returns `None` if the row cannot conflict, because it has no entry or has a NULL.
-    pub fn conflict_prefix(&self, row: &[Datum]) -> Result<Option<Bytes>> {
-        let programs = self.computed()?;
+    pub fn conflict_prefix(&self, row: &[Datum], text: &TextContext) -> Result<Option<Bytes>> {
+        let programs = self.computed(text)?;
+        let programs = programs.as_ref();
         if !has_entry(programs, row)? {
             return Ok(None);
         }
@@ -331,9 +367,15 @@ impl IndexLayout {
 
     /// Returns the keys of a row's entries in an inverted index. Their values are empty. Returns
     /// `None` if the index is not inverted.
-    pub fn inverted_keys(&self, row: &[Datum], primary_key: &[u8]) -> Result<Option<BTreeSet<Bytes>>> {
+    pub fn inverted_keys(
+        &self,
+        row: &[Datum],
+        primary_key: &[u8],
+        text: &TextContext,
+    ) -> Result<Option<BTreeSet<Bytes>>> {
         let Some(parts) = &self.inverted else { return Ok(None) };
-        let programs = self.computed()?;
+        let programs = self.computed(text)?;
+        let programs = programs.as_ref();
         let mut keys = BTreeSet::new();
         if !has_entry(programs, row)? {
             return Ok(Some(keys));
@@ -366,8 +408,9 @@ impl IndexLayout {
     }
 
     /// Returns the value that a vector index has for a row, or `None` if its predicate excludes it.
-    pub fn indexed_vector(&self, row: &[Datum]) -> Result<Option<Datum>> {
-        let programs = self.computed()?;
+    pub fn indexed_vector(&self, row: &[Datum], text: &TextContext) -> Result<Option<Datum>> {
+        let programs = self.computed(text)?;
+        let programs = programs.as_ref();
         if !has_entry(programs, row)? {
             return Ok(None);
         }
@@ -383,6 +426,7 @@ impl IndexLayout {
         &self,
         (old, old_key): (&[Datum], &[u8]),
         (new, new_key): (&[Datum], &[u8]),
+        text: &TextContext,
     ) -> Result<Option<[Vec<Bytes>; 2]>> {
         let Some(parts) = &self.inverted else { return Ok(None) };
         let is_unchanged =
@@ -398,7 +442,8 @@ impl IndexLayout {
         {
             return Ok(Some([Vec::new(), Vec::new()]));
         }
-        let (before, after) = (self.inverted_keys(old, old_key)?, self.inverted_keys(new, new_key)?);
+        let (before, after) =
+            (self.inverted_keys(old, old_key, text)?, self.inverted_keys(new, new_key, text)?);
         let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
         let difference = |a: &BTreeSet<Bytes>, b: &BTreeSet<Bytes>| a.difference(b).cloned().collect();
         let removed = if self.is_vector { Vec::new() } else { difference(&before, &after) };
@@ -406,20 +451,26 @@ impl IndexLayout {
     }
 
     /// Returns the keys and values of all of a row's entries.
-    pub fn entries(&self, row: &[Datum], primary_key: &[u8]) -> Result<Vec<(Bytes, Bytes)>> {
-        if let Some(keys) = self.inverted_keys(row, primary_key)? {
+    pub fn entries(
+        &self,
+        row: &[Datum],
+        primary_key: &[u8],
+        text: &TextContext,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        if let Some(keys) = self.inverted_keys(row, primary_key, text)? {
             return Ok(keys.into_iter().map(|key| (key, Bytes::new())).collect());
         }
         let mut key = Vec::new();
-        let kind = self.encode_entry(row, primary_key, &mut key)?;
+        let kind = self.encode_entry(row, primary_key, text, &mut key)?;
         let entry =
             (kind != EntryKind::Absent).then(|| (key.into(), IndexLayout::entry_value(kind, primary_key)));
         Ok(entry.into_iter().collect())
     }
 
     /// Returns the values of a row's index key.
-    pub fn values(&self, row: &[Datum]) -> Result<Vec<Datum>> {
-        let programs = self.computed()?;
+    pub fn values(&self, row: &[Datum], text: &TextContext) -> Result<Vec<Datum>> {
+        let programs = self.computed(text)?;
+        let programs = programs.as_ref();
         let value = |(n, c): (usize, &KeyColumn)| match c.column {
             Some(position) => Ok(row[position].clone()),
             None => computed_value(programs, n, row),
@@ -427,10 +478,11 @@ impl IndexLayout {
         self.columns.iter().enumerate().map(value).collect()
     }
 
-    fn computed(&self) -> Result<Option<&IndexPrograms>> {
+    #[inline]
+    fn computed(&self, text: &TextContext) -> Result<Option<ReadyPrograms<'_>>> {
         match &self.expressions {
             IndexExpressions::Plain => Ok(None),
-            IndexExpressions::Compiled(programs) => Ok(Some(programs)),
+            IndexExpressions::Compiled(programs) => Ok(Some(programs.ready(text))),
             IndexExpressions::Unbound => {
                 Err(SqlError::new(SqlState::INTERNAL, "index expressions are not bound"))
             }
@@ -466,16 +518,19 @@ pub fn put_term(out: &mut Vec<u8>, part: usize, term: &[u8]) {
 }
 
 /// Returns true if the row satisfies the index predicate, or if there is none.
-fn has_entry(programs: Option<&IndexPrograms>, row: &[Datum]) -> Result<bool> {
+fn has_entry(programs: Option<&ReadyPrograms<'_>>, row: &[Datum]) -> Result<bool> {
     match programs {
-        Some(IndexPrograms { predicate: Some(predicate), context, .. }) => predicate.is_true(context, row),
+        Some(ReadyPrograms { programs: IndexPrograms { predicate: Some(predicate), .. }, context }) => {
+            predicate.is_true(context, row)
+        }
         _ => Ok(true),
     }
 }
 
 #[cold]
-fn computed_value(programs: Option<&IndexPrograms>, element: usize, row: &[Datum]) -> Result<Datum> {
-    let found = programs.and_then(|programs| Some((programs.values[element].as_ref()?, &programs.context)));
+fn computed_value(programs: Option<&ReadyPrograms<'_>>, element: usize, row: &[Datum]) -> Result<Datum> {
+    let found =
+        programs.and_then(|programs| Some((programs.programs.values[element].as_ref()?, &programs.context)));
     let (program, context) = found.expect("a key element that is not a column has an expression");
     program.eval_row(context, row)
 }

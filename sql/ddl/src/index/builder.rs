@@ -95,6 +95,7 @@ struct EntryEncoder {
     columns: Vec<usize>,
     /// The transaction id to store in the rows.
     xid: u32,
+    text: Arc<TextContext>,
 }
 
 /// Sorted index entries, with their source rows if those are kept.
@@ -168,7 +169,13 @@ impl<'a> IndexBuilder<'a> {
         IndexBuilder {
             node,
             table,
-            encoder: Arc::new(EntryEncoder { layout, positions, columns, xid: eval.xid() }),
+            encoder: Arc::new(EntryEncoder {
+                layout,
+                positions,
+                columns,
+                xid: eval.xid(),
+                text: eval.text.clone(),
+            }),
             destination,
             memory,
             unique,
@@ -317,7 +324,9 @@ impl<'a> IndexBuilder<'a> {
             for number in 0..batch.rows {
                 let ((position, segment), layout) = (&mut self.vector_indexes[index], &self.encoder.layout);
                 self.encoder.read(batch, number, &mut row);
-                let Some(value) = layout.indexes[*position].indexed_vector(&row)? else { continue };
+                let Some(value) = layout.indexes[*position].indexed_vector(&row, &self.text)? else {
+                    continue;
+                };
                 primary_key.clear();
                 layout.row.encode_key(&row, &mut primary_key)?;
                 segment.add(&primary_key, &value);
@@ -430,7 +439,13 @@ impl EntryEncoder {
         for batch in batches {
             for number in 0..batch.rows {
                 self.read(batch, number, &mut row);
-                entries.add(&self.layout, self.positions.iter().copied(), &row, self.xid, tag)?;
+                entries.add(
+                    &self.layout,
+                    self.positions.iter().copied(),
+                    &row,
+                    (self.xid, &self.text),
+                    tag,
+                )?;
                 tag += 1;
             }
         }

@@ -230,7 +230,7 @@ impl BackfillBatch<'_> {
                 break;
             }
             decode_columns(txn, &self.layout.row, (&key[..], &value[..]), &mut row, is_indexed).await?;
-            for (entry, value) in index.entries(&row, &key[PREFIX_LEN..])? {
+            for (entry, value) in index.entries(&row, &key[PREFIX_LEN..], self.text)? {
                 bytes += entry.len() + value.len();
                 if entries.insert(entry, value).is_some() {
                     return Err(self.duplicate(txn, &key[PREFIX_LEN..]).await?);

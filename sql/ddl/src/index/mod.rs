@@ -17,6 +17,7 @@
 
 pub mod builder;
 pub mod concurrent;
+mod indexed_objects;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -240,7 +241,10 @@ impl Ddl<'_> {
         let mut seen: BTreeMap<Bytes, Vec<Vec<Datum>>> = BTreeMap::new();
         while let Some(chunk) = rows.next(self.txn).await? {
             for row in chunk {
-                let Some(key) = writer.layout.indexes[position].conflict_prefix(&row)? else { continue };
+                let Some(key) = writer.layout.indexes[position].conflict_prefix(&row, &self.eval.text)?
+                else {
+                    continue;
+                };
                 let others = seen.entry(key).or_default();
                 for other in others.iter() {
                     if writer.rows_conflict(position, &row, other, self.eval)? {

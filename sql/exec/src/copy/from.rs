@@ -296,7 +296,7 @@ impl CopyIn {
         if txn.should_prefetch() {
             let mut locks = ExpectedLocks::default();
             for (_, member, row) in &self.queued {
-                locks.add_insert(WriteTarget::new(&self.writer, *member)?.writer, row);
+                locks.add_insert(WriteTarget::new(&self.writer, *member)?.writer, row, &self.eval);
             }
             locks.declare(txn);
         }

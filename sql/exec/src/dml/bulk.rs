@@ -65,7 +65,7 @@ impl InsertBuffer {
         writer.assert_storable(row);
         writer.queue_bulk_checks(state, row, eval)?;
         self.rows += 1;
-        self.entries.add(&writer.layout, 0..writer.layout.indexes.len(), row, eval.xid(), tag)
+        self.entries.add(&writer.layout, 0..writer.layout.indexes.len(), row, (eval.xid(), &eval.text), tag)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -282,7 +282,7 @@ impl PendingChanges {
         let RowModification { old, key, new } = change;
         let is_added = match new {
             Some(new) => self.bulk.update(writer, (old, key), new, cx.eval)?,
-            None => self.bulk.delete(writer, old, key)?,
+            None => self.bulk.delete(writer, old, key, &cx.eval.text)?,
         };
         if !is_added {
             self.enqueue(change);
@@ -316,7 +316,7 @@ impl PendingChanges {
         if self.queued.len() > 1 && cx.txn.should_prefetch() {
             let mut locks = ExpectedLocks::default();
             for (old, key, new) in &self.queued {
-                locks.add_change(writer, RowModification { old, key, new: new.as_deref() });
+                locks.add_change(writer, RowModification { old, key, new: new.as_deref() }, cx.eval);
             }
             locks.declare(cx.txn);
         }
@@ -362,15 +362,15 @@ impl ChangeBuffer {
             }
             let primary_key = &old_key[PREFIX_LEN..];
             if let Some([removed_keys, added_keys]) =
-                index.inverted_change((old, primary_key), (new, primary_key))?
+                index.inverted_change((old, primary_key), (new, primary_key), &eval.text)?
             {
                 self.writes.extend(removed_keys.into_iter().map(|key| (key, None)));
                 self.writes.extend(added_keys.into_iter().map(|key| (key, Some(Bytes::new()))));
                 continue;
             }
             let (mut before, mut after) = (Vec::new(), Vec::new());
-            let old_kind = index.encode_entry(old, &old_key[PREFIX_LEN..], &mut before)?;
-            let kind = index.encode_entry(new, &old_key[PREFIX_LEN..], &mut after)?;
+            let old_kind = index.encode_entry(old, &old_key[PREFIX_LEN..], &eval.text, &mut before)?;
+            let kind = index.encode_entry(new, &old_key[PREFIX_LEN..], &eval.text, &mut after)?;
             if before != after {
                 keeps_keys = old_kind != EntryKind::Unique && kind != EntryKind::Unique;
                 if old_kind != EntryKind::Absent {
@@ -396,7 +396,13 @@ impl ChangeBuffer {
     /// Buffers the deletion of a row that the statement has read. Returns false and buffers nothing
     /// if a unique index is still being backfilled, because the index key might then belong to
     /// another row.
-    pub fn delete(&mut self, writer: &TableWriter, old: &[Datum], old_key: &[u8]) -> Result<bool> {
+    pub fn delete(
+        &mut self,
+        writer: &TableWriter,
+        old: &[Datum],
+        old_key: &[u8],
+        text: &TextContext,
+    ) -> Result<bool> {
         if writer.table.indexes.iter().any(|index| index.unique && index.is_incomplete) {
             return Ok(false);
         }
@@ -405,12 +411,12 @@ impl ChangeBuffer {
             if index.is_vector {
                 continue;
             }
-            if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..])? {
+            if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..], text)? {
                 self.writes.extend(keys.into_iter().map(|key| (key, None)));
                 continue;
             }
             let mut entry = Vec::with_capacity(old_key.len() + 16);
-            if index.encode_entry(old, &old_key[PREFIX_LEN..], &mut entry)? != EntryKind::Absent {
+            if index.encode_entry(old, &old_key[PREFIX_LEN..], text, &mut entry)? != EntryKind::Absent {
                 self.writes.push((entry.into(), None));
             }
         }

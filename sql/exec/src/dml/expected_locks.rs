@@ -54,18 +54,25 @@ impl ExpectedLocks {
     }
 
     /// Adds the locks for inserting a complete row into the table of `writer`.
-    pub(crate) fn add_insert(&mut self, writer: &TableWriter, row: &[Datum]) {
-        for (_, key) in writer.unique_keys(row) {
+    pub(crate) fn add_insert(&mut self, writer: &TableWriter, row: &[Datum], eval: &EvalContext) {
+        for (_, key) in writer.unique_keys(row, &eval.text) {
             self.add_row(key, LockStrength::NO_KEY_UPDATE);
         }
     }
 
     /// Adds the locks for a change of a row in the table of `writer`.
-    pub(crate) fn add_change(&mut self, writer: &TableWriter, change: RowModification<'_>) {
+    pub(crate) fn add_change(
+        &mut self,
+        writer: &TableWriter,
+        change: RowModification<'_>,
+        eval: &EvalContext,
+    ) {
         let RowModification { old, key, new } = change;
         self.add_row(Bytes::copy_from_slice(key), writer.change_lock_strength(old, new));
-        let (old_keys, new_keys) =
-            (writer.unique_keys(old), new.map(|new| writer.unique_keys(new)).unwrap_or_default());
+        let (old_keys, new_keys) = (
+            writer.unique_keys(old, &eval.text),
+            new.map(|new| writer.unique_keys(new, &eval.text)).unwrap_or_default(),
+        );
         for (_, added) in new_keys.iter().filter(|key| !old_keys.contains(key)) {
             self.add_row(added.clone(), LockStrength::NO_KEY_UPDATE);
         }
@@ -111,6 +118,7 @@ impl ExpectedLocks {
         self.add_change(
             target.writer,
             RowModification { old: &to_stored(old.to_vec()), key, new: new.as_deref() },
+            eval,
         );
         Some(())
     }
@@ -150,7 +158,7 @@ impl ExpectedLocks {
                 MergeActionPlan::Delete => self.add_modification(root, (key.as_deref()?, old), None, eval),
                 MergeActionPlan::Insert(values) => {
                     let (target, row) = complete_row(root, predict_row(root, values, input, eval)?, eval)?;
-                    self.add_insert(target.writer, &row);
+                    self.add_insert(target.writer, &row, eval);
                     Some(())
                 }
             };
@@ -161,7 +169,7 @@ impl ExpectedLocks {
 
 impl TableWriter {
     /// Returns the keys that a row has in the unique indexes, except for a hidden row ID.
-    pub(crate) fn unique_keys(&self, row: &[Datum]) -> UniqueKeys {
+    pub(crate) fn unique_keys(&self, row: &[Datum], text: &cairn_sql_types::TextContext) -> UniqueKeys {
         let (mut keys, mut row_key) = (Vec::new(), Vec::new());
         if self.row_id_column.is_none() && self.layout.row_key(row, &mut row_key).is_ok() {
             keys.push((0, row_key.into()));
@@ -171,7 +179,7 @@ impl TableWriter {
         {
             let mut entry = Vec::new();
             // A unique entry does not contain the primary key.
-            if index.encode_entry(row, &[], &mut entry).is_ok_and(|kind| kind == EntryKind::Unique) {
+            if index.encode_entry(row, &[], text, &mut entry).is_ok_and(|kind| kind == EntryKind::Unique) {
                 keys.push((position, entry.into()));
             }
         }
@@ -218,7 +226,7 @@ pub(super) async fn expect_inserts(
             Some(columns.iter().map(|column| column.get(i)).collect())
         };
         if let Some((target, row)) = row.and_then(|row| complete_row(&plan.writer, row, cx.eval)) {
-            inserts.push(ExpectedInsert::new(plan, target, &row));
+            inserts.push(ExpectedInsert::new(plan, target, &row, cx.eval));
         }
     }
     if inserts.iter().any(ExpectedInsert::depends_on_conflict) {
@@ -279,8 +287,13 @@ struct ExpectedInsert<'w> {
 }
 
 impl<'w> ExpectedInsert<'w> {
-    fn new(plan: &InsertPlan, target: WriteTarget<'w>, row: &[Datum]) -> ExpectedInsert<'w> {
-        let (writer, keys) = (target.writer, target.writer.unique_keys(row));
+    fn new(
+        plan: &InsertPlan,
+        target: WriteTarget<'w>,
+        row: &[Datum],
+        eval: &EvalContext,
+    ) -> ExpectedInsert<'w> {
+        let (writer, keys) = (target.writer, target.writer.unique_keys(row, &eval.text));
         let mut insert =
             ExpectedInsert { writer, keys, arbiter_count: 0, update_strength: None, conflict: None };
         if let Some(conflict) = &plan.on_conflict {

@@ -403,13 +403,14 @@ impl TableKeyConstraints {
         events: &mut StatementEvents,
         (row_key, row): (&Bytes, &[Datum]),
         old: Option<(&[u8], &[Datum])>,
+        text: &cairn_sql_types::TextContext,
     ) -> Result<()> {
         for (position, _) in &self.deferrable_keys {
             let index = &layout.indexes[*position];
-            let Some(key) = index.conflict_prefix(row)? else { continue };
+            let Some(key) = index.conflict_prefix(row, text)? else { continue };
             if let Some((old_key, old)) = old
                 && old_key == &row_key[..]
-                && index.is_unchanged(old, row)?
+                && index.is_unchanged(old, row, text)?
             {
                 continue;
             }

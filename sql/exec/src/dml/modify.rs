@@ -469,7 +469,8 @@ async fn insert_on_conflict(
     writer.check_row(row, cx.eval)?;
     let arbiters = conflict.arbiters_in(target);
     let is_do_update = !conflict.assignments.is_empty();
-    let conflicting = writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), is_do_update).await?;
+    let conflicting =
+        writer.find_conflict(cx.txn, state, row, arbiters.as_deref(), is_do_update, &cx.eval.text).await?;
     let Some((_, primary_key)) = conflicting else {
         finish_insert(cx, state, target, row).await?;
         let mut key = Vec::new();

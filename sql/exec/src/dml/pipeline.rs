@@ -277,7 +277,10 @@ async fn move_row<'w>(
     // finally stored. Row triggers see a deletion and an insertion.
     let moved = is_inserted.then(|| member.merge_root_row(old.values, target.root_row(new).into_owned()));
     let moved = moved.as_deref();
-    source.writer.delete(cx.txn, state, old.values, LockedRow::new(old.key, seen), moved).await?;
+    source
+        .writer
+        .delete(cx.txn, state, old.values, LockedRow::new(old.key, seen), moved, &cx.eval.text)
+        .await?;
     root.queue_member_transition(&mut state.events, TriggerOp::Update, member, Some(old.values), moved);
     source.writer.queue_after_row(cx, &mut state.events, TriggerOp::Delete, Some(old.values), None).await?;
     if !is_inserted {
@@ -320,7 +323,7 @@ async fn write_change(
     let locked = LockedRow::new(key, stored);
     match new {
         Some(new) => target.writer.update(cx.txn, state, old, locked, new, cx.eval).await?,
-        None => target.writer.delete(cx.txn, state, old, locked, None).await?,
+        None => target.writer.delete(cx.txn, state, old, locked, None, &cx.eval.text).await?,
     }
     let event = if new.is_some() { TriggerOp::Update } else { TriggerOp::Delete };
     queue_after_events(cx, state, target, event, Some(old), new).await

@@ -493,6 +493,7 @@ impl TableWriter {
         row: &[Datum],
         arbiters: Option<&[usize]>,
         will_update: bool,
+        text: &TextContext,
     ) -> Result<Option<(usize, Bytes)>> {
         let is_arbiter = |position: usize| arbiters.is_none_or(|arbiters| arbiters.contains(&position));
         let mut key = std::mem::take(&mut state.key);
@@ -511,7 +512,7 @@ impl TableWriter {
                 continue;
             }
             let mut entry = Vec::with_capacity(32);
-            if index.encode_entry(row, &primary_key, &mut entry)? == EntryKind::Unique
+            if index.encode_entry(row, &primary_key, text, &mut entry)? == EntryKind::Unique
                 && let Some(other) = read_unique_key(txn, &entry, will_update).await?
             {
                 return Ok(Some((position, other)));
@@ -552,7 +553,7 @@ impl TableWriter {
         }
         let key = Bytes::copy_from_slice(key);
         for (position, index) in self.layout.indexes.iter().enumerate().skip(1) {
-            match index.inverted_keys(row, &key[PREFIX_LEN..])? {
+            match index.inverted_keys(row, &key[PREFIX_LEN..], &eval.text)? {
                 Some(keys) => put_all(txn, keys).await?,
                 None => self.insert_entry(txn, state, position, index, row, &key[PREFIX_LEN..], eval).await?,
             }
@@ -576,6 +577,7 @@ impl TableWriter {
                 &mut state.events,
                 (&key, row),
                 None,
+                &eval.text,
             )?;
         }
         txn.put(key, value.into()).await?;
@@ -613,7 +615,7 @@ impl TableWriter {
     ) -> Result<()> {
         let mut entry = std::mem::take(&mut state.entry);
         entry.clear();
-        let kind = index.encode_entry(row, primary_key, &mut entry)?;
+        let kind = index.encode_entry(row, primary_key, &eval.text, &mut entry)?;
         if kind == EntryKind::Unique && txn.is_duplicate_key(&entry).await? {
             return Err(self.unique_violation(position, row, &eval.text));
         }
@@ -658,7 +660,11 @@ impl TableWriter {
             if kept.iter().any(|(column, _)| self.table.indexes[position].uses(&self.table, *column)) {
                 continue;
             }
-            let change = index.inverted_change((old, &old_key[PREFIX_LEN..]), (new, &key[PREFIX_LEN..]))?;
+            let change = index.inverted_change(
+                (old, &old_key[PREFIX_LEN..]),
+                (new, &key[PREFIX_LEN..]),
+                &eval.text,
+            )?;
             if let Some([removed_keys, added_keys]) = change {
                 delete_all(txn, removed_keys).await?;
                 put_all(txn, added_keys).await?;
@@ -668,8 +674,8 @@ impl TableWriter {
                 (std::mem::take(&mut state.old_entry), std::mem::take(&mut state.entry));
             old_entry.clear();
             entry.clear();
-            let old_kind = index.encode_entry(old, &old_key[PREFIX_LEN..], &mut old_entry)?;
-            let kind = index.encode_entry(new, &key[PREFIX_LEN..], &mut entry)?;
+            let old_kind = index.encode_entry(old, &old_key[PREFIX_LEN..], &eval.text, &mut old_entry)?;
+            let kind = index.encode_entry(new, &key[PREFIX_LEN..], &eval.text, &mut entry)?;
             if old_entry == entry {
                 if moved && kind == EntryKind::Unique {
                     let value = IndexLayout::entry_value(kind, &key[PREFIX_LEN..]);
@@ -709,6 +715,7 @@ impl TableWriter {
                 &mut state.events,
                 new_row,
                 old_row,
+                &eval.text,
             )?;
             key_constraints.queue_parent_change(&self.table, &mut state.events, old, Some(new));
         }
@@ -726,6 +733,7 @@ impl TableWriter {
         old: &[Datum],
         locked: LockedRow<'_>,
         new: Option<&[Datum]>,
+        text: &TextContext,
     ) -> Result<()> {
         let old_key = locked.key;
         if has_references(locked.stored) {
@@ -735,13 +743,13 @@ impl TableWriter {
             if index.is_vector {
                 continue;
             }
-            if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..])? {
+            if let Some(keys) = index.inverted_keys(old, &old_key[PREFIX_LEN..], text)? {
                 delete_all(txn, keys).await?;
                 continue;
             }
             let mut entry = std::mem::take(&mut state.entry);
             entry.clear();
-            let kind = index.encode_entry(old, &old_key[PREFIX_LEN..], &mut entry)?;
+            let kind = index.encode_entry(old, &old_key[PREFIX_LEN..], text, &mut entry)?;
             self.delete_entry(txn, (position, kind), &entry, &old_key[PREFIX_LEN..]).await?;
             state.entry = entry;
         }
@@ -764,7 +772,14 @@ impl TableWriter {
         let mut key = Vec::with_capacity(24);
         self.layout.row_key(row, &mut key)?;
         let key = key.into();
-        key_constraints.queue_key_checks(&self.layout, &self.table, &mut state.events, (&key, row), None)?;
+        key_constraints.queue_key_checks(
+            &self.layout,
+            &self.table,
+            &mut state.events,
+            (&key, row),
+            None,
+            &eval.text,
+        )?;
         key_constraints.queue_reference_checks(&self.table, &mut state.events, (&key, row), None, eval)
     }
 
@@ -834,7 +849,7 @@ impl TableWriter {
             return Ok(true);
         }
         let layout = &self.layout.indexes[position];
-        let (values, others) = (layout.values(row)?, layout.values(other)?);
+        let (values, others) = (layout.values(row, &eval.text)?, layout.values(other, &eval.text)?);
         for (part, pair) in index.columns.iter().zip(values.into_iter().zip(others)) {
             let ty = cairn_sql_types::Type::new(part.key_type(&self.table));
             let operator = conflict_operator(part.exclusion_op, ty.kind).ok_or_else(|| {
@@ -940,7 +955,7 @@ pub fn describe_key(
     let index = &table.indexes[position];
     let parts: Vec<String> = index.columns.iter().map(|part| format_key_column(table, part, true)).collect();
     // The key has already been computed once, so this does not fail.
-    let values = layout.indexes[position].values(row).unwrap_or_default();
+    let values = layout.indexes[position].values(row, text).unwrap_or_default();
     let shown = |(part, value): (&IndexColumn, &Datum)| {
         let shown = text_for_message(value, part.ty(table), text);
         shown.map_or("null".to_owned(), |s| s.to_string())

@@ -50,7 +50,7 @@ impl Effects {
                 }
             }
             Scalar::Routine { called, .. } => {
-                self.is_unknown |= called.body.is_none() && called.volatility() == Volatility::Volatile;
+                self.is_unknown |= called.suspends() && called.volatility() == Volatility::Volatile;
             }
             _ => {}
         }

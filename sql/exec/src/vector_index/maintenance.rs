@@ -70,13 +70,13 @@ pub fn maintain<'a>(
             return Ok(true);
         };
         bind_expressions(table, &node.catalog_of(catalog.database_of(table)))?;
-        let mut is_done = true;
+        let (mut is_done, text) = (true, &*node.maintenance_context(table, cancel)?);
         for (position, index) in table.indexes.iter().enumerate() {
             if !index.method.is_vector() {
                 continue;
             }
             let (reader, builder) = (IndexReader::new(table, position), SegmentBuilder::new(table, index));
-            let mut merger = Merger { node, table: table.id, reader, builder, options, cancel };
+            let mut merger = Merger { node, table: table.id, reader, builder, options, cancel, text };
             // VACUUM must go on when the disk is full, because it frees space.
             let transient = [SqlState::DISK_FULL, SqlState::LOCK_NOT_AVAILABLE, SqlState::COMPLETION_UNKNOWN];
             match merger.run().await {
@@ -103,6 +103,7 @@ struct Merger<'a> {
     builder: SegmentBuilder,
     options: MergeOptions,
     cancel: &'a CancelToken,
+    text: &'a cairn_sql_types::TextContext,
 }
 
 impl Merger<'_> {
@@ -239,7 +240,7 @@ impl Merger<'_> {
     /// Returns the indexed value of each entry, or `None` if the entry is stale.
     async fn current_values(&self, txn: &mut Txn, entries: &[Entry]) -> Result<Vec<Option<Datum>>> {
         let keys: Vec<Bytes> = entries.iter().map(|entry| entry.row_key.clone()).collect();
-        let values = self.reader.values(txn, &keys).await?.into_iter().zip(entries);
+        let values = self.reader.values(txn, &keys, self.text).await?.into_iter().zip(entries);
         Ok(values
             .map(|(value, entry)| value.filter(|value| fingerprint(value) == entry.fingerprint))
             .collect())

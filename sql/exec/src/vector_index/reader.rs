@@ -1,5 +1,6 @@
 //! Reads the pending entries and segment headers of a vector index, and the rows that it refers to.
 
+use cairn_sql_types::TextContext;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -80,7 +81,12 @@ impl IndexReader {
     }
 
     /// Returns the indexed value of each row, or `None` if the row is gone or not in the index.
-    pub async fn values(&self, txn: &mut Txn, row_keys: &[Bytes]) -> Result<Vec<Option<Datum>>> {
+    pub async fn values(
+        &self,
+        txn: &mut Txn,
+        row_keys: &[Bytes],
+        text: &TextContext,
+    ) -> Result<Vec<Option<Datum>>> {
         let (mut values, mut done) = (vec![None; row_keys.len()], 0);
         while done < row_keys.len() {
             let keys = &row_keys[done..];
@@ -97,7 +103,7 @@ impl IndexReader {
             outcome?;
             rows.load(txn).await?;
             for (position, value) in
-                found.into_iter().zip(self.values_in(&rows.into_batch()?, &self.columns)?)
+                found.into_iter().zip(self.values_in(&rows.into_batch()?, &self.columns, text)?)
             {
                 values[position] = value;
             }
@@ -106,7 +112,12 @@ impl IndexReader {
     }
 
     /// Like [`IndexReader::values`], for the rows of a batch with these table columns.
-    pub fn values_in(&self, batch: &Batch, columns: &[usize]) -> Result<Vec<Option<Datum>>> {
+    pub fn values_in(
+        &self,
+        batch: &Batch,
+        columns: &[usize],
+        text: &TextContext,
+    ) -> Result<Vec<Option<Datum>>> {
         let mut row = vec![Datum::Null; self.layout.row.width()];
         let value = |n: usize| {
             cairn_sql_types::interrupt::check()?;
@@ -115,7 +126,7 @@ impl IndexReader {
                     row[*column] = values.get(batch.physical(n));
                 }
             }
-            self.layout.indexes[self.position].indexed_vector(&row)
+            self.layout.indexes[self.position].indexed_vector(&row, text)
         };
         (0..batch.len()).map(value).collect()
     }

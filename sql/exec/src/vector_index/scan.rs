@@ -247,7 +247,7 @@ impl Search {
         keys.sort_unstable();
         for keys in keys.chunks(LOOKUP_ROWS) {
             cx.check_cancel()?;
-            let values = self.plan.reader.values(cx.txn, keys).await?;
+            let values = self.plan.reader.values(cx.txn, keys, &cx.eval.text).await?;
             keys.iter().zip(values).try_for_each(|(key, value)| self.add_ranked(key.clone(), value))?;
         }
         Ok(())
@@ -258,7 +258,7 @@ impl Search {
         self.candidates = None;
         let mut scan = self.plan.sequential.open(&ExecState::default());
         while let Some(batch) = scan.next(cx).await? {
-            let values = self.plan.reader.values_in(&batch, &self.plan.sequential_columns)?;
+            let values = self.plan.reader.values_in(&batch, &self.plan.sequential_columns, &cx.eval.text)?;
             let keys = batch.columns.last().expect("the scan returns the row key");
             for (row, value) in values.into_iter().enumerate() {
                 let key = Bytes::copy_from_slice(bytea(&keys.get(batch.physical(row))));

@@ -3,6 +3,7 @@
 //!
 //! An array is a flat vector of elements in row-major order, plus its dimensions.
 
+use crate::func::CollationDependence;
 use cairn_sql_types::array::{Dimension, check_dimensions};
 use cairn_sql_types::builtin::{
     AnyArray, AnyCompatible, AnyCompatibleArray, AnyElement, Bool, Int4, Int4Array, Text, TextArray,
@@ -376,8 +377,11 @@ static ARRAYS: &[Builtin] = &[
     )
     .stable()
     .non_strict(),
-    Builtin::new("string_to_array", &[Text, Text], TextArray, Body::Plain(string_to_array)).non_strict(),
+    Builtin::new("string_to_array", &[Text, Text], TextArray, Body::Plain(string_to_array))
+        .collated(CollationDependence::SUBSTRING)
+        .non_strict(),
     Builtin::new("string_to_array", &[Text, Text, Text], TextArray, Body::Plain(string_to_array))
+        .collated(CollationDependence::SUBSTRING)
         .non_strict(),
     Builtin::new(
         "array_length",
@@ -485,6 +489,7 @@ static ARRAYS: &[Builtin] = &[
     .non_strict()
     .operator("||"),
     Builtin::new("array_position", &[AnyCompatibleArray, AnyCompatible], Int4, Body::Plain(array_position))
+        .collated(CollationDependence::Equality)
         .non_strict(),
     Builtin::new(
         "array_position",
@@ -492,6 +497,7 @@ static ARRAYS: &[Builtin] = &[
         Int4,
         Body::Plain(array_position),
     )
+    .collated(CollationDependence::Equality)
     .non_strict(),
     Builtin::new(
         "array_positions",
@@ -504,6 +510,7 @@ static ARRAYS: &[Builtin] = &[
             Ok(Datum::array(Int4, array_positions(a)?.map(Datum::Int4).collect()))
         }),
     )
+    .collated(CollationDependence::Equality)
     .non_strict(),
     Builtin::new(
         "array_remove",
@@ -511,6 +518,7 @@ static ARRAYS: &[Builtin] = &[
         AnyCompatibleArray,
         Body::Plain(array_remove),
     )
+    .collated(CollationDependence::Equality)
     .non_strict(),
     Builtin::new(
         "array_replace",
@@ -518,6 +526,7 @@ static ARRAYS: &[Builtin] = &[
         AnyCompatibleArray,
         Body::Plain(array_replace),
     )
+    .collated(CollationDependence::Equality)
     .non_strict(),
     Builtin::new(
         "arraycontains",

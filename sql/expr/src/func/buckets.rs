@@ -1,5 +1,6 @@
 //! `width_bucket`, and the `numeric` functions `factorial`, `min_scale`, `numeric_inc` and `lcm`.
 
+use crate::func::CollationDependence;
 use cairn_sql_types::builtin::{AnyCompatible, AnyCompatibleArray, Float8, Int4, Int8};
 use cairn_sql_types::numeric::Numeric as Num;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, compare};
@@ -115,7 +116,8 @@ static FUNCTIONS: &[Builtin] = &[
         &[AnyCompatible, AnyCompatibleArray],
         Int4,
         Body::Plain(|a| width_bucket_array(&a[0], &a[1])),
-    ),
+    )
+    .collated(CollationDependence::Order),
     Builtin::new(
         "min_scale",
         &[NUMERIC],

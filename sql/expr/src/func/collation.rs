@@ -41,13 +41,15 @@ static CASE_FUNCTIONS: [Builtin; 3] = [
         &[AnyElement],
         Text,
         Body::Typed(|_, types, a| Ok(Datum::text(collator(types).to_lower(text(&a[0]))))),
-    ),
+    )
+    .infallible(),
     Builtin::new(
         "upper",
         &[AnyElement],
         Text,
         Body::Typed(|_, types, a| Ok(Datum::text(collator(types).to_upper(text(&a[0]))))),
-    ),
+    )
+    .infallible(),
     Builtin::new(
         "initcap",
         &[AnyElement],

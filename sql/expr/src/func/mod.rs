@@ -220,7 +220,32 @@ pub struct Builtin {
     pub symbol: &'static str,
     /// Vectorized implementation, if any.
     pub kernel: Kernel,
+    /// If true, no argument makes it fail, so it can reveal nothing through an error. Comparisons
+    /// need no such mark.
+    pub is_infallible: bool,
+    /// If true, it returns a setting or property of the session.
+    pub reads_session: bool,
+    /// How it depends on the collation of its arguments, if its operator does not tell.
+    pub collation: Option<CollationDependence>,
     pub body: Body,
+}
+
+/// How a function depends on the collation of its arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CollationDependence {
+    /// It compares them for equality.
+    Equality,
+    /// It orders them.
+    Order,
+    /// It looks for bytes, which is wrong under a nondeterministic collation. Holds the name of the
+    /// operation in error messages.
+    Searches(&'static str),
+    ConvertsCase,
+}
+
+impl CollationDependence {
+    pub const SUBSTRING: CollationDependence = CollationDependence::Searches("substring searches");
+    pub const REGEXP: CollationDependence = CollationDependence::Searches("regular expressions");
 }
 
 impl Builtin {
@@ -235,6 +260,9 @@ impl Builtin {
             variadic: false,
             symbol: "",
             kernel: Kernel::None,
+            is_infallible: false,
+            reads_session: false,
+            collation: None,
             body,
         }
     }
@@ -251,6 +279,19 @@ impl Builtin {
     /// checks no privileges.
     pub fn is_internal(&self) -> bool {
         self.name.starts_with("cairn_sequence_")
+    }
+
+    pub const fn infallible(self) -> Builtin {
+        Builtin { is_infallible: true, ..self }
+    }
+
+    /// Makes the function stable, and sets [`Builtin::reads_session`].
+    pub const fn of_session(self) -> Builtin {
+        Builtin { reads_session: true, ..self.stable() }
+    }
+
+    pub const fn collated(self, dependence: CollationDependence) -> Builtin {
+        Builtin { collation: Some(dependence), ..self }
     }
 
     pub const fn non_strict(self) -> Builtin {

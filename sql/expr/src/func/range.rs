@@ -163,8 +163,8 @@ tests! {
 macro_rules! alike {
     ($($kind:ident $has:literal $within:literal;)*) => {
         static ALIKE: &[Builtin] = &[$(
-            Builtin::new("lower", &[$kind], AnyElement, Body::Plain(|a| bound_value(&a[0], false))),
-            Builtin::new("upper", &[$kind], AnyElement, Body::Plain(|a| bound_value(&a[0], true))),
+            Builtin::new("lower", &[$kind], AnyElement, Body::Plain(|a| bound_value(&a[0], false))).infallible(),
+            Builtin::new("upper", &[$kind], AnyElement, Body::Plain(|a| bound_value(&a[0], true))).infallible(),
             Builtin::new("isempty", &[$kind], Bool, Body::Plain(|a| Ok(Datum::Bool(ranges(&a[0]).is_empty())))),
             Builtin::new("lower_inc", &[$kind], Bool, Body::Plain(|a| {
                 Ok(Datum::Bool(outer_bound(&a[0], false).is_some_and(|end| end.is_inclusive)))

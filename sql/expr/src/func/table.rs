@@ -2,6 +2,7 @@
 //! `generate_series` and `unnest`. Type-specific ones are defined next to the other functions of
 //! their type.
 
+use crate::func::CollationDependence;
 use cairn_sql_types::builtin::{AnyArray, AnyElement, Bool, Int4, Int8, Text, Timestamp, TimestampTz};
 use cairn_sql_types::numeric::Numeric as Num;
 use cairn_sql_types::{Datum, Result, SqlError, SqlState, TypeKind, interrupt, keyword, timezone};
@@ -26,6 +27,8 @@ pub struct TableFunction {
     accepts_null: bool,
     /// An operation that the executor runs first. The body gets its result as a last argument.
     pub async_op: Option<AsyncOp>,
+    /// See [`super::Builtin::collation`].
+    pub collation: Option<CollationDependence>,
     body: fn(&EvalContext, &[Datum]) -> Result<Rows>,
 }
 
@@ -37,7 +40,11 @@ impl TableFunction {
         columns: &'static [(&'static str, TypeKind)],
         body: fn(&EvalContext, &[Datum]) -> Result<Rows>,
     ) -> TableFunction {
-        TableFunction { name, args, columns, accepts_null: false, async_op: None, body }
+        TableFunction { name, args, columns, accepts_null: false, async_op: None, collation: None, body }
+    }
+
+    pub const fn collated(self, dependence: CollationDependence) -> TableFunction {
+        TableFunction { collation: Some(dependence), ..self }
     }
 
     /// Sets [`TableFunction::async_op`].
@@ -111,8 +118,10 @@ pub(super) static FUNCTIONS: &[TableFunction] = &[
         Ok(Box::new((0..array(&a[0]).items.len()).map(row)))
     }),
     function!("string_to_table", [Text, Text], ["string_to_table" Text], |_, a| string_to_table(a))
+        .collated(CollationDependence::SUBSTRING)
         .non_strict(),
     function!("string_to_table", [Text, Text, Text], ["string_to_table" Text], |_, a| string_to_table(a))
+        .collated(CollationDependence::SUBSTRING)
         .non_strict(),
     function!("pg_listening_channels", [], ["pg_listening_channels" Text], |c, _| {
         Ok(Box::new(c.session.listening_channels().into_iter().map(|channel| Ok(vec![Datum::text(channel)]))))

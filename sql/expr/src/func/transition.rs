@@ -4,6 +4,7 @@
 //! Only functions whose state is an ordinary SQL value are provided. Cairn's own aggregates do not
 //! call them.
 
+use crate::func::CollationDependence;
 use cairn_sql_types::builtin::*;
 use cairn_sql_types::numeric::Numeric;
 use cairn_sql_types::{Datum, Interval, Result, SqlError, SqlState, TypeKind, compare};
@@ -19,11 +20,9 @@ macro_rules! extremes {
     ($($larger:literal $smaller:literal $kind:ident;)*) => {
         &[$(
             Builtin::new($larger, &[$kind, $kind], $kind, Body::Typed(|_, types, a| {
-                Ok(a[usize::from(!compare(&a[0], &a[1], types[0].kind).is_gt())].clone())
-            })),
+                Ok(a[usize::from(!compare(&a[0], &a[1], types[0].kind).is_gt())].clone()) })).collated(CollationDependence::Order),
             Builtin::new($smaller, &[$kind, $kind], $kind, Body::Typed(|_, types, a| {
-                Ok(a[usize::from(!compare(&a[0], &a[1], types[0].kind).is_lt())].clone())
-            })),
+                Ok(a[usize::from(!compare(&a[0], &a[1], types[0].kind).is_lt())].clone()) })).collated(CollationDependence::Order),
         )*]
     };
 }

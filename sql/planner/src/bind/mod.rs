@@ -101,10 +101,7 @@ pub struct Binder<'a> {
     former_names: Vec<ViewRelation>,
     /// True if the text may call internal functions.
     allows_internal: bool,
-    /// True while binding the body of a function that an index or generated column calls. Its
-    /// results must be the same in every session, so unqualified names resolve only to built-in
-    /// objects, regardless of the search path.
-    pub(crate) is_persisted_body: bool,
+
     /// The privileges that the statement requires. The binder adds those on schemas.
     pub required_privileges: RequiredPrivileges,
 }
@@ -139,7 +136,7 @@ impl<'a> Binder<'a> {
             is_generated: false,
             former_names: Vec::new(),
             allows_internal: false,
-            is_persisted_body: false,
+
             required_privileges: RequiredPrivileges::default(),
         }
     }
@@ -226,7 +223,7 @@ impl<'a> Binder<'a> {
     /// Returns whether a user-defined type of the same name takes precedence over a built-in one.
     /// Names such as `vector` are free in PostgreSQL. Stored text has user-defined types by OID.
     fn can_shadow(&self, kind: TypeKind) -> bool {
-        kind.is_extension() && !self.is_generated && !self.is_persisted_body
+        kind.is_extension() && !self.is_generated
     }
 
     /// Looks up a built-in or user-defined type by name.
@@ -239,7 +236,7 @@ impl<'a> Binder<'a> {
         }
         match schema {
             Some(TYPES_BY_OID) => self.settings.text.type_of(name.parse().ok()?),
-            None if self.is_persisted_body => None,
+
             _ => self.settings.text.names.as_ref()?.type_by_name(schema, name),
         }
     }
@@ -300,7 +297,7 @@ impl<'a> Binder<'a> {
 
     /// Returns true if an unqualified routine or operator name always means a built-in one.
     pub(crate) fn ignores_search_path(&self) -> bool {
-        self.is_generated || self.is_persisted_body
+        self.is_generated
     }
 
     /// Fails with 42501 if the session must not run code from the definition of `object`. A job

@@ -53,11 +53,19 @@ pub fn check_domain(
     with_stack(|| {
         let settings = PlanSettings { text: context.text.clone(), ..PlanSettings::default() };
         let value = Scalar::Column { index: 0, ty: base };
-        let program = Program::compile(
-            &Planner::new(Binder::new(catalog, &settings, &[])).apply_domain_checks(value, oid)?,
-        )?;
+        let mut check = Planner::new(Binder::new(catalog, &settings, &[])).apply_domain_checks(value, oid)?;
+        isolate_calls(&mut check);
+        let program = Program::compile(&check)?;
         values.chunks(1).try_for_each(|row| program.eval_row(context, row).map(drop))
     })
+}
+
+/// Makes the user-defined functions in an expression run without suspending it.
+fn isolate_calls(value: &mut Scalar) {
+    if let Scalar::Routine { called, .. } = value {
+        std::sync::Arc::make_mut(called).mode = cairn_sql_expr::CallMode::Isolated;
+    }
+    value.children_mut().into_iter().for_each(isolate_calls);
 }
 
 /// Resets [`CHECKING`], also if an interrupt unwinds the check.

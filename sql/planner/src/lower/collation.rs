@@ -7,6 +7,8 @@
 use cairn_sql_catalog::tree::NO_POSITION;
 use cairn_sql_expr::Scalar;
 use cairn_sql_expr::func::Builtin;
+use cairn_sql_expr::func::CollationDependence as Dependence;
+use cairn_sql_expr::func::TableFunction;
 use cairn_sql_expr::func::aggregate::AggregateKind;
 use cairn_sql_expr::func::collation::COLLATE_FIELDS;
 use cairn_sql_types::collation::{Collator, Derivation};
@@ -50,15 +52,6 @@ impl CollationUse {
 pub(crate) fn with_collation(value: Scalar, collation: Derivation) -> Scalar {
     let ty = value.ty().with_collation(collation);
     value.retyped(ty)
-}
-
-/// How a built-in function depends on the collation of its arguments.
-enum Dependence {
-    Compares(CollationUse),
-    /// It looks for bytes, which is wrong under a nondeterministic collation. Holds the name of
-    /// the operation in error messages.
-    Searches(&'static str),
-    ConvertsCase,
 }
 
 impl Planner<'_> {
@@ -158,10 +151,7 @@ impl Planner<'_> {
             args.push(Scalar::constant(oid, TypeKind::Oid));
         }
         let collator = |planner: &Self| planner.binder.collator(text_type(collation));
-        match dependence(function.name, function.symbol, args.first()) {
-            None if function.name == "substring" && function.args.get(1) == Some(&TypeKind::Text) => {
-                self.check_searchable(collation, "regular expressions")?;
-            }
+        match dependence(function.collation, function.symbol, args.first()) {
             None => return self.build_call(function, args, ty, position),
             Some(Dependence::ConvertsCase) => {
                 self.check_determinate(collation, &format!("{}() function", function.name))?;
@@ -195,9 +185,12 @@ impl Planner<'_> {
         operands: Vec<&mut Scalar>,
     ) -> Result<Option<CollationUse>> {
         let first = operands.first().map(|first| &**first);
-        match dependence(function.name, function.symbol, first) {
-            Some(Dependence::Compares(usage)) => {
-                self.collate_compared(collation, usage, operands).map(|()| Some(usage))
+        match dependence(function.collation, function.symbol, first) {
+            Some(Dependence::Equality) => {
+                self.collate_compared(collation, Equality, operands).map(|()| Some(Equality))
+            }
+            Some(Dependence::Order) => {
+                self.collate_compared(collation, Order, operands).map(|()| Some(Order))
             }
             Some(Dependence::Searches(operation)) => {
                 self.check_searchable(collation, operation).map(|()| None)
@@ -209,11 +202,11 @@ impl Planner<'_> {
     /// Fails with 0A000 if a set-returning function cannot support the collation.
     pub(crate) fn check_srf_collation(
         &self,
-        name: &str,
+        function: &TableFunction,
         args: &[Scalar],
         collation: Derivation,
     ) -> Result<()> {
-        match dependence(name, "", args.first()) {
+        match dependence(function.collation, "", args.first()) {
             Some(Dependence::Searches(operation)) => self.check_searchable(collation, operation),
             _ => Ok(()),
         }
@@ -343,29 +336,19 @@ fn text_type(collation: Derivation) -> Type {
     Type::new(TypeKind::Text).with_collation(collation)
 }
 
-/// Classifies a function by its name, its operator and its first argument.
-fn dependence(name: &str, symbol: &str, first: Option<&Scalar>) -> Option<Dependence> {
-    use Dependence::{Compares, ConvertsCase, Searches};
+/// Returns how a call depends on the collation. `declared` is what its function declares.
+fn dependence(declared: Option<Dependence>, symbol: &str, first: Option<&Scalar>) -> Option<Dependence> {
     let kind = first?.ty().kind;
     if !kind.is_collatable() && kind.element().unwrap_or(kind).repr() != Repr::Record {
         return None;
     }
-    Some(match (symbol, name) {
-        ("=" | "<>" | "IS DISTINCT FROM" | "IS NOT DISTINCT FROM", _) => Compares(Equality),
-        ("<" | "<=" | ">" | ">=", _) => Compares(Order),
-        ("@>" | "<@" | "&&", _) if kind.is_array() => Compares(Equality),
-        (_, "array_position" | "array_positions" | "array_remove" | "array_replace") => Compares(Equality),
-        (_, "text_larger" | "text_smaller" | "bpchar_larger" | "bpchar_smaller") => Compares(Order),
-        (_, "array_larger" | "array_smaller" | "width_bucket") => Compares(Order),
-        ("~~" | "!~~", _) => Searches("LIKE"),
-        ("~~*" | "!~~*", _) => Searches("ILIKE"),
-        ("~" | "!~" | "~*" | "!~*", _) => Searches("regular expressions"),
-        _ if name.starts_with("regexp_") => Searches("regular expressions"),
-        (_, "strpos" | "position" | "replace" | "split_part" | "starts_with") => {
-            Searches("substring searches")
-        }
-        (_, "string_to_array" | "string_to_table") => Searches("substring searches"),
-        (_, "lower" | "upper" | "initcap") => ConvertsCase,
-        _ => return None,
+    Some(match symbol {
+        "=" | "<>" | "IS DISTINCT FROM" | "IS NOT DISTINCT FROM" => Dependence::Equality,
+        "<" | "<=" | ">" | ">=" => Dependence::Order,
+        "@>" | "<@" | "&&" if kind.is_array() => Dependence::Equality,
+        "~~" | "!~~" => Dependence::Searches("LIKE"),
+        "~~*" | "!~~*" => Dependence::Searches("ILIKE"),
+        "~" | "!~" | "~*" | "!~*" => Dependence::REGEXP,
+        _ => return declared,
     })
 }

@@ -130,7 +130,7 @@ impl Hoister<'_> {
                     output_column(subplan.schema.first().map_or("?column?", |column| &column.name), ty);
                 self.append(column, |input| Op::Apply { input, subplan: Box::new(subplan), slots, kind })?
             }
-            Scalar::Routine { called, .. } if called.body.is_none() => self.evaluate(value.clone())?,
+            Scalar::Routine { called, .. } if called.suspends() => self.evaluate(value.clone())?,
             _ if certain.is_some() => {
                 self.reuse_applied(value);
                 if !suspends(value) {

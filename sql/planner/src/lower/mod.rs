@@ -65,7 +65,7 @@ pub struct Planner<'a> {
     /// Number of CTEs so far. Used to number them within the plan.
     cte_count: usize,
     /// True while lowering an expression whose results are stored, such as an index expression.
-    /// These are evaluated without running user-defined routines.
+    /// Its user-defined functions run in an isolated session.
     pub(crate) is_persisted_expr: bool,
     /// True while lowering a function body that is inlined at its call site.
     is_inlined: bool,

@@ -1,7 +1,7 @@
 //! Lowers calls of user-defined functions and aggregates.
 //!
-//! A simple SQL function is inlined. A pure function that an index or generated column uses gets a
-//! precompiled body. Any other call suspends the evaluation of its expression; see
+//! A simple SQL function is inlined. One that an index or generated column uses runs in an
+//! isolated session. Any other call suspends the evaluation of its expression; see
 //! [`super::hoist`].
 
 use std::sync::Arc;
@@ -11,11 +11,10 @@ use cairn_sql_catalog::descriptor::routine::{CalledRoutine, Language};
 use cairn_sql_catalog::privilege::Privileges;
 use cairn_sql_catalog::tree::{Call, Expr, Form, Function, NO_POSITION};
 use cairn_sql_catalog::{FunctionRef, TableDesc};
-use cairn_sql_expr::func::{Volatility, reads_clock};
 use cairn_sql_expr::{ResolvedRoutine, Scalar};
 use cairn_sql_parser::ast::{self, CastContext};
 use cairn_sql_types::error::SqlError;
-use cairn_sql_types::{Datum, Oid, Result, TextContext, Type, TypeKind, parse_text};
+use cairn_sql_types::{Datum, Oid, Result, Type, TypeKind, parse_text};
 
 use super::collation::with_collation;
 use super::hoist::{certain_operands, suspends};
@@ -26,9 +25,8 @@ use crate::bind::expr::polymorphic::{PolymorphicTypes, infer_polymorphic};
 use crate::bind::expr::routine::given_types;
 use crate::plan::PlanSettings;
 use crate::plan::aggregate::{AggregateSteps, UserAggregate};
-use crate::plan::variables::Variables;
-use crate::plpgsql::pure::PureBody;
-use crate::plpgsql::{compile_called, single_statement};
+use crate::plan::stored_call::BodySummary;
+use crate::plpgsql::single_statement;
 
 /// Maximum depth of an inlined function body. Calls nest, and the expression compiler recurses.
 const MAX_INLINED_DEPTH: usize = 5;
@@ -91,8 +89,9 @@ impl Planner<'_> {
     pub(super) fn call_routine(&mut self, id: Oid, expr: &Expr) -> Result<Scalar> {
         let (called, args) = self.routine_arguments(id, &expr.args, expr.position)?;
         let ty = expr.ty;
-        if let Some(body) = self.compile_pure_body(&called) {
-            let called = Arc::new(ResolvedRoutine { body: Some(Arc::new(body)), ..(*called).clone() });
+        if self.is_persisted_expr || self.matches_stored_call(&called) {
+            let called =
+                Arc::new(ResolvedRoutine { mode: cairn_sql_expr::CallMode::Stored, ..(*called).clone() });
             return Ok(Scalar::Routine { called, args, ty });
         }
         let in_plan = self.levels.last().is_some_and(|level| !level.is_standalone);
@@ -121,18 +120,9 @@ impl Planner<'_> {
         self.over_columns(&value, &[from])
     }
 
-    /// Compiles the body of a pure function, so that it can be evaluated without a plan step. This
-    /// is done for expressions of indexes and generated columns, and for queries on tables that
-    /// have such an expression with this function. Returns `None` otherwise.
-    fn compile_pure_body(&self, called: &ResolvedRoutine) -> Option<PureBody> {
-        let routine = called.routine();
-        let is_plain = !self.binder.is_persisted_body
-            && (routine.volatility == Volatility::Immutable || routine.language == Language::Sql)
-            && !routine.is_definer
-            && routine.settings.iter().all(|(name, _)| name == "search_path")
-            && routine.outputs().next().is_none()
-            && !called.returns_row()
-            && called.result.kind != TypeKind::Void;
+    /// Returns true if a call in a query can be matched with an index, a generated column or a
+    /// partition key of a table that the query reads. It must then run as theirs do.
+    fn matches_stored_call(&self, called: &ResolvedRoutine) -> bool {
         let is_call = |part: &Scalar| matches!(part, Scalar::Routine { called: other, .. } if other.desc.id() == called.desc.id());
         let uses_function = |table: &TableDesc| {
             table
@@ -140,56 +130,14 @@ impl Planner<'_> {
                 .filter_map(|expression| expression.to_scalar(table))
                 .any(|value| value.any(&mut &is_call))
         };
-        let is_used_by_table = || {
-            let rows = self.levels.last().into_iter().flat_map(|level| &level.rows);
-            rows.filter_map(|row| row.table.as_ref()).any(|(table, _)| uses_function(table))
-        };
-        if !is_plain || !self.is_persisted_expr && !is_used_by_table() {
-            return None;
+        let rows = self.levels.last().into_iter().flat_map(|level| &level.rows);
+        if !rows.filter_map(|row| row.table.as_ref()).any(|(table, _)| uses_function(table)) {
+            return false;
         }
-        // Errors in the body are reported when the function is called.
-        let code = compile_called(&self.binder, called, Vec::new()).ok()?;
-        let text =
-            Arc::new(TextContext { names: self.settings.text.names.clone(), ..TextContext::default() });
-        let bind = |statement: &ast::Statement, variables: Variables, to: Option<Type>| -> Option<Scalar> {
-            let variables = Arc::new(variables);
-            let settings = PlanSettings {
-                variables: Some(variables.clone()),
-                values: None,
-                text: text.clone(),
-                ..self.settings.clone()
-            };
-            let mut binder = Binder::new(self.catalog, &settings, &variables.types);
-            binder.is_persisted_body = true;
-            let value = Planner::new(binder).simple_statement(statement, to).ok()??;
-            let is_impure = value.any(&mut |scalar| match scalar {
-                Scalar::Param { index, .. } => *index >= variables.types.len(),
-                Scalar::Routine { .. } | Scalar::Subquery { .. } | Scalar::Outer { .. } => true,
-                // The clock differs between the writer of an index entry and its readers.
-                Scalar::Call { function, .. } => reads_clock(function),
-                _ => false,
-            });
-            // For a SQL function, the volatility of the body counts, even if it is not declared
-            // IMMUTABLE.
-            let is_immutable = || {
-                let mut value = value.clone();
-                let column = |(index, ty): (usize, &Type)| Scalar::Column { index, ty: *ty };
-                substitute_arguments(
-                    &mut value,
-                    &called.args.iter().enumerate().map(column).collect::<Vec<_>>(),
-                );
-                value.is_immutable()
-            };
-            let is_pure = !is_impure
-                && !value.is_volatile()
-                && (routine.volatility == Volatility::Immutable || is_immutable());
-            is_pure.then_some(value)
-        };
-        let body = PureBody::new(code, called, &text, &bind)?;
         // Stored values are computed with the default settings. If the session's settings could
-        // give another result, a query calls the function normally and does not use the index.
-        let differs = |value: &Scalar| depends_on_changed_settings(value, &self.settings.text);
-        (self.is_persisted_expr || !body.values.values().any(differs)).then_some(body)
+        // give another result, the query calls the function normally and does not use the index.
+        let body = BodySummary::of(&self.binder, called);
+        body.is_immutable(called) && body.obstacle.is_none() && !body.depends_on_settings
     }
 
     /// Returns the body of a SQL function with the arguments substituted, if it is one small
@@ -344,15 +292,4 @@ impl Planner<'_> {
             Err(SqlError::unsupported("a blocking function here"))
         }
     }
-}
-
-/// Returns true if `value` may evaluate differently under `text` than under the default settings.
-fn depends_on_changed_settings(value: &Scalar, text: &TextContext) -> bool {
-    value.any(&mut |scalar| match scalar {
-        Scalar::Const { ty, .. } => text.changes_input_of(ty.kind),
-        Scalar::Call { function, args, ty, .. } if function.volatility != Volatility::Immutable => {
-            text.changes_input_of(ty.kind) || args.iter().any(|arg| text.changes_output_of(arg.ty().kind))
-        }
-        _ => false,
-    })
 }

@@ -113,7 +113,7 @@ impl Planner<'_> {
                     return Err(unknown_function(oid));
                 };
                 let args = self.arguments(&call.args)?;
-                self.check_srf_collation(function.name, &args, self.binder.input_collation(&call.args)?)?;
+                self.check_srf_collation(function, &args, self.binder.input_collation(&call.args)?)?;
                 let columns = match function.columns {
                     [(name, _)] => {
                         let named = in_from.and_then(|call| call.columns.first());

@@ -43,9 +43,7 @@ pub fn cannot_fail(scalar: &Scalar) -> bool {
     let scalar = scalar.uncollated();
     let is_safe_operator = match scalar {
         Scalar::Call { function, .. } => {
-            function.comparison().is_some()
-                || matches!(function.name, "now" | "current_user" | "lower" | "upper")
-                || is_widening_cast(scalar)
+            function.comparison().is_some() || function.is_infallible || is_widening_cast(scalar)
         }
         Scalar::AnyArray { operator, .. } => operator.comparison().is_some(),
         // Nested arrays must have matching dimensions.
@@ -120,7 +118,7 @@ pub fn is_safe_to_speculate(scalar: &Scalar) -> bool {
             ("+" | "-" | "*", _) => ty.kind == TypeKind::Numeric,
             ("~~" | "~~*" | "!~~" | "!~~*", [_, pattern]) => pattern.is_row_independent(),
             (_, [operand]) if operand.ty().kind == TypeKind::Date => comparison_column(scalar).is_some(),
-            _ => function.comparison().is_some() || matches!(function.name, "lower" | "upper"),
+            _ => function.comparison().is_some() || function.is_infallible,
         },
         Scalar::AnyArray { .. } | Scalar::Array { .. } | Scalar::Routine { .. } | Scalar::Subquery { .. } => {
             false

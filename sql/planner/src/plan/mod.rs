@@ -19,6 +19,7 @@ pub mod physical;
 pub mod privileges;
 pub mod spans;
 mod stable_calls;
+pub(crate) mod stored_call;
 mod utility;
 pub mod variables;
 
@@ -239,6 +240,8 @@ pub struct QueryPlan {
     pub changes_rows: bool,
     /// True if the plan has side effects, so that the number of executions matters.
     pub has_effects: bool,
+    /// True if an expression calls a volatile built-in function.
+    pub calls_volatile_builtins: bool,
     /// See [`walk::reads_with_side_effects`].
     pub reads_with_side_effects: bool,
     /// See [`walk::needs_fresh_privileges`].
@@ -407,7 +410,12 @@ fn finish_plan(
     let (has_effects, returns_rows) = (walk::has_effects(&plan), returns_rows(&plan.op));
     let reads_with_side_effects = walk::reads_with_side_effects(&plan);
     let needs_fresh_privileges = has_effects && walk::needs_fresh_privileges(&plan);
-    let mut sequences = Vec::new();
+    let (mut sequences, mut calls_volatile_builtins) = (Vec::new(), false);
+    if has_effects {
+        walk::for_each_scalar(&plan, &mut |scalar| {
+            calls_volatile_builtins |= scalar.calls_volatile_builtins()
+        });
+    }
     walk::for_each_scalar(&plan, &mut |scalar| collect_sequences(scalar, &mut sequences));
     let checked = sequences.iter().filter(|call| matches!(call, SequenceRef::Constant(_)));
     let mut checked_sequences: Vec<Oid> = checked.filter_map(SequenceRef::constant).collect();
@@ -450,6 +458,7 @@ fn finish_plan(
         locks_rows,
         changes_rows,
         has_effects,
+        calls_volatile_builtins,
         reads_with_side_effects,
         needs_fresh_privileges,
         is_catalog_independent,

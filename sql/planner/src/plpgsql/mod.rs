@@ -9,7 +9,7 @@ mod conditions;
 mod declare;
 mod loops;
 mod parse;
-pub mod pure;
+
 mod raise;
 mod reader;
 pub mod sql;

@@ -100,7 +100,7 @@ impl<'a> ChangeSet<'a> {
         // Referenced tables are usually older, so this order suits most foreign keys.
         let (ascending, descending) = (table.desc.id, !table.desc.id);
         if let (Some(old), Some(new)) = (old, new) {
-            let unique = UniqueChanges::new(table, old, new)?;
+            let unique = UniqueChanges::new(table, old, new, text)?;
             if !unique.taken.is_empty() {
                 self.push((ts, kind::TAKEN, 0), &unique.taken, &[])?;
             }
@@ -186,7 +186,12 @@ impl<'a> ChangeSet<'a> {
 }
 
 impl UniqueChanges {
-    fn new(table: &PublishedTable, old: &[Datum], new: &[Datum]) -> Result<UniqueChanges> {
+    fn new(
+        table: &PublishedTable,
+        old: &[Datum],
+        new: &[Datum],
+        text: &TextContext,
+    ) -> Result<UniqueChanges> {
         let hash = |key: Bytes| {
             let mut hasher = DefaultHasher::new();
             hasher.write(&key);
@@ -195,12 +200,12 @@ impl UniqueChanges {
         let mut changes = UniqueChanges::default();
         for (desc, index) in table.desc.indexes.iter().zip(&table.layout.indexes).skip(1) {
             let is_checked = desc.unique || desc.deferred_key.is_some_and(|key| !key.deferrable);
-            if !is_checked || desc.is_incomplete || index.is_unchanged(old, new).unwrap_or(false) {
+            if !is_checked || desc.is_incomplete || index.is_unchanged(old, new, text).unwrap_or(false) {
                 continue;
             }
             // The expression of an index that is newer than the old row can fail for it.
-            let released = index.conflict_prefix(old).ok().flatten().map(hash);
-            let taken = index.conflict_prefix(new)?.map(hash);
+            let released = index.conflict_prefix(old, text).ok().flatten().map(hash);
+            let taken = index.conflict_prefix(new, text).ok().flatten().map(hash);
             changes.taken.extend(taken);
             changes
                 .released

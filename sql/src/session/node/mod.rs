@@ -7,6 +7,7 @@ pub mod listeners;
 pub(crate) mod metrics;
 pub mod statement_stats;
 
+use super::isolated::maintenance_context;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
@@ -158,6 +159,12 @@ impl SqlNode {
             job_env: OnceLock::new(),
             data_directory: OnceLock::new(),
             is_disk_low: AtomicBool::new(false),
+        });
+        let weak = Arc::downgrade(&node);
+        node.context_source.get_or_init(|| {
+            Box::new(move |table, cancel| {
+                maintenance_context(&weak.upgrade().ok_or(cairn_txn::TxnError::Canceled)?, table, cancel)
+            })
         });
         if node.offline_notice.is_none() {
             node.convert_catalog().await?;

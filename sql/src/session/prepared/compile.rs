@@ -114,6 +114,7 @@ impl Session {
                 login: self.login.clone(),
                 acting: acting.clone(),
                 is_unattended: self.is_unattended,
+                is_isolated: self.is_isolated(),
                 database: self.database.name.clone(),
                 id: self.id,
                 effects: self.effects.clone(),
@@ -262,7 +263,9 @@ impl Session {
     pub(crate) fn check_privileges(&mut self, required: &RequiredPrivileges) -> Result<()> {
         let (view, present) = (self.derived().view.clone(), self.current_catalog());
         let role = view.acting.current.id;
-        if let Some(txn) = self.txn.as_ref().filter(|txn| txn.historical_catalog.is_some()) {
+        if let Some(txn) =
+            self.txn.as_ref().filter(|txn| txn.historical_catalog.is_some() && !self.is_isolated())
+        {
             return self.check_historical_read(required, &view.catalog, role, txn.is_recent_history);
         }
         required.check_bound(&present, &view.catalog, role)

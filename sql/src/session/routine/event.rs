@@ -60,7 +60,14 @@ impl Session {
             SqlError::new(SqlState::UNDEFINED_FUNCTION, message)
         })?;
         let (args, columns, result) = (Vec::new(), Arc::new([]), Type::new(TypeKind::Void));
-        let called = ResolvedRoutine { desc, args, record_types: None, result, columns, body: None };
+        let called = ResolvedRoutine {
+            desc,
+            args,
+            record_types: None,
+            result,
+            columns,
+            mode: cairn_sql_expr::CallMode::Session,
+        };
         let routine = self.compile_routine(&called, event_variables())?;
         self.routines.compiled.insert(key, routine.clone());
         Ok(routine)

@@ -125,7 +125,7 @@ impl Session {
             args: Vec::new(),
             result: Type::new(table.row_type()),
             columns: table.row_fields().into(),
-            body: None,
+            mode: cairn_sql_expr::CallMode::Session,
         };
         let routine = self.compile_routine(&called, trigger_variables(Some(table)))?;
         self.routines.compiled.insert(key, routine.clone());
@@ -227,7 +227,7 @@ impl Session {
         }
         let version = self.derived().version;
         let mut built = with_limits(|| self.build_prepared_fragment(frame, fragment));
-        if built.is_err() {
+        if built.is_err() && !self.is_isolated() {
             // A missing object may just have been created on another node.
             self.node.refresh_catalog(&self.cancel).await?;
             if self.derived().version != version {
@@ -270,6 +270,7 @@ impl Session {
             let mut planner = Planner::new(Binder::new(&view, &settings, &variables.types));
             if let Some(value) = planner.simple_statement(&statement, to)? {
                 self.check_privileges(planner.required_privileges())?;
+                self.check_isolated_effects(value.calls_volatile_builtins())?;
                 let program = Some(Program::compile(&value)?);
                 return Ok(PreparedFragment {
                     text: fragment.text.clone(),

@@ -41,9 +41,13 @@ impl Session {
             let stopped = match frame.run() {
                 Ok(FrameExit::Done) => return Ok(()),
                 Ok(FrameExit::Yield) => {
-                    self.node.db().store().env().runtime.yield_now().await;
+                    if !self.is_isolated() {
+                        self.node.db().store().env().runtime.yield_now().await;
+                    }
                     match self.cancel.is_canceled() {
                         true => Err(cairn_txn::TxnError::Canceled.into()),
+                        // An isolated session never returns to the task that enforces timeouts.
+                        false if self.is_isolated() => cairn_sql_types::interrupt::check().map(|()| false),
                         false => Ok(false),
                     }
                 }
@@ -65,7 +69,8 @@ impl Session {
         let error = frame.routine.code.add_error_context(error, &frame.routine.context_name, frame.pc);
         // Two errors cannot be caught: a conflict must retry the outermost statement, and a
         // terminated session must not continue.
-        let is_catchable = !error.fields().retryable && error.state() != SqlState::ADMIN_SHUTDOWN;
+        let is_catchable =
+            !error.fields().retryable && error.state() != SqlState::ADMIN_SHUTDOWN && self.may_catch(&error);
         while let Some(block) = frame.blocks.pop().filter(|_| is_catchable) {
             let handlers = &frame.routine.code.handlers[block.handlers];
             let found = handlers

@@ -64,6 +64,7 @@ impl Session {
         let (statement, compiled) =
             prepared_fragment.statement.as_ref().expect("the fragment is a statement");
         let mut compiled = compiled.lock().clone();
+        self.check_isolated_statement(&compiled)?;
         if !self.has_current_estimates(&compiled) {
             compiled = self.replan_fragment(frame, scope, prepared_fragment)?;
         }

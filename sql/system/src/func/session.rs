@@ -90,12 +90,14 @@ fn current_query(c: &EvalContext) -> Datum {
 
 static FUNCTIONS: &[Builtin] = &[
     Builtin::new("current_user", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.current_user()))))
-        .stable(),
-    Builtin::new("user", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.current_user())))).stable(),
+        .of_session()
+        .infallible(),
+    Builtin::new("user", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.current_user()))))
+        .of_session(),
     Builtin::new("current_role", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.current_user()))))
-        .stable(),
+        .of_session(),
     Builtin::new("session_user", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.session_user()))))
-        .stable(),
+        .of_session(),
     Builtin::new("current_database", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.database()))))
         .stable(),
     Builtin::new("current_catalog", &[], Name, Body::Context(|c, _| Ok(Datum::text(c.session.database()))))
@@ -106,14 +108,14 @@ static FUNCTIONS: &[Builtin] = &[
         Name,
         Body::Context(|c, _| Ok(c.session.search_path().into_iter().next().map_or(Datum::Null, Datum::text))),
     )
-    .stable(),
+    .of_session(),
     Builtin::new(
         "current_schemas",
         &[Bool],
         NameArray,
         Body::Context(|c, a| Ok(current_schemas(c, boolean(&a[0])))),
     )
-    .stable(),
+    .of_session(),
     Builtin::new("version", &[], Text, Body::Plain(|_| Ok(Datum::text(VERSION)))).stable(),
     Builtin::new(
         "pg_trigger_depth",
@@ -123,7 +125,7 @@ static FUNCTIONS: &[Builtin] = &[
     )
     .stable(),
     Builtin::new("pg_backend_pid", &[], Int4, Body::Context(|c, _| Ok(Datum::Int4(c.session.backend_pid()))))
-        .stable(),
+        .of_session(),
     Builtin::new(
         "pg_reload_conf",
         &[],
@@ -137,42 +139,42 @@ static FUNCTIONS: &[Builtin] = &[
         Inet,
         Body::Context(|c, _| connection_property(c, |connection| Datum::Inet(connection.client.0))),
     )
-    .stable(),
+    .of_session(),
     Builtin::new(
         "inet_client_port",
         &[],
         Int4,
         Body::Context(|c, _| connection_property(c, |connection| Datum::Int4(connection.client.1.into()))),
     )
-    .stable(),
+    .of_session(),
     Builtin::new(
         "inet_server_addr",
         &[],
         Inet,
         Body::Context(|c, _| connection_property(c, |connection| Datum::Inet(connection.server.0))),
     )
-    .stable(),
+    .of_session(),
     Builtin::new(
         "inet_server_port",
         &[],
         Int4,
         Body::Context(|c, _| connection_property(c, |connection| Datum::Int4(connection.server.1.into()))),
     )
-    .stable(),
+    .of_session(),
     Builtin::new(
         "current_setting",
         &[Text],
         Text,
         Body::Context(|c, a| current_setting(c, text(&a[0]), false)),
     )
-    .stable(),
+    .of_session(),
     Builtin::new(
         "current_setting",
         &[Text, Bool],
         Text,
         Body::Context(|c, a| current_setting(c, text(&a[0]), boolean(&a[1]))),
     )
-    .stable(),
+    .of_session(),
     Builtin::new(
         "set_config",
         &[Text, Text, Bool],

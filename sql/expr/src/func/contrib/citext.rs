@@ -1,6 +1,7 @@
 //! Case-insensitive overloads of the string search functions, for the `citext` extension. Without
 //! them, a call would resolve to the case-sensitive `text` version.
 
+use crate::func::CollationDependence;
 use std::cmp::Ordering;
 
 use cairn_sql_types::builtin::{Citext, Int4, Text, TextArray};
@@ -80,45 +81,54 @@ pub(crate) static FUNCTIONS: &[Builtin] = &[
         &[Citext, Citext],
         TextArray,
         Body::Context(|c, a| regexp_match(c, &with_ignore_case(a, 2))),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     Builtin::new(
         "regexp_match",
         &[Citext, Citext, Text],
         TextArray,
         Body::Context(|c, a| regexp_match(c, &with_ignore_case(a, 2))),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     Builtin::new(
         "regexp_replace",
         &[Citext, Citext, Text],
         Text,
         Body::Context(|c, a| replace_by_flags(c, &with_ignore_case(a, 3))),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     Builtin::new(
         "regexp_replace",
         &[Citext, Citext, Text, Text],
         Text,
         Body::Context(|c, a| replace_by_flags(c, &with_ignore_case(a, 3))),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     Builtin::new(
         "regexp_split_to_array",
         &[Citext, Citext],
         TextArray,
         Body::Context(|c, a| split_to_array(c, &with_ignore_case(a, 2))),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     Builtin::new(
         "regexp_split_to_array",
         &[Citext, Citext, Text],
         TextArray,
         Body::Context(|c, a| split_to_array(c, &with_ignore_case(a, 2))),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     Builtin::new(
         "strpos",
         &[Citext, Citext],
         Int4,
         Body::Plain(|a| Ok(Datum::Int4(position(&to_lower(text(&a[0])), &to_lower(text(&a[1])))))),
-    ),
-    Builtin::new("replace", &[Citext, Citext, Citext], Text, Body::Context(replace)),
-    Builtin::new("split_part", &[Citext, Citext, Int4], Text, Body::Context(split_part)),
+    )
+    .collated(CollationDependence::SUBSTRING),
+    Builtin::new("replace", &[Citext, Citext, Citext], Text, Body::Context(replace))
+        .collated(CollationDependence::SUBSTRING),
+    Builtin::new("split_part", &[Citext, Citext, Int4], Text, Body::Context(split_part))
+        .collated(CollationDependence::SUBSTRING),
     Builtin::new(
         "translate",
         &[Citext, Citext, Text],
@@ -134,23 +144,27 @@ pub(crate) static FUNCTIONS: &[Builtin] = &[
 pub(in crate::func) static SETS: &[TableFunction] = &[
     TableFunction::new("regexp_matches", &[Citext, Citext], &[("regexp_matches", TextArray)], |c, a| {
         regexp_matches(c, &with_ignore_case(a, 2))
-    }),
+    })
+    .collated(CollationDependence::REGEXP),
     TableFunction::new(
         "regexp_matches",
         &[Citext, Citext, Text],
         &[("regexp_matches", TextArray)],
         |c, a| regexp_matches(c, &with_ignore_case(a, 2)),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     TableFunction::new(
         "regexp_split_to_table",
         &[Citext, Citext],
         &[("regexp_split_to_table", Text)],
         |c, a| split_to_table(c, &with_ignore_case(a, 2)),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     TableFunction::new(
         "regexp_split_to_table",
         &[Citext, Citext, Text],
         &[("regexp_split_to_table", Text)],
         |c, a| split_to_table(c, &with_ignore_case(a, 2)),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
 ];

@@ -172,7 +172,7 @@ macro_rules! tz {
 }
 
 static CLOCKS: &[Builtin] = &[
-    tz!("now", |c| c.transaction_time()),
+    tz!("now", |c| c.transaction_time()).infallible(),
     tz!("transaction_timestamp", |c| c.transaction_time()),
     tz!("current_timestamp", |c| c.transaction_time()),
     tz!("statement_timestamp", |c| c.statement_time),

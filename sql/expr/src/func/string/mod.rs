@@ -8,6 +8,7 @@ mod pattern;
 pub(super) mod regexp;
 mod unicode;
 
+use crate::func::CollationDependence;
 use std::sync::Arc;
 
 use cairn_sql_types::builtin::{Any, AnyElement, AnyNonArray, Bool, Bpchar, Bytea, Int4, Int8, Name, Text};
@@ -488,9 +489,14 @@ static TEXTS: &[Builtin] = &[
     Builtin::new("octet_length", &[Bpchar], Int4, Body::Plain(|a| count_datum(text(&a[0]).len()))),
     Builtin::new("octet_length", &[Bytea], Int4, Body::Plain(|a| count_datum(bytea(&a[0]).len()))),
     t1!("bit_length", Int4, |s| count_datum(s.len() * 8)),
-    t1!("lower", Text, |s| text_datum(case_mapping::to_lower(s))),
-    t1!("upper", Text, |s| text_datum(case_mapping::to_upper(s))),
-    t1!("initcap", Text, |s| text_datum(case_mapping::initcap(s))),
+    t1!("lower", Text, |s| text_datum(case_mapping::to_lower(s)))
+        .infallible()
+        .collated(CollationDependence::ConvertsCase),
+    t1!("upper", Text, |s| text_datum(case_mapping::to_upper(s)))
+        .infallible()
+        .collated(CollationDependence::ConvertsCase),
+    t1!("initcap", Text, |s| text_datum(case_mapping::initcap(s)))
+        .collated(CollationDependence::ConvertsCase),
     t1!("reverse", Text, |s| text_datum(s.chars().rev().interruptible().collect::<String>())),
     t1!("ascii", Int4, |s| Ok(Datum::Int4(s.chars().next().map_or(0, |c| c as i32)))),
     Builtin::new("chr", &[Int4], Text, Body::Plain(|a| chr(int4(&a[0])))),
@@ -518,8 +524,8 @@ static TEXTS: &[Builtin] = &[
         Text,
         Body::Plain(|a| text_datum(substring(text(&a[0]), int4(&a[1]), Some(int4(&a[2])))?)),
     ),
-    t2!("position", Int4, |s, t| Ok(Datum::Int4(position(s, t)))),
-    t2!("strpos", Int4, |s, t| Ok(Datum::Int4(position(s, t)))),
+    t2!("position", Int4, |s, t| Ok(Datum::Int4(position(s, t)))).collated(CollationDependence::SUBSTRING),
+    t2!("strpos", Int4, |s, t| Ok(Datum::Int4(position(s, t)))).collated(CollationDependence::SUBSTRING),
     Builtin::new("left", &[Text, Int4], Text, Body::Plain(|a| text_datum(left(text(&a[0]), int4(&a[1]))))),
     Builtin::new("right", &[Text, Int4], Text, Body::Plain(|a| text_datum(right(text(&a[0]), int4(&a[1]))))),
     Builtin::new("lpad", &[Text, Int4], Text, Body::Plain(|a| pad(text(&a[0]), int4(&a[1]), " ", true))),
@@ -562,7 +568,8 @@ static TEXTS: &[Builtin] = &[
             }
             text_datum(out + &s[copied..])
         }),
-    ),
+    )
+    .collated(CollationDependence::SUBSTRING),
     Builtin::new(
         "translate",
         &[Text, Text, Text],
@@ -587,8 +594,11 @@ static TEXTS: &[Builtin] = &[
         &[Text, Text, Int4],
         Text,
         Body::Plain(|a| split_part(text(&a[0]), text(&a[1]), int4(&a[2]))),
-    ),
-    t2!("starts_with", Bool, |s, t| Ok(Datum::Bool(s.starts_with(t)))).operator("^@"),
+    )
+    .collated(CollationDependence::SUBSTRING),
+    t2!("starts_with", Bool, |s, t| Ok(Datum::Bool(s.starts_with(t))))
+        .collated(CollationDependence::SUBSTRING)
+        .operator("^@"),
     Builtin::new(
         "concat",
         &[Any],

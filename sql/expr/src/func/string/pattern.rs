@@ -1,6 +1,7 @@
 //! Pattern matching operators: `LIKE`, `ILIKE`, `SIMILAR TO`, the POSIX operators (`~`, `~*`) and
 //! the pattern forms of `substring`.
 
+use crate::func::CollationDependence;
 use cairn_sql_types::builtin::{Bool, Bpchar, Bytea, Citext, Name, Text};
 use cairn_sql_types::interrupt::{self, Interruptible};
 use cairn_sql_types::regexp::regex_engine::prepare_search;
@@ -303,7 +304,8 @@ static OTHERS: &[Builtin] = &[
         &[Text, Text],
         Text,
         Body::Context(|c, a| regexp_substring(c, text(&a[0]), text(&a[1]))),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     Builtin::new(
         "substring",
         &[Text, Text, Text],
@@ -312,7 +314,8 @@ static OTHERS: &[Builtin] = &[
             let regex_text = similar_to_regex(text(&a[1]), escape_character(text(&a[2]))?)?;
             regexp_substring(c, text(&a[0]), &regex_text)
         }),
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
 ];
 
 pub(super) static FUNCTIONS: &[Builtin] = PER_TYPE;

@@ -1,5 +1,6 @@
 //! The `regexp_*` functions (PostgreSQL manual, "POSIX Regular Expressions").
 
+use crate::func::CollationDependence;
 use cairn_sql_types::builtin::{Bool, Int4, Text, TextArray};
 use cairn_sql_types::regexp::regex_engine::{CaptureGroups, RegexSearch, prepare_search};
 use cairn_sql_types::{Datum, Result, SqlError, SqlState};
@@ -148,7 +149,7 @@ macro_rules! regexps {
         pub(super) static FUNCTIONS: &[&[Builtin]] = &[$(&[$(regexps!(@one $name $result $body $args)),*]),*];
     };
     (@one $name:literal $result:ident $body:ident [$($kind:ident)*]) => {
-        Builtin::new($name, &[$($kind),*], $result, Body::Context($body))
+        Builtin::new($name, &[$($kind),*], $result, Body::Context($body)).collated(CollationDependence::REGEXP)
     };
 }
 
@@ -183,23 +184,27 @@ pub(crate) fn split_to_table(c: &EvalContext, args: &[Datum]) -> Result<Rows> {
 }
 
 pub(in crate::func) static SETS: &[TableFunction] = &[
-    TableFunction::new("regexp_matches", &[Text, Text], &[("regexp_matches", TextArray)], regexp_matches),
+    TableFunction::new("regexp_matches", &[Text, Text], &[("regexp_matches", TextArray)], regexp_matches)
+        .collated(CollationDependence::REGEXP),
     TableFunction::new(
         "regexp_matches",
         &[Text, Text, Text],
         &[("regexp_matches", TextArray)],
         regexp_matches,
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     TableFunction::new(
         "regexp_split_to_table",
         &[Text, Text],
         &[("regexp_split_to_table", Text)],
         split_to_table,
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
     TableFunction::new(
         "regexp_split_to_table",
         &[Text, Text, Text],
         &[("regexp_split_to_table", Text)],
         split_to_table,
-    ),
+    )
+    .collated(CollationDependence::REGEXP),
 ];

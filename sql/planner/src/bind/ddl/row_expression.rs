@@ -3,11 +3,11 @@
 //!
 //! This module binds them for the catalog, and lowers what that has stored.
 
+use crate::plan::stored_call::{cannot_store, examine_stored_calls};
 use std::sync::Arc;
 
-use cairn_sql_catalog::descriptor::row_expression::configurations_in;
 use cairn_sql_catalog::tree::{Expr, Form, Node, ROW};
-use cairn_sql_catalog::{Catalog, ColumnDesc, RowExpression, TableDesc};
+use cairn_sql_catalog::{ColumnDesc, RowExpression, TableDesc};
 use cairn_sql_expr::Scalar;
 use cairn_sql_parser::ast::{self, CastContext, ExprKind};
 use cairn_sql_parser::parse::parse_expression;
@@ -137,19 +137,17 @@ impl Binder<'_> {
             return Err(SqlError::unsupported(format!("a whole-row reference in {}", purpose.clause()))
                 .at(expr.position));
         }
-        let lowered = self.with_planner(|planner| {
+        let mut lowered = self.with_planner(|planner| {
             planner.is_persisted_expr = purpose.is_persisted();
             planner.over_rows(&value, columns, 1)
         })?;
         // An expression that is not immutable is rejected by the caller, with a different error.
         if purpose.is_persisted()
+            && let Some(obstacle) = examine_stored_calls(self, &mut lowered).obstacle
             && lowered.is_immutable()
             && !matches!(expr.kind, ExprKind::Stored(_))
-            && lowered.calls_routines()
         {
-            let message =
-                format!("a user-defined function that is not a pure computation in {}", purpose.clause());
-            return Err(SqlError::unsupported(message).at(expr.position));
+            return Err(cannot_store(&obstacle, purpose.clause()).at(expr.position));
         }
         Ok((value, lowered))
     }
@@ -185,18 +183,11 @@ impl Binder<'_> {
     }
 
     /// Lowers the stored expression of the generated column at `position`, and adds the cast to the
-    /// column's type. Also returns true if the body of a function has failed to bind.
-    fn lower_generation(
-        &self,
-        stored: &str,
-        columns: &[ColumnDesc],
-        position: usize,
-    ) -> Result<(Scalar, bool)> {
+    /// column's type.
+    fn lower_generation(&self, stored: &str, columns: &[ColumnDesc], position: usize) -> Result<Scalar> {
         let value =
             self.planner().binder.coerce_default(self.load_over_row(stored, columns)?, &columns[position])?;
-        let value = self.lower_stored(&value, columns, RowExprKind::Generation)?;
-        let lacks_body = value.calls_routines();
-        Ok((value, lacks_body))
+        self.lower_stored(&value, columns, RowExprKind::Generation)
     }
 
     /// Resolves the operators and casts of a stored expression again, for changed column types.
@@ -231,29 +222,21 @@ impl Binder<'_> {
         columns: &[ColumnDesc],
         purpose: RowExprKind,
     ) -> Result<RowExpression> {
-        let value = self.lower_over_row(&text, columns, purpose)?;
-        let configurations = (!value.calls_routines()).then(|| configurations_in(&value));
-        let mut expression = make_row_expression(text, value, columns, self.catalog.full_catalog());
-        expression.recorded_configurations = configurations.map(Arc::from);
+        let mut value = self.lower_over_row(&text, columns, purpose)?;
+        let objects = examine_stored_calls(self, &mut value).objects;
+        let mut expression = make_row_expression(text, value, columns);
+        expression.body_objects = objects.into_iter().collect();
         Ok(expression)
     }
 
-    /// Binds an index expression again for changed column types. Fails with 0A000 if that would
-    /// lose or change its recorded text search configurations.
+    /// Binds an index expression again for changed column types.
     pub(crate) fn retype_row_expression(
         &self,
         old: &RowExpression,
         columns: &[ColumnDesc],
         purpose: RowExprKind,
     ) -> Result<RowExpression> {
-        let new =
-            self.stored_row_expression(self.retype_over_row(&old.text, columns, purpose)?, columns, purpose)?;
-        if old.recorded_configurations.is_some() && old.recorded_configurations != new.recorded_configurations
-        {
-            let feature = "changing the type of a column that an invalid index expression uses";
-            return Err(SqlError::unsupported(feature).hint("Drop the index first."));
-        }
-        Ok(new)
+        self.stored_row_expression(self.retype_over_row(&old.text, columns, purpose)?, columns, purpose)
     }
 
     /// Binds GENERATED ALWAYS AS for the column at `position`. `generated` lists the positions of
@@ -293,8 +276,8 @@ impl Binder<'_> {
         columns: &[ColumnDesc],
         position: usize,
     ) -> Result<RowExpression> {
-        let (value, _) = self.lower_generation(&text, columns, position)?;
-        Ok(make_row_expression(text, value, columns, self.catalog.full_catalog()))
+        let value = self.lower_generation(&text, columns, position)?;
+        Ok(make_row_expression(text, value, columns))
     }
 
     /// Coerces a default or generation expression to the column's type.
@@ -322,12 +305,7 @@ impl Binder<'_> {
             let Some(generated) = column.generated.as_ref().filter(|generated| is_unbound(generated)) else {
                 continue;
             };
-            let (value, lacks_body) = self.lower_generation(&generated.text, &table.columns, position)?;
-            if lacks_body {
-                generated.bind_provisionally(&table.columns, value);
-            } else {
-                generated.bind(&table.columns, value, self.catalog.full_catalog());
-            }
+            generated.bind(&table.columns, self.lower_generation(&generated.text, &table.columns, position)?);
         }
         table.row_expressions().try_for_each(|expression| self.bind_row_expression(expression, table))
     }
@@ -350,43 +328,20 @@ impl Binder<'_> {
     /// Binds one row expression, unless it is bound already. Not for generated columns.
     pub(crate) fn bind_row_expression(&self, expression: &RowExpression, table: &TableDesc) -> Result<()> {
         if !expression.is_bound() {
-            let mut value = self.lower_over_row(&expression.text, &table.columns, RowExprKind::IndexKey)?;
-            let recorded = expression.recorded_configurations.as_deref();
-            if recorded.is_some_and(|ids| ids != configurations_in(&value).as_slice()) {
-                // A name in a function's body now refers to another configuration, with which a
-                // write would not find the existing index entries.
-                remove_bodies(&mut value);
-            }
-            if value.calls_routines() {
-                expression.bind_provisionally(&table.columns, value);
-            } else {
-                expression.bind(&table.columns, value, self.catalog.full_catalog());
-            }
+            let value = self.lower_over_row(&expression.text, &table.columns, RowExprKind::IndexKey)?;
+            expression.bind(&table.columns, value);
         }
         Ok(())
     }
 }
 
-/// Removes the bound bodies of the functions in an expression, as if they had failed to bind.
-fn remove_bodies(value: &mut Scalar) {
-    if let Scalar::Routine { called, .. } = value {
-        Arc::make_mut(called).body = None;
-    }
-    value.children_mut().into_iter().for_each(remove_bodies);
-}
-
 /// Builds a [`RowExpression`] from its text and its bound form.
-fn make_row_expression(
-    text: String,
-    value: Scalar,
-    columns: &[ColumnDesc],
-    catalog: Option<&Catalog>,
-) -> RowExpression {
+fn make_row_expression(text: String, value: Scalar, columns: &[ColumnDesc]) -> RowExpression {
     let mut used = Vec::new();
     value.for_each_column(&mut |position| used.push(columns[position].attnum));
     used.sort_unstable();
     used.dedup();
     let expression = RowExpression::new(text, value.ty().base(), used);
-    expression.bind(columns, value, catalog);
+    expression.bind(columns, value);
     expression
 }

@@ -306,7 +306,7 @@ impl Binder<'_> {
             record_types,
             result,
             columns: fields.into(),
-            body: None,
+            mode: cairn_sql_expr::CallMode::Session,
         })
     }
 

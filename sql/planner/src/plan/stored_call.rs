@@ -1,0 +1,265 @@
+//! Examines the functions whose results an index, a generated column or a partition key stores.
+//!
+//! An index entry is found again by computing it again, so such a function must give the same
+//! result at any time and in any session. PostgreSQL trusts the IMMUTABLE mark. Cairn also binds
+//! every statement of the body, and of the functions that it calls, as the isolated session will
+//! when it runs them ([`CallMode::Stored`]).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairn_sql_catalog::cache::CatalogView;
+use cairn_sql_catalog::descriptor::routine::{CalledRoutine, Language};
+use cairn_sql_catalog::descriptor::row_expression::configurations_in;
+use cairn_sql_catalog::tree::NO_POSITION;
+use cairn_sql_expr::func::{Volatility, reads_clock};
+use cairn_sql_expr::{CallMode, ResolvedRoutine, Scalar};
+use cairn_sql_types::{Field, Oid, Repr, Result, SqlError, TextContext, Type};
+
+use super::logical::{Op, Plan};
+use super::physical::RowSource;
+use super::{Lowered, PlanSettings, rewrite_and_lower, with_stack};
+use crate::bind::{Binder, BoundStatement};
+use crate::optimize::walk;
+use crate::plpgsql::{AssignTarget, QuerySource, RoutineCode, RowTarget, Slot, Step, compile_called};
+
+/// What the body of a function does, including the functions that it calls.
+#[derive(Default)]
+pub(crate) struct BodySummary {
+    /// The user-defined routines and text search configurations that it uses.
+    pub objects: BTreeSet<Oid>,
+    /// Why its results cannot be stored, as the end of "a function that …".
+    pub obstacle: Option<String>,
+    /// True if the settings of the binder's session could change its result.
+    pub depends_on_settings: bool,
+    /// True if it is more than one expression of immutable functions.
+    is_mutable: bool,
+}
+
+impl BodySummary {
+    /// Examines a call. Errors in the body become the [`BodySummary::obstacle`].
+    pub(crate) fn of(binder: &Binder<'_>, called: &ResolvedRoutine) -> BodySummary {
+        let Some(catalog) = binder.catalog.full_catalog() else { return BodySummary::default() };
+        let view = CatalogView {
+            catalog: Arc::new(catalog.clone()),
+            search_path: catalog.stored_call_search_path(called.descriptor()).into(),
+        };
+        let mut walker =
+            Walker { settings: binder.settings, visited: BTreeSet::new(), summary: BodySummary::default() };
+        walker.routine(&view, called);
+        walker.summary
+    }
+
+    /// Returns true if the function is marked IMMUTABLE, or if PostgreSQL would inline it and find
+    /// that it is.
+    pub(crate) fn is_immutable(&self, called: &ResolvedRoutine) -> bool {
+        let routine = called.routine();
+        let is_inlined =
+            routine.language == Language::Sql && !routine.is_definer && routine.settings.is_empty();
+        routine.volatility == Volatility::Immutable || is_inlined && !self.is_mutable
+    }
+}
+
+/// Examines the stored calls in an expression, and returns their combined summary. A call that is
+/// not immutable becomes an ordinary one, so that [`Scalar::is_immutable`] reports it.
+pub(crate) fn examine_stored_calls(binder: &Binder<'_>, value: &mut Scalar) -> BodySummary {
+    fn visit(binder: &Binder<'_>, value: &mut Scalar, all: &mut BodySummary) {
+        if let Scalar::Routine { called, .. } = value {
+            let summary = BodySummary::of(binder, called);
+            if !summary.is_immutable(called) {
+                Arc::make_mut(called).mode = CallMode::Session;
+            }
+            all.objects.extend(summary.objects);
+            all.obstacle = all.obstacle.take().or(summary.obstacle);
+        }
+        value.children_mut().into_iter().for_each(|child| visit(binder, child, all));
+    }
+    let mut all = BodySummary::default();
+    visit(binder, value, &mut all);
+    all
+}
+
+struct Walker<'a> {
+    /// The settings of the calling session.
+    settings: &'a PlanSettings,
+    visited: BTreeSet<(Oid, Vec<Type>)>,
+    summary: BodySummary,
+}
+
+impl Walker<'_> {
+    fn refuse(&mut self, reason: &str) {
+        self.summary.obstacle.get_or_insert_with(|| reason.to_owned());
+    }
+
+    fn routine(&mut self, view: &CatalogView, called: &ResolvedRoutine) {
+        let (desc, routine) = (called.descriptor(), called.routine());
+        if !self.visited.insert((desc.id, called.args.clone())) {
+            return;
+        }
+        if let Some(aggregate) = &routine.aggregate {
+            let defined = aggregate.functions().filter_map(|function| match function {
+                cairn_sql_catalog::FunctionRef::Defined(id) => Some(*id),
+                cairn_sql_catalog::FunctionRef::BuiltIn(..) => None,
+            });
+            return self.summary.objects.extend(defined);
+        }
+        let has_own_path = routine.settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("search_path"));
+        let view = &match has_own_path {
+            true => CatalogView {
+                catalog: view.catalog.clone(),
+                search_path: view.catalog.owner_search_path(&called.shared_descriptor().into()),
+            },
+            false => view.clone(),
+        };
+        let names = self.settings.text.names.as_ref();
+        let names = names.and_then(|names| names.for_role(desc.owner, view.search_path.clone()));
+        let settings = PlanSettings {
+            text: Arc::new(TextContext { names, ..TextContext::default() }),
+            values: None,
+            assumptions: None,
+            variables: None,
+            ..self.settings.clone()
+        };
+        if let Err(error) = with_stack(|| self.body(view, &settings, called)) {
+            self.refuse(&format!("cannot be checked in advance ({})", error.message()));
+        }
+    }
+
+    fn body(&mut self, view: &CatalogView, settings: &PlanSettings, called: &ResolvedRoutine) -> Result<()> {
+        let mut code = compile_called(&Binder::new(view, settings, &[]), called, Vec::new())?;
+        if code.steps.iter().any(is_dynamic) {
+            self.refuse("runs EXECUTE");
+        }
+        self.summary.is_mutable |= self.visited.len() == 1 && code.fragments.len() != 1;
+        for number in 0..code.fragments.len() {
+            let fragment = &code.fragments[number];
+            let shape = |slot: usize| (code.slots[slot].ty, code.slots[slot].fields.clone());
+            let variables = Arc::new(code.variables(fragment.scope, shape));
+            let settings = settings.clone().with_variables(Some(variables.clone()));
+            let (mut binder, statement) =
+                (Binder::new(view, &settings, &variables.types), fragment.statement()?);
+            let BoundStatement::Query(tree) = binder.bind_statement(&statement)? else {
+                self.refuse("runs a utility statement");
+                continue;
+            };
+            let Lowered { mut planner, plan, .. } = rewrite_and_lower(binder, tree)?;
+            let used: Vec<Oid> = planner.binder.required_privileges.objects().collect();
+            if called.volatility() != Volatility::Immutable && self.visited.len() == 1 {
+                self.summary.is_mutable |= planner.binder.bind_simple_statement(&statement, None)?.is_none();
+            }
+            if let ([column], Some(to)) = (&plan.schema[..], fragment.target_type.or(Some(called.result))) {
+                let is_returned = fragment.target_type.is_some() || code.is_sql;
+                if is_returned && let Ok(cast) = planner.variable_cast(column.ty, to) {
+                    self.expression(view, &cast);
+                }
+            }
+            self.plan(view, &plan);
+            // These are inlined functions, aggregates, and the functions of operators and casts.
+            for desc in used.into_iter().filter_map(|id| view.catalog.routine(id)) {
+                if self.summary.objects.insert(desc.id) {
+                    let types = desc.definition.inputs().map(|arg| arg.ty).collect();
+                    if let Ok(other) = planner.binder.instantiate_routine(desc, types, None, NO_POSITION) {
+                        self.routine(view, &other);
+                    }
+                }
+            }
+            infer_record_variable(&mut code, number, &plan);
+        }
+        Ok(())
+    }
+
+    fn plan(&mut self, view: &CatalogView, plan: &Plan) {
+        let reads = |op: &Op| matches!(op, Op::Scan { .. } | Op::TreeScan { .. } | Op::SystemScan { .. });
+        if reads(&plan.op) || walk::modifies_rows(&plan.op) {
+            self.refuse("uses a table");
+        }
+        if let Op::FunctionScan { sources, .. } = &plan.op {
+            for source in sources {
+                match source {
+                    RowSource::Routine { called, .. } => self.call(view, called),
+                    source if source.is_blocking() => self.refuse("calls a volatile function"),
+                    _ => {}
+                }
+            }
+        }
+        walk::for_each_own_scalar(plan, &mut |value| self.expression(view, value));
+        walk::inputs(plan).into_iter().for_each(|input| self.plan(view, input));
+    }
+
+    fn expression(&mut self, view: &CatalogView, value: &Scalar) {
+        self.summary.objects.extend(configurations_in(value));
+        let is_outermost = self.visited.len() == 1;
+        self.summary.is_mutable |= is_outermost && value.any(&mut Scalar::is_mutable_call);
+        let text = &self.settings.text;
+        value.any(&mut |part| {
+            match part {
+                Scalar::Routine { called, .. } => self.call(view, called),
+                Scalar::Const { ty, .. } => {
+                    self.summary.depends_on_settings |= text.changes_input_of(ty.kind)
+                }
+                Scalar::Call { function, .. } if reads_clock(function) => self.refuse("reads the clock"),
+                Scalar::Call { function, .. } if function.volatility == Volatility::Volatile => {
+                    self.refuse("calls a volatile function");
+                }
+                Scalar::Call { function, .. } if function.reads_session => {
+                    self.refuse("depends on the session")
+                }
+                Scalar::Call { function, args, ty, .. } if function.volatility == Volatility::Stable => {
+                    self.summary.depends_on_settings |= text.changes_input_of(ty.kind)
+                        || args.iter().any(|arg| text.changes_output_of(arg.ty().kind));
+                }
+                _ => {}
+            }
+            false
+        });
+    }
+
+    fn call(&mut self, view: &CatalogView, called: &ResolvedRoutine) {
+        self.summary.objects.insert(called.desc.id());
+        self.routine(view, called);
+    }
+}
+
+fn is_dynamic(step: &Step) -> bool {
+    matches!(
+        step,
+        Step::Execute(..)
+            | Step::ForRowsStart { source: QuerySource::Dynamic(..), .. }
+            | Step::ReturnQuery(QuerySource::Dynamic(..))
+            | Step::Open(_, QuerySource::Dynamic(..), _)
+    )
+}
+
+/// Gives a `record` variable the type of the fragment that is assigned to it, so that the fragments
+/// that follow can be bound.
+fn infer_record_variable(code: &mut RoutineCode, fragment: usize, plan: &Plan) {
+    let receiver = |steps: &[Step]| match steps {
+        [Step::Assign(AssignTarget::Slot(slot), from) | Step::Initialize(slot, Some(from)), _] => {
+            Some((*from, *slot, false))
+        }
+        [Step::Sql(from, Some((RowTarget::Row(slot), _))), _]
+        | [
+            Step::ForRowsStart { source: QuerySource::Query(from), .. },
+            Step::ForRowsNext { into: RowTarget::Row(slot), .. },
+        ] => Some((*from, *slot, true)),
+        _ => None,
+    };
+    let found = code.steps.windows(2).filter_map(receiver).find(|(from, ..)| *from == fragment);
+    let Some((_, slot, takes_row)) = found.filter(|(_, slot, _)| code.slots[*slot].is_record) else { return };
+    let slot = &mut code.slots[slot];
+    match &plan.schema[..] {
+        // The operand variable of CASE.
+        [column] if !takes_row && column.ty.kind.repr() != Repr::Record => {
+            *slot = Slot::new(&slot.name, column.ty)
+        }
+        [column] if !takes_row => slot.ty = column.ty,
+        columns => {
+            slot.fields = Some(columns.iter().map(|column| Field::new(&*column.name, column.ty)).collect())
+        }
+    }
+}
+
+/// Builds the error for a function with an obstacle. `clause` names where it is called.
+pub(crate) fn cannot_store(obstacle: &str, clause: &str) -> SqlError {
+    SqlError::unsupported(format!("a user-defined function that {obstacle} in {clause}"))
+}
