@@ -5,6 +5,8 @@
 
 use bytes::Bytes;
 use cairn_kv::engine::Cf;
+use cairn_raft::SplitReason;
+use cairn_raft::store::FIRST_SHARD;
 use cairn_sql::SqlState;
 use cairn_sql::session::{ClientInfo, Session, SqlNode};
 use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
@@ -287,5 +289,67 @@ fn declarations_are_checked_and_follow_their_table() {
         let mut keys = node.db().store().engine().iter(Cf::Data, &[first], &[first + 1]).unwrap();
         keys.seek_to_first();
         assert!(keys.valid());
+    });
+}
+
+#[test]
+fn new_storage_follows_a_split_by_load() {
+    let cluster = cluster(0);
+    cluster.run(async {
+        let first = cluster.start_all().await;
+        let node =
+            SqlNode::open(cluster.db((first + 1) % NODES).expect("node is running")).await.expect("opens");
+        let mut client = Client::new(&node, 1);
+        client
+            .sql(
+                "CREATE TABLE account (t int, id int, name text, PRIMARY KEY (t, id));
+                 CREATE TABLE event (t int, n int, PRIMARY KEY (t, n)) PARTITION BY RANGE (n);
+                 CREATE TABLE early PARTITION OF event FOR VALUES FROM (0) TO (10); CREATE TABLE other ();
+                 INSERT INTO account SELECT g, g FROM generate_series(1, 20) g",
+            )
+            .await;
+        let key_of = |index: &str, tenant: i64| -> Bytes {
+            let catalog = node.catalog();
+            let found = catalog.tables().flat_map(|table| &table.indexes).find(|own| own.name == index);
+            let mut key = key::index_prefix(found.expect("the index exists").id).to_vec();
+            cairn_kv::encoding::put_i64(&mut key, tenant, cairn_kv::encoding::Direction::Asc);
+            key.into()
+        };
+        // Tenants 10 to 14 get a shard of their own.
+        let store = cluster.db(first).expect("node is running").store().clone();
+        let spans = ["account_pkey", "early_pkey"].map(|index| (key_of(index, 10), key_of(index, 15)));
+        for at in [&spans[0].1, &spans[1].0, &spans[1].1] {
+            store.split_with_reason(at, SplitReason::Load).await.expect("splits the range");
+        }
+        client.sql("INSERT INTO event VALUES (12, 1)").await;
+        let lease = store.lease(FIRST_SHARD).expect("the node has the lease");
+        store.split_off_spans(spans.to_vec(), SplitReason::Load, lease).await.expect("splits the shard");
+        cluster.sleep_ms(1_000).await;
+        let shard_of =
+            |index: &str, tenant| store.cached_ranges().find(&key_of(index, tenant)).map(|range| range.shard);
+        let tenants = |index: &str| [9, 10, 14, 15].map(|tenant| shard_of(index, tenant));
+        let expected = tenants("account_pkey");
+        assert_ne!(expected[0], expected[1]);
+        for (statement, indexes) in [
+            ("CREATE INDEX by_name ON account (t, name)", &["by_name"][..]),
+            ("CREATE INDEX CONCURRENTLY by_id ON account (t, id DESC)", &["by_id"]),
+            ("CREATE TABLE late PARTITION OF event FOR VALUES FROM (10) TO (20)", &["late_pkey"]),
+            ("ALTER TABLE account ALTER id TYPE bigint", &["account_pkey", "by_name", "by_id"]),
+            ("TRUNCATE account", &["account_pkey", "by_name", "by_id"]),
+        ] {
+            client.sql(statement).await;
+            // Writes go on meanwhile.
+            for _ in 0..100 {
+                client
+                    .sql("INSERT INTO account VALUES (12, 0) ON CONFLICT (t, id) DO UPDATE SET name = 'n'")
+                    .await;
+                cluster.sleep_ms(30).await;
+            }
+            indexes.iter().for_each(|index| assert_eq!(tenants(index), expected, "{statement}: {index}"));
+        }
+        client.sql("CREATE INDEX unrelated ON account (id)").await;
+        cluster.sleep_ms(3_000).await;
+        assert_eq!(tenants("unrelated"), [Some(FIRST_SHARD); 4]);
+        assert_eq!(client.sql("SELECT t, id FROM account WHERE t = 12 AND name = 'n'").await, ["12|0"]);
     });
 }

@@ -75,6 +75,7 @@ pub(crate) enum ShardChange {
     MergeRange(Bytes),
     /// Moves the buckets from this key on to a new shard.
     SplitOffBuckets(Bytes),
+    SplitOffSpans(Vec<(Bytes, Bytes)>),
     MergeInto(ShardId),
     TransferLease(NodeId),
 }

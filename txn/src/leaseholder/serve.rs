@@ -307,6 +307,10 @@ impl Leaseholder {
             RequestBody::SplitWithNewShard(split) => {
                 return self.split_with_new_shard(&split.key).await.map(|()| DONE);
             }
+            RequestBody::SplitOffSpans(moved) => {
+                let spans = moved.spans.into_iter().map(|span| (span.start, span.end)).collect();
+                return self.handle_change(ShardChange::SplitOffSpans(spans)).await;
+            }
             RequestBody::SplitOffBuckets(at) => {
                 return self.handle_change(ShardChange::SplitOffBuckets(at.key)).await;
             }

@@ -140,7 +140,7 @@ impl Router {
     }
 
     /// Calls [`Leaseholder::merge_into`] at the leaseholder of `source`.
-    async fn request_merge(&self, source: ShardId, target: ShardId) -> Result<(), TxnError> {
+    pub(super) async fn request_merge(&self, source: ShardId, target: ShardId) -> Result<(), TxnError> {
         match self.shard(source).target() {
             Target::Local(leaseholder) => leaseholder.merge_into(self, target).await,
             Target::Remote(link) => link

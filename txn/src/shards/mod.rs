@@ -16,6 +16,7 @@
 pub(crate) mod admin;
 pub(crate) mod balance;
 pub(crate) mod buckets;
+pub(crate) mod groups;
 pub(crate) mod merge;
 pub(crate) mod range_gossip;
 pub(crate) mod remote_sizes;

@@ -238,6 +238,9 @@ impl Routing for Router {
             match change {
                 ShardChange::MergeRange(at) => leaseholder.merge(&at).await,
                 ShardChange::SplitOffBuckets(at) => leaseholder.split_off_buckets(self, &at).await,
+                ShardChange::SplitOffSpans(spans) => {
+                    leaseholder.split_off(&spans, cairn_raft::SplitReason::Load).await
+                }
                 ShardChange::MergeInto(target) => leaseholder.merge_into(self, target).await,
                 ShardChange::TransferLease(to) => leaseholder.transfer_lease(to).await,
             }

@@ -5,6 +5,7 @@ mod conversion;
 mod disk_full;
 pub mod listeners;
 pub(crate) mod metrics;
+mod placement;
 pub mod statement_stats;
 
 use super::isolated::maintenance_context;
@@ -196,7 +197,10 @@ impl SqlNode {
     /// Commits a transaction that made schema changes, and applies them to the cached catalog.
     pub async fn commit_changes(&self, txn: &mut Txn, changes: &SchemaChanges) -> Result<Timestamp> {
         let apply = |catalog: &mut Catalog, ts| changes.apply_to(catalog, Some(ts));
-        self.env.commit_and_publish(txn, &changes.suspended_sequences, apply).await
+        let before = self.catalog();
+        let committed = self.env.commit_and_publish(txn, &changes.suspended_sequences, apply).await?;
+        self.place_new_storage(&before, changes);
+        Ok(committed)
     }
 
     /// Returns the key span whose commits the leaseholder counts for the catalog version check.

@@ -107,6 +107,7 @@ impl ShardKeys {
                 self.contains(&split.key)
             }
             RequestBody::DropBoundary(at) | RequestBody::SplitOffBuckets(at) => self.contains(&at.key),
+            RequestBody::SplitOffSpans(moved) => moved.spans.iter().all(span),
             RequestBody::ClearSpan(clear) => span(&clear.span),
             RequestBody::Resolve(conclude) => conclude.txns.iter().all(|request| span(&request.span)),
             RequestBody::GetTimestampForSpans(over) => over.spans.iter().all(span),

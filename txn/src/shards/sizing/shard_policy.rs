@@ -158,6 +158,9 @@ impl ShardPolicy {
         let is_cold = self.cold >= COLD_CHECKS;
         // Sizes are only estimates at the start of a lease.
         let is_small = self.checks >= SIZE_CHECKS && is_small(&planner.sizes(), policy);
+        let is_joining_group = router.pending_merge_target(leaseholder.shard_id).is_some_and(|target| {
+            store.cached_ranges().ending_at(&descriptor.start).is_none_or(|before| before.shard != target)
+        });
         let target = match &router.config.user_data_start {
             Some(start) if *start == descriptor.start => {
                 (has_spare_nodes == Some(false) && self.checks >= SPARE_CHECKS).then_some(FIRST_SHARD)
@@ -166,6 +169,8 @@ impl ShardPolicy {
                 .surplus_boundary(&store.cached_ranges(), leaseholder.shard_id)
                 .filter(|(_, reason)| is_layout_stable && (is_cold || *reason != SplitReason::Load))
                 .map(|(target, _)| target),
+            // An empty shard may be on its way to another one, or waiting for one to arrive.
+            _ if is_joining_group => None,
             _ => merge_target(leaseholder, is_small, is_cold)?,
         };
         if let Some(shard_id) = target {
