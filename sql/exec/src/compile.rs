@@ -4,6 +4,7 @@
 //! Batching changes the order in which expressions are evaluated, which is observable if their side
 //! effects conflict.
 
+use crate::pushdown::fragment::ScanRole;
 use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
@@ -46,7 +47,7 @@ use crate::operator::set_op::SetOpPlan;
 use crate::operator::sort::{SortColumn, SortKeyProgram, SortPlan};
 use crate::operator::values::ValuesPlan;
 use crate::parallel::morsel::allows_read_ahead;
-use crate::pushdown::aggregate::with_pushdown;
+use crate::pushdown::gather::with_pushdown;
 use crate::pushdown::rows::RowPushdownPlan;
 use crate::scan::ScanPlan;
 use crate::scan::filter::ScanFilter;
@@ -60,36 +61,19 @@ use crate::{Plan, PlanRef};
 /// Compiles a plan. `rules` holds the constraints that its writes must enforce. Nodes are numbered
 /// in preorder, with subplans after inputs.
 pub fn compile(root: &Node, rules: &Arc<WriteConstraints>) -> Result<PlanRef> {
-    let foreign_keys = ForeignKeyChecks::new(rules)?;
-    let is_plain_insert = matches!(root.op, Op::Insert { .. });
-    let unused_columns = Vec::new();
-    Compiler {
-        next_number: 0,
-        ancestor_effects: Effects::default(),
-        limit_hint: None,
-        unused_columns,
-        omitted: OmittedOutputs::default(),
-        is_plain_insert,
-        rules,
-        foreign_keys,
-    }
-    .compile_node(root)
+    let (foreign_keys, is_plain_insert) =
+        (ForeignKeyChecks::new(rules)?, matches!(root.op, Op::Insert { .. }));
+    Compiler { is_plain_insert, foreign_keys, ..Compiler::for_query(rules) }.compile_node(root)
+}
+
+/// Compiles the root of a fragment. `scan_roles` tells what the scan with a node number reads.
+pub(crate) fn compile_fragment(root: &Node, scan_roles: &dyn Fn(usize) -> ScanRole) -> Result<PlanRef> {
+    Compiler { scan_roles: Some(scan_roles), ..Compiler::for_query(&Arc::default()) }.compile_node(root)
 }
 
 /// Compiles a subquery that runs outside any plan.
 pub fn compile_subquery(branch: &LazySubquery<Node>) -> Result<Subquery> {
-    let rules = Arc::default();
-    let mut compiler = Compiler {
-        next_number: 0,
-        ancestor_effects: Effects::default(),
-        limit_hint: None,
-        unused_columns: Vec::new(),
-        omitted: OmittedOutputs::default(),
-        is_plain_insert: false,
-        rules: &rules,
-        foreign_keys: None,
-    };
-    compiler.compile_subplan(&branch.subplan, &branch.slots, &branch.kind)
+    Compiler::for_query(&Arc::default()).compile_subplan(&branch.subplan, &branch.slots, &branch.kind)
 }
 
 fn sequences_used<'a>(scalars: impl IntoIterator<Item = &'a Scalar>) -> Vec<SequenceRef> {
@@ -104,6 +88,13 @@ fn compile_optional(scalar: &Option<Scalar>) -> Result<Option<Program>> {
 
 fn compile_shared(scalar: &Option<Scalar>) -> Result<Option<Arc<Program>>> {
     Ok(compile_optional(scalar)?.map(Arc::new))
+}
+
+pub(crate) fn compile_sort_keys(keys: &[SortKey]) -> Result<Arc<[SortKeyProgram]>> {
+    let compile = |&SortKey { ref expr, descending, nulls_first }: &SortKey| {
+        Ok(SortKeyProgram { program: Program::compile(expr)?, descending, nulls_first })
+    };
+    keys.iter().map(compile).collect()
 }
 
 pub(crate) fn compile_slots(slots: &[(usize, Scalar)]) -> Result<Vec<(usize, Program)>> {
@@ -268,9 +259,25 @@ struct Compiler<'a> {
     /// Output columns of the next node that its parent does not read.
     unused_columns: Vec<usize>,
     omitted: OmittedOutputs,
+    /// Set within a fragment, which sends no fragments itself.
+    scan_roles: Option<&'a dyn Fn(usize) -> ScanRole>,
 }
 
 impl Compiler<'_> {
+    fn for_query(rules: &Arc<WriteConstraints>) -> Compiler<'_> {
+        Compiler {
+            next_number: 0,
+            ancestor_effects: Effects::default(),
+            limit_hint: None,
+            unused_columns: Vec::new(),
+            omitted: OmittedOutputs::default(),
+            is_plain_insert: false,
+            rules,
+            foreign_keys: None,
+            scan_roles: None,
+        }
+    }
+
     /// Compiles the input of an operator that has `effects`.
     fn compile_input(&mut self, input: &Node, effects: Effects) -> Result<PlanRef> {
         self.ancestor_effects.add(effects);
@@ -336,7 +343,10 @@ impl Compiler<'_> {
         self.next_number += 1;
         let kinds: Arc<[TypeKind]> = node.schema.iter().map(|c| c.ty.kind).collect();
         let above = self.ancestor_effects.clone();
-        let plan = with_pushdown(self.compile_operator(node, &kinds)?, node, number);
+        let mut plan = self.compile_operator(node, &kinds)?;
+        if self.scan_roles.is_none() {
+            plan = with_pushdown(plan, node, number, above.is_unknown);
+        }
         self.ancestor_effects = above;
         Ok(PlanRef { plan, number, kinds })
     }
@@ -368,22 +378,32 @@ impl Compiler<'_> {
                 let access = AccessPlan::new(access)?;
                 let is_pure = Effects::of(filter).is_empty();
                 let scan_filter = ScanFilter::new(filter.as_ref().filter(|_| is_pure))?;
-                let pushdown = is_pure.then(|| {
-                    RowPushdownPlan::new(table, access.index, (columns, &unused_columns), filter.as_ref())
+                let reads_ahead = limit.is_none() && !self.ancestor_effects.is_unknown;
+                let pushdown = (is_pure && self.scan_roles.is_none()).then(|| {
+                    RowPushdownPlan::new(
+                        (table, access.index),
+                        (columns, &unused_columns),
+                        filter.as_ref(),
+                        reads_ahead,
+                    )
                 });
+                let role = self.scan_roles.map(|roles| roles(self.next_number - 1)).unwrap_or_default();
                 if let Some(filter) = filter {
                     filter.for_each_column(&mut |column| {
                         unused_columns.retain(|unused_columns| *unused_columns != column)
                     });
                 }
-                let scan: Arc<dyn Plan> = Arc::new(Arc::new(ScanPlan::new(
-                    table,
-                    access,
-                    (columns, &unused_columns, self.omitted.of(node)),
-                    scan_filter,
-                    *limit,
-                    pushdown,
-                )));
+                let scan: Arc<dyn Plan> = Arc::new(Arc::new(
+                    ScanPlan::new(
+                        table,
+                        access,
+                        (columns, &unused_columns, self.omitted.of(node)),
+                        scan_filter,
+                        *limit,
+                        pushdown,
+                    )
+                    .with_role(role),
+                ));
                 if is_pure { scan } else { Arc::new(RowByRowPlan::new(scan, filter.as_ref())?) }
             }
             Op::SystemScan { view, columns, filter } => {
@@ -526,18 +546,9 @@ impl Compiler<'_> {
                 }))
             }
             Op::Sort { input, keys, limit } => {
-                let keys = keys
-                    .iter()
-                    .map(|key| {
-                        Ok(SortKeyProgram {
-                            program: Program::compile(&key.expr)?,
-                            descending: key.descending,
-                            nulls_first: key.nulls_first,
-                        })
-                    })
-                    .collect::<Result<Vec<_>>>()?;
+                let keys = compile_sort_keys(keys)?;
                 self.ancestor_effects = Effects::default();
-                Arc::new(SortPlan { input: self.compile_node(input)?, keys: keys.into(), limit: *limit })
+                Arc::new(SortPlan { input: self.compile_node(input)?, keys, limit: *limit })
             }
             Op::Limit { input, limit, offset, ties } => {
                 let (limit, offset) = (compile_shared(limit)?, compile_shared(offset)?);

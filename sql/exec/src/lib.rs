@@ -110,6 +110,8 @@ pub struct NodeStats {
     pub nanos: u64,
     /// Time until the first batch, summed over all executions.
     pub first_nanos: u64,
+    /// Number of responses from leaseholders that have run this node or its inputs.
+    pub fragments: u64,
 }
 
 /// State shared by all operators of one execution: the EXPLAIN ANALYZE statistics (if enabled), the

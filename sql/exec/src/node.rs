@@ -27,7 +27,6 @@ use cairn_sql_catalog::store::{self, system_key};
 use cairn_sql_catalog::system::inspect::InspectedStore;
 use cairn_sql_catalog::{Catalog, Descriptor, FIRST_USER_OID, settings};
 use cairn_sql_types::{Oid, Result, SqlError, SqlState};
-use cairn_txn::fragment::FragmentRunner;
 use cairn_txn::{CancelToken, CatalogVersion, Db, LockEntry, Txn, TxnOptions, unless_canceled};
 use parking_lot::{Mutex, RwLock};
 
@@ -118,10 +117,7 @@ impl ExecEnv {
     /// Loads the catalog, and first initializes it if the store is new.
     pub async fn open(db: Arc<Db>, inspected: InspectedStore) -> Result<Arc<ExecEnv>> {
         let workers = WorkerPool::default();
-        db.set_fragment_runner(FragmentRunner {
-            decode: crate::pushdown::fragment::decode,
-            permits: workers.permits.clone(),
-        });
+
         spill::remove_stale_files(&*db.store().env().temporary).map_err(cairn_txn::TxnError::Storage)?;
         settings::bootstrap(&db, &[]).await?;
         let watch = db.fetch_catalog_version().await?;
@@ -152,7 +148,7 @@ impl ExecEnv {
         .await?;
         let (mut catalog, ..) = load_catalog(&db).await?;
         catalog.version = 1;
-        Ok(Arc::new(ExecEnv {
+        let node = Arc::new(ExecEnv {
             started: db.store().env().clock.wall_micros(),
             catalog: RwLock::new(Arc::new(catalog)),
             database_catalogs: Mutex::default(),
@@ -176,7 +172,9 @@ impl ExecEnv {
             inspected,
             secret,
             db,
-        }))
+        });
+        node.db.set_fragment_runner(crate::pushdown::server::runner(&node));
+        Ok(node)
     }
 
     /// Returns the key of the cluster's random secret.

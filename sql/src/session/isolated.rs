@@ -181,7 +181,8 @@ impl Session {
     }
 
     /// Returns whether an exception handler may catch an error. In a stored call, it must not catch
-    /// one that depends on the role, the catalog or the load: the entry could not be computed again.
+    /// one that depends on the role, the catalog or the load: the entry could not be computed
+    /// again.
     pub(super) fn may_catch(&self, error: &SqlError) -> bool {
         let state = error.state();
         let is_incidental = matches!(&state.0[..2], b"0A" | b"53" | b"57")

@@ -89,7 +89,7 @@ const STATEMENTS: &[&str] = &[
     "ANALYZE",
 ];
 
-fn cluster(seed: u64) -> Cluster {
+pub fn cluster(seed: u64) -> Cluster {
     let user_data_start = Some(Bytes::copy_from_slice(&key::index_prefix(large_object::storage_index_id(0))));
     // Garbage collection would write log entries of its own.
     let (tombstone_lag_micros, marker_lag_micros) = (600_000_000, 600_000_000);
@@ -97,11 +97,11 @@ fn cluster(seed: u64) -> Cluster {
     Cluster::new(seed, DbConfig { user_data_start, buckets, tombstone_lag_micros, marker_lag_micros, ..base })
 }
 
-async fn connect(cluster: &Cluster, node: usize, session: u32) -> Client {
+pub async fn connect(cluster: &Cluster, node: usize, session: u32) -> Client {
     Client::new(&SqlNode::open(cluster.db(node).expect("node is running")).await.expect("opens"), session)
 }
 
-async fn outcome(client: &mut Client, statement: &str) -> Result<Vec<String>, SqlState> {
+pub async fn outcome(client: &mut Client, statement: &str) -> Result<Vec<String>, SqlState> {
     let mut rows = client.run(statement).await.map_err(|error| error.state())?;
     if !statement.contains("ORDER BY") || statement.contains("OVER") {
         rows.sort();

@@ -8,6 +8,7 @@ mod bulk_operations;
 mod catalog_freshness;
 mod cluster_settings;
 mod collations;
+mod colocation;
 mod commit_timestamps;
 mod dependencies;
 mod distribution;

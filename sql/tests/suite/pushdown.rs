@@ -159,7 +159,10 @@ fn a_leaseholder_without_free_workers_declines_fragments() {
     cluster.run(async {
         let db = cluster.db(cluster.start_all().await).unwrap();
         let permits = tokio::sync::Semaphore::new(0).into();
-        db.set_fragment_runner(FragmentRunner { decode: |_| panic!("there is no permit"), permits });
+        db.set_fragment_runner(FragmentRunner {
+            run: std::sync::Arc::new(|_| panic!("there is no permit")),
+            permits,
+        });
         let mut remote = Client::new(&SqlNode::open(cluster.db(GATEWAY).unwrap()).await.unwrap(), 2);
         remote.sql("CREATE TABLE u (a int); INSERT INTO u VALUES (1), (2)").await;
         assert_eq!(remote.sql("SELECT sum(a) FROM u").await, ["3"]);

@@ -28,7 +28,7 @@ pub(crate) mod counters;
 pub(crate) mod db;
 pub(crate) mod deadlock;
 pub mod disk_full;
-mod fragment;
+pub(crate) mod fragment;
 pub mod intents;
 pub(crate) mod moves;
 pub(crate) mod multi_shard;

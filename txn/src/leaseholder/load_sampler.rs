@@ -77,7 +77,9 @@ impl Leaseholder {
         match request {
             RequestBody::Get(points) => points.keys.iter().for_each(record),
             RequestBody::Scan(chunk) => record(&chunk.span.start),
-            RequestBody::ScanFragment(scan) => record(&scan.span.start),
+            RequestBody::Fragment(request) => {
+                request.spans.iter().take(1).for_each(|span| record(&span.start))
+            }
             RequestBody::ScanBatch(batch) => batch.scans.iter().for_each(|scan| record(&scan.span.start)),
             RequestBody::Lock(lock) if lock.read.is_some() => record(&lock.key),
             RequestBody::LockBatch(batch) => {

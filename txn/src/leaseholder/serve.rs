@@ -242,9 +242,7 @@ impl Leaseholder {
             }
             RequestBody::Get(points) if !is_sequenced => self.handle_get(points, holder, &no_cancel).await,
             RequestBody::Scan(chunk) => self.handle_scan(chunk, holder, &no_cancel).await,
-            RequestBody::ScanFragment(scan) => {
-                self.handle_scan_fragment(scan, &no_cancel).await.map(ResponseBody::ScanFragment)
-            }
+            RequestBody::Fragment(request) => self.handle_fragment(request).await.map(ResponseBody::Fragment),
             RequestBody::ScanBatch(batch) => self.handle_scan_batch(batch, holder, &no_cancel).await,
             RequestBody::Refresh(refresh) => self.handle_refresh(refresh, holder, &no_cancel).await,
             RequestBody::GetTimestamp(_) | RequestBody::GetTimestampForSpans(_) => {

@@ -152,15 +152,20 @@ impl Txn {
         let is_covered = match &self.snapshot.scope.kind {
             ScopeKind::Global => true,
             ScopeKind::FirstRead => self.is_snapshot_valid_at(handle.shard_id()),
-            ScopeKind::Spans(spans) => {
-                let before = &spans[..spans.partition_point(|(from, _)| *from <= start)];
-                before.last().is_some_and(|(_, to)| match end {
-                    Some(end) => !end.is_empty() && *to >= end,
-                    None => *to > start,
-                })
-            }
+            ScopeKind::Spans(_) => self.is_in_declared_spans(start, end),
         };
         is_covered || self.statement.reads_speculatively
+    }
+
+    /// Returns false if [`Txn::limit_reads`] has excluded the key `start`, or part of
+    /// `[start, end)`.
+    pub(crate) fn is_in_declared_spans(&self, start: &[u8], end: Option<&[u8]>) -> bool {
+        let ScopeKind::Spans(spans) = &self.snapshot.scope.kind else { return true };
+        let before = &spans[..spans.partition_point(|(from, _)| *from <= start)];
+        before.last().is_some_and(|(_, to)| match end {
+            Some(end) => !end.is_empty() && *to >= end,
+            None => *to > start,
+        })
     }
 
     /// Handles a read outside the scope.

@@ -1,120 +1,141 @@
-//! Two-stage aggregation of a table scan.
+//! Two-stage aggregation.
 //!
-//! The first stage aggregates each chunk of rows, at the leaseholder or on the gateway. The second
-//! is an ordinary aggregation of those results: it sums counts, for example, and an average becomes
-//! a sum and a count. Only SQL values cross the network, so the transition states can differ
-//! between releases. Aggregates whose result would depend on the chunks, such as floating-point
-//! sums, are not split.
+//! The first stage aggregates the rows of a fragment, at a leaseholder or on the gateway. The
+//! second is an ordinary aggregation of those results: it sums counts, for example, and an average
+//! becomes a sum and a count. Only SQL values cross the network, so the transition states can
+//! differ between releases. Aggregates whose result would depend on the division of the rows, such
+//! as floating-point sums, are not split.
 
 use std::sync::Arc;
 
 use cairn_kv::env::BoxFuture;
-use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_expr::func::aggregate::AggregateKind;
+use cairn_sql_expr::func::aggregate::{Accumulator, AggregateKind};
 use cairn_sql_expr::func::{Aggregate, CastMethod, cast, lookup_aggregate, operator_between};
-use cairn_sql_expr::{Program, Scalar};
-use cairn_sql_planner::plan::access::AccessPlan;
+use cairn_sql_expr::{EvalContext, Program, Scalar};
 use cairn_sql_planner::plan::aggregate::AggregateFunction;
-use cairn_sql_planner::plan::physical::{AggregateCall, Node, Op};
-use cairn_sql_types::batch::Batch;
-use cairn_sql_types::{Datum, Result, Type, TypeKind};
-use cairn_txn::leaseholder::commands::read::CHUNK_ROWS;
-use parking_lot::Mutex;
+use cairn_sql_planner::plan::physical::AggregateCall;
+use cairn_sql_types::batch::{Batch, Column};
+use cairn_sql_types::{Datum, Result, Type, TypeKind, interrupt};
 
-use super::fragment::{Evaluator, PartialAggregate, ScanFragment};
-use super::{FragmentClient, remote_span};
 use crate::aggregate::AggregatePlan;
 use crate::compile::compile_aggregate_call;
-use crate::scan::index_cursor::IndexCursor;
-use crate::scan::runtime_filter::RuntimeFilter;
-use crate::statistics::scans::ScanCounter;
+use crate::operator::sort::{SortColumn, SortKeyProgram, SortPlan};
+use crate::row_hash::{RowHashTable, hash_rows};
 use crate::{Context, ExecState, Operator, Plan, PlanRef};
 
-/// An aggregation that runs in two stages if this node lacks a replica of some of its rows.
-struct TwoStagePlan {
-    single_stage: Arc<dyn Plan>,
-    /// The node numbers of the aggregation's input, down to the scan.
-    input_numbers: std::ops::RangeInclusive<usize>,
-    access: AccessPlan,
-    /// The first stage.
-    fragment: ScanFragment,
-    /// The second stage has one call for each of the first.
-    final_calls: Vec<AggregateCall>,
-    /// The output columns, over those of the second stage.
+/// The first stage returns its groups and starts afresh once it has this many, or they have this
+/// many bytes of keys.
+const MAX_GROUPS: usize = 4_096;
+const MAX_KEY_BYTES: usize = 512 << 10;
+
+/// The first stage. Its result is the keys followed by the calls.
+#[derive(Clone, Default)]
+pub(super) struct FirstStage {
+    pub keys: Vec<Scalar>,
+    pub calls: Vec<PartialAggregate>,
+}
+
+#[derive(Clone)]
+pub(super) struct PartialAggregate {
+    pub function: &'static Aggregate,
+    pub args: Vec<Scalar>,
+    pub filter: Option<Scalar>,
+    pub ty: Type,
+}
+
+pub(super) struct SecondStage {
+    key_count: usize,
+    /// One for each call of the first stage.
+    calls: Vec<AggregateCall>,
+    /// The output columns, over the keys and `calls`.
     results: Vec<Scalar>,
     is_sorted: bool,
+    /// If not empty, the results of the first stage are sorted like this first.
+    pub order: Vec<SortColumn>,
 }
 
-/// Chooses the number of stages at its first call.
-struct StageChooser {
-    plan: Arc<TwoStagePlan>,
-    state: ExecState,
-    chosen: Option<Box<dyn Operator>>,
-    /// Runtime filters that arrived before the choice.
-    filters: Vec<RuntimeFilter>,
+/// Runs a first stage.
+pub(super) struct PartialAggregation {
+    /// `None` at its end.
+    input: Option<Box<dyn Operator>>,
+    keys: Vec<Program>,
+    calls: Vec<CompiledPartial>,
 }
 
-struct FirstStage {
-    cursor: IndexCursor,
-    client: FragmentClient,
-    evaluator: Evaluator,
-    counter: ScanCounter,
+struct CompiledPartial {
+    function: &'static Aggregate,
+    args: Vec<Program>,
+    filter: Option<Program>,
+    kind: TypeKind,
 }
 
-struct SecondStage {
+struct FinalAggregation {
     groups: Box<dyn Operator>,
     results: Vec<Program>,
 }
 
-/// Passes an operator to a plan that is opened only once.
-struct OpenedInput(Mutex<Option<FirstStage>>);
-
-/// Returns `plan`, the compiled `node` with the given number, with a two-stage alternative if it is
-/// a suitable aggregation.
-pub(crate) fn with_pushdown(plan: Arc<dyn Plan>, node: &Node, number: usize) -> Arc<dyn Plan> {
-    match TwoStagePlan::new(&plan, node, number) {
-        Some(two_stage) => Arc::new(Arc::new(two_stage)),
-        None => plan,
+impl FirstStage {
+    /// Returns the types of the result columns.
+    pub fn kinds(&self) -> Vec<TypeKind> {
+        self.keys.iter().map(|key| key.ty().kind).chain(self.calls.iter().map(|call| call.ty.kind)).collect()
     }
 }
 
-impl TwoStagePlan {
-    fn new(single_stage: &Arc<dyn Plan>, node: &Node, number: usize) -> Option<TwoStagePlan> {
-        let Op::Aggregate { input, keys, calls, empty_sets, is_sorted, .. } = &node.op else { return None };
-        let (scan, projection) = match &input.op {
-            Op::Project { input, exprs } if !exprs.iter().any(Scalar::is_volatile) => (input, Some(exprs)),
-            _ => (input, None),
+impl SecondStage {
+    /// Returns the stages of an aggregation, or `None` if a call cannot be split.
+    pub fn split(
+        keys: &[Scalar],
+        calls: &[AggregateCall],
+        is_sorted: bool,
+    ) -> Option<(FirstStage, SecondStage)> {
+        let results =
+            keys.iter().enumerate().map(|(index, key)| Scalar::Column { index, ty: key.ty() }).collect();
+        let mut stages = Stages {
+            first: FirstStage { keys: keys.to_vec(), calls: Vec::new() },
+            second: SecondStage {
+                key_count: keys.len(),
+                calls: Vec::new(),
+                results,
+                is_sorted,
+                order: Vec::new(),
+            },
         };
-        let Op::TableScan { table, access, columns, filter, limit: None, .. } = &scan.op else { return None };
-        let access = AccessPlan::new(access)
-            .ok()
-            .filter(|access| access.search().is_none() && empty_sets.is_empty())?;
-        let over_scan =
-            |scalar: &mut Scalar| projection.into_iter().for_each(|exprs| scalar.substitute(exprs));
-        let mut fragment = ScanFragment::new(table, access.index, columns, filter.as_ref());
-        (fragment.outputs, fragment.aggregates) = (keys.clone(), Some(Vec::new()));
-        fragment.outputs.iter_mut().for_each(over_scan);
-        let mut plan = TwoStagePlan {
-            single_stage: single_stage.clone(),
-            input_numbers: number + 1..=number + 1 + usize::from(projection.is_some()),
-            access,
-            fragment,
-            final_calls: Vec::new(),
-            results: keys
-                .iter()
-                .enumerate()
-                .map(|(index, key)| Scalar::Column { index, ty: key.ty() })
-                .collect(),
-            is_sorted: *is_sorted,
-        };
-        for mut call in calls.iter().cloned() {
-            call.scalars_mut().for_each(over_scan);
-            let result = plan.split(&call)?;
-            plan.results.push(result);
+        for call in calls {
+            let result = stages.split(call)?;
+            stages.second.results.push(result);
         }
-        Some(plan)
+        Some((stages.first, stages.second))
     }
 
+    /// Returns the operator that aggregates the results of the first stage.
+    pub fn open(&self, mut input: PlanRef) -> Result<Box<dyn Operator>> {
+        let keys = &self.results[..self.key_count];
+        if !self.order.is_empty() {
+            let key = |&SortColumn { index, descending, nulls_first }: &SortColumn| {
+                Ok(SortKeyProgram { program: Program::compile(&keys[index])?, descending, nulls_first })
+            };
+            let keys = self.order.iter().map(key).collect::<Result<_>>()?;
+            input.plan = Arc::new(SortPlan { input: input.clone(), keys, limit: None });
+        }
+        let plan = Arc::new(AggregatePlan {
+            input,
+            keys: Program::compile_all(keys)?,
+            calls: self.calls.iter().map(compile_aggregate_call).collect::<Result<_>>()?,
+            totals: Vec::new(),
+            is_sorted: self.is_sorted,
+            is_pure: false,
+        });
+        let groups = plan.open(&ExecState::default());
+        Ok(Box::new(FinalAggregation { groups, results: Program::compile_all(&self.results)? }))
+    }
+}
+
+struct Stages {
+    first: FirstStage,
+    second: SecondStage,
+}
+
+impl Stages {
     /// Adds the stages for `call`, and returns its result over the columns of the second stage.
     fn split(&mut self, call: &AggregateCall) -> Option<Scalar> {
         use AggregateKind::{Avg, BoolAnd, BoolOr, Count, Max, Min, Sum};
@@ -162,15 +183,15 @@ impl TwoStagePlan {
         (first, partial_type): (&'static Aggregate, Type),
         (second, ty): (&'static Aggregate, Type),
     ) -> Scalar {
-        let index = self.fragment.outputs.len() + self.final_calls.len();
+        let index = self.first.keys.len() + self.first.calls.len();
         let partial = PartialAggregate {
             function: first,
             args: call.args.clone(),
             filter: call.filter.clone(),
             ty: partial_type,
         };
-        self.fragment.aggregates.get_or_insert_default().push(partial);
-        self.final_calls.push(AggregateCall {
+        self.first.calls.push(partial);
+        self.second.calls.push(AggregateCall {
             function: AggregateFunction::BuiltIn(second),
             args: vec![Scalar::Column { index, ty: partial_type }],
             distinct: false,
@@ -180,105 +201,100 @@ impl TwoStagePlan {
         });
         Scalar::Column { index, ty }
     }
-
-    /// Returns `None` if pushdown does not apply to this execution.
-    fn first_stage(&self, cx: &Context<'_>) -> Option<FirstStage> {
-        let table = &self.fragment.table;
-        let (start, end) = table.storage_of(&table.indexes[self.access.index]).bounds();
-        if !cx.txn.may_send_fragments(&start, &end) {
-            return None;
-        }
-        let cursor = IndexCursor::open(&self.access, &TableLayout::new(table), cx.eval, &[]).ok()?;
-        if cursor.entries_in_buckets().is_none() {
-            remote_span(&cursor, cx.txn)?;
-        }
-        let client = FragmentClient::new(&self.fragment, cx.eval)?;
-        let evaluator = Evaluator::new(&self.fragment, cx.eval)?;
-        Some(FirstStage { cursor, client, evaluator, counter: ScanCounter::new(table, &self.access) })
-    }
-
-    fn choose(&self, cx: &Context<'_>, state: &ExecState) -> Result<Box<dyn Operator>> {
-        let Some(first) = self.first_stage(cx) else { return Ok(self.single_stage.open(state)) };
-        first.counter.add(cx.node, 1, 0);
-        // EXPLAIN ANALYZE shows the results of the first stage as the rows of the input nodes.
-        let (mut numbers, kinds) = (self.input_numbers.clone(), Arc::from(self.fragment.kinds()));
-        let number = numbers.next_back().expect("the input has a scan");
-        let scan = PlanRef { plan: Arc::new(OpenedInput(Mutex::new(Some(first)))), number, kinds };
-        let input = numbers.fold(scan, |input, number| PlanRef {
-            kinds: input.kinds.clone(),
-            plan: Arc::new(input),
-            number,
-        });
-        let second = Arc::new(AggregatePlan {
-            input,
-            keys: Program::compile_all(&self.results[..self.fragment.outputs.len()])?,
-            calls: self.final_calls.iter().map(compile_aggregate_call).collect::<Result<_>>()?,
-            totals: Vec::new(),
-            is_sorted: self.is_sorted,
-            is_pure: false,
-        });
-        Ok(Box::new(SecondStage {
-            groups: second.open(state),
-            results: Program::compile_all(&self.results)?,
-        }))
-    }
 }
 
 fn overload(name: &str, argument: TypeKind) -> Option<&'static Aggregate> {
     lookup_aggregate(name).iter().copied().find(|function| function.args == [argument])
 }
 
-impl Plan for Arc<TwoStagePlan> {
-    fn open(&self, state: &ExecState) -> Box<dyn Operator> {
-        Box::new(StageChooser { plan: self.clone(), state: state.clone(), chosen: None, filters: Vec::new() })
+impl PartialAggregation {
+    pub fn new(stage: &FirstStage, input: Box<dyn Operator>) -> Result<PartialAggregation> {
+        let compile = |call: &PartialAggregate| {
+            let (args, filter) =
+                (Program::compile_all(&call.args)?, call.filter.as_ref().map(Program::compile));
+            Ok(CompiledPartial {
+                function: call.function,
+                args,
+                filter: filter.transpose()?,
+                kind: call.ty.kind,
+            })
+        };
+        let calls = stage.calls.iter().map(compile).collect::<Result<_>>()?;
+        Ok(PartialAggregation { input: Some(input), keys: Program::compile_all(&stage.keys)?, calls })
     }
 }
 
-impl Plan for OpenedInput {
-    fn open(&self, _: &ExecState) -> Box<dyn Operator> {
-        Box::new(self.0.lock().take().expect("an aggregation opens its input once"))
-    }
-}
-
-impl Operator for StageChooser {
-    fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
-        match self.chosen.take().map_or_else(|| self.plan.choose(cx, &self.state), Ok) {
-            Ok(mut chosen) => {
-                self.filters.drain(..).for_each(|filter| chosen.push_runtime_filter(&filter));
-                self.chosen.insert(chosen).next(cx)
-            }
-            Err(error) => Box::pin(std::future::ready(Err(error))),
-        }
-    }
-
-    fn push_runtime_filter(&mut self, filter: &RuntimeFilter) {
-        self.filters.push(filter.clone());
-    }
-}
-
-impl Operator for FirstStage {
+impl Operator for PartialAggregation {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            loop {
-                let remote = self.client.next(cx, &mut self.cursor, &self.counter).await?;
-                if remote.is_some() || self.cursor.is_done() {
-                    return Ok(remote);
+            let key_kinds: Vec<TypeKind> = self.keys.iter().map(|key| key.ty().kind).collect();
+            let (mut groups, mut count) = (RowHashTable::new(&key_kinds), 0);
+            let mut states: Vec<_> = self.calls.iter().map(CompiledPartial::accumulator).collect();
+            while let Some(input) =
+                self.input.as_mut().filter(|_| count < MAX_GROUPS && groups.memory() < MAX_KEY_BYTES)
+            {
+                let Some(rows) = input.next(cx).await?.map(Batch::compact) else {
+                    self.input = None;
+                    break;
+                };
+                if rows.is_empty() {
+                    continue;
                 }
-                let mut chunk = self.evaluator.start_chunk();
-                self.cursor.expect_entries(CHUNK_ROWS as u32);
-                self.cursor.visit(cx, &mut |key, value| chunk.add(key, value)).await?;
-                self.counter.add(cx.node, 0, chunk.rows());
-                chunk.load(cx.txn, cx.eval).await?;
-                let groups = self.evaluator.finish_chunk(chunk, cx.eval)?;
-                if !groups.is_empty() {
-                    return Ok(Some(groups));
+                let mut group_of = vec![0; rows.rows];
+                if !self.keys.is_empty() {
+                    let keys = Program::eval_all(&self.keys, cx.eval, &rows)?;
+                    let keys: Vec<&Column> = keys.iter().map(Arc::as_ref).collect();
+                    group_of = groups.number_rows(&keys, &hash_rows(&keys, rows.rows)?)?;
+                }
+                count = groups.len().max(1);
+                for (call, states) in self.calls.iter().zip(&mut states) {
+                    states.resize(count);
+                    interrupt::catch(|| call.update(&mut **states, &rows, &group_of, cx.eval))?;
                 }
             }
+            if count == 0 {
+                return Ok(None);
+            }
+            let mut columns: Vec<Arc<Column>> = groups.columns.into_iter().map(Arc::new).collect();
+            for (call, states) in self.calls.iter().zip(&mut states) {
+                let mut results = Column::new(call.kind, count);
+                for group in 0..count {
+                    results.push(&states.finish(group)?);
+                }
+                columns.push(Arc::new(results));
+            }
+            Ok(Some(Batch::new(columns, count)))
         })
     }
 }
 
-impl Operator for SecondStage {
+impl CompiledPartial {
+    fn accumulator(&self) -> Box<dyn Accumulator> {
+        self.function.accumulator(&self.args.iter().map(Program::ty).collect::<Vec<_>>(), &[])
+    }
+
+    /// Adds the dense `rows` to their groups, which `group_of` has.
+    fn update(
+        &self,
+        states: &mut dyn Accumulator,
+        rows: &Batch,
+        group_of: &[u32],
+        eval: &EvalContext,
+    ) -> Result<()> {
+        let mut rows = rows.clone();
+        if let Some(filter) = &self.filter {
+            filter.filter(eval, &mut rows)?;
+        }
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let group_of: Vec<u32> = (0..rows.len()).map(|row| group_of[rows.physical(row)]).collect();
+        let args = Program::eval_all(&self.args, eval, &rows.compact())?;
+        states.update(eval, &args.iter().map(Arc::as_ref).collect::<Vec<_>>(), &group_of)
+    }
+}
+
+impl Operator for FinalAggregation {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
             let Some(groups) = self.groups.next(cx).await?.map(Batch::compact) else { return Ok(None) };

@@ -1,244 +1,185 @@
-//! The part of a plan that can run at a leaseholder, and its evaluation on one chunk of rows.
+//! The part of a plan that can run at a leaseholder, and its execution over some spans.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
-use cairn_sql_catalog::rowenc::layout::TableLayout;
-use cairn_sql_catalog::{TableDesc, codec};
-use cairn_sql_expr::func::{Aggregate, lookup_aggregate};
-use cairn_sql_expr::{EvalContext, Program, Scalar};
-use cairn_sql_types::batch::{Batch, Column};
-use cairn_sql_types::{Result, Type, TypeKind, interrupt};
-use cairn_txn::fragment::{Fragment, MAX_FRAGMENT_BYTES};
-use cairn_txn::leaseholder::commands::read::RowCallback;
-use prost::Message;
+use cairn_sql_catalog::TableDesc;
+use cairn_sql_expr::Scalar;
+use cairn_sql_planner::plan::OutputColumn;
+use cairn_sql_planner::plan::access::Span;
+use cairn_sql_planner::plan::physical::{Node, Op, children};
+use cairn_sql_types::{Result, Type, TypeKind};
+use parking_lot::Mutex;
 
-use super::wire::encode_batch;
-use crate::parallel::run_with_time_limit;
-use crate::proto::{WireAggregate, WireExpr, WireFragment, WireFunction, WireType};
-use crate::row_hash::{RowHashTable, hash_rows};
-use crate::scan::ScanChunk;
-use crate::scan::decode::BatchDecoder;
-use crate::scan::filter::ScanFilter;
+use super::aggregate::{FirstStage, PartialAggregation};
+use crate::compile::compile_fragment;
+use crate::scan::decode::scan_column_kind;
+use crate::statistics::scans::ScanCounter;
+use crate::{ExecState, Operator, PlanRef};
 
-/// A filtered scan of one index, followed by a projection or by an aggregation of each chunk.
+/// A subtree of a plan. Its first scan in preorder is the *driving scan*. Running it once for each
+/// part of that scan's spans gives the rows of the subtree, or their partial aggregates.
 #[derive(Clone)]
-pub(super) struct ScanFragment {
-    pub table: Arc<TableDesc>,
-    pub index: usize,
-    /// The table columns to decode. Expressions refer to positions in this list.
-    pub columns: Vec<usize>,
-    pub conditions: Vec<Scalar>,
-    /// The result columns. With `aggregates`, these are the grouping keys.
-    pub outputs: Vec<Scalar>,
-    pub aggregates: Option<Vec<PartialAggregate>>,
+pub(super) struct Fragment {
+    pub root: Node,
+    /// The node numbers of the scans that read only the buckets of the driving scan.
+    pub colocated: Vec<usize>,
+    pub first_stage: Option<FirstStage>,
+    /// For a fragment with hash joins, the number of buckets to join at a time. It then runs over
+    /// whole buckets only. 0 if the driving scan can stop at any key.
+    pub buckets_per_pass: usize,
+    /// If false, it fails at the first out-of-line value that it needs.
+    pub loads_values: bool,
+    /// Whether to count the rows of each node, for EXPLAIN ANALYZE.
+    pub is_instrumented: bool,
 }
 
-#[derive(Clone)]
-pub(super) struct PartialAggregate {
-    pub function: &'static Aggregate,
-    pub args: Vec<Scalar>,
-    pub filter: Option<Scalar>,
-    pub ty: Type,
+/// What a table scan reads.
+#[derive(Clone, Default)]
+pub(crate) enum ScanRole {
+    /// The spans of its access path.
+    #[default]
+    Whole,
+    /// The spans of the slice.
+    Driving(Arc<Slice>),
+    /// The spans of its access path within the buckets of the slice.
+    Colocated(Arc<Slice>),
 }
 
-/// A compiled [`ScanFragment`].
-pub(super) struct Evaluator {
-    decoder: BatchDecoder,
-    filter: ScanFilter,
-    outputs: Vec<Program>,
-    aggregates: Option<Vec<CompiledPartial>>,
-    kinds: Vec<TypeKind>,
+/// The part of the driving scan that one pass of a fragment covers.
+pub(crate) struct Slice {
+    /// The spans of the pass, until the driving scan takes them.
+    spans: Mutex<Vec<Span>>,
+    /// What the driving scan has left unread because it ended early.
+    pub unread: Mutex<Vec<Span>>,
+    /// The first bytes of all spans of the pass.
+    buckets: Mutex<Vec<u8>>,
+    /// The driving scan ends early once this is set, or at this monotonic time in nanoseconds.
+    is_stopped: AtomicBool,
+    deadline: Option<u64>,
+    pub loads_values: bool,
+    /// Counts the entries of the driving scan.
+    pub counter: ScanCounter,
 }
 
-struct CompiledPartial {
-    function: &'static Aggregate,
-    args: Vec<Program>,
-    filter: Option<Program>,
+/// A fragment that is ready to run.
+pub(super) struct CompiledFragment {
+    plan: PlanRef,
+    first_stage: Option<FirstStage>,
+    pub slice: Arc<Slice>,
+    pub state: ExecState,
 }
 
-/// Decodes and compiles a fragment from another node.
-pub(crate) fn decode(bytes: &[u8]) -> Option<Box<dyn Fragment>> {
-    let compile = || Evaluator::new(&ScanFragment::decode(bytes)?, &EvalContext::constant());
-    Some(Box::new(run_with_time_limit(|| Ok(compile())).ok()??))
-}
-
-impl ScanFragment {
-    /// Creates a fragment without result columns.
-    pub fn new(
-        table: &Arc<TableDesc>,
-        index: usize,
-        columns: &[usize],
-        filter: Option<&Scalar>,
-    ) -> ScanFragment {
-        let conditions = match filter {
-            Some(Scalar::And(conditions)) => conditions.clone(),
-            other => Vec::from_iter(other.cloned()),
-        };
-        let (table, columns) = (table.clone(), columns.to_vec());
-        ScanFragment { table, index, columns, conditions, outputs: Vec::new(), aggregates: None }
+impl Fragment {
+    /// Creates a fragment that returns the rows of a single scan or of lookup joins.
+    pub fn new(root: Node) -> Fragment {
+        Fragment {
+            root,
+            colocated: Vec::new(),
+            first_stage: None,
+            buckets_per_pass: 0,
+            loads_values: true,
+            is_instrumented: false,
+        }
     }
 
     /// Returns the types of the result columns.
     pub fn kinds(&self) -> Vec<TypeKind> {
-        let aggregates = self.aggregates.iter().flatten().map(|call| call.ty.kind);
-        self.outputs.iter().map(|output| output.ty().kind).chain(aggregates).collect()
-    }
-
-    /// Returns `None` if the fragment needs the session or is too large.
-    pub fn encode(&self, eval: &EvalContext) -> Option<Bytes> {
-        // The leaseholder's catalog may be older or newer than the plan, so send the layout.
-        let indexes = std::iter::once(0).chain((self.index > 0).then_some(self.index));
-        let table = TableDesc {
-            header: self.table.header.clone(),
-            columns: self.table.columns.clone(),
-            dropped: self.table.dropped.clone(),
-            next_attnum: self.table.next_attnum,
-            indexes: indexes.map(|index| self.table.indexes[index].clone()).collect(),
-            ..TableDesc::default()
-        };
-        let aggregate = |call: &PartialAggregate| {
-            Some(WireAggregate {
-                function: WireFunction::new(call.function.name, call.function.args),
-                args: WireExpr::from_all(&call.args, eval)?,
-                filter: WireExpr::from_all(call.filter.as_slice(), eval)?.pop(),
-                ty: WireType::new(call.ty)?,
-            })
-        };
-        let fragment = WireFragment {
-            table: codec::encode(&table.into()).ok()?,
-            columns: self.columns.iter().map(|column| *column as u32).collect(),
-            conditions: WireExpr::from_all(&self.conditions, eval)?,
-            outputs: WireExpr::from_all(&self.outputs, eval)?,
-            is_grouped: self.aggregates.is_some(),
-            aggregates: self.aggregates.iter().flatten().map(aggregate).collect::<Option<_>>()?,
-        };
-        (fragment.encoded_len() <= MAX_FRAGMENT_BYTES).then(|| fragment.encode_to_vec().into())
-    }
-
-    fn decode(bytes: &[u8]) -> Option<ScanFragment> {
-        let fragment = WireFragment::decode(bytes).ok()?;
-        let table = codec::decode_unregistered(&fragment.table).ok()?.as_table()?.clone();
-        let aggregate = |call: &WireAggregate| {
-            let mut overloads = lookup_aggregate(&call.function.name).iter().copied();
-            Some(PartialAggregate {
-                function: overloads.find(|function| call.function.has_args(function.args))?,
-                args: WireExpr::to_scalars(&call.args)?,
-                filter: WireExpr::to_scalars(call.filter.as_slice())?.pop(),
-                ty: call.ty.to_type()?,
-            })
-        };
-        let aggregates = fragment.aggregates.iter().map(aggregate).collect::<Option<_>>()?;
-        Some(ScanFragment {
-            index: table.indexes.len().checked_sub(1)?,
-            table,
-            columns: fragment.columns.iter().map(|column| *column as usize).collect(),
-            conditions: WireExpr::to_scalars(&fragment.conditions)?,
-            outputs: WireExpr::to_scalars(&fragment.outputs)?,
-            aggregates: fragment.is_grouped.then_some(aggregates),
-        })
-    }
-}
-
-impl Evaluator {
-    /// Returns `None` if the index lacks a column, or an expression does not compile.
-    pub fn new(fragment: &ScanFragment, eval: &EvalContext) -> Option<Evaluator> {
-        let layout = Arc::new(TableLayout::new(&fragment.table));
-        let decoder = BatchDecoder::for_index(&fragment.table, &layout, fragment.index, &fragment.columns)?;
-        let mut filter = ScanFilter::new(Some(&Scalar::And(fragment.conditions.clone()))).ok()?;
-        filter.enable_prefilter(&decoder, eval);
-        let compile = |call: &PartialAggregate| -> Result<CompiledPartial> {
-            let filter = call.filter.as_ref().map(Program::compile).transpose()?;
-            Ok(CompiledPartial { function: call.function, args: Program::compile_all(&call.args)?, filter })
-        };
-        let aggregates =
-            fragment.aggregates.as_ref().map(|calls| calls.iter().map(compile).collect::<Result<_>>());
-        let outputs = Program::compile_all(&fragment.outputs).ok()?;
-        Some(Evaluator {
-            decoder,
-            filter,
-            outputs,
-            aggregates: aggregates.transpose().ok()?,
-            kinds: fragment.kinds(),
-        })
-    }
-
-    pub fn start_chunk(&self) -> ScanChunk<'_> {
-        ScanChunk::new(&self.decoder, &self.filter, usize::MAX)
-    }
-
-    /// Returns the dense result for the rows of `chunk`.
-    pub fn finish_chunk(&self, chunk: ScanChunk<'_>, eval: &EvalContext) -> Result<Batch> {
-        let rows = chunk.finish(eval)?.compact();
-        if rows.is_empty() {
-            return Ok(Batch::default());
+        match &self.first_stage {
+            Some(stage) => stage.kinds(),
+            None => self.root.schema.iter().map(|column| column.ty.kind).collect(),
         }
-        let outputs = Program::eval_all(&self.outputs, eval, &rows)?;
-        let Some(aggregates) = &self.aggregates else { return Ok(Batch::new(outputs, rows.rows)) };
-        let (key_kinds, result_kinds) = self.kinds.split_at(outputs.len());
-        let (mut groups, mut group_of) = (RowHashTable::new(key_kinds), vec![0; rows.rows]);
-        if !outputs.is_empty() {
-            let keys: Vec<&Column> = outputs.iter().map(Arc::as_ref).collect();
-            group_of = groups.number_rows(&keys, &hash_rows(&keys, rows.rows)?)?;
-        }
-        let count = groups.len().max(1);
-        let mut columns: Vec<Arc<Column>> = groups.columns.into_iter().map(Arc::new).collect();
-        for (call, kind) in aggregates.iter().zip(result_kinds) {
-            columns
-                .push(Arc::new(interrupt::catch(|| call.aggregate(&rows, &group_of, count, *kind, eval))?));
-        }
-        Ok(Batch::new(columns, count))
     }
-}
 
-impl CompiledPartial {
-    /// Returns the results for `groups` groups. `group_of` has the group of each of the dense `rows`.
-    fn aggregate(
-        &self,
-        rows: &Batch,
-        group_of: &[u32],
-        groups: usize,
-        kind: TypeKind,
-        eval: &EvalContext,
-    ) -> Result<Column> {
-        let mut rows = rows.clone();
-        if let Some(filter) = &self.filter {
-            filter.filter(eval, &mut rows)?;
-        }
-        let group_of: Vec<u32> = (0..rows.len()).map(|row| group_of[rows.physical(row)]).collect();
-        let types: Vec<Type> = self.args.iter().map(Program::ty).collect();
-        let mut states = self.function.accumulator(&types, &[]);
-        states.resize(groups);
-        if !rows.is_empty() {
-            let args = Program::eval_all(&self.args, eval, &rows.compact())?;
-            states.update(eval, &args.iter().map(Arc::as_ref).collect::<Vec<_>>(), &group_of)?;
-        }
-        let mut results = Column::new(kind, groups);
-        for group in 0..groups {
-            results.push(&states.finish(group)?);
-        }
-        Ok(results)
-    }
-}
-
-impl Fragment for Evaluator {
-    fn evaluate(&self, scan: &mut dyn FnMut(&mut RowCallback<'_>)) -> Option<Bytes> {
-        let mut chunk = self.start_chunk();
-        // A panic while decoding must neither stop the node nor unwind through the storage scan.
-        let mut has_panicked = false;
-        scan(&mut |key, value| {
-            let added = catch_unwind(AssertUnwindSafe(|| chunk.add(key, value)));
-            has_panicked |= added.is_err();
-            added.unwrap_or(false)
+    /// Compiles it. If it can stop at any key, it does so soon after `deadline`.
+    pub fn compile(&self, deadline: Option<u64>) -> Result<CompiledFragment> {
+        let slice = Arc::new(Slice {
+            spans: Mutex::default(),
+            unread: Mutex::default(),
+            buckets: Mutex::default(),
+            is_stopped: AtomicBool::new(false),
+            deadline: deadline.filter(|_| self.buckets_per_pass == 0),
+            loads_values: self.loads_values,
+            counter: ScanCounter::detached(),
         });
-        if has_panicked {
-            return None;
-        }
-        // This also enforces the node's SQL memory budget.
-        run_with_time_limit(|| {
-            encode_batch(&self.finish_chunk(chunk, &EvalContext::constant())?, &self.kinds)
-        })
-        .ok()
+        let driving = nodes(&self.root).iter().position(|node| matches!(node.op, Op::TableScan { .. }));
+        let role = |number: usize| match number {
+            _ if Some(number) == driving => ScanRole::Driving(slice.clone()),
+            _ if self.colocated.contains(&number) => ScanRole::Colocated(slice.clone()),
+            _ => ScanRole::Whole,
+        };
+        let plan = compile_fragment(&self.root, &role)?;
+        let state = match self.is_instrumented {
+            true => ExecState::instrumented(nodes(&self.root).len()),
+            false => ExecState::default(),
+        };
+        Ok(CompiledFragment { plan, first_stage: self.first_stage.clone(), slice, state })
     }
+}
+
+impl CompiledFragment {
+    /// Starts a pass over ascending `spans`. The previous pass must have ended.
+    pub fn open(&self, spans: Vec<Span>) -> Result<Box<dyn Operator>> {
+        let mut buckets: Vec<u8> = spans.iter().map(|span| span.start[0]).collect();
+        buckets.dedup();
+        (*self.slice.spans.lock(), *self.slice.buckets.lock()) = (spans, buckets);
+        let rows = self.plan.open(&self.state);
+        Ok(match &self.first_stage {
+            Some(stage) => Box::new(PartialAggregation::new(stage, rows)?),
+            None => rows,
+        })
+    }
+}
+
+impl Slice {
+    /// Takes the spans of the pass.
+    pub fn take_spans(&self) -> Vec<Span> {
+        std::mem::take(&mut self.spans.lock())
+    }
+
+    pub fn buckets(&self) -> Vec<u8> {
+        self.buckets.lock().clone()
+    }
+
+    /// Asks the driving scan to end early, if the fragment allows that.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(self.deadline.is_some(), Ordering::Relaxed);
+    }
+
+    /// Returns whether the driving scan should end. `now` returns the monotonic time.
+    pub fn should_stop(&self, now: impl FnOnce() -> u64) -> bool {
+        self.is_stopped.load(Ordering::Relaxed) || self.deadline.is_some_and(|deadline| now() >= deadline)
+    }
+}
+
+/// Returns the nodes of a plan in preorder.
+pub(super) fn nodes(root: &Node) -> Vec<&Node> {
+    let (mut all, mut stack) = (Vec::new(), vec![root]);
+    while let Some(node) = stack.pop() {
+        all.push(node);
+        stack.extend(children(node).into_iter().rev());
+    }
+    all
+}
+
+/// Builds a node without estimates, and derives its columns from its operator.
+pub(super) fn new_node(op: Op) -> Node {
+    use cairn_sql_planner::plan::physical::JoinKind::{Anti, Semi};
+    let types = |node: &Node| -> Vec<Type> { node.schema.iter().map(|column| column.ty).collect() };
+    let read = |table: &TableDesc, columns: &[usize]| -> Vec<Type> {
+        columns.iter().map(|column| Type::new(scan_column_kind(table, *column))).collect()
+    };
+    let types = match &op {
+        Op::TableScan { table, columns, .. } => read(table, columns),
+        Op::Project { exprs, .. } => exprs.iter().map(Scalar::ty).collect(),
+        Op::Filter { input, .. }
+        | Op::Sort { input, .. }
+        | Op::HashJoin { kind: Semi | Anti, left: input, .. }
+        | Op::LookupJoin { kind: Semi | Anti, left: input, .. } => types(input),
+        Op::HashJoin { left, right, .. } => [types(left), types(right)].concat(),
+        Op::LookupJoin { left, table, columns, .. } => [types(left), read(table, columns)].concat(),
+        _ => unreachable!("a fragment has no other operators"),
+    };
+    let schema = types.into_iter().map(|ty| OutputColumn { name: String::new(), ty, source: (0, 0) });
+    Node { op, schema: schema.collect(), rows: 0.0, cost: 0.0 }
 }

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use cairn_sql_catalog::TableDesc;
 use cairn_sql_expr::{EvalContext, Scalar};
+use cairn_sql_planner::plan::physical::Op;
 use cairn_sql_types::batch::{Batch, Column};
 use cairn_sql_types::{Datum, Result, Type, TypeKind};
 
-use super::fragment::ScanFragment;
-use super::{FragmentClient, remote_span};
+use super::client::{ClientStep, FragmentClient, RequestMode};
+use super::fragment::{Fragment, new_node};
+use super::wire_plan::whole_index;
 use crate::Context;
 use crate::proto::WireExpr;
 use crate::scan::decode::scan_column_kind;
@@ -16,16 +18,25 @@ use crate::scan::filter::ScanFilter;
 use crate::scan::index_cursor::IndexCursor;
 use crate::statistics::scans::ScanCounter;
 
+/// A scan of all buckets sends fragments once it has read this many entries. Until then, request
+/// batching needs no more round trips.
+const MIN_ENTRIES_IN_BUCKETS: usize = 4_096;
+
 /// What a table scan needs to build its fragment.
 pub(crate) struct RowPushdownPlan {
-    scan: ScanFragment,
+    table: Arc<TableDesc>,
+    index: usize,
+    columns: Vec<usize>,
+    filter: Option<Scalar>,
     /// The output columns that the parent does not read.
     unused_columns: Vec<usize>,
+    /// Whether the parent will probably read all rows.
+    reads_ahead: bool,
 }
 
 /// The pushdown state of one execution of a table scan.
 pub(crate) enum RowPushdown {
-    /// The scan has not yet needed a shard without a local replica.
+    /// The scan has not yet proved to be worth it.
     Unstarted,
     Unsupported,
     Started(Box<RemoteRows>),
@@ -41,38 +52,71 @@ pub(crate) struct RemoteRows {
 
 impl RowPushdownPlan {
     pub fn new(
-        table: &Arc<TableDesc>,
-        index: usize,
+        (table, index): (&Arc<TableDesc>, usize),
         (columns, unused_columns): (&[usize], &[usize]),
         filter: Option<&Scalar>,
+        reads_ahead: bool,
     ) -> RowPushdownPlan {
-        RowPushdownPlan {
-            scan: ScanFragment::new(table, index, columns, filter),
-            unused_columns: unused_columns.to_vec(),
-        }
+        let (table, columns, unused_columns) = (table.clone(), columns.to_vec(), unused_columns.to_vec());
+        RowPushdownPlan { table, index, columns, filter: filter.cloned(), unused_columns, reads_ahead }
     }
 
-    fn start(&self, eval: &EvalContext) -> Option<RemoteRows> {
-        let mut fragment = self.scan.clone();
+    fn remote_rows(&self, eval: &EvalContext, is_ordered: bool) -> Option<RemoteRows> {
+        let mut conditions = match &self.filter {
+            Some(Scalar::And(conditions)) => conditions.clone(),
+            other => Vec::from_iter(other.clone()),
+        };
         // Keep the order: a condition must not see rows that an earlier policy would reject.
-        let sent = fragment.conditions.iter().map_while(|condition| WireExpr::new(condition, eval)).count();
-        let residual = Scalar::And(fragment.conditions.split_off(sent));
+        let sent = conditions.iter().map_while(|condition| WireExpr::new(condition, eval)).count();
+        let residual = Scalar::And(conditions.split_off(sent));
         let mut columns = Vec::new();
-        for (index, column) in fragment.columns.iter().enumerate() {
-            columns.push((scan_column_kind(&fragment.table, *column), !self.unused_columns.contains(&index)));
+        for (index, column) in self.columns.iter().enumerate() {
+            columns.push((scan_column_kind(&self.table, *column), !self.unused_columns.contains(&index)));
         }
         residual.for_each_column(&mut |index| columns[index].1 = true);
-        for (index, (kind, _)) in columns.iter().enumerate().filter(|(_, (_, is_sent))| *is_sent) {
-            fragment.outputs.push(Scalar::Column { index, ty: Type::new(*kind) });
-        }
-        let client = FragmentClient::new(&fragment, eval)?;
+        let outputs = columns.iter().enumerate().filter(|(_, (_, is_sent))| *is_sent);
+        let exprs =
+            outputs.map(|(index, (kind, _))| Scalar::Column { index, ty: Type::new(*kind) }).collect();
+        let scan = new_node(Op::TableScan {
+            table: self.table.clone(),
+            access: whole_index(self.index),
+            columns: self.columns.clone(),
+            filter: (sent > 0).then_some(Scalar::And(conditions)),
+            limit: None,
+        });
+        // The gateway may not need a large value that the plan lists, as in an UPDATE.
+        let fragment = Fragment {
+            loads_values: false,
+            ..Fragment::new(new_node(Op::Project { input: Box::new(scan), exprs }))
+        };
+        let mode = RequestMode {
+            is_shared: false,
+            is_ordered,
+            reads_ahead: self.reads_ahead,
+            prefers_local_copies: true,
+        };
+        let client = FragmentClient::new(&fragment, eval, mode)?;
         Some(RemoteRows { client, columns, residual: ScanFilter::new(Some(&residual)).ok()? })
+    }
+
+    /// Takes the spans of `cursor` if fragments pay off for them.
+    async fn start(&self, cx: &mut Context<'_>, cursor: &mut IndexCursor) -> Result<RowPushdown> {
+        let is_remote = |(scan, _): (cairn_txn::Scan, bool)| !cx.txn.has_local_copy(&scan.start, &scan.end);
+        if !cursor.suits_fragments() || !cursor.upcoming().any(is_remote) {
+            return Ok(RowPushdown::Unsupported);
+        }
+        let Some(mut remote) = self.remote_rows(cx.eval, cursor.entries_in_buckets().is_none()) else {
+            return Ok(RowPushdown::Unsupported);
+        };
+        remote.client.start(cx, cursor.take_for_fragments().expect("the cursor suits fragments")).await?;
+        Ok(RowPushdown::Started(Box::new(remote)))
     }
 }
 
 impl RowPushdown {
-    /// Returns the next filtered rows from another node. Returns `None` if `cursor` is done, or the
-    /// caller must read its next rows. The cursor's index must cover the scan.
+    /// Returns the next filtered rows from another node. Returns `None` if the caller must read the
+    /// spans of `cursor`, or if that is done and the scan has ended. The cursor's index must cover
+    /// the scan.
     pub async fn next(
         &mut self,
         plan: &RowPushdownPlan,
@@ -80,15 +124,22 @@ impl RowPushdown {
         cursor: &mut IndexCursor,
         counter: &ScanCounter,
     ) -> Result<Option<Batch>> {
-        if matches!(self, RowPushdown::Unstarted) && remote_span(cursor, cx.txn).is_some() {
-            *self = plan
-                .start(cx.eval)
-                .map_or(RowPushdown::Unsupported, |rows| RowPushdown::Started(Box::new(rows)));
+        if matches!(self, RowPushdown::Unstarted)
+            && cx.txn.may_send_fragments()
+            && cursor.entries_in_buckets().is_none_or(|entries| entries >= MIN_ENTRIES_IN_BUCKETS)
+        {
+            *self = Box::pin(plan.start(cx, cursor)).await?;
         }
         let RowPushdown::Started(remote) = self else { return Ok(None) };
-        while let Some(Batch { columns, rows, .. }) =
-            Box::pin(remote.client.next(cx, cursor, counter)).await?
-        {
+        while cursor.is_done() {
+            let Batch { columns, rows, .. } = match Box::pin(remote.client.next(cx, counter)).await? {
+                ClientStep::Rows(batch) => batch,
+                ClientStep::Local(spans) => {
+                    cursor.set_spans(spans);
+                    break;
+                }
+                ClientStep::End => break,
+            };
             let mut received = columns.into_iter();
             let column = |(kind, is_sent): &(TypeKind, bool)| match is_sent {
                 true => received.next().expect("the result has the fragment's columns"),

@@ -175,7 +175,7 @@ impl WireType {
     }
 }
 
-/// Encodes a dense batch. The result is empty if it has no rows.
+/// Encodes a dense batch.
 pub(super) fn encode_batch(batch: &Batch, kinds: &[TypeKind]) -> Result<Bytes> {
     let (mut lengths, mut values) = (Vec::new(), Vec::new());
     for (column, kind) in batch.columns.iter().zip(kinds) {
@@ -190,14 +190,25 @@ pub(super) fn encode_batch(batch: &Batch, kinds: &[TypeKind]) -> Result<Bytes> {
             lengths.push((values.len() - start + 1) as u32);
         }
     }
-    Ok(WireBatch { rows: batch.rows as u32, lengths, values }.encode_to_vec().into())
+    Ok(WireBatch { rows: batch.rows as u32, lengths, values, node_rows: Vec::new() }.encode_to_vec().into())
 }
 
-pub(super) fn decode_batch(bytes: &[u8], kinds: &[TypeKind]) -> Result<Batch> {
+/// Encodes the number of rows that each node of a fragment has returned, as a result without rows.
+pub(super) fn encode_node_rows(node_rows: Vec<u64>) -> Bytes {
+    WireBatch { node_rows, ..WireBatch::default() }.encode_to_vec().into()
+}
+
+/// Decodes a result, and adds its counts to `node_rows`.
+pub(super) fn decode_batch(bytes: &[u8], kinds: &[TypeKind], node_rows: &mut Vec<u64>) -> Result<Batch> {
     let malformed = || SqlError::new(SqlState::INTERNAL, "another node sent a malformed scan result");
     let batch = WireBatch::decode(bytes).map_err(|_| malformed())?;
     let (rows, mut values) = (batch.rows as usize, &batch.values[..]);
-    if rows == 0 || batch.lengths.len() != rows * kinds.len() {
+    node_rows.resize(node_rows.len().max(batch.node_rows.len()), 0);
+    node_rows.iter_mut().zip(&batch.node_rows).for_each(|(total, rows)| *total += rows);
+    if rows == 0 {
+        return Ok(Batch::default());
+    }
+    if batch.lengths.len() != rows * kinds.len() {
         return Err(malformed());
     }
     let mut columns = Vec::with_capacity(kinds.len());

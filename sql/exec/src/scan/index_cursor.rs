@@ -6,11 +6,12 @@
 //! A span of a bucketed index can have a part in every bucket. The parts are read one after the
 //! other, or merged if the order matters.
 
+use cairn_sql_catalog::rowenc::layout::IndexLayout;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use cairn_kv::encoding;
-use cairn_sql_catalog::rowenc::bucket::{BUCKET_BYTES, with_first_byte};
+use cairn_sql_catalog::rowenc::bucket::BUCKET_BYTES;
 use cairn_sql_catalog::rowenc::key::{self, PREFIX_LEN};
 use cairn_sql_catalog::rowenc::layout::TableLayout;
 use cairn_sql_expr::EvalContext;
@@ -82,6 +83,68 @@ impl IndexCursor {
         Ok(cursor)
     }
 
+    /// Opens a forward cursor over spans that are each within one bucket.
+    pub fn over(spans: Vec<Span>, index: &IndexLayout) -> IndexCursor {
+        IndexCursor {
+            spans: spans.into(),
+            reverse: false,
+            key_columns: if index.unique { index.columns.len() } else { 0 },
+            expected_entries: 0,
+            prefetched_spans: 0,
+            fan_out: None,
+        }
+    }
+
+    /// Like [`IndexCursor::open`], but for the parts of a bucketed index that start with the bytes
+    /// `buckets`, in any order.
+    pub fn open_in_buckets(
+        access: &AccessPlan,
+        layout: &TableLayout,
+        eval: &EvalContext,
+        buckets: &[u8],
+    ) -> Result<IndexCursor> {
+        let (index, mut spans) = (&layout.indexes[access.index], Vec::new());
+        for span in access.spans(layout, eval, &[])? {
+            match span.is_in_all_buckets(index) {
+                true => spans.extend(buckets.iter().map(|first| span.in_bucket(*first))),
+                false => spans.extend(buckets.contains(&span.start[0]).then_some(span)),
+            }
+        }
+        Ok(IndexCursor::over(spans, index))
+    }
+
+    /// Returns whether the remaining spans are worth sending with a fragment. Single keys and lists
+    /// of spans are left to request batching, which needs fewer round trips for them.
+    pub fn suits_fragments(&self) -> bool {
+        let is_one_scan = || {
+            self.spans.len() == 1
+                && !(self.key_columns > 0 && is_point_span(&self.spans[0], self.key_columns))
+        };
+        !self.reverse
+            && !self.spans.is_empty()
+            && self
+                .fan_out
+                .as_ref()
+                .map_or_else(is_one_scan, |fan_out| fan_out.merge.is_none() && fan_out.pending.is_empty())
+    }
+
+    /// Takes the remaining spans in ascending order, if [`IndexCursor::suits_fragments`].
+    pub fn take_for_fragments(&mut self) -> Option<Vec<Span>> {
+        let mut spans = self.suits_fragments().then(|| self.take_spans())?;
+        spans.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+        Some(spans)
+    }
+
+    /// Takes the remaining spans of a cursor that has listed them all.
+    pub fn take_spans(&mut self) -> Vec<Span> {
+        std::mem::take(&mut self.spans).into()
+    }
+
+    /// Makes a forward cursor that is done continue with `spans`.
+    pub fn set_spans(&mut self, spans: Vec<Span>) {
+        (self.spans, self.prefetched_spans) = (spans.into(), 0);
+    }
+
     /// Moves the next spans of `fan_out` to `spans`, enough for a batched request, or starts to
     /// merge the next one.
     fn divide_spans(&mut self) {
@@ -96,12 +159,7 @@ impl IndexCursor {
             match is_in_all {
                 false => push(span),
                 true if fan_out.is_ordered => fan_out.merge = Some(BucketMerge::new(&span, self.reverse)),
-                true => BUCKET_BYTES.for_each(|first| {
-                    push(Span {
-                        start: with_first_byte(&span.start, first),
-                        end: with_first_byte(&span.end, first),
-                    })
-                }),
+                true => BUCKET_BYTES.for_each(|first| push(span.in_bucket(first))),
             }
         }
     }

@@ -17,6 +17,7 @@ pub(crate) mod runtime_filter;
 pub(crate) mod system;
 pub mod whole_table;
 
+use crate::pushdown::fragment::ScanRole;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -75,6 +76,7 @@ pub struct ScanPlan {
     limit: Option<u64>,
     counter: ScanCounter,
     pushdown: Option<RowPushdownPlan>,
+    role: ScanRole,
 }
 
 impl ScanPlan {
@@ -108,6 +110,27 @@ impl ScanPlan {
             filter,
             limit,
             pushdown,
+            role: ScanRole::Whole,
+        }
+    }
+
+    /// Makes the scan part of a fragment.
+    pub(crate) fn with_role(mut self, role: ScanRole) -> ScanPlan {
+        if let ScanRole::Driving(slice) = &role {
+            self.counter = slice.counter.clone();
+        }
+        ScanPlan { role, ..self }
+    }
+
+    fn open_cursor(&self, eval: &EvalContext) -> Result<IndexCursor> {
+        match &self.role {
+            ScanRole::Whole => IndexCursor::open(&self.access, &self.layout, eval, &[]),
+            ScanRole::Driving(slice) => {
+                Ok(IndexCursor::over(slice.take_spans(), &self.layout.indexes[self.access.index]))
+            }
+            ScanRole::Colocated(slice) => {
+                IndexCursor::open_in_buckets(&self.access, &self.layout, eval, &slice.buckets())
+            }
         }
     }
 }
@@ -161,9 +184,10 @@ struct PendingLookups {
 impl Operator for TableScan {
     fn next<'a>(&'a mut self, cx: &'a mut Context<'_>) -> BoxFuture<'a, Result<Option<Batch>>> {
         Box::pin(async move {
-            if self.cursor.is_none() {
+            let mut is_first_chunk = self.cursor.is_none();
+            if is_first_chunk {
                 self.plan.counter.add(cx.node, 1, 0);
-                self.cursor = Some(IndexCursor::open(&self.plan.access, &self.plan.layout, cx.eval, &[])?);
+                self.cursor = Some(self.plan.open_cursor(cx.eval)?);
             }
             let cursor = self.cursor.as_mut().expect("the cursor was opened above");
             loop {
@@ -207,6 +231,13 @@ impl Operator for TableScan {
                     if cursor.is_done() {
                         return Ok(None);
                     }
+                    if let ScanRole::Driving(slice) = &plan.role
+                        && !std::mem::take(&mut is_first_chunk)
+                        && slice.should_stop(|| cx.node.db().store().env().clock.monotonic_nanos())
+                    {
+                        *slice.unread.lock() = cursor.take_spans();
+                        return Ok(None);
+                    }
                     cursor.expect_entries(wanted.min(SCAN_ROWS as u64) as u32);
                     match &plan.method {
                         ScanMethod::Covering(decoder) => {
@@ -217,6 +248,11 @@ impl Operator for TableScan {
                             plan.counter.add(cx.node, 0, rows);
                             self.scanned += rows.max(chunk.bytes() >> 10);
                             self.loads_values |= chunk.needs_load();
+                            if self.loads_values
+                                && matches!(&plan.role, ScanRole::Driving(slice) if !slice.loads_values)
+                            {
+                                return Err(SqlError::unsupported("a large value in this fragment"));
+                            }
                             chunk.load(cx.txn, cx.eval).await?;
                             batch = chunk.finish(cx.eval)?;
                             if before < LARGE_SCAN_ROWS && self.scanned >= LARGE_SCAN_ROWS {

@@ -27,6 +27,7 @@ pub(super) struct UncollectedScans {
 }
 
 /// A plan's handle to the counters of one access path.
+#[derive(Clone)]
 pub(crate) struct ScanCounter {
     key: (TableKey, Oid),
     schema: Oid,
@@ -42,6 +43,20 @@ impl ScanCounter {
             false => OnceLock::new(),
         };
         ScanCounter { key: (TableKey::of(table), index), schema: table.schema, counts }
+    }
+
+    /// Creates a counter that belongs to no table. Its clones share its counts.
+    pub fn detached() -> ScanCounter {
+        ScanCounter {
+            key: (TableKey { table: 0, storage: 0 }, SEQUENTIAL),
+            schema: 0,
+            counts: OnceLock::from(Arc::<UncollectedScans>::default()),
+        }
+    }
+
+    /// Returns the rows that have been counted and not yet collected.
+    pub fn rows(&self) -> u64 {
+        self.counts.get().map_or(0, |counts| counts.rows.get())
     }
 
     /// Counts scans that have started and rows that were read.

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use cairn_kv::encoding;
+use cairn_sql_catalog::rowenc::bucket::with_first_byte;
 use cairn_sql_catalog::rowenc::inverted::{SearchStrategy, extract_query_terms};
 use cairn_sql_catalog::rowenc::layout::{IndexLayout, TableLayout, put_term};
 use cairn_sql_catalog::rowenc::row::KeyColumn;
@@ -64,6 +65,12 @@ pub struct Span {
 }
 
 impl Span {
+    /// Returns the part of a span in all buckets whose keys start with the byte `first`.
+    #[must_use]
+    pub fn in_bucket(&self, first: u8) -> Span {
+        Span { start: with_first_byte(&self.start, first), end: with_first_byte(&self.end, first) }
+    }
+
     /// Returns whether this span of `index` stands for one in each bucket.
     pub fn is_in_all_buckets(&self, index: &IndexLayout) -> bool {
         self.start[0] == DATA && index.storage().is_bucketed

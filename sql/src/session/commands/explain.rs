@@ -200,6 +200,7 @@ fn explain_document(
         }
         measured.push(("Actual Rows", (m.rows as f64 / loops).round().to_string()));
         measured.push(("Actual Loops", m.loops.to_string()));
+        measured.extend((m.fragments > 0).then(|| ("Fragments", m.fragments.to_string())));
         measured
     };
     let last = millis.map(|millis| ("Execution Time", format!("{millis:.3}"))).into_iter().collect();
@@ -211,11 +212,12 @@ fn format_meter(meter: Option<NodeStats>, timing: bool) -> String {
     let loops = m.loops as f64;
     let millis = |nanos: u64| nanos as f64 / loops / 1e6;
     let rows = (m.rows as f64 / loops).round();
+    let fragments = if m.fragments > 0 { format!(" fragments={}", m.fragments) } else { String::new() };
     if timing {
         let (first, all) = (millis(m.first_nanos), millis(m.nanos));
-        format!(" (actual time={first:.3}..{all:.3} rows={rows} loops={})", m.loops)
+        format!(" (actual time={first:.3}..{all:.3} rows={rows} loops={}{fragments})", m.loops)
     } else {
-        format!(" (actual rows={rows} loops={})", m.loops)
+        format!(" (actual rows={rows} loops={}{fragments})", m.loops)
     }
 }
 

@@ -83,7 +83,7 @@ impl Txn {
     /// Gives each of the shards a participant, and returns the last one and a snapshot that is
     /// valid at all of them. As in [`Txn::next_read_ts`], zero means that the request acquires the
     /// snapshot; there is then only one shard.
-    async fn batch_read_ts(
+    pub(super) async fn batch_read_ts(
         &mut self,
         shard_ids: &[ShardId],
     ) -> Result<(ParticipantHandle, Timestamp), TxnError> {

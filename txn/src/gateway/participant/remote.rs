@@ -27,7 +27,7 @@ use super::{
 use crate::client::follower::LocalScan;
 use crate::client::{CommitStatus, LeaseholderClient, RemoteTxnHandle, Reply};
 use crate::error::leaseholder_changed;
-use crate::fragment::{ScanFragmentRequest, ScanFragmentResponse};
+use crate::fragment::FragmentResponse;
 use crate::leaseholder::Leaseholder;
 use crate::leaseholder::catalog_version::CatalogVersion;
 use crate::leaseholder::commands::lock::SkipLockedParams;
@@ -523,23 +523,16 @@ impl RemoteParticipant {
         })
     }
 
-    /// Sends a scan fragment. Returns `None` if the rows are cached or may include own intents.
-    pub(crate) async fn scan_fragment(
+    /// Sends a fragment whose request also acquires the snapshot.
+    pub(crate) async fn run_first_fragment(
         &mut self,
         ctx: &RequestContext<'_>,
-        scan: &Scan,
-        at: Timestamp,
-        fragment: &Bytes,
-    ) -> Result<Option<ScanFragmentResponse>, TxnError> {
-        if self.has_intents() || self.prefetched.scans.get(self.visibility(ctx, at), scan).is_some() {
-            return Ok(None);
-        }
-        let span = Span { start: scan.start.clone(), end: scan.end.clone() };
-        let request = ScanFragmentRequest { span, read_ts: at.0, fragment: fragment.clone() };
-        let response = self.send_idempotent(ctx, RequestBody::ScanFragment(request), at.is_zero()).await?;
-        check_snapshot(ctx, at, &response)?;
-        let ResponseBody::ScanFragment(response) = response.body else { return Err(malformed()) };
-        Ok(Some(response))
+        request: RequestBody,
+    ) -> Result<FragmentResponse, TxnError> {
+        let response = self.send_idempotent(ctx, request, true).await?;
+        check_snapshot(ctx, Timestamp::ZERO, &response)?;
+        let ResponseBody::Fragment(response) = response.body else { return Err(malformed()) };
+        Ok(response)
     }
 
     /// Takes the local scan state if it covers the remainder of the scan at `read_ts` and the
@@ -1074,7 +1067,11 @@ impl RemoteParticipant {
 /// Fails if the snapshot may miss commits that another shard has acknowledged, possibly a shard
 /// that the gateway does not know of ([`crate::gateway::multi_shard`]). `at` is the read timestamp,
 /// or zero if this request acquired the snapshot.
-fn check_snapshot(ctx: &RequestContext<'_>, at: Timestamp, response: &Reply) -> Result<(), TxnError> {
+pub(crate) fn check_snapshot(
+    ctx: &RequestContext<'_>,
+    at: Timestamp,
+    response: &Reply,
+) -> Result<(), TxnError> {
     if !ctx.needs_global_snapshot {
         // The keys may have belonged to another shard when the snapshot was acquired. The statement
         // is retried with a later one.

@@ -85,7 +85,7 @@ impl ShardKeys {
             RequestBody::Get(points) => points.keys.iter().all(|key| self.contains(key)),
             RequestBody::Scan(chunk) => span(&chunk.span),
             RequestBody::GrantReadLease(leased) => span(leased),
-            RequestBody::ScanFragment(scan) => span(&scan.span),
+            RequestBody::Fragment(request) => request.is_shared || request.spans.iter().all(span),
             RequestBody::Refresh(refresh) => self.contains_reads(&refresh.reads),
             RequestBody::Lock(lock) => self.contains(&lock.key),
             RequestBody::LockSkipLocked(some) => some.keys.iter().all(|key| self.contains(key)),

@@ -1,0 +1,111 @@
+//! Runs the fragment of one request from another node.
+
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::task::Poll;
+
+use bytes::Bytes;
+use cairn_sql_expr::EvalContext;
+use cairn_sql_planner::plan::access::Span;
+use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
+use cairn_txn::fragment::{FragmentResponse, FragmentRunner, FragmentWork, MAX_RESULT_BYTES};
+use cairn_txn::{CancelToken, Isolation, TxnOptions};
+
+use super::fragment::{CompiledFragment, Fragment};
+use super::wire::{encode_batch, encode_node_rows};
+use crate::parallel::run_with_time_limit;
+use crate::{Context, ExecEnv, MemoryAccount};
+
+/// A request starts no further work after 100 ms, or once it has this many bytes of results.
+const TARGET_NANOS: u64 = 100_000_000;
+const TARGET_BYTES: usize = 1 << 20;
+
+/// The `work_mem` of a fragment, which cannot spill.
+const WORK_MEM_BYTES: usize = 64 << 20;
+
+/// Returns the runner through which the node's leaseholders run fragments.
+pub(crate) fn runner(node: &Arc<ExecEnv>) -> FragmentRunner {
+    let (permits, node) = (node.workers.permits.clone(), Arc::downgrade(node));
+    FragmentRunner { run: Arc::new(move |work| Box::pin(run_on_shared_thread(node.clone(), work))), permits }
+}
+
+/// Each poll has a time limit, enforces the node's SQL memory budget, and contains panics.
+async fn run_on_shared_thread(node: Weak<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse> {
+    let node = node.upgrade()?;
+    let mut running = pin!(run(&node, work));
+    std::future::poll_fn(|cx| {
+        run_with_time_limit(|| Ok(running.as_mut().poll(cx))).unwrap_or(Poll::Ready(None))
+    })
+    .await
+}
+
+async fn run(node: &Arc<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse> {
+    let clock = &node.db().store().env().clock;
+    let deadline = clock.monotonic_nanos() + TARGET_NANOS;
+    let fragment = Fragment::decode(&work.fragment)?;
+    let (compiled, kinds) = (fragment.compile(Some(deadline)).ok()?, fragment.kinds());
+    // The gateway's transaction holds back garbage collection.
+    let (as_of, isolation) = (Some(work.read_ts), Isolation::RepeatableRead);
+    let options =
+        TxnOptions { as_of, isolation, read_only: true, is_unpinned: true, ..TxnOptions::default() };
+    let (mut txn, mut eval) = (node.db().begin(options), EvalContext::constant());
+    let (memory, cancel) = (MemoryAccount::new(WORK_MEM_BYTES), CancelToken::default());
+    let mut cx = Context {
+        txn: &mut txn,
+        node,
+        eval: &mut eval,
+        memory: &memory,
+        isolation,
+        cancel: &cancel,
+        session: None,
+    };
+    let mut spans: Vec<Span> = work.spans.into_iter().map(|(start, end)| Span { start, end }).collect();
+    let (mut response, mut bytes, mut node_rows) = (FragmentResponse::default(), 0, Vec::new());
+    loop {
+        let pass = spans[..pass_len(&spans, fragment.buckets_per_pass)].to_vec();
+        let count = pass.len();
+        let Ok(results) = run_pass(&mut cx, (&compiled, &kinds), pass, &mut bytes).await else {
+            response.is_declined = true;
+            break;
+        };
+        response.results.extend(results);
+        response.rows = compiled.slice.counter.rows();
+        node_rows = compiled.state.node_stats().iter().map(|stats| stats.rows).collect();
+        spans.splice(..count, std::mem::take(&mut *compiled.slice.unread.lock()));
+        if spans.is_empty() || bytes >= TARGET_BYTES || clock.monotonic_nanos() >= deadline {
+            break;
+        }
+    }
+    response.results.extend(fragment.is_instrumented.then(|| encode_node_rows(node_rows)));
+    response.resume = spans.first().map(|span| span.start.clone());
+    Some(response)
+}
+
+/// Returns the number of leading spans that are in the first `buckets` buckets. 0 means all.
+pub(super) fn pass_len(spans: &[Span], buckets: usize) -> usize {
+    let by_bucket = spans.chunk_by(|a, b| a.start[0] == b.start[0]);
+    if buckets == 0 { spans.len() } else { by_bucket.take(buckets).map(<[Span]>::len).sum() }
+}
+
+/// Returns the encoded results of one pass. `bytes` is the size of the request's results.
+async fn run_pass(
+    cx: &mut Context<'_>,
+    (compiled, kinds): (&CompiledFragment, &[TypeKind]),
+    spans: Vec<Span>,
+    bytes: &mut usize,
+) -> Result<Vec<Bytes>> {
+    let (mut operator, mut results) = (compiled.open(spans)?, Vec::new());
+    while let Some(batch) = operator.next(cx).await? {
+        let result = encode_batch(&batch.compact(), kinds)?;
+        *bytes += result.len();
+        if *bytes > MAX_RESULT_BYTES {
+            return Err(SqlError::new(SqlState::PROGRAM_LIMIT, "the results of a fragment are too large"));
+        }
+        if *bytes >= TARGET_BYTES {
+            compiled.slice.stop();
+        }
+        results.push(result);
+        cx.yield_now().await?;
+    }
+    Ok(results)
+}
