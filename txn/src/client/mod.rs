@@ -878,15 +878,22 @@ pub fn not_leaseholder_response(store: &Store, leaseholder: Option<NodeId>) -> B
 /// lists the transactions that were resumed.
 ///
 /// An idle gateway sends one final heartbeat, and another after a request has timed out
-/// ([`HEARTBEAT_LOST`]).
+/// ([`HEARTBEAT_LOST`]). The final one waits for an interval without requests, since the next
+/// request would say the same. Otherwise short transactions would cost a heartbeat per interval for
+/// every pair of gateway and shard, which grows with the square of the cluster's size.
 async fn run_heartbeats(client: Weak<LeaseholderClient>, is_due: Arc<Notify>) {
     loop {
-        let Some(env) = client.upgrade().map(|client| client.store.env().clone()) else { return };
-        tokio::select! {
+        let Some((env, seq_before)) = client
+            .upgrade()
+            .map(|client| (client.store.env().clone(), client.heartbeat_seq.load(Ordering::SeqCst)))
+        else {
+            return;
+        };
+        let is_urgent = tokio::select! {
             biased;
-            () = is_due.notified() => {}
-            () = env.runtime.sleep(HEARTBEAT_INTERVAL) => {}
-        }
+            () = is_due.notified() => true,
+            () = env.runtime.sleep(HEARTBEAT_INTERVAL) => false,
+        };
         let Some(client) = client.upgrade() else { return };
         if client.heartbeat_task.release_if_ended(|| client.is_shard_gone()) {
             return;
@@ -894,7 +901,10 @@ async fn run_heartbeats(client: Weak<LeaseholderClient>, is_due: Arc<Notify>) {
         let last_heartbeat = *client.last_heartbeat.lock();
         let oldest_read = client.snapshots.oldest().0;
         let is_active = oldest_read != 0 || !client.open_txns.lock().is_empty();
-        if is_active || last_heartbeat != (oldest_read, client.oldest_txn()) {
+        let can_wait = !is_urgent
+            && last_heartbeat != HEARTBEAT_LOST
+            && client.heartbeat_seq.load(Ordering::SeqCst) != seq_before;
+        if is_active || (last_heartbeat != (oldest_read, client.oldest_txn()) && !can_wait) {
             let reply = client
                 .send_idempotent(
                     None,
