@@ -1,9 +1,9 @@
 //! Inferred placement groups: the spans of several indexes that a split by load has put into one
 //! shard, because transactions use them together.
 //!
-//! A new index starts in the shard that has the end of the key space. The layer above knows which of
-//! its spans belong to a group, and [`Router::join_group`] moves them there with a split and a merge.
-//! Both logs thus agree on the owner of every key, and an interrupted move only costs speed.
+//! A new index starts in the shard that has the end of the key space. The layer above knows which
+//! of its spans belong to a group, and [`Router::join_group`] moves them there with a split and a
+//! merge. Both logs thus agree on the owner of every key, and an interrupted move only costs speed.
 
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ impl Router {
     }
 
     /// Moves the ascending `spans` to the shard that owns `member`. Like automatic splits, it waits
-    /// while any transaction has a strong table lock. Fails if it has not finished within an hour.
+    /// while any transaction has a strong table lock. It stops at a shard that a user has split off
+    /// within them. Fails if it has not finished within an hour.
     #[boxed]
     pub async fn join_group(&self, spans: &[(Bytes, Bytes)], member: &Bytes) -> Result<(), TxnError> {
         let env = self.store().env();
@@ -50,6 +51,12 @@ impl Router {
             let ranges = self.store().cached_ranges();
             let target = ranges.find(member).ok_or_else(leaseholder_changed)?.shard;
             let Some((source, parts)) = first_outside(&ranges, spans, target) else { return Ok(()) };
+            if ranges
+                .get(source)
+                .is_some_and(|first| first.split_reason() == SplitReason::Manual && first.start == parts[0].0)
+            {
+                return Ok(());
+            }
             if self.node_state.strong_locks.holder_nodes(self).await.is_empty() {
                 match self.move_parts(&ranges, (source, parts), target).await {
                     Ok(()) => pause = MIN_PAUSE,
