@@ -159,6 +159,22 @@ fn own_writes_errors_and_large_results_are_those_of_a_local_plan() {
 }
 
 #[test]
+fn wide_results_take_more_requests_and_a_limit_takes_none() {
+    with_tables(async |_, _, [_, mut client]| {
+        let mut fragments = async |query: &str| -> u32 {
+            let plan =
+                client.sql(&format!("SET enable_nestloop = off; EXPLAIN ANALYZE {query}")).await.join(" ");
+            let count = plan.split_once("fragments=").and_then(|(_, rest)| rest.split([' ', ')']).next());
+            count.map_or(0, |count| count.parse().unwrap())
+        };
+        // The 17 MB of results do not fit in one response per node.
+        let wide = fragments("SELECT repeat(note, 4000) FROM orders JOIN line USING (t, id)").await;
+        assert!(wide >= 6, "{wide}");
+        assert_eq!(fragments("SELECT t, count(*) FROM line GROUP BY t ORDER BY t LIMIT 150").await, 0);
+    });
+}
+
+#[test]
 fn a_join_reads_the_snapshot_and_conflicts_on_each_of_its_tables() {
     with_tables(async |cluster, node, [_, mut reader]| {
         let mut writer = connect(cluster, (node + 1) % NODES, 4).await;

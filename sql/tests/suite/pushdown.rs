@@ -160,7 +160,7 @@ fn a_leaseholder_without_free_workers_declines_fragments() {
         let db = cluster.db(cluster.start_all().await).unwrap();
         let permits = tokio::sync::Semaphore::new(0).into();
         db.set_fragment_runner(FragmentRunner {
-            run: std::sync::Arc::new(|_| panic!("there is no permit")),
+            run: std::sync::Arc::new(|_| Box::pin(async { panic!("there is no permit") })),
             permits,
         });
         let mut remote = Client::new(&SqlNode::open(cluster.db(GATEWAY).unwrap()).await.unwrap(), 2);

@@ -129,7 +129,8 @@ impl FragmentClient {
             };
             counter.add(cx.node, 0, response.rows as usize);
             self.encoded.take_if(|_| response.is_declined);
-            (self.results, self.responses) = (response.results.into_iter(), self.responses + 1);
+            self.responses += u64::from(!response.is_declined);
+            self.results = response.results.into_iter();
             let Some(resume) = response.resume else { continue };
             spans.retain(|(_, end)| *end > resume);
             let Some((start, _)) = spans.first_mut() else { continue };

@@ -124,7 +124,8 @@ fn bucket_column(
     let BucketRule::Element(element) = table.bucket_rule(index)? else { return None };
     let position = columns.iter().position(|column| Some(*column) == table.distribution_column())?;
     let (key_type, kind) = (index.columns[element].key_type(table), table.columns[columns[position]].ty.kind);
-    // Under a nondeterministic collation, a join compares through a conversion, which `find` rejects.
+    // Under a nondeterministic collation, a join compares through a conversion, which `find`
+    // rejects.
     Some(BucketColumn { position: offset + position, key_type })
         .filter(|_| hash_alike(key_type.uncollated(), kind))
 }

@@ -155,6 +155,7 @@ fn group_order(
 impl GatherPlan {
     fn new(ordinary: &Arc<dyn Plan>, node: &Node, number: usize, may_stop_early: bool) -> Option<GatherPlan> {
         let input = match &node.op {
+            Op::Aggregate { keys, is_sorted: true, .. } if may_stop_early && !keys.is_empty() => return None,
             Op::Aggregate { input, empty_sets, .. } if empty_sets.is_empty() => input,
             Op::Sort { input, limit: Some(..=MAX_TOP_ROWS), .. } => input,
             _ if may_stop_early => return None,

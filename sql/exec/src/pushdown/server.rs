@@ -7,6 +7,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use cairn_sql_expr::EvalContext;
 use cairn_sql_planner::plan::access::Span;
+use cairn_sql_planner::plan::physical::Op;
 use cairn_sql_types::{Result, SqlError, SqlState, TypeKind};
 use cairn_txn::fragment::{FragmentResponse, FragmentRunner, FragmentWork, MAX_RESULT_BYTES};
 use cairn_txn::{CancelToken, Isolation, TxnOptions};
@@ -61,9 +62,12 @@ async fn run(node: &Arc<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse
     };
     let mut spans: Vec<Span> = work.spans.into_iter().map(|(start, end)| Span { start, end }).collect();
     let (mut response, mut bytes, mut node_rows) = (FragmentResponse::default(), 0, Vec::new());
+    // The rows of a join can be wide or many, so its first bucket shows how many more will fit.
+    let is_unbounded = fragment.first_stage.is_none() && !matches!(fragment.root.op, Op::Sort { .. });
+    let mut buckets = if is_unbounded { fragment.buckets_per_pass.min(1) } else { fragment.buckets_per_pass };
     loop {
-        let pass = spans[..pass_len(&spans, fragment.buckets_per_pass)].to_vec();
-        let count = pass.len();
+        let pass = spans[..pass_len(&spans, buckets)].to_vec();
+        let (count, bytes_before) = (pass.len(), bytes);
         let Ok(results) = run_pass(&mut cx, (&compiled, &kinds), pass, &mut bytes).await else {
             response.is_declined = true;
             break;
@@ -75,6 +79,8 @@ async fn run(node: &Arc<ExecEnv>, work: FragmentWork) -> Option<FragmentResponse
         if spans.is_empty() || bytes >= TARGET_BYTES || clock.monotonic_nanos() >= deadline {
             break;
         }
+        buckets =
+            (buckets * TARGET_BYTES / (bytes - bytes_before).max(1)).max(1).min(fragment.buckets_per_pass);
     }
     response.results.extend(fragment.is_instrumented.then(|| encode_node_rows(node_rows)));
     response.resume = spans.first().map(|span| span.start.clone());

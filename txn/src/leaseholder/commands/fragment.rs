@@ -31,6 +31,10 @@ pub const MAX_RESULT_BYTES: usize = 3 << 20;
 /// A request is declined if it takes longer, including the wait for a worker permit.
 const MAX_REQUEST_TIME: Duration = Duration::from_secs(10);
 
+/// A request queues again for its permit after this long, so that it cannot hold up short ones. Its
+/// statement may have been canceled long ago.
+const TIME_SLICE: Duration = Duration::from_millis(120);
+
 /// A fragment to run.
 pub struct FragmentWork {
     pub fragment: Bytes,
@@ -63,8 +67,15 @@ impl Leaseholder {
         let spans = spans.into_iter().map(|span| (span.start, span.end)).collect();
         let run = async {
             let runner = self.node.fragment_runner.get()?;
-            let _permit = runner.permits.acquire().await.ok()?;
-            (runner.run)(FragmentWork { fragment, spans, read_ts }).await
+            let mut running = (runner.run)(FragmentWork { fragment, spans, read_ts });
+            loop {
+                let _permit = runner.permits.acquire().await.ok()?;
+                tokio::select! {
+                    biased;
+                    response = &mut running => return response,
+                    () = self.store.env().runtime.sleep(TIME_SLICE) => {}
+                }
+            }
         };
         let response = tokio::select! {
             biased;
