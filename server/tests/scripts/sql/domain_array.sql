@@ -26,3 +26,14 @@ ALTER DOMAIN positive ADD CHECK (VALUE < 9);
 ALTER TABLE t ALTER id TYPE positive[] USING ARRAY[id - 1];
 DROP DOMAIN tag;
 DROP DOMAIN tag CASCADE;
+
+-- A domain over an array would be one element of a new array, except in array_agg.
+CREATE DOMAIN ints AS int[];
+CREATE TABLE lists (a ints);
+INSERT INTO lists VALUES ('{1,2}'), ('{3,4}');
+SELECT array_agg(a ORDER BY a), max(a || 5), max(array_append(a, 6)), max(ARRAY[a::int[]]) FROM lists;
+SELECT a IN ('{1,2}', '{5}'), 3 = ANY (a), ARRAY[a, ARRAY[7, 8]] FROM lists ORDER BY a;
+--! differs: an array of a domain over an array is not supported
+SELECT cardinality(ARRAY[a]) FROM lists;
+--! differs: an array of a domain over an array is not supported
+SELECT ARRAY(SELECT a FROM lists ORDER BY a);

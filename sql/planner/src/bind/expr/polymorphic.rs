@@ -165,9 +165,12 @@ pub fn resolve_polymorphic(declared: impl Into<Type>, resolved: Option<Polymorph
 }
 
 /// Returns the array type for an element type. An array type maps to itself, because nesting only
-/// adds a dimension. A domain over an array maps to its base type.
+/// adds a dimension. Fails with 0A000 for a domain over an array, which would remain an element.
 pub fn array_of(element: Type, position: usize) -> Result<Type> {
     let element = element.unmodified();
+    if element.kind.is_array() && element.domain().is_some() && !element.named_oid().1 {
+        return Err(with_position(SqlError::unsupported("an array of a domain over an array"), position));
+    }
     if matches!(element.kind, TypeKind::Int2Vector | TypeKind::OidVector) {
         return Err(with_position(
             SqlError::unsupported(format_args!("an array of {}", element.kind.name())),
